@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{GroupId, Needs, NodeId, OPERATOR_TOPIC, SYSTEM_TENANT, Session, TopicClass, wire};
+use arqon_proto::{GroupId, Needs, NodeId, OPERATOR_TOPIC, SYSTEM_TENANT, Session, TokenError, TopicClass, wire};
 use arqon_raft::Host;
 use arqon_storage::Store;
 use bytes::Bytes;
@@ -20,11 +20,10 @@ use tokio::{
     sync::{Semaphore, watch},
     time::{sleep, timeout},
 };
-use wire::ErrorCode;
 
 use crate::{
     cluster::{Health, Progress, Ready},
-    error::{error, not_found, not_leader, starting},
+    error::{Error, Why, error, not_found, not_leader, starting},
     extensions::Extensions,
     identity::Identity,
     metadata::{Meant, MetadataGroup, Topic},
@@ -75,20 +74,20 @@ impl Broker {
     /// What `token` grants now.
     ///
     /// # Errors
-    /// AUTHENTICATION_FAILED, saying why but not repeating the token.
-    pub(crate) fn authenticate(&self, token: &str) -> Result<Session, wire::Error> {
-        Ok(self.identity.verify(token, self.health.now_seconds())?)
+    /// Why it grants nothing; the token is not repeated.
+    pub(crate) fn authenticate(&self, token: &str) -> Result<Session, TokenError> {
+        self.identity.verify(token, self.health.now_seconds())
     }
 
     /// The topic `name` as `session` sees it.
     ///
     /// # Errors
     /// TARGET_NOT_FOUND naming it; OVERLOADED while this node cannot know all topics.
-    pub(crate) fn topic(&self, session: &Session, name: &str) -> Result<Arc<Topic>, wire::Error> {
+    pub(crate) fn topic(&self, session: &Session, name: &str) -> Result<Arc<Topic>, Error> {
         self.topic_of(tenant_of(session, name), name)
     }
 
-    pub(crate) fn topic_of(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, wire::Error> {
+    pub(crate) fn topic_of(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
         let published = self.metadata.published();
         published.state.topic(tenant, name).cloned().ok_or_else(|| match self.require_started() {
             Ok(()) => not_found("topic", name),
@@ -100,7 +99,7 @@ impl Broker {
     ///
     /// # Errors
     /// OVERLOADED, with a time to wait, while the node catches up after its start.
-    pub(crate) fn require_started(&self) -> Result<(), wire::Error> {
+    pub(crate) fn require_started(&self) -> Result<(), Error> {
         if self.metadata.is_starting() { Err(starting(self.node)) } else { Ok(()) }
     }
 
@@ -109,7 +108,7 @@ impl Broker {
     /// # Errors
     /// As [`Broker::topic`]; TARGET_NOT_FOUND naming the partition; NOT_LEADER with the leader's address when
     /// there is no replica here that works.
-    pub(crate) fn partition(&self, session: &Session, name: &str, partition: u32) -> Result<Partition, wire::Error> {
+    pub(crate) fn partition(&self, session: &Session, name: &str, partition: u32) -> Result<Partition, Error> {
         let topic = self.topic(session, name)?;
         self.local_partition(&topic, partition)
     }
@@ -118,12 +117,7 @@ impl Broker {
     ///
     /// # Errors
     /// Also TOPIC_RECREATED.
-    pub(crate) fn meant_partition(
-        &self,
-        session: &Session,
-        name: &str,
-        meant: Meant<'_>,
-    ) -> Result<Partition, wire::Error> {
+    pub(crate) fn meant_partition(&self, session: &Session, name: &str, meant: Meant<'_>) -> Result<Partition, Error> {
         loop {
             let topic = self.topic(session, name)?;
             if topic.is_meant(meant) {
@@ -134,7 +128,7 @@ impl Broker {
         }
     }
 
-    pub(crate) fn local_partition(&self, topic: &Topic, partition: u32) -> Result<Partition, wire::Error> {
+    pub(crate) fn local_partition(&self, topic: &Topic, partition: u32) -> Result<Partition, Error> {
         let placement = topic
             .partitions
             .get(partition as usize)
@@ -212,7 +206,7 @@ impl Broker {
     /// # Errors
     /// What the metadata refuses; UNKNOWN_OUTCOME where the topic was made and this node does not see it. A topic
     /// whose leaders are late is no error.
-    pub(crate) async fn create_topic(&self, config: wire::TopicConfig) -> Result<Arc<Topic>, wire::Error> {
+    pub(crate) async fn create_topic(&self, config: wire::TopicConfig) -> Result<Arc<Topic>, Error> {
         let (tenant, name) = (config.tenant.clone(), config.name.clone());
         #[expect(clippy::disallowed_methods, reason = "no two requests may have the same id")]
         let request_id = Bytes::copy_from_slice(uuid::Uuid::now_v7().as_bytes());
@@ -225,11 +219,11 @@ impl Broker {
             self.wait_for_leaders(&tenant, &name).await;
         };
         timeout(LEADERS_PATIENCE, created).await.ok();
-        self.topic_of(&tenant, &name).map_err(|refused| match refused.code() {
-            ErrorCode::TargetNotFound => {
+        self.topic_of(&tenant, &name).map_err(|refused| match refused.why {
+            Why::NotFound => {
                 let message =
                     format!("topic {name:?} was made; this node is behind and does not see it, or it is gone");
-                error(ErrorCode::UnknownOutcome, message)
+                error(Why::UnknownOutcome, message)
             }
             _ => refused,
         })
@@ -243,14 +237,14 @@ impl Broker {
         &self,
         session: &Session,
         mut config: wire::TopicConfig,
-    ) -> Result<Arc<Topic>, wire::Error> {
+    ) -> Result<Arc<Topic>, Error> {
         let name = config.name.clone();
         if let Ok(known) = self.topic(session, &name) {
             return Ok(known);
         }
         config.tenant.clone_from(&session.tenant);
         match self.create_topic(config).await {
-            Err(refused) if refused.code() == ErrorCode::AlreadyExists => {
+            Err(refused) if refused.why == Why::AlreadyExists => {
                 self.metadata.refresh().await;
                 self.topic(session, &name)
             }
@@ -262,7 +256,7 @@ impl Broker {
     ///
     /// # Errors
     /// What the metadata refuses.
-    pub(crate) async fn delete_topic(&self, tenant: String, name: String) -> Result<(), wire::Error> {
+    pub(crate) async fn delete_topic(&self, tenant: String, name: String) -> Result<(), Error> {
         self.metadata.refresh().await;
         let topic_id = self.metadata.published().state.topic(&tenant, &name).map_or(0, |topic| topic.id);
         let command = wire::DeleteTopicCommand { tenant: tenant.clone(), name: name.clone(), topic_id };
@@ -322,12 +316,12 @@ fn tenant_of<'a>(session: &'a Session, name: &str) -> &'a str {
 ///
 /// # Errors
 /// AUTHORIZATION_DENIED naming what it lacks.
-pub(crate) fn authorize(session: &Session, request: &impl Needs) -> Result<(), wire::Error> {
+pub(crate) fn authorize(session: &Session, request: &impl Needs) -> Result<(), Error> {
     let need = request.need();
     if need.is_met_by(session) {
         return Ok(());
     }
     let shown: String = need.topic().chars().take(200).collect();
     let message = need.refusal(&shown);
-    Err(wire::Error { field: shown, ..error(ErrorCode::AuthorizationDenied, message) })
+    Err(error(Why::Denied, message).about(shown))
 }

@@ -15,7 +15,7 @@ use wire::{CircuitState, EdgeSpec, metadata_command::Command};
 
 use crate::{
     broker::{Broker, authorize},
-    error::invalid,
+    error::{Error, invalid},
     metadata::{MetadataState, Topic, current, derives, failed_topic},
     partition::{EdgeFacts, Edges, LANGUAGE},
 };
@@ -75,7 +75,7 @@ fn facts(state: &MetadataState, circuit: &CircuitState, edge: &wire::CircuitEdge
 
 /// # Errors
 /// VALIDATION_ERROR naming edge, field and place of what no expression may be.
-fn check_expressions(edge: &EdgeSpec) -> Result<(), wire::Error> {
+fn check_expressions(edge: &EdgeSpec) -> Result<(), Error> {
     let expressions =
         [("when", &edge.when, Wants::Bool), ("map", &edge.map, Wants::Any), ("key", &edge.key, Wants::Key)];
     for (field, source, wants) in expressions.into_iter().filter(|(_, source, _)| !source.is_empty()) {
@@ -162,7 +162,7 @@ impl Broker {
         &self,
         session: &Session,
         request: wire::ApplyCircuitRequest,
-    ) -> Result<wire::ApplyCircuitResponse, wire::Error> {
+    ) -> Result<wire::ApplyCircuitResponse, Error> {
         self.metadata.refresh().await;
         self.require_started()?;
         let wire::ApplyCircuitRequest { name, mut edges, dry_run, expected_revision, rollback_to, earlier } = request;
@@ -291,7 +291,7 @@ impl Broker {
         idle.map(line).collect()
     }
 
-    async fn circuit(&self, session: &Session, name: &str) -> Result<wire::Circuit, wire::Error> {
+    async fn circuit(&self, session: &Session, name: &str) -> Result<wire::Circuit, Error> {
         self.metadata.refresh().await;
         self.metadata.published().state.circuit(&session.tenant, name).map(to_circuit)
     }
@@ -306,11 +306,7 @@ impl Broker {
     ///
     /// # Errors
     /// TARGET_NOT_FOUND.
-    pub(crate) async fn describe_circuit(
-        &self,
-        session: &Session,
-        name: &str,
-    ) -> Result<wire::CircuitStatus, wire::Error> {
+    pub(crate) async fn describe_circuit(&self, session: &Session, name: &str) -> Result<wire::CircuitStatus, Error> {
         let published = self.metadata.published();
         let state = published.state.circuit(&session.tenant, name)?;
         let sources = self.sources(session, state).await;
@@ -345,7 +341,7 @@ impl Broker {
         session: &Session,
         name: &str,
         command: impl FnOnce(u64) -> Command,
-    ) -> Result<Option<wire::Circuit>, wire::Error> {
+    ) -> Result<Option<wire::Circuit>, Error> {
         self.metadata.refresh().await;
         let circuit_id = self.metadata.published().state.circuit(&session.tenant, name)?.circuit_id;
         self.metadata.submit(command(circuit_id)).await?;

@@ -7,13 +7,13 @@ use arqon_proto::{
 };
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use wire::{
-    ErrorCode, change_consumers_answer, find_offset_answer, list_consumers_answer, list_offsets::At,
+    change_consumers_answer, find_offset_answer, list_consumers_answer, list_offsets::At,
     reset_consumer_group_request::To, sync_consumer_answer,
 };
 
 use crate::{
     broker::Broker,
-    error::{error, invalid, not_found},
+    error::{Error, Why, error, invalid, not_found},
     metadata::{Meant, Topic},
     partition::Partition,
     peers::{LeaderRequest, Request},
@@ -43,7 +43,7 @@ macro_rules! asks_leader {
                 fn carry_out<'a>(
                     partition: &'a Partition,
                     question: &'a Self::Question,
-                ) -> BoxFuture<'a, Result<Self::Outcome, wire::Error>> {
+                ) -> BoxFuture<'a, Result<Self::Outcome, Error>> {
                     partition.$method(question).boxed()
                 }
 
@@ -78,7 +78,7 @@ impl Broker {
     ///
     /// # Errors
     /// UPGRADE_UNFINISHED in a cluster that has none yet; OVERLOADED while this node cannot say.
-    fn consumer_topic(&self) -> Result<Arc<Topic>, wire::Error> {
+    fn consumer_topic(&self) -> Result<Arc<Topic>, Error> {
         self.require_started()?;
         let published = self.metadata.published();
         published.state.require_format(FORMAT_CIRCUITS)?;
@@ -92,7 +92,7 @@ impl Broker {
     }
 
     /// A topic that consumer groups may read.
-    fn read_in_groups(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, wire::Error> {
+    fn read_in_groups(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
         let topic = self.own_topic(tenant, name)?;
         if topic.config.class == TopicClass::Jobs.name() {
             let message = format!("{name} is a queue: its groups are those of its workers, as in `arqon work {name}`");
@@ -109,7 +109,7 @@ impl Broker {
         &self,
         session: &Session,
         sync: wire::ConsumerSync,
-    ) -> Result<wire::ConsumerAssignment, wire::Error> {
+    ) -> Result<wire::ConsumerAssignment, Error> {
         let consumers = self.consumer_topic()?;
         let tenant = &session.tenant;
         // No partition: each has its own count of recoveries, which commits carry.
@@ -134,7 +134,7 @@ impl Broker {
         &self,
         tenant: &str,
         request: &wire::ListConsumerGroupsRequest,
-    ) -> Result<wire::ListConsumerGroupsResponse, wire::Error> {
+    ) -> Result<wire::ListConsumerGroupsResponse, Error> {
         let consumers = self.consumer_topic()?;
         let topic = self.read_in_groups(tenant, &request.topic)?;
         let home = Some(Self::home(&consumers, tenant, &request.group)).filter(|_| !request.group.is_empty());
@@ -172,10 +172,10 @@ impl Broker {
         &self,
         tenant: &str,
         request: &wire::ResetConsumerGroupRequest,
-    ) -> Result<wire::ResetConsumerGroupResponse, wire::Error> {
+    ) -> Result<wire::ResetConsumerGroupResponse, Error> {
         let consumers = self.consumer_topic()?;
         let topic = self.read_in_groups(tenant, &request.topic)?;
-        check_tenant("group", &request.group).map_err(|cause| invalid("group", cause.to_string()))?;
+        check_tenant("group", &request.group).map_err(|cause| invalid("group", cause))?;
         let to = request.to.ok_or_else(|| invalid("to", "say to where"))?;
         let partitions = match (request.partition, to) {
             (Some(partition), _) => vec![partition],
@@ -189,7 +189,7 @@ impl Broker {
             let offset = self.offset_at(topic, partition, to).await?;
             let recoveries = topic.partitions[partition as usize].recoveries;
             let position = Some(wire::ConsumerPosition { offset, recoveries, ..Default::default() });
-            Ok::<_, wire::Error>(wire::ConsumerCommit { partition, position, ..Default::default() })
+            Ok::<_, Error>(wire::ConsumerCommit { partition, position, ..Default::default() })
         });
         let resets: Vec<_> = stream::iter(found).buffered(PARTITION_COUNT_MAX).try_collect().await?;
         let set = |reset: &wire::ConsumerCommit| wire::ConsumerPartitionStatus {
@@ -206,12 +206,7 @@ impl Broker {
     ///
     /// # Errors
     /// VALIDATION_ERROR while it has members and `force` is not set; TARGET_NOT_FOUND.
-    pub(crate) async fn delete_consumer_group(
-        &self,
-        topic: &Topic,
-        group: &str,
-        force: bool,
-    ) -> Result<u32, wire::Error> {
+    pub(crate) async fn delete_consumer_group(&self, topic: &Topic, group: &str, force: bool) -> Result<u32, Error> {
         self.change_consumers(&*self.consumer_topic()?, topic, group, Vec::new(), force).await
     }
 
@@ -222,13 +217,13 @@ impl Broker {
         group: &str,
         resets: Vec<wire::ConsumerCommit>,
         force: bool,
-    ) -> Result<u32, wire::Error> {
+    ) -> Result<u32, Error> {
         let home = Self::home(consumers, &topic.config.tenant, group);
         let request = wire::ChangeConsumersRequest { group: home.group, key: Some(key(topic, group)), resets, force };
         self.at_leader::<ChangeConsumers>(home, &request).await
     }
 
-    async fn offset_at(&self, topic: &Topic, partition: u32, to: To) -> Result<u64, wire::Error> {
+    async fn offset_at(&self, topic: &Topic, partition: u32, to: To) -> Result<u64, Error> {
         let name = format!("{}/{partition}", topic.config.name);
         let placement = topic.partitions.get(partition as usize).ok_or_else(|| not_found("partition", &name))?;
         let find = |at| wire::FindOffsetRequest {
@@ -247,7 +242,7 @@ impl Broker {
             return Ok(offset);
         }
         let message = format!("{name} has offsets from {first} on, and ends at {end}");
-        Err(wire::Error { log_start: first, ..error(ErrorCode::OffsetOutOfRange, message) })
+        Err(error(Why::OutOfRange { log_start: first }, message))
     }
 }
 

@@ -4,7 +4,7 @@ use std::{future::ready, io, sync::Arc, time::Duration};
 
 use arqon_proto::{
     FORMAT_NEWEST, Need, Needs, NodeId, Session, code_name, limits,
-    wire::{self, ErrorCode, control_server, metadata_command::Command},
+    wire::{self, control_server, metadata_command::Command},
 };
 use futures_util::{Stream, StreamExt};
 use tokio::{
@@ -89,7 +89,10 @@ const FIELD_HEADER: &str = "arqonbus-field";
 /// What the error says beyond the code that its message begins with, as in `TOKEN_EXPIRED`.
 const CODE_HEADER: &str = "arqonbus-code";
 
-fn status(refused: wire::Error) -> Status {
+#[expect(clippy::disallowed_types, reason = "the port for gRPC")]
+fn status(refused: impl Into<wire::Error>) -> Status {
+    use wire::ErrorCode;
+    let refused = refused.into();
     let code = match refused.code() {
         ErrorCode::ValidationError => Code::InvalidArgument,
         ErrorCode::AuthenticationFailed => Code::Unauthenticated,
@@ -122,7 +125,7 @@ impl Control {
             header.and_then(|value| value.split_once(' ')).filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
         let session = self.broker.authenticate(token.map_or("", |(_, token)| token.trim())).map_err(|refused| {
             let client = request.remote_addr().map(|address| address.ip().to_string()).unwrap_or_default();
-            tracing::warn!(client, reason = refused.message, "a client is refused");
+            tracing::warn!(client, reason = refused.to_string(), "a client is refused");
             status(refused)
         })?;
         authorize(&session, request.get_ref()).map_err(status)?;

@@ -1,44 +1,133 @@
-//! Short ways to the wire's errors. Only the edges of the broker make them.
+//! Why the broker does not do what it is asked. Codes are for ports alone: [`codes`] has them.
 
-use arqon_proto::{NodeId, wire};
+#[expect(clippy::disallowed_types, reason = "the one place that turns errors into codes, and back")]
+mod codes;
+
+use std::fmt::Display;
+
+use arqon_proto::{
+    DecodeError, NameError, NodeId,
+    wire::{BlockedRecord, Duplicate},
+};
 
 /// What a client is told to wait for a node that starts, in milliseconds.
 const STARTING_RETRY_MS: u32 = 200;
 
-/// An error with `code` and a one-line `message`.
-pub(crate) fn error(code: wire::ErrorCode, message: impl Into<String>) -> wire::Error {
-    wire::Error { code: code.into(), message: message.into(), ..Default::default() }
+/// A request that is not carried out, or may not be.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Error {
+    pub why: Why,
+    /// One line, for people.
+    pub message: String,
+    /// The field or name at fault; empty: none.
+    pub field: String,
+    /// When to ask again; 0: nothing is said.
+    pub retry_after_ms: u32,
 }
 
-/// VALIDATION_ERROR about `field`.
-pub(crate) fn invalid(field: &str, problem: impl Into<String>) -> wire::Error {
-    wire::Error { field: field.to_owned(), ..error(wire::ErrorCode::ValidationError, problem) }
+/// What callers act on. Nothing is written, unless a variant says otherwise.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Why {
+    /// The request is wrong in itself.
+    Invalid,
+    /// The token does not allow it.
+    Denied,
+    /// A policy keeps these events of the batch out; none: all of them.
+    Blocked(Vec<BlockedRecord>),
+    NotFound,
+    AlreadyExists,
+    /// The topic was deleted, and another has its name.
+    TopicRecreated,
+    /// The partition was chosen among fewer than there are.
+    PartitionsAdded,
+    /// With the leader's address for clients, where that is known.
+    NotLeader(Option<String>),
+    /// Not now: the same request may come again.
+    Overloaded,
+    /// It may or may not be written.
+    UnknownOutcome,
+    TopicFull,
+    StorageFull,
+    /// These records are written already.
+    Duplicate(Vec<Duplicate>),
+    /// A producer's sequence leaves a gap.
+    OutOfOrder,
+    UnknownProducer,
+    /// The producer has a newer epoch.
+    ProducerFenced,
+    /// The log does not have the offset.
+    OutOfRange {
+        log_start: u64,
+    },
+    LeaseLost,
+    /// Some node may not know what is asked for.
+    UpgradeUnfinished,
+    /// What is stored does not match its checksum.
+    Damaged,
+    Internal,
+    /// Another node, perhaps a newer one, gave a reason that means nothing here. The client gets it as it came.
+    Foreign(codes::Foreign),
 }
 
-/// TARGET_NOT_FOUND: there is no `kind` of that `name`.
-pub(crate) fn not_found(kind: &str, name: &str) -> wire::Error {
+impl Error {
+    /// Names the field or the name at fault.
+    pub(crate) fn about(self, field: impl Into<String>) -> Self {
+        Self { field: field.into(), ..self }
+    }
+
+    /// Says when to ask again.
+    pub(crate) fn retry_after(self, retry_after_ms: u32) -> Self {
+        Self { retry_after_ms, ..self }
+    }
+
+    /// The events that a policy has named; empty for every other error.
+    pub(crate) fn blocked(&self) -> &[BlockedRecord] {
+        match &self.why {
+            Why::Blocked(blocked) => blocked,
+            _ => &[],
+        }
+    }
+}
+
+impl From<NameError> for Error {
+    fn from(cause: NameError) -> Self {
+        invalid(cause.field, cause)
+    }
+}
+
+/// An error with a one-line `message`.
+pub(crate) fn error(why: Why, message: impl Display) -> Error {
+    Error { why, message: message.to_string(), field: String::new(), retry_after_ms: 0 }
+}
+
+/// `field` is wrong.
+pub(crate) fn invalid(field: &str, problem: impl Display) -> Error {
+    error(Why::Invalid, problem).about(field)
+}
+
+/// The batch that was sent cannot be read.
+pub(crate) fn bad_batch(cause: &DecodeError) -> Error {
+    invalid("batch", cause)
+}
+
+/// There is no `kind` of that `name`.
+pub(crate) fn not_found(kind: &str, name: &str) -> Error {
     let shown: String = name.chars().take(200).collect();
-    wire::Error {
-        field: shown.clone(),
-        ..error(wire::ErrorCode::TargetNotFound, format!("{kind} {shown:?} does not exist"))
-    }
+    error(Why::NotFound, format!("{kind} {shown:?} does not exist")).about(shown)
 }
 
-/// UNKNOWN_OUTCOME: what `node` answered is no answer.
-pub(crate) fn malformed(node: NodeId) -> wire::Error {
-    error(wire::ErrorCode::UnknownOutcome, format!("the answer of node {node} is malformed"))
+/// What `node` answered is no answer.
+pub(crate) fn malformed(node: NodeId) -> Error {
+    error(Why::UnknownOutcome, format_args!("the answer of node {node} is malformed"))
 }
 
-/// OVERLOADED: `node` cannot say yet which topics exist.
-pub(crate) fn starting(node: NodeId) -> wire::Error {
-    let message = format!("node {node} is starting: it does not know the cluster's topics yet");
-    wire::Error { retry_after_ms: STARTING_RETRY_MS, ..error(wire::ErrorCode::Overloaded, message) }
+/// `node` cannot say yet which topics exist.
+pub(crate) fn starting(node: NodeId) -> Error {
+    let message = format_args!("node {node} is starting: it does not know the cluster's topics yet");
+    error(Why::Overloaded, message).retry_after(STARTING_RETRY_MS)
 }
 
-/// NOT_LEADER, with the leader's client address where it is known.
-pub(crate) fn not_leader(leader_address: Option<String>) -> wire::Error {
-    wire::Error {
-        leader_address: leader_address.unwrap_or_default(),
-        ..error(wire::ErrorCode::NotLeader, "this node does not lead the partition")
-    }
+/// With the leader's client address where it is known.
+pub(crate) fn not_leader(leader_address: Option<String>) -> Error {
+    error(Why::NotLeader(leader_address), "this node does not lead the partition")
 }

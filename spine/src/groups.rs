@@ -6,7 +6,7 @@ use wire::forget_group_answer::Answer;
 
 use crate::{
     broker::Broker,
-    error::{invalid, not_found},
+    error::{Error, invalid, not_found},
     metadata::Topic,
     partition::Partition,
     peers::{LeaderRequest, Request},
@@ -30,10 +30,7 @@ impl LeaderRequest for ForgetGroup {
         GroupId(question.group)
     }
 
-    fn carry_out<'a>(
-        partition: &'a Partition,
-        question: &'a Self::Question,
-    ) -> BoxFuture<'a, Result<bool, wire::Error>> {
+    fn carry_out<'a>(partition: &'a Partition, question: &'a Self::Question) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(partition.delete_group(&question.name, question.force, question.only_check))
     }
 
@@ -56,19 +53,15 @@ impl Broker {
     /// # Errors
     /// As there; TARGET_NOT_FOUND naming the topic or the group; VALIDATION_ERROR. Nothing is deleted when a
     /// partition refuses, unless a worker comes just then; the request may be repeated.
-    pub(crate) async fn delete_group(
-        &self,
-        tenant: &str,
-        request: &wire::DeleteGroupRequest,
-    ) -> Result<u32, wire::Error> {
-        check_tenant("group", &request.group).map_err(|cause| invalid("group", cause.to_string()))?;
+    pub(crate) async fn delete_group(&self, tenant: &str, request: &wire::DeleteGroupRequest) -> Result<u32, Error> {
+        check_tenant("group", &request.group).map_err(|cause| invalid("group", cause))?;
         let topic = self.own_topic(tenant, &request.topic)?;
         if topic.config.class != TopicClass::Jobs.name() {
             return self.delete_consumer_group(&topic, &request.group, request.force).await;
         }
         let known_count = self.forget_all(&topic, request, true).await?;
         if known_count == 0 {
-            return Err(wire::Error { field: "group".to_owned(), ..not_found("group", &request.group) });
+            return Err(not_found("group", &request.group).about("group"));
         }
         self.forget_all(&topic, request, false).await?;
         Ok(known_count)
@@ -80,7 +73,7 @@ impl Broker {
         topic: &Topic,
         request: &wire::DeleteGroupRequest,
         only_check: bool,
-    ) -> Result<u32, wire::Error> {
+    ) -> Result<u32, Error> {
         let asked = (0..topic.partitions.len()).map(|partition| async move {
             let placement = &topic.partitions[partition];
             let (name, force) = (request.group.clone(), request.force);

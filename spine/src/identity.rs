@@ -20,7 +20,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::broker::Broker;
+use crate::{broker::Broker, error::Error};
 
 pub(crate) use self::providers::AskProvider;
 
@@ -72,13 +72,13 @@ impl Broker {
     ///
     /// # Errors
     /// As there.
-    pub(crate) async fn admit(&self, token: &str) -> Result<Session, wire::Error> {
+    pub(crate) async fn admit(&self, token: &str) -> Result<Session, TokenError> {
         let mut current = self.identity.watch();
         current.mark_unchanged();
         let judged = self.identity.verify(token, self.health.now_seconds());
         let may_be_new = |why: &TokenError| current.borrow().to_ask_again(token, why).is_some();
         if !judged.as_ref().is_err_and(may_be_new) {
-            return Ok(judged?);
+            return judged;
         }
         let _ = timeout(KEY_PATIENCE, current.changed()).await;
         self.authenticate(token)
@@ -119,7 +119,7 @@ impl Broker {
     ///
     /// # Errors
     /// OVERLOADED while this node catches up: it would not name every revoked token.
-    pub(crate) async fn watch_identity(&self, request: wire::WatchIdentity) -> Result<wire::Identity, wire::Error> {
+    pub(crate) async fn watch_identity(&self, request: wire::WatchIdentity) -> Result<wire::Identity, Error> {
         self.require_started()?;
         request.unknown_keys_of.iter().for_each(|issuer| self.identity.ask_again(issuer));
         let mut current = self.identity.watch();

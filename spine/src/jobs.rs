@@ -6,7 +6,7 @@ use wire::{dead_letters_answer::Answer as LettersAnswer, pause_answer::Answer as
 
 use crate::{
     broker::Broker,
-    error::{invalid, not_found},
+    error::{Error, invalid, not_found},
     metadata::{Topic, dead_topic},
     partition::Partition,
     peers::{LeaderRequest, Request},
@@ -29,7 +29,7 @@ impl LeaderRequest for PauseQueue {
         GroupId(question.group)
     }
 
-    fn carry_out<'a>(partition: &'a Partition, question: &'a Self::Question) -> BoxFuture<'a, Result<(), wire::Error>> {
+    fn carry_out<'a>(partition: &'a Partition, question: &'a Self::Question) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move { partition.pause(&question.pause.clone().unwrap_or_default()).await })
     }
 
@@ -70,7 +70,7 @@ impl LeaderRequest for Letters {
     fn carry_out<'a>(
         partition: &'a Partition,
         question: &'a Self::Question,
-    ) -> BoxFuture<'a, Result<LettersOutcome, wire::Error>> {
+    ) -> BoxFuture<'a, Result<LettersOutcome, Error>> {
         Box::pin(async move {
             if question.offsets.is_empty() {
                 return partition.dead_letters().map(LettersOutcome::Listed);
@@ -99,7 +99,7 @@ impl LeaderRequest for Letters {
 }
 
 impl Broker {
-    fn jobs_topic(&self, tenant: &str, name: &str) -> Result<std::sync::Arc<Topic>, wire::Error> {
+    fn jobs_topic(&self, tenant: &str, name: &str) -> Result<std::sync::Arc<Topic>, Error> {
         let topic = self.own_topic(tenant, name)?;
         if topic.config.class != TopicClass::Jobs.name() {
             return Err(invalid("topic", format!("topic {name:?} holds no jobs")));
@@ -112,9 +112,9 @@ impl Broker {
     /// # Errors
     /// TARGET_NOT_FOUND, VALIDATION_ERROR, UPGRADE_UNFINISHED; some partitions may have heard of it then, and the request may be
     /// repeated.
-    pub(crate) async fn pause_queue(&self, tenant: &str, request: &wire::PauseQueueRequest) -> Result<(), wire::Error> {
+    pub(crate) async fn pause_queue(&self, tenant: &str, request: &wire::PauseQueueRequest) -> Result<(), Error> {
         if !request.group.is_empty() {
-            check_tenant("group", &request.group).map_err(|cause| invalid("group", cause.to_string()))?;
+            check_tenant("group", &request.group).map_err(|cause| invalid("group", cause))?;
         }
         let topic = self.jobs_topic(tenant, &request.topic)?;
         let pause = wire::QueuePause { group: request.group.clone(), paused: request.paused };
@@ -132,7 +132,7 @@ impl Broker {
         topic: &Topic,
         partition: u32,
         request: wire::DeadLettersRequest,
-    ) -> Result<LettersOutcome, wire::Error> {
+    ) -> Result<LettersOutcome, Error> {
         let name = || format!("{}/{partition}", topic.config.name);
         let placement = topic.partitions.get(partition as usize).ok_or_else(|| not_found("partition", &name()))?;
         let request = wire::DeadLettersRequest { group: placement.group, ..request };
@@ -147,7 +147,7 @@ impl Broker {
         &self,
         tenant: &str,
         jobs: &str,
-    ) -> Result<wire::ListDeadLettersResponse, wire::Error> {
+    ) -> Result<wire::ListDeadLettersResponse, Error> {
         self.jobs_topic(tenant, jobs)?;
         let topic = self.own_topic(tenant, &dead_topic(jobs))?;
         let topic = &topic;
@@ -170,7 +170,7 @@ impl Broker {
         &self,
         tenant: &str,
         request: wire::HandleDeadLettersRequest,
-    ) -> Result<wire::HandleDeadLettersResponse, wire::Error> {
+    ) -> Result<wire::HandleDeadLettersResponse, Error> {
         let wire::HandleDeadLettersRequest { topic: jobs, partition, offsets, retry } = request;
         self.jobs_topic(tenant, &jobs)?;
         if offsets.is_empty() {

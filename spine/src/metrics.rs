@@ -44,6 +44,7 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     /// Counts an error answer.
+    #[expect(clippy::disallowed_types, reason = "what clients were told is counted")]
     pub(crate) fn refused(&self, code: wire::ErrorCode) {
         self.refused.get_or_create(&vec![("code", code_name(code))]).inc();
     }

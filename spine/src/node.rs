@@ -25,6 +25,7 @@ use crate::{
     cluster::{Health, Ready, TokenKeys, open_metadata},
     config::{Config, ConfigError, ListenAddresses},
     control,
+    error::{Error, Why},
     extensions::Extensions,
     identity,
     keys::{Keys, Origin},
@@ -463,8 +464,8 @@ async fn follow_operators(broker: Arc<Broker>) {
         };
         let (fetched, batches) = match partition.fetch(request).await {
             Ok(answer) => answer,
-            Err(refused) if refused.code() == wire::ErrorCode::OffsetOutOfRange && refused.log_start > next => {
-                next = refused.log_start;
+            Err(Error { why: Why::OutOfRange { log_start }, .. }) if log_start > next => {
+                next = log_start;
                 continue;
             }
             Err(refused) => {

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::time::Instant;
 
-use crate::error::{error, invalid, not_found};
+use crate::error::{Error, Why, bad_batch, error, invalid, not_found};
 
 const REGISTRATION_SCHEMA: &str = "arqonbus.operator.registration.v1";
 const HEARTBEAT_SCHEMA: &str = "arqonbus.operator.heartbeat.v1";
@@ -176,12 +176,7 @@ impl Operators {
     /// # Errors
     /// TARGET_NOT_FOUND naming it when it is not registered or not alive;
     /// AUTHORIZATION_DENIED when the token does not cover its type.
-    pub(crate) fn admit(
-        &self,
-        session: &Session,
-        id: &str,
-        worker: &str,
-    ) -> Result<wire::OperatorRegistration, wire::Error> {
+    pub(crate) fn admit(&self, session: &Session, id: &str, worker: &str) -> Result<wire::OperatorRegistration, Error> {
         let entries = self.lock();
         let key = |instance: &str| OperatorKey {
             tenant: session.tenant.clone(),
@@ -198,7 +193,7 @@ impl Operators {
             .ok_or_else(|| not_found("operator", id))?;
         if !entry.live {
             let message = format!("operator {id:?} has expired: it sent no heartbeat for {} s", EXPIRY.as_secs());
-            return Err(wire::Error { field: id.to_owned(), ..error(wire::ErrorCode::TargetNotFound, message) });
+            return Err(error(Why::NotFound, message).about(id));
         }
         may_execute(session, &entry.registration.operator_type)?;
         Ok(entry.registration.clone())
@@ -235,7 +230,7 @@ impl Operators {
     /// # Errors
     /// VALIDATION_ERROR naming the field, AUTHORIZATION_DENIED naming the type, or
     /// TARGET_NOT_FOUND for the heartbeat of an operator that is not registered.
-    pub(crate) fn rewrite(&self, session: &Session, batch: &Batch) -> Result<Batch, wire::Error> {
+    pub(crate) fn rewrite(&self, session: &Session, batch: &Batch) -> Result<Batch, Error> {
         if batch.header.record_count as usize > limits::BATCH_RECORD_COUNT_MAX || batch.header.record_count == 0 {
             return Err(invalid("record count", "a batch needs records"));
         }
@@ -293,34 +288,33 @@ impl Operators {
     }
 }
 
-struct Refusal(wire::Error);
+struct Refusal(Error);
 
-impl From<wire::Error> for Refusal {
-    fn from(error: wire::Error) -> Self {
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Self {
         Self(error)
     }
 }
 
 impl From<DecodeError> for Refusal {
     fn from(error: DecodeError) -> Self {
-        Self(invalid("batch", error.to_string()))
+        Self(bad_batch(&error))
     }
 }
 
-fn may_execute(session: &Session, operator_type: &str) -> Result<(), wire::Error> {
+fn may_execute(session: &Session, operator_type: &str) -> Result<(), Error> {
     if session.allows(Verb::Execute, operator_type) {
         return Ok(());
     }
     let message = format!("the token does not allow execute:{operator_type}");
-    Err(wire::Error { field: operator_type.to_owned(), ..error(wire::ErrorCode::AuthorizationDenied, message) })
+    Err(error(Why::Denied, message).about(operator_type))
 }
 
-fn check_registration(registration: &wire::OperatorRegistration, size: usize) -> Result<(), wire::Error> {
-    let named = |error: arqon_proto::NameError| invalid(error.field, error.to_string());
-    check_tenant("operator_id", &registration.operator_id).map_err(named)?;
-    check_tenant("operator_type", &registration.operator_type).map_err(named)?;
+fn check_registration(registration: &wire::OperatorRegistration, size: usize) -> Result<(), Error> {
+    check_tenant("operator_id", &registration.operator_id)?;
+    check_tenant("operator_type", &registration.operator_type)?;
     if !registration.instance.is_empty() {
-        check_tenant("instance", &registration.instance).map_err(named)?;
+        check_tenant("instance", &registration.instance)?;
     }
     if registration.version.is_empty() || registration.version.len() > limits::NAME_SIZE_MAX {
         return Err(invalid("version", "it is empty or too long"));
@@ -410,8 +404,8 @@ mod tests {
     fn an_operator_lives_while_it_beats_and_is_named_when_it_expires() {
         let (operators, start) = (Operators::default(), Instant::now());
         let ada = session("acme", "execute:genesis");
-        let admitted = |id: &str| operators.admit(&ada, id, "w").map_err(|error| error.code());
-        assert_eq!(admitted("g1"), Err(wire::ErrorCode::TargetNotFound));
+        let admitted = |id: &str| operators.admit(&ada, id, "w").map_err(|error| error.why);
+        assert_eq!(admitted("g1"), Err(Why::NotFound));
         operators.follow(&operators.rewrite(&ada, &registration("genesis")).unwrap(), seen(start));
         assert_eq!(admitted("g1").unwrap().version, "1");
         operators.follow(&operators.rewrite(&ada, &heartbeat(false)).unwrap(), seen(start + EXPIRY / 2));
@@ -420,7 +414,7 @@ mod tests {
         assert_eq!(operators.expire(start + EXPIRY * 2), std::slice::from_ref(&gone));
         assert!(operators.expire(start + EXPIRY * 2).is_empty(), "named once");
         let expired = operators.admit(&ada, "g1", "w").unwrap_err();
-        assert!(expired.code() == wire::ErrorCode::TargetNotFound && expired.message.contains("g1"));
+        assert!(expired.why == Why::NotFound && expired.message.contains("g1"));
         operators.follow(&operators.rewrite(&ada, &heartbeat(false)).unwrap(), seen(start + EXPIRY * 3));
         assert!(admitted("g1").is_ok(), "a heartbeat brings it back");
         let left = operators.follow(&operators.rewrite(&ada, &heartbeat(true)).unwrap(), seen(start + EXPIRY * 3));
@@ -449,7 +443,7 @@ mod tests {
         assert_eq!(operators.expire(start + EXPIRY * 2).len(), 2);
         assert!(operators.admit(&ada, "g1", "two-again").unwrap_err().message.contains("expired"));
         let unknown = operators.rewrite(&ada, &heartbeat_of(false, "two")).unwrap_err();
-        assert_eq!(unknown.code(), wire::ErrorCode::TargetNotFound, "it registers again");
+        assert_eq!(unknown.why, Why::NotFound, "it registers again");
     }
 
     #[test]
@@ -459,13 +453,13 @@ mod tests {
         operators.follow(&operators.rewrite(&ada, &registration("genesis")).unwrap(), seen(Instant::now()));
         assert_eq!((operators.list("acme").len(), operators.list("other").len()), (1, 0));
         let denied = operators.rewrite(&ada, &registration("nvm")).unwrap_err();
-        assert_eq!((denied.code(), denied.field.as_str()), (wire::ErrorCode::AuthorizationDenied, "nvm"));
+        assert_eq!((denied.why, denied.field.as_str()), (Why::Denied, "nvm"));
         let eve = session("other", "execute:*");
-        assert_eq!(operators.rewrite(&eve, &heartbeat(true)).unwrap_err().code(), wire::ErrorCode::TargetNotFound);
-        assert_eq!(operators.admit(&eve, "g1", "w").unwrap_err().code(), wire::ErrorCode::TargetNotFound);
+        assert_eq!(operators.rewrite(&eve, &heartbeat(true)).unwrap_err().why, Why::NotFound);
+        assert_eq!(operators.admit(&eve, "g1", "w").unwrap_err().why, Why::NotFound);
         let bob = session("acme", "execute:nvm");
-        assert_eq!(operators.admit(&bob, "g1", "w").unwrap_err().code(), wire::ErrorCode::AuthorizationDenied);
-        assert_eq!(operators.rewrite(&bob, &heartbeat(true)).unwrap_err().code(), wire::ErrorCode::AuthorizationDenied);
+        assert_eq!(operators.admit(&bob, "g1", "w").unwrap_err().why, Why::Denied);
+        assert_eq!(operators.rewrite(&bob, &heartbeat(true)).unwrap_err().why, Why::Denied);
     }
 
     #[test]

@@ -18,13 +18,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::{BoxFuture, join_all};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
-use wire::ErrorCode;
 
 use crate::{
     broker::Broker,
     cluster::{GetPulse, GetReport, GetStanding, Rejoin, TransferLeader, WhoIs, WhoIsByLeader},
     consumers::{ChangeConsumers, FindOffset, ListConsumers, SyncConsumer},
-    error::{error, malformed, not_leader},
+    error::{Error, Why, error, malformed, not_leader},
     groups::ForgetGroup,
     identity::AskProvider,
     jobs::{Letters, PauseQueue},
@@ -185,7 +184,7 @@ pub(crate) trait LeaderRequest: Request<Question: Sync> {
     fn carry_out<'a>(
         partition: &'a Partition,
         question: &'a Self::Question,
-    ) -> BoxFuture<'a, Result<Self::Outcome, wire::Error>>;
+    ) -> BoxFuture<'a, Result<Self::Outcome, Error>>;
 
     fn to_answer(outcome: Result<Self::Outcome, wire::Error>) -> Self::Answer;
 
@@ -208,7 +207,7 @@ impl Broker {
         &self,
         placement: &wire::PartitionPlacement,
         question: &R::Question,
-    ) -> Result<R::Outcome, wire::Error> {
+    ) -> Result<R::Outcome, Error> {
         let deadline = Instant::now() + LEADER_PATIENCE;
         loop {
             let answer = match self.leader(placement) {
@@ -218,8 +217,7 @@ impl Broker {
             };
             match answer {
                 Err(refused)
-                    if matches!(refused.code(), ErrorCode::NotLeader | ErrorCode::UnknownOutcome)
-                        && Instant::now() < deadline =>
+                    if matches!(refused.why, Why::NotLeader(_) | Why::UnknownOutcome) && Instant::now() < deadline =>
                 {
                     sleep(LEADER_RETRY_DELAY).await;
                 }
@@ -228,23 +226,19 @@ impl Broker {
         }
     }
 
-    async fn carry_out<R: LeaderRequest>(&self, question: &R::Question) -> Result<R::Outcome, wire::Error> {
+    async fn carry_out<R: LeaderRequest>(&self, question: &R::Question) -> Result<R::Outcome, Error> {
         let partition = self.replicas.get(R::group(question)).ok_or_else(|| not_leader(None))?;
         R::carry_out(&partition, question).await
     }
 
-    async fn ask_leader<R: LeaderRequest>(
-        &self,
-        leader: NodeId,
-        question: &R::Question,
-    ) -> Result<R::Outcome, wire::Error> {
+    async fn ask_leader<R: LeaderRequest>(&self, leader: NodeId, question: &R::Question) -> Result<R::Outcome, Error> {
         let answer = ask::<R>(&self.host, leader, question).await.map_err(unanswered)?;
-        R::from_answer(answer).unwrap_or_else(|| Err(malformed(leader)))
+        Ok(R::from_answer(answer).ok_or_else(|| malformed(leader))??)
     }
 
     async fn answer_as_leader<R: LeaderRequest>(&self, question: Bytes) -> Result<Bytes, String> {
         let question = R::read(question)?;
-        Ok(R::to_answer(self.carry_out::<R>(&question).await).to_bytes())
+        Ok(R::to_answer(self.carry_out::<R>(&question).await.map_err(Into::into)).to_bytes())
     }
 
     /// Answers another node of the cluster.
@@ -285,10 +279,10 @@ impl Broker {
 }
 
 /// NOT_LEADER where a node refuses; UNKNOWN_OUTCOME where it cannot be reached.
-pub(crate) fn unanswered(failure: ForwardError) -> wire::Error {
+pub(crate) fn unanswered(failure: ForwardError) -> Error {
     match failure {
-        ForwardError::Refused(reason) => error(ErrorCode::NotLeader, reason),
-        ForwardError::Unreachable { .. } => error(ErrorCode::UnknownOutcome, failure.to_string()),
+        ForwardError::Refused(reason) => error(Why::NotLeader(None), reason),
+        ForwardError::Unreachable { .. } => error(Why::UnknownOutcome, failure),
     }
 }
 

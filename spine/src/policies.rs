@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{
     Batch, FORMAT_POLICIES, Judged, PartitionId, limits, pack_module, unpack_module,
-    wire::{self, ErrorCode, ListPoliciesResponse, PolicyBinding, PolicyState, metadata_command::Command},
+    wire::{self, ListPoliciesResponse, PolicyBinding, PolicyState, metadata_command::Command},
 };
 use prost::Message;
 use ring::digest::{SHA256, digest};
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{
     broker::Broker,
-    error::{error, invalid},
+    error::{Error, Why, error, invalid},
 };
 
 /// How long a change waits until every node that answers judges by it.
@@ -30,7 +30,7 @@ impl Broker {
     ///
     /// # Errors
     /// POLICY_BLOCKED: it could judge nothing; VALIDATION_ERROR naming the field; UPGRADE_UNFINISHED.
-    pub(crate) async fn add_policy(&self, tenant: &str, given: PolicyState) -> Result<PolicyState, wire::Error> {
+    pub(crate) async fn add_policy(&self, tenant: &str, given: PolicyState) -> Result<PolicyState, Error> {
         self.metadata.published().state.require_format(FORMAT_POLICIES)?;
         let too_large = || invalid("module", format!("it is over {} bytes", limits::POLICY_MODULE_SIZE_MAX));
         let module = unpack_module(&given.module).ok_or_else(too_large)?;
@@ -42,10 +42,10 @@ impl Broker {
             time_ms: self.health.now_ms(),
             ..given
         });
-        let judge = self.extensions.judge.as_ref().ok_or_else(|| error(ErrorCode::PolicyBlocked, NO_JUDGE))?;
-        judge.check(policy.clone()).await.map_err(|why| wire::Error {
-            field: "module".to_owned(),
-            ..error(ErrorCode::PolicyBlocked, format!("policy {:?} could judge nothing: {why}", policy.name))
+        let judge = self.extensions.judge.as_ref().ok_or_else(|| error(Why::Blocked(Vec::new()), NO_JUDGE))?;
+        judge.check(policy.clone()).await.map_err(|why| {
+            error(Why::Blocked(Vec::new()), format!("policy {:?} could judge nothing: {why}", policy.name))
+                .about("module")
         })?;
         let command = wire::AddPolicyCommand { policy: Some((*policy).clone()) };
         self.change_policies(Command::AddPolicy(command)).await?;
@@ -56,7 +56,7 @@ impl Broker {
     ///
     /// # Errors
     /// What the metadata refuse.
-    pub(crate) async fn remove_policy(&self, tenant: &str, name: String) -> Result<ListPoliciesResponse, wire::Error> {
+    pub(crate) async fn remove_policy(&self, tenant: &str, name: String) -> Result<ListPoliciesResponse, Error> {
         let command = wire::RemovePolicyCommand { tenant: tenant.to_owned(), name };
         self.change_policies(Command::RemovePolicy(command)).await?;
         Ok(self.list_policies(tenant))
@@ -70,7 +70,7 @@ impl Broker {
         &self,
         tenant: &str,
         binding: PolicyBinding,
-    ) -> Result<ListPoliciesResponse, wire::Error> {
+    ) -> Result<ListPoliciesResponse, Error> {
         let binding = PolicyBinding { tenant: tenant.to_owned(), time_ms: self.health.now_ms(), ..binding };
         self.change_policies(Command::BindPolicy(wire::BindPolicyCommand { binding: Some(binding) })).await?;
         Ok(self.list_policies(tenant))
@@ -84,7 +84,7 @@ impl Broker {
         &self,
         tenant: &str,
         request: wire::UnbindPolicyRequest,
-    ) -> Result<ListPoliciesResponse, wire::Error> {
+    ) -> Result<ListPoliciesResponse, Error> {
         let wire::UnbindPolicyRequest { pattern, shadow } = request;
         let command = wire::UnbindPolicyCommand { tenant: tenant.to_owned(), pattern, shadow };
         self.change_policies(Command::UnbindPolicy(command)).await?;
@@ -96,7 +96,7 @@ impl Broker {
         ListPoliciesResponse { policies, bindings }
     }
 
-    async fn change_policies(&self, command: Command) -> Result<(), wire::Error> {
+    async fn change_policies(&self, command: Command) -> Result<(), Error> {
         self.metadata.submit(command).await?;
         self.metadata.refresh().await;
         // What is acknowledged counts on all nodes that can be asked; one that cannot be leads nothing for long.
@@ -144,7 +144,7 @@ impl Broker {
     ///
     /// # Errors
     /// TARGET_NOT_FOUND.
-    pub(crate) fn fetch_policy(&self, tenant: &str, name: &str) -> Result<PolicyState, wire::Error> {
+    pub(crate) fn fetch_policy(&self, tenant: &str, name: &str) -> Result<PolicyState, Error> {
         Ok((**self.metadata.published().state.policy(tenant, name)?).clone())
     }
 

@@ -12,7 +12,7 @@ use wire::{list_offsets::At, metadata_command::Command, replay_point};
 use crate::{
     broker::{Broker, authorize},
     consumers::FindOffset,
-    error::{error, invalid},
+    error::{Error, Why, error, invalid},
     metadata::{MetadataState, Topic, has_ended, replay_id, replay_spec},
     partition::Replays,
     state::REPLAY_GROUP,
@@ -49,7 +49,7 @@ impl Broker {
         &self,
         session: &Session,
         request: wire::StartReplayRequest,
-    ) -> Result<wire::Replay, wire::Error> {
+    ) -> Result<wire::Replay, Error> {
         self.metadata.refresh().await;
         let mut spec = request.spec.ok_or_else(|| invalid("spec", "the replay has no settings"))?;
         let topic = self.own_topic(&session.tenant, &spec.source)?;
@@ -97,11 +97,11 @@ impl Broker {
         topic: &Topic,
         from: Option<&wire::ReplayPoint>,
         to: Option<&wire::ReplayPoint>,
-    ) -> Result<Vec<wire::ReplayRange>, wire::Error> {
+    ) -> Result<Vec<wire::ReplayRange>, Error> {
         let asked = (0..topic.partitions.len() as u32).map(|partition| async move {
             let first = self.point(topic, partition, from, At::Earliest(true)).await?;
             let end = self.point(topic, partition, to, At::Latest(true)).await?;
-            Ok::<_, wire::Error>(wire::ReplayRange { partition, first, end: end.max(first) })
+            Ok::<_, Error>(wire::ReplayRange { partition, first, end: end.max(first) })
         });
         let ranges: Vec<_> = stream::iter(asked).buffered(PARTITION_COUNT_MAX).try_collect().await?;
         if ranges.iter().all(|range| range.first >= range.end) {
@@ -116,7 +116,7 @@ impl Broker {
         &self,
         topic: &Topic,
         ranges: Vec<wire::ReplayRange>,
-    ) -> Result<Vec<wire::ReplayRange>, wire::Error> {
+    ) -> Result<Vec<wire::ReplayRange>, Error> {
         for range in &ranges {
             let name = format!("{}/{}", topic.config.name, range.partition);
             if range.partition as usize >= topic.partitions.len() {
@@ -126,7 +126,7 @@ impl Broker {
             let end = self.point(topic, range.partition, None, At::Latest(true)).await?;
             if range.first < range.end && (range.first < first || range.end > end) {
                 let message = format!("{name} has jobs {first} to {end}, not {} to {}", range.first, range.end);
-                return Err(wire::Error { log_start: first, ..error(wire::ErrorCode::OffsetOutOfRange, message) });
+                return Err(error(Why::OutOfRange { log_start: first }, message));
             }
         }
         Ok(ranges)
@@ -138,7 +138,7 @@ impl Broker {
         partition: u32,
         point: Option<&wire::ReplayPoint>,
         otherwise: At,
-    ) -> Result<u64, wire::Error> {
+    ) -> Result<u64, Error> {
         let placement = &topic.partitions[partition as usize];
         let find = |at| wire::FindOffsetRequest {
             group: placement.group,
@@ -168,7 +168,7 @@ impl Broker {
     ///
     /// # Errors
     /// TARGET_NOT_FOUND; AUTHORIZATION_DENIED.
-    pub(crate) async fn describe_replay(&self, session: &Session, name: &str) -> Result<wire::Replay, wire::Error> {
+    pub(crate) async fn describe_replay(&self, session: &Session, name: &str) -> Result<wire::Replay, Error> {
         let published = self.metadata.published();
         let state = published.state.replay(&session.tenant, name)?.clone();
         let spec = replay_spec(&state);
@@ -213,7 +213,7 @@ impl Broker {
         &self,
         session: &Session,
         request: wire::ChangeReplayRequest,
-    ) -> Result<wire::Replay, wire::Error> {
+    ) -> Result<wire::Replay, Error> {
         self.metadata.refresh().await;
         let wire::ChangeReplayRequest { name, change } = request;
         let before = self.metadata.published().state.replay(&session.tenant, &name)?.clone();
@@ -239,7 +239,7 @@ impl Broker {
         &self,
         replay: &wire::ReplayState,
         part: wire::ReplayPart,
-    ) -> Result<(), wire::Error> {
+    ) -> Result<(), Error> {
         let spec = replay_spec(replay);
         let command = wire::FinishReplayPartCommand {
             tenant: spec.tenant.clone(),
@@ -259,7 +259,7 @@ impl Broker {
         &self,
         session: &Session,
         request: wire::PromoteOperatorRequest,
-    ) -> Result<wire::Promotion, wire::Error> {
+    ) -> Result<wire::Promotion, Error> {
         self.metadata.refresh().await;
         let wire::PromoteOperatorRequest { promotion, undo } = request;
         let promotion = promotion.ok_or_else(|| invalid("promotion", "it is missing"))?;
@@ -275,7 +275,7 @@ impl Broker {
         if !undo && self.live_operators(&session.tenant, &promotion.operator_type, &promotion.version).is_empty() {
             let (kind, version) = (&promotion.operator_type, &promotion.version);
             let message = format!("no worker of {kind}@{version} is alive: start one first, or nobody takes the jobs");
-            return Err(error(wire::ErrorCode::ValidationError, message));
+            return Err(error(Why::Invalid, message));
         }
         let promotion = wire::Promotion { time_ms: self.health.now_ms(), ..promotion };
         let command = wire::PromoteCommand { tenant: session.tenant.clone(), promotion: Some(promotion.clone()), undo };

@@ -12,12 +12,12 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use prost::Message;
 use tokio::time::{Instant, sleep};
-use wire::{ErrorCode, derive_answer::Answer, frame::Body};
+use wire::{derive_answer::Answer, frame::Body};
 
 use crate::{
     broker::Broker,
     cluster::Health,
-    error::{error, malformed, not_found, not_leader},
+    error::{Error, Why, error, malformed, not_found, not_leader},
     metadata::{BoundPolicies, Meant, Topic},
     partition::{Ahead, Derived, Services},
     peers::{self, Opaque, Request, ask, ask_aside, unanswered},
@@ -50,6 +50,10 @@ impl BrokerServices {
     }
 }
 
+fn running(broker: &Weak<Broker>) -> Result<Arc<Broker>, Error> {
+    broker.upgrade().ok_or_else(|| error(Why::Overloaded, "the node is shutting down"))
+}
+
 impl Services for BrokerServices {
     fn lease_keys(&self) -> Arc<[LeaseKey]> {
         self.broker.upgrade().map(|broker| broker.metadata.published().lease_keys.clone()).unwrap_or_default()
@@ -64,11 +68,8 @@ impl Services for BrokerServices {
         published.state.topic(tenant, topic).map(|topic| topic.partitions.len() as u32)
     }
 
-    fn check_claims(&self, claims: &wire::LeaseClaims) -> Result<(), wire::Error> {
-        match self.broker.upgrade() {
-            Some(broker) => broker.metadata.published().state.check_claims(claims),
-            None => Err(error(ErrorCode::Overloaded, "the node is shutting down")),
-        }
+    fn check_claims(&self, claims: &wire::LeaseClaims) -> Result<(), Error> {
+        running(&self.broker)?.metadata.published().state.check_claims(claims)
     }
 
     fn produce_routed(
@@ -76,21 +77,13 @@ impl Services for BrokerServices {
         tenant: String,
         request: wire::Produce,
         batch: Batch,
-    ) -> BoxFuture<'static, Result<wire::Produced, wire::Error>> {
+    ) -> BoxFuture<'static, Result<wire::Produced, Error>> {
         let broker = self.broker.clone();
-        Box::pin(async move {
-            match broker.upgrade() {
-                Some(broker) => broker.produce_anywhere(tenant, request, batch).await,
-                None => Err(error(ErrorCode::Overloaded, "the node is shutting down")),
-            }
-        })
+        Box::pin(async move { running(&broker)?.produce_anywhere(tenant, request, batch).await })
     }
 
-    fn is_edge_open(&self, edge: u64) -> Result<bool, wire::Error> {
-        match self.broker.upgrade() {
-            Some(broker) => broker.metadata.published().state.is_edge_open(edge),
-            None => Err(error(ErrorCode::Overloaded, "the node is shutting down")),
-        }
+    fn is_edge_open(&self, edge: u64) -> Result<bool, Error> {
+        running(&self.broker)?.metadata.published().state.is_edge_open(edge)
     }
 
     fn derive(
@@ -100,14 +93,9 @@ impl Services for BrokerServices {
         partition: u32,
         before: Before,
         batch: Batch,
-    ) -> BoxFuture<'static, Result<Derived, wire::Error>> {
+    ) -> BoxFuture<'static, Result<Derived, Error>> {
         let broker = self.broker.clone();
-        Box::pin(async move {
-            match broker.upgrade() {
-                Some(broker) => broker.derive(&tenant, &target, partition, before, batch).await,
-                None => Err(error(ErrorCode::Overloaded, "the node is shutting down")),
-            }
-        })
+        Box::pin(async move { running(&broker)?.derive(&tenant, &target, partition, before, batch).await })
     }
 
     fn now_ms(&self) -> u64 {
@@ -131,21 +119,16 @@ impl Services for BrokerServices {
         // No partition: only the topic is asked about.
         let meant = Meant { topic_id, partition: u32::MAX, recoveries: 0 };
         let checked = broker.metadata.published().state.check_meant(tenant, topic, meant);
-        checked.is_err_and(|refused| refused.code() == ErrorCode::TopicRecreated)
+        checked.is_err_and(|refused| refused.why == Why::TopicRecreated)
     }
 
     fn tell_replay(
         &self,
         replay: Arc<wire::ReplayState>,
         part: wire::ReplayPart,
-    ) -> BoxFuture<'static, Result<(), wire::Error>> {
+    ) -> BoxFuture<'static, Result<(), Error>> {
         let broker = self.broker.clone();
-        Box::pin(async move {
-            match broker.upgrade() {
-                Some(broker) => broker.finish_replay_part(&replay, part).await,
-                None => Err(error(ErrorCode::Overloaded, "the node is shutting down")),
-            }
-        })
+        Box::pin(async move { running(&broker)?.finish_replay_part(&replay, part).await })
     }
 
     fn keeps_artifacts(&self, tenant: &str, topic: &str, named_in: &str) -> bool {
@@ -156,18 +139,9 @@ impl Services for BrokerServices {
         named.is_ok_and(|named| named.iter().any(|topic| topic.config.name == named_in))
     }
 
-    fn artifacts_needed_ms(
-        &self,
-        tenant: String,
-        jobs: String,
-    ) -> BoxFuture<'static, Result<Option<u64>, wire::Error>> {
+    fn artifacts_needed_ms(&self, tenant: String, jobs: String) -> BoxFuture<'static, Result<Option<u64>, Error>> {
         let broker = self.broker.clone();
-        Box::pin(async move {
-            match broker.upgrade() {
-                Some(broker) => broker.artifacts_needed_ms(&tenant, &jobs).await,
-                None => Err(error(ErrorCode::Overloaded, "the node is shutting down")),
-            }
-        })
+        Box::pin(async move { running(&broker)?.artifacts_needed_ms(&tenant, &jobs).await })
     }
 
     fn policies(&self, tenant: &str, topic: &str) -> Option<BoundPolicies> {
@@ -257,10 +231,10 @@ impl Broker {
         partition: u32,
         before: Before,
         batch: Batch,
-    ) -> Result<Derived, wire::Error> {
+    ) -> Result<Derived, Error> {
         let topic = self.topic_of(tenant, &target.topic)?;
         if topic.uuid() != target.topic_id {
-            return Err(error(ErrorCode::TopicRecreated, format!("topic {:?} is another one now", target.topic)));
+            return Err(error(Why::TopicRecreated, format!("topic {:?} is another one now", target.topic)));
         }
         let name = || format!("{}/{partition}", target.topic);
         let placement = topic.partitions.get(partition as usize).ok_or_else(|| not_found("partition", &name()))?;
@@ -278,7 +252,7 @@ impl Broker {
             Answer::Lost(next) => Derived::Not(Misplaced::Lost(next)),
             Answer::Differs(next) => Derived::Not(Misplaced::Differs(next)),
             Answer::Closed(_) => Derived::Not(Misplaced::Closed),
-            Answer::Error(refused) => return Err(refused),
+            Answer::Error(refused) => return Err(refused.into()),
         })
     }
 
@@ -295,7 +269,7 @@ impl Broker {
             Ok(Derived::Not(Misplaced::Lost(next))) => Answer::Lost(next),
             Ok(Derived::Not(Misplaced::Differs(next))) => Answer::Differs(next),
             Ok(Derived::Not(Misplaced::Closed)) => Answer::Closed(true),
-            Err(refused) => Answer::Error(refused),
+            Err(refused) => Answer::Error(refused.into()),
         };
         wire::DeriveAnswer { answer: Some(answer) }
     }
@@ -313,7 +287,7 @@ impl Broker {
         };
         let body = match produced.await {
             Ok(produced) => Body::Produced(produced),
-            Err(refused) => Body::Error(refused),
+            Err(refused) => Body::Error(refused.into()),
         };
         encode_frame(&wire::Frame { request_id: 0, body: Some(body) }, 0).map(Opaque)
     }
@@ -324,14 +298,14 @@ impl Broker {
         tenant: String,
         request: wire::Produce,
         batch: Batch,
-    ) -> Result<wire::Produced, wire::Error> {
+    ) -> Result<wire::Produced, Error> {
         let topic = self.topic_of(&tenant, &request.topic)?;
         let deadline = Instant::now() + LEADER_PATIENCE;
         loop {
             let answer = self.produce_once(&tenant, &topic, &request, &batch).await;
             let is_late = Instant::now() >= deadline;
             match answer {
-                Err(refused) if refused.code() == ErrorCode::NotLeader && !is_late => sleep(LEADER_RETRY_DELAY).await,
+                Err(Error { why: Why::NotLeader(_), .. }) if !is_late => sleep(LEADER_RETRY_DELAY).await,
                 answer => return answer,
             }
         }
@@ -343,7 +317,7 @@ impl Broker {
         topic: &Topic,
         request: &wire::Produce,
         batch: &Batch,
-    ) -> Result<wire::Produced, wire::Error> {
+    ) -> Result<wire::Produced, Error> {
         let name = || format!("{}/{}", topic.config.name, request.partition);
         let placement =
             topic.partitions.get(request.partition as usize).ok_or_else(|| not_found("partition", &name()))?;
@@ -357,16 +331,16 @@ impl Broker {
         let answer = ask::<RoutedProduce>(&self.host, leader, &question).await.map_err(unanswered)?;
         match decode_frame::<wire::Frame>(answer.0).map_err(|_| malformed(leader))?.0.body {
             Some(Body::Produced(produced)) => Ok(produced),
-            Some(Body::Error(refused)) => Err(refused),
+            Some(Body::Error(refused)) => Err(refused.into()),
             _ => Err(malformed(leader)),
         }
     }
 }
 
 // 2 tenant size | tenant | frame with the request | batch
-fn encode_produce(tenant: &str, request: &wire::Produce, batch: &Batch) -> Result<Bytes, wire::Error> {
+fn encode_produce(tenant: &str, request: &wire::Produce, batch: &Batch) -> Result<Bytes, Error> {
     let frame = wire::Frame { request_id: 0, body: Some(Body::Produce(request.clone())) };
-    let too_large = |cause: DecodeError| error(ErrorCode::ValidationError, cause.to_string());
+    let too_large = |cause: DecodeError| error(Why::Invalid, cause);
     let head = encode_frame(&frame, batch.header.batch_size()).map_err(too_large)?;
     let mut out = BytesMut::with_capacity(2 + tenant.len() + head.len() + batch.header.batch_size());
     out.put_u16_le(tenant.len() as u16);

@@ -33,12 +33,12 @@ use tokio::{
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 use tokio_rustls::TlsAcceptor;
-use wire::{ErrorCode, frame::Body};
+use wire::frame::Body;
 
 use crate::{
     broker::{Broker, authorize},
     certificates::Certificates,
-    error::{error, invalid},
+    error::invalid,
 };
 use attached::{Attached, Connection, Frames};
 use budget::Budget;
@@ -138,7 +138,7 @@ async fn run(
     let is_shield = session.is_shield();
     let Some(_place) = places.settle(place, is_shield) else {
         broker.metrics.refused_connections.inc();
-        let refused = overloaded("this node has as many connections as it takes");
+        let refused = overloaded("this node has as many connections as it takes").into();
         timeout(HANDSHAKE_PATIENCE, writer::write_error(&mut write_half, 0, refused)).await.ok();
         return "over the limit";
     };
@@ -190,7 +190,11 @@ async fn send(answers: &mpsc::Sender<Outgoing>, client: u64, request_id: u64, bo
 async fn handshake(broker: &Broker, reader: &mut FrameReader) -> Result<(Session, wire::Hello, u32), wire::Error> {
     let received = reader.next(HELLO_SIZE_MAX, HANDSHAKE_PATIENCE).await.map_err(ReadError::into_wire)?;
     let Some(Body::Hello(hello)) = received.frame.body else {
-        return Err(error(ErrorCode::AuthenticationFailed, "the first frame must be Hello"));
+        return Err(wire::Error {
+            message: "the first frame must be Hello".to_owned(),
+            exact: 0,
+            ..TokenError::Missing.into()
+        });
     };
     let version = CLIENT_VERSIONS.greet(&hello)?;
     let session = broker.admit(&hello.token).await?;
@@ -271,7 +275,7 @@ async fn receive(
         asked = false;
         let request_id = received.frame.request_id;
         if received.frame.body.is_none() {
-            let refused = invalid("body", "the request is empty or newer than this server");
+            let refused = invalid("body", "the request is empty or newer than this server").into();
             if !requests.send(request_id, Body::Error(refused)).await {
                 return (None, "the client is gone");
             }

@@ -5,11 +5,11 @@ use std::{sync::Arc, time::Duration};
 use arqon_proto::{GroupId, NodeId, Offset, TopicClass, wire};
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use tokio::time::timeout;
-use wire::{ErrorCode, metadata_command::Command, trim_answer, trim_request, trim_topic_request};
+use wire::{metadata_command::Command, trim_answer, trim_request, trim_topic_request};
 
 use crate::{
     broker::Broker,
-    error::{error, invalid, not_found},
+    error::{Error, Why, error, invalid, not_found},
     metadata::Topic,
     partition::{Partition, TrimBefore},
     peers::{LeaderRequest, Request, ask_all},
@@ -41,10 +41,7 @@ impl LeaderRequest for Trim {
         GroupId(question.group)
     }
 
-    fn carry_out<'a>(
-        partition: &'a Partition,
-        question: &'a Self::Question,
-    ) -> BoxFuture<'a, Result<u64, wire::Error>> {
+    fn carry_out<'a>(partition: &'a Partition, question: &'a Self::Question) -> BoxFuture<'a, Result<u64, Error>> {
         async move {
             let before = match question.before {
                 Some(trim_request::Before::Offset(offset)) => TrimBefore::Offset(Offset(offset)),
@@ -97,7 +94,7 @@ impl Broker {
     ///
     /// # Errors
     /// TARGET_NOT_FOUND when the topic is gone; OVERLOADED when not all leaders answer: nobody can say then.
-    pub(crate) async fn artifacts_needed_ms(&self, tenant: &str, jobs: &str) -> Result<Option<u64>, wire::Error> {
+    pub(crate) async fn artifacts_needed_ms(&self, tenant: &str, jobs: &str) -> Result<Option<u64>, Error> {
         self.require_started()?;
         let topics = self.metadata.published().state.topics_with_artifacts(tenant, jobs)?;
         let mut first_ms = None;
@@ -105,7 +102,7 @@ impl Broker {
             let statuses = self.leader_statuses(&topic).await;
             if statuses.len() < topic.partitions.len() {
                 let message = format!("not every partition of {:?} has a leader that answers", topic.config.name);
-                return Err(error(ErrorCode::Overloaded, message));
+                return Err(error(Why::Overloaded, message));
             }
             let named = statuses.iter().map(|status| status.artifacts_ms).filter(|time_ms| *time_ms > 0);
             first_ms = named.chain(first_ms).min();
@@ -128,7 +125,7 @@ impl Broker {
         &self,
         tenant: String,
         change: wire::AlterTopicRequest,
-    ) -> Result<Arc<Topic>, wire::Error> {
+    ) -> Result<Arc<Topic>, Error> {
         let name = change.topic;
         // Another one of the name may have been made elsewhere just now.
         self.metadata.refresh().await;
@@ -164,14 +161,14 @@ impl Broker {
         self.own_topic(&tenant, &name)
     }
 
-    pub(crate) fn own_topic(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, wire::Error> {
+    pub(crate) fn own_topic(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
         self.require_started()?;
         self.metadata.published().state.topic(tenant, name).cloned().ok_or_else(|| not_found("topic", name))
     }
 
     /// Whether neither the jobs topic nor one that was made with it holds a record. Somebody may
     /// write one right after: it then stands as if the partitions had been added after it.
-    async fn is_empty(&self, tenant: &str, jobs: &Topic) -> Result<bool, wire::Error> {
+    async fn is_empty(&self, tenant: &str, jobs: &Topic) -> Result<bool, Error> {
         let dead = format!("{}.dead", jobs.config.name);
         for name in [&jobs.config.name, &jobs.config.results_topic, &dead] {
             let Ok(topic) = self.own_topic(tenant, name) else { continue };
@@ -181,7 +178,7 @@ impl Broker {
             }
             if statuses.len() < topic.partitions.len() {
                 let message = format!("not every partition of {name:?} has a leader that says whether it is empty");
-                return Err(error(ErrorCode::Overloaded, message));
+                return Err(error(Why::Overloaded, message));
             }
         }
         Ok(true)
@@ -196,7 +193,7 @@ impl Broker {
         &self,
         tenant: &str,
         request: &wire::TrimTopicRequest,
-    ) -> Result<Vec<wire::TrimmedPartition>, wire::Error> {
+    ) -> Result<Vec<wire::TrimmedPartition>, Error> {
         let topic = self.own_topic(tenant, &request.topic)?;
         let before = match request.before {
             Some(trim_topic_request::Before::BeforeOffset(offset)) => trim_request::Before::Offset(offset),
@@ -220,7 +217,7 @@ impl Broker {
         partitions: &[u32],
         before: trim_request::Before,
         only_check: bool,
-    ) -> Result<Vec<wire::TrimmedPartition>, wire::Error> {
+    ) -> Result<Vec<wire::TrimmedPartition>, Error> {
         let trims = partitions.iter().copied().map(|partition| async move {
             let place = || format!("{}/{partition}", topic.config.name);
             let placement = topic.partitions.get(partition as usize).ok_or_else(|| not_found("partition", &place()))?;

@@ -14,7 +14,7 @@ use arqon_proto::{
 use serde_json::json;
 use tokio::{sync::Notify, time::sleep};
 
-use crate::broker::Broker;
+use crate::{broker::Broker, error::Error};
 
 const SCHEMA: &str = "arqonbus.verdict.v1";
 /// What happens within this time is written at once.
@@ -59,19 +59,19 @@ impl Broker {
         }
     }
 
-    async fn write_verdicts(&self, tenant: &str, verdicts: VerdictSums) -> Result<(), wire::Error> {
+    async fn write_verdicts(&self, tenant: &str, verdicts: VerdictSums) -> Result<(), Error> {
         let mut builder = BatchBuilder::new();
         for verdict in verdicts.into_verdicts() {
             let record = record_of(&verdict);
             if !builder.fits(&record) {
                 self.write_to(tenant, std::mem::take(&mut builder)).await?;
             }
-            builder.push(&record).map_err(|cause| crate::error::invalid("verdict", cause.to_string()))?;
+            builder.push(&record).map_err(|cause| crate::error::invalid("verdict", cause))?;
         }
         if builder.record_count() > 0 { self.write_to(tenant, builder).await } else { Ok(()) }
     }
 
-    async fn write_to(&self, tenant: &str, builder: BatchBuilder) -> Result<(), wire::Error> {
+    async fn write_to(&self, tenant: &str, builder: BatchBuilder) -> Result<(), Error> {
         let request = wire::Produce { topic: VERDICTS_TOPIC.to_owned(), ..Default::default() };
         self.produce_anywhere(tenant.to_owned(), request, builder.build(Compression::Lz4, None)).await.map(drop)
     }

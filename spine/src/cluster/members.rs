@@ -23,12 +23,12 @@ use arqon_raft::{Group, MembersStep, WantedMembers};
 use futures_util::{StreamExt, stream};
 use prost::Message;
 use tokio::time::{sleep, timeout};
-use wire::{ErrorCode, metadata_command::Command};
+use wire::metadata_command::Command;
 
 use super::Report;
 use crate::{
     broker::Broker,
-    error::{error, invalid, not_found, not_leader},
+    error::{Error, Why, error, invalid, not_found},
     metadata::{MetadataState, Topic, metadata_replica, wanted_replicas},
     peers::{Numbers, Request, ask},
 };
@@ -258,7 +258,7 @@ impl Broker {
     ///
     /// # Errors
     /// TARGET_NOT_FOUND, VALIDATION_ERROR naming `to`, or NOT_LEADER when it did not take over in time.
-    pub(crate) async fn move_leader(&self, topic: &Topic, partition: u32, to: NodeId) -> Result<(), wire::Error> {
+    pub(crate) async fn move_leader(&self, topic: &Topic, partition: u32, to: NodeId) -> Result<(), Error> {
         let name = format!("{}/{partition}", topic.config.name);
         let placement = topic.partitions.get(partition as usize).ok_or_else(|| not_found("partition", &name))?;
         if !self.host.peer_reachable(to) {
@@ -281,7 +281,7 @@ impl Broker {
             }
         };
         let late = || format!("node {to} has not taken {name} over yet; it will when it has caught up");
-        timeout(TRANSFER_PATIENCE, moved).await.map_err(|_| wire::Error { message: late(), ..not_leader(None) })
+        timeout(TRANSFER_PATIENCE, moved).await.map_err(|_| error(Why::NotLeader(None), late()))
     }
 
     pub(crate) async fn hand_to(&self, Numbers([group, to]): Numbers<2>) -> Result<(), String> {
@@ -327,7 +327,7 @@ impl Broker {
     ///
     /// # Errors
     /// TARGET_NOT_FOUND naming it.
-    pub(crate) fn group_of(&self, tenant: &str, topic: &str, partition: u32) -> Result<(Arc<Topic>, u64), wire::Error> {
+    pub(crate) fn group_of(&self, tenant: &str, topic: &str, partition: u32) -> Result<(Arc<Topic>, u64), Error> {
         self.require_started()?;
         let published = self.metadata.published();
         let topic = published.state.topic(tenant, topic).cloned().ok_or_else(|| not_found("topic", topic))?;
@@ -342,12 +342,12 @@ impl Broker {
     ///
     /// # Errors
     /// What the metadata refuses.
-    pub(crate) async fn change_cluster(&self, command: Command) -> Result<(), wire::Error> {
+    pub(crate) async fn change_cluster(&self, command: Command) -> Result<(), Error> {
         if let Command::RemoveNode(wire::RemoveNodeCommand { node }) = &command
             && *node == self.node.0
         {
             let message = format!("node {node} cannot remove itself: ask another node with --server");
-            return Err(wire::Error { field: "node".into(), ..error(ErrorCode::ValidationError, message) });
+            return Err(error(Why::Invalid, message).about("node"));
         }
         let removed = match &command {
             Command::RemoveNode(wire::RemoveNodeCommand { node }) => Some(NodeId(*node)),
@@ -363,7 +363,7 @@ impl Broker {
                 "node {node} is no longer in the list of nodes, but its vote still counts for the metadata, as long as no majority \
                  agrees to go on without it: keep it running, and see to the nodes that are away"
             );
-            return Err(wire::Error { field: "node".into(), ..error(ErrorCode::UnknownOutcome, message) });
+            return Err(error(Why::UnknownOutcome, message).about("node"));
         }
         Ok(())
     }

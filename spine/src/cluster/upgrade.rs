@@ -5,10 +5,14 @@ use std::time::Duration;
 use arqon_proto::{FORMAT_NEWEST, NodeId, wire};
 use arqon_raft::Host;
 use futures_util::future::join_all;
-use wire::{ErrorCode, metadata_command::Command};
+use wire::metadata_command::Command;
 
 use super::GetReport;
-use crate::{broker::Broker, error::error, peers::ask_within};
+use crate::{
+    broker::Broker,
+    error::{Error, Why, error},
+    peers::ask_within,
+};
 
 const REPORT_PATIENCE: Duration = Duration::from_secs(2);
 
@@ -24,7 +28,7 @@ impl Broker {
     /// # Errors
     /// UPGRADE_UNFINISHED, naming the nodes that run an older program or do not answer; whatever keeps a change of the
     /// metadata from being made.
-    pub(crate) async fn finish_upgrade(&self) -> Result<(), wire::Error> {
+    pub(crate) async fn finish_upgrade(&self) -> Result<(), Error> {
         if self.metadata.published().state.format() >= FORMAT_NEWEST {
             return Ok(());
         }
@@ -37,7 +41,7 @@ impl Broker {
         let held_up: Vec<_> = held_up.collect();
         if !held_up.is_empty() {
             let message = format!("the upgrade cannot be finished yet: {}", held_up.join(", "));
-            return Err(error(ErrorCode::UpgradeUnfinished, message));
+            return Err(error(Why::UpgradeUnfinished, message));
         }
         let raised =
             self.change_cluster(Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_NEWEST })).await;

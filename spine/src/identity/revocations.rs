@@ -1,21 +1,24 @@
 //! Tokens that their tenants take back.
 
 use arqon_proto::{Session, limits::REVOCATION_SECONDS_MAX, wire};
-use wire::{ErrorCode, metadata_command::Command};
+use wire::metadata_command::Command;
 
-use crate::{broker::Broker, error::error};
+use crate::{
+    broker::Broker,
+    error::{Error, Why, error},
+};
 
 /// Whose tokens are meant. Administrators look after those of their tenant, and whoever administers the cluster after all.
 ///
 /// # Errors
 /// AUTHORIZATION_DENIED.
-fn tenant_of(session: &Session, tenant: String) -> Result<String, wire::Error> {
+fn tenant_of(session: &Session, tenant: String) -> Result<String, Error> {
     let tenant = if tenant.is_empty() { session.tenant.clone() } else { tenant };
     if session.administers_cluster() || session.admin && tenant == session.tenant {
         return Ok(tenant);
     }
     let message = "revoking tokens takes the role admin in their tenant, or the permission admin:cluster";
-    Err(error(ErrorCode::AuthorizationDenied, message))
+    Err(error(Why::Denied, message))
 }
 
 impl Broker {
@@ -25,7 +28,7 @@ impl Broker {
         &self,
         session: &Session,
         request: wire::RevokeTokensRequest,
-    ) -> Result<wire::Revocation, wire::Error> {
+    ) -> Result<wire::Revocation, Error> {
         let (now_ms, now) = (self.health.now_ms(), self.health.now_seconds());
         let longest = now + REVOCATION_SECONDS_MAX;
         let revocation = wire::Revocation {
@@ -55,7 +58,7 @@ impl Broker {
         &self,
         session: &Session,
         request: wire::RestoreTokensRequest,
-    ) -> Result<(), wire::Error> {
+    ) -> Result<(), Error> {
         let wire::RestoreTokensRequest { tenant, id, subject } = request;
         let tenant = tenant_of(session, tenant)?;
         let command = wire::RestoreTokensCommand { tenant, id, subject, time_ms: self.health.now_ms() };
@@ -70,7 +73,7 @@ impl Broker {
         &self,
         session: &Session,
         tenant: String,
-    ) -> Result<Vec<wire::Revocation>, wire::Error> {
+    ) -> Result<Vec<wire::Revocation>, Error> {
         let tenant = tenant_of(session, tenant)?;
         self.require_started()?;
         self.metadata.refresh().await;

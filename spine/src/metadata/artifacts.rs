@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arqon_proto::{FORMAT_ARTIFACTS, TopicClass, limits, wire};
 
 use super::{MetadataState, Topic, dead_topic, replays::replay_results};
-use crate::error::{invalid, not_found};
+use crate::error::{Error, invalid, not_found};
 
 impl MetadataState {
     /// The topic that keeps the artifacts of a jobs topic.
@@ -18,7 +18,7 @@ impl MetadataState {
     ///
     /// # Errors
     /// TARGET_NOT_FOUND: the jobs topic is gone, and nobody can say.
-    pub(crate) fn topics_with_artifacts(&self, tenant: &str, jobs: &str) -> Result<Vec<Arc<Topic>>, wire::Error> {
+    pub(crate) fn topics_with_artifacts(&self, tenant: &str, jobs: &str) -> Result<Vec<Arc<Topic>>, Error> {
         let topic = self.topic(tenant, jobs).ok_or_else(|| not_found("topic", jobs))?;
         let others = [topic.config.results_topic.clone(), dead_topic(jobs), replay_results(jobs)];
         let others = others.iter().filter_map(|name| self.topic(tenant, name));
@@ -26,7 +26,7 @@ impl MetadataState {
     }
 
     /// Fills in what a topic of artifacts has from its jobs topic.
-    pub(super) fn complete_artifacts(&self, config: &mut wire::TopicConfig) -> Result<(), wire::Error> {
+    pub(super) fn complete_artifacts(&self, config: &mut wire::TopicConfig) -> Result<(), Error> {
         self.require_format(FORMAT_ARTIFACTS)?;
         let (tenant, jobs) = (&config.tenant, &config.artifacts_of);
         let refuse = |problem: String| Err(invalid("artifacts_of", problem));
@@ -58,15 +58,16 @@ impl MetadataState {
 
 #[cfg(test)]
 mod tests {
-    use arqon_proto::wire::{CreateTopicCommand, ErrorCode, metadata_command::Command};
+    use arqon_proto::wire::{CreateTopicCommand, metadata_command::Command};
 
     use super::*;
+    use crate::error::Why;
 
-    fn run(state: &mut MetadataState, command: Command) -> Result<Option<Arc<Topic>>, wire::Error> {
+    fn run(state: &mut MetadataState, command: Command) -> Result<Option<Arc<Topic>>, Error> {
         state.apply(wire::MetadataCommand { command: Some(command) })
     }
 
-    fn create(state: &mut MetadataState, name: &str, artifacts_of: &str) -> Result<Option<Arc<Topic>>, wire::Error> {
+    fn create(state: &mut MetadataState, name: &str, artifacts_of: &str) -> Result<Option<Arc<Topic>>, Error> {
         let retention_ms = if artifacts_of.is_empty() { 1_000 } else { 0 };
         let partitions = if artifacts_of.is_empty() { 3 } else { 0 };
         let (tenant, name, artifacts_of) = ("acme".to_owned(), name.to_owned(), artifacts_of.to_owned());
@@ -81,7 +82,7 @@ mod tests {
         run(&mut state, Command::FormCluster(wire::FormClusterCommand { nodes })).unwrap();
         create(&mut state, "a.jobs", "").unwrap();
         let early = create(&mut state, "a.artifacts", "a.jobs").unwrap_err();
-        assert_eq!(early.code(), ErrorCode::UpgradeUnfinished);
+        assert_eq!(early.why, Why::UpgradeUnfinished);
         run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_ARTIFACTS })).unwrap();
         // One that somebody has made under the name is his own.
         create(&mut state, "a.artifacts", "").unwrap();
@@ -95,7 +96,7 @@ mod tests {
         let before = state.clone();
         for (name, of) in [("b", "a.jobs"), ("b", "a.results"), ("b", "nothing"), ("b.results", "a.jobs")] {
             let refused = create(&mut state, name, of).expect_err(of);
-            assert!(matches!(refused.code(), ErrorCode::ValidationError | ErrorCode::TargetNotFound), "{refused:?}");
+            assert!(matches!(refused.why, Why::Invalid | Why::NotFound), "{refused:?}");
         }
         assert_eq!(state, before);
         assert_eq!(MetadataState::decode(&state.encode()).unwrap(), state);

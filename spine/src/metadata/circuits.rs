@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_proto::{
     FORMAT_CIRCUITS, TopicClass, check_schema, check_tenant, check_topic,
-    wire::{self, CircuitEdge, CircuitRevision, CircuitState, EdgeSpec, ErrorCode},
+    wire::{self, CircuitEdge, CircuitRevision, CircuitState, EdgeSpec},
 };
 
 use super::{MetadataState, Topic};
-use crate::error::{error, invalid, not_found};
+use crate::error::{Error, Why, error, invalid, not_found};
 
 /// Edges of one circuit, and of all circuits of the cluster.
 const EDGE_COUNT_MAX: usize = 100;
@@ -91,7 +91,7 @@ pub(crate) fn derives(edge: &EdgeSpec) -> bool {
     edge.operator.is_empty()
 }
 
-fn about(edge: &EdgeSpec, field: &str, problem: impl std::fmt::Display) -> wire::Error {
+fn about(edge: &EdgeSpec, field: &str, problem: impl std::fmt::Display) -> Error {
     invalid(&format!("edges.{}.{field}", edge.name), format!("edge {:?}: {problem}", edge.name))
 }
 
@@ -108,7 +108,7 @@ impl MetadataState {
 
     /// # Errors
     /// TARGET_NOT_FOUND.
-    pub(crate) fn circuit(&self, tenant: &str, name: &str) -> Result<&CircuitState, wire::Error> {
+    pub(crate) fn circuit(&self, tenant: &str, name: &str) -> Result<&CircuitState, Error> {
         let known = self.circuits.by_tenant.get(tenant).and_then(|circuits| circuits.get(name));
         known.ok_or_else(|| not_found("circuit", name))
     }
@@ -122,10 +122,10 @@ impl MetadataState {
     ///
     /// # Errors
     /// OVERLOADED: this node has not heard of it yet.
-    pub(crate) fn is_edge_open(&self, edge: u64) -> Result<bool, wire::Error> {
+    pub(crate) fn is_edge_open(&self, edge: u64) -> Result<bool, Error> {
         if edge >= self.circuits.next_edge {
             let message = "this node has not heard of that circuit yet";
-            return Err(wire::Error { retry_after_ms: RETRY_AFTER_MS, ..error(ErrorCode::Overloaded, message) });
+            return Err(error(Why::Overloaded, message).retry_after(RETRY_AFTER_MS));
         }
         Ok(self.circuits.open_edges.contains(&edge))
     }
@@ -146,20 +146,20 @@ impl MetadataState {
         &self,
         earlier: impl IntoIterator<Item = wire::ApplyCircuitCommand>,
         command: &wire::ApplyCircuitCommand,
-    ) -> Result<(), wire::Error> {
+    ) -> Result<(), Error> {
         let mut state = self.clone();
         for before in earlier {
             // A field of it would be looked for in the wrong circuit.
-            state.apply_circuit(before).map_err(|refused| wire::Error { field: String::new(), ..refused })?;
+            state.apply_circuit(before).map_err(|refused| refused.about(""))?;
         }
         state.apply_circuit(command.clone())
     }
 
-    pub(super) fn apply_circuit(&mut self, command: wire::ApplyCircuitCommand) -> Result<(), wire::Error> {
+    pub(super) fn apply_circuit(&mut self, command: wire::ApplyCircuitCommand) -> Result<(), Error> {
         self.require_format(FORMAT_CIRCUITS)?;
         let wire::ApplyCircuitCommand { tenant, name, edges, expected_revision, time_ms, rollback_to, request_id } =
             command;
-        let named = |problem: arqon_proto::NameError| invalid("name", problem.to_string());
+        let named = |problem: arqon_proto::NameError| invalid("name", problem);
         check_tenant("name", &name).map_err(named)?;
         check_topic(&failed_topic(&name)).map_err(named)?;
         let known = self.circuit(&tenant, &name).ok().cloned();
@@ -175,7 +175,7 @@ impl MetadataState {
                 0 => format!("circuit {name:?} is gone, or was never there"),
                 _ => format!("circuit {name:?} has revision {known_revision} by now"),
             };
-            return Err(wire::Error { field: "expected_revision".into(), ..error(ErrorCode::AlreadyExists, message) });
+            return Err(error(Why::AlreadyExists, message).about("expected_revision"));
         }
         self.check_edges(&tenant, &name, &edges)?;
         let failed = failed_topic(&name);
@@ -229,7 +229,7 @@ impl MetadataState {
         CircuitEdge { edge_id, name, from_topic, to_topic, revision, first_partition_count, ..Default::default() }
     }
 
-    fn check_edges(&self, tenant: &str, circuit: &str, edges: &[EdgeSpec]) -> Result<(), wire::Error> {
+    fn check_edges(&self, tenant: &str, circuit: &str, edges: &[EdgeSpec]) -> Result<(), Error> {
         if edges.is_empty() {
             return Err(invalid("edges", "a circuit has at least one edge"));
         }
@@ -250,7 +250,7 @@ impl MetadataState {
         self.check_cycles(tenant, circuit, edges)
     }
 
-    fn check_edge(&self, tenant: &str, edge: &EdgeSpec) -> Result<(), wire::Error> {
+    fn check_edge(&self, tenant: &str, edge: &EdgeSpec) -> Result<(), Error> {
         let topic = |field: &str, name: &str| {
             let missing = || match name {
                 "" => format!("{field:?} names no topic"),
@@ -292,7 +292,7 @@ impl MetadataState {
     }
 
     /// Over all circuits of the tenant; jobs lead to their results and dead letters.
-    fn check_cycles(&self, tenant: &str, circuit: &str, edges: &[EdgeSpec]) -> Result<(), wire::Error> {
+    fn check_cycles(&self, tenant: &str, circuit: &str, edges: &[EdgeSpec]) -> Result<(), Error> {
         let mut ways = BTreeMap::<String, BTreeSet<String>>::new();
         let mut add = |from: &str, to: &str| ways.entry(from.to_owned()).or_default().extend([to.to_owned()]);
         for topic in self.topics_of(tenant).filter(|topic| topic.config.class == TopicClass::Jobs.name()) {
@@ -318,7 +318,7 @@ impl MetadataState {
         Ok(())
     }
 
-    pub(super) fn delete_circuit(&mut self, command: &wire::DeleteCircuitCommand) -> Result<(), wire::Error> {
+    pub(super) fn delete_circuit(&mut self, command: &wire::DeleteCircuitCommand) -> Result<(), Error> {
         let wire::DeleteCircuitCommand { tenant, name, circuit_id } = command;
         self.meant_circuit(tenant, name, *circuit_id)?;
         let Some(of_tenant) = self.circuits.by_tenant.get_mut(tenant) else { return Ok(()) };
@@ -332,12 +332,12 @@ impl MetadataState {
         Ok(())
     }
 
-    pub(super) fn pause_circuit(&mut self, command: &wire::PauseCircuitCommand) -> Result<(), wire::Error> {
+    pub(super) fn pause_circuit(&mut self, command: &wire::PauseCircuitCommand) -> Result<(), Error> {
         let wire::PauseCircuitCommand { tenant, name, circuit_id, edge, paused } = command;
         self.change_edges((tenant, name, *circuit_id), edge, |edge| edge.paused = *paused)
     }
 
-    pub(super) fn resume_circuit(&mut self, command: &wire::ResumeCircuitCommand) -> Result<(), wire::Error> {
+    pub(super) fn resume_circuit(&mut self, command: &wire::ResumeCircuitCommand) -> Result<(), Error> {
         let wire::ResumeCircuitCommand { tenant, name, circuit_id, edge, from } = command;
         self.change_edges((tenant, name, *circuit_id), edge, |edge| {
             edge.paused = false;
@@ -351,29 +351,25 @@ impl MetadataState {
         (tenant, name, id): (&str, &str, u64),
         edge: &str,
         change: impl Fn(&mut CircuitEdge),
-    ) -> Result<(), wire::Error> {
+    ) -> Result<(), Error> {
         let mut circuit = self.meant_circuit(tenant, name, id)?.clone();
         let mut edges = circuit.edges.iter_mut().filter(|known| edge.is_empty() || known.name == edge).peekable();
         if edges.peek().is_none() {
             let is_declared = current(&circuit).edges.iter().any(|spec| spec.name == edge);
             let workers =
                 || invalid("edge", format!("edge {edge:?} is the work of operators, which are not held from here"));
-            return Err(if is_declared {
-                workers()
-            } else {
-                wire::Error { field: "edge".to_owned(), ..not_found("edge", edge) }
-            });
+            return Err(if is_declared { workers() } else { not_found("edge", edge).about("edge") });
         }
         edges.for_each(change);
         self.circuits.put(circuit);
         Ok(())
     }
 
-    fn meant_circuit(&self, tenant: &str, name: &str, id: u64) -> Result<&CircuitState, wire::Error> {
+    fn meant_circuit(&self, tenant: &str, name: &str, id: u64) -> Result<&CircuitState, Error> {
         let circuit = self.circuit(tenant, name)?;
         if circuit.circuit_id != id {
             let message = format!("circuit {name:?} was deleted and made again meanwhile");
-            return Err(wire::Error { field: name.to_owned(), ..error(ErrorCode::TargetNotFound, message) });
+            return Err(error(Why::NotFound, message).about(name));
         }
         Ok(circuit)
     }
@@ -406,7 +402,7 @@ mod tests {
 
     use super::*;
 
-    fn run(state: &mut MetadataState, command: Command) -> Result<(), wire::Error> {
+    fn run(state: &mut MetadataState, command: Command) -> Result<(), Error> {
         state.apply(wire::MetadataCommand { command: Some(command) }).map(drop)
     }
 
@@ -432,7 +428,7 @@ mod tests {
         EdgeSpec { name: name.into(), from: from.into(), to: to.into(), ..Default::default() }
     }
 
-    fn apply(state: &mut MetadataState, name: &str, edges: Vec<EdgeSpec>) -> Result<(), wire::Error> {
+    fn apply(state: &mut MetadataState, name: &str, edges: Vec<EdgeSpec>) -> Result<(), Error> {
         let command =
             wire::ApplyCircuitCommand { tenant: "acme".into(), name: name.into(), edges, ..Default::default() };
         run(state, Command::ApplyCircuit(command))

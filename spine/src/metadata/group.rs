@@ -15,13 +15,13 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
-use wire::{ErrorCode, metadata_command::Command};
+use wire::metadata_command::Command;
 
 use super::MetadataState;
 use crate::{
     clock,
     cluster::format_max,
-    error::error,
+    error::{Error, Why, error},
     peers::{Numbers, Opaque, Request, ask, unanswered},
 };
 
@@ -110,7 +110,7 @@ impl StateMachine for Machine {
         let outcome = match wire::MetadataCommand::decode(batch.records.clone()) {
             Ok(command) => self.state.apply(known(command)?),
             // Every replica sees the same bytes and refuses them alike.
-            Err(_) => Err(error(ErrorCode::ValidationError, "the command is not valid protobuf")),
+            Err(_) => Err(error(Why::Invalid, "the command is not valid protobuf")),
         };
         if outcome.is_ok() {
             self.publish();
@@ -190,24 +190,26 @@ fn known(command: wire::MetadataCommand) -> Result<wire::MetadataCommand, Decode
     }
 }
 
-fn encode_outcome(outcome: Result<(), wire::Error>) -> Bytes {
+fn encode_outcome(outcome: Result<(), Error>) -> Bytes {
     let mut out = BytesMut::new();
     match outcome {
         Ok(()) => out.put_u8(OUTCOME_OK),
         Err(refused) => {
             out.put_u8(OUTCOME_REFUSED);
-            out.extend_from_slice(&refused.encode_to_vec());
+            out.extend_from_slice(&wire::Error::from(refused).encode_to_vec());
         }
     }
     out.freeze()
 }
 
-fn decode_outcome(outcome: &[u8]) -> Result<(), wire::Error> {
+fn decode_outcome(outcome: &[u8]) -> Result<(), Error> {
+    let malformed = || error(Why::Internal, "the metadata leader's answer is malformed");
     match outcome.split_first() {
         Some((&OUTCOME_OK, _)) => Ok(()),
-        Some((&OUTCOME_REFUSED, refused)) => Err(wire::Error::decode(refused)
-            .unwrap_or_else(|_| error(ErrorCode::InternalError, "the metadata leader's answer is malformed"))),
-        _ => Err(error(ErrorCode::InternalError, "the metadata leader's answer is malformed")),
+        Some((&OUTCOME_REFUSED, refused)) => {
+            Err(wire::Error::decode(refused).map_or_else(|_| malformed(), Error::from))
+        }
+        _ => Err(malformed()),
     }
 }
 
@@ -321,7 +323,7 @@ impl MetadataGroup {
     /// # Errors
     /// What the state machine refuses; OVERLOADED when no leader was found in time, and
     /// UNKNOWN_OUTCOME when one was but did not answer.
-    pub(crate) async fn submit(&self, command: Command) -> Result<(), wire::Error> {
+    pub(crate) async fn submit(&self, command: Command) -> Result<(), Error> {
         let done_before = refused_when_done(&command);
         let bytes = Bytes::from(wire::MetadataCommand { command: Some(command) }.encode_to_vec());
         let deadline = Instant::now() + SUBMIT_PATIENCE;
@@ -329,20 +331,17 @@ impl MetadataGroup {
         loop {
             let answer = self.attempt(bytes.clone()).await;
             match answer {
-                Err(refused) if refused.code() == ErrorCode::NotLeader => {}
-                Err(refused) if refused.code() == ErrorCode::UnknownOutcome => may_be_done = true,
+                Err(Error { why: Why::NotLeader(_), .. }) => {}
+                Err(refused) if refused.why == Why::UnknownOutcome => may_be_done = true,
                 // Carried out before its answer got lost.
-                Err(refused) if may_be_done && done_before == Some(refused.code()) => return Ok(()),
+                Err(refused) if may_be_done && done_before.as_ref() == Some(&refused.why) => return Ok(()),
                 answer => return answer,
             }
             if Instant::now() >= deadline {
                 return Err(if may_be_done {
-                    error(
-                        ErrorCode::UnknownOutcome,
-                        "the metadata leader did not answer: the change may or may not be made",
-                    )
+                    error(Why::UnknownOutcome, "the metadata leader did not answer: the change may or may not be made")
                 } else {
-                    error(ErrorCode::Overloaded, "the cluster has no metadata leader now")
+                    error(Why::Overloaded, "the cluster has no metadata leader now")
                 });
             }
             sleep(RETRY_DELAY).await;
@@ -353,11 +352,11 @@ impl MetadataGroup {
     ///
     /// # Errors
     /// As [`Self::submit`]; and NOT_LEADER.
-    pub(crate) async fn submit_once(&self, command: Command) -> Result<(), wire::Error> {
+    pub(crate) async fn submit_once(&self, command: Command) -> Result<(), Error> {
         self.attempt(wire::MetadataCommand { command: Some(command) }.encode_to_vec().into()).await
     }
 
-    async fn attempt(&self, command: Bytes) -> Result<(), wire::Error> {
+    async fn attempt(&self, command: Bytes) -> Result<(), Error> {
         let status = self.group.status();
         let leader = status.leader.filter(|leader| *leader != self.node);
         match leader {
@@ -374,18 +373,18 @@ impl MetadataGroup {
         Opaque(encode_outcome(self.propose(command.0).await))
     }
 
-    async fn propose(&self, command: Bytes) -> Result<(), wire::Error> {
+    async fn propose(&self, command: Bytes) -> Result<(), Error> {
         let status = self.group.status();
         if !status.ready {
-            return Err(error(ErrorCode::NotLeader, "this node does not lead the metadata group"));
+            return Err(error(Why::NotLeader(None), "this node does not lead the metadata group"));
         }
         if command.len() > arqon_proto::limits::RECORD_SIZE_MAX {
-            return Err(error(ErrorCode::ValidationError, "the metadata command is too large"));
+            return Err(error(Why::Invalid, "the metadata command is too large"));
         }
         // A newer node may have forwarded it, and what this leader does not know must not get into the log.
         if !wire::MetadataCommand::decode(command.clone()).is_ok_and(|command| known(command).is_ok()) {
             let message = "the command is newer than the program of the metadata leader's node";
-            return Err(error(ErrorCode::ValidationError, message));
+            return Err(error(Why::Invalid, message));
         }
         let mut batch = Batch::internal(BatchKind::Control, command);
         batch.header.time_ms = clock::now_ms();
@@ -594,11 +593,11 @@ impl MetadataGroup {
 }
 
 /// How a command is refused that was carried out already.
-fn refused_when_done(command: &Command) -> Option<ErrorCode> {
+fn refused_when_done(command: &Command) -> Option<Why> {
     match command {
-        Command::DeleteTopic(_) | Command::RemoveNode(_) | Command::RestoreTokens(_) => Some(ErrorCode::TargetNotFound),
-        Command::MovePartition(_) => Some(ErrorCode::AlreadyExists),
-        Command::RaiseFormat(_) => Some(ErrorCode::ValidationError),
+        Command::DeleteTopic(_) | Command::RemoveNode(_) | Command::RestoreTokens(_) => Some(Why::NotFound),
+        Command::MovePartition(_) => Some(Why::AlreadyExists),
+        Command::RaiseFormat(_) => Some(Why::Invalid),
         _ => None,
     }
 }
@@ -611,11 +610,11 @@ fn new_lease_key(state: &MetadataState) -> Result<Command, &'static str> {
     Ok(Command::AddLeaseKey(wire::AddLeaseKeyCommand { key_id: state.next_lease_key_id(), secret }))
 }
 
-fn propose_error(cause: ProposeError) -> wire::Error {
+fn propose_error(cause: ProposeError) -> Error {
     match cause {
-        ProposeError::NotLeader { .. } => error(ErrorCode::NotLeader, cause.to_string()),
-        ProposeError::UnknownOutcome(_) => error(ErrorCode::UnknownOutcome, cause.to_string()),
-        ProposeError::Overloaded => error(ErrorCode::Overloaded, cause.to_string()),
-        ProposeError::Stopped(_) => error(ErrorCode::InternalError, cause.to_string()),
+        ProposeError::NotLeader { .. } => error(Why::NotLeader(None), cause),
+        ProposeError::UnknownOutcome(_) => error(Why::UnknownOutcome, cause),
+        ProposeError::Overloaded => error(Why::Overloaded, cause),
+        ProposeError::Stopped(_) => error(Why::Internal, cause),
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arqon_proto::{FORMAT_POLICIES, check_tenant, limits, wire};
 
 use super::MetadataState;
-use crate::error::{error, invalid, not_found};
+use crate::error::{Error, Why, error, invalid, not_found};
 
 /// Shared, since every change of the metadata is published as a whole.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -37,7 +37,7 @@ impl MetadataState {
         &self.identity.revocations
     }
 
-    pub(super) fn set_issuer_keys(&mut self, command: wire::SetIssuerKeysCommand) -> Result<(), wire::Error> {
+    pub(super) fn set_issuer_keys(&mut self, command: wire::SetIssuerKeysCommand) -> Result<(), Error> {
         self.require_format(FORMAT_POLICIES)?;
         let told = command.keys.unwrap_or_default();
         if told.issuer.is_empty() || told.keys.is_empty() || told.keys.len() > limits::ISSUER_ANSWER_SIZE_MAX {
@@ -58,10 +58,10 @@ impl MetadataState {
         Ok(())
     }
 
-    pub(super) fn revoke_tokens(&mut self, command: wire::RevokeTokensCommand) -> Result<(), wire::Error> {
+    pub(super) fn revoke_tokens(&mut self, command: wire::RevokeTokensCommand) -> Result<(), Error> {
         self.require_format(FORMAT_POLICIES)?;
         let mut added = command.revocation.unwrap_or_default();
-        check_tenant("tenant", &added.tenant).map_err(|error| invalid(error.field, error.to_string()))?;
+        check_tenant("tenant", &added.tenant)?;
         if added.id.is_empty() == added.subject.is_empty() {
             return Err(invalid("id", "name either the id of a token or a subject"));
         }
@@ -83,14 +83,14 @@ impl MetadataState {
                 added.tenant,
                 all.len()
             );
-            return Err(error(wire::ErrorCode::Overloaded, message));
+            return Err(error(Why::Overloaded, message));
         }
         all.push(added);
         self.identity.revocations = Arc::new(all);
         Ok(())
     }
 
-    pub(super) fn restore_tokens(&mut self, command: &wire::RestoreTokensCommand) -> Result<(), wire::Error> {
+    pub(super) fn restore_tokens(&mut self, command: &wire::RestoreTokensCommand) -> Result<(), Error> {
         let wire::RestoreTokensCommand { tenant, id, subject, time_ms } = command;
         let mut all = Vec::clone(&self.identity.revocations);
         let before = all.len();
@@ -106,13 +106,13 @@ impl MetadataState {
 
 #[cfg(test)]
 mod tests {
-    use wire::{ErrorCode, metadata_command::Command};
+    use wire::metadata_command::Command;
 
     use super::*;
 
     const DAY_MS: u64 = 24 * 3_600_000;
 
-    fn run(state: &mut MetadataState, command: Command) -> Result<(), wire::Error> {
+    fn run(state: &mut MetadataState, command: Command) -> Result<(), Error> {
         state.apply(wire::MetadataCommand { command: Some(command) }).map(drop)
     }
 
@@ -129,12 +129,12 @@ mod tests {
         state
     }
 
-    fn tell(state: &mut MetadataState, issuer: &str, keys: &'static str, heard_ms: u64) -> Result<(), wire::Error> {
+    fn tell(state: &mut MetadataState, issuer: &str, keys: &'static str, heard_ms: u64) -> Result<(), Error> {
         let keys = wire::IssuerKeys { issuer: issuer.into(), keys: keys.into(), heard_ms };
         run(state, Command::SetIssuerKeys(wire::SetIssuerKeysCommand { keys: Some(keys) }))
     }
 
-    fn revoke(state: &mut MetadataState, id: &str, subject: &str, until: u64, now: u64) -> Result<(), wire::Error> {
+    fn revoke(state: &mut MetadataState, id: &str, subject: &str, until: u64, now: u64) -> Result<(), Error> {
         let revocation = wire::Revocation {
             tenant: "acme".into(),
             id: id.into(),
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn the_newest_keys_of_a_provider_count_and_no_empty_set_replaces_them() {
-        assert_eq!(tell(&mut state(), "a", "{}", 1).unwrap_err().code(), ErrorCode::UpgradeUnfinished);
+        assert_eq!(tell(&mut state(), "a", "{}", 1).unwrap_err().why, Why::UpgradeUnfinished);
         let mut state = newest();
         tell(&mut state, "b", "1", DAY_MS).unwrap();
         tell(&mut state, "a", "2", DAY_MS).unwrap();
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn a_revocation_lasts_as_long_as_its_tokens() {
-        assert_eq!(revoke(&mut state(), "1", "", 9, 1).unwrap_err().code(), ErrorCode::UpgradeUnfinished);
+        assert_eq!(revoke(&mut state(), "1", "", 9, 1).unwrap_err().why, Why::UpgradeUnfinished);
         let mut state = newest();
         revoke(&mut state, "1", "", 100, 10).unwrap();
         revoke(&mut state, "", "ada", 200, 10).unwrap();
@@ -186,7 +186,7 @@ mod tests {
             Command::RestoreTokens(wire::RestoreTokensCommand { tenant, id, subject, time_ms: 0 })
         };
         run(&mut state, restore("", "ada")).unwrap();
-        assert_eq!(run(&mut state, restore("", "ada")).unwrap_err().code(), ErrorCode::TargetNotFound);
+        assert_eq!(run(&mut state, restore("", "ada")).unwrap_err().why, Why::NotFound);
         assert_eq!(known(&state), [("2".into(), 100, 300)]);
     }
 
@@ -197,12 +197,12 @@ mod tests {
             revoke(&mut state, &id.to_string(), "", 100, 1).unwrap();
         }
         let full = revoke(&mut state, "more", "", 100, 1).unwrap_err();
-        assert!(full.code() == ErrorCode::Overloaded && full.message.contains("is full"), "{full:?}");
+        assert!(full.why == Why::Overloaded && full.message.contains("is full"), "{full:?}");
         revoke(&mut state, "7", "", 100, 1).unwrap();
         revoke(&mut state, "more", "", 200, 100).unwrap();
         assert_eq!(state.revocations().len(), 1);
         for (id, subject) in [("", ""), ("a", "b"), ("", &*"x".repeat(257))] {
-            assert_eq!(revoke(&mut state, id, subject, 200, 100).unwrap_err().code(), ErrorCode::ValidationError);
+            assert_eq!(revoke(&mut state, id, subject, 200, 100).unwrap_err().why, Why::Invalid);
         }
     }
 }

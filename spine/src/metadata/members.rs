@@ -21,7 +21,7 @@ use std::sync::Arc;
 use arqon_proto::{FORMAT_IDENTITY, OPERATOR_TOPIC, SYSTEM_TENANT, wire};
 
 use super::{MetadataState, Topic};
-use crate::error::{error, invalid, not_found};
+use crate::error::{Error, Why, error, invalid, not_found};
 
 /// Groups and replicas that lost nodes may have known of, at most.
 const UNKNOWN_COUNT_MAX: u64 = 1 << 32;
@@ -79,12 +79,12 @@ impl MetadataState {
         self.next_replica
     }
 
-    fn node(&self, field: &str, node: u64) -> Result<&wire::NodeInfo, wire::Error> {
+    fn node(&self, field: &str, node: u64) -> Result<&wire::NodeInfo, Error> {
         let known = self.nodes.iter().find(|info| info.node == node);
-        known.ok_or_else(|| wire::Error { field: field.to_owned(), ..not_found("node", &node.to_string()) })
+        known.ok_or_else(|| not_found("node", &node.to_string()).about(field))
     }
 
-    fn placement(&mut self, group: u64) -> Result<&mut wire::PartitionPlacement, wire::Error> {
+    fn placement(&mut self, group: u64) -> Result<&mut wire::PartitionPlacement, Error> {
         let topics = self.topics.values_mut().flat_map(|topics| topics.values_mut());
         let topic = topics.into_iter().find(|topic| topic.partitions.iter().any(|at| at.group == group));
         let topic = topic.ok_or_else(|| not_found("partition", &format!("of group {group}")))?;
@@ -97,7 +97,7 @@ impl MetadataState {
         topics.flat_map(|topic| &mut Arc::make_mut(topic).partitions)
     }
 
-    pub(super) fn add_node(&mut self, info: Option<wire::NodeInfo>) -> Result<(), wire::Error> {
+    pub(super) fn add_node(&mut self, info: Option<wire::NodeInfo>) -> Result<(), Error> {
         let info = info.ok_or_else(|| invalid("node", "the node is not described"))?;
         if info.node == 0 {
             return Err(invalid("node", "nodes are numbered from 1"));
@@ -111,7 +111,7 @@ impl MetadataState {
             return Err(invalid(field, format!("{field}: {address:?} is not HOST:PORT")));
         }
         if self.nodes.is_empty() {
-            return Err(error(wire::ErrorCode::Overloaded, "the cluster is not formed yet"));
+            return Err(error(Why::Overloaded, "the cluster is not formed yet"));
         }
         if let Some(known) = self.nodes.iter().find(|known| known.node == info.node) {
             let own = [&known.client_address, &known.peer_address, &known.control_address];
@@ -120,7 +120,7 @@ impl MetadataState {
                 return Ok(());
             }
             let message = format!("node {} is in the cluster already, with other addresses", info.node);
-            return Err(wire::Error { field: "node".into(), ..error(wire::ErrorCode::AlreadyExists, message) });
+            return Err(error(Why::AlreadyExists, message).about("node"));
         }
         if self.nodes.len() >= NODE_COUNT_MAX {
             return Err(invalid("node", format!("a cluster has at most {NODE_COUNT_MAX} nodes")));
@@ -167,7 +167,7 @@ impl MetadataState {
         }
     }
 
-    pub(super) fn remove_node(&mut self, node: u64) -> Result<(), wire::Error> {
+    pub(super) fn remove_node(&mut self, node: u64) -> Result<(), Error> {
         self.node("node", node)?;
         let all = self.topics().flat_map(|topic| &topic.partitions);
         let count = all.filter(|at| known_on(at, node).is_some()).count();
@@ -181,7 +181,7 @@ impl MetadataState {
         Ok(())
     }
 
-    pub(super) fn drain_node(&mut self, command: &wire::DrainNodeCommand) -> Result<(), wire::Error> {
+    pub(super) fn drain_node(&mut self, command: &wire::DrainNodeCommand) -> Result<(), Error> {
         let node = command.node;
         self.node("node", node)?;
         if command.cancel {
@@ -267,11 +267,11 @@ impl MetadataState {
         self.next_replica = next_replica;
     }
 
-    pub(super) fn rejoin_node(&mut self, command: &wire::RejoinNodeCommand) -> Result<(), wire::Error> {
+    pub(super) fn rejoin_node(&mut self, command: &wire::RejoinNodeCommand) -> Result<(), Error> {
         let known = metadata_replica(self.node("node", command.node)?);
         if known != command.metadata_replica {
             let message = format!("node {} has replica {known} of the metadata by now", command.node);
-            return Err(error(wire::ErrorCode::AlreadyExists, message));
+            return Err(error(Why::AlreadyExists, message));
         }
         let replica = self.take_metadata_replica(command.node);
         self.nodes
@@ -295,7 +295,7 @@ impl MetadataState {
         Ok(())
     }
 
-    pub(super) fn node_seen(&mut self, command: &wire::NodeSeenCommand) -> Result<(), wire::Error> {
+    pub(super) fn node_seen(&mut self, command: &wire::NodeSeenCommand) -> Result<(), Error> {
         let is_it = |info: &&mut wire::NodeInfo| {
             info.node == command.node && metadata_replica(info) == command.metadata_replica
         };
@@ -303,7 +303,7 @@ impl MetadataState {
         Ok(())
     }
 
-    pub(super) fn move_partition(&mut self, command: &wire::MovePartitionCommand) -> Result<(), wire::Error> {
+    pub(super) fn move_partition(&mut self, command: &wire::MovePartitionCommand) -> Result<(), Error> {
         let to = self.node("to", command.to)?.clone();
         if to.leaving {
             return Err(invalid("to", format!("node {} is leaving the cluster", command.to)));
@@ -312,7 +312,7 @@ impl MetadataState {
         let placement = self.placement(command.group)?;
         if !placement.target.is_empty() {
             let message = "the partition is being moved already; wait, or cancel that";
-            return Err(error(wire::ErrorCode::AlreadyExists, message));
+            return Err(error(Why::AlreadyExists, message));
         }
         let Some(at) = placement.replicas.iter().position(|at| at.node == command.from) else {
             return Err(invalid("from", format!("the partition has no replica on node {}", command.from)));
@@ -326,7 +326,7 @@ impl MetadataState {
         Ok(())
     }
 
-    pub(super) fn cancel_move(&mut self, group: u64) -> Result<(), wire::Error> {
+    pub(super) fn cancel_move(&mut self, group: u64) -> Result<(), Error> {
         let placement = self.placement(group)?;
         if placement.target.is_empty() {
             return Err(invalid("cancel", "the partition is not being moved"));
@@ -335,7 +335,7 @@ impl MetadataState {
         Ok(())
     }
 
-    pub(super) fn replace_replica(&mut self, command: &wire::ReplaceReplicaCommand) -> Result<(), wire::Error> {
+    pub(super) fn replace_replica(&mut self, command: &wire::ReplaceReplicaCommand) -> Result<(), Error> {
         let replica = self.next_replica;
         let placement = self.placement(command.group)?;
         let mut target = wanted_replicas(placement).to_vec();
@@ -348,12 +348,12 @@ impl MetadataState {
         Ok(())
     }
 
-    pub(super) fn finish_move(&mut self, command: &wire::FinishMoveCommand) -> Result<(), wire::Error> {
+    pub(super) fn finish_move(&mut self, command: &wire::FinishMoveCommand) -> Result<(), Error> {
         let placement = self.placement(command.group)?;
         if placement.target.is_empty()
             || !placement.target.iter().map(|at| at.replica).eq(command.target.iter().copied())
         {
-            return Err(error(wire::ErrorCode::AlreadyExists, "the partition has another target by now"));
+            return Err(error(Why::AlreadyExists, "the partition has another target by now"));
         }
         let before = std::mem::replace(&mut placement.replicas, std::mem::take(&mut placement.target));
         let first = |list: &[wire::ReplicaNode]| list.first().map(|at| at.node);
@@ -363,14 +363,14 @@ impl MetadataState {
         Ok(())
     }
 
-    pub(super) fn extend_partition(&mut self, group: u64) -> Result<(), wire::Error> {
+    pub(super) fn extend_partition(&mut self, group: u64) -> Result<(), Error> {
         let topic = self.topics().find(|topic| topic.partitions.iter().any(|at| at.group == group));
         let wanted = topic.map_or(0, |topic| topic.config.replication as usize);
         let load = self.load();
         let (nodes, replica) = (self.nodes.clone(), self.next_replica);
         let placement = self.placement(group)?;
         if !placement.target.is_empty() || placement.replicas.len() >= wanted {
-            return Err(error(wire::ErrorCode::AlreadyExists, "the partition has its copies, or is getting them"));
+            return Err(error(Why::AlreadyExists, "the partition has its copies, or is getting them"));
         }
         let is_free = |node: &u64| placement.replicas.iter().all(|at| at.node != *node);
         let least = load.iter().filter(|(_, node)| is_free(node)).min();
@@ -405,7 +405,7 @@ impl MetadataState {
     }
 
     /// The lost nodes are gone, and every partition has the replicas that are left.
-    pub(super) fn recover_unsafely(&mut self, command: wire::UnsafeRecoveryCommand) -> Result<(), wire::Error> {
+    pub(super) fn recover_unsafely(&mut self, command: wire::UnsafeRecoveryCommand) -> Result<(), Error> {
         self.nodes.retain(|info| !command.lost.contains(&info.node));
         // The lost nodes may have given numbers away that nobody here has heard of.
         self.next_group += UNKNOWN_COUNT_MAX;
@@ -448,10 +448,10 @@ impl MetadataState {
         &self.unsafe_recoveries
     }
 
-    pub(super) fn prefer_leader(&mut self, command: &wire::PreferLeaderCommand) -> Result<(), wire::Error> {
+    pub(super) fn prefer_leader(&mut self, command: &wire::PreferLeaderCommand) -> Result<(), Error> {
         let placement = self.placement(command.group)?;
         if !placement.target.is_empty() {
-            return Err(error(wire::ErrorCode::AlreadyExists, "the partition is being moved; wait, or cancel that"));
+            return Err(error(Why::AlreadyExists, "the partition is being moved; wait, or cancel that"));
         }
         let Some(at) = placement.replicas.iter().position(|at| at.node == command.node) else {
             return Err(invalid("to", format!("the partition has no replica on node {}", command.node)));
@@ -497,7 +497,7 @@ mod tests {
     use super::*;
     use wire::metadata_command::Command;
 
-    fn run(state: &mut MetadataState, command: Command) -> Result<(), wire::Error> {
+    fn run(state: &mut MetadataState, command: Command) -> Result<(), Error> {
         state.apply(wire::MetadataCommand { command: Some(command) }).map(drop)
     }
 
@@ -533,7 +533,7 @@ mod tests {
         run(state, Command::AddNode(wire::AddNodeCommand { info: Some(info(node)) })).unwrap();
     }
 
-    fn drain(state: &mut MetadataState, node: u64, cancel: bool) -> Result<(), wire::Error> {
+    fn drain(state: &mut MetadataState, node: u64, cancel: bool) -> Result<(), Error> {
         run(state, Command::DrainNode(wire::DrainNodeCommand { node, cancel }))
     }
 
@@ -568,7 +568,7 @@ mod tests {
         assert_eq!(nodes_of(&operators.target).len(), 4);
         let other = wire::NodeInfo { peer_address: "elsewhere:1".into(), ..info(7) };
         let refused = run(&mut state, Command::AddNode(wire::AddNodeCommand { info: Some(other) })).unwrap_err();
-        assert_eq!((refused.code(), refused.field.as_str()), (wire::ErrorCode::AlreadyExists, "node"));
+        assert_eq!((refused.why, refused.field.as_str()), (Why::AlreadyExists, "node"));
         let bad = wire::NodeInfo { peer_address: "7701".into(), ..info(8) };
         let refused = run(&mut state, Command::AddNode(wire::AddNodeCommand { info: Some(bad) })).unwrap_err();
         assert_eq!(refused.field, "peer_address");

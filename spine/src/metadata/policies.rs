@@ -12,7 +12,7 @@ use arqon_proto::{
 use bytes::Bytes;
 
 use super::MetadataState;
-use crate::error::{invalid, not_found};
+use crate::error::{Error, Why, error, invalid, not_found};
 
 /// What the topics keep to which the bus writes about policies.
 const VERDICTS_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
@@ -81,11 +81,7 @@ impl Policies {
         policies.map(|policy| policy.module.len()).sum()
     }
 
-    fn change<T>(
-        &mut self,
-        tenant: &str,
-        change: impl FnOnce(&mut OfTenant) -> Result<T, wire::Error>,
-    ) -> Result<T, wire::Error> {
+    fn change<T>(&mut self, tenant: &str, change: impl FnOnce(&mut OfTenant) -> Result<T, Error>) -> Result<T, Error> {
         let mut of_tenant = self.by_tenant.get(tenant).map(|known| (**known).clone()).unwrap_or_default();
         let changed = change(&mut of_tenant)?;
         if of_tenant == OfTenant::default() {
@@ -110,7 +106,7 @@ impl MetadataState {
     ///
     /// # Errors
     /// TARGET_NOT_FOUND.
-    pub(crate) fn policy(&self, tenant: &str, name: &str) -> Result<&Arc<PolicyState>, wire::Error> {
+    pub(crate) fn policy(&self, tenant: &str, name: &str) -> Result<&Arc<PolicyState>, Error> {
         let known = self.policies.by_tenant.get(tenant).and_then(|of_tenant| of_tenant.policies.get(name));
         known.ok_or_else(|| not_found("policy", name))
     }
@@ -127,7 +123,7 @@ impl MetadataState {
         (policies, bindings)
     }
 
-    pub(super) fn add_policy(&mut self, command: wire::AddPolicyCommand) -> Result<(), wire::Error> {
+    pub(super) fn add_policy(&mut self, command: wire::AddPolicyCommand) -> Result<(), Error> {
         self.require_format(FORMAT_POLICIES)?;
         let policy = command.policy.ok_or_else(|| invalid("policy", "it is missing"))?;
         check_policy(&policy)?;
@@ -148,7 +144,7 @@ impl MetadataState {
         })
     }
 
-    pub(super) fn remove_policy(&mut self, command: &wire::RemovePolicyCommand) -> Result<(), wire::Error> {
+    pub(super) fn remove_policy(&mut self, command: &wire::RemovePolicyCommand) -> Result<(), Error> {
         let wire::RemovePolicyCommand { tenant, name } = command;
         self.policy(tenant, name)?;
         self.policies.change(tenant, |of_tenant| {
@@ -161,7 +157,7 @@ impl MetadataState {
         })
     }
 
-    pub(super) fn bind_policy(&mut self, command: wire::BindPolicyCommand) -> Result<(), wire::Error> {
+    pub(super) fn bind_policy(&mut self, command: wire::BindPolicyCommand) -> Result<(), Error> {
         self.require_format(FORMAT_POLICIES)?;
         let binding = command.binding.ok_or_else(|| invalid("binding", "it is missing"))?;
         check_pattern(&binding.pattern)?;
@@ -192,20 +188,20 @@ impl MetadataState {
         Ok(())
     }
 
-    pub(super) fn unbind_policy(&mut self, command: &wire::UnbindPolicyCommand) -> Result<(), wire::Error> {
+    pub(super) fn unbind_policy(&mut self, command: &wire::UnbindPolicyCommand) -> Result<(), Error> {
         let wire::UnbindPolicyCommand { tenant, pattern, shadow } = command;
         self.policies.change(tenant, |of_tenant| match of_tenant.bindings_mut(*shadow).remove(pattern) {
             Some(_) => Ok(()),
             None => {
                 let missing = not_found("binding", pattern);
                 let message = format!("{}; `arqon overseer list` has the patterns as they were bound", missing.message);
-                Err(wire::Error { field: pattern.clone(), message, ..missing })
+                Err(error(Why::NotFound, message).about(pattern))
             }
         })
     }
 
     /// Refuses to let a topic go to which policies of the tenant write: without it, batches would wait for ever.
-    pub(super) fn check_unused_by_policies(&self, tenant: &str, topic: &str) -> Result<(), wire::Error> {
+    pub(super) fn check_unused_by_policies(&self, tenant: &str, topic: &str) -> Result<(), Error> {
         let is_bound = self.policies.by_tenant.get(tenant).is_some_and(|own| own.bindings().next().is_some());
         if is_bound && [VERDICTS_TOPIC, QUARANTINE_TOPIC].contains(&topic) {
             let advice = "unbind them first, or drop its old events with `arqon topic trim`";
@@ -215,10 +211,9 @@ impl MetadataState {
     }
 }
 
-fn check_policy(policy: &PolicyState) -> Result<(), wire::Error> {
-    let named = |error: arqon_proto::NameError| invalid(error.field, error.to_string());
-    check_tenant("tenant", &policy.tenant).map_err(named)?;
-    check_tenant("name", &policy.name).map_err(named)?;
+fn check_policy(policy: &PolicyState) -> Result<(), Error> {
+    check_tenant("tenant", &policy.tenant)?;
+    check_tenant("name", &policy.name)?;
     if policy.tenant == SYSTEM_TENANT {
         return Err(invalid("tenant", "the bus itself has no policies"));
     }
@@ -234,7 +229,7 @@ fn check_policy(policy: &PolicyState) -> Result<(), wire::Error> {
     Ok(())
 }
 
-fn check_pattern(pattern: &str) -> Result<(), wire::Error> {
+fn check_pattern(pattern: &str) -> Result<(), Error> {
     let start = pattern.strip_suffix('*').unwrap_or(pattern);
     // The rest of a name makes a whole one of its beginning.
     let example = if start.len() < pattern.len() { format!("{start}x") } else { pattern.to_owned() };
@@ -265,11 +260,11 @@ impl MetadataState {
 
 #[cfg(test)]
 mod tests {
-    use arqon_proto::wire::{ErrorCode, metadata_command::Command};
+    use arqon_proto::wire::metadata_command::Command;
 
     use super::*;
 
-    fn run(state: &mut MetadataState, command: Command) -> Result<(), wire::Error> {
+    fn run(state: &mut MetadataState, command: Command) -> Result<(), Error> {
         state.apply(wire::MetadataCommand { command: Some(command) }).map(drop)
     }
 
@@ -281,7 +276,7 @@ mod tests {
         state
     }
 
-    fn add(state: &mut MetadataState, name: &str, module: &'static [u8]) -> Result<(), wire::Error> {
+    fn add(state: &mut MetadataState, name: &str, module: &'static [u8]) -> Result<(), Error> {
         let policy = PolicyState {
             tenant: "acme".into(),
             name: name.into(),
@@ -291,7 +286,7 @@ mod tests {
         run(state, Command::AddPolicy(wire::AddPolicyCommand { policy: Some(policy) }))
     }
 
-    fn bind(state: &mut MetadataState, pattern: &str, policy: &str, shadow: bool) -> Result<(), wire::Error> {
+    fn bind(state: &mut MetadataState, pattern: &str, policy: &str, shadow: bool) -> Result<(), Error> {
         let (tenant, pattern, policy) = ("acme".into(), pattern.into(), policy.into());
         let binding = Some(PolicyBinding { tenant, pattern, policy, shadow, time_ms: 1 });
         run(state, Command::BindPolicy(wire::BindPolicyCommand { binding }))
@@ -332,7 +327,7 @@ mod tests {
             run(state, Command::RemovePolicy(wire::RemovePolicyCommand { tenant, name }))
         };
         assert!(remove(&mut state).unwrap_err().message.contains("\"x\""));
-        assert_eq!(bind(&mut state, "y", "b", false).unwrap_err().code(), ErrorCode::TargetNotFound);
+        assert_eq!(bind(&mut state, "y", "b", false).unwrap_err().why, Why::NotFound);
         for pattern in ["", "a*b", "**", "system.x", "a..b"] {
             assert_eq!(bind(&mut state, pattern, "a", false).unwrap_err().field, "pattern", "{pattern:?}");
         }
@@ -340,7 +335,7 @@ mod tests {
         assert_eq!(state, before);
         let unbind = wire::UnbindPolicyCommand { tenant: "acme".into(), pattern: "x".into(), shadow: false };
         run(&mut state, Command::UnbindPolicy(unbind.clone())).unwrap();
-        assert_eq!(run(&mut state, Command::UnbindPolicy(unbind)).unwrap_err().code(), ErrorCode::TargetNotFound);
+        assert_eq!(run(&mut state, Command::UnbindPolicy(unbind)).unwrap_err().why, Why::NotFound);
         remove(&mut state).unwrap();
     }
 }

@@ -8,13 +8,12 @@ use std::{collections::BTreeMap, sync::Arc};
 use arqon_proto::{
     FORMAT_JOBS, TopicClass, check_tenant,
     wire::{
-        self, ErrorCode, FinishReplayPartCommand, PromoteCommand, Promotion, ReplayChange, ReplayPhase, ReplaySpec,
-        ReplayState,
+        self, FinishReplayPartCommand, PromoteCommand, Promotion, ReplayChange, ReplayPhase, ReplaySpec, ReplayState,
     },
 };
 
 use super::MetadataState;
-use crate::error::{error, invalid, not_found};
+use crate::error::{Error, Why, error, invalid, not_found};
 
 /// Replays of one tenant that are kept, those that have ended too.
 const REPLAY_COUNT_MAX: usize = 200;
@@ -97,7 +96,7 @@ impl MetadataState {
 
     /// # Errors
     /// TARGET_NOT_FOUND.
-    pub(crate) fn replay(&self, tenant: &str, name: &str) -> Result<&Arc<ReplayState>, wire::Error> {
+    pub(crate) fn replay(&self, tenant: &str, name: &str) -> Result<&Arc<ReplayState>, Error> {
         let known = self.replays.by_name.get(&(tenant.to_owned(), name.to_owned()));
         known.ok_or_else(|| not_found("replay", name))
     }
@@ -108,7 +107,7 @@ impl MetadataState {
         promotions.filter_map(|command| Some((&*command.tenant, command.promotion.as_ref()?)))
     }
 
-    pub(super) fn start_replay(&mut self, command: wire::StartReplayCommand) -> Result<(), wire::Error> {
+    pub(super) fn start_replay(&mut self, command: wire::StartReplayCommand) -> Result<(), Error> {
         self.require_format(FORMAT_JOBS)?;
         let wire::StartReplayCommand { spec, time_ms, request_id } = command;
         let mut spec = spec.ok_or_else(|| invalid("spec", "the replay has no settings"))?;
@@ -117,10 +116,10 @@ impl MetadataState {
                 return Ok(());
             }
             let message = format!("replay {:?} exists already", spec.name);
-            return Err(wire::Error { field: "name".to_owned(), ..error(ErrorCode::AlreadyExists, message) });
+            return Err(error(Why::AlreadyExists, message).about("name"));
         }
-        check_tenant("name", &spec.name).map_err(|cause| invalid("name", cause.to_string()))?;
-        check_tenant("operator", &spec.operator_type).map_err(|cause| invalid("operator", cause.to_string()))?;
+        check_tenant("name", &spec.name).map_err(|cause| invalid("name", cause))?;
+        check_tenant("operator", &spec.operator_type).map_err(|cause| invalid("operator", cause))?;
         if spec.version.is_empty() || spec.version.len() > VERSION_SIZE_MAX {
             return Err(invalid("operator", "it names no version, as in genesis@2"));
         }
@@ -184,16 +183,16 @@ impl MetadataState {
     }
 
     /// The replay of that name, if it is the one that was meant.
-    fn meant_replay(&self, tenant: &str, name: &str, number: u64) -> Result<ReplayState, wire::Error> {
+    fn meant_replay(&self, tenant: &str, name: &str, number: u64) -> Result<ReplayState, Error> {
         let replay = self.replay(tenant, name)?;
         if replay.number != number {
             let message = format!("replay {name:?} was deleted and made again meanwhile");
-            return Err(wire::Error { field: "name".to_owned(), ..error(ErrorCode::TargetNotFound, message) });
+            return Err(error(Why::NotFound, message).about("name"));
         }
         Ok((**replay).clone())
     }
 
-    pub(super) fn change_replay(&mut self, command: &wire::ChangeReplayCommand) -> Result<(), wire::Error> {
+    pub(super) fn change_replay(&mut self, command: &wire::ChangeReplayCommand) -> Result<(), Error> {
         let mut replay = self.meant_replay(&command.tenant, &command.name, command.number)?;
         let name = (command.tenant.clone(), command.name.clone());
         let ended = has_ended(&replay);
@@ -217,7 +216,7 @@ impl MetadataState {
         Ok(())
     }
 
-    pub(super) fn finish_replay_part(&mut self, command: FinishReplayPartCommand) -> Result<(), wire::Error> {
+    pub(super) fn finish_replay_part(&mut self, command: FinishReplayPartCommand) -> Result<(), Error> {
         let mut replay = self.meant_replay(&command.tenant, &command.name, command.number)?;
         let part = command.part.ok_or_else(|| invalid("part", "it is missing"))?;
         match replay.parts.iter_mut().find(|known| known.partition == part.partition) {
@@ -236,7 +235,7 @@ impl MetadataState {
         Ok(())
     }
 
-    pub(super) fn promote(&mut self, command: PromoteCommand) -> Result<(), wire::Error> {
+    pub(super) fn promote(&mut self, command: PromoteCommand) -> Result<(), Error> {
         self.require_format(FORMAT_JOBS)?;
         let promotion = command.promotion.as_ref().ok_or_else(|| invalid("promotion", "it is missing"))?;
         let is_alike = |known: &PromoteCommand| {
@@ -276,7 +275,7 @@ mod tests {
 
     use super::*;
 
-    fn run(state: &mut MetadataState, command: Command) -> Result<(), wire::Error> {
+    fn run(state: &mut MetadataState, command: Command) -> Result<(), Error> {
         state.apply(wire::MetadataCommand { command: Some(command) }).map(drop)
     }
 
@@ -294,7 +293,7 @@ mod tests {
         state
     }
 
-    fn start(state: &mut MetadataState, name: &str, change: fn(&mut ReplaySpec)) -> Result<(), wire::Error> {
+    fn start(state: &mut MetadataState, name: &str, change: fn(&mut ReplaySpec)) -> Result<(), Error> {
         let range = |partition, end| ReplayRange { partition, first: 3, end };
         let mut spec = ReplaySpec {
             tenant: "acme".into(),
@@ -310,7 +309,7 @@ mod tests {
         run(state, Command::StartReplay(command))
     }
 
-    fn change(state: &mut MetadataState, name: &str, change: ReplayChange) -> Result<(), wire::Error> {
+    fn change(state: &mut MetadataState, name: &str, change: ReplayChange) -> Result<(), Error> {
         let number = state.replay("acme", name).map_or(0, |replay| replay.number);
         let (tenant, name) = ("acme".into(), name.into());
         let command = wire::ChangeReplayCommand { tenant, name, number, change: change.into(), time_ms: 9 };
@@ -355,7 +354,7 @@ mod tests {
         change(&mut state, "x", ReplayChange::Cancel).unwrap();
         change(&mut state, "x", ReplayChange::Resume).unwrap_err();
         change(&mut state, "x", ReplayChange::Delete).unwrap();
-        assert_eq!(state.replay("acme", "x").unwrap_err().code(), ErrorCode::TargetNotFound);
+        assert_eq!(state.replay("acme", "x").unwrap_err().why, Why::NotFound);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use prost::Message;
 use wire::metadata_command::Command;
 
 use super::{circuits::Circuits, identity::Identity, policies::Policies, replays::Replays};
-use crate::error::{error, invalid, not_found};
+use crate::error::{Error, Why, error, invalid, not_found};
 
 /// Partitions of all topics together.
 const PARTITION_TOTAL_MAX: usize = 20_000;
@@ -151,7 +151,7 @@ impl MetadataState {
     ///
     /// # Errors
     /// ALREADY_EXISTS, TARGET_NOT_FOUND or VALIDATION_ERROR, naming the field.
-    pub fn apply(&mut self, command: wire::MetadataCommand) -> Result<Option<Arc<Topic>>, wire::Error> {
+    pub fn apply(&mut self, command: wire::MetadataCommand) -> Result<Option<Arc<Topic>>, Error> {
         match command.command {
             Some(Command::FormCluster(command)) => self.form_cluster(command.nodes).map(|()| None),
             Some(Command::CreateTopic(command)) => self.create_topic(command).map(Some),
@@ -190,9 +190,9 @@ impl MetadataState {
         }
     }
 
-    fn form_cluster(&mut self, mut nodes: Vec<wire::NodeInfo>) -> Result<(), wire::Error> {
+    fn form_cluster(&mut self, mut nodes: Vec<wire::NodeInfo>) -> Result<(), Error> {
         if !self.nodes.is_empty() {
-            return Err(error(wire::ErrorCode::AlreadyExists, "the cluster is formed already"));
+            return Err(error(Why::AlreadyExists, "the cluster is formed already"));
         }
         nodes.sort_by_key(|info| info.node);
         let unique = nodes.windows(2).all(|pair| pair[0].node != pair[1].node);
@@ -219,12 +219,12 @@ impl MetadataState {
         Ok(())
     }
 
-    fn add_lease_key(&mut self, command: wire::AddLeaseKeyCommand) -> Result<(), wire::Error> {
+    fn add_lease_key(&mut self, command: wire::AddLeaseKeyCommand) -> Result<(), Error> {
         if command.secret.len() != LEASE_KEY_SIZE {
             return Err(invalid("secret", format!("a lease key has {LEASE_KEY_SIZE} bytes")));
         }
         if command.key_id != self.next_lease_key_id() {
-            return Err(error(wire::ErrorCode::AlreadyExists, "another lease key took this number"));
+            return Err(error(Why::AlreadyExists, "another lease key took this number"));
         }
         self.lease_keys.push(wire::LeaseKeyState { key_id: command.key_id, secret: command.secret });
         let surplus = self.lease_keys.len().saturating_sub(LEASE_KEY_COUNT);
@@ -232,14 +232,14 @@ impl MetadataState {
         Ok(())
     }
 
-    fn create_topic(&mut self, command: wire::CreateTopicCommand) -> Result<Arc<Topic>, wire::Error> {
+    fn create_topic(&mut self, command: wire::CreateTopicCommand) -> Result<Arc<Topic>, Error> {
         let config = command.config.ok_or_else(|| invalid("config", "the topic has no settings"))?;
         if let Some(known) = self.topic(&config.tenant, &config.name) {
             if !command.request_id.is_empty() && known.request_id == command.request_id {
                 return Ok(known.clone());
             }
             let message = format!("topic {:?} exists already", config.name);
-            return Err(wire::Error { field: config.name, ..error(wire::ErrorCode::AlreadyExists, message) });
+            return Err(error(Why::AlreadyExists, message).about(config.name));
         }
         let config = self.complete(config)?;
         let mut wanted = vec![config.clone()];
@@ -258,13 +258,12 @@ impl MetadataState {
     }
 
     // Fills in what was left out and refuses what cannot be.
-    pub(super) fn complete(&self, mut config: wire::TopicConfig) -> Result<wire::TopicConfig, wire::Error> {
+    pub(super) fn complete(&self, mut config: wire::TopicConfig) -> Result<wire::TopicConfig, Error> {
         if self.nodes.is_empty() {
-            return Err(error(wire::ErrorCode::Overloaded, "the cluster is not formed yet"));
+            return Err(error(Why::Overloaded, "the cluster is not formed yet"));
         }
-        let named = |error: arqon_proto::NameError| invalid(error.field, error.to_string());
-        check_tenant("tenant", &config.tenant).map_err(named)?;
-        check_topic(&config.name).map_err(named)?;
+        check_tenant("tenant", &config.tenant)?;
+        check_topic(&config.name)?;
         if config.tenant == SYSTEM_TENANT || TopicClass::of(&config.name) == TopicClass::System {
             return Err(invalid("name", format!("topic {:?}: names under \"system.\" are reserved", config.name)));
         }
@@ -307,12 +306,12 @@ impl MetadataState {
     }
 
     // The results and dead-letter topics of a jobs topic that do not exist yet.
-    fn companions(&self, jobs: &wire::TopicConfig) -> Result<Vec<wire::TopicConfig>, wire::Error> {
+    fn companions(&self, jobs: &wire::TopicConfig) -> Result<Vec<wire::TopicConfig>, Error> {
         let mut missing = Vec::new();
         for (name, class) in
             [(jobs.results_topic.clone(), TopicClass::Results), (dead_topic(&jobs.name), TopicClass::Dead)]
         {
-            check_topic(&name).map_err(|error| invalid(error.field, error.to_string()))?;
+            check_topic(&name)?;
             let Some(known) = self.topic(&jobs.tenant, &name) else {
                 missing.push(wire::TopicConfig {
                     name,
@@ -341,7 +340,7 @@ impl MetadataState {
         Ok(missing)
     }
 
-    fn delete_topic(&mut self, command: &wire::DeleteTopicCommand) -> Result<(), wire::Error> {
+    fn delete_topic(&mut self, command: &wire::DeleteTopicCommand) -> Result<(), Error> {
         let (tenant, name) = (&command.tenant, &command.name);
         if tenant == SYSTEM_TENANT {
             return Err(invalid("name", format!("topic {name:?} belongs to the bus")));
@@ -481,7 +480,7 @@ pub(crate) fn dead_topic(jobs: &str) -> String {
 }
 
 // A name that says what its topic is for is believed; only a plain name may be told.
-fn topic_class(config: &wire::TopicConfig) -> Result<TopicClass, wire::Error> {
+fn topic_class(config: &wire::TopicConfig) -> Result<TopicClass, Error> {
     let by_name = TopicClass::of(&config.name);
     if config.class.is_empty() || config.class == by_name.name() {
         return Ok(by_name);
@@ -508,7 +507,7 @@ mod tests {
         state
     }
 
-    fn run(state: &mut MetadataState, command: Command) -> Result<Option<Arc<Topic>>, wire::Error> {
+    fn run(state: &mut MetadataState, command: Command) -> Result<Option<Arc<Topic>>, Error> {
         state.apply(wire::MetadataCommand { command: Some(command) })
     }
 
@@ -522,16 +521,12 @@ mod tests {
         }
     }
 
-    fn create(
-        state: &mut MetadataState,
-        config: wire::TopicConfig,
-        id: &'static [u8],
-    ) -> Result<Arc<Topic>, wire::Error> {
+    fn create(state: &mut MetadataState, config: wire::TopicConfig, id: &'static [u8]) -> Result<Arc<Topic>, Error> {
         let command = wire::CreateTopicCommand { config: Some(config), request_id: Bytes::from_static(id) };
         run(state, Command::CreateTopic(command)).map(|topic| topic.expect("a created topic"))
     }
 
-    fn delete(state: &mut MetadataState, name: &str) -> Result<(), wire::Error> {
+    fn delete(state: &mut MetadataState, name: &str) -> Result<(), Error> {
         let command = wire::DeleteTopicCommand { tenant: "acme".into(), name: name.into(), topic_id: 0 };
         run(state, Command::DeleteTopic(command)).map(|_| ())
     }
@@ -541,7 +536,7 @@ mod tests {
         let mut state = formed(3);
         let before = state.clone();
         let again = run(&mut state, Command::FormCluster(wire::FormClusterCommand { nodes: vec![] })).unwrap_err();
-        assert_eq!(again.code(), wire::ErrorCode::AlreadyExists);
+        assert_eq!(again.why, Why::AlreadyExists);
         assert_eq!(state, before);
         let topic = state.topic("system", OPERATOR_TOPIC).unwrap();
         assert_eq!(topic.partitions[0].replicas.len(), 3);
@@ -568,7 +563,7 @@ mod tests {
         let before = state.clone();
         assert_eq!(create(&mut state, config("a.jobs"), b"1").unwrap(), first);
         let other = create(&mut state, config("a.jobs"), b"2").unwrap_err();
-        assert_eq!((other.code(), other.field.as_str()), (wire::ErrorCode::AlreadyExists, "a.jobs"));
+        assert_eq!((other.why, other.field.as_str()), (Why::AlreadyExists, "a.jobs"));
         assert_eq!(state, before);
     }
 
@@ -618,7 +613,7 @@ mod tests {
         ];
         for (config, field) in cases {
             let error = create(&mut state, config.clone(), b"").expect_err(field);
-            assert_eq!((error.code(), error.field.as_str()), (wire::ErrorCode::ValidationError, field), "{config:?}");
+            assert_eq!((error.why, error.field.as_str()), (Why::Invalid, field), "{config:?}");
             assert!(!error.message.is_empty() && !error.message.contains('\n'));
         }
         assert_eq!(state, before);
@@ -630,7 +625,7 @@ mod tests {
         let first = create(&mut state, config("a"), b"").unwrap();
         delete(&mut state, "a").unwrap();
         assert!(state.topic("acme", "a").is_none());
-        assert_eq!(delete(&mut state, "a").unwrap_err().code(), wire::ErrorCode::TargetNotFound);
+        assert_eq!(delete(&mut state, "a").unwrap_err().why, Why::NotFound);
         let second = create(&mut state, config("a"), b"").unwrap();
         assert!(second.partitions[0].group > first.partitions[5].group);
         create(&mut state, config("b.jobs"), b"").unwrap();
@@ -653,7 +648,7 @@ mod tests {
         };
         run(&mut state, late()).unwrap();
         let new = create(&mut state, config("a"), b"").unwrap();
-        assert_eq!(run(&mut state, late()).unwrap_err().code(), wire::ErrorCode::TargetNotFound);
+        assert_eq!(run(&mut state, late()).unwrap_err().why, Why::NotFound);
         assert_eq!(state.topic("acme", "a"), Some(&new));
     }
 

@@ -17,12 +17,13 @@ use std::{
 use arqon_proto::{
     ARTIFACTS_HEADER, ArtifactName, BadJobHeader, Batch, DecodeError, FORMAT_ARTIFACTS, Offset, RecordRef, TopicClass,
     limits, named_artifacts, records,
-    wire::{self, JobStamp, Stamps},
+    wire::{JobStamp, Stamps},
 };
 use prost::Message;
 use tokio::time::sleep;
 
-use super::{Replica, error::bad_batch};
+use super::Replica;
+use crate::error::{Error, bad_batch};
 
 /// Each look asks about every partition of the jobs and their results.
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);
@@ -95,7 +96,7 @@ impl Replica {
     }
 
     /// As [`Self::artifacts_ms`], of jobs that a circuit has made of events: these may have waited for longer than artifacts do.
-    pub(super) fn stamp_artifacts(&self, batch: &mut Batch, stamps: &mut Stamps) -> Result<(), wire::Error> {
+    pub(super) fn stamp_artifacts(&self, batch: &mut Batch, stamps: &mut Stamps) -> Result<(), Error> {
         if self.class != TopicClass::Jobs || self.machine.lock().state.format() < FORMAT_ARTIFACTS {
             return Ok(());
         }

@@ -10,12 +10,11 @@ use arqon_proto::{
 };
 use tokio::time::{Duration, sleep};
 
-use super::{
-    Replica,
-    error::{error, overloaded},
-    term::Leading,
+use super::{Replica, error::overloaded, term::Leading};
+use crate::{
+    error::{Error, Why, error},
+    state::{PartitionState, is_newer},
 };
-use crate::state::{PartitionState, is_newer};
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Queues whose jobs have results in a partition, beyond which those of deleted topics are forgotten.
@@ -115,12 +114,12 @@ impl Replica {
             recoveries: queue.recoveries,
             ..Default::default()
         };
-        self.services.check_claims(&claims).is_err_and(|refused| refused.code() == wire::ErrorCode::LeaseLost)
+        self.services.check_claims(&claims).is_err_and(|refused| refused.why == Why::LeaseLost)
     }
 
     /// Whether whoever chose this partition among `partition_count` may write here now. All of a key's events before the
     /// entry that tells a new count were written by the old one, and all after it by the new one.
-    pub(super) fn check_layout(&self, partition_count: u32) -> Result<(), wire::Error> {
+    pub(super) fn check_layout(&self, partition_count: u32) -> Result<(), Error> {
         if partition_count == 0 || self.settings().format < FORMAT_IDENTITY {
             return Ok(());
         }
@@ -128,10 +127,7 @@ impl Replica {
         let known = self.layout.load(Relaxed).max(applied);
         if partition_count < known {
             let message = format_args!("topic {} has {known} partitions by now", self.topic.name);
-            return Err(wire::Error {
-                field: "partition_count".to_owned(),
-                ..error(wire::ErrorCode::PartitionsAdded, message)
-            });
+            return Err(error(Why::PartitionsAdded, message).about("partition_count"));
         }
         if partition_count > known {
             return Err(overloaded(format_args!("{} has not heard of new partitions yet", self.name())));

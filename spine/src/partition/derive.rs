@@ -10,10 +10,13 @@ use tokio::{
 
 use super::{
     Partition, Replica,
-    error::{bad_batch, invalid, overloaded, unknown_outcome},
+    error::{overloaded, unknown_outcome},
     submit::{Submission, Unplaced},
 };
-use crate::state::{Before, Misplaced, Refused};
+use crate::{
+    error::{Error, bad_batch, invalid},
+    state::{Before, Misplaced, Refused},
+};
 
 /// How long a batch waits for the one before it.
 const OVERTAKEN_PATIENCE: Duration = Duration::from_millis(100);
@@ -32,7 +35,7 @@ impl Partition {
     ///
     /// # Errors
     /// As [`Partition::produce`]; nothing is told then of where the outputs belong.
-    pub async fn derive(&self, before: Before, mut batch: Batch) -> Result<Derived, wire::Error> {
+    pub async fn derive(&self, before: Before, mut batch: Batch) -> Result<Derived, Error> {
         let replica = &self.replica;
         let started = Instant::now();
         replica.require_leader()?;
@@ -82,7 +85,7 @@ impl Partition {
 
 impl Replica {
     /// The stamps of a batch that an edge has made of one partition's events, in their order.
-    fn check_outputs(&self, batch: &Batch) -> Result<Stamps, wire::Error> {
+    fn check_outputs(&self, batch: &Batch) -> Result<Stamps, Error> {
         if !matches!(self.class, TopicClass::Events | TopicClass::Streams | TopicClass::Jobs) {
             return Err(invalid("topic", format_args!("{} takes nothing from circuits", self.topic.name)));
         }

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use super::{
     Partition, Replica,
     ahead::{self, Place},
-    error::{error, invalid},
 };
+use crate::error::{Error, Why, error, invalid};
 
 impl Partition {
     /// Reads data batches from an offset on, waiting at the tail for up to `wait_ms`.
@@ -19,7 +19,7 @@ impl Partition {
     /// # Errors
     /// NOT_LEADER unless any replica may answer; OFFSET_OUT_OF_RANGE with the log start when
     /// the offset is trimmed or beyond the end; DAMAGED naming the offsets.
-    pub async fn fetch(&self, mut request: wire::Fetch) -> Result<(wire::Fetched, Vec<Batch>), wire::Error> {
+    pub async fn fetch(&self, mut request: wire::Fetch) -> Result<(wire::Fetched, Vec<Batch>), Error> {
         let replica = &self.replica;
         let term = if request.any_replica { None } else { Some(replica.require_leader()?) };
         let mut is_confirmed = false;
@@ -76,7 +76,7 @@ impl Partition {
     /// # Errors
     /// NOT_LEADER unless any replica may answer; VALIDATION_ERROR when nothing is asked for;
     /// DAMAGED.
-    pub async fn list_offsets(&self, request: wire::ListOffsets) -> Result<wire::OffsetsListed, wire::Error> {
+    pub async fn list_offsets(&self, request: wire::ListOffsets) -> Result<wire::OffsetsListed, Error> {
         let replica = &self.replica;
         if !request.any_replica {
             replica.confirm_leader().await?;
@@ -99,7 +99,7 @@ impl Partition {
     ///
     /// # Errors
     /// As there.
-    pub async fn find_offset(&self, request: &wire::FindOffsetRequest) -> Result<u64, wire::Error> {
+    pub async fn find_offset(&self, request: &wire::FindOffsetRequest) -> Result<u64, Error> {
         Ok(self.list_offsets(request.list.clone().unwrap_or_default()).await?.offset)
     }
 }
@@ -110,7 +110,7 @@ impl Replica {
         &self,
         request: &wire::Fetch,
         readable: Readable,
-    ) -> Result<Option<(wire::Fetched, Vec<Batch>)>, wire::Error> {
+    ) -> Result<Option<(wire::Fetched, Vec<Batch>)>, Error> {
         let offset = Offset(request.offset);
         let log_start = self.log_start();
         if offset < log_start {
@@ -118,13 +118,10 @@ impl Replica {
         }
         // A replica that lags must not call an offset wrong that its leader has.
         if offset > readable.next_offset && !request.any_replica {
-            return Err(wire::Error {
-                log_start: log_start.0,
-                ..error(
-                    wire::ErrorCode::OffsetOutOfRange,
-                    format_args!("{} ends at offset {}, not at {offset}", self.name(), readable.next_offset),
-                )
-            });
+            return Err(error(
+                Why::OutOfRange { log_start: log_start.0 },
+                format_args!("{} ends at offset {}, not at {offset}", self.name(), readable.next_offset),
+            ));
         }
         let Some(through) = readable.index.filter(|_| offset < readable.next_offset) else { return Ok(None) };
         let size_max = match request.bytes_max as usize {
@@ -147,7 +144,7 @@ impl Replica {
         size_max: usize,
         through: RaftIndex,
         end: Offset,
-    ) -> Result<Result<Vec<Batch>, ReadError>, wire::Error> {
+    ) -> Result<Result<Vec<Batch>, ReadError>, Error> {
         let (log, kept, group) = (self.group.log(), self.services.ahead(), self.group.id());
         let place = Place { group, offset };
         let reading = kept.take(place).unwrap_or_else(|| kept.read(log, offset, through, size_max));

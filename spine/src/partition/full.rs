@@ -14,9 +14,10 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use arqon_proto::{Offset, TopicClass, wire, wire::ErrorCode};
+use arqon_proto::{Offset, TopicClass};
 
-use super::{Replica, error::error};
+use super::Replica;
+use crate::error::{Error, Why, error};
 
 /// The log is looked at again after this many bytes of new records.
 const JUDGED_SIZE: u64 = 1 << 20;
@@ -33,7 +34,7 @@ pub(super) struct Fullness {
 
 impl Replica {
     /// Why `size` bytes more may not be written now. Cheap but for one call in a mebibyte.
-    pub(super) fn refuses(&self, size: usize) -> Option<wire::Error> {
+    pub(super) fn refuses(&self, size: usize) -> Option<Error> {
         let since = self.fullness.size_since.fetch_add(size as u64, Relaxed) + size as u64;
         if since < JUDGED_SIZE && !self.fullness.is_full.load(Relaxed) {
             return self.storage_refusal();
@@ -42,14 +43,14 @@ impl Replica {
     }
 
     /// Why nothing new may be written, by looking at the log.
-    pub(super) fn refusal(&self) -> Option<wire::Error> {
+    pub(super) fn refusal(&self) -> Option<Error> {
         self.fullness.size_since.store(0, Relaxed);
         let full = self.topic_refusal();
         self.fullness.is_full.store(full.is_some(), Relaxed);
         full.or_else(|| self.storage_refusal())
     }
 
-    fn topic_refusal(&self) -> Option<wire::Error> {
+    fn topic_refusal(&self) -> Option<Error> {
         let limit = self.settings().retention_bytes;
         if limit == 0 {
             return None;
@@ -65,14 +66,10 @@ impl Replica {
             self.name(),
             holder.remedy(&self.topic.name)
         );
-        Some(wire::Error {
-            field: self.topic.name.clone(),
-            retry_after_ms: RETRY_AFTER_MS,
-            ..error(ErrorCode::TopicFull, message)
-        })
+        Some(error(Why::TopicFull, message).about(self.topic.name.clone()).retry_after(RETRY_AFTER_MS))
     }
 
-    pub(super) fn storage_refusal(&self) -> Option<wire::Error> {
+    pub(super) fn storage_refusal(&self) -> Option<Error> {
         // The bus's own topics stay alive as long as control entries do: without heartbeats all
         // operators would lose their leases.
         if self.class == TopicClass::System {
@@ -80,6 +77,6 @@ impl Replica {
         }
         let reason = self.services.storage_refusal(&self.status.borrow().voters)?;
         let message = format_args!("{} takes no records: {reason}", self.name());
-        Some(wire::Error { retry_after_ms: RETRY_AFTER_MS, ..error(ErrorCode::StorageFull, message) })
+        Some(error(Why::StorageFull, message).retry_after(RETRY_AFTER_MS))
     }
 }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use arqon_proto::{
     BadJobHeader, Batch, DecodeError, FORMAT_ARTIFACTS, FORMAT_JOBS, JOB_ID_HEADER, Offset, RecordRef, TopicClass,
     check_each_record, decode_stamps, encode_job_stamps, job_stamp, limits,
-    wire::{self, ErrorCode, JobDescription, JobProgress, JobStamp, JobState, Stamps},
+    wire::{self, JobDescription, JobProgress, JobStamp, JobState, Stamps},
 };
 
-use super::{
-    Partition, Replica,
-    error::{bad_batch, error, invalid, overloaded},
+use super::{Partition, Replica, error::overloaded};
+use crate::{
+    error::{Error, Why, bad_batch, error, invalid},
+    state::{PartitionState, Queue},
 };
-use crate::state::{PartitionState, Queue};
 
 /// What a client is told to wait while too many jobs are scheduled, in milliseconds.
 const FULL_RETRY_MS: u32 = 1_000;
@@ -44,11 +44,7 @@ fn wanted(record: &RecordRef<'_>, (first_ms, last_ms): (u64, u64)) -> Result<Opt
 impl Replica {
     /// Checks the records of a client's batch; gives what the authors of its jobs want, a stamp a record, where that is
     /// anything. `has_leases`: it came with lease tokens.
-    pub(super) fn check_batch(
-        &self,
-        batch: &Batch,
-        has_leases: bool,
-    ) -> Result<Option<Vec<Option<JobStamp>>>, wire::Error> {
+    pub(super) fn check_batch(&self, batch: &Batch, has_leases: bool) -> Result<Option<Vec<Option<JobStamp>>>, Error> {
         let is_of_jobs = self.class == TopicClass::Jobs;
         // Such jobs, and dead letters, the bus makes of others.
         let is_moved = has_leases && self.class != TopicClass::Results;
@@ -75,11 +71,7 @@ impl Replica {
         let is_scheduled = jobs.iter().flatten().any(|job| job.due_ms > 0);
         if is_scheduled && self.machine.lock().state.jobs().scheduled_count() >= limits::SCHEDULED_COUNT_MAX {
             let message = format_args!("{} has {} scheduled jobs, its limit", self.name(), limits::SCHEDULED_COUNT_MAX);
-            return Err(wire::Error {
-                field: self.topic.name.clone(),
-                retry_after_ms: FULL_RETRY_MS,
-                ..error(ErrorCode::TopicFull, message)
-            });
+            return Err(error(Why::TopicFull, message).about(self.topic.name.clone()).retry_after(FULL_RETRY_MS));
         }
         Ok(Some(jobs))
     }
@@ -89,16 +81,16 @@ impl Replica {
         &self,
         batch: &mut Batch,
         jobs: Vec<Option<JobStamp>>,
-    ) -> Result<Option<Arc<Stamps>>, wire::Error> {
+    ) -> Result<Option<Arc<Stamps>>, Error> {
         self.put_stamps(batch, encode_job_stamps(jobs))
     }
 
     /// # Errors
     /// UPGRADE_UNFINISHED: not all nodes may know what `format` brought. OVERLOADED: this log does not tell yet that they do.
-    pub(super) fn require_format(&self, format: u32) -> Result<(), wire::Error> {
+    pub(super) fn require_format(&self, format: u32) -> Result<(), Error> {
         if self.settings().format < format {
             let message = "not every node may know this yet; `arqon cluster finish-upgrade` allows it";
-            return Err(error(ErrorCode::UpgradeUnfinished, message));
+            return Err(error(Why::UpgradeUnfinished, message));
         }
         if self.machine.lock().state.format() < format {
             return Err(overloaded(format_args!("{} has not heard of the upgrade yet", self.name())));
@@ -114,11 +106,11 @@ impl Replica {
     }
 
     /// The committed batch that holds `offset`.
-    pub(super) fn batch_with(&self, offset: u64) -> Result<Batch, wire::Error> {
+    pub(super) fn batch_with(&self, offset: u64) -> Result<Batch, Error> {
         let readable = *self.group.readable().borrow();
         let batches = self.read_jobs(Offset(offset), readable, 1)?;
         let holds = |batch: &Batch| batch.header.base_offset.0 <= offset && offset < batch.header.next_offset().0;
-        let missing = || error(ErrorCode::InternalError, format_args!("job {offset} is not in the log"));
+        let missing = || error(Why::Internal, format_args!("job {offset} is not in the log"));
         batches.into_iter().find(holds).ok_or_else(missing)
     }
 }
@@ -128,7 +120,7 @@ impl Partition {
     ///
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR on a topic that holds no jobs; OFFSET_OUT_OF_RANGE beyond the last one.
-    pub async fn describe_job(&self, request: &wire::DescribeJob) -> Result<JobDescription, wire::Error> {
+    pub async fn describe_job(&self, request: &wire::DescribeJob) -> Result<JobDescription, Error> {
         self.require_queue()?;
         self.replica.describe_job(request.offset)
     }
@@ -137,7 +129,7 @@ impl Partition {
     ///
     /// # Errors
     /// As [`Self::describe_job`]; OVERLOADED and UNKNOWN_OUTCOME.
-    pub async fn cancel_job(&self, request: &wire::CancelJob) -> Result<JobDescription, wire::Error> {
+    pub async fn cancel_job(&self, request: &wire::CancelJob) -> Result<JobDescription, Error> {
         // A second submission of an id means the first one.
         let first =
             self.describe_job(&wire::DescribeJob { offset: request.offset, ..Default::default() }).await?.offset;
@@ -149,11 +141,11 @@ impl Partition {
 }
 
 impl Replica {
-    fn describe_job(&self, first: u64) -> Result<JobDescription, wire::Error> {
+    fn describe_job(&self, first: u64) -> Result<JobDescription, Error> {
         let end = self.group.readable().borrow().next_offset.0;
         if first >= end {
             let message = format_args!("{} ends at offset {end}", self.name());
-            return Err(error(ErrorCode::OffsetOutOfRange, message));
+            return Err(error(Why::OutOfRange { log_start: self.log_start().0 }, message));
         }
         // Where it was written again when its time had come, it is the same job.
         let origin = self.job_stamp(first).and_then(|stamp| stamp.origin);

@@ -7,12 +7,15 @@ use std::sync::Arc;
 
 use arqon_proto::{
     Batch, Judged, TopicClass, limits, policy_mark,
-    wire::{self, PolicyState, Verdicts},
+    wire::{PolicyState, Verdicts},
 };
 use tokio::task::JoinHandle;
 
 use super::{Partition, Replica};
-use crate::metadata::BoundPolicies;
+use crate::{
+    error::{Error, invalid},
+    metadata::BoundPolicies,
+};
 
 /// Who writes a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +56,7 @@ impl Replica {
     ///
     /// # Errors
     /// POLICY_BLOCKED with the events at fault.
-    pub(super) async fn judged(&self, judging: Judging, batch: Batch) -> Result<(Batch, Vec<Verdicts>), wire::Error> {
+    pub(super) async fn judged(&self, judging: Judging, batch: Batch) -> Result<(Batch, Vec<Verdicts>), Error> {
         let Judging { policy, judged } = judging;
         let count = batch.header.record_count;
         let judged = judged.await.unwrap_or_else(|_| Judged::unjudged(&policy, count, "the judge has given up"));
@@ -62,13 +65,13 @@ impl Replica {
         let verdicts: Vec<_> = verdicts.map(|said| self.located(said)).collect();
         if let Some(refusal) = refusal {
             self.services.tell_verdicts(&self.topic.tenant, verdicts);
-            return Err(refusal);
+            return Err(refusal.into());
         }
         let Some(mut changed) = judged.batch else { return Ok((batch, verdicts)) };
         changed.set_stamps(batch.stamps);
         if changed.header.batch_size() > limits::BATCH_SIZE_MAX {
             let message = format!("with what policy {:?} puts into it, the batch is over its size limit", policy.name);
-            return Err(super::error::invalid("batch", message));
+            return Err(invalid("batch", message));
         }
         Ok((changed, verdicts))
     }
@@ -83,7 +86,7 @@ impl Partition {
     ///
     /// # Errors
     /// POLICY_BLOCKED with the events at fault.
-    pub(super) async fn judge_outputs(&self, batch: Batch) -> Result<Batch, wire::Error> {
+    pub(super) async fn judge_outputs(&self, batch: Batch) -> Result<Batch, Error> {
         let replica = &self.replica;
         let Some(judging) = replica.begin_judging(&batch, Author::Edge, "") else { return Ok(batch) };
         match replica.judged(judging, batch.clone()).await {

@@ -2,13 +2,11 @@
 
 use arqon_proto::{
     BatchBuilder, Compression, Record,
-    wire::{self, ErrorCode, LeaseClaims},
+    wire::{self, LeaseClaims},
 };
 
-use super::{
-    Replica,
-    error::{error, overloaded},
-};
+use super::{Replica, error::overloaded};
+use crate::error::{Error, Why, error};
 
 impl Replica {
     /// The right to write the result of a job of this partition, without an operator.
@@ -42,17 +40,15 @@ impl Replica {
         claims: &LeaseClaims,
         partition: u32,
         record: &Record,
-    ) -> Result<wire::Produced, wire::Error> {
+    ) -> Result<wire::Produced, Error> {
         let topic = &claims.results_topic;
         let count = self.services.partition_count(&self.topic.tenant, topic).filter(|count| *count > 0);
-        let count = count.ok_or_else(|| wire::Error {
-            field: topic.clone(),
-            ..error(ErrorCode::TargetNotFound, format_args!("topic {topic} does not exist"))
-        })?;
+        let count = count
+            .ok_or_else(|| error(Why::NotFound, format_args!("topic {topic} does not exist")).about(topic.clone()))?;
         let keys = self.services.lease_keys();
         let key = keys.last().ok_or_else(|| overloaded("the cluster has no lease key yet"))?;
         let mut builder = BatchBuilder::new();
-        builder.push(record).map_err(|cause| error(ErrorCode::InternalError, cause))?;
+        builder.push(record).map_err(|cause| error(Why::Internal, cause))?;
         let request = wire::Produce {
             topic: topic.clone(),
             partition: partition % count,

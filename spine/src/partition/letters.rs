@@ -5,17 +5,16 @@
 
 use arqon_proto::{
     DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FORMAT_JOBS, JOB_ID_HEADER, Record, TopicClass, decode_stamps,
-    wire::{self, DeadLetters, ErrorCode, HandleDeadLettersResponse, LeaseClaims, OffsetRange},
+    wire::{self, DeadLetters, HandleDeadLettersResponse, LeaseClaims, OffsetRange},
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ring::digest::{Context, SHA256};
 
-use super::{
-    Partition, Replica,
-    error::{error, invalid},
-    queue::REASON_HEADER,
+use super::{Partition, Replica, queue::REASON_HEADER};
+use crate::{
+    error::{Error, Why, error, invalid},
+    state::{push_range, ranges_of},
 };
-use crate::state::{push_range, ranges_of};
 
 /// Letters that one request names.
 pub(crate) const LETTER_COUNT_MAX: usize = 1_000;
@@ -29,7 +28,7 @@ impl Partition {
     ///
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR on a topic that holds no dead letters.
-    pub(crate) fn dead_letters(&self) -> Result<DeadLetters, wire::Error> {
+    pub(crate) fn dead_letters(&self) -> Result<DeadLetters, Error> {
         let replica = &self.replica;
         replica.require_letters()?;
         let mut handled: Vec<OffsetRange> = Vec::new();
@@ -53,7 +52,7 @@ impl Partition {
         &self,
         offsets: &[u64],
         jobs_topic: Option<&str>,
-    ) -> Result<HandleDeadLettersResponse, wire::Error> {
+    ) -> Result<HandleDeadLettersResponse, Error> {
         let replica = &self.replica;
         let term = replica.require_letters()?;
         replica.require_format(FORMAT_JOBS)?;
@@ -88,7 +87,7 @@ impl Partition {
 }
 
 impl Replica {
-    fn require_letters(&self) -> Result<arqon_proto::Term, wire::Error> {
+    fn require_letters(&self) -> Result<arqon_proto::Term, Error> {
         if self.class != TopicClass::Dead {
             return Err(invalid("topic", format_args!("{} has no dead letters", self.topic.name)));
         }
@@ -96,10 +95,10 @@ impl Replica {
     }
 
     /// Makes a new job of a letter; gives its offset, unless there was one already.
-    async fn try_again(&self, offset: u64, topic: &str) -> Result<Option<u64>, wire::Error> {
+    async fn try_again(&self, offset: u64, topic: &str) -> Result<Option<u64>, Error> {
         let batch = self.batch_with(offset)?;
-        let stamps = decode_stamps(&batch.stamps, batch.header.record_count)
-            .map_err(|cause| error(ErrorCode::InternalError, cause))?;
+        let stamps =
+            decode_stamps(&batch.stamps, batch.header.record_count).map_err(|cause| error(Why::Internal, cause))?;
         let stamp = stamps.as_ref().and_then(|stamps| stamps.at(offset - batch.header.base_offset.0));
         let (partition, hops) = stamp.map_or((0, 0), |stamp| (stamp.source.partition, stamp.source.hops));
         let letter = self.read_record(offset)?;
@@ -108,7 +107,7 @@ impl Replica {
         let claims = LeaseClaims { hops, ..self.claims("", 0, offset, 0, topic.to_owned()) };
         match self.write_leased(&claims, partition, &record).await {
             Ok(produced) => Ok(Some(produced.base_offset)),
-            Err(refused) if refused.code() == ErrorCode::Duplicate => Ok(None),
+            Err(Error { why: Why::Duplicate(_), .. }) => Ok(None),
             Err(refused) => Err(refused),
         }
     }

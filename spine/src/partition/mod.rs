@@ -51,6 +51,7 @@ mod settings;
 mod submit;
 mod term;
 #[cfg(test)]
+#[expect(clippy::disallowed_types, reason = "they assert what clients hear")]
 mod tests;
 
 use std::sync::{
@@ -71,6 +72,7 @@ use tokio::{
 };
 
 use crate::{
+    error::Error,
     metadata::BoundPolicies,
     state::{Before, PartitionMachine},
 };
@@ -110,7 +112,7 @@ pub trait Services: Send + Sync + 'static {
     ///
     /// # Errors
     /// LEASE_LOST; OVERLOADED while the node cannot say.
-    fn check_claims(&self, claims: &wire::LeaseClaims) -> Result<(), wire::Error>;
+    fn check_claims(&self, claims: &wire::LeaseClaims) -> Result<(), Error>;
 
     /// Produces to a partition that may be led by any node. `request` names topic and
     /// partition and carries the lease tokens.
@@ -119,13 +121,13 @@ pub trait Services: Send + Sync + 'static {
         tenant: String,
         request: wire::Produce,
         batch: Batch,
-    ) -> BoxFuture<'static, Result<wire::Produced, wire::Error>>;
+    ) -> BoxFuture<'static, Result<wire::Produced, Error>>;
 
     /// Whether an edge of a circuit may still write.
     ///
     /// # Errors
     /// OVERLOADED while the node cannot say.
-    fn is_edge_open(&self, edge: u64) -> Result<bool, wire::Error>;
+    fn is_edge_open(&self, edge: u64) -> Result<bool, Error>;
 
     /// Writes outputs of an edge to a partition that any node may lead.
     fn derive(
@@ -135,7 +137,7 @@ pub trait Services: Send + Sync + 'static {
         partition: u32,
         before: Before,
         batch: Batch,
-    ) -> BoxFuture<'static, Result<Derived, wire::Error>>;
+    ) -> BoxFuture<'static, Result<Derived, Error>>;
 
     /// The wall clock in ms since 1970.
     fn now_ms(&self) -> u64;
@@ -159,14 +161,13 @@ pub trait Services: Send + Sync + 'static {
         &self,
         replay: Arc<wire::ReplayState>,
         part: wire::ReplayPart,
-    ) -> BoxFuture<'static, Result<(), wire::Error>>;
+    ) -> BoxFuture<'static, Result<(), Error>>;
 
     /// Whether `topic` keeps the artifacts that records of `named_in` name.
     fn keeps_artifacts(&self, tenant: &str, topic: &str, named_in: &str) -> bool;
 
     /// When the first of the artifacts was put that jobs of a topic or their results name, if they name any.
-    fn artifacts_needed_ms(&self, tenant: String, jobs: String)
-    -> BoxFuture<'static, Result<Option<u64>, wire::Error>>;
+    fn artifacts_needed_ms(&self, tenant: String, jobs: String) -> BoxFuture<'static, Result<Option<u64>, Error>>;
 
     /// The policies that judge what is written to a topic; `None` where there are none.
     fn policies(&self, tenant: &str, topic: &str) -> Option<BoundPolicies>;
@@ -251,12 +252,12 @@ impl Replica {
     }
 
     /// The term in which this replica leads, or the error that sends a client to the leader.
-    fn require_leader(&self) -> Result<Term, wire::Error> {
+    fn require_leader(&self) -> Result<Term, Error> {
         self.leading_term().ok_or_else(|| self.not_leader())
     }
 
     /// Asks a majority whether this replica leads, and waits until all that was acknowledged by then is applied here.
-    async fn confirm_leader(&self) -> Result<(), wire::Error> {
+    async fn confirm_leader(&self) -> Result<(), Error> {
         self.require_leader()?;
         let confirmed = Box::pin(self.group.confirm_leader()).await;
         confirmed.map_err(|_| self.not_leader())

@@ -16,12 +16,15 @@ use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     Partition, Replica,
-    error::{bad_batch, invalid, overloaded, unknown_outcome},
+    error::{overloaded, unknown_outcome},
     judging::Author,
     metrics::add,
     submit::{Placed, Submission, Unplaced},
 };
-use crate::state::{JobsOutcome, Refused};
+use crate::{
+    error::{Error, Why, bad_batch, invalid},
+    state::{JobsOutcome, Refused},
+};
 
 /// How long a duplicate waits for the batch in flight that it repeats.
 const DUPLICATE_WAIT: Duration = Duration::from_secs(30);
@@ -31,7 +34,7 @@ impl Partition {
     ///
     /// # Errors
     /// See [`Partition::submit`] and [`Submitted::outcome`].
-    pub async fn produce(&self, request: wire::Produce, batch: Batch) -> Result<wire::Produced, wire::Error> {
+    pub async fn produce(&self, request: wire::Produce, batch: Batch) -> Result<wire::Produced, Error> {
         self.submit_for(Author::Bus, request, batch)?.outcome().await
     }
 
@@ -42,11 +45,11 @@ impl Partition {
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR when a rule on batches or lease tokens is broken;
     /// OVERLOADED when too much is in line. Nothing was written.
-    pub fn submit(&self, request: wire::Produce, batch: Batch) -> Result<Submitted, wire::Error> {
+    pub fn submit(&self, request: wire::Produce, batch: Batch) -> Result<Submitted, Error> {
         self.submit_for(Author::Client, request, batch)
     }
 
-    fn submit_for(&self, author: Author, request: wire::Produce, mut batch: Batch) -> Result<Submitted, wire::Error> {
+    fn submit_for(&self, author: Author, request: wire::Produce, mut batch: Batch) -> Result<Submitted, Error> {
         let replica = &self.replica;
         let term = replica.require_leader()?;
         let durability = Durability::try_from(request.durability)
@@ -79,7 +82,7 @@ impl Partition {
     }
 
     /// Puts a batch in line for which room was made.
-    pub(super) fn put_in_line(&self, size: usize, submission: Submission) -> Result<(), wire::Error> {
+    pub(super) fn put_in_line(&self, size: usize, submission: Submission) -> Result<(), Error> {
         self.submissions.try_send(submission).map_err(|_| {
             let replica = &self.replica;
             replica.release(size);
@@ -95,7 +98,7 @@ impl Partition {
     ///
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR for an id that is none, and where no producer writes.
-    pub fn open_producer(&self, request: &wire::Produce) -> Result<wire::Produced, wire::Error> {
+    pub fn open_producer(&self, request: &wire::Produce) -> Result<wire::Produced, Error> {
         let replica = &self.replica;
         let term = replica.require_leader()?;
         let id = <[u8; 16]>::try_from(&request.producer_id[..]).ok().filter(|id| *id != [0; 16]);
@@ -119,7 +122,7 @@ impl Replica {
         batch: &mut Batch,
         tokens: &[Bytes],
         jobs: Vec<Option<JobStamp>>,
-    ) -> Result<Option<Arc<Stamps>>, wire::Error> {
+    ) -> Result<Option<Arc<Stamps>>, Error> {
         let count = batch.header.record_count as usize;
         // Only the bus itself has tokens for jobs: of dead letters that are tried again.
         let is_again = self.class == TopicClass::Jobs && !tokens.is_empty();
@@ -156,7 +159,7 @@ impl Replica {
 
     /// # Errors
     /// VALIDATION_ERROR: the batch is too large with them.
-    pub(super) fn put_stamps(&self, batch: &mut Batch, encoded: Bytes) -> Result<Option<Arc<Stamps>>, wire::Error> {
+    pub(super) fn put_stamps(&self, batch: &mut Batch, encoded: Bytes) -> Result<Option<Arc<Stamps>>, Error> {
         if batch.header.batch_size() + encoded.len() > limits::BATCH_SIZE_MAX {
             return Err(invalid("batch", "it is over the size limit with its stamps; send fewer records at a time"));
         }
@@ -165,7 +168,7 @@ impl Replica {
         Ok(stamps.map(Arc::new))
     }
 
-    fn verify(&self, keys: &[LeaseKey], token: &Bytes) -> Result<LeaseClaims, wire::Error> {
+    fn verify(&self, keys: &[LeaseKey], token: &Bytes) -> Result<LeaseClaims, Error> {
         let claims = LeaseKey::verify(keys, token).map_err(|cause| invalid("lease_tokens", cause))?;
         // A dead-letter topic may have fewer partitions than its jobs; results never.
         let is_partition = claims.partition == self.partition.0 || self.class != TopicClass::Results;
@@ -187,7 +190,7 @@ impl Replica {
     }
 
     /// Makes room for `size` bytes in line.
-    pub(super) fn reserve(&self, size: usize) -> Result<(), wire::Error> {
+    pub(super) fn reserve(&self, size: usize) -> Result<(), Error> {
         use std::sync::atomic::Ordering::Relaxed;
         let before = self.queued_size.fetch_add(size, Relaxed);
         if before > 0 && before + size > limits::UNCOMMITTED_SIZE_MAX {
@@ -205,7 +208,7 @@ impl Replica {
 
 /// One stamp per claim. Claims of one queue share the highest floor that any of them proves,
 /// so that records of one worker share one source.
-fn sources_of(claims: &[LeaseClaims]) -> Result<Vec<(StampSource, u64, u32)>, wire::Error> {
+fn sources_of(claims: &[LeaseClaims]) -> Result<Vec<(StampSource, u64, u32)>, Error> {
     let mut floors = BTreeMap::new();
     let mut offsets = BTreeSet::new();
     let scope = |claims: &LeaseClaims| {
@@ -260,26 +263,26 @@ impl Submitted {
     /// NOT_LEADER and OVERLOADED: nothing was written. UNKNOWN_OUTCOME: send the same batch
     /// again. DUPLICATE, OUT_OF_ORDER, UNKNOWN_PRODUCER, PRODUCER_FENCED: the sequences do not
     /// fit what is in the log.
-    pub async fn outcome(self) -> Result<wire::Produced, wire::Error> {
+    pub async fn outcome(self) -> Result<wire::Produced, Error> {
         let replica = self.replica.clone();
         let result = self.wait().await;
         if let Err(cause) = &result {
-            match cause.code() {
-                wire::ErrorCode::Duplicate => add(&replica.metrics.duplicate_count, 1),
-                wire::ErrorCode::Overloaded => add(&replica.metrics.overloaded_count, 1),
+            match cause.why {
+                Why::Duplicate(_) => add(&replica.metrics.duplicate_count, 1),
+                Why::Overloaded => add(&replica.metrics.overloaded_count, 1),
                 _ => {}
             }
         }
         result
     }
 
-    async fn wait(mut self) -> Result<wire::Produced, wire::Error> {
+    async fn wait(mut self) -> Result<wire::Produced, Error> {
         let replica = self.replica.clone();
         let placed = match (&mut self.placed).await {
             Ok(Ok(placed)) => placed,
             Ok(Err(Unplaced::Refused(Refused::InFlight))) => return Err(self.wait_for_first().await),
             Ok(Err(Unplaced::Refused(cause))) => return Err(self.refused(cause).await),
-            Ok(Err(Unplaced::Failed(cause))) if !cause.blocked.is_empty() => {
+            Ok(Err(Unplaced::Failed(cause))) if !cause.blocked().is_empty() => {
                 return Err(Box::pin(replica.put_aside(&self.batch, cause)).await);
             }
             Ok(Err(Unplaced::Failed(cause))) => return Err(cause),
@@ -300,7 +303,7 @@ impl Submitted {
         Ok(wire::Produced { known: outcome.known, ..produced })
     }
 
-    async fn refused(&self, cause: Refused) -> wire::Error {
+    async fn refused(&self, cause: Refused) -> Error {
         if !self.batch.header.has_producer() {
             return self.replica.refused(cause);
         }
@@ -309,7 +312,7 @@ impl Submitted {
     }
 
     /// The batch repeats one in flight: its answer is a duplicate's, once that one is committed.
-    async fn wait_for_first(&self) -> wire::Error {
+    async fn wait_for_first(&self) -> Error {
         let replica = &self.replica;
         let mut readable = replica.group.readable();
         let mut status = replica.group.watch();

@@ -11,10 +11,8 @@ use arqon_proto::{
     wire::{self, BlockedRecord},
 };
 
-use super::{
-    Replica,
-    error::{bad_batch, overloaded},
-};
+use super::{Replica, error::overloaded};
+use crate::error::{Error, bad_batch};
 
 /// Events that a replica remembers at least.
 const REMEMBERED_COUNT: usize = 4_096;
@@ -59,11 +57,11 @@ impl Quarantined {
 
 impl Replica {
     /// Keeps the events aside of which `refusal` says so, and gives the answer for their author.
-    pub(super) async fn put_aside(&self, batch: &Batch, refusal: wire::Error) -> wire::Error {
-        if !refusal.blocked.iter().any(|blocked| blocked.quarantined) {
+    pub(super) async fn put_aside(&self, batch: &Batch, refusal: Error) -> Error {
+        if !refusal.blocked().iter().any(|blocked| blocked.quarantined) {
             return refusal;
         }
-        let (new, hashes) = match self.quarantined().new_among(batch, &refusal.blocked) {
+        let (new, hashes) = match self.quarantined().new_among(batch, refusal.blocked()) {
             Ok(new) => new,
             Err(cause) => return bad_batch(&cause),
         };

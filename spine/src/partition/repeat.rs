@@ -15,11 +15,11 @@
 use arqon_proto::{Batch, DecodeError, Header, Offset, RaftIndex, RecordCursor, RecordRef, Term, wire};
 use arqon_storage::ReadError;
 
-use super::{
-    Replica,
-    error::{error, unknown_outcome},
+use super::{Replica, error::unknown_outcome};
+use crate::{
+    error::{Error, Why, error},
+    state::Refused,
 };
-use crate::state::Refused;
 
 /// Bytes of the log that are read to find one batch.
 const SEARCH_SIZE_MAX: usize = 16 << 20;
@@ -29,13 +29,12 @@ const RETRY_AFTER_MS: u32 = 1_000;
 
 impl Replica {
     /// The answer to a producer's batch that was refused for `cause` by the leader of `term`.
-    pub(super) async fn judge(&self, sent: &Batch, term: Term, cause: Refused) -> wire::Error {
+    pub(super) async fn judge(&self, sent: &Batch, term: Term, cause: Refused) -> Error {
         let answer = match cause {
             Refused::Duplicate(_) | Refused::Fenced { .. } => self.judge_repeat(sent, cause).await,
             other => self.refused(other),
         };
-        use wire::ErrorCode::{OutOfOrder, ProducerFenced, UnknownProducer};
-        if !matches!(answer.code(), OutOfOrder | ProducerFenced | UnknownProducer) {
+        if !matches!(answer.why, Why::OutOfOrder | Why::ProducerFenced | Why::UnknownProducer) {
             return answer;
         }
         match self.confirm_leader().await {
@@ -45,7 +44,7 @@ impl Replica {
     }
 
     /// The answer to a batch that `refused` says is known, or of an older epoch.
-    async fn judge_repeat(&self, sent: &Batch, refused: Refused) -> wire::Error {
+    async fn judge_repeat(&self, sent: &Batch, refused: Refused) -> Error {
         let before = self.machine.lock().state.stands_before(&sent.header);
         let standing = match before {
             Some(before) => self.find(&sent.header, before).await,
@@ -57,14 +56,10 @@ impl Replica {
             Ok(known) if !known.is_empty() => self.refused(Refused::Duplicate(known)),
             Ok(_) if matches!(refused, Refused::Fenced { .. }) => self.refused(refused),
             Ok(_) => error(
-                wire::ErrorCode::UnknownProducer,
+                Why::UnknownProducer,
                 format_args!("other events of this producer are in {} under these sequences", self.name()),
             ),
-            Err(Unclear(why)) => wire::Error {
-                field: "producer_epoch".to_owned(),
-                retry_after_ms: RETRY_AFTER_MS,
-                ..unknown_outcome(why)
-            },
+            Err(Unclear(why)) => unknown_outcome(why).about("producer_epoch").retry_after(RETRY_AFTER_MS),
         }
     }
 

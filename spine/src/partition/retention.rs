@@ -10,18 +10,15 @@ use std::{
 };
 
 use arqon_proto::planted;
-use arqon_proto::{Offset, RaftIndex, Term, TopicClass, wire, wire::ErrorCode};
+use arqon_proto::{Offset, RaftIndex, Term, TopicClass, wire};
 use arqon_storage::LogPosition;
 use tokio::{
     sync::{mpsc, watch},
     time::{MissedTickBehavior, interval, timeout},
 };
 
-use super::{
-    Partition, Replica,
-    error::{error, invalid},
-    submit::Submission,
-};
+use super::{Partition, Replica, submit::Submission};
+use crate::error::{Error, Why, error, invalid};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the answer to a trim waits until the leader's own segments are gone.
@@ -75,7 +72,7 @@ impl Partition {
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR naming who still needs records before `before`;
     /// OFFSET_OUT_OF_RANGE when it lies beyond the committed end; OVERLOADED and UNKNOWN_OUTCOME.
-    pub async fn trim(&self, before: TrimBefore, only_check: bool) -> Result<Offset, wire::Error> {
+    pub async fn trim(&self, before: TrimBefore, only_check: bool) -> Result<Offset, Error> {
         let replica = &self.replica;
         let term = replica.require_leader()?;
         let before = replica.trim_offset(before)?;
@@ -100,7 +97,7 @@ impl Replica {
         self.group.log().log_start().max(told)
     }
 
-    fn trim_offset(&self, before: TrimBefore) -> Result<Offset, wire::Error> {
+    fn trim_offset(&self, before: TrimBefore) -> Result<Offset, Error> {
         let readable = *self.group.readable().borrow();
         let before = match (before, readable.index) {
             (TrimBefore::Offset(offset), _) => offset,
@@ -112,7 +109,7 @@ impl Replica {
         };
         if before > readable.next_offset {
             let message = format_args!("{} ends at offset {}, before {before}", self.name(), readable.next_offset);
-            return Err(wire::Error { field: "before".to_owned(), ..error(ErrorCode::OffsetOutOfRange, message) });
+            return Err(error(Why::OutOfRange { log_start: self.log_start().0 }, message).about("before"));
         }
         match self.first_strict_holder() {
             Some(holder) if holder.floor < before => {
@@ -186,7 +183,7 @@ impl Replica {
         submissions: &mpsc::Sender<Submission>,
         term: Term,
         start: wire::LogStart,
-    ) -> Result<(), wire::Error> {
+    ) -> Result<(), Error> {
         let record = wire::ControlRecord { log_start: Some(start), ..Default::default() };
         let proposal = self.put_entry(submissions, term, record).await?;
         planted::crash_point("retention-proposed");

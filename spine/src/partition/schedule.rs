@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use arqon_proto::{
     BatchBuilder, Compression, Offset, Record, RecordCursor, StampIndex, TopicClass, encode_job_stamps, limits,
-    wire::{self, ErrorCode, JobOrigin, JobStamp},
+    wire::{JobOrigin, JobStamp},
 };
 use tokio::{
     sync::oneshot,
@@ -17,10 +17,10 @@ use tokio::{
 
 use super::{
     Replica,
-    error::error,
     submit::{Submission, Unplaced},
     term::Leading,
 };
+use crate::error::{Error, Why, error};
 
 /// Jobs that are written again in one entry.
 const MOVED_COUNT_MAX: usize = 5_000;
@@ -63,7 +63,7 @@ pub(super) async fn run(replica: Arc<Replica>, leading: Leading) {
                 "scheduled jobs stay where they are"
             );
             sleep(RETRY_DELAY).await;
-            if refused.code() == ErrorCode::UnknownOutcome && leading.see_past().await.is_err() {
+            if refused.why == Why::UnknownOutcome && leading.see_past().await.is_err() {
                 sleep(RETRY_DELAY).await;
             }
         }
@@ -97,7 +97,7 @@ impl Replica {
     }
 
     /// Writes jobs at the end of the log, in this order, as many as fit one entry.
-    async fn write_again(&self, leading: &Leading, jobs: &[u64], is_due: bool) -> Result<(), wire::Error> {
+    async fn write_again(&self, leading: &Leading, jobs: &[u64], is_due: bool) -> Result<(), Error> {
         let mut found = self.scheduled_records(jobs)?;
         let (mut builder, mut stamps) = (BatchBuilder::new(), Vec::new());
         for offset in jobs {
@@ -105,7 +105,7 @@ impl Replica {
             if !stamps.is_empty() && builder.size() + record.encoded_size() > MOVED_SIZE_MAX {
                 break;
             }
-            builder.push(&record).map_err(|cause| error(ErrorCode::InternalError, cause))?;
+            builder.push(&record).map_err(|cause| error(Why::Internal, cause))?;
             let first = stamp.origin.as_ref().map_or(*offset, |origin| origin.first);
             let origin = Some(JobOrigin { first, offset: *offset, due_ms: stamp.due_ms });
             let due_ms = if is_due { 0 } else { stamp.due_ms };
@@ -129,7 +129,7 @@ impl Replica {
     }
 
     /// The jobs at these offsets, each with its stamp.
-    fn scheduled_records(&self, jobs: &[u64]) -> Result<BTreeMap<u64, (Record, JobStamp)>, wire::Error> {
+    fn scheduled_records(&self, jobs: &[u64]) -> Result<BTreeMap<u64, (Record, JobStamp)>, Error> {
         let mut wanted = jobs.to_vec();
         wanted.sort_unstable();
         let (mut out, mut size) = (BTreeMap::new(), 0);
@@ -139,7 +139,7 @@ impl Replica {
         {
             let batch = self.batch_with(first)?;
             let (base, end) = (batch.header.base_offset.0, batch.header.next_offset().0);
-            let unreadable = |cause| error(ErrorCode::InternalError, cause);
+            let unreadable = |cause| error(Why::Internal, cause);
             let stamps = StampIndex::new(&batch.stamps, batch.header.record_count).map_err(unreadable)?;
             let (mut records, mut next) = (RecordCursor::new(&batch).map_err(unreadable)?, base);
             while let Some(offset) = wanted.next_if(|offset| *offset < end) {

@@ -11,7 +11,10 @@ use tokio::{
 };
 
 use super::{Replica, error::overloaded, judging::Judging};
-use crate::state::{Admission, Before, InFlight, PartitionState, Refused};
+use crate::{
+    error::Error,
+    state::{Admission, Before, InFlight, PartitionState, Refused},
+};
 
 /// Something to propose.
 pub(super) enum Submission {
@@ -62,7 +65,7 @@ impl Drop for Placed {
 #[derive(Debug)]
 pub(super) enum Unplaced {
     Refused(Refused),
-    Failed(wire::Error),
+    Failed(Error),
 }
 
 /// Runs until `closing` turns true or all senders are gone.
@@ -123,7 +126,7 @@ impl Replica {
         stamps: Option<&Stamps>,
         partition_count: u32,
         derived: Option<Before>,
-        blocked: Option<wire::Error>,
+        blocked: Option<Error>,
     ) -> Result<Placed, Unplaced> {
         let term = self.require_leader().map_err(Unplaced::Failed)?;
         let derived = derived.zip(stamps);
@@ -188,7 +191,7 @@ impl Replica {
         submissions: &mpsc::Sender<Submission>,
         term: Term,
         record: wire::ControlRecord,
-    ) -> Result<Proposal, wire::Error> {
+    ) -> Result<Proposal, Error> {
         let (reply, placed) = oneshot::channel();
         submissions
             .try_send(Submission::Control { term, record, reply })

@@ -130,7 +130,7 @@ impl Attached {
 
     async fn attach(&mut self, request_id: u64, attach: wire::Attach) {
         if attach.client == 0 || self.queues.by_client.contains_key(&attach.client) {
-            let refused = invalid("client", "the number is that of another client");
+            let refused = invalid("client", "the number is that of another client").into();
             send(&self.connection.answers, 0, request_id, Body::Error(refused)).await;
             return;
         }
@@ -141,7 +141,7 @@ impl Attached {
     }
 
     async fn refuse(&self, client: u64, request_id: u64, why: &str) {
-        send(&self.connection.answers, client, request_id, Body::Error(overloaded(why))).await;
+        send(&self.connection.answers, client, request_id, Body::Error(overloaded(why).into())).await;
     }
 
     /// Tells that the client is not here, or no more.
@@ -165,8 +165,8 @@ fn attend(
             Ok(session) => session,
             Err(refused) => {
                 broker.metrics.refused_handshakes.inc();
-                tracing::warn!(%shield, program = attach.program, reason = refused.message, "a client is refused");
-                send(&answers, 0, request_id, Body::Error(refused)).await;
+                tracing::warn!(%shield, program = attach.program, reason = refused.to_string(), "a client is refused");
+                send(&answers, 0, request_id, Body::Error(refused.into())).await;
                 return;
             }
         };

@@ -35,12 +35,13 @@ pub(super) enum ReadError {
 
 impl ReadError {
     pub(super) fn into_wire(self) -> wire::Error {
-        match self {
+        let refused = match self {
             Self::Closed => invalid("frame", "the connection ended"),
             Self::Silent => invalid("frame", "nothing came in time"),
             Self::Stalled => invalid("frame", "the rest of the frame did not come in time"),
-            Self::Malformed(cause) => invalid("frame", cause.to_string()),
-        }
+            Self::Malformed(cause) => invalid("frame", cause),
+        };
+        refused.into()
     }
 }
 

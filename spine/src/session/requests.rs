@@ -14,7 +14,7 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch},
     time::timeout,
 };
-use wire::{ErrorCode, frame::Body};
+use wire::frame::Body;
 
 use super::{
     DRAIN_PATIENCE,
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     broker::{Broker, authorize},
-    error::{error, invalid},
+    error::{Error, Why, bad_batch, error, invalid},
     metadata::Meant,
     partition::{Operator, Partition, Receipt, Submitted},
 };
@@ -43,7 +43,7 @@ const DECODED_FACTOR: usize = 8;
 /// Clients that this process has had.
 static CONNECTION_COUNT: AtomicU64 = AtomicU64::new(0);
 
-type Answer = Result<Reply, wire::Error>;
+type Answer = Result<Reply, Error>;
 
 struct Reply {
     body: Body,
@@ -187,7 +187,7 @@ impl Requests {
         let outstanding = match shared.place(matches!(request, Body::Fetch(_) | Body::Work(_) | Body::ConsumerSync(_)))
         {
             Ok(outstanding) => outstanding,
-            Err(refused) => return self.send(request_id, Body::Error(refused)).await,
+            Err(refused) => return self.send(request_id, Body::Error(refused.into())).await,
         };
         let ticket = Ticket { request_id, outstanding };
         match request {
@@ -237,7 +237,7 @@ impl Shared {
     }
 
     /// The places of one more request.
-    fn place(&self, may_wait: bool) -> Result<Outstanding, wire::Error> {
+    fn place(&self, may_wait: bool) -> Result<Outstanding, Error> {
         let Ok(request) = self.outstanding.clone().try_acquire_owned() else {
             let count = limits::CONNECTION_REQUEST_COUNT_MAX;
             return Err(overloaded(format!("{count} requests are outstanding already")));
@@ -288,13 +288,13 @@ impl Shared {
         }
     }
 
-    fn open_producer(&self, request: &wire::Produce) -> Result<wire::Produced, wire::Error> {
+    fn open_producer(&self, request: &wire::Produce) -> Result<wire::Produced, Error> {
         let session = self.session();
         authorize(&session, request)?;
         self.broker.partition(&session, &request.topic, request.partition)?.open_producer(request)
     }
 
-    fn submit(&self, mut request: wire::Produce, mut body: Bytes) -> Result<Submitted, wire::Error> {
+    fn submit(&self, mut request: wire::Produce, mut body: Bytes) -> Result<Submitted, Error> {
         let session = self.session();
         if self.client == 0 {
             // Only a Shield is believed.
@@ -305,7 +305,7 @@ impl Shared {
             authorize(&session, &request)?;
         }
         let partition = self.broker.partition(&session, &request.topic, request.partition)?;
-        let mut batch = Batch::split_from(&mut body).map_err(|cause| invalid("batch", cause.to_string()))?;
+        let mut batch = Batch::split_from(&mut body).map_err(|cause| bad_batch(&cause))?;
         if !body.is_empty() {
             return Err(invalid("batch", "a produce carries exactly one batch"));
         }
@@ -446,7 +446,7 @@ impl Shared {
         &self,
         partition: &Partition,
         request: &wire::Fetch,
-    ) -> Result<(wire::Fetched, Vec<Batch>), wire::Error> {
+    ) -> Result<(wire::Fetched, Vec<Batch>), Error> {
         let now = wire::Fetch { wait_ms: 0, ..self.sized(request) };
         Box::pin(partition.fetch(now)).await
     }
@@ -528,6 +528,7 @@ impl Shared {
     // Sends an answer, when there is credit and room for its batches. False: the client is gone.
     async fn answer(&self, ticket: Ticket, answer: Answer) -> bool {
         let Reply { body, batches, paid, receipt } = answer.unwrap_or_else(|refused| {
+            let refused = wire::Error::from(refused);
             self.broker.metrics.refused(refused.code());
             Reply::plain(Body::Error(refused))
         });
@@ -536,8 +537,8 @@ impl Shared {
         let head = match encode_frame_of(self.client, &frame, size) {
             Ok(head) => head,
             Err(cause) => {
-                let refused = error(ErrorCode::InternalError, format!("the answer does not fit a frame: {cause}"));
-                return self.send_small(ticket.request_id, Body::Error(refused)).await;
+                let refused = error(Why::Internal, format!("the answer does not fit a frame: {cause}"));
+                return self.send_small(ticket.request_id, Body::Error(refused.into())).await;
             }
         };
         drop(frame);
@@ -561,8 +562,8 @@ impl Shared {
 }
 
 /// OVERLOADED, with a short time to wait.
-pub(super) fn overloaded(message: impl Into<String>) -> wire::Error {
-    wire::Error { retry_after_ms: RETRY_AFTER_MS, ..error(ErrorCode::Overloaded, message) }
+pub(super) fn overloaded(message: impl std::fmt::Display) -> Error {
+    error(Why::Overloaded, message).retry_after(RETRY_AFTER_MS)
 }
 
 fn size_of(batches: &[Batch]) -> usize {

@@ -1,5 +1,6 @@
 //! Whole nodes in this process: real ports, real disks, raw frames.
 #![expect(clippy::disallowed_methods, reason = "nothing here is simulated: clocks are read, ids are drawn")]
+#![expect(clippy::disallowed_types, reason = "these are clients")]
 
 mod artifacts;
 mod certificates;

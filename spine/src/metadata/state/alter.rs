@@ -12,10 +12,10 @@ use std::sync::Arc;
 use arqon_proto::{FORMAT_IDENTITY, SYSTEM_TENANT, TopicClass, limits, wire};
 
 use super::{MetadataState, PARTITION_TOTAL_MAX, Topic, dead_topic};
-use crate::error::{error, invalid, not_found};
+use crate::error::{Error, Why, error, invalid, not_found};
 
 impl MetadataState {
-    pub(super) fn alter_topic(&mut self, command: &wire::AlterTopicCommand) -> Result<Arc<Topic>, wire::Error> {
+    pub(super) fn alter_topic(&mut self, command: &wire::AlterTopicCommand) -> Result<Arc<Topic>, Error> {
         let (tenant, name) = (&command.tenant, &command.name);
         if tenant == SYSTEM_TENANT {
             return Err(invalid("name", format!("topic {name:?} belongs to the bus")));
@@ -55,17 +55,17 @@ impl MetadataState {
     }
 
     /// The topic of that name, if it is the one that somebody meant who knew it by its number.
-    pub(super) fn meant_topic(&self, tenant: &str, name: &str, id: u64) -> Result<Arc<Topic>, wire::Error> {
+    pub(super) fn meant_topic(&self, tenant: &str, name: &str, id: u64) -> Result<Arc<Topic>, Error> {
         let topic = self.topic(tenant, name).ok_or_else(|| not_found("topic", name))?;
         if topic.id != id {
             let message = format!("topic {name:?} was deleted and made again meanwhile");
-            return Err(wire::Error { field: name.to_owned(), ..error(wire::ErrorCode::TargetNotFound, message) });
+            return Err(error(Why::NotFound, message).about(name));
         }
         Ok(topic.clone())
     }
 
     /// The topic of `config`, which is to get more partitions, and those that must get them with it.
-    fn growing_with(&self, config: &wire::TopicConfig, empty: bool) -> Result<Vec<Arc<Topic>>, wire::Error> {
+    fn growing_with(&self, config: &wire::TopicConfig, empty: bool) -> Result<Vec<Arc<Topic>>, Error> {
         let (tenant, name) = (&config.tenant, &config.name);
         let own = self.topic(tenant, name).ok_or_else(|| not_found("topic", name))?.clone();
         // Targets of circuits, once there are any, are refused here as well.
@@ -117,7 +117,7 @@ impl MetadataState {
 }
 
 /// The settings after the change.
-fn altered(known: &wire::TopicConfig, command: &wire::AlterTopicCommand) -> Result<wire::TopicConfig, wire::Error> {
+fn altered(known: &wire::TopicConfig, command: &wire::AlterTopicCommand) -> Result<wire::TopicConfig, Error> {
     let mut config = known.clone();
     config.retention_ms = command.retention_ms.unwrap_or(config.retention_ms);
     config.retention_bytes = command.retention_bytes.unwrap_or(config.retention_bytes);
@@ -147,11 +147,11 @@ fn altered(known: &wire::TopicConfig, command: &wire::AlterTopicCommand) -> Resu
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use wire::{ErrorCode, metadata_command::Command};
+    use wire::metadata_command::Command;
 
     use super::*;
 
-    fn run(state: &mut MetadataState, command: Command) -> Result<Option<Arc<Topic>>, wire::Error> {
+    fn run(state: &mut MetadataState, command: Command) -> Result<Option<Arc<Topic>>, Error> {
         state.apply(wire::MetadataCommand { command: Some(command) })
     }
 
@@ -177,7 +177,7 @@ mod tests {
         state: &mut MetadataState,
         name: &str,
         change: impl FnOnce(&mut wire::AlterTopicCommand),
-    ) -> Result<Arc<Topic>, wire::Error> {
+    ) -> Result<Arc<Topic>, Error> {
         let topic_id = state.topic("acme", name).map_or(0, |topic| topic.id);
         let mut command =
             wire::AlterTopicCommand { tenant: "acme".into(), name: name.into(), topic_id, ..Default::default() };
@@ -219,7 +219,7 @@ mod tests {
     fn an_empty_jobs_topic_grows_with_its_companions_and_one_with_jobs_does_not() {
         let mut state = with_topics(&["a.jobs"]);
         let refused = alter(&mut state, "a.jobs", |c| c.partitions = Some(3)).unwrap_err();
-        assert_eq!((refused.code(), refused.field.as_str()), (ErrorCode::ValidationError, "partitions"));
+        assert_eq!((refused.why, refused.field.as_str()), (Why::Invalid, "partitions"));
         alter(&mut state, "a.jobs", |c| (c.partitions, c.empty) = (Some(3), true)).unwrap();
         for name in ["a.jobs", "a.results", "a.jobs.dead"] {
             let topic = state.topic("acme", name).unwrap();
@@ -245,7 +245,7 @@ mod tests {
         run(&mut state, Command::UnsafeRecovery(recovery)).unwrap();
         let before = state.clone();
         let refused = alter(&mut state, "a.jobs", |c| (c.partitions, c.empty) = (Some(3), true)).unwrap_err();
-        assert_eq!((refused.code(), refused.field.as_str()), (ErrorCode::ValidationError, "partitions"));
+        assert_eq!((refused.why, refused.field.as_str()), (Why::Invalid, "partitions"));
         assert!(refused.message.contains("\"a.results\" has 3 replicas"), "{}", refused.message);
         assert_eq!(state, before);
     }
@@ -278,12 +278,12 @@ mod tests {
         ];
         for (name, change, field) in cases {
             let refused = alter(&mut state, name, change).expect_err(field);
-            assert_eq!((refused.code(), refused.field.as_str()), (ErrorCode::ValidationError, field), "{name}");
+            assert_eq!((refused.why, refused.field.as_str()), (Why::Invalid, field), "{name}");
             assert!(!refused.message.contains('\n'));
         }
         let other = alter(&mut state, "a.events", |c| c.topic_id += 1).unwrap_err();
-        assert_eq!(other.code(), ErrorCode::TargetNotFound);
-        assert_eq!(alter(&mut state, "nothing", |_| {}).unwrap_err().code(), ErrorCode::TargetNotFound);
+        assert_eq!(other.why, Why::NotFound);
+        assert_eq!(alter(&mut state, "nothing", |_| {}).unwrap_err().why, Why::NotFound);
         assert_eq!(state, before);
     }
 }

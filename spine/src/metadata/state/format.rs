@@ -7,7 +7,7 @@ use arqon_proto::{CONSUMER_TOPIC, FORMAT_CIRCUITS, FORMAT_IDENTITY, SYSTEM_TENAN
 use bytes::Bytes;
 
 use super::MetadataState;
-use crate::error::{error, invalid};
+use crate::error::{Error, Why, error, invalid};
 
 /// Partitions that share the work of looking after consumer groups. Another number would put groups elsewhere: only a new cluster
 /// may have one.
@@ -25,13 +25,13 @@ impl MetadataState {
 
     /// # Errors
     /// UPGRADE_UNFINISHED while the cluster's format is an older one.
-    pub(crate) fn require_format(&self, format: u32) -> Result<(), wire::Error> {
+    pub(crate) fn require_format(&self, format: u32) -> Result<(), Error> {
         if self.format() >= format {
             return Ok(());
         }
         let message =
             "the cluster's upgrade is not finished: `arqon cluster finish-upgrade` when all nodes run this program";
-        Err(error(wire::ErrorCode::UpgradeUnfinished, message))
+        Err(error(Why::UpgradeUnfinished, message))
     }
 
     /// Whether a topic was ever made, those of the bus apart.
@@ -40,9 +40,9 @@ impl MetadataState {
         self.next_topic > if self.format() >= FORMAT_CIRCUITS { 3 } else { 2 }
     }
 
-    pub(super) fn raise_format(&mut self, format: u32) -> Result<(), wire::Error> {
+    pub(super) fn raise_format(&mut self, format: u32) -> Result<(), Error> {
         if self.nodes.is_empty() {
-            return Err(error(wire::ErrorCode::Overloaded, "the cluster is not formed yet"));
+            return Err(error(Why::Overloaded, "the cluster is not formed yet"));
         }
         if format <= self.format() {
             return Err(invalid("format", format!("the cluster has format {} already", self.format())));
@@ -74,7 +74,7 @@ mod tests {
 
     use super::*;
 
-    fn run(state: &mut MetadataState, command: Command) -> Result<(), wire::Error> {
+    fn run(state: &mut MetadataState, command: Command) -> Result<(), Error> {
         state.apply(wire::MetadataCommand { command: Some(command) }).map(drop)
     }
 

@@ -1,9 +1,9 @@
 //! Whether a topic is still the one that somebody means who knew it before: by its id, not by its name.
 
-use arqon_proto::wire::{self, ErrorCode, ReplayPhase};
+use arqon_proto::wire::{self, ReplayPhase};
 
 use super::{MetadataState, Topic};
-use crate::error::error;
+use crate::error::{Error, Why, error};
 
 /// What a client is told to wait when this node has not heard yet of the topic that it means, in milliseconds.
 const RETRY_AFTER_MS: u32 = 50;
@@ -33,16 +33,15 @@ impl MetadataState {
     ///
     /// # Errors
     /// TOPIC_RECREATED; OVERLOADED when this node is behind, and cannot say.
-    pub fn check_meant(&self, tenant: &str, name: &str, meant: Meant<'_>) -> Result<(), wire::Error> {
+    pub fn check_meant(&self, tenant: &str, name: &str, meant: Meant<'_>) -> Result<(), Error> {
         if meant.topic_id.is_empty() {
             return Ok(());
         }
-        let behind = || wire::Error {
-            retry_after_ms: RETRY_AFTER_MS,
-            ..error(ErrorCode::Overloaded, format!("this node has not heard of that topic {name:?} yet"))
+        let behind = || {
+            error(Why::Overloaded, format!("this node has not heard of that topic {name:?} yet"))
+                .retry_after(RETRY_AFTER_MS)
         };
-        let gone =
-            |message: String| wire::Error { field: name.to_owned(), ..error(ErrorCode::TopicRecreated, message) };
+        let gone = |message: String| error(Why::TopicRecreated, message).about(name);
         let topic = self.topic(tenant, name);
         if topic.is_some_and(|topic| topic.is_meant(meant)) {
             return Ok(());
@@ -69,7 +68,7 @@ impl MetadataState {
     ///
     /// # Errors
     /// LEASE_LOST when its topic is gone; OVERLOADED when this node is behind, and cannot say.
-    pub fn check_claims(&self, claims: &wire::LeaseClaims) -> Result<(), wire::Error> {
+    pub fn check_claims(&self, claims: &wire::LeaseClaims) -> Result<(), Error> {
         if self.identified_from == 0 {
             return Ok(());
         }
@@ -83,8 +82,8 @@ impl MetadataState {
             };
         }
         let meant = Meant { topic_id: &claims.topic_id, partition: claims.partition, recoveries: claims.recoveries };
-        self.check_meant(tenant, name, meant).map_err(|refused| match refused.code() {
-            ErrorCode::TopicRecreated => lost(claims, &refused.message),
+        self.check_meant(tenant, name, meant).map_err(|refused| match refused.why {
+            Why::TopicRecreated => lost(claims, &refused.message),
             _ => refused,
         })
     }
@@ -92,7 +91,7 @@ impl MetadataState {
 
 impl MetadataState {
     /// A replay that was cancelled or deleted takes no more results.
-    fn check_replay(&self, claims: &wire::LeaseClaims) -> Result<(), wire::Error> {
+    fn check_replay(&self, claims: &wire::LeaseClaims) -> Result<(), Error> {
         if claims.replay_id.is_empty() {
             return Ok(());
         }
@@ -100,7 +99,7 @@ impl MetadataState {
         let number = number.parse::<u64>().unwrap_or(0);
         if number >= self.next_replay() {
             let message = "this node has not heard of that replay yet";
-            return Err(wire::Error { retry_after_ms: RETRY_AFTER_MS, ..error(ErrorCode::Overloaded, message) });
+            return Err(error(Why::Overloaded, message).retry_after(RETRY_AFTER_MS));
         }
         let is_there = |replay: &wire::ReplayState| replay.number == number && replay.phase() != ReplayPhase::Cancelled;
         match self.replay(&claims.tenant, name) {
@@ -110,8 +109,8 @@ impl MetadataState {
     }
 }
 
-fn lost(claims: &wire::LeaseClaims, reason: &str) -> wire::Error {
+fn lost(claims: &wire::LeaseClaims, reason: &str) -> Error {
     let message =
         format!("the lease of job {} of {}/{} is lost: {reason}", claims.offset, claims.topic, claims.partition);
-    wire::Error { field: "lease_tokens".to_owned(), ..error(ErrorCode::LeaseLost, message) }
+    error(Why::LeaseLost, message).about("lease_tokens")
 }

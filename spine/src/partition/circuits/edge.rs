@@ -15,6 +15,7 @@ use super::{
     source::SourceEvent,
 };
 use crate::{
+    error::Error,
     partition::Derived,
     state::{self, Before},
 };
@@ -235,7 +236,7 @@ impl Edge {
     }
 
     /// A batch was answered. False: the edge must begin anew.
-    pub(super) fn answered(&mut self, (way, number): (Way, u64), answer: Result<Derived, wire::Error>) -> bool {
+    pub(super) fn answered(&mut self, (way, number): (Way, u64), answer: Result<Derived, Error>) -> bool {
         let Some(outlet) = self.outlets.get_mut(&way) else { return true };
         let (written, blocked) = (outlet.written_count, outlet.blocked_count);
         let next = outlet.answered(number, answer, Instant::now());

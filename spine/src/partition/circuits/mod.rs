@@ -41,7 +41,7 @@ use super::{
     ahead::{Reading, read_jobs},
     term::Leading,
 };
-use crate::state;
+use crate::{error::Error, state};
 
 /// How long outputs may be ahead of the cursor that is written down.
 const CURSOR_DELAY: Duration = Duration::from_secs(1);
@@ -78,7 +78,7 @@ struct Run {
     edges: BTreeMap<u64, Edge>,
     /// Grows with each edge that begins.
     next_run: u64,
-    sent: FuturesUnordered<BoxFuture<'static, (Address, Result<Derived, wire::Error>)>>,
+    sent: FuturesUnordered<BoxFuture<'static, (Address, Result<Derived, Error>)>>,
     /// The old events that come next, and from which offset on: the disk reads them while those before are looked at.
     ahead: Option<(Offset, Reading)>,
     /// The entry on its way.
@@ -257,7 +257,7 @@ impl Run {
         }
     }
 
-    fn answered(&mut self, (id, run, batch): Address, answer: Result<Derived, wire::Error>) {
+    fn answered(&mut self, (id, run, batch): Address, answer: Result<Derived, Error>) {
         let Some(edge) = self.edges.get_mut(&id).filter(|edge| edge.run == run) else { return };
         if edge.answered(batch, answer) {
             return;

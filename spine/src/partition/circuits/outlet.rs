@@ -14,6 +14,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use crate::{
+    error::{Error, Why},
     partition::Derived,
     state::{Before, Misplaced},
 };
@@ -194,7 +195,7 @@ impl Outlet {
     }
 
     /// A batch was answered.
-    pub(super) fn answered(&mut self, number: u64, answer: Result<Derived, wire::Error>, now: Instant) -> Next {
+    pub(super) fn answered(&mut self, number: u64, answer: Result<Derived, Error>, now: Instant) -> Next {
         // Of one that is sent again by now nothing new is heard.
         let Some(index) = self.sent.iter().position(|sent| sent.number == number) else { return Next::GoOn };
         if matches!(answer, Ok(Derived::Written(_))) {
@@ -225,15 +226,15 @@ impl Outlet {
             }
             Ok(Derived::Written(_)) => return Next::GoOn,
             // The verdicts tell of them; everything else goes on.
-            Err(refused) if !refused.blocked.is_empty() => {
-                self.leave_out(&refused.blocked);
+            Err(refused) if !refused.blocked().is_empty() => {
+                self.leave_out(refused.blocked());
                 return Next::GoOn;
             }
             Err(refused) => refused,
         };
         self.retry_at = Some(now + self.retry_delay);
         // A change of leader is no news.
-        if self.retry_delay > RETRY_MIN * 8 || refused.code() == wire::ErrorCode::TopicFull {
+        if self.retry_delay > RETRY_MIN * 8 || refused.why == Why::TopicFull {
             self.problem = Some(refused.message);
         }
         self.retry_delay = (self.retry_delay * 2).min(RETRY_MAX);
@@ -267,6 +268,7 @@ mod tests {
     use arqon_proto::Offset;
 
     use super::*;
+    use crate::error::error;
 
     fn outlet(offsets: &[u64]) -> Outlet {
         let mut outlet = Outlet::new(wire::EdgeTarget::default(), 0, 3);
@@ -289,7 +291,7 @@ mod tests {
         Before { previous, is_first: false }
     }
 
-    const WRITTEN: Result<Derived, wire::Error> = Ok(Derived::Written(Offset(0)));
+    const WRITTEN: Result<Derived, Error> = Ok(Derived::Written(Offset(0)));
 
     #[test]
     fn batches_follow_each_other_and_tell_what_came_before() {
@@ -350,7 +352,7 @@ mod tests {
         send(&mut outlet);
         push(&mut outlet, 11);
         let blocked = [0, 2].map(|record| wire::BlockedRecord { record, ..Default::default() }).to_vec();
-        let refused = Err(wire::Error { blocked, ..Default::default() });
+        let refused = Err(error(Why::Blocked(blocked), ""));
         assert_eq!((outlet.answered(0, refused, Instant::now()), outlet.blocked_count), (Next::GoOn, 2));
         assert_eq!((outlet.first_offset(), outlet.load().0), (Some(7), 2));
         assert_eq!(send(&mut outlet), Some((1, Before { previous: 3, is_first: true }, 2)));
@@ -358,7 +360,7 @@ mod tests {
 
     #[test]
     fn what_is_behind_a_refused_batch_goes_out_again_with_it() {
-        let refused = || Err(wire::Error { message: "full".into(), ..Default::default() });
+        let refused = || Err(error(Why::Overloaded, "full"));
         let mut outlet = outlet(&[5]);
         send(&mut outlet);
         outlet.answered(0, WRITTEN, Instant::now());

@@ -10,13 +10,13 @@ use arqon_proto::{
 use prost::Message;
 use tokio::{sync::oneshot, time::Instant};
 
-use super::{
-    super::error::{invalid, overloaded},
-    ENTRY_SIZE_MAX,
+use super::{super::error::overloaded, ENTRY_SIZE_MAX};
+use crate::{
+    error::{Error, invalid},
+    state::{ConsumerGroup, GroupKey, MemberId},
 };
-use crate::state::{ConsumerGroup, GroupKey, MemberId};
 
-pub(super) type Reply<T> = oneshot::Sender<Result<T, wire::Error>>;
+pub(super) type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
 struct Session {
     length: Duration,
@@ -152,7 +152,7 @@ impl Live {
         self.waiters.push(Waiter::Member { poll, commits });
     }
 
-    fn refuses(&self, sync: &wire::ConsumerSync, group: Option<&ConsumerGroup>) -> Option<wire::Error> {
+    fn refuses(&self, sync: &wire::ConsumerSync, group: Option<&ConsumerGroup>) -> Option<Error> {
         if self.change_size + sync.encoded_len() > ENTRY_SIZE_MAX {
             return Some(overloaded(format_args!("group {:?} has much to write down", sync.group)));
         }
@@ -263,7 +263,7 @@ pub(super) fn to_wire(key: &GroupKey, topic: &str) -> wire::ConsumerGroupKey {
 }
 
 /// The refusal of what needs a group without members.
-pub(super) fn in_use(group: Option<&ConsumerGroup>) -> Option<wire::Error> {
+pub(super) fn in_use(group: Option<&ConsumerGroup>) -> Option<Error> {
     let group = group.filter(|group| group.members().len() > 0)?;
     let clients: std::collections::BTreeSet<_> = group.members().map(|(_, member)| member.client.as_str()).collect();
     let clients = clients.into_iter().take(3).collect::<Vec<_>>().join(", ");

@@ -7,14 +7,14 @@ use tokio::{
 };
 
 use super::{
-    super::{
-        Partition,
-        error::{error, invalid, overloaded},
-    },
+    super::{Partition, error::overloaded},
     Lead,
     live::{Poll, Reply, Waiter, in_use},
 };
-use crate::state::{GroupKey, MemberId};
+use crate::{
+    error::{Error, Why, error, invalid},
+    state::{GroupKey, MemberId},
+};
 
 /// Less than nodes wait for each other's answers.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -29,10 +29,7 @@ impl Partition {
     ///
     /// # Errors
     /// NOT_LEADER: nothing is known, and all of it may come again; VALIDATION_ERROR naming what is wrong or the limit; OVERLOADED.
-    pub async fn sync_consumer(
-        &self,
-        request: &wire::SyncConsumerRequest,
-    ) -> Result<wire::ConsumerAssignment, wire::Error> {
+    pub async fn sync_consumer(&self, request: &wire::SyncConsumerRequest) -> Result<wire::ConsumerAssignment, Error> {
         check(request)?;
         self.ask_consumers(|reply| Request::Sync { request: Box::new(request.clone()), reply }).await
     }
@@ -41,7 +38,7 @@ impl Partition {
     ///
     /// # Errors
     /// NOT_LEADER; TARGET_NOT_FOUND; VALIDATION_ERROR while it has members.
-    pub async fn change_consumers(&self, request: &wire::ChangeConsumersRequest) -> Result<u32, wire::Error> {
+    pub async fn change_consumers(&self, request: &wire::ChangeConsumersRequest) -> Result<u32, Error> {
         self.ask_consumers(|reply| Request::Change { request: request.clone(), reply }).await
     }
 
@@ -49,16 +46,13 @@ impl Partition {
     ///
     /// # Errors
     /// NOT_LEADER.
-    pub async fn list_consumers(
-        &self,
-        request: &wire::ListConsumersRequest,
-    ) -> Result<wire::ConsumerGroups, wire::Error> {
+    pub async fn list_consumers(&self, request: &wire::ListConsumersRequest) -> Result<wire::ConsumerGroups, Error> {
         self.replica.confirm_leader().await?;
         let shared = self.replica.machine.lock();
         Ok(wire::ConsumerGroups { groups: shared.state.consumers().of_topic(&request.tenant, &request.topic_id) })
     }
 
-    async fn ask_consumers<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<T, wire::Error> {
+    async fn ask_consumers<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<T, Error> {
         self.replica.require_leader()?;
         let requests = self.replica.consumers.borrow().clone();
         let requests = requests.ok_or_else(|| self.replica.not_leader())?;
@@ -70,7 +64,7 @@ impl Partition {
     }
 }
 
-fn check(request: &wire::SyncConsumerRequest) -> Result<(), wire::Error> {
+fn check(request: &wire::SyncConsumerRequest) -> Result<(), Error> {
     let (Some(key), Some(sync)) = (&request.key, &request.sync) else { return Err(invalid("group", "is missing")) };
     check_tenant("group", &key.name).map_err(|cause| invalid("group", cause))?;
     if MemberId::new(&sync.member).is_none() {
@@ -143,7 +137,7 @@ impl Lead<'_> {
         let refusal = match group {
             None => {
                 let message = format!("group {:?} of {} does not exist", named.name, named.topic);
-                Some(wire::Error { field: named.name.clone(), ..error(wire::ErrorCode::TargetNotFound, message) })
+                Some(error(Why::NotFound, message).about(named.name.clone()))
             }
             Some(_) if request.force => None,
             group => in_use(group),

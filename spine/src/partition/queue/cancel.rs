@@ -19,9 +19,10 @@ use super::{
     requests::{Cancel, Request},
 };
 use crate::{
+    error::{Error, Why, error},
     partition::{
         Partition,
-        error::{error, overloaded, unknown_outcome},
+        error::{overloaded, unknown_outcome},
     },
     state::{REASON_SIZE_MAX, ranges_of, shortened},
 };
@@ -41,7 +42,7 @@ impl Partition {
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR on a topic that holds no jobs; OFFSET_OUT_OF_RANGE for a job that is no longer, or not
     /// yet, there; OVERLOADED; UNKNOWN_OUTCOME.
-    pub(in crate::partition) async fn end_job(&self, first: u64, reason: &str) -> Result<bool, wire::Error> {
+    pub(in crate::partition) async fn end_job(&self, first: u64, reason: &str) -> Result<bool, Error> {
         self.require_queue()?;
         self.replica.require_format(FORMAT_JOBS)?;
         let (reply, answer) = oneshot::channel();
@@ -53,7 +54,7 @@ impl Partition {
 
 /// What is to be done about a job.
 enum Plan {
-    Refuse(wire::Error),
+    Refuse(Error),
     /// It has ended: it was cancelled, or not.
     Done(bool),
     /// Its result is on its way already.
@@ -114,7 +115,7 @@ impl Lead<'_> {
         let (log_start, end) = (self.replica.log_start().0, self.replica.group.readable().borrow().next_offset.0);
         if offset < log_start || offset >= end {
             let message = format_args!("{} has jobs from offset {log_start} to {end}", self.replica.name());
-            return Plan::Refuse(wire::Error { log_start, ..error(wire::ErrorCode::OffsetOutOfRange, message) });
+            return Plan::Refuse(error(Why::OutOfRange { log_start }, message));
         }
         // Read before the lock: the log has one of its own.
         let due_ms = self.replica.job_stamp(offset).map_or(0, |stamp| stamp.due_ms);
@@ -188,7 +189,7 @@ impl Lead<'_> {
     }
 
     /// Nobody knows here what becomes of those whose entry was on its way.
-    pub(super) fn give_up_cancelling(&mut self, cause: &wire::Error) {
+    pub(super) fn give_up_cancelling(&mut self, cause: &Error) {
         let Cancelling { asked, ending } = std::mem::take(&mut self.cancelling);
         for cancel in asked.into_iter().chain(ending.into_iter().map(|(_, _, cancel)| cancel)) {
             let _ = cancel.reply.send(Err(cause.clone()));

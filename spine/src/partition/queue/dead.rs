@@ -9,14 +9,15 @@ use std::{fmt::Write as _, sync::Arc};
 
 use arqon_proto::{
     DecodeError, EventType, Record, records,
-    wire::{self, ErrorCode, JobEndKind},
+    wire::{self, JobEndKind},
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use ring::digest::{Context, SHA256};
 
 use crate::{
-    partition::{Replica, error::error, replays::Replay},
+    error::{Error, Why, error},
+    partition::{Replica, replays::Replay},
     state::REPLAY_GROUP,
 };
 
@@ -78,7 +79,7 @@ fn is_short(id: &serde_json::Value) -> bool {
 }
 
 impl Replica {
-    async fn take_away_one(&self, job: &DeadJob) -> Result<Away, wire::Error> {
+    async fn take_away_one(&self, job: &DeadJob) -> Result<Away, Error> {
         let replay = self.replay_of(&job.group);
         if replay.is_none() && job.group.starts_with(REPLAY_GROUP) {
             // It has ended: nobody asks for its results.
@@ -146,7 +147,7 @@ impl Replica {
         out
     }
 
-    pub(in crate::partition) fn read_record(&self, offset: u64) -> Result<Record, wire::Error> {
+    pub(in crate::partition) fn read_record(&self, offset: u64) -> Result<Record, Error> {
         let batch = self.batch_with(offset)?;
         let (wanted, mut found) = (offset - batch.header.base_offset.0, None);
         records(&batch, |index, record| {
@@ -155,8 +156,8 @@ impl Replica {
             }
             Ok::<_, DecodeError>(())
         })
-        .map_err(|cause| error(ErrorCode::InternalError, cause))?;
-        found.ok_or_else(|| error(ErrorCode::InternalError, format_args!("job {offset} is not in the log")))
+        .map_err(|cause| error(Why::Internal, cause))?;
+        found.ok_or_else(|| error(Why::Internal, format_args!("job {offset} is not in the log")))
     }
 
     /// The job as it was, with the reason among its headers where there is room for it.
@@ -210,7 +211,7 @@ impl Replica {
         (topic, replay_id): (&str, &str),
         record: &Record,
         cancels: bool,
-    ) -> Result<bool, wire::Error> {
+    ) -> Result<bool, Error> {
         let (floor, begun, first) = {
             let shared = self.machine.lock();
             let queue = shared.state.queue(&job.group);
@@ -222,9 +223,7 @@ impl Replica {
         let claims = wire::LeaseClaims { first, replay_id: replay_id.to_owned(), cancelled: cancels, ..claims };
         match self.write_leased(&claims, self.partition.0, record).await {
             // An earlier try, or for the result the worker itself, was faster.
-            Err(cause) if cause.code() == ErrorCode::Duplicate => {
-                Ok(cause.duplicates.iter().any(|duplicate| duplicate.cancelled))
-            }
+            Err(Error { why: Why::Duplicate(known), .. }) => Ok(known.iter().any(|known| known.cancelled)),
             Err(cause) => Err(cause),
             Ok(_) => Ok(cancels),
         }

@@ -16,7 +16,7 @@ use super::{
     requests::{DeleteGroup, Pause, Settle, SettleKind, Waiting},
 };
 use crate::{
-    partition::error::invalid,
+    error::{Error, invalid},
     state::{Queue, push_range, ranges_of},
 };
 
@@ -42,7 +42,7 @@ pub(super) struct Served {
 }
 
 impl Part {
-    pub(super) fn refuse(self, cause: wire::Error) {
+    pub(super) fn refuse(self, cause: Error) {
         match self {
             Self::Own => {}
             Self::Settle { settle, .. } => drop(settle.reply.send(Err(cause))),

@@ -24,10 +24,11 @@ use super::{
     rows,
 };
 use crate::{
+    error::{Error, Why, error, invalid},
     partition::{
         Replica,
         ahead::{self, Place},
-        error::{error, invalid, overloaded},
+        error::overloaded,
         replays::Replay,
     },
     state::{Holder, Jobs, ranges_of},
@@ -226,7 +227,7 @@ impl<'a> Grants<'a> {
         group: &str,
         line: &mut Line,
         clock: &mut Clock,
-    ) -> Vec<(u64, Waiting, Result<Granted, wire::Error>)> {
+    ) -> Vec<(u64, Waiting, Result<Granted, Error>)> {
         let replays = self.replica.replays.borrow().clone();
         let takes_live = |waiting: &Waiting| waiting.takes_live(&replays);
         let mut next = next_of(line, 0, takes_live);
@@ -280,7 +281,7 @@ impl<'a> Grants<'a> {
         line: &mut Line,
         clock: &mut Clock,
         job_count_max: usize,
-    ) -> Vec<(u64, Waiting, Result<Granted, wire::Error>)> {
+    ) -> Vec<(u64, Waiting, Result<Granted, Error>)> {
         let takes_it = |waiting: &Waiting| waiting.takes_replay(replay.spec()) && waiting.is_wanted();
         let mut next_ticket = next_of(line, 0, takes_it);
         let (mut out, mut left) = (Vec::new(), job_count_max);
@@ -440,7 +441,7 @@ impl<'a> Grants<'a> {
         job_count_max: usize,
         holder: Arc<Holder>,
         replay: Option<&Replay>,
-    ) -> Result<Granted, wire::Error> {
+    ) -> Result<Granted, Error> {
         let key = self.key.clone().ok_or_else(|| overloaded("the cluster has no lease key yet"))?;
         let (mut jobs, mut ordered) = (Vec::new(), Vec::new());
         let mut batches: BTreeMap<u64, Arc<Known>> = BTreeMap::new();
@@ -595,7 +596,7 @@ impl<'a> Grants<'a> {
         }
     }
 
-    fn read(&mut self, offset: u64) -> Result<Arc<Known>, wire::Error> {
+    fn read(&mut self, offset: u64) -> Result<Arc<Known>, Error> {
         if self.at_hand(offset).is_none()
             && let Some(batch) = self.found.batch_of(offset)
         {
@@ -607,10 +608,7 @@ impl<'a> Grants<'a> {
             }
         }
         self.at_hand(offset).cloned().ok_or_else(|| {
-            error(
-                wire::ErrorCode::InternalError,
-                format_args!("the log of {} does not hold offset {offset}", self.replica.name()),
-            )
+            error(Why::Internal, format_args!("the log of {} does not hold offset {offset}", self.replica.name()))
         })
     }
 }
@@ -648,7 +646,7 @@ impl Replica {
         offset: Offset,
         readable: Readable,
         size_max: usize,
-    ) -> Result<Vec<Batch>, wire::Error> {
+    ) -> Result<Vec<Batch>, Error> {
         let Some(through) = readable.index else { return Ok(Vec::new()) };
         self.group.log().read_data(offset, through, size_max).map_err(|cause| self.read_error(cause))
     }

@@ -66,6 +66,7 @@ use super::{
     submit::Submission,
     term::Leading,
 };
+use crate::error::Error;
 
 pub(super) use dead::REASON_HEADER;
 pub use receipts::Receipt;
@@ -262,7 +263,7 @@ impl<'a> Lead<'a> {
         }
     }
 
-    fn refuse_workers(&mut self, cause: &wire::Error) {
+    fn refuse_workers(&mut self, cause: &Error) {
         self.lines.take_all().for_each(|waiting| waiting.refuse(cause.clone()));
     }
 

@@ -10,10 +10,11 @@ use tokio::{sync::oneshot, time::Instant};
 
 use super::receipts::Receipt;
 use crate::{
+    error::{Error, invalid},
     operators::Gone,
     partition::{
         Operator, Partition, Replays, Replica,
-        error::{invalid, overloaded, unknown_outcome},
+        error::{overloaded, unknown_outcome},
         metrics::add,
     },
     state::{Holder, REASON_SIZE_MAX, shortened},
@@ -22,7 +23,7 @@ use crate::{
 /// Leases that one ack, nack or renewal may name.
 const SETTLE_COUNT_MAX: usize = 10_000;
 
-pub(in crate::partition) type WorkReply = Result<(wire::Leased, Vec<Batch>, Receipt), wire::Error>;
+pub(in crate::partition) type WorkReply = Result<(wire::Leased, Vec<Batch>, Receipt), Error>;
 
 /// A worker that wants jobs.
 pub(in crate::partition) struct Waiting {
@@ -59,7 +60,7 @@ impl Waiting {
         let _ = self.reply.send(Ok((replica.leased(Vec::new(), 0), Vec::new(), Receipt::empty())));
     }
 
-    pub(super) fn refuse(self, cause: wire::Error) {
+    pub(super) fn refuse(self, cause: Error) {
         // Whoever stopped waiting does not need the answer.
         let _ = self.reply.send(Err(cause));
     }
@@ -102,7 +103,7 @@ pub(in crate::partition) enum Request {
 /// A queue is to stand still, or to go on.
 pub(in crate::partition) struct Pause {
     pub(super) pause: wire::QueuePause,
-    pub(super) reply: oneshot::Sender<Result<(), wire::Error>>,
+    pub(super) reply: oneshot::Sender<Result<(), Error>>,
 }
 
 /// A job is to end.
@@ -111,7 +112,7 @@ pub(in crate::partition) struct Cancel {
     pub(super) first: u64,
     pub(super) reason: String,
     /// Whether it was this, and nothing else, that ended the job.
-    pub(super) reply: oneshot::Sender<Result<bool, wire::Error>>,
+    pub(super) reply: oneshot::Sender<Result<bool, Error>>,
 }
 
 pub(in crate::partition) struct DeleteGroup {
@@ -119,7 +120,7 @@ pub(in crate::partition) struct DeleteGroup {
     pub(super) force: bool,
     pub(super) only_check: bool,
     /// Whether there is, or was, such a group.
-    pub(super) reply: oneshot::Sender<Result<bool, wire::Error>>,
+    pub(super) reply: oneshot::Sender<Result<bool, Error>>,
 }
 
 pub(in crate::partition) struct Settle {
@@ -130,11 +131,11 @@ pub(in crate::partition) struct Settle {
     pub(super) queue_id: u64,
     /// Over which it came.
     pub(super) connection: u64,
-    pub(super) reply: oneshot::Sender<Result<wire::Settled, wire::Error>>,
+    pub(super) reply: oneshot::Sender<Result<wire::Settled, Error>>,
 }
 
 impl Request {
-    pub(super) fn refuse(self, cause: wire::Error) {
+    pub(super) fn refuse(self, cause: Error) {
         match self {
             Self::Work { waiting, .. } => waiting.refuse(cause),
             Self::Settle(settle) => drop(settle.reply.send(Err(cause))),
@@ -186,7 +187,7 @@ impl Partition {
     ///
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR; OVERLOADED; UNKNOWN_OUTCOME.
-    pub async fn ack(&self, request: wire::Ack) -> Result<wire::Settled, wire::Error> {
+    pub async fn ack(&self, request: wire::Ack) -> Result<wire::Settled, Error> {
         self.settle(SettleKind::Ack, request.group, request.leases, request.queue_id, 0).await
     }
 
@@ -194,7 +195,7 @@ impl Partition {
     ///
     /// # Errors
     /// As [`Partition::ack`].
-    pub async fn nack(&self, request: wire::Nack) -> Result<wire::Settled, wire::Error> {
+    pub async fn nack(&self, request: wire::Nack) -> Result<wire::Settled, Error> {
         if request.delay_ms > limits::NACK_DELAY_MS_MAX {
             let message = format_args!("{} ms is over the limit of {} ms", request.delay_ms, limits::NACK_DELAY_MS_MAX);
             return Err(invalid("delay_ms", message));
@@ -210,7 +211,7 @@ impl Partition {
     ///
     /// # Errors
     /// As [`Partition::ack`].
-    pub async fn renew(&self, request: wire::Renew, connection: u64) -> Result<wire::Settled, wire::Error> {
+    pub async fn renew(&self, request: wire::Renew, connection: u64) -> Result<wire::Settled, Error> {
         if request.unstarted.len() > request.leases.len() {
             return Err(invalid("unstarted", "name some of the leases"));
         }
@@ -224,7 +225,7 @@ impl Partition {
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR on a topic that holds no jobs, or naming `group` while it is in use;
     /// OVERLOADED; UNKNOWN_OUTCOME.
-    pub async fn delete_group(&self, group: &str, force: bool, only_check: bool) -> Result<bool, wire::Error> {
+    pub async fn delete_group(&self, group: &str, force: bool, only_check: bool) -> Result<bool, Error> {
         self.require_queue()?;
         let (reply, answer) = oneshot::channel();
         let delete = DeleteGroup { group: group.to_owned(), force, only_check, reply };
@@ -236,7 +237,7 @@ impl Partition {
     ///
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR on a topic that holds no jobs; OVERLOADED; UNKNOWN_OUTCOME.
-    pub(crate) async fn pause(&self, pause: &wire::QueuePause) -> Result<(), wire::Error> {
+    pub(crate) async fn pause(&self, pause: &wire::QueuePause) -> Result<(), Error> {
         self.require_queue()?;
         self.replica.require_format(FORMAT_JOBS)?;
         let (reply, answer) = oneshot::channel();
@@ -278,7 +279,7 @@ impl Partition {
         leases: Vec<wire::LeaseRef>,
         queue_id: u64,
         connection: u64,
-    ) -> Result<wire::Settled, wire::Error> {
+    ) -> Result<wire::Settled, Error> {
         self.require_queue()?;
         if leases.is_empty() || leases.len() > SETTLE_COUNT_MAX {
             return Err(invalid("leases", format_args!("name between 1 and {SETTLE_COUNT_MAX} of them")));
@@ -288,14 +289,14 @@ impl Partition {
         answer.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
     }
 
-    pub(in crate::partition) fn require_queue(&self) -> Result<(), wire::Error> {
+    pub(in crate::partition) fn require_queue(&self) -> Result<(), Error> {
         if self.replica.class != arqon_proto::TopicClass::Jobs {
             return Err(invalid("topic", format_args!("{} is no topic of jobs", self.replica.topic.name)));
         }
         self.replica.require_leader().map(|_| ())
     }
 
-    pub(super) fn ask(&self, request: Request) -> Result<(), wire::Error> {
+    pub(super) fn ask(&self, request: Request) -> Result<(), Error> {
         self.requests.try_send(request).map_err(|_| {
             add(&self.replica.metrics.overloaded_count, 1);
             overloaded(format_args!("{} has too many requests of workers in line", self.replica.name()))

@@ -14,7 +14,7 @@ use super::{
     queue::{ack, take, work},
     retention::{fill, trimmed, try_fill},
 };
-use crate::partition::Partition;
+use crate::{error::Error, partition::Partition};
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -30,7 +30,7 @@ fn naming(artifact: &str) -> Batch {
 }
 
 /// Fills the topic up to its limit, and gives the refusal.
-async fn fill_up(artifacts: &Partition) -> wire::Error {
+async fn fill_up(artifacts: &Partition) -> Error {
     loop {
         if let Err(refused) = try_fill(artifacts, ARTIFACTS, 1).await {
             return refused;

@@ -20,6 +20,7 @@ use futures_util::future::{BoxFuture, select_all};
 use tokio::net::TcpListener;
 
 use crate::{
+    error::{Error, Why, error},
     metadata::BoundPolicies,
     partition::{Ahead, Derived, Facts, Partition, PartitionMetrics, Services},
     state::Before,
@@ -87,7 +88,7 @@ impl Services for Shared {
         self.partitions.lock().unwrap().contains_key(topic).then_some(1)
     }
 
-    fn check_claims(&self, _claims: &wire::LeaseClaims) -> Result<(), wire::Error> {
+    fn check_claims(&self, _claims: &wire::LeaseClaims) -> Result<(), Error> {
         Ok(())
     }
 
@@ -96,7 +97,7 @@ impl Services for Shared {
         tenant: String,
         request: wire::Produce,
         batch: Batch,
-    ) -> BoxFuture<'static, Result<wire::Produced, wire::Error>> {
+    ) -> BoxFuture<'static, Result<wire::Produced, Error>> {
         assert_eq!(tenant, TENANT);
         let replicas = self.partitions.lock().unwrap()[&request.topic].clone();
         let is_lost = self
@@ -106,17 +107,17 @@ impl Services for Shared {
         Box::pin(async move {
             let leader = replicas.iter().find(|(_, partition)| partition.replica.leading_term().is_some());
             let Some((_, leader)) = leader else {
-                return Err(wire::Error { code: ErrorCode::NotLeader.into(), ..Default::default() });
+                return Err(error(Why::NotLeader(None), ""));
             };
             let produced = leader.produce(request, batch).await;
             if is_lost {
-                return Err(wire::Error { code: ErrorCode::UnknownOutcome.into(), ..Default::default() });
+                return Err(error(Why::UnknownOutcome, ""));
             }
             produced
         })
     }
 
-    fn is_edge_open(&self, edge: u64) -> Result<bool, wire::Error> {
+    fn is_edge_open(&self, edge: u64) -> Result<bool, Error> {
         Ok(!self.closed_edges.lock().unwrap().contains(&edge))
     }
 
@@ -127,12 +128,12 @@ impl Services for Shared {
         partition: u32,
         before: Before,
         batch: Batch,
-    ) -> BoxFuture<'static, Result<Derived, wire::Error>> {
+    ) -> BoxFuture<'static, Result<Derived, Error>> {
         assert_eq!((&tenant[..], partition), (TENANT, 0));
         let replicas = self.partitions.lock().unwrap()[&target.topic].clone();
         Box::pin(async move {
             let leader = replicas.iter().find(|(_, partition)| partition.replica.leading_term().is_some());
-            let not_leader = || wire::Error { code: ErrorCode::NotLeader.into(), ..Default::default() };
+            let not_leader = || error(Why::NotLeader(None), "");
             leader.ok_or_else(not_leader)?.1.derive(before, batch).await
         })
     }
@@ -163,7 +164,7 @@ impl Services for Shared {
         &self,
         _replay: Arc<wire::ReplayState>,
         part: wire::ReplayPart,
-    ) -> BoxFuture<'static, Result<(), wire::Error>> {
+    ) -> BoxFuture<'static, Result<(), Error>> {
         self.replay_parts.lock().unwrap().push(part);
         Box::pin(async { Ok(()) })
     }
@@ -172,11 +173,7 @@ impl Services for Shared {
         topic == ARTIFACTS
     }
 
-    fn artifacts_needed_ms(
-        &self,
-        _tenant: String,
-        jobs: String,
-    ) -> BoxFuture<'static, Result<Option<u64>, wire::Error>> {
+    fn artifacts_needed_ms(&self, _tenant: String, jobs: String) -> BoxFuture<'static, Result<Option<u64>, Error>> {
         assert_eq!(jobs, JOBS);
         let first_ms = |topic| {
             let replicas = self.partitions.lock().unwrap()[topic].clone();
@@ -184,7 +181,7 @@ impl Services for Shared {
             leader.map(|(_, leader)| leader.full_status().artifacts_ms)
         };
         let told: Option<Vec<u64>> = [JOBS, RESULTS, DEAD].into_iter().map(first_ms).collect();
-        let nobody = || wire::Error { code: ErrorCode::Overloaded.into(), ..Default::default() };
+        let nobody = || error(Why::Overloaded, "");
         let first_ms = told.ok_or_else(nobody).map(|told| told.into_iter().filter(|time_ms| *time_ms > 0).min());
         Box::pin(async { first_ms })
     }
@@ -382,6 +379,17 @@ pub async fn drain(partition: &Partition) -> Vec<Batch> {
     }
 }
 
-pub fn code<T: std::fmt::Debug>(result: Result<T, wire::Error>) -> ErrorCode {
+impl Error {
+    /// What a client hears.
+    pub fn told(&self) -> wire::Error {
+        self.clone().into()
+    }
+
+    pub fn code(&self) -> ErrorCode {
+        self.told().code()
+    }
+}
+
+pub fn code<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorCode {
     result.unwrap_err().code()
 }

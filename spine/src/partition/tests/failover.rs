@@ -40,7 +40,7 @@ pub async fn send(shared: &Arc<Shared>, at: u64) {
         match leader.produce(produce_to(EVENTS), batch.clone()).await {
             Ok(_) => return,
             Err(cause) => match cause.code() {
-                ErrorCode::Duplicate => return assert_eq!(cause.duplicates.len(), 2),
+                ErrorCode::Duplicate => return assert_eq!(cause.told().duplicates.len(), 2),
                 ErrorCode::NotLeader | ErrorCode::UnknownOutcome | ErrorCode::Overloaded => {
                     sleep(Duration::from_millis(u64::from(cause.retry_after_ms.max(5)))).await;
                 }

@@ -13,7 +13,7 @@ use super::{
     cluster::*,
     queue::{ack, result_of, take, work},
 };
-use crate::partition::Partition;
+use crate::{error::Error, partition::Partition};
 
 const NOW: u64 = 1_000_000;
 
@@ -62,7 +62,7 @@ async fn describe(jobs: &Partition, offset: u64) -> wire::JobDescription {
     jobs.describe_job(&wire::DescribeJob { offset, ..Default::default() }).await.unwrap()
 }
 
-async fn cancel(jobs: &Partition, offset: u64) -> Result<wire::JobDescription, wire::Error> {
+async fn cancel(jobs: &Partition, offset: u64) -> Result<wire::JobDescription, Error> {
     let request = wire::CancelJob { offset, reason: "changed my mind".into(), ..Default::default() };
     timeout(PATIENCE, jobs.cancel_job(&request)).await.unwrap()
 }

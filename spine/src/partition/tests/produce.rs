@@ -33,8 +33,8 @@ async fn pipelined_batches_are_written_in_order_and_a_resend_changes_nothing() {
             Ok(produced) => assert_eq!((at < 1_000, produced.base_offset), (true, at * 10)),
             Err(cause) => {
                 assert_eq!((at >= 1_000, cause.code()), (true, ErrorCode::Duplicate), "{cause:?}");
-                assert_eq!(cause.duplicates.len(), 10);
-                assert_eq!(cause.duplicates[0].sequence, (at - 1_000) * 10);
+                assert_eq!(cause.told().duplicates.len(), 10);
+                assert_eq!(cause.told().duplicates[0].sequence, (at - 1_000) * 10);
             }
         }
     }
@@ -42,7 +42,7 @@ async fn pipelined_batches_are_written_in_order_and_a_resend_changes_nothing() {
     let after = events.produce(produce_to(EVENTS), batch(50)).await.unwrap();
     assert_eq!(after.time_ms, 1_000_000, "the clock went back, the time of batches must not");
     let late = events.produce(produce_to(EVENTS), batch(49)).await.unwrap_err();
-    assert_eq!((late.code(), late.duplicates[3].offset), (ErrorCode::Duplicate, Some(493)));
+    assert_eq!((late.code(), late.told().duplicates[3].offset), (ErrorCode::Duplicate, Some(493)));
     assert_eq!(code(events.produce(produce_to(EVENTS), batch(52)).await), ErrorCode::OutOfOrder);
     let stranger = batch_of(text(0..1), Some((2, 5)));
     assert_eq!(code(events.produce(produce_to(EVENTS), stranger).await), ErrorCode::UnknownProducer);
@@ -80,7 +80,7 @@ async fn a_reader_waits_at_the_tail_and_is_told_when_it_is_out_of_range() {
         if replica.group().replica() != events.group().replica() {
             let refused = replica.fetch(wire::Fetch::default()).await.unwrap_err();
             assert_eq!(refused.code(), ErrorCode::NotLeader);
-            assert_eq!(refused.leader_address, "node-1:7700");
+            assert_eq!(refused.told().leader_address, "node-1:7700");
             let refused = replica.produce(produce_to(EVENTS), batch_of(text(0..1), None)).await;
             assert_eq!(code(refused), ErrorCode::NotLeader);
         }

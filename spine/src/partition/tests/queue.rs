@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use super::cluster::*;
 use crate::{
+    error::Error,
     operators::{Gone, OperatorKey},
     partition::{Operator, Partition},
 };
@@ -20,7 +21,7 @@ impl Partition {
         &self,
         request: wire::Work,
         operator: Option<Operator>,
-    ) -> Result<(wire::Leased, Vec<Batch>), wire::Error> {
+    ) -> Result<(wire::Leased, Vec<Batch>), Error> {
         let (leased, batches, receipt) = self.hand_out(request, operator).await?;
         receipt.confirm();
         Ok((leased, batches))
@@ -66,7 +67,7 @@ pub async fn take(jobs: &Partition, count: usize) -> Vec<Lease> {
     out
 }
 
-pub async fn result_of(results: &Partition, lease: &Lease) -> Result<wire::Produced, wire::Error> {
+pub async fn result_of(results: &Partition, lease: &Lease) -> Result<wire::Produced, Error> {
     let request = with_tokens(RESULTS, [lease.token.clone()]);
     results.produce(request, batch_of([format!("result of {}", lease.offset)], None)).await
 }
@@ -357,7 +358,7 @@ async fn a_node_that_stops_hands_out_nothing_more_and_keeps_nobody_waiting() {
     drop(unheard);
     timeout(PATIENCE, jobs.withhold_jobs()).await.unwrap();
     let refused = timeout(PATIENCE, waiting).await.unwrap().unwrap_err();
-    assert_eq!((refused.code(), refused.leader_address.as_str()), (ErrorCode::NotLeader, ""));
+    assert_eq!((refused.code(), refused.told().leader_address.as_str()), (ErrorCode::NotLeader, ""));
     assert_eq!(code(jobs.work(work(1, 0), None).await), ErrorCode::NotLeader);
     let queue = jobs.status().queues.remove(0);
     assert_eq!((queue.leased, queue.pending), (0, 1), "the next leader has nothing to wait for");

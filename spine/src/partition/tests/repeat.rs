@@ -27,7 +27,7 @@ fn batch_packed(compression: Compression, epoch: u32, base_sequence: u64, payloa
 /// The code, and the offsets that come with it.
 async fn answer(events: &Partition, batch: Batch) -> (ErrorCode, Vec<Option<u64>>) {
     let refused = events.produce(produce_to(EVENTS), batch).await.unwrap_err();
-    (refused.code(), refused.duplicates.iter().map(|known| known.offset).collect())
+    (refused.code(), refused.told().duplicates.iter().map(|known| known.offset).collect())
 }
 
 async fn write(events: &Partition, batch: Batch) -> u64 {

@@ -13,14 +13,17 @@ use super::{
     cluster::{Cluster, EVENTS, JOBS, PATIENCE, batch_of, code, drain, facts, produce_to, topic},
     queue::{ack, put_jobs, take},
 };
-use crate::partition::{Facts, Partition, TrimBefore};
+use crate::{
+    error::Error,
+    partition::{Facts, Partition, TrimBefore},
+};
 
 /// Text that does not compress, so that `count` of them fill some segments.
 pub async fn fill(partition: &Partition, topic: &str, count: u64) {
     try_fill(partition, topic, count).await.unwrap();
 }
 
-pub async fn try_fill(partition: &Partition, topic: &str, count: u64) -> Result<(), wire::Error> {
+pub async fn try_fill(partition: &Partition, topic: &str, count: u64) -> Result<(), Error> {
     let mut random = StdRng::seed_from_u64(1);
     for _ in 0..count {
         let text: String = (0..100_000).map(|_| char::from(random.next_u32() as u8 % 94 + 33)).collect();
@@ -52,7 +55,7 @@ async fn what_is_over_the_size_limit_goes_on_every_replica_and_readers_are_told(
     }
     assert_eq!(starts, vec![starts[0]; 3], "the log start is the same everywhere");
     let gone = leader.fetch(wire::Fetch { offset: 0, ..Default::default() }).await;
-    assert_eq!(gone.as_ref().unwrap_err().log_start, starts[0]);
+    assert_eq!(gone.as_ref().unwrap_err().told().log_start, starts[0]);
     assert_eq!(code(gone), ErrorCode::OffsetOutOfRange);
     let (_, kept) = leader.fetch(wire::Fetch { offset: starts[0], ..Default::default() }).await.unwrap();
     assert_eq!(kept[0].header.base_offset.0, starts[0]);
