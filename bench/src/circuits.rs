@@ -3,7 +3,7 @@
 //! | case | |
 //! |---|---|
 //! | `derive` | all of a topic is derived into another one; a client of NATS JetStream does the same, in turn |
-//! | `latency` | from `send` to the consumer of the derived topic, beside the consumer of the topic itself |
+//! | `latency` | from `send` to the consumer of the derived topic, beside those of its source and of a topic without edges |
 //! | `idle` | CPU of the nodes with 1,000 edges of which nothing is wanted |
 //! | `blocked` | memory of the nodes while the target takes nothing |
 
@@ -222,17 +222,23 @@ impl Bench<'_> {
         self.cluster.create_topic(&target, 1).await.map_err(text)?;
         let begin = Instant::now();
         self.apply(&name, vec![edge("all", "source", &target, "event.offset >= 0")]).await?;
-        while self.client.list_offsets(&target, 0, From::Latest).await.map_err(text)? < count {
-            if begin.elapsed() > DERIVE_TIME_MAX {
-                return Err(format!("{target} is not complete after {} s", DERIVE_TIME_MAX.as_secs()));
-            }
-            sleep(LOOK_PAUSE).await;
-        }
+        self.until_derived(&target, count).await?;
         let seconds = begin.elapsed().as_secs_f64();
         load::fetch(&self.client, &target, &self.payloads, count, 0).await?;
         self.cluster.delete_circuit(&name).await.map_err(text)?;
         self.cluster.delete_topic(&target).await.map_err(text)?;
         Ok(Measured { messages: count, seconds, ..Measured::default() })
+    }
+
+    async fn until_derived(&self, target: &str, count: u64) -> Result<(), String> {
+        let begin = Instant::now();
+        while self.client.list_offsets(target, 0, From::Latest).await.map_err(text)? < count {
+            if begin.elapsed() > DERIVE_TIME_MAX {
+                return Err(format!("{target} is not complete after {} s", DERIVE_TIME_MAX.as_secs()));
+            }
+            sleep(LOOK_PAUSE).await;
+        }
+        Ok(())
     }
 
     async fn latency(&mut self) -> Result<(), String> {
@@ -242,24 +248,27 @@ impl Bench<'_> {
         self.apply("latency", vec![edge("all", "live", "live.derived", "event.offset >= 0")]).await?;
         let pace = Pace { window: WINDOW, linger: Duration::from_millis(1), time: self.args.time };
         let measure = |topics| load::publish_to_consume(&self.client, topics, &self.payloads, self.args.rate, pace);
-        let (mut plain, mut derived) = (Vec::new(), Vec::new());
+        let mut sides =
+            [("plain", "plain"), ("live", "live"), ("live", "live.derived")].map(|topics| (topics, Vec::new()));
         for round in 0..self.args.rounds {
-            if round % 2 == 0 {
-                plain.push(measure(("plain", "plain")).await?);
-            }
-            derived.push(measure(("live", "live.derived")).await?);
-            if round % 2 == 1 {
-                plain.push(measure(("plain", "plain")).await?);
+            for side in if round % 2 == 0 { [0, 1, 2] } else { [2, 1, 0] } {
+                let (topics, measured) = &mut sides[side];
+                measured.push(measure(*topics).await?);
+                let count = self.client.list_offsets("live", 0, From::Latest).await.map_err(text)?;
+                self.until_derived("live.derived", count).await?;
             }
         }
         let of = |all: &[Measured], figure: fn(&Measured) -> f64| median(&all.iter().map(figure).collect::<Vec<_>>());
         for (name, figure) in [("p50", (|one| one.p50_us) as fn(&Measured) -> f64), ("p99", |one| one.p99_us)] {
-            let (without, with) = (of(&plain, figure), of(&derived, figure));
+            let [plain, source, derived] = sides.each_ref().map(|(_, measured)| of(measured, figure));
             let line = |figure, value, unit| Line::new("latency", format!("{name} {figure}"), value, unit);
-            self.lines.push(line("of the topic itself", without, "us"));
-            self.lines.push(line("of what is derived", with, "us"));
-            self.lines
-                .push(line("ratio", with / without, "x").target(Target::AtMost(2.0)).remark("two commits, not one"));
+            self.lines.push(line("of a topic without edges", plain, "us"));
+            self.lines.push(line("of the edge's source", source, "us"));
+            self.lines.push(line("of what is derived", derived, "us"));
+            let remark = "two commits over one, under the same load";
+            self.lines.push(line("over the source", derived / source, "x").target(Target::AtMost(2.0)).remark(remark));
+            let remark = "over the topic without edges, for which the nodes commit half as much";
+            self.lines.push(line("ratio", derived / plain, "x").target(Target::AtMost(2.0)).remark(remark));
         }
         Ok(())
     }
