@@ -7,12 +7,12 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use arqon_proto::{
-    BatchBuilder, Compression, Offset, Record, RecordCursor, StampIndex, TopicClass, encode_job_stamps, limits,
+    BatchBuilder, Compression, Offset, Record, RecordCursor, StampIndex, TopicClass, limits,
     wire::{JobOrigin, JobStamp},
 };
 use tokio::{
     sync::oneshot,
-    time::{sleep, timeout},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use super::{
@@ -26,6 +26,8 @@ use crate::error::{Error, Why, error};
 const MOVED_COUNT_MAX: usize = 5_000;
 /// Size of such an entry, in bytes, unless a single job is larger.
 const MOVED_SIZE_MAX: usize = 1 << 20;
+/// Jobs that come due one after the other share an entry for so long: it costs every node the same, however few it has.
+const ENTRY_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How often is looked at what scheduled jobs keep from being trimmed, and at a clock that may have jumped.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,6 +58,7 @@ pub(super) async fn run(replica: Arc<Replica>, leading: Leading) {
             let _ = timeout(pause, scheduled.changed()).await;
             continue;
         }
+        let began = Instant::now();
         if let Err(refused) = replica.write_again(&leading, &jobs, is_due).await {
             tracing::debug!(
                 partition = replica.name(),
@@ -66,6 +69,8 @@ pub(super) async fn run(replica: Arc<Replica>, leading: Leading) {
             if refused.why == Why::UnknownOutcome && leading.see_past().await.is_err() {
                 sleep(RETRY_DELAY).await;
             }
+        } else if is_due && replica.machine.lock().state.jobs().due(now_ms).next().is_none() {
+            sleep_until(began + ENTRY_INTERVAL).await;
         }
     }
 }
@@ -112,7 +117,7 @@ impl Replica {
             stamps.push(Some(JobStamp { due_ms, origin, ..stamp }));
         }
         let mut batch = builder.build(Compression::None, None);
-        let stamps = self.put_stamps(&mut batch, encode_job_stamps(stamps))?;
+        let stamps = self.stamp_jobs(&mut batch, stamps)?;
         let size = batch.header.batch_size();
         self.reserve(size)?;
         let (reply, placed) = oneshot::channel();

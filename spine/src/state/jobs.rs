@@ -54,8 +54,9 @@ struct Moved {
 
 impl Moved {
     fn put(&mut self, first: u64, now: u64) {
-        self.remove(first);
-        self.to.insert(first, now);
+        if let Some(before) = self.to.insert(first, now) {
+            self.from.remove(&before);
+        }
         self.from.insert(now, first);
     }
 
@@ -308,13 +309,15 @@ impl Jobs {
         }
         let priorities =
             self.rows.iter().map(|(priority, row)| wire::PriorityState { priority: *priority, offsets: to_bytes(row) });
+        let (moved_first, moved_to) =
+            self.moved.to.iter().chain(&self.carried.to).map(|(first, now)| (*first, *now)).unzip();
         Some(JobsState {
             due_gaps: due_gaps.collect(),
             due_offsets: self.scheduled.iter().map(|(_, offset)| *offset).collect(),
             parked: to_bytes(&self.parked),
             priorities: priorities.collect(),
-            moved_first: self.moved.to.keys().chain(self.carried.to.keys()).copied().collect(),
-            moved_to: self.moved.to.values().chain(self.carried.to.values()).copied().collect(),
+            moved_first,
+            moved_to,
             ids: ids.freeze(),
             withdrawn: self.withdrawn.values().cloned().collect(),
             paused: self.paused.iter().cloned().collect(),

@@ -1,7 +1,7 @@
 //! Jobs of a queue that come one after the other by their key.
 //!
 //! ```text
-//!   key 7:   3 handed out <- 9 held <- 12 held        8 may go when 3 is done
+//!   key 7:   3 handed out <- 9 held <- 12 held        9 may go when 3 is done
 //!   key 8:   5 free  <- 11 held                       the one before it is done: 5 is next
 //! ```
 

@@ -117,6 +117,9 @@ impl<V: Clone> Ranges<V> {
 
     /// Takes the values of `first..end` away, range by range; `each` gets what was there.
     pub(crate) fn remove(&mut self, first: u64, end: u64, mut each: impl FnMut(u64, V)) {
+        if let Some(value) = self.take(first, end, |_| true) {
+            return each(first, value);
+        }
         if self.is_free(first, end) {
             return;
         }

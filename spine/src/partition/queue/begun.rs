@@ -125,13 +125,9 @@ impl Lead<'_> {
             return Some(settle);
         }
         let shared = self.replica.machine.lock();
-        // Another queue of that name has other leases under the same numbers.
-        let is_meant = |queue: &&Queue| settle.queue_id == 0 || settle.queue_id == queue.id();
-        let queue = shared.state.queue(&settle.group).filter(is_meant);
-        let is_held = |lease: &wire::LeaseRef| queue.is_some_and(|queue| queue.is_leased(lease.offset, lease.attempt));
-        let (held, lost): (Vec<_>, Vec<_>) = settle.leases.iter().copied().partition(is_held);
+        let queue = settle.queue(&shared.state);
+        let (held, lost) = settle.divide(queue);
         if let Some(queue) = queue {
-            let held = ranges_of(held.iter().map(|lease| (lease.offset, lease.attempt)));
             self.clocks.entry(settle.group.clone()).or_default().tell(queue, &held, unstarted, settle.connection);
         }
         let _ = settle.reply.send(Ok(wire::Settled { lost }));

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use arqon_proto::Offset;
 use tokio::time::Instant;
 
 use super::{
@@ -27,6 +28,8 @@ pub(super) struct Clock {
     pub(super) dead: BTreeMap<u64, u32>,
     /// No job of the ordinary row waits before this offset that nobody has had.
     pub(super) scanned: u64,
+    /// Where the last grant left off, in whichever row, if the disk is read ahead from there.
+    pub(super) read_ahead: Option<Offset>,
 }
 
 impl Clock {

@@ -283,12 +283,14 @@ impl Lead<'_> {
     }
 
     /// Where the groups with waiting workers go on.
-    fn next_jobs(&self) -> BTreeSet<Offset> {
+    fn next_jobs(&mut self) -> BTreeSet<Offset> {
         let log_start = self.replica.group.log().log_start();
         let shared = self.replica.machine.lock();
-        let next_of = |group: &String| {
-            let scanned = self.clocks.get(group).map_or(0, |clock| clock.scanned);
-            shared.state.queue(group).map_or(log_start, |queue| Offset(queue.next().max(scanned)))
+        let mut next_of = |group: &String| {
+            let clock = self.clocks.get_mut(group);
+            let (ahead, scanned) = clock.map_or((None, 0), |clock| (clock.read_ahead.take(), clock.scanned));
+            let ordinary = shared.state.queue(group).map(|queue| Offset(queue.next().max(scanned)));
+            ahead.or(ordinary).unwrap_or(log_start)
         };
         self.lines.by_group.keys().map(|group| next_of(group).max(log_start)).collect()
     }
@@ -296,21 +298,12 @@ impl Lead<'_> {
     /// Puts the leases that are still held into the entry; answers at once when none is. What is renewed runs on from
     /// `now`, or the same entry could end it: a renewal may have waited long for the entry before to be committed.
     fn put_settle(&mut self, settle: Settle, now: Instant, entry: &mut Entry) {
-        let of = |leases: &[wire::LeaseRef]| ranges_of(leases.iter().map(|lease| (lease.offset, lease.attempt)));
-        let (mut ranges, mut lost) = (of(&settle.leases), Vec::new());
-        let keeps_reasons;
+        let (keeps_reasons, ranges, lost);
         {
             let shared = self.replica.machine.lock();
             keeps_reasons = shared.state.format() >= FORMAT_IDENTITY;
-            // Another queue of that name has other leases under the same numbers.
-            let is_meant = |queue: &&Queue| settle.queue_id == 0 || settle.queue_id == queue.id();
-            let queue = shared.state.queue(&settle.group).filter(is_meant);
-            if !queue.is_some_and(|queue| ranges.iter().all(|range| queue.is_all_leased(range))) {
-                let is_held =
-                    |lease: &wire::LeaseRef| queue.is_some_and(|queue| queue.is_leased(lease.offset, lease.attempt));
-                let (held, others): (Vec<_>, Vec<_>) = settle.leases.iter().copied().partition(is_held);
-                (ranges, lost) = (of(&held), others);
-            }
+            let queue = settle.queue(&shared.state);
+            (ranges, lost) = settle.divide(queue);
             if let (SettleKind::Renew { unstarted, .. }, Some(queue)) = (&settle.kind, queue) {
                 let clock = self.clocks.entry(settle.group.clone()).or_default();
                 for (first, end, lease) in ranges.iter().flat_map(|range| queue.leased_of(range)) {

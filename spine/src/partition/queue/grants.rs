@@ -109,7 +109,7 @@ pub(super) struct Grants<'a> {
     new_group_count: usize,
     // Batches at hand, by base offset.
     read: BTreeMap<u64, Arc<Known>>,
-    // Where groups go on next time, and the bytes that they took this time.
+    // Where groups go on next time with jobs from the disk, and the bytes that they took this time.
     next: Vec<(u64, usize)>,
     passed: PassedOver,
     // Jobs that this very entry withdraws before it grants any.
@@ -243,7 +243,7 @@ impl<'a> Grants<'a> {
             return std::mem::take(line).into_iter().map(|(ticket, waiting)| (ticket, waiting, Err(full()))).collect();
         };
         let mut out = Vec::new();
-        let size_before = self.size;
+        let (size_before, beyond) = (self.size, stock.fresh.back().map(|(_, end)| *end));
         while stock.first().is_some()
             && self.size < GRANTED_SIZE_MAX
             && let Some(ticket) = next
@@ -267,9 +267,12 @@ impl<'a> Grants<'a> {
             }
         }
         if self.size > size_before
-            && let Some((next, _)) = stock.fresh.front()
+            && let Some(next) = stock.fresh.front().map(|(next, _)| *next).or(beyond)
+            && next < stock.end
+            && !self.replica.group.log().is_recent(Offset(next))
         {
-            self.next.push((*next, self.size - size_before));
+            clock.read_ahead = Some(Offset(next));
+            self.next.push((next, self.size - size_before));
         }
         out
     }
@@ -367,9 +370,6 @@ impl<'a> Grants<'a> {
         let (log, Some(through)) = (self.replica.group.log(), self.readable.index) else { return };
         for (next, size_max) in &self.next {
             let offset = Offset(*next);
-            if log.is_recent(offset) {
-                continue;
-            }
             let (mut rest, mut end, mut size) = (Vec::new(), *next, 0);
             while let Some(known) = self.at_hand(end) {
                 end = known.batch.header.next_offset().0;

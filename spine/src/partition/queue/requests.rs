@@ -17,7 +17,7 @@ use crate::{
         error::{overloaded, unknown_outcome},
         metrics::add,
     },
-    state::{Holder, REASON_SIZE_MAX, shortened},
+    state::{Holder, PartitionState, Queue, REASON_SIZE_MAX, ranges_of, shortened},
 };
 
 /// Leases that one ack, nack or renewal may name.
@@ -132,6 +132,26 @@ pub(in crate::partition) struct Settle {
     /// Over which it came.
     pub(super) connection: u64,
     pub(super) reply: oneshot::Sender<Result<wire::Settled, Error>>,
+}
+
+impl Settle {
+    /// The queue that it means, if that is still there: another of that name has other leases under the same numbers.
+    pub(super) fn queue<'a>(&self, state: &'a PartitionState) -> Option<&'a Queue> {
+        state.queue(&self.group).filter(|queue| self.queue_id == 0 || self.queue_id == queue.id())
+    }
+
+    /// Its leases that `queue` has, and those that are lost.
+    pub(super) fn divide(&self, queue: Option<&Queue>) -> (Vec<wire::OffsetRange>, Vec<wire::LeaseRef>) {
+        let Some(queue) = queue else { return (Vec::new(), self.leases.clone()) };
+        let of = |leases: &[wire::LeaseRef]| ranges_of(leases.iter().map(|lease| (lease.offset, lease.attempt)));
+        let all = of(&self.leases);
+        if all.iter().all(|range| queue.is_all_leased(range)) {
+            return (all, Vec::new());
+        }
+        let (held, lost): (Vec<_>, _) =
+            self.leases.iter().partition(|lease| queue.is_leased(lease.offset, lease.attempt));
+        (of(&held), lost)
+    }
 }
 
 impl Request {
