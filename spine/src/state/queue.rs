@@ -198,6 +198,11 @@ impl Queue {
         self.leases.len() + self.pending.len()
     }
 
+    /// Whether the job is leased or pending.
+    pub(crate) fn is_outstanding(&self, offset: u64) -> bool {
+        self.leases.get(offset).is_some() || self.pending.contains_key(&offset)
+    }
+
     /// Whether `offset` is leased under `attempt`.
     pub(crate) fn is_leased(&self, offset: u64, attempt: u32) -> bool {
         self.leases.get(offset).is_some_and(|lease| lease.attempt == attempt)
@@ -279,9 +284,21 @@ impl Queue {
         while first < end {
             let apart = self.first_apart(first, end, beside).map_or(end, |(offset, _)| offset);
             if first < apart {
-                self.settled.insert_range(first, apart);
+                self.settle_unless_outstanding(first, apart);
             }
             first = apart + 1;
+        }
+    }
+
+    /// A job leaves the row of its priority when it expires for any group, and this one may still work on it.
+    fn settle_unless_outstanding(&mut self, first: u64, end: u64) {
+        if self.leases.is_free(first, end) && self.pending.range(first..end).next().is_none() {
+            return self.settled.insert_range(first, end);
+        }
+        for offset in first..end {
+            if !self.is_outstanding(offset) {
+                self.settled.insert(offset);
+            }
         }
     }
 
@@ -303,13 +320,14 @@ impl Queue {
             });
             self.ahead.insert(priority, offset + 1);
         }
-        true
+        // Logs of older leaders have grants of cancelled jobs.
+        !self.settled.contains(offset)
     }
 
     /// Nobody gets the job any more.
     fn withdraw(&mut self, offset: u64) {
         // Where a worker has had it, a command of the queue ends it.
-        if self.leases.get(offset).is_some() || self.pending.contains_key(&offset) {
+        if self.is_outstanding(offset) {
             return;
         }
         self.order.end(offset, offset + 1);
@@ -583,7 +601,7 @@ fn decode_queue(state: QueueState, holders: &mut HashSet<Arc<Holder>>) -> Result
     queue.settled = Offsets::decode(state.floor, &state.settled, "settled jobs")?;
     queue.ahead = state.ahead.iter().map(|row| (row.priority, row.next)).collect();
     let fits = |queue: &Queue, offset: u64| {
-        let is_free = queue.leases.get(offset).is_none() && !queue.pending.contains_key(&offset);
+        let is_free = !queue.is_outstanding(offset);
         // Those with a priority may be ahead.
         let is_granted = offset < queue.next || queue.ahead.values().any(|next| offset < *next);
         if is_granted && !queue.settled.contains(offset) && is_free {
@@ -619,7 +637,7 @@ fn decode_queue(state: QueueState, holders: &mut HashSet<Arc<Holder>>) -> Result
         let (attempt, delay_ms) = (pending.attempt, pending.delay_ms);
         queue.pending.insert(pending.offset, Pending { attempt, delay_ms, past, end });
     }
-    let is_out = |offset| queue.leases.get(offset).is_some() || queue.pending.contains_key(&offset);
+    let is_out = |offset| queue.is_outstanding(offset);
     queue.order = Order::decode(state.ordered, is_out);
     Ok(queue)
 }

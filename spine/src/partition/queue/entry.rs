@@ -62,7 +62,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.parts.is_empty() && self.record.jobs.is_none()
     }
 
@@ -120,6 +120,7 @@ impl Lead<'_> {
         self.put_pauses(&mut entry);
         self.put_cancelled(&mut entry);
         self.follow_replays(now, &mut entry);
+        self.put_parked(now, &mut entry);
         self.put_grants(at_hand, &mut entry);
         if !entry.is_empty() {
             self.fly(entry);

@@ -29,6 +29,7 @@ mod grants;
 mod known;
 mod lines;
 mod outcome;
+mod parked;
 mod receipts;
 mod replaying;
 mod requests;
@@ -148,6 +149,8 @@ struct Lead<'a> {
     replaying: Replaying,
     flight: Option<Flight>,
     retry_at: Option<Instant>,
+    /// Until then no entry is made only to pass parked offsets.
+    pass_at: Option<Instant>,
     burials: Burials,
     leased_count: i64,
     unheard: Unheard,
@@ -172,6 +175,7 @@ impl<'a> Lead<'a> {
             replaying: Replaying::default(),
             flight: None,
             retry_at: None,
+            pass_at: None,
             burials: Burials::default(),
             leased_count: 0,
             unheard: Unheard::default(),
@@ -319,7 +323,8 @@ impl<'a> Lead<'a> {
         let clocks = self.clocks.values().filter(|_| retry.is_none());
         let due = clocks.flat_map(|clock| [clock.leases.first(), clock.delays.first()]).flatten().min();
         let replay = if self.lines.count() > 0 { self.replay_due(now).filter(|at| *at > now) } else { None };
-        [dead_retry, retry, due, replay, self.lines.first_deadline()].into_iter().flatten().min()
+        let pass = self.pass_at.filter(|at| *at > now);
+        [dead_retry, retry, due, replay, pass, self.lines.first_deadline()].into_iter().flatten().min()
     }
 
     /// Leadership is over: whoever waits goes to the next leader.

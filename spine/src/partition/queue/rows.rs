@@ -23,7 +23,9 @@ pub(super) fn fresh(
     let take = |out: &mut VecDeque<(u64, u64)>, left: &mut usize, is_before: bool| {
         for (priority, row) in rows.iter().rev().filter(|(priority, _)| (**priority > 0) == is_before) {
             let first = queue.map_or(0, |queue| queue.next_of(*priority));
-            let waiting = from_on(row, first).take_while(|offset| *offset < end).filter(|offset| !is_held(offset));
+            let waiting = from_on(row, first).take_while(|offset| *offset < end);
+            // One that is cancelled while a group has it stays in its row.
+            let waiting = waiting.filter(|offset| !is_held(offset) && !jobs.is_parked(*offset));
             for offset in waiting.take(*left) {
                 out.push_back((offset, offset + 1));
                 *left -= 1;

@@ -6,6 +6,7 @@ mod cluster;
 mod consumers;
 mod failover;
 mod jobs;
+mod mixed;
 mod produce;
 mod queue;
 mod repeat;
