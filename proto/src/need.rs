@@ -199,7 +199,9 @@ impl<'a> Need<'a> {
         match self {
             Self::Token => "a token is needed".to_owned(),
             Self::Topic(verb, _) => format!("the token does not allow {verb}:{topic}"),
-            Self::AnyOfTopic(_) => format!("the token does not allow {}:{topic}", Verb::Subscribe),
+            Self::AnyOfTopic(_) => {
+                format!("the token does not allow {}:{topic} or {}:{topic}", Verb::Subscribe, Verb::Publish)
+            }
             Self::Cluster => "the token does not have the permission admin:cluster".to_owned(),
             Self::Shield => "the token does not have the permission shield:cluster".to_owned(),
             Self::Operators => "the token allows neither admin:operators nor to execute".to_owned(),

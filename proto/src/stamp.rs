@@ -10,7 +10,7 @@ use prost::{
 
 use crate::{
     DecodeError,
-    wire::{Cause, JobStamp, Stamp, StampSource, Stamps},
+    wire::{Cause, JobStamp, Stamp, StampSource, Stamps, TopicDescription},
 };
 
 /// Number of the field `stamps` of [`Stamps`].
@@ -58,6 +58,14 @@ impl StampView<'_> {
             hops: self.source.hops,
             first_offset: self.first,
         }
+    }
+}
+
+impl TopicDescription {
+    /// Whether a cause that names `topic` and `topic_id` stands in this topic, and not in another that had its name.
+    #[must_use]
+    pub fn is_named_by(&self, topic: &str, topic_id: &[u8]) -> bool {
+        self.topic == topic && if topic_id.is_empty() { !self.identified } else { self.topic_id == topic_id }
     }
 }
 

@@ -294,9 +294,10 @@ fn chosen_partitions<'a>(
         return Err(Error::invalid("partitions", "names no partition"));
     }
     match wanted.iter().find(|partition| known.iter().all(|at| at.partition != **partition)) {
-        Some(unknown) => {
-            Err(Error::invalid("partitions", format!("has {unknown}, the topic has {} from 0", known.len())))
-        }
+        Some(unknown) => Err(Error::invalid(
+            "partitions",
+            format!("names {unknown}, but the last partition is {}", known.len().saturating_sub(1)),
+        )),
         None => Ok(known.iter().filter(|at| wanted.contains(&at.partition)).collect()),
     }
 }

@@ -482,6 +482,7 @@ impl Flight {
 
     fn resolve(&mut self, index: usize, produced: wire::Produced) {
         let slot = &mut self.slots[index];
+        self.router.written_to(&slot.produce.topic, &produced.topic_id);
         slot.state = State::Resolved;
         self.stall = None;
         if let Some(waiting) = slot.waiting.take() {

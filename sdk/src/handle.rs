@@ -10,7 +10,7 @@ use crate::{
     Client, Error, Event,
     client::fetch_raw,
     limits,
-    results::{Key, Source, job_of},
+    results::{Source, answers},
     retry::Backoff,
     router::{Patience, Target},
 };
@@ -77,7 +77,8 @@ impl fmt::Debug for JobHandle {
 
 impl JobHandle {
     pub(crate) fn new(client: Client, topic: Arc<str>, partition: u32, offset: u64, time_ms: u64) -> Self {
-        Self { client, topic, partition, offset, time_ms, description: Arc::default() }
+        let description = Arc::new(OnceCell::new_with(client.router().remembered(&topic)));
+        Self { client, topic, partition, offset, time_ms, description }
     }
 
     /// How the job is: whether it waits, for what, who works on it, and why attempts have failed.
@@ -129,8 +130,8 @@ impl JobHandle {
         if is_over {
             return self.ended(&source, offset, start, start).await;
         }
-        let (results, job): (_, Key) = (self.client.results(), (self.topic.clone(), offset));
-        let mut found = results.wait(self.client.router(), &source, job.clone(), start);
+        let (results, jobs) = (self.client.results(), self.described().await?);
+        let mut found = results.wait(self.client.router(), &source, jobs, offset, start);
         let mut pause = ASK_PAUSE_MIN;
         loop {
             let asks = async {
@@ -148,7 +149,7 @@ impl JobHandle {
             let known = self.persist(|| self.describe()).await?;
             drop(turn);
             if has_ended(&known)
-                && let Some(looked) = results.looked(&source, &job)
+                && let Some(looked) = results.looked(&source, jobs, offset)
             {
                 return self.ended(&source, offset, start, looked).await;
             }
@@ -167,7 +168,7 @@ impl JobHandle {
 
     /// Looks at the results from `from` to their present end. Gives that of the job, and where the log of results begins.
     async fn find(&self, source: &Source, offset: u64, from: u64) -> Result<(Option<Event>, u64), Error> {
-        let (mut next, mut end) = (from, None);
+        let (jobs, mut next, mut end) = (self.described().await?, from, None);
         loop {
             // The first answer holds all that was acknowledged before it was asked for.
             let looked = source.look(self.client.router(), next, vec![offset], Duration::ZERO, end.is_none()).await;
@@ -178,8 +179,7 @@ impl JobHandle {
                 }
                 looked => looked?,
             };
-            let is_this = |result: &Event| job_of(result).is_some_and(|job| job == (self.topic.clone(), offset));
-            if let Some(result) = found.results.into_iter().find(is_this) {
+            if let Some(result) = found.results.into_iter().find(|result| answers(result, jobs, offset)) {
                 return Ok((Some(result), found.log_start));
             }
             let end = *end.get_or_insert(found.end);

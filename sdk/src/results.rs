@@ -53,8 +53,13 @@ pub(crate) struct Source {
     pub(crate) recoveries: u32,
 }
 
-/// A job by its topic and the offset where it was published. Its partition has the number of that of the results.
-pub(crate) type Key = (Arc<str>, u64);
+/// A job by the offset where it was published, and the name and the id of its topic. Its partition has the number of that of
+/// the results.
+type Key = (u64, (String, Bytes));
+
+fn key(jobs: &wire::TopicDescription, offset: u64) -> Key {
+    (offset, (jobs.topic.clone(), jobs.topic_id.clone()))
+}
 
 /// All partitions whose results a client waits for.
 pub(crate) struct Results {
@@ -86,6 +91,8 @@ struct State {
 }
 
 struct Wanted {
+    /// The topic of the job.
+    jobs: Arc<wire::TopicDescription>,
     /// The results before this offset were looked at.
     next: u64,
     callers: Vec<oneshot::Sender<Result<Event, Error>>>,
@@ -114,10 +121,16 @@ pub(crate) struct Found {
     pub(crate) log_start: u64,
 }
 
-/// The job that a result is of, if it is no result of a replay.
-pub(crate) fn job_of(result: &Event) -> Option<Key> {
+/// Where the job of a result was published, if it is no result of a replay.
+fn job_of(result: &Event) -> Option<u64> {
     let cause = result.cause.as_ref().filter(|cause| cause.replay_id.is_empty())?;
-    Some((cause.topic.as_str().into(), cause.first_offset.unwrap_or(cause.offset)))
+    Some(cause.first_offset.unwrap_or(cause.offset))
+}
+
+/// Whether it is the result of that job. Results outlive their queue, and the next one of its name has the same offsets.
+pub(crate) fn answers(result: &Event, jobs: &wire::TopicDescription, offset: u64) -> bool {
+    job_of(result) == Some(offset)
+        && result.cause.as_ref().is_some_and(|cause| jobs.is_named_by(&cause.topic, &cause.topic_id))
 }
 
 impl Source {
@@ -164,13 +177,18 @@ impl Results {
         &self,
         router: &Arc<Router>,
         source: &Source,
-        job: Key,
+        jobs: &Arc<wire::TopicDescription>,
+        offset: u64,
         from: u64,
     ) -> oneshot::Receiver<Result<Event, Error>> {
         let (sender, receiver) = oneshot::channel();
         let desk = self.desk(source);
         let mut state = desk.state();
-        let wanted = state.jobs.entry(job).or_insert_with(|| Wanted { next: from, callers: Vec::new() });
+        let wanted = state.jobs.entry(key(jobs, offset)).or_insert_with(|| Wanted {
+            jobs: jobs.clone(),
+            next: from,
+            callers: Vec::new(),
+        });
         wanted.callers.push(sender);
         let is_read = std::mem::replace(&mut state.is_read, true);
         drop(state);
@@ -188,8 +206,8 @@ impl Results {
     }
 
     /// Up to which offset results were looked at for a job; `None` when its result was found.
-    pub(crate) fn looked(&self, source: &Source, job: &Key) -> Option<u64> {
-        self.desk(source).state().jobs.get(job).map(|wanted| wanted.next)
+    pub(crate) fn looked(&self, source: &Source, jobs: &wire::TopicDescription, offset: u64) -> Option<u64> {
+        self.desk(source).state().jobs.get(&key(jobs, offset)).map(|wanted| wanted.next)
     }
 
     /// Where the results begin that were written at a time or later, or somewhat before that.
@@ -262,7 +280,7 @@ impl Desk {
     async fn outgrown(&self, round: &Round) {
         loop {
             self.came.notified().await;
-            if self.state().jobs.iter().any(|((_, offset), wanted)| !round.covers(*offset, wanted)) {
+            if self.state().jobs.iter().any(|((offset, _), wanted)| !round.covers(*offset, wanted)) {
                 return;
             }
         }
@@ -279,8 +297,7 @@ impl Desk {
         state.is_read = from.is_some();
         let mut jobs: Vec<u64> = Vec::new();
         if state.jobs.len() <= limits::NAMED_JOB_COUNT_MAX {
-            jobs.extend(state.jobs.keys().map(|(_, offset)| offset));
-            jobs.sort_unstable();
+            jobs.extend(state.jobs.keys().map(|(offset, _)| offset));
             jobs.dedup();
         }
         Some(Round { from: from?, jobs })
@@ -289,13 +306,15 @@ impl Desk {
     fn take(&self, round: &Round, found: Found) {
         let mut state = self.state();
         for result in found.results {
-            let wanted = job_of(&result).and_then(|job| state.jobs.remove(&job));
-            for caller in wanted.into_iter().flat_map(|wanted| wanted.callers) {
+            let Some(offset) = job_of(&result) else { continue };
+            let there = (offset, Default::default())..(offset.saturating_add(1), Default::default());
+            let answered = state.jobs.extract_if(there, |_, wanted| answers(&result, &wanted.jobs, offset));
+            for caller in answered.flat_map(|(_, wanted)| wanted.callers) {
                 // He may have gone.
                 let _ = caller.send(Ok(result.clone()));
             }
         }
-        for ((_, offset), wanted) in &mut state.jobs {
+        for ((offset, _), wanted) in &mut state.jobs {
             if round.covers(*offset, wanted) {
                 wanted.next = wanted.next.max(found.next);
             }

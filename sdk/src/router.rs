@@ -402,6 +402,19 @@ impl Router {
         topics.entry(topic.to_owned()).or_default().clone()
     }
 
+    /// The topic, if it is known.
+    pub(crate) fn remembered(&self, topic: &str) -> Option<Arc<wire::TopicDescription>> {
+        lock(&self.topics).get(topic)?.description.get().cloned()
+    }
+
+    /// A batch went into the topic with that id. Another one that had its name is forgotten, with its results.
+    pub(crate) fn written_to(&self, topic: &str, topic_id: &[u8]) {
+        if let Some(other) = self.remembered(topic).filter(|known| !topic_id.is_empty() && known.topic_id != topic_id) {
+            self.forget_topic(topic);
+            self.forget_topic(&other.results_topic);
+        }
+    }
+
     pub(crate) fn forget_topic(&self, topic: &str) {
         lock(&self.topics).remove(topic);
     }

@@ -68,7 +68,7 @@ mod tests {
         assert!(allowed(&[], &Body::Produce(token)));
         assert!(allowed(&["execute:x"], &describe) && allowed(&["publish:x.jobs"], &describe));
         let error = check(&session(&[]), &describe).unwrap_err();
-        assert_eq!(error.message, "the token does not allow subscribe:x.jobs");
+        assert_eq!(error.message, "the token does not allow subscribe:x.jobs or publish:x.jobs");
         assert!(check(&session(&["subscribe:*"]), &Body::Welcome(wire::Welcome::default())).is_err());
         let create = Body::CreateTopic(wire::CreateTopic::default());
         assert_eq!(check(&session(&["admin:*"]), &create).unwrap_err().code(), ErrorCode::AuthorizationDenied);

@@ -193,6 +193,7 @@ impl Broker {
             attempts_max: config.attempts_max,
             results_topic: config.results_topic.clone(),
             topic_id: topic.uuid(),
+            identified: topic.is_identified,
             keeps_unworked: topic.keeps_unworked,
             first_partition_count: topic.first_partition_count,
             format: published.state.format(),

@@ -57,7 +57,7 @@ pub struct ConsumeArgs {
     /// Stop after N events
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
-    /// Stop at what was the end of the topic at the start
+    /// Stop at what was the end of the topic at the start; not with --group
     #[arg(long)]
     stop_at_end: bool,
     /// Wait for the topic, and for the servers, if they are not there yet

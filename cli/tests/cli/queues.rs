@@ -203,3 +203,24 @@ fn what_cannot_be_is_refused_by_the_name_of_its_flag() {
     assert!(error.contains("OFFSET_OUT_OF_RANGE"), "{error}");
     cluster.stop();
 }
+
+#[test]
+fn results_of_a_deleted_queue_answer_no_job_of_the_next_one_of_its_name() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, folder.path());
+    let told = |args: &[&str]| succeed(&mut cluster.arqon(args), b"");
+    told(&["topic", "create", "demo.jobs"]);
+    publish(&cluster, &[], "old\n");
+    work(&cluster, "1", "cat");
+    told(&["topic", "delete", "demo.jobs", "--yes"]);
+    told(&["topic", "create", "demo.jobs"]);
+
+    let _worker = Beside::start(&mut cluster.arqon(&["work", "demo.jobs", "--group", "g", "--exec", "cat"]), b"");
+    let answer = succeed(&mut cluster.arqon(&["publish", "demo.jobs", "--wait", "--delay", "100ms"]), b"new\n");
+    assert_eq!(answer.trim(), "new");
+    let down = told(&["trace", "demo.jobs/0/0", "--down"]);
+    assert!(down.contains("demo.results/0/1") && !down.contains("demo.results/0/0"), "{down}");
+    let up = told(&["trace", "demo.results/0/0", "--up"]);
+    assert!(up.starts_with("demo.results/0/0"), "{up}");
+    cluster.stop();
+}

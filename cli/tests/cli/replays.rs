@@ -64,7 +64,7 @@ fn a_replay_is_repeated_from_its_manifest() {
     let _new = worker(&cluster, folder.path(), "2", "replays = \"only\"\nreplay_safe = true\n");
     let start = ["replay", "start", "--source", "genesis.jobs", "--operator", "genesis@2", "--name", "first"];
     let told = succeed(&mut cluster.arqon(&start), b"");
-    assert!(told.contains("gives 4 jobs of genesis.jobs to genesis@2"), "{told}");
+    assert!(told.contains("gives up to 4 jobs of genesis.jobs to genesis@2"), "{told}");
     wait_done(&cluster, "first");
     let told = succeed(&mut cluster.arqon(&["replay", "diff", "first"]), b"");
     assert!(told.contains('4') && !told.contains("differ in"), "{told}");

@@ -668,6 +668,8 @@ pub struct Produced {
     pub producer_epoch: u32,
     #[prost(message, repeated, tag = "5")]
     pub known: ::prost::alloc::vec::Vec<KnownJob>,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub topic_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KnownJob {
@@ -786,6 +788,8 @@ pub struct TopicDescription {
     pub artifacts_topic: ::prost::alloc::string::String,
     #[prost(string, tag = "14")]
     pub artifacts_of: ::prost::alloc::string::String,
+    #[prost(bool, tag = "15")]
+    pub identified: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionDescription {

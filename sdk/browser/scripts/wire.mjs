@@ -26,7 +26,7 @@ const SPOKEN = {
   Fetched: "committed log_start layouts next",
   Layout: "partition_count offset",
   DescribeTopic: "topic",
-  TopicDescription: "topic partitions results_topic topic_id first_partition_count format",
+  TopicDescription: "topic partitions results_topic topic_id first_partition_count format identified",
   PartitionDescription: "partition recoveries",
   Credit: "bytes",
   Ping: "",
@@ -36,7 +36,7 @@ const SPOKEN = {
   DescribeJob: "topic partition offset topic_id recoveries",
   JobDescription: "offset state",
   Stamps: "sources stamps",
-  StampSource: "topic partition group operator_id operator_version replay_id",
+  StampSource: "topic partition group operator_id operator_version replay_id topic_id",
   Stamp: "source offset attempt first",
 };
 const ENUMS = ["ErrorCode", "JobState"];

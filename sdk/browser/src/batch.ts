@@ -221,5 +221,6 @@ function causeOf(stamps: Stamps, index: number): Cause | undefined {
   const { topic, partition, group, operatorId: operator, operatorVersion, replayId: replay } = source;
   // Where a job was published, should it have been handed out elsewhere.
   const offset = stamp.first ?? stamp.offset;
-  return { topic, partition, offset, group, operator, operatorVersion, attempt: stamp.attempt, replay };
+  const topicId = hex(source.topicId);
+  return { topic, topicId, partition, offset, group, operator, operatorVersion, attempt: stamp.attempt, replay };
 }

@@ -19,6 +19,8 @@ export interface Source {
 /** A job by its topic and the offset where it was published. Its partition has the number of that of the results. */
 export interface Job {
   topic: string;
+  /** By which causes name that topic, and no earlier one of its name. */
+  topicIds: string[];
   offset: number;
 }
 
@@ -145,6 +147,6 @@ export class Desk {
 }
 
 /** Whether it is the result of a job, and not that of a replay of it. */
-function isOf({ cause }: BusEvent, { topic, offset }: Job): boolean {
-  return cause?.replay === "" && cause.topic === topic && cause.offset === offset;
+function isOf({ cause }: BusEvent, { topic, topicIds, offset }: Job): boolean {
+  return cause?.replay === "" && cause.topic === topic && cause.offset === offset && topicIds.includes(cause.topicId);
 }

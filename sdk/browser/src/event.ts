@@ -5,6 +5,8 @@ const decoder = new TextDecoder();
 /** The event that another one came from, and who made it of that. */
 export interface Cause {
   readonly topic: string;
+  /** In hex: another topic may have the name by now. Empty for topics of the first release. */
+  readonly topicId: string;
   readonly partition: number;
   readonly offset: number;
   readonly group: string;

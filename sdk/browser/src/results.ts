@@ -1,3 +1,4 @@
+import { hex } from "./batch.js";
 import { JobState } from "./codes.js";
 import { Desk, type Job, type Source } from "./desk.js";
 import type { BusEvent } from "./event.js";
@@ -49,7 +50,9 @@ export class Results {
     const at = { $case: "timeMs" as const, value: Math.max(0, (receipt.timeMs ?? 0) - CLOCK_SLACK_MS) };
     const listed = await this.link.ask({ $case: "listOffsets", value: { ...source, at } }, "offsetsListed", signal);
     const start = listed.value.offset;
-    return await this.wait(this.desk(source), { topic, offset: known.offset }, start, ask, known.hasEnded, signal);
+    const topicIds = [hex(description.topicId), ...(description.identified ? [] : [""])];
+    const wanted = { topic, topicIds, offset: known.offset };
+    return await this.wait(this.desk(source), wanted, start, ask, known.hasEnded, signal);
   }
 
   private async wait(
@@ -72,7 +75,7 @@ export class Results {
   }
 
   private desk(source: Source): Desk {
-    const name = `${source.topic}/${source.partition}`;
+    const name = `${source.topic}/${source.partition}/${hex(source.topicId)}/${source.recoveries}`;
     const desk = this.desks.get(name) ?? new Desk(this.link, source);
     this.desks.set(name, desk);
     return desk;

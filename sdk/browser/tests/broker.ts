@@ -119,7 +119,8 @@ export class Broker {
         return [{ $case: "pong", value: {} }];
       case "describeTopic": {
         const partitions = this.partitions.map((_, partition) => ({ partition, recoveries: 0 }));
-        const rest = { resultsTopic: "", topicId: new Uint8Array(16), firstPartitionCount: 1, format: 5 };
+        const topicId = new Uint8Array(16);
+        const rest = { resultsTopic: "", topicId, identified: true, firstPartitionCount: 1, format: 5 };
         return [{ $case: "topicDescription", value: { topic: body.value.topic, partitions, ...rest } }];
       }
       case "listOffsets": {

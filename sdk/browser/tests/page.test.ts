@@ -122,6 +122,20 @@ test("numbers come once and in order both ways, and a job its result, while a Sh
   await page.close();
 });
 
+test("a job of a queue that was made again gets its own result", options, async () => {
+  const page = await open(up.token);
+  await page.locator("#status[data-state=open]").waitFor();
+  for (const [name, ...how] of [["ada"], ["grace"], ["edsger", "--all"]]) {
+    arqon(["topic", "delete", "demo.jobs", "--yes", ...how]);
+    arqon(["topic", "create", "demo.jobs"]);
+    await page.fill("#job input", name);
+    await page.click("#job button");
+    arqon(["work", "demo.jobs", "--group", "shouters", "--limit", "1", "--exec", "tr a-z A-Z"]);
+    await page.locator("#jobs strong", { hasText: new RegExp(`^${name.toUpperCase()}$`) }).waitFor();
+  }
+  await page.close();
+});
+
 test("the page says why a token is refused, and takes another", options, async () => {
   const page = await open("not.a.token");
   await page.locator("#refusal", { hasText: "4401" }).waitFor();

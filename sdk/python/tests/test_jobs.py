@@ -30,6 +30,22 @@ def test_a_job_comes_back_with_its_result(bus: BusClient, jobs: str) -> None:
     assert handle.describe().state == "done"
 
 
+def test_a_job_of_a_queue_that_was_made_again_gets_its_own_result(
+    local_bus: LocalBus, bus: BusClient, jobs: str
+) -> None:
+    environment = os.environ | {"ARQON_SERVER": local_bus.url, "ARQON_TOKEN": local_bus.token}
+
+    def arqon(*arguments: str) -> None:
+        subprocess.run([local_bus.program, *arguments], env=environment, check=True, timeout=60)
+
+    for life, how in enumerate([[], ["--all"], []]):
+        handle = bus.submit(jobs, {"life": life})
+        arqon("work", jobs, "--group", "g", "--limit", "1", "--exec", "cat")
+        assert handle.result(timeout=60).json() == {"life": life}
+        arqon("topic", "delete", jobs, "--yes", *how)
+        arqon("topic", "create", jobs)
+
+
 def test_wishes_of_a_job_are_kept(bus: BusClient, jobs: str) -> None:
     soon = datetime.now(UTC) + timedelta(seconds=1.5)
     bus.submit(jobs, b"scheduled", at=soon)

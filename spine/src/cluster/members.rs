@@ -261,6 +261,9 @@ impl Broker {
     pub(crate) async fn move_leader(&self, topic: &Topic, partition: u32, to: NodeId) -> Result<(), Error> {
         let name = format!("{}/{partition}", topic.config.name);
         let placement = topic.partitions.get(partition as usize).ok_or_else(|| not_found("partition", &name))?;
+        if self.nodes().iter().all(|info| info.node != to.0) {
+            return Err(invalid("to", format!("the cluster has no node {to}")));
+        }
         if !self.host.peer_reachable(to) {
             return Err(invalid("to", format!("node {to} cannot be reached")));
         }

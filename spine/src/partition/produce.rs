@@ -273,7 +273,7 @@ impl Submitted {
                 _ => {}
             }
         }
-        result
+        result.map(|produced| wire::Produced { topic_id: replica.topic_id.clone(), ..produced })
     }
 
     async fn wait(mut self) -> Result<wire::Produced, Error> {

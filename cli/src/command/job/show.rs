@@ -49,7 +49,10 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     let place = Place { topic: known.topic.clone(), partition: known.partition, offset: known.offset };
     output::line(format_args!("{place}: {}", sentence(&known)))?;
     if place != args.job {
-        output::line(format_args!("{} was submitted with the id of this job", args.job))?;
+        output::line(format_args!(
+            "{} is the same job: submitted with its id, or written again at its time",
+            args.job
+        ))?;
     }
     for group in &known.groups {
         output::line(format_args!("group {}: {}", group.group, progress(group)))?;

@@ -9,7 +9,7 @@ use super::Known;
 use super::compare::{CompareArgs, compared_count, is_alike};
 use super::list::{promotion_document, promotion_text};
 use super::manifest::Manifest;
-use crate::{Failure, output};
+use crate::{Failure, connect::Control, output};
 
 /// Arguments of `arqon replay promote`.
 #[derive(Clone, Debug, clap::Args)]
@@ -39,24 +39,14 @@ pub struct PromoteArgs {
 /// They are not; the new version has no live worker; the control plane refuses.
 pub async fn promote(args: PromoteArgs) -> Result<(), Failure> {
     let mut control = args.compare.connect.control().await?;
-    let (replay, manifest) = if args.undo {
-        (Known::find(&mut control, &args.compare.name).await?, String::new())
+    let promotion = if args.undo {
+        to_undo(&mut control, &args.compare.name).await?
     } else {
         let compared = args.compare.compare().await?;
         judge(&compared.replay, &compared.summary, &args)?;
         let client = args.compare.connect.client().await?;
-        let manifest = Manifest::of(&client, &compared).await?;
-        let place = manifest.record(&client, &compared.replay).await?;
-        (compared.replay, place)
-    };
-    let promotion = wire::Promotion {
-        topic: replay.spec.source.clone(),
-        operator_type: replay.spec.operator_type.clone(),
-        version: replay.spec.version.clone(),
-        retires: args.retires,
-        replay: replay.id(),
-        manifest,
-        time_ms: 0,
+        let manifest = Manifest::of(&client, &compared).await?.record(&client, &compared.replay).await?;
+        wire::Promotion { retires: args.retires, manifest, ..promotion_by(&compared.replay) }
     };
     let request = control.request(wire::PromoteOperatorRequest { promotion: Some(promotion), undo: args.undo });
     let promotion = control.client().promote_operator(request).await?.into_inner().promotion.unwrap_or_default();
@@ -65,6 +55,28 @@ pub async fn promote(args: PromoteArgs) -> Result<(), Failure> {
     }
     let text = promotion_text(&promotion);
     if args.undo { output::line(format_args!("undone: {text}")) } else { output::line(text) }
+}
+
+fn promotion_by(replay: &Known) -> wire::Promotion {
+    wire::Promotion {
+        topic: replay.spec.source.clone(),
+        operator_type: replay.spec.operator_type.clone(),
+        version: replay.spec.version.clone(),
+        replay: replay.id(),
+        ..Default::default()
+    }
+}
+
+/// Of the operator and the topic of that replay, which may be deleted by now.
+async fn to_undo(control: &mut Control, name: &str) -> Result<wire::Promotion, Failure> {
+    let missing = match Known::find(control, name).await {
+        Ok(replay) => return Ok(promotion_by(&replay)),
+        Err(missing) => missing,
+    };
+    let request = control.request(wire::ListPromotionsRequest::default());
+    let promotions = control.client().list_promotions(request).await?.into_inner().promotions;
+    let is_by_it = |promotion: &wire::Promotion| promotion.replay.rsplit_once('@').is_some_and(|(by, _)| by == name);
+    promotions.into_iter().rfind(is_by_it).ok_or(missing)
 }
 
 /// # Errors

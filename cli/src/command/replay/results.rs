@@ -65,7 +65,7 @@ pub(super) async fn put_live(
             range.partition == job.partition && (range.first..range.end).contains(&job.offset)
         };
         let is_meant = cause.replay_id.is_empty()
-            && cause.topic == spec.source
+            && topic.is_named_by(&cause.topic, &cause.topic_id)
             && spec.ranges.iter().any(is_in)
             && chosen.is_none_or(|chosen| chosen.contains(&job));
         if !is_meant {

@@ -161,7 +161,8 @@ fn tell(replay: &Known, json: bool) -> Result<(), Failure> {
         return output::json(&replay.document());
     }
     let count: u64 = replay.spec.ranges.iter().map(|range| range.end - range.first).sum();
-    let some = if replay.takes_all() { "" } else { "some of " };
+    // A job that had to wait for its time has two offsets.
+    let some = if replay.takes_all() { "up to " } else { "some of " };
     output::line(format_args!(
         "replay {} gives {some}{count} jobs of {} to {}",
         replay.spec.name,

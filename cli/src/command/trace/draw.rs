@@ -117,7 +117,16 @@ mod tests {
 
     fn event(topic: &str, time_ms: u64, cause: Option<Cause>) -> Event {
         let place = Place { topic: topic.into(), partition: 0, offset: 7 };
-        Event { place, id: String::new(), time_ms, schema: String::new(), key: String::new(), size: 0, cause }
+        Event {
+            place,
+            id: String::new(),
+            time_ms,
+            schema: String::new(),
+            key: String::new(),
+            size: 0,
+            cause,
+            is_scheduled: false,
+        }
     }
 
     fn tree() -> Tree {

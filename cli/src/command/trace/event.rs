@@ -45,6 +45,8 @@ pub(super) struct Event {
     pub key: String,
     pub size: usize,
     pub cause: Option<wire::Cause>,
+    /// A job with a time: groups go past it, and get it later.
+    pub is_scheduled: bool,
 }
 
 impl Event {
@@ -73,6 +75,7 @@ pub(super) fn of_batch(topic: &str, partition: u32, batch: &Batch, offset: u64) 
                 key: String::from_utf8_lossy(record.key).into_owned(),
                 size: record.payload.len(),
                 cause: cause.clone(),
+                is_scheduled: stamp.and_then(|stamp| stamp.job).is_some_and(|job| job.due_ms > 0),
             });
         }
         Ok(())
@@ -99,6 +102,13 @@ pub(super) async fn read(client: &Client, place: &Place) -> Result<Option<Event>
         Err(Error::Server { code: ErrorCode::OffsetOutOfRange, .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }
+}
+
+/// The event that `effect` came from; none when it is no longer kept, or went with its topic.
+pub(super) async fn read_cause(client: &Client, effect: &Event) -> Result<Option<Event>, Failure> {
+    let Some((cause, place)) = effect.cause.as_ref().zip(effect.came_from()) else { return Ok(None) };
+    let topic = client.describe_topic(&cause.topic).await?;
+    if topic.is_named_by(&cause.topic, &cause.topic_id) { read(client, &place).await } else { Ok(None) }
 }
 
 /// The payload of the event `TOPIC/PARTITION/OFFSET`.

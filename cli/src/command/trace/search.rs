@@ -10,7 +10,7 @@ use arqon_proto::{Batch, decode_stamps, wire, wire::StampSource};
 use arqon_sdk::{Client, Error, From, wire::ErrorCode};
 use futures_util::future::try_join_all;
 
-use super::event::{Event, Place, of_batch};
+use super::event::{Event, of_batch};
 use crate::Failure;
 use crate::connect::Control;
 
@@ -32,7 +32,7 @@ enum Way {
 #[derive(Debug, Default)]
 pub(super) struct Ways {
     by_topic: BTreeMap<String, Vec<(Way, String)>>,
-    partition_counts: BTreeMap<String, u32>,
+    topics: BTreeMap<String, wire::TopicDescription>,
 }
 
 impl Ways {
@@ -50,7 +50,7 @@ impl Ways {
             if !topic.results_topic.is_empty() {
                 ways.add(&topic.topic, Way::Results, &topic.results_topic);
             }
-            ways.partition_counts.insert(topic.topic, topic.partitions.len() as u32);
+            ways.topics.insert(topic.topic.clone(), topic);
         }
         for circuit in circuits {
             for edge in circuit.edges.iter().filter(|edge| edge.operator.is_empty()) {
@@ -61,10 +61,10 @@ impl Ways {
         }
         // Topics that the token may read without being told of all.
         for topic in ways.by_topic.values().flatten().map(|(_, to)| to).cloned().collect::<Vec<_>>() {
-            if !ways.partition_counts.contains_key(&topic)
+            if !ways.topics.contains_key(&topic)
                 && let Ok(description) = client.describe_topic(&topic).await
             {
-                ways.partition_counts.insert(topic, description.partitions.len() as u32);
+                ways.topics.insert(topic, description);
             }
         }
         Ok(ways)
@@ -79,10 +79,11 @@ impl Ways {
     /// # Errors
     /// A topic cannot be read.
     pub(super) async fn effects(&self, client: &Client, cause: &Event) -> Result<Vec<Event>, Failure> {
+        let Some(from) = self.topics.get(&cause.place.topic) else { return Ok(Vec::new()) };
         let ways = self.by_topic.get(&cause.place.topic).into_iter().flatten();
         let searches = ways.flat_map(|(way, topic)| {
-            let count = self.partition_counts.get(topic).copied().unwrap_or(0);
-            (0..count).map(move |partition| Search { client, way, topic, partition, cause }.run())
+            let count = self.topics.get(topic).map_or(0, |topic| topic.partitions.len() as u32);
+            (0..count).map(move |partition| Search { client, way, topic, partition, cause, from }.run())
         });
         let mut found: Vec<Event> = try_join_all(searches).await?.into_iter().flatten().collect();
         found.sort_by_key(|event| event.time_ms);
@@ -97,6 +98,8 @@ struct Search<'a> {
     topic: &'a str,
     partition: u32,
     cause: &'a Event,
+    /// Where the cause stands.
+    from: &'a wire::TopicDescription,
 }
 
 /// What some batches say of where the event stands.
@@ -163,12 +166,13 @@ impl Search<'_> {
 
     /// Whether the stamps of this source are those of the way and the cause's partition.
     fn is_meant(&self, source: &StampSource) -> bool {
-        let Place { topic, partition, .. } = &self.cause.place;
         let is_of_way = match self.way {
             Way::Edge { circuit, edge } => (&source.circuit, &source.edge) == (circuit, edge),
             Way::Results => source.edge_id == 0,
         };
-        is_of_way && source.topic == *topic && source.partition == *partition
+        is_of_way
+            && self.from.is_named_by(&source.topic, &source.topic_id)
+            && source.partition == self.cause.place.partition
     }
 
     fn look(&self, batches: &[Batch]) -> Result<Seen, Failure> {
@@ -182,13 +186,13 @@ impl Search<'_> {
             for (offset, stamp) in
                 (batch.header.base_offset.0..).zip(stamps).filter(|(_, stamp)| self.is_meant(stamp.source))
             {
-                if stamp.offset == wanted {
+                if stamp.offset == wanted || stamp.first == Some(wanted) {
                     let event = of_batch(self.topic, self.partition, batch, offset)?;
                     return Ok(event.map_or(Seen::Nothing, |event| Seen::Found(Box::new(event))));
                 }
                 let is_past = match self.way {
                     Way::Edge { .. } => stamp.offset > wanted,
-                    Way::Results => stamp.source.acked_floor > wanted,
+                    Way::Results => stamp.source.acked_floor > wanted && !self.cause.is_scheduled,
                 };
                 if is_past {
                     return Ok(Seen::Earlier);

@@ -73,7 +73,7 @@ impl Tree {
         let mut tree = self;
         for _ in 0..DEPTH_MAX {
             let Some(place) = tree.event.came_from() else { break };
-            let missing = match event::read(client, &place).await {
+            let missing = match event::read_cause(client, &tree.event).await {
                 Ok(Some(cause)) => {
                     tree = Self { effects: vec![tree], ..Self::of(cause) };
                     continue;
