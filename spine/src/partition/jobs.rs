@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    BadJobHeader, Batch, DecodeError, FORMAT_ARTIFACTS, FORMAT_JOBS, JOB_ID_HEADER, Offset, RecordRef, TopicClass,
-    check_each_record, decode_stamps, encode_job_stamps, job_stamp, limits,
+    BadJobHeader, Batch, DecodeError, FORMAT_ARTIFACTS, FORMAT_JOBS, JOB_ID_HEADER, Offset, RaftIndex, RecordRef,
+    TopicClass, check_each_record, decode_stamps, encode_job_stamps, job_stamp, limits,
     wire::{self, JobDescription, JobProgress, JobStamp, JobState, Stamps},
 };
 
@@ -105,10 +105,11 @@ impl Replica {
         stamps.at(offset - batch.header.base_offset.0)?.job.cloned()
     }
 
-    /// The committed batch that holds `offset`.
+    /// The batch that holds `offset`, which must be applied.
     pub(super) fn batch_with(&self, offset: u64) -> Result<Batch, Error> {
-        let readable = *self.group.readable().borrow();
-        let batches = self.read_jobs(Offset(offset), readable, 1)?;
+        // The state has an offset a moment before readers are told of it.
+        let read = self.group.log().read_data(Offset(offset), RaftIndex(u64::MAX), 1);
+        let batches = read.map_err(|cause| self.read_error(cause))?;
         let holds = |batch: &Batch| batch.header.base_offset.0 <= offset && offset < batch.header.next_offset().0;
         let missing = || error(Why::Internal, format_args!("job {offset} is not in the log"));
         batches.into_iter().find(holds).ok_or_else(missing)

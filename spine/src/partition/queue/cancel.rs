@@ -102,7 +102,7 @@ impl Lead<'_> {
         let place = || self.replica.machine.lock().state.jobs().place_of(first);
         let mut offset = place();
         loop {
-            let plan = self.plan_at(offset);
+            let plan = self.plan_at(first, offset);
             // Its time may have come meanwhile: from where it stood nobody gets it any more, and that means nothing then.
             match place() {
                 same if same == offset => return (offset, plan),
@@ -111,9 +111,9 @@ impl Lead<'_> {
         }
     }
 
-    fn plan_at(&self, offset: u64) -> Plan {
+    fn plan_at(&self, first: u64, offset: u64) -> Plan {
         let (log_start, end) = (self.replica.log_start().0, self.replica.group.readable().borrow().next_offset.0);
-        if offset < log_start || offset >= end {
+        if offset < log_start || first >= end {
             let message = format_args!("{} has jobs from offset {log_start} to {end}", self.replica.name());
             return Plan::Refuse(error(Why::OutOfRange { log_start }, message));
         }

@@ -641,12 +641,7 @@ impl Replica {
     }
 
     /// Committed batches from the one that holds `offset` on.
-    pub(in crate::partition) fn read_jobs(
-        &self,
-        offset: Offset,
-        readable: Readable,
-        size_max: usize,
-    ) -> Result<Vec<Batch>, Error> {
+    fn read_jobs(&self, offset: Offset, readable: Readable, size_max: usize) -> Result<Vec<Batch>, Error> {
         let Some(through) = readable.index else { return Ok(Vec::new()) };
         self.group.log().read_data(offset, through, size_max).map_err(|cause| self.read_error(cause))
     }
