@@ -185,7 +185,17 @@ fn run(recycled: bool) -> (MemoryDisk, Store, Log, Vec<Files>) {
     append_flushed(&log, more(&log, 2, 4));
     let taken = store.metrics().recycled_count.load(Ordering::Relaxed) - before;
     assert_eq!(taken, if recycled { 3 } else { 0 }, "segments in files of another log");
+    // Indexes are saved beside the log's work.
+    let begin = Instant::now();
+    while !has_index(&MemoryDisk::copy_of(&disk)) {
+        assert!(begin.elapsed() < Duration::from_secs(60), "no index is saved");
+        std::thread::yield_now();
+    }
     (disk, store, log, past)
+}
+
+fn has_index(disk: &MemoryDisk) -> bool {
+    all_files(disk).keys().any(|path| kind_of(path) == "index")
 }
 
 fn story(name: &'static str, files: Files, past: Vec<Files>) -> Story {
@@ -225,7 +235,7 @@ fn cut(disk: &MemoryDisk, acknowledged: u64, past: Vec<Files>) -> Story {
     for seed in 0..200 {
         let found = MemoryDisk::copy_of(disk).cut(seed);
         let marked = inspect_on(&found).unwrap().logs[0].marked_next_index.unwrap();
-        if marked >= acknowledged {
+        if marked >= acknowledged || !has_index(&found) {
             continue;
         }
         let mut files = all_files(&found);
