@@ -174,6 +174,12 @@ fn run(recycled: bool) -> (MemoryDisk, Store, Log, Vec<Files>) {
     block_on(log.truncate_from(RaftIndex(62))).unwrap();
     past.push(all_files(&disk));
     append_flushed(&log, more(&log, 2, 30));
+    // Indexes are saved beside the log's work. The checkpoints that follow make their names durable.
+    let begin = Instant::now();
+    while !has_index(&MemoryDisk::copy_of(&disk)) {
+        assert!(begin.elapsed() < Duration::from_secs(60), "no index is saved");
+        std::thread::yield_now();
+    }
     for (kind, index) in CHECKPOINTS {
         block_on(log.save_checkpoint(kind, position(1, index), state_at(index))).unwrap();
     }
@@ -185,17 +191,11 @@ fn run(recycled: bool) -> (MemoryDisk, Store, Log, Vec<Files>) {
     append_flushed(&log, more(&log, 2, 4));
     let taken = store.metrics().recycled_count.load(Ordering::Relaxed) - before;
     assert_eq!(taken, if recycled { 3 } else { 0 }, "segments in files of another log");
-    // Indexes are saved beside the log's work.
-    let begin = Instant::now();
-    while !has_index(&MemoryDisk::copy_of(&disk)) {
-        assert!(begin.elapsed() < Duration::from_secs(60), "no index is saved");
-        std::thread::yield_now();
-    }
     (disk, store, log, past)
 }
 
 fn has_index(disk: &MemoryDisk) -> bool {
-    all_files(disk).keys().any(|path| kind_of(path) == "index")
+    all_files(disk).keys().any(|path| path.ends_with(".idx"))
 }
 
 fn story(name: &'static str, files: Files, past: Vec<Files>) -> Story {
@@ -235,7 +235,7 @@ fn cut(disk: &MemoryDisk, acknowledged: u64, past: Vec<Files>) -> Story {
     for seed in 0..200 {
         let found = MemoryDisk::copy_of(disk).cut(seed);
         let marked = inspect_on(&found).unwrap().logs[0].marked_next_index.unwrap();
-        if marked >= acknowledged || !has_index(&found) {
+        if marked >= acknowledged {
             continue;
         }
         let mut files = all_files(&found);
