@@ -5,57 +5,71 @@
 //!   key 8:   5 free  <- 11 held                       the one before it is done: 5 is next
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque, hash_map::Entry};
+use std::{
+    collections::{HashMap, VecDeque, hash_map::Entry},
+    mem,
+};
 
 use arqon_proto::wire::OrderedJob;
+
+use super::ranges::Ranges;
 
 /// The jobs that are handed out or were passed over, by key.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Order {
-    keys: BTreeMap<u64, u64>,
+    keys: Ranges<u64>,
     lines: HashMap<u64, Line>,
     /// Passed over, and never handed out.
-    held: BTreeSet<u64>,
+    held: Ranges<()>,
     /// Of these: those whose turn it is.
-    free: BTreeSet<u64>,
+    free: Ranges<()>,
 }
 
-/// The jobs of one key; there is at least one.
-#[derive(Clone, Debug, Default, PartialEq)]
+/// The jobs of one key, in their order. Most keys have a single one.
+#[derive(Clone, Debug, PartialEq)]
 struct Line {
-    /// In their order.
-    offsets: VecDeque<u64>,
+    first: u64,
+    others: VecDeque<u64>,
     /// How many of them are handed out.
     out_count: u32,
-    /// The one whose turn it is.
-    free: Option<u64>,
 }
 
 impl Line {
-    /// Its first is among the `free` ones while none of it is handed out.
-    fn open(&mut self, free: &mut BTreeSet<u64>) {
-        let first = self.offsets.front().copied().filter(|_| self.out_count == 0);
-        if self.free != first {
-            self.free.iter().for_each(|before| _ = free.remove(before));
-            free.extend(first);
-            self.free = first;
-        }
+    /// The one whose turn it is.
+    fn free(&self) -> Option<u64> {
+        (self.out_count == 0).then_some(self.first)
     }
 
     fn insert(&mut self, offset: u64) {
-        if self.offsets.back().is_none_or(|last| *last < offset) {
-            return self.offsets.push_back(offset);
+        if offset < self.first {
+            self.others.push_front(mem::replace(&mut self.first, offset));
+        } else if self.others.back().is_none_or(|last| *last < offset) {
+            self.others.push_back(offset);
+        } else {
+            self.others.insert(self.others.partition_point(|other| *other < offset), offset);
         }
-        let at = self.offsets.partition_point(|other| *other < offset);
-        self.offsets.insert(at, offset);
     }
 
+    /// Of one that has others.
     fn remove(&mut self, offset: u64) {
-        if self.offsets.front() == Some(&offset) {
-            self.offsets.pop_front();
-        } else if let Ok(at) = self.offsets.binary_search(&offset) {
-            self.offsets.remove(at);
+        if offset == self.first {
+            self.first = self.others.pop_front().expect("the line of a single job goes as a whole");
+        } else if let Ok(at) = self.others.binary_search(&offset) {
+            self.others.remove(at);
         }
+    }
+}
+
+/// The turn of a key goes from one job, or none, to another.
+fn pass_turn(free: &mut Ranges<()>, before: Option<u64>, now: Option<u64>) {
+    if before == now {
+        return;
+    }
+    if let Some(offset) = before {
+        free.remove(offset, offset + 1);
+    }
+    if let Some(offset) = now {
+        free.insert(offset, offset + 1, &());
     }
 }
 
@@ -66,74 +80,71 @@ impl Order {
     }
 
     pub(crate) fn is_held(&self, offset: u64) -> bool {
-        self.held.contains(&offset)
+        self.held.get(offset).is_some()
     }
 
-    pub(crate) fn held(&self) -> &BTreeSet<u64> {
+    pub(crate) fn held(&self) -> &Ranges<()> {
         &self.held
     }
 
     /// Held jobs whose turn it is.
     pub(crate) fn free(&self) -> impl Iterator<Item = u64> {
-        self.free.iter().copied()
+        self.free.each().map(|(offset, ())| offset)
     }
 
     /// Held jobs whose turn it is once those of `first..end` are done, which are handed out.
     pub(crate) fn behind(&self, first: u64, end: u64) -> impl Iterator<Item = u64> {
-        self.keys.range(first..end).filter_map(|(offset, key)| {
+        self.keys.each_within(first, end).filter_map(|(offset, key)| {
             let line = self.lines.get(key).filter(|line| line.out_count == 1)?;
-            line.offsets.iter().copied().find(|other| other != offset)
+            if line.first == offset { line.others.front().copied() } else { Some(line.first) }
         })
     }
 
     /// The job is passed over.
-    pub(super) fn hold(&mut self, job: OrderedJob) {
-        if self.keys.insert(job.offset, job.order).is_none() {
-            self.held.insert(job.offset);
-            let line = self.lines.entry(job.order).or_default();
-            line.insert(job.offset);
-            line.open(&mut self.free);
-        }
-    }
-
-    /// The job is handed out for the first time.
-    pub(super) fn begin(&mut self, job: OrderedJob) {
-        if self.keys.insert(job.offset, job.order).is_some() {
-            self.release(job.offset);
+    pub(super) fn hold(&mut self, OrderedJob { offset, order }: OrderedJob) {
+        if self.keys.get(offset).is_some() {
             return;
         }
-        let line = self.lines.entry(job.order).or_default();
-        line.insert(job.offset);
-        line.out_count += 1;
-        line.open(&mut self.free);
+        self.keys.insert(offset, offset + 1, &order);
+        self.held.insert(offset, offset + 1, &());
+        let mut before = None;
+        let line = self.lines.entry(order).and_modify(|line| {
+            before = line.free();
+            line.insert(offset);
+        });
+        let line = line.or_insert_with(|| Line { first: offset, others: VecDeque::new(), out_count: 0 });
+        pass_turn(&mut self.free, before, line.free());
     }
 
     /// A held job is handed out; `false` when it is none.
     pub(super) fn release(&mut self, offset: u64) -> bool {
-        if !self.held.remove(&offset) {
+        if !self.held.remove(offset, offset + 1) {
             return false;
         }
-        if let Some(key) = self.keys.get(&offset).copied() {
-            let line = self.lines.entry(key).or_default();
+        if let Some(line) = self.keys.get(offset).and_then(|key| self.lines.get_mut(key)) {
+            pass_turn(&mut self.free, line.free(), None);
             line.out_count += 1;
-            line.open(&mut self.free);
         }
         true
     }
 
     /// The jobs are done, or nobody gets them any more.
     pub(super) fn end(&mut self, first: u64, end: u64) {
-        for (offset, key) in self.keys.extract_if(first..end, |_, _| true) {
-            let was_held = self.held.remove(&offset);
-            let Entry::Occupied(mut entry) = self.lines.entry(key) else { continue };
-            let line = entry.get_mut();
-            line.remove(offset);
-            line.out_count -= u32::from(!was_held);
-            line.open(&mut self.free);
-            if line.offsets.is_empty() {
-                entry.remove();
+        self.keys.remove_and(first, end, |jobs, key, _| {
+            for offset in jobs.offsets() {
+                let was_held = self.held.remove(offset, offset + 1);
+                let Entry::Occupied(mut entry) = self.lines.entry(*key) else { continue };
+                if entry.get().others.is_empty() {
+                    pass_turn(&mut self.free, entry.remove().free(), None);
+                    continue;
+                }
+                let line = entry.get_mut();
+                let before = line.free();
+                line.remove(offset);
+                line.out_count -= u32::from(!was_held);
+                pass_turn(&mut self.free, before, line.free());
             }
-        }
+        });
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -141,15 +152,19 @@ impl Order {
     }
 
     pub(super) fn encode(&self) -> Vec<OrderedJob> {
-        self.keys.iter().map(|(offset, order)| OrderedJob { offset: *offset, order: *order }).collect()
+        self.keys.each().map(|(offset, order)| OrderedJob { offset, order: *order }).collect()
     }
 
     /// Those of `jobs` that `is_out` are handed out; the others are held.
     pub(super) fn decode(jobs: Vec<OrderedJob>, is_out: impl Fn(u64) -> bool) -> Self {
         let mut order = Self::default();
-        let (out, held): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|job| is_out(job.offset));
-        out.into_iter().for_each(|job| order.begin(job));
-        held.into_iter().for_each(|job| order.hold(job));
+        // No job has the largest offset.
+        for job in jobs.into_iter().filter(|job| job.offset < u64::MAX) {
+            order.hold(job);
+            if is_out(job.offset) {
+                order.release(job.offset);
+            }
+        }
         order
     }
 }
@@ -164,9 +179,7 @@ mod tests {
 
     #[test]
     fn the_next_of_a_key_is_free_when_the_one_before_is_done() {
-        let mut order = Order::default();
-        order.begin(job(3, 7));
-        order.begin(job(5, 8));
+        let mut order = Order::decode(vec![job(3, 7), job(5, 8)], |_| true);
         assert!(order.is_busy(7) && !order.is_busy(9));
         [job(9, 7), job(12, 7), job(11, 8)].into_iter().for_each(|job| order.hold(job));
         assert_eq!(order.free().count(), 0);

@@ -47,12 +47,12 @@ pub(crate) const REPLAY_GROUP: &str = "replay/";
 /// Who holds leases, and for how long each.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Holder {
+    /// Of the request that asked for the jobs. It stands first, since it tells holders apart soonest.
+    pub request: RequestName,
     pub worker: String,
     pub operator_id: String,
     pub operator_version: String,
     pub lease_ms: u32,
-    /// Of the request that asked for the jobs.
-    pub request: RequestName,
 }
 
 /// A job handed out.
@@ -219,17 +219,14 @@ impl Queue {
 
     /// Whether all of `range` is leased under its attempt.
     pub(crate) fn is_all_leased(&self, range: &OffsetRange) -> bool {
-        if let Some(lease) = self.leases.whole(range.first, range.first.saturating_add(u64::from(range.count))) {
-            return lease.attempt == range.attempt;
-        }
-        self.leased_of(range).map(|(first, end, _)| end - first).sum::<u64>() == u64::from(range.count)
+        let end = range.first.checked_add(u64::from(range.count));
+        end.is_some_and(|end| self.leases.has_all(range.first, end, |lease| lease.attempt == range.attempt))
     }
 
     fn grant(&mut self, range: &OffsetRange, holder: &Arc<Holder>, beside: &mut Beside, lost: &mut Vec<OffsetRange>) {
-        let lease = || Lease { attempt: range.attempt, holder: holder.clone(), past: Past::default() };
+        let lease = Lease { attempt: range.attempt, holder: holder.clone(), past: Past::default() };
         let end = range.first + u64::from(range.count);
         if range.attempt > 1 {
-            let lease = lease();
             return (range.first..end).for_each(|offset| self.grant_again(offset, &lease, lost));
         }
         let (mut at, mut refused) = (range.first, Vec::new());
@@ -244,22 +241,21 @@ impl Queue {
         }
         divide(range, refused.into_iter(), |first, end, is_refused| match is_refused {
             true => push_range(lost, first, (end - first) as u32, range.attempt),
-            false => self.leases.insert(first, end, lease()),
+            false => self.leases.insert(first, end, &lease),
         });
     }
 
     /// The first job of `from..to` that does not come in the ordinary row, with its priority: it has one, or is held.
     fn first_apart(&self, from: u64, to: u64, beside: &mut Beside) -> Option<(u64, i32)> {
         let other = beside.first_of(from, to);
-        let before = from..other.map_or(to, |(offset, _)| offset);
-        let held = if before.is_empty() { None } else { self.order.held().range(before).next() };
-        held.map(|offset| (*offset, 0)).or(other)
+        let held = self.order.held().first_within(from, other.map_or(to, |(offset, _)| offset));
+        held.map(|offset| (offset, 0)).or(other)
     }
 
     fn grant_again(&mut self, offset: u64, lease: &Lease, lost: &mut Vec<OffsetRange>) {
         match self.pending.remove(&offset) {
             Some(pending) if pending.attempt + 1 == lease.attempt && pending.end.is_none() => {
-                self.leases.insert(offset, offset + 1, Lease { past: pending.past, ..lease.clone() });
+                self.leases.insert(offset, offset + 1, &Lease { past: pending.past, ..lease.clone() });
             }
             other => {
                 self.pending.extend(other.map(|pending| (offset, pending)));
@@ -292,7 +288,7 @@ impl Queue {
 
     /// A job leaves the row of its priority when it expires for any group, and this one may still work on it.
     fn settle_unless_outstanding(&mut self, first: u64, end: u64) {
-        if self.leases.is_free(first, end) && self.pending.range(first..end).next().is_none() {
+        if self.leases.first_within(first, end).is_none() && self.pending.range(first..end).next().is_none() {
             return self.settled.insert_range(first, end);
         }
         for offset in first..end {
@@ -348,7 +344,7 @@ impl Queue {
             }
         });
         for (first, end, _) in &held {
-            self.leases.remove(*first, *end, |_, _| {});
+            self.leases.remove(*first, *end);
         }
         held
     }
@@ -405,7 +401,7 @@ impl Queue {
             }
             Command::Ack(_) => {
                 let end = range.first + u64::from(range.count);
-                if self.leases.take(range.first, end, |lease| lease.attempt == attempt).is_some() {
+                if self.is_all_leased(range) && self.leases.remove(range.first, end) {
                     return self.settle(range.first, end);
                 }
                 for (first, end, _) in self.end_leases(range, lost) {
@@ -628,7 +624,7 @@ fn decode_queue(state: QueueState, holders: &mut HashSet<Arc<Holder>>) -> Result
             }
         };
         let past = Past::of(lease.unstarted, lease.reasons);
-        queue.leases.insert(lease.offset, lease.offset + 1, Lease { attempt: lease.attempt, holder, past });
+        queue.leases.insert(lease.offset, lease.offset + 1, &Lease { attempt: lease.attempt, holder, past });
     }
     for pending in state.pending {
         fits(&queue, pending.offset)?;

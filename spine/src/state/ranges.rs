@@ -1,180 +1,276 @@
-//! Values of ranges of offsets: jobs that are handed out together cost one entry together.
+//! Values of offsets, of which neighbours mostly have the same: jobs that are handed out together cost little together, also
+//! where others with a priority or a time stand between them.
+//!
+//! ```text
+//!   block 0    a: 1101 1101 0000 ...    b: 0010 0010 0000 ...      one bit an offset, 64 to a block
+//!   block 64   b: 0010 0010 0010 ...
+//! ```
 
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    iter,
+};
 
-#[derive(Clone, Debug)]
-struct Span<V> {
-    end: u64,
-    value: V,
+const BLOCK_SIZE: u64 = u64::BITS as u64;
+
+/// Some offsets of one block.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Part {
+    /// Where the block begins.
+    pub block: u64,
+    bits: u64,
 }
 
-/// A value for each offset of some ranges, which do not overlap. How the offsets are divided into
-/// ranges does not count: equal means the same offsets with the same values.
+impl Part {
+    /// Those of `first..end`, which reaches into the block.
+    fn new(block: u64, first: u64, end: u64) -> Self {
+        let beyond = BLOCK_SIZE.saturating_sub(end - block);
+        Self { block, bits: (u64::MAX << first.saturating_sub(block)) & (u64::MAX >> beyond) }
+    }
+
+    /// In order.
+    pub(crate) fn offsets(self) -> impl Iterator<Item = u64> {
+        self.runs().flat_map(|(first, end)| first..end)
+    }
+
+    fn runs(mut self) -> impl Iterator<Item = (u64, u64)> {
+        iter::from_fn(move || (self.bits != 0).then(|| self.take_run(u64::MAX)))
+    }
+
+    /// Takes the first offset that is also `among` these bits, and all such that follow it without a gap. There is one.
+    fn take_run(&mut self, among: u64) -> (u64, u64) {
+        let bits = self.bits & among;
+        let first = self.block + u64::from(bits.trailing_zeros());
+        let end = first + u64::from((bits >> bits.trailing_zeros()).trailing_ones());
+        self.bits &= !Self::new(self.block, first, end).bits;
+        (first, end)
+    }
+}
+
+fn block_of(offset: u64) -> u64 {
+    offset - offset % BLOCK_SIZE
+}
+
+/// `first..end` block by block.
+fn parts(mut first: u64, end: u64) -> impl Iterator<Item = Part> {
+    iter::from_fn(move || {
+        let part = (first < end).then(|| Part::new(block_of(first), first, end))?;
+        first = part.block.saturating_add(BLOCK_SIZE);
+        Some(part)
+    })
+}
+
+/// No value stands twice in it, and each has an offset.
+#[derive(Clone, Debug)]
+struct Block<V> {
+    /// Of all its values together; never none.
+    bits: u64,
+    values: Vec<(u64, V)>,
+}
+
+impl<V> Block<V> {
+    /// Those of `part` that have a value, in order.
+    fn runs(&self, mut part: Part) -> impl Iterator<Item = (u64, u64, &V)> {
+        part.bits &= self.bits;
+        iter::from_fn(move || {
+            let lowest = 1u64.checked_shl(part.bits.trailing_zeros())?;
+            let (bits, value) = self.values.iter().find(|(bits, _)| bits & lowest != 0)?;
+            let (first, end) = part.take_run(*bits);
+            Some((first, end, value))
+        })
+    }
+}
+
+/// A value for each of some offsets. They are given out as ranges of equal values, which may be cut anywhere.
 #[derive(Clone, Debug)]
 pub(crate) struct Ranges<V> {
-    by_first: BTreeMap<u64, Span<V>>,
-    len: u64,
+    blocks: BTreeMap<u64, Block<V>>,
+    len: usize,
 }
 
 impl<V> Default for Ranges<V> {
     fn default() -> Self {
-        Self { by_first: BTreeMap::new(), len: 0 }
+        Self { blocks: BTreeMap::new(), len: 0 }
     }
 }
 
 impl<V: PartialEq> PartialEq for Ranges<V> {
     fn eq(&self, other: &Self) -> bool {
-        self.len == other.len && self.each().eq(other.each())
+        self.iter().eq(other.iter())
     }
 }
 
 impl<V> Ranges<V> {
     /// How many offsets have a value.
     pub(crate) fn len(&self) -> usize {
-        self.len as usize
+        self.len
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len == 0
     }
 
     pub(crate) fn get(&self, offset: u64) -> Option<&V> {
-        let (_, span) = self.by_first.range(..=offset).next_back()?;
-        (offset < span.end).then_some(&span.value)
-    }
-
-    /// The offset after the last of the range that begins with `first`.
-    pub(crate) fn end_of(&self, first: u64) -> Option<u64> {
-        self.by_first.get(&first).map(|span| span.end)
+        let mut values = self.blocks.get(&block_of(offset))?.values.iter();
+        values.find(|(bits, _)| bits >> (offset % BLOCK_SIZE) & 1 == 1).map(|(_, value)| value)
     }
 
     /// Each offset with its value, in order.
     pub(crate) fn each(&self) -> impl Iterator<Item = (u64, &V)> {
-        self.iter().flat_map(|(first, end, value)| (first..end).map(move |offset| (offset, value)))
+        self.each_within(0, u64::MAX)
+    }
+
+    /// Likewise, of `first..end`.
+    pub(crate) fn each_within(&self, first: u64, end: u64) -> impl Iterator<Item = (u64, &V)> {
+        self.within(first, end).flat_map(|(first, end, value)| (first..end).map(move |offset| (offset, value)))
     }
 
     /// Each range: first offset, offset after the last, value.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, u64, &V)> {
-        self.by_first.iter().map(|(first, span)| (*first, span.end, &span.value))
+        self.within(0, u64::MAX)
     }
 
     /// The parts of `first..end` that have a value, in order.
     pub(crate) fn within(&self, first: u64, end: u64) -> impl Iterator<Item = (u64, u64, &V)> {
-        let before = self.by_first.range(..first).next_back().filter(|(_, span)| span.end > first);
-        let inside = (first < end).then(|| self.by_first.range(first..end)).into_iter().flatten();
-        let cut = move |(from, span): (&u64, &'_ Span<V>)| ((*from).max(first), span.end.min(end));
-        before.filter(|_| first < end).into_iter().chain(inside).map(move |entry| {
-            let (from, to) = cut(entry);
-            (from, to, &entry.1.value)
+        let blocks = self.blocks.range(if first < end { block_of(first)..end } else { 0..0 });
+        blocks.flat_map(move |(at, block)| block.runs(Part::new(*at, first, end)))
+    }
+
+    /// The first offset of `first..end` that has a value.
+    pub(crate) fn first_within(&self, first: u64, end: u64) -> Option<u64> {
+        let part = parts(first, end).next()?;
+        if end - part.block > BLOCK_SIZE {
+            return self.within(first, end).next().map(|(first, ..)| first);
+        }
+        let bits = self.blocks.get(&part.block)?.bits & part.bits;
+        (bits != 0).then(|| part.block + u64::from(bits.trailing_zeros()))
+    }
+
+    /// Whether each of `first..end` has a value that `is_meant`.
+    pub(crate) fn has_all(&self, first: u64, end: u64, is_meant: impl Fn(&V) -> bool) -> bool {
+        parts(first, end).all(|part| {
+            self.blocks.get(&part.block).is_some_and(|block| {
+                let mut own = block.values.iter().filter(|(bits, _)| bits & part.bits != 0);
+                part.bits & !block.bits == 0 && own.all(|(_, value)| is_meant(value))
+            })
         })
     }
 
-    /// Whether none of `first..end` has a value.
-    pub(crate) fn is_free(&self, first: u64, end: u64) -> bool {
-        let is_before = |(_, span): (&u64, &Span<V>)| span.end <= first;
-        first >= end
-            || self.by_first.last_key_value().is_none_or(is_before)
-            || self.by_first.range(..end).next_back().is_none_or(is_before)
+    /// Takes the values of `first..end` away; says whether there were any.
+    pub(crate) fn remove(&mut self, first: u64, end: u64) -> bool {
+        let before = self.len;
+        self.remove_and(first, end, |_, _, _| {});
+        self.len < before
     }
 
-    /// The value of `first..end` if that is one whole range. Jobs mostly end as they were handed out, and this finds them with
-    /// one search.
-    pub(crate) fn whole(&self, first: u64, end: u64) -> Option<&V> {
-        self.by_first.get(&first).filter(|span| span.end == end).map(|span| &span.value)
-    }
-
-    /// As [`Self::whole`], and takes the value away if it `is_meant`.
-    pub(crate) fn take(&mut self, first: u64, end: u64, is_meant: impl FnOnce(&V) -> bool) -> Option<V> {
-        match self.by_first.entry(first) {
-            Entry::Occupied(entry) if entry.get().end == end && is_meant(&entry.get().value) => {
-                self.len -= end - first;
-                Some(entry.remove().value)
+    /// As [`Self::remove`]; `taken` gets offsets, in no order, with their value and whether its block has it no more.
+    pub(crate) fn remove_and(&mut self, first: u64, end: u64, mut taken: impl FnMut(Part, &V, bool)) {
+        for part in parts(first, end) {
+            let Entry::Occupied(mut entry) = self.blocks.entry(part.block) else { continue };
+            let block = entry.get_mut();
+            let mut left = block.bits & part.bits;
+            self.len -= left.count_ones() as usize;
+            block.bits &= !left;
+            while left != 0
+                && let Some(at) = block.values.iter().position(|(bits, _)| bits & left != 0)
+            {
+                let (bits, value) = &mut block.values[at];
+                let own = *bits & left;
+                (*bits, left) = (*bits & !own, left & !own);
+                taken(Part { bits: own, ..part }, value, *bits == 0);
+                if *bits == 0 {
+                    block.values.swap_remove(at);
+                }
             }
-            _ => None,
+            if block.bits == 0 {
+                entry.remove();
+            }
         }
-    }
-
-    /// Gives `first..end` a value.
-    ///
-    /// # Panics
-    /// When one of the offsets has a value, or there are none.
-    pub(crate) fn insert(&mut self, first: u64, end: u64, value: V) {
-        assert!(first < end && self.is_free(first, end), "offsets {first} to {end} are not free");
-        self.len += end - first;
-        self.by_first.insert(first, Span { end, value });
     }
 }
 
-impl<V: Clone> Ranges<V> {
-    /// Makes a range begin at `offset` where one goes on over it, and gives its value then.
-    pub(crate) fn cut(&mut self, offset: u64) -> Option<V> {
-        let (_, span) = self.by_first.range_mut(..offset).next_back()?;
-        if span.end <= offset {
-            return None;
-        }
-        let rest = Span { end: span.end, value: span.value.clone() };
-        span.end = offset;
-        let value = rest.value.clone();
-        self.by_first.insert(offset, rest);
-        Some(value)
+impl<V: Clone + PartialEq> Ranges<V> {
+    /// Gives `first..end` a value.
+    ///
+    /// # Panics
+    /// When one of the offsets has one.
+    pub(crate) fn insert(&mut self, first: u64, end: u64, value: &V) {
+        self.insert_and(first, end, value, |_| {});
     }
 
-    /// Takes the values of `first..end` away, range by range; `each` gets what was there.
-    pub(crate) fn remove(&mut self, first: u64, end: u64, mut each: impl FnMut(u64, V)) {
-        if let Some(value) = self.take(first, end, |_| true) {
-            return each(first, value);
-        }
-        if self.is_free(first, end) {
-            return;
-        }
-        self.cut(first);
-        self.cut(end);
-        while let Some((from, _)) = self.by_first.range(first..end.max(first)).next() {
-            let from = *from;
-            if let Some(span) = self.by_first.remove(&from) {
-                self.len -= span.end - from;
-                each(from, span.value);
+    /// As [`Self::insert`]; `new_in` gets the blocks that did not have the value.
+    pub(crate) fn insert_and(&mut self, first: u64, end: u64, value: &V, mut new_in: impl FnMut(u64)) {
+        for part in parts(first, end) {
+            let block = self.blocks.entry(part.block).or_insert_with(|| Block { bits: 0, values: Vec::new() });
+            assert!(block.bits & part.bits == 0, "offsets {first} to {end} are not free");
+            block.bits |= part.bits;
+            match block.values.iter_mut().rfind(|(_, known)| known == value) {
+                Some((bits, _)) => *bits |= part.bits,
+                None => {
+                    block.values.push((part.bits, value.clone()));
+                    new_in(part.block);
+                }
             }
         }
+        self.len += end.saturating_sub(first) as usize;
+    }
+
+    /// The ranges of a block that have the value, in order.
+    pub(crate) fn with_value(&self, block: u64, value: &V) -> impl Iterator<Item = (u64, u64)> {
+        let found = self.blocks.get(&block).and_then(|block| block.values.iter().find(|(_, known)| known == value));
+        Part { block, bits: found.map_or(0, |(bits, _)| *bits) }.runs()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use std::collections::BTreeSet;
+
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     use super::*;
 
     #[test]
     fn ranges_hold_what_a_map_of_single_offsets_holds() {
-        let mut ranges = Ranges::default();
-        let mut map = BTreeMap::new();
-        let mut random = 1u64;
-        for _ in 0..20_000 {
-            // A generator of Lehmer's: the same on every run.
-            random = random.wrapping_mul(48_271) % 0x7fff_ffff;
-            let (first, len, value) = (random % 200, random / 200 % 20, random / 4_000 % 3);
-            let end = first + len;
-            let inside: Vec<_> = ranges.within(first, end).flat_map(|(a, b, v)| (a..b).map(|o| (o, *v))).collect();
-            assert_eq!(inside, map.range(first..end).map(|(o, v)| (*o, *v)).collect::<Vec<_>>());
-            if inside.is_empty() && len > 0 {
-                ranges.insert(first, end, value);
-                map.extend((first..end).map(|offset| (offset, value)));
-            } else {
-                ranges.remove(first, end, |_, _| {});
-                map.retain(|offset, _| !(first..end).contains(offset));
+        let mut chance = StdRng::seed_from_u64(1);
+        for base in [0, u64::MAX - 400] {
+            let (mut ranges, mut map, mut told) = (Ranges::default(), BTreeMap::new(), BTreeSet::new());
+            for _ in 0..20_000 {
+                let (first, value) = (base + chance.random_range(0..=400), chance.random_range(0..3));
+                let count_max = if chance.random_ratio(1, 20) { 200 } else { 6 };
+                let end = first.saturating_add(chance.random_range(0..count_max));
+                let inside: Vec<(u64, i32)> = map.range(first..end).map(|(at, value)| (*at, *value)).collect();
+                assert_eq!(ranges.each_within(first, end).map(|(at, value)| (at, *value)).collect::<Vec<_>>(), inside);
+                assert_eq!(ranges.first_within(first, end), inside.first().map(|(at, _)| *at));
+                let has_all = (first..end).all(|at| map.get(&at).is_some_and(|known| *known != value));
+                assert_eq!(ranges.has_all(first, end, |known| *known != value), has_all);
+                if inside.is_empty() {
+                    ranges.insert_and(first, end, &value, |block| assert!(told.insert((block, value))));
+                    map.extend((first..end).map(|at| (at, value)));
+                } else {
+                    ranges.remove_and(first, end, |part, value, is_last| {
+                        part.offsets().for_each(|at| assert_eq!(map.remove(&at), Some(*value)));
+                        assert!(!is_last || told.remove(&(part.block, *value)));
+                    });
+                    assert_eq!(map.range(first..end).count(), 0);
+                }
+                assert_eq!((ranges.len(), ranges.get(first)), (map.len(), map.get(&first)));
+                assert_eq!(told, map.iter().map(|(at, value)| (block_of(*at), *value)).collect());
             }
-            assert_eq!(ranges.len(), map.len());
-            assert_eq!(ranges.get(first), map.get(&first));
+            ranges.remove(base, base.saturating_add(1_000));
+            assert!(ranges.blocks.is_empty());
         }
-        assert!(ranges.each().map(|(o, v)| (o, *v)).eq(map.into_iter()));
     }
 
     #[test]
-    fn how_the_offsets_are_divided_does_not_count() {
+    fn how_the_offsets_came_by_their_values_does_not_count() {
         let (mut one, mut two) = (Ranges::default(), Ranges::default());
-        one.insert(3, 6, 'a');
-        two.insert(3, 5, 'a');
+        one.insert(3, 6, &'a');
+        one.insert(6, 70, &'b');
+        two.insert(6, 70, &'b');
+        two.insert(3, 5, &'a');
         assert_ne!(one, two);
-        two.insert(5, 6, 'a');
-        assert_eq!(one, two);
-        assert_eq!((one.cut(4), one.cut(4), one.cut(6)), (Some('a'), None, None));
+        two.insert(5, 6, &'a');
         assert_eq!(one, two);
     }
 
@@ -182,7 +278,7 @@ mod tests {
     #[should_panic(expected = "not free")]
     fn an_offset_has_one_value() {
         let mut ranges = Ranges::default();
-        ranges.insert(3, 6, 'a');
-        ranges.insert(5, 7, 'a');
+        ranges.insert(3, 6, &'a');
+        ranges.insert(5, 7, &'a');
     }
 }

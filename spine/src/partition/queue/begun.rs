@@ -32,30 +32,24 @@ impl Begun {
     /// Somebody works on these, or may do so.
     pub(super) fn begin(&mut self, first: u64, end: u64) {
         self.forget(first, end);
-        if first < end {
-            self.begun.insert(first, end, ());
-        }
+        self.begun.insert(first, end, &());
     }
 
     /// Nobody has begun to work on these, as far as their worker knew when it said so.
     pub(super) fn hold(&mut self, first: u64, end: u64, connection: u64) {
-        self.unstarted.remove(first, end, |_, _| {});
+        self.unstarted.remove(first, end);
         let mut next = first;
         for (from, to, ()) in self.begun.within(first, end) {
-            if next < from {
-                self.unstarted.insert(next, from, connection);
-            }
+            self.unstarted.insert(next, from, &connection);
             next = to;
         }
-        if next < end {
-            self.unstarted.insert(next, end, connection);
-        }
+        self.unstarted.insert(next, end, &connection);
     }
 
     /// The leases are over.
     pub(super) fn forget(&mut self, first: u64, end: u64) {
-        self.begun.remove(first, end, |_, ()| {});
-        self.unstarted.remove(first, end, |_, _| {});
+        self.begun.remove(first, end);
+        self.unstarted.remove(first, end);
     }
 
     /// `first..end` in parts, and of each whether nobody has begun.
@@ -76,7 +70,7 @@ impl Begun {
 }
 
 impl Clock {
-    /// A worker names leases of `queue`, and those among them that nobody has begun to work on.
+    /// A worker names leases, which `queue` has, and those among them that nobody has begun to work on.
     pub(super) fn tell(
         &mut self,
         queue: &Queue,
@@ -86,7 +80,7 @@ impl Clock {
     ) {
         let unstarted: BTreeSet<_> = unstarted.iter().map(|lease| (lease.offset, lease.attempt)).collect();
         for range in without(named, &unstarted) {
-            queue.leased_of(&range).for_each(|(first, end, _)| self.begun.begin(first, end));
+            self.begun.begin(range.first, range.first + u64::from(range.count));
         }
         for range in ranges_of(unstarted) {
             queue.leased_of(&range).for_each(|(first, end, _)| self.begun.hold(first, end, connection));

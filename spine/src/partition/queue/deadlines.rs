@@ -50,10 +50,11 @@ impl<K: Ord + Copy> Deadlines<K> {
     }
 }
 
-/// A time per offset; offsets of one range that fall due together cost one entry.
+/// A time per offset; neighbours that fall due together cost little together.
 #[derive(Debug, Default)]
 pub(super) struct RangeDeadlines {
     at: Ranges<Instant>,
+    /// Each time with the blocks that have it.
     in_order: BTreeSet<(Instant, u64)>,
 }
 
@@ -61,26 +62,15 @@ impl RangeDeadlines {
     /// Sets the time of `first..end`; one set before no longer counts.
     pub(super) fn set(&mut self, first: u64, end: u64, at: Instant) {
         self.remove(first, end);
-        if first < end {
-            self.at.insert(first, end, at);
-            self.in_order.insert((at, first));
-        }
+        self.at.insert_and(first, end, &at, |block| _ = self.in_order.insert((at, block)));
     }
 
     pub(super) fn remove(&mut self, first: u64, end: u64) {
-        if let Some(at) = self.at.take(first, end, |_| true) {
-            self.in_order.remove(&(at, first));
-            return;
-        }
-        if self.at.is_free(first, end) {
-            return;
-        }
-        for offset in [first, end] {
-            if let Some(at) = self.at.cut(offset) {
-                self.in_order.insert((at, offset));
+        self.at.remove_and(first, end, |part, at, is_last| {
+            if is_last {
+                self.in_order.remove(&(*at, part.block));
             }
-        }
-        self.at.remove(first, end, |from, at| _ = self.in_order.remove(&(at, from)));
+        });
     }
 
     /// When the first offset falls due.
@@ -91,7 +81,7 @@ impl RangeDeadlines {
     /// Ranges that are due at `now`, earliest first: first offset, offset after the last.
     pub(super) fn due(&self, now: Instant) -> impl Iterator<Item = (u64, u64)> + '_ {
         let due = self.in_order.iter().take_while(move |(at, _)| *at <= now);
-        due.filter_map(|(_, first)| self.at.end_of(*first).map(|end| (*first, end)))
+        due.flat_map(|(at, block)| self.at.with_value(*block, at))
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) fn fresh(
     take(&mut out, &mut left, true);
     let mut first = None;
     // What is between `next` and the end, but for these.
-    let held = queue.map(|queue| queue.order().held().range(next..).copied());
+    let held = queue.map(|queue| queue.order().held().each_within(next, end).map(|(offset, ())| offset));
     let mut others: Vec<Others<'_>> =
         rows.values().chain([jobs.parked()]).map(|set| boxed(from_on(set, next))).collect();
     others.extend(held.map(boxed));
