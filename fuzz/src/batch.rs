@@ -2,7 +2,8 @@
 
 use arqon_proto::{
     BATCH_HEADER_SIZE, Batch, BatchBuilder, Compression, DecodeError, Header, LeaseKey, ProducerStamp, Record,
-    RecordCursor, check_records, decode_stamps, limits, records as visit_records,
+    RecordCursor, StampIndex, check_records, decode_job_stamps, decode_stamps, limits, may_have_causes,
+    records as visit_records,
 };
 use bytes::{Bytes, BytesMut};
 
@@ -168,11 +169,20 @@ pub fn records(data: &[u8]) {
     read(&batch);
 }
 
-/// Any bytes as the stamps of a batch: what decodes has a source for every record.
+/// Any bytes as the stamps of a batch: what decodes has a source for every record, and those who read only a part find the same.
 pub fn stamps(data: &[u8]) {
     let mut source = Source(data);
     let count = u32::from(source.byte());
-    if let Ok(Some(stamps)) = decode_stamps(&Bytes::copy_from_slice(source.0), count) {
+    let bytes = Bytes::copy_from_slice(source.0);
+    let (jobs, may_have_causes) = (decode_job_stamps(&bytes), may_have_causes(&bytes));
+    let index = StampIndex::new(&bytes, count);
+    if let Ok(Some(stamps)) = decode_stamps(&bytes, count) {
+        assert_eq!(jobs, Ok(stamps.jobs()));
+        let index = index.ok().flatten().expect("what decodes has an index");
+        for (at, stamp) in (0..).zip(stamps.iter()) {
+            assert_eq!(index.read(at, |found| found == stamp), Ok(true));
+            assert!(may_have_causes || !stamp.has_cause());
+        }
         let views: Vec<_> = stamps.iter().map(|stamp| (stamp.source.clone(), stamp.offset, stamp.attempt)).collect();
         assert_eq!(views.len(), count as usize);
         let again = arqon_proto::encode_stamps(views.iter().cloned());

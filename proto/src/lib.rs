@@ -79,11 +79,13 @@ pub use policy::{
     Judged, QUARANTINE_TOPIC, VERDICTS_TOPIC, closest, fits, pack_module, policy_mark, quarantined, unpack_module,
 };
 pub use record::{
-    BatchBuilder, EventType, ProducerStamp, Record, RecordCursor, RecordParts, RecordRef, check_each_record,
-    check_records, records,
+    BatchBuilder, EncodedRecord, EventType, ProducerStamp, Record, RecordCursor, RecordParts, RecordRef,
+    check_each_record, check_records, records,
 };
 pub use request::{RequestName, Resender};
-pub use stamp::{StampIndex, StampView, decode_stamps, encode_job_stamps, encode_stamps};
+pub use stamp::{
+    StampIndex, StampView, decode_job_stamps, decode_stamps, encode_job_stamps, encode_stamps, may_have_causes,
+};
 #[cfg(feature = "tls")]
 pub use tls::{TlsError, TlsIdentity, TlsValidity, tls_client, tls_server};
 #[cfg(feature = "server")]

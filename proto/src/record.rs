@@ -289,6 +289,18 @@ pub fn records<E: From<DecodeError>>(
     }
 }
 
+/// A record on its way from one batch into another.
+#[derive(Clone, Debug)]
+pub struct EncodedRecord(Box<[u8]>);
+
+impl EncodedRecord {
+    /// In bytes.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.0.len()
+    }
+}
+
 /// The records of a data batch one by one, when the caller asks for them.
 #[derive(Clone, Debug)]
 pub struct RecordCursor {
@@ -328,6 +340,16 @@ impl RecordCursor {
         self.position = self.plain.len() - tail.len();
         self.left -= 1;
         Ok(Some((record, &self.plain)))
+    }
+
+    /// A copy of the next record as it stands in the batch, which does not keep the batch in memory.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn read_encoded(&mut self) -> Result<Option<EncodedRecord>, DecodeError> {
+        let begin = self.position;
+        let is_there = self.read()?.is_some();
+        Ok(is_there.then(|| EncodedRecord(self.plain[begin..self.position].into())))
     }
 
     /// Where the next record begins in the records section.
@@ -473,6 +495,16 @@ impl BatchBuilder {
         encode_record(record, size, &mut self.plain);
         self.count += 1;
         true
+    }
+
+    /// As [`Self::append`], of a record from another batch.
+    pub fn append_encoded(&mut self, record: &EncodedRecord) -> bool {
+        let fits = self.count == 0 || self.has_room(record.size());
+        if fits {
+            self.plain.extend_from_slice(&record.0);
+            self.count += 1;
+        }
+        fits
     }
 
     /// The finished batch; compression is kept only where it saves space.

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 use prost::{
     Message,
-    encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
+    encoding::{DecodeContext, WireType, decode_key, decode_varint, message, skip_field},
 };
 
 use crate::{
@@ -13,8 +13,11 @@ use crate::{
     wire::{Cause, JobStamp, Stamp, StampSource, Stamps, TopicDescription},
 };
 
-/// Number of the field `stamps` of [`Stamps`].
+/// Numbers of the fields of [`Stamps`].
+const SOURCES_TAG: u32 = 1;
 const STAMPS_TAG: u32 = 2;
+/// The stamp of a job that wants nothing, beside others that do: its key, and a length of 0.
+const EMPTY_STAMP: [u8; 2] = [(STAMPS_TAG as u8) << 3 | WireType::LengthDelimited as u8, 0];
 const MALFORMED: DecodeError = DecodeError::Protobuf { what: "batch stamps" };
 
 /// One record's stamp with its source.
@@ -90,8 +93,77 @@ pub fn encode_stamps(stamps: impl IntoIterator<Item = (StampSource, u64, u32)>) 
 /// Encodes the stamps of jobs without a cause, one a record: `None` for those that go their ordinary way.
 #[must_use]
 pub fn encode_job_stamps(jobs: impl IntoIterator<Item = Option<JobStamp>>) -> Bytes {
-    let stamps = jobs.into_iter().map(|job| Stamp { job, ..Default::default() }).collect();
-    Stamps { sources: vec![StampSource::default()], stamps }.encode_to_vec().into()
+    let mut out = Vec::new();
+    message::encode(SOURCES_TAG, &StampSource::default(), &mut out);
+    for job in jobs {
+        match job {
+            None => out.extend_from_slice(&EMPTY_STAMP),
+            job => message::encode(STAMPS_TAG, &Stamp { job, ..Default::default() }, &mut out),
+        }
+    }
+    out.into()
+}
+
+/// What the stamps of a batch say of jobs, each with the index of its record; those that want nothing are left out.
+///
+/// # Errors
+/// Malformed protobuf.
+pub fn decode_job_stamps(mut bytes: &[u8]) -> Result<Vec<(u64, JobStamp)>, DecodeError> {
+    let (mut jobs, mut index) = (Vec::new(), 0);
+    while !bytes.is_empty() {
+        let Field::Stamp(stamp) = Field::take(&mut bytes).ok_or(MALFORMED)? else { continue };
+        if !stamp.is_empty()
+            && let Some(job) = Stamp::decode(stamp).map_err(|_| MALFORMED)?.job
+        {
+            jobs.push((index, job));
+        }
+        index += 1;
+    }
+    Ok(jobs)
+}
+
+/// Whether the stamps of a batch are to be decoded by those who look for causes: they have a source that says anything, or
+/// are malformed.
+#[must_use]
+pub fn may_have_causes(mut bytes: &[u8]) -> bool {
+    while !bytes.is_empty() {
+        if matches!(Field::take(&mut bytes), None | Some(Field::Source([_, ..]))) {
+            return true;
+        }
+    }
+    false
+}
+
+/// A field of [`Stamps`], not decoded.
+enum Field<'a> {
+    Source(&'a [u8]),
+    Stamp(&'a [u8]),
+    Unknown,
+}
+
+impl<'a> Field<'a> {
+    /// Takes the first one of `bytes`; `None` when it is malformed.
+    #[inline]
+    fn take(bytes: &mut &'a [u8]) -> Option<Self> {
+        match **bytes {
+            // Nearly all are stamps whose length is one byte.
+            [key, size @ ..0x80, ..] if key == EMPTY_STAMP[0] => {
+                bytes.split_off(..2 + usize::from(size)).map(|field| Self::Stamp(&field[2..]))
+            }
+            _ => Self::take_any(bytes),
+        }
+    }
+
+    fn take_any(bytes: &mut &'a [u8]) -> Option<Self> {
+        let field = match decode_key(bytes).ok()? {
+            (SOURCES_TAG, WireType::LengthDelimited) => Self::Source,
+            (STAMPS_TAG, WireType::LengthDelimited) => Self::Stamp,
+            (SOURCES_TAG | STAMPS_TAG, _) => return None,
+            (tag, kind) => return skip_field(kind, tag, bytes, DecodeContext::default()).ok().map(|()| Self::Unknown),
+        };
+        let size = usize::try_from(decode_varint(bytes).ok()?).ok()?;
+        bytes.split_off(..size).map(field)
+    }
 }
 
 /// Decodes the stamps of a batch with `record_count` records; `None` when it has none.
@@ -142,13 +214,9 @@ impl StampIndex {
         let mut rest = &bytes[..];
         while !rest.is_empty() {
             let begin = bytes.len() - rest.len();
-            let (tag, kind) = decode_key(&mut rest).map_err(|_| MALFORMED)?;
-            if (tag, kind) == (STAMPS_TAG, WireType::LengthDelimited) {
-                let size = decode_varint(&mut rest).ok().and_then(|size| usize::try_from(size).ok());
-                rest = size.and_then(|size| rest.get(size..)).ok_or(MALFORMED)?;
+            if let Field::Stamp(_) = Field::take(&mut rest).ok_or(MALFORMED)? {
                 fields.push(begin as u32..(bytes.len() - rest.len()) as u32);
             } else {
-                skip_field(kind, tag, &mut rest, DecodeContext::default()).map_err(|_| MALFORMED)?;
                 shared_bytes.extend_from_slice(&bytes[begin..bytes.len() - rest.len()]);
             }
         }
@@ -159,21 +227,16 @@ impl StampIndex {
         Ok(Some(Self { bytes: bytes.clone(), shared, shared_bytes, fields }))
     }
 
-    /// Whether any record has a cause.
-    #[must_use]
-    pub fn has_causes(&self) -> bool {
-        self.shared.sources.iter().any(|source| !source.topic.is_empty())
-    }
-
     /// What `read` makes of the stamp of the record with that index in its batch.
     ///
     /// # Errors
     /// There is no such record, or its stamp is malformed or of an unknown source.
     pub fn read<T>(&self, index: u64, read: impl FnOnce(StampView<'_>) -> T) -> Result<T, DecodeError> {
         let field = self.fields.get(index as usize).ok_or(DecodeError::Value { field: "stamp", value: index })?;
-        let mut field = self.bytes_of(field);
-        let stamp =
-            decode_key(&mut field).and_then(|_| Stamp::decode_length_delimited(field)).map_err(|_| MALFORMED)?;
+        let mut stamp = Stamp::default();
+        if let Some(Field::Stamp(bytes @ [_, ..])) = Field::take(&mut self.bytes_of(field)) {
+            stamp.merge(bytes).map_err(|_| MALFORMED)?;
+        }
         if stamp.source as usize >= self.shared.sources.len() {
             return Err(DecodeError::Value { field: "stamp source", value: u64::from(stamp.source) });
         }
@@ -197,6 +260,12 @@ impl StampIndex {
 }
 
 impl Stamps {
+    /// As [`decode_job_stamps`].
+    #[must_use]
+    pub fn jobs(&self) -> Vec<(u64, JobStamp)> {
+        (0..).zip(&self.stamps).filter_map(|(index, stamp)| Some((index, stamp.job.clone()?))).collect()
+    }
+
     /// The stamp of each record, in order. Only for stamps from [`decode_stamps`].
     pub fn iter(&self) -> impl Iterator<Item = StampView<'_>> {
         self.stamps.iter().map(|stamp| self.view(stamp))
@@ -216,5 +285,30 @@ impl Stamps {
             first: stamp.first,
             job: stamp.job.as_ref(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stamps_of_jobs_are_the_protobuf_that_any_reader_knows() {
+        let long = JobStamp { id: vec![7; 200].into(), ..Default::default() };
+        let jobs = [None, Some(JobStamp { priority: -3, ..Default::default() }), None, Some(long), None];
+        let stamps = jobs.iter().cloned().map(|job| Stamp { job, ..Default::default() }).collect();
+        let whole = Stamps { sources: vec![StampSource::default()], stamps };
+        let encoded = encode_job_stamps(jobs);
+        assert_eq!(encoded, whole.encode_to_vec());
+
+        // A newer program may add a field, and fields may come in any order.
+        let mut newer = [&[9 << 3, 1], &encoded[..]].concat();
+        assert_eq!(decode_job_stamps(&newer), Ok(whole.jobs()));
+        assert!(!may_have_causes(&newer));
+        message::encode(SOURCES_TAG, &StampSource { topic: "a.jobs".to_owned(), ..Default::default() }, &mut newer);
+        assert!(may_have_causes(&newer));
+
+        assert_eq!(decode_job_stamps(&encoded[..100]), Err(MALFORMED));
+        assert!(may_have_causes(&encoded[..100]), "whoever decodes them then tells what is wrong");
     }
 }

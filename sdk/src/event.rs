@@ -2,7 +2,9 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use arqon_proto::{Batch, DecodeError, EventType, RecordCursor, RecordParts, StampIndex, StampView, wire};
+use arqon_proto::{
+    Batch, DecodeError, EventType, RecordCursor, RecordParts, StampIndex, StampView, may_have_causes, wire,
+};
 use bytes::Bytes;
 use uuid::Builder;
 use xxhash_rust::xxh3::Xxh3;
@@ -252,7 +254,10 @@ impl Events {
     /// Stamps that are malformed, or records that do not decompress.
     pub(crate) fn new(origin: Origin, batch: &Batch) -> Result<Self, DecodeError> {
         let header = &batch.header;
-        let causes = StampIndex::new(&batch.stamps, header.record_count)?.filter(StampIndex::has_causes).map(Box::new);
+        let causes = match may_have_causes(&batch.stamps) {
+            true => StampIndex::new(&batch.stamps, header.record_count)?.map(Box::new),
+            false => None,
+        };
         Ok(Self {
             origin,
             records: RecordCursor::new(batch)?,

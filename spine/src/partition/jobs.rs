@@ -1,11 +1,9 @@
 //! What a partition of jobs tells of a single one, and what its author wants of the queue.
 
-use std::sync::Arc;
-
 use arqon_proto::{
     BadJobHeader, Batch, DecodeError, FORMAT_ARTIFACTS, FORMAT_JOBS, JOB_ID_HEADER, Offset, RaftIndex, RecordRef,
-    TopicClass, check_each_record, decode_stamps, encode_job_stamps, job_stamp, limits,
-    wire::{self, JobDescription, JobProgress, JobStamp, JobState, Stamps},
+    TopicClass, check_each_record, decode_stamps, job_stamp, limits,
+    wire::{self, JobDescription, JobProgress, JobStamp, JobState},
 };
 
 use super::{Partition, Replica, error::overloaded};
@@ -74,15 +72,6 @@ impl Replica {
             return Err(error(Why::TopicFull, message).about(self.topic.name.clone()).retry_after(FULL_RETRY_MS));
         }
         Ok(Some(jobs))
-    }
-
-    /// Writes into the batch what the authors of its jobs want.
-    pub(super) fn stamp_jobs(
-        &self,
-        batch: &mut Batch,
-        jobs: Vec<Option<JobStamp>>,
-    ) -> Result<Option<Arc<Stamps>>, Error> {
-        self.put_stamps(batch, encode_job_stamps(jobs))
     }
 
     /// # Errors

@@ -7,7 +7,8 @@ use std::{
 };
 
 use arqon_proto::{
-    Batch, FORMAT_IDENTITY, LeaseKey, Offset, Term, TopicClass, decode_stamps, encode_stamps, limits,
+    Batch, FORMAT_IDENTITY, LeaseKey, Offset, Term, TopicClass, decode_stamps, encode_job_stamps, encode_stamps,
+    limits,
     wire::{self, Durability, JobStamp, LeaseClaims, StampSource, Stamps},
 };
 use bytes::Bytes;
@@ -60,7 +61,11 @@ impl Partition {
         let has_leases = !request.lease_tokens.is_empty();
         let jobs = replica.check_batch(&batch, has_leases)?;
         let stamps = match jobs {
-            Some(jobs) if !has_leases && replica.class == TopicClass::Jobs => replica.stamp_jobs(&mut batch, jobs)?,
+            Some(jobs) if !has_leases && replica.class == TopicClass::Jobs => {
+                // They have no causes, and nothing else in a client's stamps decides whether the batch may be written.
+                add_stamps(&mut batch, encode_job_stamps(jobs))?;
+                None
+            }
             jobs => replica.stamp(&mut batch, &request.lease_tokens, jobs.unwrap_or_default())?,
         };
         let size = batch.header.batch_size();
@@ -115,6 +120,14 @@ impl Partition {
     }
 }
 
+fn add_stamps(batch: &mut Batch, encoded: Bytes) -> Result<(), Error> {
+    if batch.header.batch_size() + encoded.len() > limits::BATCH_SIZE_MAX {
+        return Err(invalid("batch", "it is over the size limit with its stamps; send fewer records at a time"));
+    }
+    batch.set_stamps(encoded);
+    Ok(())
+}
+
 impl Replica {
     /// Checks the lease tokens and writes what they prove into the batch's stamps.
     fn stamp(
@@ -160,11 +173,8 @@ impl Replica {
     /// # Errors
     /// VALIDATION_ERROR: the batch is too large with them.
     pub(super) fn put_stamps(&self, batch: &mut Batch, encoded: Bytes) -> Result<Option<Arc<Stamps>>, Error> {
-        if batch.header.batch_size() + encoded.len() > limits::BATCH_SIZE_MAX {
-            return Err(invalid("batch", "it is over the size limit with its stamps; send fewer records at a time"));
-        }
-        let stamps = decode_stamps(&encoded, batch.header.record_count).map_err(|cause| bad_batch(&cause))?;
-        batch.set_stamps(encoded);
+        add_stamps(batch, encoded)?;
+        let stamps = decode_stamps(&batch.stamps, batch.header.record_count).map_err(|cause| bad_batch(&cause))?;
         Ok(stamps.map(Arc::new))
     }
 

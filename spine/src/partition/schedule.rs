@@ -4,10 +4,10 @@
 //! One that waits long must not keep the log from being trimmed: it is written again before its segment is wanted, and goes on
 //! waiting. The entry that has the job at its new place is what takes it away from the old one, so there is one at any time.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{
-    BatchBuilder, Compression, Offset, Record, RecordCursor, StampIndex, TopicClass, limits,
+    BatchBuilder, Compression, EncodedRecord, Offset, RecordCursor, StampIndex, TopicClass, encode_job_stamps, limits,
     wire::{JobOrigin, JobStamp},
 };
 use tokio::{
@@ -103,21 +103,20 @@ impl Replica {
 
     /// Writes jobs at the end of the log, in this order, as many as fit one entry.
     async fn write_again(&self, leading: &Leading, jobs: &[u64], is_due: bool) -> Result<(), Error> {
-        let mut found = self.scheduled_records(jobs)?;
-        let (mut builder, mut stamps) = (BatchBuilder::new(), Vec::new());
-        for offset in jobs {
-            let Some((record, stamp)) = found.remove(offset) else { continue };
-            if !stamps.is_empty() && builder.size() + record.encoded_size() > MOVED_SIZE_MAX {
+        let (mut builder, mut stamps) = (BatchBuilder::new(), Vec::with_capacity(jobs.len()));
+        for (offset, found) in jobs.iter().zip(self.scheduled_records(jobs)?) {
+            let Some((record, stamp)) = found else { continue };
+            let is_full = !stamps.is_empty() && builder.size() + record.size() > MOVED_SIZE_MAX;
+            if is_full || !builder.append_encoded(&record) {
                 break;
             }
-            builder.push(&record).map_err(|cause| error(Why::Internal, cause))?;
             let first = stamp.origin.as_ref().map_or(*offset, |origin| origin.first);
             let origin = Some(JobOrigin { first, offset: *offset, due_ms: stamp.due_ms });
             let due_ms = if is_due { 0 } else { stamp.due_ms };
             stamps.push(Some(JobStamp { due_ms, origin, ..stamp }));
         }
         let mut batch = builder.build(Compression::None, None);
-        let stamps = self.stamp_jobs(&mut batch, stamps)?;
+        let stamps = self.put_stamps(&mut batch, encode_job_stamps(stamps))?;
         let size = batch.header.batch_size();
         self.reserve(size)?;
         let (reply, placed) = oneshot::channel();
@@ -133,13 +132,13 @@ impl Replica {
         }
     }
 
-    /// The jobs at these offsets, each with its stamp.
-    fn scheduled_records(&self, jobs: &[u64]) -> Result<BTreeMap<u64, (Record, JobStamp)>, Error> {
-        let mut wanted = jobs.to_vec();
+    /// The jobs at these offsets, each with its stamp; none of those that are more than a batch holds.
+    fn scheduled_records(&self, jobs: &[u64]) -> Result<Vec<Option<(EncodedRecord, JobStamp)>>, Error> {
+        let mut wanted: Vec<(u64, usize)> = jobs.iter().copied().zip(0..).collect();
         wanted.sort_unstable();
-        let (mut out, mut size) = (BTreeMap::new(), 0);
+        let (mut out, mut size) = (vec![None; jobs.len()], 0);
         let mut wanted = wanted.into_iter().peekable();
-        while let Some(first) = wanted.peek().copied()
+        while let Some((first, _)) = wanted.peek().copied()
             && size < limits::BATCH_SIZE_MAX
         {
             let batch = self.batch_with(first)?;
@@ -147,16 +146,15 @@ impl Replica {
             let unreadable = |cause| error(Why::Internal, cause);
             let stamps = StampIndex::new(&batch.stamps, batch.header.record_count).map_err(unreadable)?;
             let (mut records, mut next) = (RecordCursor::new(&batch).map_err(unreadable)?, base);
-            while let Some(offset) = wanted.next_if(|offset| *offset < end) {
+            while let Some((offset, index)) = wanted.next_if(|(offset, _)| *offset < end) {
                 (next..offset).try_for_each(|_| records.skip()).map_err(unreadable)?;
                 next = offset + 1;
-                let record = records.read().map_err(unreadable)?;
+                let record = records.read_encoded().map_err(unreadable)?;
                 let job = stamps.as_ref().map_or(Ok(None), |all| all.read(offset - base, |stamp| stamp.job.cloned()));
                 // What has no stamp is no scheduled job; the state says otherwise, and there is nothing to write.
-                if let (Some((record, _)), Some(job)) = (record, job.map_err(unreadable)?) {
-                    let record = record.to_record();
-                    size += record.encoded_size();
-                    out.insert(offset, (record, job));
+                if let (Some(record), Some(job)) = (record, job.map_err(unreadable)?) {
+                    size += record.size();
+                    out[index] = Some((record, job));
                 }
             }
         }

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use arqon_proto::wire::{NamedArtifacts, Stamps};
+use arqon_proto::wire::{JobStamp, NamedArtifacts};
 
 /// Times are taken for up to so much earlier, so that there are few of them.
 const STEP_MS: u64 = 3_600_000;
@@ -20,12 +20,9 @@ pub(crate) struct Artifacts {
 
 impl Artifacts {
     /// Takes committed records over.
-    pub(super) fn record(&mut self, base_offset: u64, stamps: &Stamps) {
-        for (offset, stamp) in (base_offset..).zip(&stamps.stamps) {
-            let Some(time_ms) = stamp.job.as_ref().map(|job| job.artifacts_ms).filter(|time_ms| *time_ms > 0) else {
-                continue;
-            };
-            let time_ms = (time_ms - time_ms % STEP_MS).max(1);
+    pub(super) fn record(&mut self, base_offset: u64, jobs: &[(u64, JobStamp)]) {
+        for (index, job) in jobs.iter().filter(|(_, job)| job.artifacts_ms > 0) {
+            let (offset, time_ms) = (base_offset + index, (job.artifacts_ms - job.artifacts_ms % STEP_MS).max(1));
             // This record is kept for longer than those before it.
             while self.named.back().is_some_and(|last| last.time_ms >= time_ms) {
                 self.named.pop_back();
@@ -57,8 +54,6 @@ impl Artifacts {
 
 #[cfg(test)]
 mod tests {
-    use arqon_proto::wire::{JobStamp, Stamp};
-
     use super::*;
 
     const HOUR: u64 = STEP_MS;
@@ -69,9 +64,7 @@ mod tests {
         assert_eq!(artifacts.first_ms(), None);
         for (offset, time_ms) in [(0, 9 * HOUR), (1, 0), (2, 5 * HOUR + 7), (3, 6 * HOUR), (4, 5 * HOUR), (5, 8 * HOUR)]
         {
-            let job = Some(JobStamp { artifacts_ms: time_ms, ..Default::default() });
-            let stamps = Stamps { stamps: vec![Stamp { job, ..Default::default() }], ..Default::default() };
-            artifacts.record(offset, &stamps);
+            artifacts.record(offset, &[(0, JobStamp { artifacts_ms: time_ms, ..Default::default() })]);
         }
         for (log_start, first_ms) in
             [(0, Some(5 * HOUR)), (3, Some(5 * HOUR)), (4, Some(5 * HOUR)), (5, Some(8 * HOUR)), (6, None)]

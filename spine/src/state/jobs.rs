@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use arqon_proto::{
     DecodeError, limits,
-    wire::{self, JobStamp, JobsCommand, JobsState, Stamps, Withdrawal},
+    wire::{self, JobStamp, JobsCommand, JobsState, Withdrawal},
 };
 use bytes::{BufMut, BytesMut};
 use roaring::RoaringTreemap;
@@ -115,10 +115,10 @@ pub(crate) fn from_on(offsets: &RoaringTreemap, from: u64) -> impl Iterator<Item
 
 impl Jobs {
     /// Takes committed jobs over; gives those whose id another one has.
-    pub(super) fn record(&mut self, base_offset: u64, time_ms: u64, stamps: &Stamps) -> Vec<wire::KnownJob> {
+    pub(super) fn record(&mut self, base_offset: u64, time_ms: u64, jobs: &[(u64, JobStamp)]) -> Vec<wire::KnownJob> {
         let mut known = Vec::new();
-        for (offset, stamp) in (base_offset..).zip(&stamps.stamps) {
-            let Some(job) = &stamp.job else { continue };
+        for (index, job) in jobs {
+            let offset = base_offset + index;
             if let Some(first) = self.place(offset, time_ms, job) {
                 known.push(wire::KnownJob { offset, first });
             }
@@ -365,8 +365,8 @@ impl Jobs {
 mod tests {
     use super::*;
 
-    fn stamps(job: JobStamp) -> Stamps {
-        Stamps { stamps: vec![wire::Stamp { job: Some(job), ..Default::default() }], ..Default::default() }
+    fn stamps(job: JobStamp) -> [(u64, JobStamp); 1] {
+        [(0, job)]
     }
 
     #[test]

@@ -40,7 +40,10 @@ mod scopes;
 mod tests;
 
 use arqon_proto::planted::{self, Bug};
-use arqon_proto::{Batch, BatchKind, DecodeError, FORMAT_NEWEST, decode_stamps, wire, wire::queue_command::Command};
+use arqon_proto::{
+    Batch, BatchKind, DecodeError, FORMAT_NEWEST, decode_job_stamps, decode_stamps, may_have_causes, wire,
+    wire::queue_command::Command,
+};
 use bytes::Bytes;
 use prost::Message;
 
@@ -122,7 +125,7 @@ const PRODUCERS_TAG: u32 = 1;
 
 /// The commands of a control entry, all of which this program knows.
 fn control_record(batch: &Batch) -> Result<wire::ControlRecord, DecodeError> {
-    let record = wire::ControlRecord::decode(batch.records.clone())
+    let record = wire::ControlRecord::decode(&batch.records[..])
         .expect("a leader encoded the control record and the log checked its bytes");
     for command in &record.queue {
         match &command.command {
@@ -215,21 +218,27 @@ impl PartitionState {
             self.producers.record(header);
         }
         self.producers.expire(header.time_ms);
-        let stamps = decode_stamps(&batch.stamps, header.record_count)
-            .expect("a leader encoded the stamps and the log checked their bytes");
-        match stamps {
-            Some(stamps) => {
-                if Origin::of(&stamps).is_some() {
-                    self.derived.record(&stamps);
-                } else {
-                    self.results.record(&stamps);
-                }
-                self.artifacts.record(header.base_offset.0, &stamps);
-                let known = self.jobs.record(header.base_offset.0, header.time_ms, &stamps);
-                if known.is_empty() { Bytes::new() } else { JobsOutcome { known }.encode_to_vec().into() }
-            }
-            None => Bytes::new(),
+        if batch.stamps.is_empty() {
+            return Bytes::new();
         }
+        let jobs = self.record_causes(batch).expect("a leader encoded the stamps and the log checked their bytes");
+        self.artifacts.record(header.base_offset.0, &jobs);
+        let known = self.jobs.record(header.base_offset.0, header.time_ms, &jobs);
+        if known.is_empty() { Bytes::new() } else { JobsOutcome { known }.encode_to_vec().into() }
+    }
+
+    /// Remembers what the records were made of; gives what else their stamps say.
+    fn record_causes(&mut self, batch: &Batch) -> Result<Vec<(u64, wire::JobStamp)>, DecodeError> {
+        if !may_have_causes(&batch.stamps) {
+            return decode_job_stamps(&batch.stamps);
+        }
+        let stamps = decode_stamps(&batch.stamps, batch.header.record_count)?.unwrap_or_default();
+        if Origin::of(&stamps).is_some() {
+            self.derived.record(&stamps);
+        } else {
+            self.results.record(&stamps);
+        }
+        Ok(stamps.jobs())
     }
 
     /// Jobs that do not go their ordinary way.
