@@ -88,6 +88,9 @@ pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
     {
         return Err(Failure::usage(format!("{flag} is for jobs, and {} holds none", args.topic)));
     }
+    if args.wishes.is_in_vain() {
+        eprintln!("arqon: --ttl counts from when a job is written, so these expire before they are due");
+    }
     let stopped = || Failure::failed("stopped by a signal");
     for artifact in &args.artifacts {
         select! {

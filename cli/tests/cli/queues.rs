@@ -48,6 +48,19 @@ fn results(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
+fn jobs_that_would_expire_before_they_are_due_get_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, folder.path());
+    succeed(&mut cluster.arqon(&["topic", "create", "demo.jobs"]), b"");
+    for (ttl, warns) in [("10m", true), ("70m", false)] {
+        let published = run(&mut cluster.arqon(&["publish", "demo.jobs", "--delay", "1h", "--ttl", ttl]), b"job\n");
+        assert!(published.status.success());
+        assert_eq!(String::from_utf8_lossy(&published.stderr).contains("--ttl counts from"), warns);
+    }
+    cluster.stop();
+}
+
+#[test]
 fn jobs_come_at_their_time_by_priority_and_in_order() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());

@@ -56,6 +56,12 @@ impl Wishes {
         given.into_iter().find(|(is_given, _)| *is_given).map(|(_, flag)| flag)
     }
 
+    /// Whether jobs that are written now expire before their time has come.
+    pub(super) fn is_in_vain(&self) -> bool {
+        let delay = self.delay.or_else(|| self.at?.duration_since(SystemTime::now()).ok());
+        self.ttl.zip(delay).is_some_and(|(ttl, delay)| ttl <= delay)
+    }
+
     /// # Errors
     /// The order of a key is asked for, and there is none.
     pub(super) fn apply(&self, mut job: NewEvent) -> Result<NewEvent, Failure> {

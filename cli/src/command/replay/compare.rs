@@ -1,5 +1,6 @@
 //! A replay compared with the live results of its jobs.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use arqon_compare::{About, Comparison, Rules, Summary};
@@ -28,6 +29,8 @@ pub(super) struct Compared {
     pub rules: String,
     pub summary: Summary,
     pub about: About,
+    /// That made the live results.
+    pub old_versions: BTreeSet<String>,
 }
 
 /// Text of a file as editors save it.
@@ -60,7 +63,7 @@ impl CompareArgs {
             put_replayed(&client, again, Side::Again, &mut comparison).await?;
         }
         let chosen = (!replay.takes_all()).then_some(&jobs);
-        put_live(&client, &replay, chosen, &mut comparison).await?;
+        let old_versions = put_live(&client, &replay, chosen, &mut comparison).await?;
         let summary = comparison.finish().map_err(Failure::failed)?;
         let baseline = all.iter().find(|other| other.spec.baseline == replay.spec.name);
         let time = |time_ms: Option<u64>| time_ms.map(format_time).unwrap_or_default();
@@ -79,7 +82,7 @@ impl CompareArgs {
         if replay.is_cut_short() {
             eprintln!("arqon: the replay was cut short: some of its jobs were no longer kept");
         }
-        Ok(Compared { replay, rules: rules_text, summary, about })
+        Ok(Compared { replay, rules: rules_text, summary, about, old_versions })
     }
 }
 

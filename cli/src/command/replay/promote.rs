@@ -1,5 +1,7 @@
 //! `arqon replay promote`.
 
+use std::collections::BTreeSet;
+
 use arqon_compare::Summary;
 use arqon_expressions::{Event, Expression, Wants};
 use arqon_proto::wire;
@@ -44,6 +46,9 @@ pub async fn promote(args: PromoteArgs) -> Result<(), Failure> {
     } else {
         let compared = args.compare.compare().await?;
         judge(&compared.replay, &compared.summary, &args)?;
+        if let Some(doubt) = doubt(&args.retires, &compared.old_versions) {
+            eprintln!("arqon: {doubt}");
+        }
         let client = args.compare.connect.client().await?;
         let manifest = Manifest::of(&client, &compared).await?.record(&client, &compared.replay).await?;
         wire::Promotion { retires: args.retires, manifest, ..promotion_by(&compared.replay) }
@@ -55,6 +60,15 @@ pub async fn promote(args: PromoteArgs) -> Result<(), Failure> {
     }
     let text = promotion_text(&promotion);
     if args.undo { output::line(format_args!("undone: {text}")) } else { output::line(text) }
+}
+
+/// A version that is mistyped leaves the one that was meant at work. It may also be newer than the jobs, so it is not refused.
+fn doubt(retires: &[String], old_versions: &BTreeSet<String>) -> Option<String> {
+    let unknown = retires.iter().find(|version| !old_versions.contains(*version))?;
+    let left = old_versions.iter().rfind(|version| !retires.contains(version))?;
+    Some(format!(
+        "--retire {unknown:?}: that version made none of the results compared; {left:?} did, and this does not retire it"
+    ))
 }
 
 fn promotion_by(replay: &Known) -> wire::Promotion {
@@ -126,6 +140,14 @@ fn is_true(condition: &str, figures: &[(&'static str, f64)]) -> Result<bool, Fai
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_version_that_looks_mistyped_is_named() {
+        let made = BTreeSet::from(["1.0".to_owned(), "1.1".to_owned()]);
+        let told = |retires: &str| doubt(&retires.split(' ').map(str::to_owned).collect::<Vec<_>>(), &made);
+        assert!(told("v1.1").is_some_and(|told| told.starts_with("--retire \"v1.1\"") && told.contains("\"1.1\" did")));
+        assert_eq!([told("1.1"), told("1.0 1.1 1.2")], [None, None]);
+    }
 
     #[test]
     fn a_condition_is_judged_by_the_figures() {

@@ -1,6 +1,6 @@
 //! The results of jobs, old and new, as they are compared.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use arqon_compare::{Comparison, Error, Job, Outcome};
 use arqon_proto::wire::{self, Cause};
@@ -44,14 +44,15 @@ pub(super) async fn put_replayed(
     Ok(jobs)
 }
 
-/// Puts the live results of the replay's jobs in: those of all jobs of its range, or of `chosen` ones.
+/// Puts the live results of the replay's jobs in: those of all jobs of its range, or of `chosen` ones. Gives the versions
+/// that made them.
 pub(super) async fn put_live(
     client: &Client,
     replay: &Known,
     chosen: Option<&HashSet<Job>>,
     comparison: &mut Comparison,
-) -> Result<(), Failure> {
-    let spec = &replay.spec;
+) -> Result<BTreeSet<String>, Failure> {
+    let (spec, mut versions) = (&replay.spec, BTreeSet::new());
     let topic = client.describe_topic(&spec.source).await?;
     let mut left = match chosen {
         Some(chosen) => chosen.len() as u64,
@@ -71,6 +72,9 @@ pub(super) async fn put_live(
         if !is_meant {
             return Ok(true);
         }
+        if !cause.operator_version.is_empty() && !versions.contains(&cause.operator_version) {
+            versions.insert(cause.operator_version.clone());
+        }
         match comparison.put_old(job, &outcome_of(event)) {
             // Another group of workers has answered it too: the first answer counts.
             Err(Error::Twice(_)) => return Ok(true),
@@ -79,7 +83,8 @@ pub(super) async fn put_live(
         left -= 1;
         Ok(left > 0)
     })
-    .await
+    .await?;
+    Ok(versions)
 }
 
 /// When the first and the last job of the range were published, as far as they are still there.
