@@ -55,6 +55,8 @@ pub(super) struct Replay {
     pub group: String,
     pub first: u64,
     pub end: u64,
+    /// The metadata know that some of its jobs here are no longer kept.
+    pub is_cut_short: bool,
 }
 
 impl Replay {
@@ -64,7 +66,8 @@ impl Replay {
         let range = spec.ranges.iter().find(|range| range.partition == partition)?;
         let id = crate::metadata::replay_id(state);
         let group = format!("{REPLAY_GROUP}{id}");
-        Some(Self { state: state.clone(), id, group, first: range.first, end: range.end })
+        let is_cut_short = state.parts.iter().any(|part| part.partition == partition && part.cut_short);
+        Some(Self { state: state.clone(), id, group, first: range.first, end: range.end, is_cut_short })
     }
 
     pub(super) fn spec(&self) -> &wire::ReplaySpec {
@@ -168,12 +171,12 @@ impl Replica {
         let queue = shared.state.queue(&replay.group);
         let (floor, next, jobs) =
             queue.map_or((replay.first, replay.first, 0), |queue| (queue.floor(), queue.next(), queue.job_count()));
-        let is_settled = queue.is_some_and(|queue| queue.outstanding_count() == 0 && queue.order().held().is_empty());
+        let is_settled = queue.is_some_and(|queue| queue.outstanding_count() == 0);
+        let is_at_end = next >= replay.end && queue.is_some_and(|queue| queue.order().held().is_empty());
         let is_at_limit = job_count_max > 0 && jobs >= job_count_max;
-        let done =
-            (floor >= replay.end || log_start >= replay.end) || (is_settled && (next >= replay.end || is_at_limit));
-        let cut_short = log_start > floor.max(replay.first) || known.is_some_and(|known| known.cut_short);
-        let is_news = done || cut_short != known.is_some_and(|known| known.cut_short);
+        let done = (floor >= replay.end || log_start >= replay.end) || (is_settled && (is_at_end || is_at_limit));
+        let cut_short = log_start > floor.max(replay.first) || replay.is_cut_short;
+        let is_news = done || cut_short != replay.is_cut_short;
         is_news.then_some(wire::ReplayPart { partition, done, jobs, cut_short })
     }
 

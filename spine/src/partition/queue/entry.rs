@@ -120,6 +120,7 @@ impl Lead<'_> {
         self.put_pauses(&mut entry);
         self.put_cancelled(&mut entry);
         self.follow_replays(now, &mut entry);
+        self.put_trimmed(&mut entry);
         self.put_parked(now, &mut entry);
         self.put_grants(at_hand, &mut entry);
         if !entry.is_empty() {

@@ -4,7 +4,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
-    time::Duration,
 };
 
 use arqon_proto::{
@@ -19,6 +18,7 @@ use super::{
     clock::Clock,
     known::{Known, Stamped},
     lines::Line,
+    look::Look,
     replaying::{Found, PASSED_COUNT_MIN},
     requests::Waiting,
     rows,
@@ -51,9 +51,6 @@ const AHEAD_SIZE_MAX: usize = limits::FETCH_SIZE_MAX;
 const EXPIRED_COUNT_MAX: usize = 1_000;
 /// Jobs of a group that one entry says wait for others of their keys.
 const HELD_COUNT_MAX: usize = 10_000;
-/// Jobs that replays look at for one entry, and how long.
-const LOOK_COUNT_MAX: usize = 5_000;
-const LOOK_TIME_MAX: Duration = Duration::from_millis(2);
 
 /// Jobs for one worker.
 pub(super) struct Granted {
@@ -120,10 +117,7 @@ pub(super) struct Grants<'a> {
     busy: BTreeMap<String, BTreeSet<u64>>,
     // Of the replay whose turn it is.
     pub(super) found: Found,
-    // How long replays have looked for jobs, and whether they have to go on another time.
-    looked_at: usize,
-    began: Instant,
-    pub(super) is_cut_off: bool,
+    pub(super) look: Look,
 }
 
 /// A job to be handed out.
@@ -215,9 +209,7 @@ impl<'a> Grants<'a> {
             commands,
             busy: BTreeMap::new(),
             found: Found::default(),
-            looked_at: 0,
-            began: Instant::now(),
-            is_cut_off: false,
+            look: Look::new(Instant::now()),
         }
     }
 
@@ -277,13 +269,15 @@ impl<'a> Grants<'a> {
         out
     }
 
-    /// Serves those of the line that work for the operator of a replay with its jobs, `job_count_max` at most.
+    /// Serves those of the line that work for the operator of a replay with its jobs, `job_count_max` at most, and of
+    /// those that were never handed out `new_count_max`.
     pub(super) fn of_replay(
         &mut self,
         replay: &Replay,
         line: &mut Line,
         clock: &mut Clock,
         job_count_max: usize,
+        new_count_max: usize,
     ) -> Vec<(u64, Waiting, Result<Granted, Error>)> {
         let takes_it = |waiting: &Waiting| waiting.takes_replay(replay.spec()) && waiting.is_wanted();
         let mut next_ticket = next_of(line, 0, takes_it);
@@ -291,7 +285,7 @@ impl<'a> Grants<'a> {
         if next_ticket.is_none() || left == 0 {
             return out;
         }
-        let mut stock = self.replay_stock(replay, clock);
+        let mut stock = self.replay_stock(replay, clock, new_count_max);
         let mut last = 0;
         while stock.first().is_some()
             && self.size < GRANTED_SIZE_MAX
@@ -335,8 +329,8 @@ impl<'a> Grants<'a> {
         out
     }
 
-    fn replay_stock(&mut self, replay: &Replay, clock: &mut Clock) -> Stock {
-        let log_start = self.replica.group.log().log_start().0;
+    fn replay_stock(&mut self, replay: &Replay, clock: &mut Clock, new_count_max: usize) -> Stock {
+        let log_start = self.replica.log_start().0;
         let shared = self.replica.machine.lock();
         let (jobs, queue) = (shared.state.jobs(), shared.state.queue(&replay.group));
         let from = replay.first.max(log_start).max(clock.scanned);
@@ -346,7 +340,7 @@ impl<'a> Grants<'a> {
         let (fresh, _) = rows::fresh(jobs, Jobs::default().rows(), queue, (from, end), usize::MAX);
         let Some(queue) = queue else {
             let (queue_id, start) = (self.new_queue_id(), Some(replay.first));
-            let free_count = limits::OUTSTANDING_COUNT_MAX;
+            let free_count = limits::OUTSTANDING_COUNT_MAX.min(new_count_max);
             return Stock { queue_id, start, floor: replay.first, again: VecDeque::new(), fresh, free_count, end };
         };
         let next = |offset: &u64| {
@@ -354,9 +348,11 @@ impl<'a> Grants<'a> {
             let (attempt, begun) = (pending.attempt + 1, pending.begun() + 1);
             Some(Next { offset: *offset, attempt, begun, is_free: false })
         };
-        let free = queue.order().free().map(|offset| Next { offset, attempt: 1, begun: 1, is_free: true });
-        let again = clock.ready.iter().filter_map(next).chain(free).collect();
-        let free_count = limits::OUTSTANDING_COUNT_MAX.saturating_sub(queue.outstanding_count());
+        let free: Vec<_> = queue.order().free().filter(|offset| *offset >= log_start).take(new_count_max).collect();
+        let room = limits::OUTSTANDING_COUNT_MAX.saturating_sub(queue.outstanding_count());
+        let free_count = room.min(new_count_max - free.len());
+        let free = free.into_iter().map(|offset| Next { offset, attempt: 1, begun: 1, is_free: true });
+        let again = clock.ready.range(log_start..).filter_map(next).chain(free).collect();
         Stock { queue_id: queue.id(), start: None, floor: queue.floor(), again, fresh, free_count, end }
     }
 
@@ -455,7 +451,11 @@ impl<'a> Grants<'a> {
                 continue;
             }
             // Mostly it stands in the batch of the job before.
-            let known = match last.take().filter(|known| known.holds(offset)).map_or_else(|| self.read(offset), Ok) {
+            last = last.filter(|known| known.holds(offset));
+            if replay.is_some() && !self.look.goes_on(last.is_none(), Instant::now) {
+                break;
+            }
+            let known = match last.take().map_or_else(|| self.read(offset), Ok) {
                 Ok(known) => &*last.insert(known),
                 // What was found before is good.
                 Err(_) if !jobs.is_empty() => break,
@@ -463,13 +463,6 @@ impl<'a> Grants<'a> {
             };
             let (batch, stamped) = (&known.batch, known.stamped(offset));
             let Stamped { expires_ms, order, .. } = stamped;
-            if replay.is_some() {
-                self.looked_at += 1;
-                if self.looked_at > LOOK_COUNT_MAX || self.began.elapsed() > LOOK_TIME_MAX {
-                    self.is_cut_off = true;
-                    break;
-                }
-            }
             if let Some(replay) = replay
                 && job.attempt == 1
                 && !job.is_free

@@ -13,6 +13,7 @@
 //!   cancel.rs    jobs that somebody ends           rows.rs     jobs that nobody has had, in their order
 //!   receipts.rs  answers that did not arrive       unheard.rs  requests that come again for that
 //!   replaying.rs jobs of the past, after the live ones   known.rs a batch that was read for grants
+//!   look.rs      how long replays may look for jobs
 //! ```
 //!
 //! Only this task proposes queue commands in its term. What it reads of the state between two
@@ -28,6 +29,7 @@ mod entry;
 mod grants;
 mod known;
 mod lines;
+mod look;
 mod outcome;
 mod parked;
 mod receipts;
@@ -322,7 +324,7 @@ impl<'a> Lead<'a> {
         // While entries are pushed back there is no point in looking at what is due.
         let clocks = self.clocks.values().filter(|_| retry.is_none());
         let due = clocks.flat_map(|clock| [clock.leases.first(), clock.delays.first()]).flatten().min();
-        let replay = if self.lines.count() > 0 { self.replay_due(now).filter(|at| *at > now) } else { None };
+        let replay = if self.lines.count() > 0 { self.replay_due(now) } else { None };
         let pass = self.pass_at.filter(|at| *at > now);
         [dead_retry, retry, due, replay, pass, self.lines.first_deadline()].into_iter().flatten().min()
     }

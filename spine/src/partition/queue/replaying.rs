@@ -20,12 +20,12 @@ use crate::{
         circuits::Source,
         replays::{Replay, number_of},
     },
-    state::REPLAY_GROUP,
+    state::{REPLAY_GROUP, ranges_of},
 };
 
 /// Jobs that a replay has passed over before that is written down without a grant.
 pub(super) const PASSED_COUNT_MIN: u64 = 10_000;
-/// Jobs of a replay without a rate that one entry hands out.
+/// Jobs of a replay that one entry hands out.
 const JOB_COUNT_MAX: usize = 1_000;
 /// Others have the processor in between.
 const LOOK_PAUSE: Duration = Duration::from_millis(1);
@@ -109,28 +109,29 @@ impl Running {
         Some(Self { replay, allowed: 0.0, since: now, rate: 0.0, found })
     }
 
-    /// How many jobs it may have now.
-    fn allowance(&mut self, job_count: u64, is_alone: bool, now: Instant) -> usize {
+    /// How many jobs it may have now, and how many of them for the first time: its limit does not count further attempts.
+    fn allowance(&mut self, job_count: u64, is_alone: bool, now: Instant) -> (usize, usize) {
         let (job_count_max, rate) = self.replay.limits(is_alone);
         if self.rate == 0.0 {
             (self.allowed, self.since) = (0.0, now);
         }
         self.rate = rate;
-        let left = if job_count_max == 0 { JOB_COUNT_MAX as u64 } else { job_count_max.saturating_sub(job_count) };
+        let left = if job_count_max == 0 { u64::MAX } else { job_count_max.saturating_sub(job_count) };
+        let mut count = JOB_COUNT_MAX;
         if rate > 0.0 {
             let gathered = self.allowed + now.duration_since(self.since).as_secs_f64() * rate;
             self.allowed = gathered.min((rate * RATE_WINDOW.as_secs_f64()).max(1.0));
             self.since = now;
             // A worker gets some at a time: a single one costs it and this node nearly as much.
-            return if self.allowed < step(rate) { 0 } else { (self.allowed as u64).min(left) as usize };
+            count = if self.allowed < step(rate) { 0 } else { count.min(self.allowed as usize) };
         }
-        left.min(JOB_COUNT_MAX as u64) as usize
+        (count, left.min(count as u64) as usize)
     }
 
-    /// When a replay with a rate may have its next job.
+    /// When a replay that waits because of its rate may have its next job.
     fn next_at(&self) -> Option<Instant> {
-        let missing = (step(self.rate) - self.allowed).max(0.0);
-        (self.rate > 0.0).then(|| self.since + Duration::from_secs_f64(missing / self.rate))
+        let missing = step(self.rate) - self.allowed;
+        (self.rate > 0.0 && missing > 0.0).then(|| self.since + Duration::from_secs_f64(missing / self.rate))
     }
 }
 
@@ -166,6 +167,23 @@ impl Lead<'_> {
         self.replaying.known = known;
     }
 
+    /// Replays that were cut short give up the jobs that wait for an attempt or for their key, and are no longer kept.
+    pub(super) fn put_trimmed(&self, entry: &mut Entry) {
+        let replays = self.replaying.running.iter().map(|running| &running.replay);
+        for replay in replays.filter(|replay| replay.is_cut_short) {
+            let log_start = self.replica.log_start().0;
+            let shared = self.replica.machine.lock();
+            let Some(queue) = shared.state.queue(&replay.group) else { continue };
+            let pending = queue.pending().range(..log_start).map(|(offset, pending)| (*offset, pending.attempt));
+            let ranges = ranges_of(pending.take(JOB_COUNT_MAX));
+            if !ranges.is_empty() {
+                entry.put_own(&replay.group, Command::Bury(wire::QueueBury { ranges }));
+            }
+            let held = queue.order().held().each_within(0, log_start).map(|(offset, ())| (offset, 0));
+            ranges_of(held.take(JOB_COUNT_MAX)).into_iter().for_each(|range| entry.jobs().handled.push(range));
+        }
+    }
+
     /// What they were given was not written: they go on where the log says.
     pub(super) fn start_over_replays(&mut self) {
         self.replaying.reading = None;
@@ -186,7 +204,8 @@ impl Lead<'_> {
         }
         let is_running = |running: &&Running| !running.replay.is_paused();
         let paced = self.replaying.running.iter().filter(is_running).filter_map(Running::next_at);
-        paced.chain(self.replaying.retry_at).min()
+        // A time that has just passed is not to be slept through.
+        paced.chain(self.replaying.retry_at).min().map(|at| at.max(now + LOOK_PAUSE))
     }
 }
 
@@ -242,22 +261,28 @@ pub(super) fn serve(
     let is_alone = replaying.is_alone(serves_live, replica.group.readable().borrow().next_offset.0, now);
     let Replaying { running, reading, retry_at, .. } = replaying;
     retry_at.take_if(|at| *at <= now);
-    for running in running.iter_mut().filter(|running| !running.replay.is_paused()) {
-        let group = running.replay.group.clone();
-        let (job_count, next) = {
+    let mut had_turn = None;
+    for (at, running) in running.iter_mut().enumerate().filter(|(_, running)| !running.replay.is_paused()) {
+        let (group, first) = (running.replay.group.clone(), running.replay.first);
+        let (job_count, floor, next) = {
             let shared = replica.machine.lock();
             let queue = shared.state.queue(&group);
-            queue.map_or((0, running.replay.first), |queue| (queue.job_count(), queue.next()))
+            queue.map_or((0, first, first), |queue| (queue.job_count(), queue.floor(), queue.next()))
         };
-        let mut left = running.allowance(job_count, is_alone, now);
+        let (mut left, mut new_left) = running.allowance(job_count, is_alone, now);
+        // Once it has gone on, nothing would tell any more that it lost jobs.
+        if floor < replica.log_start().0 && !running.replay.is_cut_short {
+            continue;
+        }
         let clock = clocks.entry(group.clone()).or_default();
         clock.scanned = clock.scanned.max(next).max(replica.log_start().0);
         grants.found = std::mem::take(&mut running.found);
         for (name, line) in lines.iter_mut() {
-            for (ticket, waiting, granted) in grants.of_replay(&running.replay, line, clock, left) {
+            for (ticket, waiting, granted) in grants.of_replay(&running.replay, line, clock, left, new_left) {
                 match granted {
                     Ok(granted) => {
                         left -= granted.leases.len().min(left);
+                        new_left -= granted.leases.iter().filter(|lease| lease.attempt == 1).count().min(new_left);
                         running.allowed -= granted.leases.len() as f64;
                         out.push((ticket, Served { group: group.clone(), line: name.clone(), waiting, granted }));
                     }
@@ -266,6 +291,7 @@ pub(super) fn serve(
             }
         }
         running.found = std::mem::take(&mut grants.found);
+        had_turn = had_turn.or((grants.look.job_count > 0).then_some(at));
         let is_used_up = running.found.end() <= clock.scanned && clock.scanned < running.replay.end;
         if is_used_up && reading.is_none() && retry_at.is_none() {
             let (log, through) = (replica.group.log(), replica.group.readable().borrow().index);
@@ -273,6 +299,10 @@ pub(super) fn serve(
             *reading = through.map(|through| (running.replay.state.number, read(through)));
         }
     }
-    replaying.looks_on = grants.is_cut_off;
+    // The first one may have used up all workers and all time: others come first in the next entry.
+    if let Some(at) = had_turn {
+        running[at..].rotate_left(1);
+    }
+    replaying.looks_on = grants.look.is_cut_off;
     out
 }

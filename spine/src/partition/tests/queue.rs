@@ -44,7 +44,7 @@ pub fn ack(leases: &[Lease]) -> wire::Ack {
     wire::Ack { topic: JOBS.into(), group: "g".into(), leases: leases.collect(), ..Default::default() }
 }
 
-fn nack(leases: &[Lease], delay_ms: u32) -> wire::Nack {
+pub fn nack(leases: &[Lease], delay_ms: u32) -> wire::Nack {
     let ack = ack(leases);
     wire::Nack { topic: ack.topic, group: ack.group, leases: ack.leases, delay_ms, ..Default::default() }
 }

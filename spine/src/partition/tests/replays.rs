@@ -3,16 +3,18 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use arqon_proto::{
-    decode_stamps,
+    IN_ORDER_HEADER, Offset, decode_stamps,
     wire::{self, ErrorCode, Lease, ReplayPhase, ReplayState, WorkReplays},
 };
 use tokio::time::timeout;
 
 use super::{
     cluster::*,
-    queue::{ack, put_jobs, result_of, work},
+    jobs::{job, put},
+    queue::{ack, nack, put_jobs, result_of, work},
+    retention::fill,
 };
-use crate::partition::{Facts, Operator, Partition, Replays};
+use crate::partition::{Facts, Operator, Partition, Replays, TrimBefore};
 
 fn replay(first: u64, end: u64, change: impl FnOnce(&mut wire::ReplaySpec)) -> Arc<ReplayState> {
     let mut spec = wire::ReplaySpec {
@@ -101,16 +103,7 @@ async fn a_replay_gives_old_jobs_to_its_version_alone_and_the_live_queue_does_no
     let (rest, _) = ask(&jobs, "2", WorkReplays::Only, 3, 20_000).await;
     assert_eq!(offsets(&rest.leases), [4]);
     settle(&jobs, &rest).await;
-    let through = async {
-        loop {
-            let parts = cluster.shared.replay_parts.lock().unwrap().clone();
-            match parts.into_iter().find(|part| part.done) {
-                Some(part) => return part,
-                None => tokio::time::sleep(std::time::Duration::from_millis(10)).await,
-            }
-        }
-    };
-    let part = timeout(PATIENCE, through).await.expect("the replay ends");
+    let part = told_part(&cluster, |part| part.done).await;
     assert_eq!((part.jobs, part.cut_short), (4, false));
     let queues =
         |jobs: &Partition| jobs.status().queues.iter().map(|queue| queue.group.clone()).collect::<BTreeSet<_>>();
@@ -127,6 +120,83 @@ async fn a_replay_gives_old_jobs_to_its_version_alone_and_the_live_queue_does_no
         }
     }
     assert_eq!(seen.iter().filter(|(replay, _)| replay == "again@7").count(), 3);
+}
+
+/// Waits until the metadata are told so.
+async fn told_part(cluster: &Cluster, is_meant: fn(&wire::ReplayPart) -> bool) -> wire::ReplayPart {
+    let told = async {
+        loop {
+            let parts = cluster.shared.replay_parts.lock().unwrap().clone();
+            match parts.into_iter().find(is_meant) {
+                Some(part) => return part,
+                None => tokio::time::sleep(std::time::Duration::from_millis(10)).await,
+            }
+        }
+    };
+    timeout(PATIENCE, told).await.expect("the replay gets so far")
+}
+
+/// Two jobs of one key, and two others.
+async fn put_four(jobs: &Partition) {
+    put(jobs, ["a", "a", "b", "c"].map(|key| job("", key, &[(IN_ORDER_HEADER, "key")]))).await;
+}
+
+/// The first two that can go fail, and the second of their key is held.
+async fn fail_two(jobs: &Partition) {
+    let (leased, _) = ask(jobs, "2", WorkReplays::Only, 2, 20_000).await;
+    assert_eq!(offsets(&leased.leases), [0, 2]);
+    let nack = wire::Nack { group: leased.replay.unwrap().group, ..nack(&leased.leases, 0) };
+    assert!(jobs.nack(nack).await.unwrap().lost.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replay_at_its_limit_tries_failed_jobs_again_and_ends_without_those_that_are_held() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    put_four(&jobs).await;
+    jobs.configure(&running(replay(0, 4, |spec| spec.job_count_max = 2)));
+    fail_two(&jobs).await;
+    let (again, _) = ask(&jobs, "2", WorkReplays::Only, 9, 20_000).await;
+    assert_eq!(offsets(&again.leases), [0, 2]);
+    settle(&jobs, &again).await;
+    assert!(ask(&jobs, "2", WorkReplays::Only, 9, 0).await.0.leases.is_empty());
+    assert_eq!(told_part(&cluster, |part| part.done).await.jobs, 2);
+}
+
+/// The story: the candidate's workers fail and stay away, until the jobs that they had are no longer kept.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replay_that_is_cut_short_gives_up_failed_and_held_jobs_and_goes_on() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    put_four(&jobs).await;
+    fill(&jobs, JOBS, 15).await;
+    let state = replay(0, 19, |_| {});
+    jobs.configure(&running(state.clone()));
+    fail_two(&jobs).await;
+    let mut next = jobs.trim(TrimBefore::Offset(Offset(18)), false).await.unwrap().0;
+    assert!(next > 4);
+    let parts = vec![told_part(&cluster, |part| part.cut_short).await];
+    jobs.configure(&running(Arc::new(ReplayState { parts, ..(*state).clone() })));
+    while next < 19 {
+        let (leased, _) = ask(&jobs, "2", WorkReplays::Only, 1, 20_000).await;
+        assert_eq!(offsets(&leased.leases), [next]);
+        settle(&jobs, &leased).await;
+        next += 1;
+    }
+    assert!(told_part(&cluster, |part| part.done).await.cut_short);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_replays_take_turns_at_one_worker() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    put_jobs(&jobs, 1_000).await;
+    let running = [7, 8].map(|number| Arc::new(ReplayState { number, ..(*replay(0, 1_000, |_| {})).clone() })).into();
+    jobs.configure(&with(Replays { next_number: 100, running, promotions: Vec::new() }));
+    let next = async || ask(&jobs, "2", WorkReplays::Only, 1, 20_000).await.0.replay.unwrap().id;
+    // From then on both have jobs at hand.
+    while next().await == "again@7" {}
+    assert_eq!([next().await, next().await, next().await], ["again@7", "again@8", "again@7"]);
 }
 
 /// Takes jobs of a replay until there are `count`.
