@@ -62,6 +62,7 @@ impl NewEvent {
     }
 
     /// No worker gets the job before all earlier jobs with its key that want this too are done. It needs a key.
+    /// Earlier ones with a lower priority, or whose time has not come, may be passed.
     #[must_use]
     pub fn in_order(self) -> Self {
         self.wish(IN_ORDER_HEADER, "key")

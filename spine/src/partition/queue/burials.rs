@@ -42,7 +42,10 @@ impl Burials {
             .filter(|(group, (offset, _))| is_free(group, **offset))
             .map(|(group, (offset, attempt))| DeadJob { group: group.clone(), offset: *offset, attempt: *attempt });
         let shared = replica.machine.lock();
-        let withdrawn = shared.state.jobs().withdrawn().keys().filter(|offset| is_free("", **offset));
+        // It has expired for one group while another works on it: that result is to come first, since the first one counts.
+        let is_leased = |offset| shared.state.live_queues().any(|(_, queue)| queue.leases().get(offset).is_some());
+        let withdrawn = shared.state.jobs().withdrawn().keys();
+        let withdrawn = withdrawn.filter(|offset| is_free("", **offset) && !is_leased(**offset));
         let withdrawn = withdrawn.map(|offset| DeadJob { group: String::new(), offset: *offset, attempt: 0 });
         let jobs: Vec<_> = dead.chain(withdrawn).take(DEAD_COUNT_MAX).collect();
         drop(shared);

@@ -129,9 +129,6 @@ impl Lead<'_> {
             let is_it = |(job, _): &&(DeadJob, bool)| job.offset == offset && job.group == group;
             self.burials.buried.iter().find(is_it).map(|(_, is_cancelled)| Plan::Done(*is_cancelled))
         };
-        if jobs.withdrawn().contains_key(&offset) {
-            return buried("").unwrap_or(Plan::Wait(String::new()));
-        }
         let (mut held, mut is_ending, mut is_done) = (Vec::new(), None, jobs.is_parked(offset));
         let (mut group_count, mut done_count) = (0, 0);
         for (group, queue) in shared.state.live_queues() {
@@ -151,6 +148,7 @@ impl Lead<'_> {
         match is_ending {
             _ if !held.is_empty() => Plan::End(held),
             Some(group) => buried(&group).unwrap_or(Plan::Wait(group)),
+            None if jobs.withdrawn().contains_key(&offset) => buried("").unwrap_or(Plan::Wait(String::new())),
             None if is_done => Plan::Done(jobs.is_cancelled(offset)),
             None if jobs.withdrawn().len() >= limits::WITHDRAWN_COUNT_MAX => {
                 Plan::Refuse(overloaded("the results of many ended jobs are still to be written"))

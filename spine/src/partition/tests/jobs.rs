@@ -472,3 +472,21 @@ async fn whoever_waits_for_results_gets_only_those_of_his_jobs() {
     });
     assert_eq!(payloads(&found), [(3, "result of 3".to_owned())]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_that_expires_for_one_group_is_still_that_of_another_which_works_on_it() {
+    let cluster = Cluster::start(1).await;
+    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let brief = job("brief", "", &[(TTL_HEADER, "1000")]);
+    put(&jobs, [brief.clone(), brief, job("plain", "", &[])]).await;
+    let begun = take(&jobs, 2).await;
+    cluster.shared.now_ms.store(NOW + 2_000, Ordering::Relaxed);
+    let (late, _) = jobs.work(wire::Work { group: "late".into(), ..work(9, 20_000) }, None).await.unwrap();
+    assert_eq!(late.leases.len(), 1);
+    assert!(cancel(&jobs, 1).await.unwrap().cancelled);
+    for batch in drain(&answers).await {
+        let stamps = decode_stamps(&batch.stamps, batch.header.record_count).unwrap().unwrap();
+        assert!(stamps.iter().all(|stamp| stamp.offset == 1), "whoever waits for job 0 is to get its worker's result");
+    }
+    result_of(&answers, &begun[0]).await.unwrap();
+}
