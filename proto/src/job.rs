@@ -29,6 +29,10 @@ pub const JOB_ID_HEADER: &str = "arqonbus-job-id";
 /// See the table above.
 pub const IN_ORDER_HEADER: &str = "arqonbus-in-order";
 
+/// Schema of the result that the bus writes for a job that is dead, cancelled or expired: JSON with `error` and, where the job
+/// had one, `job_id`.
+pub const DEAD_SCHEMA: &str = "arqonbus.dead.v1";
+
 const HEADERS: [&str; 7] =
     [DELAY_HEADER, DUE_HEADER, TTL_HEADER, EXPIRES_HEADER, PRIORITY_HEADER, JOB_ID_HEADER, IN_ORDER_HEADER];
 

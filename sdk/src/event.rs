@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use arqon_proto::{
-    Batch, DecodeError, EventType, RecordCursor, RecordParts, StampIndex, StampView, may_have_causes, wire,
+    Batch, DEAD_SCHEMA, DecodeError, EventType, RecordCursor, RecordParts, StampIndex, StampView, may_have_causes, wire,
 };
 use bytes::Bytes;
 use uuid::Builder;
@@ -46,9 +46,6 @@ pub struct Event {
     /// Offset in the partition.
     pub offset: u64,
 }
-
-/// Schema of the results that the bus itself writes: of jobs that were given up, cancelled, or have expired.
-const DEAD_SCHEMA: &str = "arqonbus.dead.v1";
 
 impl Event {
     /// Why a job has failed, of its result: the member `error` of a payload that is a JSON object, as operators and the bus write it.

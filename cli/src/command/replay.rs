@@ -4,6 +4,7 @@ mod change;
 mod compare;
 mod diff;
 mod list;
+mod live;
 mod manifest;
 mod promote;
 mod results;

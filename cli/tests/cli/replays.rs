@@ -56,18 +56,23 @@ fn a_replay_is_repeated_from_its_manifest() {
             format!("{job}\n")
         })
         .collect();
-    succeed(&mut cluster.arqon(&["publish", "genesis.jobs"]), jobs.as_bytes());
+    succeed(&mut cluster.arqon(&["publish", "genesis.jobs"]), format!("{jobs}{{}}\n").as_bytes());
+    // Another group is quicker with other answers, and one job is called off: neither is a difference between versions.
+    succeed(&mut cluster.arqon(&["work", "genesis.jobs", "--group", "audit", "--exec", "wc -c", "--limit", "4"]), b"");
+    succeed(&mut cluster.arqon(&["job", "cancel", "genesis.jobs/0/4"]), b"");
     let _old = worker(&cluster, folder.path(), "1", "");
-    let results = ["consume", "genesis.results", "--from", "earliest", "--limit", "4"];
-    assert_eq!(documents(&mut cluster.arqon(&results), b"").len(), 4);
+    let results = ["consume", "genesis.results", "--from", "earliest", "--limit", "9"];
+    assert_eq!(documents(&mut cluster.arqon(&results), b"").len(), 9);
 
     let _new = worker(&cluster, folder.path(), "2", "replays = \"only\"\nreplay_safe = true\n");
     let start = ["replay", "start", "--source", "genesis.jobs", "--operator", "genesis@2", "--name", "first"];
     let told = succeed(&mut cluster.arqon(&start), b"");
-    assert!(told.contains("gives up to 4 jobs of genesis.jobs to genesis@2"), "{told}");
+    assert!(told.contains("gives up to 5 jobs of genesis.jobs to genesis@2"), "{told}");
     wait_done(&cluster, "first");
     let told = succeed(&mut cluster.arqon(&["replay", "diff", "first"]), b"");
     assert!(told.contains('4') && !told.contains("differ in"), "{told}");
+    assert_eq!(run(&mut cluster.arqon(&["replay", "diff", "first", "--group", "audit"]), b"").status.code(), Some(3));
+    assert!(fail(&mut cluster.arqon(&["replay", "diff", "first", "--group", "adit"]), b"", 2).contains("\"audit\""));
     for (form, part) in
         [("--json", "\"summary\""), ("--junit", "<testsuite"), ("--markdown", "| "), ("--html", "<html")]
     {
@@ -87,7 +92,7 @@ fn a_replay_is_repeated_from_its_manifest() {
     assert_ne!(first["replay"], again["replay"]);
     let live =
         documents(&mut cluster.arqon(&["consume", "genesis.results", "--from", "earliest", "--stop-at-end"]), b"");
-    assert_eq!(live.len(), 4, "a replay leaves the results of live jobs alone");
+    assert_eq!(live.len(), 9, "a replay leaves the results of live jobs alone");
     cluster.stop();
 }
 

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use arqon_compare::{About, Comparison, Rules, Summary};
+use arqon_proto::wire;
 
 use super::Known;
-use super::results::{Side, put_live, put_replayed, times};
+use super::live::Live;
+use super::results::{Side, put_replayed, times};
 use crate::Failure;
 use crate::connect::ConnectControl;
 use crate::time::format_time;
@@ -19,6 +21,9 @@ pub struct CompareArgs {
     /// What counts as a difference (TOML) [default: everything]
     #[arg(long, value_name = "FILE")]
     pub rules: Option<PathBuf>,
+    /// Group of workers whose results are the old ones [default: that of the operators of the replay's type]
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
     #[command(flatten)]
     pub connect: ConnectControl,
 }
@@ -57,17 +62,33 @@ impl CompareArgs {
         let replay = Known::find(&mut control, &self.name).await?;
         let all = Known::all(&mut control).await?;
         let client = self.connect.client().await?;
+        let baseline = all.iter().find(|other| other.spec.baseline == replay.spec.name);
+        let [first, last] = times(&client, &replay.spec).await?;
+        let live = Live::new(&client, &replay, first).await?;
+        let request = control.request(wire::ListOperatorsRequest {});
+        let operators = control.client().list_operators(request).await?.into_inner().operators;
+        let makers = live.makers(self.group.as_deref(), &operators).await?;
+        if makers.groups.len() > 1 {
+            let groups = Vec::from_iter(&makers.groups);
+            let unclear =
+                format!("the groups {groups:?} have results of these jobs; --group says which are the old ones");
+            if baseline.is_some() {
+                // All in which the groups differ would be taken for noise, and any new version for good.
+                return Err(Failure::usage(unclear));
+            }
+            eprintln!("arqon: {unclear}; without it, the first of each job is");
+        }
         let mut comparison = Comparison::new(rules).map_err(Failure::failed)?;
         let jobs = put_replayed(&client, &replay, Side::New, &mut comparison).await?;
         for again in all.iter().filter(|other| other.spec.baseline == replay.spec.name) {
             put_replayed(&client, again, Side::Again, &mut comparison).await?;
         }
-        let chosen = (!replay.takes_all()).then_some(&jobs);
-        let old_versions = put_live(&client, &replay, chosen, &mut comparison).await?;
+        let seen = live.put(&makers, &jobs, &mut comparison).await?;
+        if seen.left_out_count > 0 {
+            eprintln!("arqon: jobs that were cancelled or expired are left out: {}", seen.left_out_count);
+        }
         let summary = comparison.finish().map_err(Failure::failed)?;
-        let baseline = all.iter().find(|other| other.spec.baseline == replay.spec.name);
         let time = |time_ms: Option<u64>| time_ms.map(format_time).unwrap_or_default();
-        let [first, last] = times(&client, &replay.spec).await?;
         let about = About {
             replay: replay.spec.name.clone(),
             topic: replay.spec.source.clone(),
@@ -82,7 +103,7 @@ impl CompareArgs {
         if replay.is_cut_short() {
             eprintln!("arqon: the replay was cut short: some of its jobs were no longer kept");
         }
-        Ok(Compared { replay, rules: rules_text, summary, about, old_versions })
+        Ok(Compared { replay, rules: rules_text, summary, about, old_versions: seen.versions })
     }
 }
 

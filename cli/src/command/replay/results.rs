@@ -1,6 +1,6 @@
-//! The results of jobs, old and new, as they are compared.
+//! The results of jobs as they are compared.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 
 use arqon_compare::{Comparison, Error, Job, Outcome};
 use arqon_proto::wire::{self, Cause};
@@ -10,7 +10,7 @@ use super::Known;
 use crate::Failure;
 
 /// Nodes' clocks may be so far apart, in ms.
-const CLOCKS_APART_MS: u64 = 10_000;
+pub(super) const CLOCKS_APART_MS: u64 = 10_000;
 
 /// Which results are put into a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,49 +44,6 @@ pub(super) async fn put_replayed(
     Ok(jobs)
 }
 
-/// Puts the live results of the replay's jobs in: those of all jobs of its range, or of `chosen` ones. Gives the versions
-/// that made them.
-pub(super) async fn put_live(
-    client: &Client,
-    replay: &Known,
-    chosen: Option<&HashSet<Job>>,
-    comparison: &mut Comparison,
-) -> Result<BTreeSet<String>, Failure> {
-    let (spec, mut versions) = (&replay.spec, BTreeSet::new());
-    let topic = client.describe_topic(&spec.source).await?;
-    let mut left = match chosen {
-        Some(chosen) => chosen.len() as u64,
-        None => spec.ranges.iter().map(|range| range.end - range.first).sum(),
-    };
-    let [first, _] = times(client, spec).await?;
-    let from = first.map_or(From::Earliest, |time_ms| From::Time(time_ms.saturating_sub(CLOCKS_APART_MS)));
-    each(client, &topic.results_topic, from, |event, cause| {
-        let job = Job { partition: cause.partition, offset: cause.offset };
-        let is_in = |range: &wire::ReplayRange| {
-            range.partition == job.partition && (range.first..range.end).contains(&job.offset)
-        };
-        let is_meant = cause.replay_id.is_empty()
-            && topic.is_named_by(&cause.topic, &cause.topic_id)
-            && spec.ranges.iter().any(is_in)
-            && chosen.is_none_or(|chosen| chosen.contains(&job));
-        if !is_meant {
-            return Ok(true);
-        }
-        if !cause.operator_version.is_empty() && !versions.contains(&cause.operator_version) {
-            versions.insert(cause.operator_version.clone());
-        }
-        match comparison.put_old(job, &outcome_of(event)) {
-            // Another group of workers has answered it too: the first answer counts.
-            Err(Error::Twice(_)) => return Ok(true),
-            put => put?,
-        }
-        left -= 1;
-        Ok(left > 0)
-    })
-    .await?;
-    Ok(versions)
-}
-
 /// When the first and the last job of the range were published, as far as they are still there.
 pub(super) async fn times(client: &Client, spec: &wire::ReplaySpec) -> Result<[Option<u64>; 2], Failure> {
     let mut times = [None; 2];
@@ -108,7 +65,7 @@ pub(super) async fn times(client: &Client, spec: &wire::ReplaySpec) -> Result<[O
 }
 
 /// Shows each event of a topic that has a cause to `visit`, up to what is its end now or until that says `false`.
-async fn each(
+pub(super) async fn each(
     client: &Client,
     topic: &str,
     from: From,
@@ -125,7 +82,7 @@ async fn each(
     Ok(())
 }
 
-fn outcome_of(event: &Event) -> Outcome {
+pub(super) fn outcome_of(event: &Event) -> Outcome {
     Outcome { schema: event.schema.to_string(), payload: event.payload.clone(), failure: event.job_error() }
 }
 

@@ -2,7 +2,7 @@
 //! chance.
 
 use arqon_expressions::{Expression, Refusal, Wants};
-use arqon_proto::{EventType, Record, TopicClass, is_job_header, partition_of, wire::EdgeDefinition};
+use arqon_proto::{DEAD_SCHEMA, EventType, Record, TopicClass, is_job_header, partition_of, wire::EdgeDefinition};
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 
@@ -17,8 +17,6 @@ const TURN_LENGTH: u64 = 16;
 /// Headers of an event on which an expression has failed.
 const FAILED_EDGE_HEADER: &str = "arqonbus-failed-edge";
 const FAILED_REASON_HEADER: &str = "arqonbus-failed-reason";
-/// Schema of the result of a job that was dead-lettered.
-const DEAD_SCHEMA: &str = "arqonbus.dead.v1";
 
 /// A definition, ready to run.
 pub(super) struct Rule {

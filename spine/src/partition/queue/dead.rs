@@ -8,7 +8,7 @@
 use std::{fmt::Write as _, sync::Arc};
 
 use arqon_proto::{
-    DecodeError, EventType, Record, records,
+    DEAD_SCHEMA, DecodeError, EventType, Record, records,
     wire::{self, JobEndKind},
 };
 use bytes::Bytes;
@@ -21,8 +21,6 @@ use crate::{
     state::REPLAY_GROUP,
 };
 
-/// Schema of the result of a dead job: JSON with `error` and, where the job had one, `job_id`.
-const RESULT_SCHEMA: &str = "arqonbus.dead.v1";
 /// Header of a dead job that says why.
 pub(in crate::partition) const REASON_HEADER: &str = "arqonbus-dead-reason";
 /// Longest `job_id` that is repeated in a result, in bytes.
@@ -180,7 +178,7 @@ impl Replica {
         Record {
             id: self.derived_id(job, "result"),
             event_type: EventType::JobResult as u8,
-            schema: RESULT_SCHEMA.to_owned(),
+            schema: DEAD_SCHEMA.to_owned(),
             key: record.key.clone(),
             headers,
             extension: Bytes::new(),
