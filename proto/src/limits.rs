@@ -66,6 +66,8 @@ pub const SCHEDULED_COUNT_MAX: usize = 2_000_000;
 pub const HELD_COUNT_MAX: usize = 1_000_000;
 /// Jobs that were cancelled or have expired, and whose results are still to be written.
 pub const WITHDRAWN_COUNT_MAX: usize = 10_000;
+/// Dead letters that one request names.
+pub const LETTER_COUNT_MAX: usize = 1_000;
 /// Artifacts that one job or result names.
 pub const ARTIFACT_COUNT_MAX: usize = 100;
 /// So long after an artifact was put, a job or a result may name it, in milliseconds.

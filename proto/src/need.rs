@@ -60,7 +60,10 @@ needs! {
     FetchPolicy(_request) => Need::Shield,
     ReportVerdicts(_request) => Need::Shield,
     WatchIdentity(_request) => Need::Shield,
-    // A frame, and a call of the control plane.
+    // Frames, and calls of the control plane.
+    PauseQueueRequest(request) => Need::Topic(Verb::Admin, &request.topic),
+    ListDeadLettersRequest(request) => Need::AnyOfTopic(&request.topic),
+    HandleDeadLettersRequest(request) => Need::Topic(Verb::Admin, &request.topic),
     DescribeTopic(request) => Need::AnyOfTopic(&request.topic),
     // One without settings is refused for that.
     CreateTopic(request) => create_need(request.config.as_ref()),
@@ -72,9 +75,6 @@ needs! {
     DeleteGroupRequest(request) => Need::Topic(Verb::Admin, &request.topic),
     ListConsumerGroupsRequest(request) => Need::AnyOfTopic(&request.topic),
     ResetConsumerGroupRequest(request) => Need::Topic(Verb::Admin, &request.topic),
-    PauseQueueRequest(request) => Need::Topic(Verb::Admin, &request.topic),
-    ListDeadLettersRequest(request) => Need::AnyOfTopic(&request.topic),
-    HandleDeadLettersRequest(request) => Need::Topic(Verb::Admin, &request.topic),
     StartReplayRequest(request) => match &request.spec {
         Some(spec) => Need::Topic(Verb::Admin, &spec.source),
         None => Need::Token,
@@ -144,6 +144,9 @@ impl<'a> Need<'a> {
             Body::CancelJob(request) => request.need(),
             Body::DescribeTopic(request) => request.need(),
             Body::CreateTopic(request) => request.need(),
+            Body::PauseQueue(request) => request.need(),
+            Body::ListDeadLetters(request) => request.need(),
+            Body::HandleDeadLetters(request) => request.need(),
             Body::Attach(request) => request.need(),
             Body::WatchPolicies(request) => request.need(),
             Body::FetchPolicy(request) => request.need(),
@@ -159,6 +162,9 @@ impl<'a> Need<'a> {
             | Body::Settled(_)
             | Body::OffsetsListed(_)
             | Body::JobDescription(_)
+            | Body::QueuePaused(_)
+            | Body::DeadLettersListed(_)
+            | Body::DeadLettersHandled(_)
             | Body::Policies(_)
             | Body::Policy(_)
             | Body::VerdictsTaken(_)
@@ -219,7 +225,7 @@ mod tests {
     const CONTROL: &str = include_str!("../proto/arqonbus/v1/control.proto");
 
     /// What a client sends and no token is asked for, and what servers answer.
-    const OTHERS: [&str; 19] = [
+    const OTHERS: [&str; 22] = [
         "Detach",
         "Hello",
         "Credit",
@@ -235,6 +241,9 @@ mod tests {
         "OffsetsListed",
         "ConsumerAssignment",
         "JobDescription",
+        "PauseQueueResponse",
+        "ListDeadLettersResponse",
+        "HandleDeadLettersResponse",
         "Policies",
         "PolicyState",
         "VerdictsTaken",
@@ -255,7 +264,7 @@ mod tests {
     #[test]
     fn every_request_of_a_frame_is_in_the_table() {
         let bodies = bodies();
-        assert_eq!(bodies.len(), 36);
+        assert_eq!(bodies.len(), 42);
         for (message, number) in bodies {
             // An empty message in the field of that number.
             let tag = (u32::from(number) << 3) | 2;

@@ -143,7 +143,7 @@ impl Client {
     ) -> Result<Producer, Error> {
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
         let description = self.description(topic).await?;
-        Producer::open(self.router.clone(), &description, options, ends_at_failure)
+        Producer::open(self.clone(), &description, options, ends_at_failure)
     }
 
     /// A consumer that reads `topic` on its own, without a group.
@@ -270,6 +270,9 @@ impl Client {
             Body::CancelJob(ref c) => (leader(&c.topic, c.partition), 0, "cancel a job of"),
             Body::ConsumerSync(ref sync) => (Target::Any, sync.wait_ms, "take part in a group"),
             Body::CreateTopic(_) => (Target::Any, 0, "make a topic"),
+            Body::PauseQueue(_) | Body::ListDeadLetters(_) | Body::HandleDeadLetters(_) => {
+                (Target::Any, 0, "look after a queue")
+            }
             Body::WatchPolicies(ref watch) => (Target::Any, watch.wait_ms, "watch policies"),
             Body::FetchPolicy(_) => (Target::Any, 0, "fetch a policy"),
             Body::ReportVerdicts(_) => (Target::Any, 0, "report verdicts"),

@@ -27,8 +27,8 @@ const ASK_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
 /// use arqon_sdk::{JobOutcome, NewEvent, ProducerOptions};
 /// let producer = client.producer("demo.jobs", ProducerOptions::default()).await?;
-/// let receipt = producer.publish(NewEvent::new("ada")).await?;
-/// match client.job(&receipt).result().await? {
+/// let job = producer.submit(NewEvent::new("ada")).await?;
+/// match job.result().await? {
 ///     JobOutcome::Result(result) => println!("{:?}, failed: {:?}", result.payload, result.job_error()),
 ///     JobOutcome::Settled => println!("done, without a result"),
 ///     JobOutcome::Gone => println!("no longer kept"),
@@ -79,6 +79,12 @@ impl JobHandle {
     pub(crate) fn new(client: Client, topic: Arc<str>, partition: u32, offset: u64, time_ms: u64) -> Self {
         let description = Arc::new(OnceCell::new_with(client.router().remembered(&topic)));
         Self { client, topic, partition, offset, time_ms, description }
+    }
+
+    /// Topic, partition and offset, by which [`Client::job_at`] finds the job again.
+    #[must_use]
+    pub fn place(&self) -> (&str, u32, u64) {
+        (&self.topic, self.partition, self.offset)
     }
 
     /// How the job is: whether it waits, for what, who works on it, and why attempts have failed.

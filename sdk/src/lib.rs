@@ -59,6 +59,7 @@ mod outcome;
 mod places;
 mod position;
 mod producer;
+mod queue;
 mod reader;
 mod results;
 mod retry;
@@ -100,6 +101,7 @@ pub use outcome::{Delivery, Receipt};
 pub use places::Places;
 pub use position::Position;
 pub use producer::{Producer, ProducerOptions};
+pub use queue::DeadLetters;
 #[doc(hidden)]
 pub use shared::SharedConnections;
 pub use streams::{StreamItem, StreamOptions, StreamReader, StreamReaderOptions, StreamWriter};

@@ -25,7 +25,7 @@ use self::{
     layout::Layouts,
 };
 use crate::{
-    Delivery, Error, NewEvent, Receipt, SendError, limits, line::Leaves, outcome::Outcome, router::Router,
+    Client, Delivery, Error, JobHandle, NewEvent, Receipt, SendError, limits, line::Leaves, outcome::Outcome,
     wish::placing_key,
 };
 
@@ -124,6 +124,7 @@ pub struct Producer {
 }
 
 struct Inner {
+    client: Client,
     layouts: Arc<Layouts>,
     /// The format of the cluster when it was last asked for; `None` where the topic holds no jobs.
     jobs_format: Option<AtomicU32>,
@@ -144,7 +145,7 @@ impl fmt::Debug for Producer {
 
 impl Producer {
     pub(crate) fn open(
-        router: Arc<Router>,
+        client: Client,
         description: &wire::TopicDescription,
         options: ProducerOptions,
         ends_at_failure: bool,
@@ -155,7 +156,7 @@ impl Producer {
             return Err(Error::invalid("topic", format!("{topic} has no partitions")));
         }
         options.check(partition_count)?;
-        let has_keys = options.partition.is_none();
+        let (router, has_keys) = (client.router().clone(), options.partition.is_none());
         let shared = Arc::new(Shared::new(topic, router.options.request_timeout, options, ends_at_failure));
         let layouts = Arc::new(Layouts::new(router, shared, partition_count));
         if has_keys {
@@ -163,7 +164,7 @@ impl Producer {
         }
         let holds_jobs = description.class == TopicClass::Jobs.name();
         let jobs_format = holds_jobs.then(|| AtomicU32::new(description.format));
-        Ok(Self { inner: Arc::new(Inner { layouts, jobs_format }) })
+        Ok(Self { inner: Arc::new(Inner { client, layouts, jobs_format }) })
     }
 
     fn shared(&self) -> &Arc<Shared> {
@@ -275,6 +276,17 @@ impl Producer {
     /// written at the end of the request's time. The producer then goes on trying.
     pub async fn publish(&self, event: NewEvent) -> Result<Receipt, Error> {
         self.send(event).await?.await
+    }
+
+    /// As [`Producer::publish`], for a job: the handle waits for its result, tells how it is, and cancels it.
+    ///
+    /// # Errors
+    /// As [`Producer::publish`]; [`Error::Invalid`] where the topic holds no jobs, and nothing is written.
+    pub async fn submit(&self, job: NewEvent) -> Result<JobHandle, Error> {
+        if self.inner.jobs_format.is_none() {
+            return Err(Error::invalid("topic", format!("{} holds no jobs", self.shared().topic)));
+        }
+        Ok(self.inner.client.job(&self.publish(job).await?))
     }
 
     /// Sends everything taken so far without lingering and waits until each event is written or

@@ -12,10 +12,11 @@ pub(crate) fn check(session: &Session, request: &Body) -> Result<(), wire::Error
     if matches!(request, Body::Produce(produce) if !produce.lease_tokens.is_empty()) {
         return Ok(());
     }
-    if matches!(request, Body::CreateTopic(_)) {
+    if let Body::CreateTopic(_) | Body::PauseQueue(_) | Body::ListDeadLetters(_) | Body::HandleDeadLetters(_) = request
+    {
         return Err(wire::Error {
             code: ErrorCode::AuthorizationDenied.into(),
-            message: "topics are made at the nodes, not through a Shield".to_owned(),
+            message: "topics are made and looked after at the nodes, not through a Shield".to_owned(),
             ..Default::default()
         });
     }
@@ -70,7 +71,8 @@ mod tests {
         let error = check(&session(&[]), &describe).unwrap_err();
         assert_eq!(error.message, "the token does not allow subscribe:x.jobs or publish:x.jobs");
         assert!(check(&session(&["subscribe:*"]), &Body::Welcome(wire::Welcome::default())).is_err());
-        let create = Body::CreateTopic(wire::CreateTopic::default());
-        assert_eq!(check(&session(&["admin:*"]), &create).unwrap_err().code(), ErrorCode::AuthorizationDenied);
+        for request in [Body::CreateTopic(Default::default()), Body::PauseQueue(Default::default())] {
+            assert_eq!(check(&session(&["admin:*"]), &request).unwrap_err().code(), ErrorCode::AuthorizationDenied);
+        }
     }
 }

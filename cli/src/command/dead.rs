@@ -6,9 +6,10 @@ mod list;
 mod show;
 
 use arqon_expressions::{Expression, Wants};
+use arqon_sdk::DeadLetters;
 
 use self::handle::HandleArgs;
-use self::letter::{Letter, Letters};
+use self::letter::Letter;
 use self::list::ListArgs;
 use self::show::ShowArgs;
 use crate::Failure;
@@ -75,30 +76,29 @@ impl Choice {
     /// Calls `with` for each letter that is meant; tells on standard error of how many nobody can say whether they are.
     async fn read(
         &self,
-        letters: &Letters,
+        mut letters: DeadLetters,
         mut with: impl FnMut(Letter) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let (mut left, mut unclear, mut first) = (self.limit.unwrap_or(u64::MAX), 0, None);
-        letters
-            .read(|letter| {
-                let is_meant = match &self.condition {
-                    Some(condition) => condition.run(&letter.subject()).and_then(|value| value.to_bool()),
-                    None => Ok(true),
-                };
-                match is_meant {
-                    Ok(true) => {
-                        with(letter)?;
-                        left -= 1;
-                    }
-                    Ok(false) => {}
-                    Err(failed) => {
-                        unclear += 1;
-                        first.get_or_insert_with(|| format!("{}: {failed}", letter.place()));
-                    }
+        while left > 0
+            && let Some(letter) = letters.next().await?.map(Letter)
+        {
+            let is_meant = match &self.condition {
+                Some(condition) => condition.run(&letter.subject()).and_then(|value| value.to_bool()),
+                None => Ok(true),
+            };
+            match is_meant {
+                Ok(true) => {
+                    with(letter)?;
+                    left -= 1;
                 }
-                Ok(left > 0)
-            })
-            .await?;
+                Ok(false) => {}
+                Err(failed) => {
+                    unclear += 1;
+                    first.get_or_insert_with(|| format!("{}: {failed}", letter.place()));
+                }
+            }
+        }
         if let Some(first) = first {
             eprintln!("arqon: --where fails on some dead letters, which are left out: {unclear}, the first {first}");
         }

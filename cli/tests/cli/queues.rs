@@ -140,6 +140,32 @@ fn whoever_publishes_can_wait_cancel_and_submit_again() {
 }
 
 #[test]
+fn a_program_in_rust_submits_pauses_and_has_dead_letters_tried_again() {
+    use arqon_sdk::{Client, NewEvent, Options, wire::JobState};
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, folder.path());
+    succeed(&mut cluster.arqon(&["topic", "create", "demo.jobs", "--attempts-max", "1"]), b"");
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = Client::connect(Options::new([cluster.text("server")], cluster.text("token"))).await.unwrap();
+        client.pause_queue("demo.jobs", None).await.unwrap();
+        assert!(succeed(&mut cluster.arqon(&["topic", "describe", "demo.jobs"]), b"").contains("paused"));
+        let producer = client.producer("demo.jobs", Default::default()).await.unwrap();
+        let job = producer.submit(NewEvent::new("ada")).await.unwrap();
+        assert_eq!((job.place(), job.describe().await.unwrap().state()), (("demo.jobs", 0, 0), JobState::Waiting));
+        client.resume_queue("demo.jobs", None).await.unwrap();
+        work(&cluster, "1", "exit 3");
+        assert!(job.result().await.unwrap().result().unwrap().job_error().unwrap().starts_with("DEAD_LETTERED"));
+        let mut letters = client.dead_letters("demo.jobs").await.unwrap();
+        let letter = letters.next().await.unwrap().unwrap();
+        assert_eq!((letters.count(), letters.next().await.unwrap()), (1, None));
+        assert_eq!(client.retry_dead_letters("demo.jobs", &[letter]).await.unwrap(), 1);
+    });
+    work(&cluster, "1", "cat");
+    assert_eq!(results(&cluster).last().unwrap(), "ada");
+    cluster.stop();
+}
+
+#[test]
 fn dead_letters_are_listed_tried_again_and_dropped() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());

@@ -398,6 +398,15 @@ pub struct ConsumerCommit {
     pub position: ::core::option::Option<ConsumerPosition>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OffsetRange {
+    #[prost(uint64, tag = "1")]
+    pub first: u64,
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
+    #[prost(uint32, tag = "3")]
+    pub attempt: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Layout {
     #[prost(uint32, tag = "1")]
     pub partition_count: u32,
@@ -470,7 +479,7 @@ pub struct Frame {
     pub request_id: u64,
     #[prost(
         oneof = "frame::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 34, 35, 36, 37, 41, 42, 38, 39"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 34, 35, 36, 37, 41, 42, 38, 39, 43, 44, 45, 46, 47, 48"
     )]
     pub body: ::core::option::Option<frame::Body>,
 }
@@ -550,6 +559,18 @@ pub mod frame {
         WatchIdentity(super::WatchIdentity),
         #[prost(message, tag = "39")]
         Identity(super::Identity),
+        #[prost(message, tag = "43")]
+        PauseQueue(super::PauseQueueRequest),
+        #[prost(message, tag = "44")]
+        QueuePaused(super::PauseQueueResponse),
+        #[prost(message, tag = "45")]
+        ListDeadLetters(super::ListDeadLettersRequest),
+        #[prost(message, tag = "46")]
+        DeadLettersListed(super::ListDeadLettersResponse),
+        #[prost(message, tag = "47")]
+        HandleDeadLetters(super::HandleDeadLettersRequest),
+        #[prost(message, tag = "48")]
+        DeadLettersHandled(super::HandleDeadLettersResponse),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -747,6 +768,58 @@ pub mod list_offsets {
 pub struct OffsetsListed {
     #[prost(uint64, tag = "1")]
     pub offset: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PauseQueueRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub paused: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PauseQueueResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListDeadLettersRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListDeadLettersResponse {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub partitions: ::prost::alloc::vec::Vec<DeadLetters>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeadLetters {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(uint64, tag = "2")]
+    pub log_start: u64,
+    #[prost(uint64, tag = "3")]
+    pub end: u64,
+    #[prost(message, repeated, tag = "4")]
+    pub handled: ::prost::alloc::vec::Vec<OffsetRange>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HandleDeadLettersRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, repeated, tag = "3")]
+    pub offsets: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "4")]
+    pub retry: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HandleDeadLettersResponse {
+    #[prost(uint32, tag = "1")]
+    pub count: u32,
+    #[prost(uint64, repeated, tag = "2")]
+    pub jobs: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeTopic {

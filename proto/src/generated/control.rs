@@ -297,15 +297,6 @@ pub struct LogStart {
     #[prost(uint64, tag = "3")]
     pub offset: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct OffsetRange {
-    #[prost(uint64, tag = "1")]
-    pub first: u64,
-    #[prost(uint32, tag = "2")]
-    pub count: u32,
-    #[prost(uint32, tag = "3")]
-    pub attempt: u32,
-}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueCommand {
     #[prost(string, tag = "1")]
@@ -1527,58 +1518,6 @@ pub struct ListPromotionsRequest {
 pub struct ListPromotionsResponse {
     #[prost(message, repeated, tag = "1")]
     pub promotions: ::prost::alloc::vec::Vec<Promotion>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PauseQueueRequest {
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub group: ::prost::alloc::string::String,
-    #[prost(bool, tag = "3")]
-    pub paused: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PauseQueueResponse {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListDeadLettersRequest {
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListDeadLettersResponse {
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-    #[prost(message, repeated, tag = "2")]
-    pub partitions: ::prost::alloc::vec::Vec<DeadLetters>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct DeadLetters {
-    #[prost(uint32, tag = "1")]
-    pub partition: u32,
-    #[prost(uint64, tag = "2")]
-    pub log_start: u64,
-    #[prost(uint64, tag = "3")]
-    pub end: u64,
-    #[prost(message, repeated, tag = "4")]
-    pub handled: ::prost::alloc::vec::Vec<OffsetRange>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HandleDeadLettersRequest {
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-    #[prost(uint32, tag = "2")]
-    pub partition: u32,
-    #[prost(uint64, repeated, tag = "3")]
-    pub offsets: ::prost::alloc::vec::Vec<u64>,
-    #[prost(bool, tag = "4")]
-    pub retry: bool,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HandleDeadLettersResponse {
-    #[prost(uint32, tag = "1")]
-    pub count: u32,
-    #[prost(uint64, repeated, tag = "2")]
-    pub jobs: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListConsumerGroupsRequest {

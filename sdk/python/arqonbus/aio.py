@@ -419,6 +419,21 @@ class AsyncBusClient(AsyncOperatorMixin):
     def job_at(self, topic: str, partition: int, offset: int) -> AsyncJobHandle:
         return AsyncJobHandle(self._core.job(topic, partition, offset))
 
+    async def pause_queue(self, topic: str, group: str | None = None) -> None:
+        await outcome(_core.pause_queue(self._core, topic, group, True))
+
+    async def resume_queue(self, topic: str, group: str | None = None) -> None:
+        await outcome(_core.pause_queue(self._core, topic, group, False))
+
+    async def dead_letters(self, topic: str, limit: int | None = None) -> list[Event]:
+        return await outcome(_core.dead_letters(self._core, topic, limit))
+
+    async def retry_dead_letters(self, topic: str, letters: Iterable[Event]) -> int:
+        return await outcome(_core.handle_dead_letters(self._core, topic, list(letters), True))
+
+    async def drop_dead_letters(self, topic: str, letters: Iterable[Event]) -> int:
+        return await outcome(_core.handle_dead_letters(self._core, topic, list(letters), False))
+
     async def worker(
         self,
         topic: str,

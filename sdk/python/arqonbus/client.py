@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import Any, Literal, Self, Unpack, overload
 
 from . import _core, artifacts
-from ._core import Client, NewEvent, Producer, Receipt, Topic
+from ._core import Client, Event, NewEvent, Producer, Receipt, Topic
 from .artifacts import Content, read_here
 from .connection import CLOSE_SECONDS, Connection, Token, connecting, logger, target_of
 from .consumer import Consumer, GroupConsumer, OnChange
@@ -207,6 +207,26 @@ class BusClient(OperatorMixin):
     def job_at(self, topic: str, partition: int, offset: int) -> JobHandle:
         """A job whose receipt named this place."""
         return JobHandle(self._core.job(topic, partition, offset))
+
+    def pause_queue(self, topic: str, group: str | None = None) -> None:
+        """No worker of `group`, or none at all, gets a job until `resume_queue`. What they have they may finish."""
+        _core.pause_queue(self._core, topic, group, True).wait()
+
+    def resume_queue(self, topic: str, group: str | None = None) -> None:
+        """Ends the pause of `group`, which still waits while all are paused; without one, every pause of the topic."""
+        _core.pause_queue(self._core, topic, group, False).wait()
+
+    def dead_letters(self, topic: str, limit: int | None = None) -> list[Event]:
+        """Jobs that were given up, and neither tried again nor dropped. The header `arqonbus-dead-reason` says why."""
+        return _core.dead_letters(self._core, topic, limit).wait()
+
+    def retry_dead_letters(self, topic: str, letters: Iterable[Event]) -> int:
+        """Makes one new job of each letter, however often it is called. Gives how many were still open."""
+        return _core.handle_dead_letters(self._core, topic, list(letters), True).wait()
+
+    def drop_dead_letters(self, topic: str, letters: Iterable[Event]) -> int:
+        """Closes the letters for good. Gives how many were still open."""
+        return _core.handle_dead_letters(self._core, topic, list(letters), False).wait()
 
     def worker(
         self,

@@ -119,6 +119,12 @@ pub struct Event {
     payload: PyOnceLock<Py<PyBytes>>,
 }
 
+impl Event {
+    pub fn inner(&self) -> &arqon_sdk::Event {
+        &self.event
+    }
+}
+
 impl From<arqon_sdk::Event> for Event {
     fn from(event: arqon_sdk::Event) -> Self {
         Self { event, payload: PyOnceLock::new() }

@@ -26,6 +26,7 @@ mod pending;
 mod presence;
 mod process;
 mod producer;
+mod queue;
 mod receipt;
 mod shutdown;
 mod streams;
@@ -54,6 +55,7 @@ mod _core {
         presence::Presence,
         process::after_fork,
         producer::{Producer, settled},
+        queue::{dead_letters, handle_dead_letters, pause_queue},
         receipt::{Delivery, Receipt},
         shutdown::Shutdown,
         streams::{StreamReader, StreamWriter, read_streams, write_stream},

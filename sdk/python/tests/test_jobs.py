@@ -112,6 +112,44 @@ def test_a_job_that_fails_is_tried_again(bus: BusClient, jobs: str) -> None:
     assert failed.value.code == "JOB_FAILED"
 
 
+def test_a_paused_group_waits_and_others_do_not(bus: BusClient, jobs: str) -> None:
+    bus.pause_queue(jobs, "slow")
+    bus.submit(jobs, b"one")
+    with bus.worker(jobs, group="slow") as slow, bus.worker(jobs, group="other") as other:
+        assert other.next(timeout=60) is not None
+        assert slow.next(timeout=0.2) is None
+        bus.resume_queue(jobs, "slow")
+        assert slow.next(timeout=60) is not None
+    with pytest.raises(Invalid, match="group"):
+        bus.pause_queue(jobs, "")
+
+
+def test_dead_letters_are_listed_tried_again_and_dropped(bus: BusClient, jobs: str) -> None:
+    jobs = jobs.replace(".jobs", "-once.jobs")
+    bus.create_topic(jobs, partitions=2, attempts_max=1)
+    handles = [bus.submit(jobs, {"n": n}, key=str(n)) for n in range(6)]
+    with bus.worker(jobs) as worker:
+        for _ in handles:
+            job = worker.next()
+            assert job is not None
+            job.retry(0, "the shop is closed")
+        for handle in handles:
+            with pytest.raises(JobFailed, match="DEAD_LETTERED") as failed:
+                handle.result(timeout=60)
+        letters = sorted(bus.dead_letters(jobs), key=lambda letter: letter.json()["n"])
+        assert [letter.json()["n"] for letter in letters] == list(range(6))
+        assert "the shop is closed" in letters[0].headers["arqonbus-dead-reason"]
+        assert len(bus.dead_letters(jobs, limit=2)) == 2
+        with pytest.raises(Invalid, match="letters"):
+            bus.drop_dead_letters(jobs, [letters[0], failed.value.result])
+        assert [bus.retry_dead_letters(jobs, letters[3:4]) for _ in range(2)] == [1, 0]
+        assert bus.drop_dead_letters(jobs, letters[:2]) == 2
+        assert sorted(letter.json()["n"] for letter in bus.dead_letters(jobs)) == [2, 4, 5]
+        job = worker.next()
+        assert job is not None
+        assert (job.json(), job.attempt) == ({"n": 3}, 1)
+
+
 def test_a_cancelled_job_is_lost_to_its_worker(bus: BusClient, jobs: str) -> None:
     handle = bus.submit(jobs, b"")
     with bus.worker(jobs) as worker:

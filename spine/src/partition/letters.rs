@@ -5,6 +5,7 @@
 
 use arqon_proto::{
     DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FORMAT_JOBS, JOB_ID_HEADER, Record, TopicClass, decode_stamps,
+    limits::LETTER_COUNT_MAX,
     wire::{self, DeadLetters, HandleDeadLettersResponse, LeaseClaims, OffsetRange},
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -16,8 +17,6 @@ use crate::{
     state::{push_range, ranges_of},
 };
 
-/// Letters that one request names.
-pub(crate) const LETTER_COUNT_MAX: usize = 1_000;
 /// Jobs on their way at once.
 const CONCURRENT_COUNT: usize = 16;
 /// What held for the first job alone. Priority, order and time to live go on.

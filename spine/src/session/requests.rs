@@ -386,6 +386,21 @@ impl Shared {
                 let topic = self.broker.require_topic(&session, config).await?;
                 Ok(Reply::plain(Body::TopicDescription(self.broker.describe(&topic))))
             }
+            Body::PauseQueue(request) => {
+                authorize(&session, &request)?;
+                self.broker.pause_queue(&session.tenant, &request).await?;
+                Ok(Reply::plain(Body::QueuePaused(wire::PauseQueueResponse {})))
+            }
+            Body::ListDeadLetters(request) => {
+                authorize(&session, &request)?;
+                let listed = self.broker.list_dead_letters(&session.tenant, &request.topic).await?;
+                Ok(Reply::plain(Body::DeadLettersListed(listed)))
+            }
+            Body::HandleDeadLetters(request) => {
+                authorize(&session, &request)?;
+                let handled = self.broker.handle_dead_letters(&session.tenant, request).await?;
+                Ok(Reply::plain(Body::DeadLettersHandled(handled)))
+            }
             Body::WatchPolicies(request) => {
                 authorize(&session, &request)?;
                 Ok(Reply::plain(Body::Policies(self.broker.watch_policies(request).await)))

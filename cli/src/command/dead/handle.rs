@@ -2,15 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use arqon_proto::wire;
+use arqon_proto::{limits::LETTER_COUNT_MAX, wire};
 use serde_json::json;
 
-use super::{Choice, Letters};
+use super::{Choice, letter};
 use crate::connect::ConnectControl;
 use crate::{Failure, confirm, output};
-
-/// Dead letters that one request names.
-const BATCH_COUNT: usize = 1_000;
 
 /// Arguments of `arqon dead retry` and `arqon dead drop`.
 #[derive(Clone, Debug, clap::Args)]
@@ -35,9 +32,9 @@ pub struct HandleArgs {
 /// Not confirmed, the topic holds no jobs, or the cluster cannot be reached or refuses: it may be run again then.
 pub async fn handle(args: HandleArgs, retry: bool) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let letters = Letters::ask(&args.connect, &mut control, &args.topic).await?;
+    let letters = letter::open(&args.connect, &mut control, &args.topic).await?;
     let (mut meant, mut count): (BTreeMap<u32, Vec<u64>>, u64) = (BTreeMap::new(), 0);
-    let chosen = args.choice.read(&letters, |letter| {
+    let chosen = args.choice.read(letters, |letter| {
         meant.entry(letter.0.partition).or_default().push(letter.0.offset);
         count += 1;
         Ok(())
@@ -54,7 +51,7 @@ pub async fn handle(args: HandleArgs, retry: bool) -> Result<(), Failure> {
     }
     let mut done = 0;
     for (partition, offsets) in meant {
-        for offsets in offsets.chunks(BATCH_COUNT) {
+        for offsets in offsets.chunks(LETTER_COUNT_MAX) {
             let request = wire::HandleDeadLettersRequest {
                 topic: args.topic.clone(),
                 partition,

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Choice, Letters};
+use super::{Choice, letter};
 use crate::command::consume::event_document;
 use crate::connect::ConnectControl;
 use crate::time::format_time;
@@ -31,9 +31,9 @@ pub struct ListArgs {
 /// The topic holds no jobs, or the cluster cannot be reached or refuses.
 pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let letters = Letters::ask(&args.connect, &mut control, &args.topic).await?;
+    let letters = letter::open(&args.connect, &mut control, &args.topic).await?;
     let mut rows = Vec::new();
-    let listed = args.choice.read(&letters, |letter| {
+    let listed = args.choice.read(letters, |letter| {
         if args.json {
             let mut document = event_document(&letter.0);
             document["job"] = json!(letter.job());

@@ -2,9 +2,11 @@
 
 use std::str::FromStr;
 
+use arqon_proto::wire;
+use arqon_sdk::DeadLetters;
 use serde_json::json;
 
-use super::Letters;
+use super::{Letter, letter};
 use crate::command::consume::{event_document, printable};
 use crate::connect::ConnectControl;
 use crate::time::format_time;
@@ -49,10 +51,14 @@ impl FromStr for Place {
 pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     let Place { partition, offset } = args.letter;
     let mut control = args.connect.control().await?;
-    let letters = Letters::ask(&args.connect, &mut control, &args.topic).await?;
+    let wire::ListDeadLettersResponse { topic, partitions } = letter::listed(&mut control, &args.topic).await?;
     let missing = || Failure::failed(format!("{} has no dead letter {partition}/{offset}", args.topic));
-    let is_open = letters.is_open(partition, offset).ok_or_else(missing)?;
-    let letter = letters.one(partition, offset).await?.ok_or_else(missing)?;
+    let has_it = |at: &wire::DeadLetters| at.partition == partition && (at.log_start..at.end).contains(&offset);
+    let handled = partitions.into_iter().find(has_it).ok_or_else(missing)?.handled;
+    let is_open = !handled.iter().any(|range| (range.first..range.first + u64::from(range.count)).contains(&offset));
+    let partitions = vec![wire::DeadLetters { partition, log_start: offset, end: offset + 1, handled: Vec::new() }];
+    let mut one = DeadLetters::new(args.connect.client().await?, wire::ListDeadLettersResponse { topic, partitions });
+    let letter = one.next().await?.map(Letter).ok_or_else(missing)?;
     if args.json {
         let mut document = event_document(&letter.0);
         (document["job"], document["open"]) = (json!(letter.job()), json!(is_open));
