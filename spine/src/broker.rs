@@ -259,6 +259,7 @@ impl Broker {
     /// What the metadata refuses.
     pub(crate) async fn delete_topic(&self, tenant: String, name: String) -> Result<(), Error> {
         self.metadata.refresh().await;
+        self.check_unused_by_replays(&tenant, &name)?;
         let topic_id = self.metadata.published().state.topic(&tenant, &name).map_or(0, |topic| topic.id);
         let command = wire::DeleteTopicCommand { tenant: tenant.clone(), name: name.clone(), topic_id };
         self.metadata.submit(wire::metadata_command::Command::DeleteTopic(command)).await?;

@@ -26,6 +26,6 @@ pub(crate) use circuits::{current, derives, failed_topic};
 pub(crate) use group::{GetCommitted, MetadataGroup, MetadataReader, Place, Published, SubmitCommand};
 pub use members::{metadata_replica, replica_on, wanted_replicas};
 pub use policies::BoundPolicies;
-pub(crate) use replays::{has_ended, replay_id, spec as replay_spec};
+pub(crate) use replays::{has_ended, is_of_one_operator, replay_id, replay_results, spec as replay_spec};
 pub(crate) use state::dead_topic;
 pub use state::{Meant, MetadataState, Topic};

@@ -13,7 +13,7 @@ use crate::{
     broker::{Broker, authorize},
     consumers::FindOffset,
     error::{Error, Why, error, invalid},
-    metadata::{MetadataState, Topic, has_ended, replay_id, replay_spec},
+    metadata::{MetadataState, Topic, has_ended, is_of_one_operator, replay_id, replay_results, replay_spec},
     partition::Replays,
     state::REPLAY_GROUP,
     topics::PARTITION_COUNT_MAX,
@@ -61,6 +61,15 @@ impl Broker {
             Expression::compile(&spec.filter, Wants::Bool)
                 .map_err(|refusal| invalid("filter", format!("the filter, {refusal}")))?;
         }
+        let results = replay_results(&spec.source);
+        if self.own_topic(&session.tenant, &results).is_ok_and(|left| left.partitions.len() < topic.partitions.len()) {
+            let message = format!(
+                "{results:?} is left of an earlier {:?}, and has too few partitions: `arqon topic delete {results}` first",
+                spec.source
+            );
+            return Err(invalid("source", message));
+        }
+        self.forget_outdated_replays(&session.tenant).await?;
         spec.tenant.clone_from(&session.tenant);
         spec.ranges = if spec.ranges.is_empty() {
             self.ranges(&topic, request.from.as_ref(), request.to.as_ref()).await?
@@ -80,6 +89,33 @@ impl Broker {
         self.metadata.submit(Command::StartReplay(command)).await?;
         self.metadata.refresh().await;
         self.describe_replay(session, &name).await
+    }
+
+    async fn forget_outdated_replays(&self, tenant: &str) -> Result<(), Error> {
+        let (published, time_ms) = (self.metadata.published(), self.health.now_ms());
+        let outdated: Vec<_> = published.state.outdated_replays(tenant, time_ms).cloned().collect();
+        for replay in outdated {
+            let (tenant, name, number) = (tenant.to_owned(), replay_spec(&replay).name.clone(), replay.number);
+            let change = wire::ReplayChange::Delete.into();
+            let command = wire::ChangeReplayCommand { tenant, name, number, change, time_ms };
+            match self.metadata.submit(Command::ChangeReplay(command)).await {
+                // Somebody else was quicker.
+                Err(refused) if refused.why == Why::NotFound => {}
+                deleted => deleted?,
+            }
+        }
+        Ok(())
+    }
+
+    /// # Errors
+    /// VALIDATION_ERROR: a replay that has not ended writes its results to the topic, and would wait for ever without it.
+    pub(crate) fn check_unused_by_replays(&self, tenant: &str, topic: &str) -> Result<(), Error> {
+        let published = self.metadata.published();
+        let running = published.state.replays_of(tenant).filter(|replay| !has_ended(replay));
+        let Some(user) = running.map(|replay| replay_spec(replay)).find(|spec| spec.results == topic) else {
+            return Ok(());
+        };
+        Err(invalid("name", format!("topic {topic:?} is used by a replay; `arqon replay cancel {}` first", user.name)))
     }
 
     /// A name that tells what it is, and that no other replay has.
@@ -266,20 +302,27 @@ impl Broker {
         authorize(session, &Need::Topic(Verb::Admin, &promotion.topic))?;
         self.own_topic(&session.tenant, &promotion.topic)?;
         let published = self.metadata.published();
-        let is_alike = |known: &&wire::Promotion| {
-            (&known.topic, &known.operator_type) == (&promotion.topic, &promotion.operator_type)
-        };
         let of_tenant =
             published.state.promotions().filter(|(tenant, _)| *tenant == session.tenant).map(|(_, known)| known);
-        let last = of_tenant.filter(is_alike).last().cloned();
+        let last = of_tenant.filter(|known| is_of_one_operator(known, &promotion)).last().cloned();
         if !undo && self.live_operators(&session.tenant, &promotion.operator_type, &promotion.version).is_empty() {
             let (kind, version) = (&promotion.operator_type, &promotion.version);
             let message = format!("no worker of {kind}@{version} is alive: start one first, or nobody takes the jobs");
             return Err(error(Why::Invalid, message));
         }
+        // Asked again, it is still one promotion, which one command takes back.
+        let is_same =
+            |last: &&wire::Promotion| (&last.version, &last.retires) == (&promotion.version, &promotion.retires);
+        if let Some(made) = last.as_ref().filter(is_same).filter(|_| !undo) {
+            return Ok(made.clone());
+        }
+        let renewed = if undo { Vec::new() } else { published.state.promotions_to_renew(&session.tenant)? };
         let promotion = wire::Promotion { time_ms: self.health.now_ms(), ..promotion };
-        let command = wire::PromoteCommand { tenant: session.tenant.clone(), promotion: Some(promotion.clone()), undo };
-        self.metadata.submit(Command::Promote(command)).await?;
+        for promotion in renewed.into_iter().chain([promotion.clone()]) {
+            let command = wire::PromoteCommand { tenant: session.tenant.clone(), promotion: Some(promotion), undo };
+            self.metadata.submit(Command::Promote(command)).await?;
+        }
+        self.metadata.refresh().await;
         Ok(if undo { last.unwrap_or(promotion) } else { promotion })
     }
 

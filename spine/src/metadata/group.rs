@@ -325,6 +325,8 @@ impl MetadataGroup {
     /// UNKNOWN_OUTCOME when one was but did not answer.
     pub(crate) async fn submit(&self, command: Command) -> Result<(), Error> {
         let done_before = refused_when_done(&command);
+        // Each time makes one more promotion, or takes one more back.
+        let is_repeatable = !matches!(command, Command::Promote(_));
         let bytes = Bytes::from(wire::MetadataCommand { command: Some(command) }.encode_to_vec());
         let deadline = Instant::now() + SUBMIT_PATIENCE;
         let mut may_be_done = false;
@@ -332,7 +334,7 @@ impl MetadataGroup {
             let answer = self.attempt(bytes.clone()).await;
             match answer {
                 Err(Error { why: Why::NotLeader(_), .. }) => {}
-                Err(refused) if refused.why == Why::UnknownOutcome => may_be_done = true,
+                Err(refused) if refused.why == Why::UnknownOutcome && is_repeatable => may_be_done = true,
                 // Carried out before its answer got lost.
                 Err(refused) if may_be_done && done_before.as_ref() == Some(&refused.why) => return Ok(()),
                 answer => return answer,

@@ -77,6 +77,11 @@ pub(crate) fn has_ended(replay: &ReplayState) -> bool {
     matches!(replay.phase(), ReplayPhase::Done | ReplayPhase::Cancelled)
 }
 
+/// Whether both are about the same type of operator on the same topic.
+pub(crate) fn is_of_one_operator(one: &Promotion, other: &Promotion) -> bool {
+    (&one.topic, &one.operator_type) == (&other.topic, &other.operator_type)
+}
+
 impl MetadataState {
     /// The replays of `tenant`, by name.
     pub(crate) fn replays_of(&self, tenant: &str) -> impl Iterator<Item = &Arc<ReplayState>> {
@@ -105,6 +110,34 @@ impl MetadataState {
     pub(crate) fn promotions(&self) -> impl Iterator<Item = (&str, &Promotion)> {
         let promotions = self.replays.promotions.iter();
         promotions.filter_map(|command| Some((&*command.tenant, command.promotion.as_ref()?)))
+    }
+
+    /// Where `tenant` has as many replays as are kept: those that ended so long ago that their results are not.
+    pub(crate) fn outdated_replays(&self, tenant: &str, now_ms: u64) -> impl Iterator<Item = &Arc<ReplayState>> {
+        // One more may come with a baseline.
+        let is_full = self.replays_of(tenant).count() + 1 >= REPLAY_COUNT_MAX;
+        self.replays_of(tenant).filter(move |replay| {
+            let kept_ms =
+                self.topic(&spec(replay).tenant, &spec(replay).results).map(|topic| topic.config.retention_ms);
+            let is_gone = kept_ms.is_none_or(|kept_ms| kept_ms > 0 && replay.ended_ms.saturating_add(kept_ms) < now_ms);
+            is_full && has_ended(replay) && is_gone
+        })
+    }
+
+    /// Promotions of `tenant` that have to be made again before one more is. That one pushes the oldest out, and an operator whose
+    /// only promotion that is would go back to its retired versions.
+    ///
+    /// # Errors
+    /// VALIDATION_ERROR: this is so with all of them.
+    pub(crate) fn promotions_to_renew(&self, tenant: &str) -> Result<Vec<Promotion>, Error> {
+        let all: Vec<_> = self.promotions().filter(|(owner, _)| *owner == tenant).map(|(_, known)| known).collect();
+        if all.len() < PROMOTION_COUNT_MAX {
+            return Ok(Vec::new());
+        }
+        let is_only = |one: &Promotion| all.iter().filter(|other| is_of_one_operator(one, other)).count() == 1;
+        let message = || format!("{PROMOTION_COUNT_MAX} operators have promotions; `arqon replay list` shows them");
+        let count = all.iter().position(|one| !is_only(one)).ok_or_else(|| invalid("promotion", message()))?;
+        Ok(all[..count].iter().map(|one| (*one).clone()).collect())
     }
 
     pub(super) fn start_replay(&mut self, command: wire::StartReplayCommand) -> Result<(), Error> {
@@ -239,11 +272,8 @@ impl MetadataState {
         self.require_format(FORMAT_JOBS)?;
         let promotion = command.promotion.as_ref().ok_or_else(|| invalid("promotion", "it is missing"))?;
         let is_alike = |known: &PromoteCommand| {
-            let about = |command: &PromoteCommand| {
-                let promotion = command.promotion.clone().unwrap_or_default();
-                (command.tenant.clone(), promotion.topic, promotion.operator_type)
-            };
-            about(known) == about(&command)
+            let other = known.promotion.as_ref().filter(|_| known.tenant == command.tenant);
+            other.is_some_and(|other| is_of_one_operator(promotion, other))
         };
         if command.undo {
             let last = self.replays.promotions.iter().rposition(is_alike);
@@ -371,6 +401,35 @@ mod tests {
             assert_eq!(start(&mut state, "x", change).unwrap_err().field, field);
         }
         assert_eq!(state, before);
+    }
+
+    #[test]
+    fn replays_whose_results_are_gone_make_room_for_new_ones() {
+        let mut state = state();
+        for number in 0..REPLAY_COUNT_MAX {
+            assert!(state.outdated_replays("acme", 11).next().is_none() || number + 1 == REPLAY_COUNT_MAX);
+            start(&mut state, &format!("x{number}"), |_| {}).unwrap();
+            if number > 0 {
+                change(&mut state, &format!("x{number}"), ReplayChange::Cancel).unwrap();
+            }
+        }
+        // They have ended at 9, and results are kept for 1.
+        let counts = [10, 11].map(|now_ms| state.outdated_replays("acme", now_ms).count());
+        assert_eq!(counts, [0, REPLAY_COUNT_MAX - 1]);
+    }
+
+    #[test]
+    fn an_operator_that_is_promoted_every_night_takes_no_promotion_of_another_away() {
+        let mut state = state();
+        for (night, kind) in ["rare"].into_iter().chain(["nightly"; 2 * PROMOTION_COUNT_MAX]).enumerate() {
+            let (topic, operator_type, version) = ("genesis.jobs".into(), kind.into(), night.to_string());
+            let new = Promotion { topic, operator_type, version, ..Default::default() };
+            for promotion in state.promotions_to_renew("acme").unwrap().into_iter().chain([new]) {
+                let command = PromoteCommand { tenant: "acme".into(), promotion: Some(promotion), undo: false };
+                run(&mut state, Command::Promote(command)).unwrap();
+            }
+        }
+        assert_eq!(state.promotions().filter(|(_, known)| known.operator_type == "rare").count(), 1);
     }
 
     #[test]

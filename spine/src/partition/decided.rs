@@ -17,7 +17,7 @@ use crate::{
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Queues whose jobs have results in a partition, beyond which those of deleted topics are forgotten.
+/// Queues whose jobs have results in a partition, beyond which those of deleted topics and replays are forgotten.
 const QUEUE_COUNT_TIDY: usize = 1_024;
 const TIDY_INTERVAL: Duration = Duration::from_secs(60);
 /// Edges whose definitions go into one entry: each has up to three expressions.
@@ -104,7 +104,7 @@ impl Replica {
         commands
     }
 
-    /// Whether no job of that queue can get a result any more, as its topic was deleted.
+    /// Whether no job of that queue can get a result any more, as its topic or its replay was deleted.
     fn is_gone(&self, queue: &wire::StampSource) -> bool {
         let claims = wire::LeaseClaims {
             tenant: self.topic.tenant.clone(),
@@ -112,6 +112,7 @@ impl Replica {
             partition: queue.partition,
             topic_id: queue.topic_id.clone(),
             recoveries: queue.recoveries,
+            replay_id: queue.replay_id.clone(),
             ..Default::default()
         };
         self.services.check_claims(&claims).is_err_and(|refused| refused.why == Why::LeaseLost)

@@ -13,7 +13,7 @@ use crate::{Failure, confirm, output};
 pub struct DeleteArgs {
     /// Name of the topic
     topic: String,
-    /// Of a jobs topic: delete its results and dead letters too, unless another jobs topic uses them
+    /// Of a jobs topic: delete its results, dead letters and what replays left too, unless another jobs topic uses them
     #[arg(long)]
     all: bool,
     /// Do not ask for the name of the topic
@@ -135,7 +135,12 @@ async fn look(control: &mut Control, name: &str) -> Result<(Holding, Vec<Holding
     let request = control.request(wire::ListTopicsRequest {});
     let all = control.client().list_topics(request).await?.into_inner().topics;
     let mut companions = Vec::new();
-    for companion in [description.results_topic, dead_topic(name), description.artifacts_topic] {
+    let manifests = format!("{}.replays", name.strip_suffix(".jobs").unwrap_or(name));
+    let replayed = format!("{manifests}.results");
+    // A replay makes both: one with only that name is somebody's own.
+    let replays = all.iter().any(|topic| topic.topic == replayed).then_some([replayed, manifests]);
+    let own = [description.results_topic, dead_topic(name), description.artifacts_topic];
+    for companion in own.into_iter().chain(replays.into_iter().flatten()) {
         if all.iter().all(|topic| topic.topic != companion) {
             continue;
         }
