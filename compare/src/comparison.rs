@@ -109,6 +109,12 @@ impl<F: Read + Write + Seek> Comparison<F> {
         self.put(job, outcome, |known| &mut known.again)
     }
 
+    /// The baseline's outcome of this job does not count: the old one is of another version, and what differs between the two
+    /// is no noise. Gives whether there was one.
+    pub fn forget_again(&mut self, job: Job) -> bool {
+        self.jobs.get_mut(&job).filter(|known| !known.has_old).and_then(|known| known.again.take()).is_some()
+    }
+
     fn put(&mut self, job: Job, outcome: &Outcome, slot: fn(&mut Known) -> &mut Option<Span>) -> Result<(), Error> {
         if self.counts.jobs > 0 {
             return Err(Error::Late(job));

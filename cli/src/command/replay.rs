@@ -11,6 +11,7 @@ mod results;
 mod run;
 mod start;
 mod status;
+mod wait;
 
 use arqon_proto::wire;
 use serde_json::{Value, json};
@@ -30,7 +31,7 @@ use crate::connect::Control;
 pub enum ReplayCommand {
     /// Hand out jobs of the past once more, to one version of an operator
     #[command(after_help = "Examples:\n  arqon replay start --source genesis.jobs --operator genesis@2 --from 30d\n  \
-        arqon replay start --source genesis.jobs --operator genesis@2 --sample 5% --baseline 1\n\n\
+        arqon replay start --source genesis.jobs --operator genesis@2 --sample 5% --baseline --wait\n\n\
         Workers of that version get them: those that say in their configuration that they take replays. The live queue\n\
         goes on as it is. Results go to a topic of their own, and `arqon replay diff` compares.")]
     Start(StartArgs),
@@ -64,8 +65,10 @@ pub enum ReplayCommand {
         Without --if nothing may have changed. Versions that retire get no new jobs; what they have they may finish.")]
     Promote(PromoteArgs),
     /// Repeat a replay from its manifest
-    #[command(after_help = "Examples:\n  arqon replay run manifest.json\n  arqon replay run genesis.replays/0/3\n\n\
-        `arqon replay diff --manifest` prints one; with --record it is an event of the topic X.replays.")]
+    #[command(
+        after_help = "Examples:\n  arqon replay run manifest.json\n  arqon replay run genesis.replays/0/3 --wait\n\n\
+        `arqon replay diff --manifest` prints one; with --record it is an event of the topic X.replays."
+    )]
     Run(RunArgs),
 }
 
@@ -86,6 +89,15 @@ pub async fn replay(command: ReplayCommand) -> Result<(), Failure> {
         ReplayCommand::Diff(args) => diff::diff(args).await,
         ReplayCommand::Promote(args) => promote::promote(args).await,
         ReplayCommand::Run(args) => run::run(args).await,
+    }
+}
+
+/// The operators that the cluster knows of; none for a token that may not see them.
+async fn operators(control: &mut Control) -> Result<Vec<wire::OperatorStatus>, Failure> {
+    let request = control.request(wire::ListOperatorsRequest {});
+    match control.client().list_operators(request).await {
+        Err(refused) if refused.code() == tonic::Code::PermissionDenied => Ok(Vec::new()),
+        listed => Ok(listed?.into_inner().operators),
     }
 }
 
@@ -116,6 +128,11 @@ impl Known {
         let request = control.request(wire::ListReplaysRequest {});
         let replays = control.client().list_replays(request).await?.into_inner().replays;
         Ok(replays.into_iter().map(Self::from).collect())
+    }
+
+    /// The replay among `all` in which the old version does the same jobs. One that is older belongs to an earlier one of this name.
+    fn baseline<'a>(&self, all: &'a [Self]) -> Option<&'a Self> {
+        all.iter().find(|other| other.spec.baseline == self.spec.name && other.state.number > self.state.number)
     }
 
     /// As results name it.
@@ -150,24 +167,28 @@ impl Known {
         self.spec.filter.is_empty() && self.spec.sample == 0 && self.spec.job_count_max == 0
     }
 
-    /// Jobs handed out, and how much of its range is done: 0 to 1.
+    /// Jobs handed out, and how much it has done of its range, or of its limit where that is more: 0 to 1.
     fn done(&self) -> (u64, f64) {
-        let (mut jobs, mut passed, mut all) = (0, 0, 0);
+        let partition_count = self.spec.ranges.iter().filter(|range| range.first < range.end).count() as u64;
+        let limit = self.spec.job_count_max.div_ceil(partition_count.max(1));
+        let (mut jobs, mut passed, mut all) = (0, 0.0, 0.0);
         for range in &self.spec.ranges {
             let part = self.state.parts.iter().find(|part| part.partition == range.partition);
             let live = self.progress.iter().find(|progress| progress.partition == range.partition);
-            let size = range.end - range.first;
+            let size = (range.end - range.first) as f64;
             all += size;
             match (part, live) {
                 (Some(part), _) if part.done => (jobs, passed) = (jobs + part.jobs, passed + size),
                 (_, Some(live)) => {
                     jobs += live.jobs;
-                    passed += live.floor.clamp(range.first, range.end) - range.first;
+                    let settled = live.jobs.saturating_sub(live.leased + live.pending);
+                    let of_limit = if limit > 0 { size * settled.min(limit) as f64 / limit as f64 } else { 0.0 };
+                    passed += of_limit.max((live.floor.clamp(range.first, range.end) - range.first) as f64);
                 }
                 _ => {}
             }
         }
-        (jobs, if all == 0 { 1.0 } else { passed as f64 / all as f64 })
+        (jobs, if all == 0.0 { 1.0 } else { passed / all })
     }
 
     fn document(&self) -> Value {

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use serde_json::{Value, json};
@@ -17,7 +16,10 @@ fn the_demo_of_a_replay_ends_as_it_is_told() {
 
 /// A genesis worker of `version` behind its shim.
 fn worker(cluster: &Cluster, folder: &Path, version: &str, config: &str) -> [Role; 2] {
-    let (worker, listening) = Role::start(&mut arqon(&["genesis-worker", "--listen", "127.0.0.1:0", "--json"]));
+    let mut command = arqon(&["genesis-worker", "--listen", "127.0.0.1:0", "--json"]);
+    // This one answers otherwise.
+    command.args(["--noise-digits", "0"].iter().filter(|_| version == "3"));
+    let (worker, listening) = Role::start(&mut command);
     let path = folder.join(format!("shim-{version}.toml"));
     let text = format!(
         "{config}servers = [{:?}]\noperator_id = \"g{version}\"\noperator_type = \"genesis\"\nversion = \"{version}\"\n\
@@ -30,38 +32,99 @@ fn worker(cluster: &Cluster, folder: &Path, version: &str, config: &str) -> [Rol
     [worker, shim]
 }
 
-fn wait_done(cluster: &Cluster, replay: &str) -> Value {
-    let begin = Instant::now();
-    loop {
-        let status = documents(&mut cluster.arqon(&["replay", "status", replay, "--json"]), b"").remove(0);
-        if status["phase"] == "done" {
-            return status;
-        }
-        assert!(begin.elapsed() < Duration::from_secs(60), "it does not end: {status}");
-    }
+fn wait_done(cluster: &Cluster, replay: &str) {
+    let status = documents(&mut cluster.arqon(&["replay", "status", replay, "--wait", "--json"]), b"").remove(0);
+    assert_eq!(status["phase"], "done");
 }
 
-/// The same jobs give the same answers, and say so by their digests, whoever starts them again; a worker that does not
-/// say that it is safe gets no effects allowed by accident.
+/// Four pictures, one a line.
+fn pictures() -> String {
+    let assets = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("examples/assets");
+    let job = |index: u32| {
+        let picture = fs::read(assets.join(format!("checkerboard-0{index}.png"))).unwrap();
+        // The header of a PNG file has them.
+        let [width, height] = [16, 20].map(|at| u32::from_be_bytes(picture[at..at + 4].try_into().unwrap()));
+        let picture = base64::prelude::BASE64_STANDARD.encode(picture);
+        format!("{}\n", json!({ "job_id": index.to_string(), "imageData": picture, "width": width, "height": height }))
+    };
+    (0..4).map(job).collect()
+}
+
+/// The story: the candidate is named as its own baseline. All that it changes is then what "the old version" changes too.
+#[test]
+fn only_the_version_that_made_the_old_results_tells_their_noise() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("bus"));
+    let arqon = |line: &str| cluster.arqon(&line.split(' ').collect::<Vec<_>>());
+    succeed(&mut arqon("topic create genesis.jobs"), b"");
+    let _old = worker(&cluster, folder.path(), "1", "replays = \"also\"\nreplay_safe = true\n");
+    succeed(&mut arqon("publish genesis.jobs --wait"), pictures().as_bytes());
+    let _new = worker(&cluster, folder.path(), "3", "replays = \"only\"\nreplay_safe = true\n");
+    let start = "replay start --source genesis.jobs --operator genesis@3 --wait --json --name";
+    succeed(&mut arqon(&format!("{start} wrong --baseline 3")), b"");
+    let refused = run(&mut arqon("replay promote wrong --retire 1"), b"");
+    let told = String::from_utf8(refused.stderr).unwrap();
+    assert!(told.contains("not promoted") && told.contains("the baseline tells nothing of 4 jobs"), "{told}");
+
+    let replays = documents(&mut arqon(&format!("{start} right --baseline")), b"");
+    assert_eq!((&replays[1]["operator"], &replays[1]["phase"]), (&json!("genesis@1"), &json!("done")));
+    let manifest = documents(&mut arqon("replay diff right --manifest"), b"").remove(0);
+    assert_eq!((&manifest["old_versions"], &manifest["baseline"]), (&json!(["1"]), &json!("1")));
+
+    // A script that is run twice has promoted once.
+    for _ in 0..2 {
+        succeed(&mut arqon("replay promote right --retire 1 --if data.newly_failing==0"), b"");
+    }
+    succeed(&mut arqon("replay promote right --undo"), b"");
+    assert_eq!(documents(&mut arqon("replay list --json"), b"")[0]["promotions"], json!([]));
+
+    let again = |more: &str| run(&mut arqon(&format!("replay run genesis.replays/0/0 --wait{more}")), b"");
+    let same = again("");
+    assert!(same.status.success() && String::from_utf8(same.stdout).unwrap().contains("the same jobs and results"));
+    assert_eq!(again(" --operator genesis@1").status.code(), Some(3));
+    cluster.stop();
+}
+
+/// Each of these would leave a replay waiting for ever for a place for its results.
+#[test]
+fn the_results_of_replays_keep_their_place_and_go_with_their_queue() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("bus"));
+    let arqon = |line: &str| cluster.arqon(&line.split(' ').collect::<Vec<_>>());
+    let make = |partitions: u32| {
+        succeed(&mut arqon(&format!("topic create a.jobs --partitions {partitions}")), b"");
+        succeed(&mut arqon("publish a.jobs"), b"{}\n");
+    };
+    let start = "replay start --source a.jobs --operator x@2 --name idle";
+    make(1);
+    succeed(&mut arqon(start), b"");
+    assert!(fail(&mut arqon("topic delete a.replays.results"), b"", 1).contains("arqon replay cancel idle"));
+    for topic in ["a.jobs", "a.results", "a.jobs.dead"] {
+        succeed(&mut arqon(&format!("topic delete {topic}")), b"");
+    }
+    make(2);
+    assert!(fail(&mut arqon(start), b"", 1).contains("arqon topic delete a.replays.results"));
+    assert!(succeed(&mut arqon("topic delete a.jobs --all"), b"").contains("deleted a.replays.results"));
+    make(2);
+    succeed(&mut arqon(start), b"");
+    succeed(&mut arqon("replay cancel idle"), b"");
+    assert!(fail(&mut arqon("replay status idle --wait"), b"", 1).contains("was cancelled"));
+    cluster.stop();
+}
+
+/// The same jobs give the same answers, and say so by their digests, whoever starts them again.
 #[test]
 fn a_replay_is_repeated_from_its_manifest() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     succeed(&mut cluster.arqon(&["topic", "create", "genesis.jobs"]), b"");
-    let assets = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("examples/assets");
-    let jobs: String = (0..4)
-        .map(|index| {
-            let picture = fs::read(assets.join(format!("checkerboard-0{index}.png"))).unwrap();
-            let job = json!({ "job_id": index, "image": base64::prelude::BASE64_STANDARD.encode(picture) });
-            format!("{job}\n")
-        })
-        .collect();
+    let jobs = pictures();
     succeed(&mut cluster.arqon(&["publish", "genesis.jobs"]), format!("{jobs}{{}}\n").as_bytes());
     // Another group is quicker with other answers, and one job is called off: neither is a difference between versions.
     succeed(&mut cluster.arqon(&["work", "genesis.jobs", "--group", "audit", "--exec", "wc -c", "--limit", "4"]), b"");
     succeed(&mut cluster.arqon(&["job", "cancel", "genesis.jobs/0/4"]), b"");
     let _old = worker(&cluster, folder.path(), "1", "");
-    let results = ["consume", "genesis.results", "--from", "earliest", "--limit", "9"];
+    let results = ["consume", "genesis.results", "--from", "earliest", "--limit", "9", "--json"];
     assert_eq!(documents(&mut cluster.arqon(&results), b"").len(), 9);
 
     let _new = worker(&cluster, folder.path(), "2", "replays = \"only\"\nreplay_safe = true\n");
@@ -90,8 +153,10 @@ fn a_replay_is_repeated_from_its_manifest() {
         (serde_json::from_str(&manifest("first")).unwrap(), serde_json::from_str(&manifest(name)).unwrap());
     assert_eq!((&first["inputs"], &first["outputs"]), (&again["inputs"], &again["outputs"]));
     assert_ne!(first["replay"], again["replay"]);
-    let live =
-        documents(&mut cluster.arqon(&["consume", "genesis.results", "--from", "earliest", "--stop-at-end"]), b"");
+    let live = documents(
+        &mut cluster.arqon(&["consume", "genesis.results", "--from", "earliest", "--stop-at-end", "--json"]),
+        b"",
+    );
     assert_eq!(live.len(), 9, "a replay leaves the results of live jobs alone");
     cluster.stop();
 }
@@ -139,7 +204,9 @@ fn what_cannot_be_replayed_is_named() {
         assert_eq!(promoted.status.code(), Some(1));
         succeed(&mut cluster.arqon(&["replay", "cancel", "idle"]), b"");
         let lenient = ["replay", "promote", "idle", "--retire", "1", "--if", "data.newly_failing == 0"];
-        assert!(fail(&mut cluster.arqon(&lenient), b"", 1).contains("0 of"), "nothing was compared");
+        let refused = run(&mut cluster.arqon(&lenient), b"");
+        let told = String::from_utf8(refused.stderr).unwrap();
+        assert!(!refused.status.success() && told.contains("was cancelled") && told.contains("0 of"), "{told}");
         succeed(&mut cluster.arqon(&["replay", "delete", "idle"]), b"");
     }
     // Another topic of the name has other jobs.

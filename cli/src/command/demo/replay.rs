@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arqon_sdk::{ConsumerOptions, From, ProducerOptions};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::process::Command;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::pictures::Pictures;
 use super::{
@@ -25,7 +25,6 @@ const RULES: &str = "[[rule]]\nschema = \"arqonbus.genesis.result.*\"\n\
                      tolerance = [{ path = \"seed.noise_sigma\", absolute = 0.5 }]\n";
 const REPLAY: &str = "better";
 const DONE_TIMEOUT: Duration = Duration::from_secs(120);
-const LOOK_PAUSE: Duration = Duration::from_millis(200);
 
 struct Stage<'a> {
     cluster: &'a LocalCluster,
@@ -90,8 +89,9 @@ pub async fn show(jobs: usize, pictures: Arc<Pictures>, folder: &Path, is_silent
     stage.tell("\nversion 2 tells the noise of each picture in whole numbers; it gets no live jobs yet")?;
     let candidate = "replays = \"only\"\nreplay_safe = true\n";
     roles.extend(version(&stage, "2", &["--noise-digits", "0"], candidate).await?);
-    stage.expect(&["replay", "start", "--source", JOBS_TOPIC, "--operator", "genesis@2", "--name", REPLAY], 0).await?;
-    wait_done(&stage).await?;
+    let replay = ["replay", "start", "--source", JOBS_TOPIC, "--operator", "genesis@2", "--name", REPLAY, "--wait"];
+    let late = |_| Failure::failed("the replay is not done after two minutes");
+    timeout(DONE_TIMEOUT, stage.expect(&replay, 0)).await.map_err(late)??;
     stage.expect(&["replay", "diff", REPLAY], 3).await?;
     stage.expect(&["replay", "promote", REPLAY, "--retire", "1"], 1).await?;
     stage.tell(format_args!("\nhalf a unit of noise is good enough; compare.toml says so:\n{}", RULES.trim_end()))?;
@@ -163,25 +163,4 @@ async fn wait_for_results(stage: &Stage<'_>, count: usize) -> Result<Vec<String>
     let found = versions.len();
     read.map_err(|_| Failure::failed(format!("there are {found} of {count} results after two minutes")))??;
     Ok(versions)
-}
-
-async fn wait_done(stage: &Stage<'_>) -> Result<(), Failure> {
-    let program = std::env::current_exe().map_err(Failure::failed)?;
-    let layout = stage.cluster.layout();
-    let wait = async {
-        loop {
-            let mut status = Command::new(&program);
-            status.args(["replay", "status", REPLAY, "--json"]).kill_on_drop(true);
-            status.env("ARQON_SERVER", layout.servers()).env("ARQON_TOKEN", layout.token());
-            let told = status.output().await.map_err(Failure::failed)?.stdout;
-            let told: Value = serde_json::from_slice(&told).unwrap_or_default();
-            if told["phase"] == "done" {
-                return Ok::<_, Failure>(());
-            }
-            sleep(LOOK_PAUSE).await;
-        }
-    };
-    let late = |_| Failure::failed("the replay is not done after two minutes");
-    timeout(DONE_TIMEOUT, wait).await.map_err(late)??;
-    stage.run(&["replay", "status", REPLAY]).await.map(drop)
 }

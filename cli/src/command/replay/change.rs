@@ -28,11 +28,15 @@ pub async fn change(args: ChangeArgs, change: ReplayChange) -> Result<(), Failur
     let request = control.request(wire::ChangeReplayRequest { name: args.name.clone(), change: change.into() });
     let replay = Known::from(control.client().change_replay(request).await?.into_inner());
     for baseline in all.iter().filter(|other| other.spec.baseline == args.name) {
-        let name = baseline.spec.name.clone();
-        let request = control.request(wire::ChangeReplayRequest { name: name.clone(), change: change.into() });
-        // It may be done already.
-        if let Err(refused) = control.client().change_replay(request).await {
-            tracing::debug!(name, refused = refused.message(), "the baseline stays as it is");
+        // It may wait for a worker when its replay is done.
+        let cancel = (change == ReplayChange::Delete).then_some(ReplayChange::Cancel);
+        for change in cancel.into_iter().chain([change]) {
+            let name = baseline.spec.name.clone();
+            let request = control.request(wire::ChangeReplayRequest { name: name.clone(), change: change.into() });
+            // It may be done already.
+            if let Err(refused) = control.client().change_replay(request).await {
+                tracing::debug!(name, refused = refused.message(), "the baseline stays as it is");
+            }
         }
     }
     if args.json {

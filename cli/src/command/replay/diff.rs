@@ -10,7 +10,7 @@ use super::manifest::Manifest;
 use crate::{Failure, output};
 
 /// Exit code of a comparison that found something.
-const DIFFERS: u8 = 3;
+pub(super) const DIFFERS: u8 = 3;
 
 /// Arguments of `arqon replay diff`.
 #[derive(Clone, Debug, clap::Args)]

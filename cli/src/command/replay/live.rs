@@ -26,6 +26,8 @@ pub(super) struct Seen {
     pub versions: BTreeSet<String>,
     /// Jobs that were cancelled or expired, and so not replayed.
     pub left_out_count: usize,
+    /// Jobs of the baseline whose old results another version has made.
+    pub foreign_count: usize,
 }
 
 pub(super) struct Live<'a> {
@@ -68,18 +70,25 @@ impl<'a> Live<'a> {
         Ok(Makers { groups, operators })
     }
 
-    /// Puts in the results of the jobs that were `replayed`, and of those that should have been.
+    /// Puts in the results of the jobs that were `replayed`, and of those that should have been. `again`: the version of the
+    /// baseline.
     pub(super) async fn put(
         &self,
         makers: &Makers,
         replayed: &HashSet<Job>,
+        again: Option<&str>,
         comparison: &mut Comparison,
     ) -> Result<Seen, Failure> {
         let counts =
             |cause: &Cause| makers.groups.contains(&cause.group) || makers.operators.contains(&cause.operator_id);
-        let mut put = |job, event: &Event| match comparison.put_old(job, &outcome_of(event)) {
-            Err(Error::Twice(_)) => Ok(false),
-            put => put.map(|()| true),
+        let mut foreign_count = 0;
+        let mut put = |job, event: &Event, cause: &Cause| {
+            // All in which two versions differ would be taken for noise.
+            foreign_count += usize::from(again != Some(&cause.operator_version) && comparison.forget_again(job));
+            match comparison.put_old(job, &outcome_of(event)) {
+                Err(Error::Twice(_)) => Ok(false),
+                put => put.map(|()| true),
+            }
         };
         let takes_all = self.replay.takes_all();
         let all_count = self.replay.spec.ranges.iter().map(|range| range.end - range.first).sum();
@@ -90,7 +99,7 @@ impl<'a> Live<'a> {
             if replayed.contains(&job) {
                 if counts(cause) && !is_called_off {
                     note(&mut versions, &cause.operator_version);
-                    left -= u64::from(put(job, event)?);
+                    left -= u64::from(put(job, event, cause)?);
                 }
             } else if takes_all && is_called_off {
                 left_out.insert(job);
@@ -105,13 +114,13 @@ impl<'a> Live<'a> {
         if !missing.is_empty() {
             self.each(|job, event, cause| {
                 if counts(cause) && missing.remove(&job) {
-                    put(job, event)?;
+                    put(job, event, cause)?;
                 }
                 Ok(!missing.is_empty())
             })
             .await?;
         }
-        Ok(Seen { versions, left_out_count: left_out.len() })
+        Ok(Seen { versions, left_out_count: left_out.len(), foreign_count })
     }
 
     /// Shows the live results of the replay's range to `visit`, until that says `false`.

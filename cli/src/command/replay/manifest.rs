@@ -1,6 +1,6 @@
 //! What a replay was, so that it can be repeated, and what came of it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_compare::{Counts, Job};
 use arqon_proto::wire;
@@ -24,6 +24,15 @@ pub(super) struct Manifest {
     pub ranges: Vec<Range>,
     /// Type and version.
     pub operator: String,
+    /// That made the results with which it was compared.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub old_versions: BTreeSet<String>,
+    /// Of their workers, where it was named.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// The version that did the jobs once more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<String>,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub filter: String,
     /// Of a million jobs; 0: all.
@@ -36,6 +45,9 @@ pub(super) struct Manifest {
     /// The file of rules.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub rules: String,
+    /// On which the version was promoted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
     pub outcome: Counts,
     /// Of the jobs, in their order.
     pub inputs: String,
@@ -57,7 +69,7 @@ impl Manifest {
     /// # Errors
     /// A topic cannot be read.
     pub(super) async fn of(client: &Client, compared: &Compared) -> Result<Self, Failure> {
-        let Compared { replay, rules, summary, .. } = compared;
+        let Compared { replay, criteria, summary, old_versions, baseline, .. } = compared;
         let spec = &replay.spec;
         let (inputs, outputs) = digests(client, replay).await?;
         let range =
@@ -67,11 +79,15 @@ impl Manifest {
             source: spec.source.clone(),
             ranges: spec.ranges.iter().map(range).collect(),
             operator: replay.operator(),
+            old_versions: old_versions.clone(),
+            group: criteria.group.clone(),
+            baseline: baseline.clone(),
             filter: spec.filter.clone(),
             sample: spec.sample,
             limit_jobs: spec.job_count_max,
             allow_effects: spec.effects,
-            rules: rules.clone(),
+            rules: criteria.rules.clone(),
+            condition: None,
             outcome: summary.counts,
             inputs,
             outputs,

@@ -50,7 +50,8 @@ pub async fn promote(args: PromoteArgs) -> Result<(), Failure> {
             eprintln!("arqon: {doubt}");
         }
         let client = args.compare.connect.client().await?;
-        let manifest = Manifest::of(&client, &compared).await?.record(&client, &compared.replay).await?;
+        let manifest = Manifest { condition: args.condition, ..Manifest::of(&client, &compared).await? };
+        let manifest = manifest.record(&client, &compared.replay).await?;
         wire::Promotion { retires: args.retires, manifest, ..promotion_by(&compared.replay) }
     };
     let request = control.request(wire::PromoteOperatorRequest { promotion: Some(promotion), undo: args.undo });

@@ -1,14 +1,19 @@
 //! `arqon replay run`.
 
+use std::io::IsTerminal;
 use std::path::PathBuf;
 
-use arqon_proto::wire;
+use arqon_compare::terminal;
+use serde_json::json;
 
+use super::compare::{Criteria, compare, read};
+use super::diff::DIFFERS;
 use super::manifest::Manifest;
-use super::start::start_all;
-use crate::Failure;
+use super::start::{live_versions, split_operator, start_all, tell};
+use super::wait::until_done;
 use crate::command::trace::event_at;
 use crate::connect::ConnectControl;
+use crate::{Failure, output};
 
 /// Arguments of `arqon replay run`.
 #[derive(Clone, Debug, clap::Args)]
@@ -18,6 +23,9 @@ pub struct RunArgs {
     /// Give the jobs to this type and version instead, as in genesis@3
     #[arg(long, value_name = "TYPE@VERSION")]
     operator: Option<String>,
+    /// Wait until it is done, and compare it by the manifest's rules; exit code 3 if its results have another digest
+    #[arg(long)]
+    wait: bool,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -28,23 +36,63 @@ pub struct RunArgs {
 /// Starts the replay of a manifest once more.
 ///
 /// # Errors
-/// It is no manifest, or its jobs are no longer kept.
+/// It is no manifest, its jobs are no longer kept, or it was waited for and came out otherwise.
 pub async fn run(args: RunArgs) -> Result<(), Failure> {
     let path = &args.manifest;
     let text = if path.exists() {
-        std::fs::read(path).map_err(|error| Failure::failed(error).at(path.display()))?
+        read(path)?.into_bytes()
     } else {
         let client = args.connect.client().await?;
         event_at(&client, &path.to_string_lossy())
             .await
             .map_err(|failure| Failure::failed(format!("{path:?} is neither a file nor an event: {failure}")))?
     };
-    let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text);
-    let mut manifest: Manifest = serde_json::from_slice(text)
+    let mut manifest: Manifest = serde_json::from_slice(&text)
         .map_err(|error| Failure::failed(format!("it is no manifest of a replay: {error}")).at(path.display()))?;
     if let Some(operator) = args.operator {
         manifest.operator = operator;
     }
-    let request: wire::StartReplayRequest = manifest.request()?;
-    start_all(&args.connect, request, None, args.json).await
+    let origin = if manifest.rules.is_empty() { String::new() } else { format!("the rules of {}", path.display()) };
+    let criteria = Criteria { rules: manifest.rules.clone(), origin, group: manifest.group.clone() };
+    criteria.parsed()?;
+    // The old version may be gone for good by now. Its noise changes no digest.
+    let baseline = match &manifest.baseline {
+        Some(version) if args.wait && is_alive(&args.connect, &manifest.operator, version).await? => {
+            Some(version.clone())
+        }
+        _ => None,
+    };
+    let started = |replay: &_| if args.json && args.wait { Ok(()) } else { tell(replay, args.json) };
+    let replays = start_all(&args.connect, manifest.request()?, baseline, started).await?;
+    if !args.wait {
+        return Ok(());
+    }
+    until_done(&args.connect, &replays).await?;
+    let compared = compare(&args.connect, &replays[0].spec.name, criteria).await?;
+    let now = Manifest::of(&args.connect.client().await?, &compared).await?;
+    let (same_inputs, same_outputs) = (now.inputs == manifest.inputs, now.outputs == manifest.outputs);
+    if args.json {
+        output::json(&json!({ "manifest": now, "same_inputs": same_inputs, "same_outputs": same_outputs }))?;
+    } else {
+        output::line(terminal(&compared.summary, &compared.about, std::io::stdout().is_terminal()).trim_end())?;
+    }
+    let earlier = &manifest.replay;
+    match (same_inputs, same_outputs) {
+        (false, _) => Err(Failure::failed(format!("it had other jobs than {earlier}: their digest is {}", now.inputs))),
+        (_, false) => {
+            let other = format!("it has other results than {earlier}: their digest is {}", now.outputs);
+            Err(Failure::failed(other).with_code(DIFFERS))
+        }
+        _ if args.json => Ok(()),
+        _ => output::line(format_args!("\nthe same jobs and results as in {earlier}: {}", now.outputs)),
+    }
+}
+
+/// Whether another version of that operator has live workers.
+async fn is_alive(connect: &ConnectControl, operator: &str, version: &str) -> Result<bool, Failure> {
+    let is_alive = live_versions(connect, &split_operator(operator)?.0).await?.contains(version);
+    if !is_alive {
+        eprintln!("arqon: version {version} is not seen to be alive: there is no baseline this time");
+    }
+    Ok(is_alive)
 }

@@ -1,13 +1,15 @@
 //! `arqon replay start`.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::collections::BTreeSet;
 
 use arqon_expressions::{Expression, Wants};
 use arqon_proto::quantity::parse_size;
 use arqon_proto::wire::{self, replay_point};
 use arqon_sdk::{Client, From};
 
-use super::Known;
+use super::results::times;
+use super::wait::until_done;
+use super::{Known, operators, status};
 use crate::connect::ConnectControl;
 use crate::time::{Point, parse_point};
 use crate::{Failure, output};
@@ -48,9 +50,12 @@ pub struct StartArgs {
     /// Let workers reach others than the bus: letters, payments, machines
     #[arg(long)]
     allow_effects: bool,
-    /// Have this version, the old one, do the same jobs once more: what differs from itself is no difference
+    /// Have the old version do the same jobs once more: what differs from itself is no difference [default: the other version that is alive]
     #[arg(long, value_name = "VERSION")]
-    baseline: Option<String>,
+    baseline: Option<Option<String>>,
+    /// Wait until it is done; exit code 1 if it is cancelled
+    #[arg(long)]
+    wait: bool,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document a replay
@@ -117,6 +122,10 @@ pub async fn start(args: StartArgs) -> Result<(), Failure> {
         Rate::PerSecond(rate) => rate,
         Rate::Original => original_rate(&args).await?,
     };
+    let baseline = match args.baseline {
+        Some(None) => Some(other_version(&args.connect, &operator_type, &version).await?),
+        named => named.flatten(),
+    };
     let spec = wire::ReplaySpec {
         name: args.name,
         source: args.source,
@@ -131,32 +140,65 @@ pub async fn start(args: StartArgs) -> Result<(), Failure> {
         ..Default::default()
     };
     let request = wire::StartReplayRequest { spec: Some(spec), from: args.from.map(to_wire), to: args.to.map(to_wire) };
-    start_all(&args.connect, request, args.baseline, args.json).await
+    // Whoever waits for JSON gets it at the end.
+    let replays = start_all(&args.connect, request, baseline, |replay| match (args.json, args.wait) {
+        (true, true) => Ok(()),
+        (json, _) => tell(replay, json),
+    });
+    let replays = replays.await?;
+    if !args.wait {
+        return Ok(());
+    }
+    until_done(&args.connect, &replays).await?.iter().try_for_each(|replay| status::tell(replay, None, args.json))
 }
 
-/// Starts the replay, then the old version's, and prints them.
+/// The versions of an operator that have live workers.
+pub(super) async fn live_versions(connect: &ConnectControl, operator_type: &str) -> Result<BTreeSet<String>, Failure> {
+    let live = operators(&mut connect.control().await?).await?.into_iter().filter(|operator| operator.live);
+    let alike = live.filter_map(|operator| operator.registration).filter(|known| known.operator_type == operator_type);
+    Ok(alike.map(|known| known.version).collect())
+}
+
+/// The one version of an operator, beside `version`, that has live workers.
+async fn other_version(connect: &ConnectControl, operator_type: &str, version: &str) -> Result<String, Failure> {
+    let mut others = live_versions(connect, operator_type).await?;
+    others.remove(version);
+    let found = match others.len() {
+        0 => format!("no other version of {operator_type} is seen to be alive"),
+        1 => return Ok(others.pop_first().unwrap_or_default()),
+        _ => format!("the versions {:?} of {operator_type} are alive", Vec::from_iter(others)),
+    };
+    Err(Failure::usage(format!("--baseline needs the old version, as in --baseline 1: {found}")))
+}
+
+/// Starts the replay, then the old version's, and shows each to `started`.
 pub(super) async fn start_all(
     connect: &ConnectControl,
     request: wire::StartReplayRequest,
     baseline: Option<String>,
-    json: bool,
-) -> Result<(), Failure> {
+    started: impl Fn(&Known) -> Result<(), Failure>,
+) -> Result<Vec<Known>, Failure> {
     let mut control = connect.control().await?;
-    let asked = control.request(request);
-    let replay: Known = control.client().start_replay(asked).await?.into_inner().into();
-    tell(&replay, json)?;
-    let Some(version) = baseline else { return Ok(()) };
-    let spec = wire::ReplaySpec {
-        name: format!("{}.baseline", replay.spec.name),
-        version,
-        baseline: replay.spec.name.clone(),
-        ..replay.spec
+    let mut start = async |request| {
+        let asked = control.request(request);
+        let replay: Known = control.client().start_replay(asked).await?.into_inner().into();
+        if replay.operators.is_empty() && !replay.has_ended() {
+            let operator = replay.operator();
+            eprintln!("arqon: no worker of {operator} is alive; the replay waits for one that takes replays");
+        }
+        started(&replay).map(|()| replay)
     };
-    let asked = control.request(wire::StartReplayRequest { spec: Some(spec), ..Default::default() });
-    tell(&control.client().start_replay(asked).await?.into_inner().into(), json)
+    let replay = start(request).await?;
+    let Some(version) = baseline else { return Ok(vec![replay]) };
+    let name = replay.spec.name.clone();
+    let spec = wire::ReplaySpec { name: format!("{name}.baseline"), version, baseline: name, ..replay.spec.clone() };
+    let again = start(wire::StartReplayRequest { spec: Some(spec), ..Default::default() }).await;
+    let alone = |refused: Failure| refused.at(format_args!("replay {} runs without its baseline", replay.spec.name));
+    let again = again.map_err(alone)?;
+    Ok(vec![replay, again])
 }
 
-fn tell(replay: &Known, json: bool) -> Result<(), Failure> {
+pub(super) fn tell(replay: &Known, json: bool) -> Result<(), Failure> {
     if json {
         return output::json(&replay.document());
     }
@@ -168,34 +210,21 @@ fn tell(replay: &Known, json: bool) -> Result<(), Failure> {
         replay.spec.name,
         replay.spec.source,
         replay.operator()
-    ))?;
-    if replay.operators.is_empty() && !replay.has_ended() {
-        eprintln!("arqon: no worker of {} is alive; the replay waits for one that takes replays", replay.operator());
-    }
-    Ok(())
+    ))
 }
 
 /// Jobs a second, over the time in which those of the range were published.
 async fn original_rate(args: &StartArgs) -> Result<u32, Failure> {
     let client = args.connect.client().await?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    let (mut count, mut first_ms) = (0, now);
+    let mut spec = wire::ReplaySpec { source: args.source.clone(), ..Default::default() };
     for partition in 0..client.describe_topic(&args.source).await?.partitions.len() as u32 {
-        let from = offset(&client, &args.source, partition, args.from, From::Earliest).await?;
-        let to = offset(&client, &args.source, partition, args.to, From::Latest).await?;
-        if from < to {
-            count += to - from;
-            let fetch =
-                wire::Fetch { topic: args.source.clone(), partition, offset: from, bytes_max: 1, ..Default::default() };
-            let batches = client.fetch_raw(fetch).await?.batches;
-            first_ms = batches.first().map_or(first_ms, |batch| batch.header.time_ms.min(first_ms));
-        }
+        let first = offset(&client, &args.source, partition, args.from, From::Earliest).await?;
+        let end = offset(&client, &args.source, partition, args.to, From::Latest).await?;
+        spec.ranges.push(wire::ReplayRange { partition, first, end: end.max(first) });
     }
-    let end_ms = match args.to {
-        Some(Point::Time(time_ms)) => time_ms.min(now),
-        _ => now,
-    };
-    let seconds = (end_ms.saturating_sub(first_ms) as f64 / 1e3).max(1.0);
+    let count: u64 = spec.ranges.iter().map(|range| range.end - range.first).sum();
+    let [first_ms, last_ms] = times(&client, &spec).await?.map(Option::unwrap_or_default);
+    let seconds = (last_ms.saturating_sub(first_ms) as f64 / 1e3).max(1.0);
     Ok((count as f64 / seconds).ceil().clamp(1.0, f64::from(u32::MAX)) as u32)
 }
 
@@ -207,7 +236,10 @@ async fn offset(
     otherwise: From,
 ) -> Result<u64, Failure> {
     let from = match point {
-        Some(Point::Offset(offset)) => return Ok(offset),
+        Some(Point::Offset(offset)) => {
+            let first = client.list_offsets(topic, partition, From::Earliest).await?;
+            return Ok(offset.max(first).min(client.list_offsets(topic, partition, From::Latest).await?));
+        }
         Some(Point::Time(time_ms)) => From::Time(time_ms),
         None => otherwise,
     };

@@ -2,15 +2,27 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::Known;
+use arqon_proto::wire::ReplayPhase;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::{Known, wait::until_done};
 use crate::connect::ConnectControl;
 use crate::{Failure, output};
+
+/// For so long a running replay is watched for its rate.
+const WATCH_TIME: Duration = Duration::from_secs(1);
+/// Fewer jobs in that time tell too little.
+const WATCHED_COUNT_MIN: u64 = 10;
 
 /// Arguments of `arqon replay status`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct StatusArgs {
     /// Name of the replay
     name: String,
+    /// Wait until it is done, and its baseline; exit code 1 if it is cancelled
+    #[arg(long)]
+    wait: bool,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -24,25 +36,79 @@ pub struct StatusArgs {
 /// There is no such replay, or the control plane cannot be reached.
 pub async fn status(args: StatusArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
+    let first = Known::find(&mut control, &args.name).await?;
+    if args.wait {
+        let baseline = first.baseline(&Known::all(&mut control).await?).cloned();
+        let replays: Vec<_> = [first].into_iter().chain(baseline).collect();
+        return tell(&until_done(&args.connect, &replays).await?[0], None, args.json);
+    }
+    if first.state.phase() != ReplayPhase::Running || first.operators.is_empty() {
+        return tell(&first, None, args.json);
+    }
+    let began = Instant::now();
+    sleep(WATCH_TIME).await;
     let replay = Known::find(&mut control, &args.name).await?;
-    if args.json { output::json(&replay.document()) } else { output::line(text(&replay, SystemTime::now())) }
+    tell(&replay, Pace::between(&first, &replay, began.elapsed()), args.json)
 }
 
-fn text(replay: &Known, now: SystemTime) -> String {
+/// How fast a replay goes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pace {
+    jobs_per_second: f64,
+    /// Of all that it has to do.
+    share_per_second: f64,
+}
+
+impl Pace {
+    /// Pauses and times without a worker count in the mean, so the present tells better what is left.
+    fn between(before: &Known, now: &Known, time: Duration) -> Option<Self> {
+        let ((jobs_before, done_before), (jobs, done)) = (before.done(), now.done());
+        let (count, seconds) = (jobs.saturating_sub(jobs_before), time.as_secs_f64());
+        let tells = count >= WATCHED_COUNT_MIN && done > done_before && !now.has_ended();
+        tells
+            .then(|| Self { jobs_per_second: count as f64 / seconds, share_per_second: (done - done_before) / seconds })
+    }
+
+    fn mean(replay: &Known, now: SystemTime) -> Self {
+        let now_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let until_ms = if replay.has_ended() { replay.state.ended_ms } else { now_ms };
+        let seconds = until_ms.saturating_sub(replay.state.created_ms).max(1) as f64 / 1e3;
+        let (jobs, done) = replay.done();
+        Self { jobs_per_second: jobs as f64 / seconds, share_per_second: done / seconds }
+    }
+
+    /// `None` where it does not go on.
+    fn seconds_left(self, replay: &Known) -> Option<u64> {
+        let goes_on = replay.state.phase() == ReplayPhase::Running && !replay.operators.is_empty();
+        let left = || ((1.0 - replay.done().1) / self.share_per_second).ceil() as u64;
+        (goes_on && self.share_per_second > 0.0).then(left)
+    }
+}
+
+/// With its pace at present, if that is known.
+pub(super) fn tell(replay: &Known, present: Option<Pace>, json: bool) -> Result<(), Failure> {
+    if !json {
+        return output::line(text(replay, present, SystemTime::now()));
+    }
+    let pace = present.unwrap_or_else(|| Pace::mean(replay, SystemTime::now()));
+    let mut document = replay.document();
+    document["jobs_per_second"] = json!(pace.jobs_per_second);
+    document["seconds_left"] = json!(pace.seconds_left(replay));
+    output::json(&document)
+}
+
+fn text(replay: &Known, present: Option<Pace>, now: SystemTime) -> String {
     let (jobs, done) = replay.done();
-    let now_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    let until_ms = if replay.has_ended() { replay.state.ended_ms } else { now_ms };
-    let seconds = until_ms.saturating_sub(replay.state.created_ms) as f64 / 1e3;
+    let pace = present.unwrap_or_else(|| Pace::mean(replay, now));
+    let when = if present.is_some() { "now" } else { "since it was started" };
+    let digits = if pace.jobs_per_second < 10.0 { 2 } else { 0 };
     let mut lines = vec![
         format!("{} ({}): {} for {}", replay.spec.name, replay.phase(), replay.spec.source, replay.operator()),
-        format!("  {jobs} jobs handed out, {:.1} % of the range done", done * 100.0),
+        format!("  {jobs} jobs handed out, {:.1} % done", done * 100.0),
+        format!("  {:.digits$} jobs a second {when}", pace.jobs_per_second),
     ];
-    if seconds > 0.0 {
-        lines.push(format!("  {:.0} jobs a second since it was started", jobs as f64 / seconds));
-    }
-    if !replay.has_ended() && done > 0.0 && done < 1.0 {
-        let left = Duration::from_secs((seconds / done * (1.0 - done)).ceil() as u64);
-        lines.push(format!("  about {} left", humantime::format_duration(left)));
+    if let Some(left) = pace.seconds_left(replay) {
+        lines.push(format!("  about {} left", humantime::format_duration(Duration::from_secs(left))));
     }
     if replay.is_cut_short() {
         lines.push("  cut short: some jobs were no longer kept; --hold-bytes keeps more".to_owned());
@@ -50,9 +116,10 @@ fn text(replay: &Known, now: SystemTime) -> String {
     if !replay.has_ended() {
         lines.push(match (replay.operators.len(), jobs) {
             (0, _) => format!("  no worker of {} is alive", replay.operator()),
-            (count, 0) => format!(
-                "  {count} live workers of {}, and none has taken a job: their configuration must say `replays = \"only\"` or \"also\"",
-                replay.operator()
+            (count, 0) if replay.state.phase() == ReplayPhase::Running => format!(
+                "  {count} live workers of {}, and none has taken a job: they must work on {}, and say `replays = \"only\"` or \"also\"",
+                replay.operator(),
+                replay.spec.source
             ),
             (count, _) => format!("  {count} live workers of {}", replay.operator()),
         });
@@ -68,24 +135,42 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn progress_counts_partitions_that_are_done_and_those_that_run() {
+    /// Of two partitions with 100 jobs each the first is done, and the second so far.
+    fn replay(done: u64, job_count_max: u64) -> Known {
         let range = |partition| ReplayRange { partition, first: 100, end: 200 };
         let spec = ReplaySpec {
-            name: "x".into(),
-            source: "a.jobs".into(),
             operator_type: "genesis".into(),
             version: "2".into(),
             ranges: vec![range(0), range(1)],
+            job_count_max,
             ..Default::default()
         };
         let part = ReplayPart { partition: 0, done: true, jobs: 100, cut_short: false };
         let state = ReplayState { spec: Some(spec), parts: vec![part], created_ms: 1_000, ..Default::default() };
-        let progress = ReplayProgress { partition: 1, next: 160, floor: 150, jobs: 60, ..Default::default() };
-        let replay = Known::from(Replay { state: Some(state), progress: vec![progress], operators: Vec::new() });
-        let text = text(&replay, UNIX_EPOCH + Duration::from_secs(31));
-        assert!(text.contains("160 jobs handed out, 75.0 % of the range done"), "{text}");
-        assert!(text.contains("5 jobs a second") && text.contains("about 10s left"), "{text}");
-        assert!(text.contains("no worker of genesis@2 is alive"), "{text}");
+        let progress = ReplayProgress { partition: 1, floor: 100 + done, jobs: done, ..Default::default() };
+        Known::from(Replay { state: Some(state), progress: vec![progress], operators: vec![Default::default()] })
+    }
+
+    #[test]
+    fn progress_counts_partitions_that_are_done_and_those_that_run() {
+        let told = |replay: &Known| text(replay, None, UNIX_EPOCH + Duration::from_secs(31));
+        let text = told(&replay(50, 0));
+        assert!(text.contains("150 jobs handed out, 75.0 % done"), "{text}");
+        assert!(text.contains("5.00 jobs a second since") && text.contains("about 10s left"), "{text}");
+        let text = told(&Known { operators: Vec::new(), ..replay(50, 0) });
+        assert!(text.contains("no worker of genesis@2 is alive") && !text.contains("left"), "{text}");
+    }
+
+    #[test]
+    fn a_limit_brings_the_end_nearer() {
+        assert_eq!(replay(10, 40).done().1, 0.75);
+    }
+
+    #[test]
+    fn an_hour_without_a_worker_does_not_count_for_what_is_left() {
+        let now = replay(50, 0);
+        let present = Pace::between(&replay(25, 0), &now, Duration::from_secs(1));
+        let text = text(&now, present, UNIX_EPOCH + Duration::from_secs(3_600));
+        assert!(text.contains("25 jobs a second now") && text.contains("about 2s left"), "{text}");
     }
 }
