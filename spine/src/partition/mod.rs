@@ -247,8 +247,7 @@ pub(crate) struct Replica {
 impl Replica {
     /// The term in which this replica leads and takes writes.
     fn leading_term(&self) -> Option<Term> {
-        let status = self.status.borrow();
-        (status.is_leader && status.ready && status.stopped.is_none()).then_some(status.term)
+        term::led_in(&self.status.borrow())
     }
 
     /// The term in which this replica leads, or the error that sends a client to the leader.

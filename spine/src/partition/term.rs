@@ -7,11 +7,16 @@
 use std::sync::Arc;
 
 use arqon_proto::{Term, wire};
-use arqon_raft::{Applied, ProposeError};
+use arqon_raft::{Applied, ProposeError, Status};
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{Replica, submit::Submission};
+
+/// The term in which a replica of that status leads and takes writes, if it does.
+pub(super) fn led_in(status: &Status) -> Option<Term> {
+    (status.is_leader && status.ready && status.stopped.is_none()).then_some(status.term)
+}
 
 /// A term in which this replica leads and takes writes.
 #[derive(Clone)]
@@ -43,8 +48,9 @@ impl Leading {
     /// Waits for the end of the term.
     async fn over(&self) {
         let mut status = self.replica.group.watch();
-        // An error says that the group is gone.
-        let _ = status.wait_for(|_| self.is_over()).await;
+        // The condition runs under the lock of the status: to borrow that once more would wait for ever behind a writer that
+        // has come in between. An error says that the group is gone.
+        let _ = status.wait_for(|status| led_in(status) != Some(self.term)).await;
     }
 
     /// Proposes a control entry; the outcome comes when it is applied here.

@@ -52,9 +52,12 @@ pub(super) async fn run(replica: Arc<Replica>, leading: Leading) {
         return;
     }
     let mut readable = replica.group.readable();
+    // No condition of `wait_for`, which would lock the state under the lock of `readable`: others take the two the other way round.
     let knows_groups = || replica.machine.lock().state.format() >= FORMAT_CIRCUITS;
-    if readable.wait_for(|_| knows_groups()).await.is_err() {
-        return;
+    while !knows_groups() {
+        if readable.changed().await.is_err() {
+            return;
+        }
     }
     // Whoever leads has applied all that came before its term.
     let mut is_sure = true;
