@@ -59,8 +59,13 @@ impl Partition {
         let (reply, answer) = oneshot::channel();
         // Whoever took it is gone with its term: the next one is asked.
         requests.send(request(reply)).await.map_err(|_| self.replica.not_leader())?;
-        drop(requests);
-        answer.await.unwrap_or_else(|_| Err(self.replica.not_leader()))
+        // What is sent just as its receiver goes stays in the channel, neither answered nor dropped.
+        let answer = tokio::select! {
+            biased;
+            answer = answer => answer.ok(),
+            () = requests.closed() => None,
+        };
+        answer.unwrap_or_else(|| Err(self.replica.not_leader()))
     }
 }
 

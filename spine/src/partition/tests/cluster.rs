@@ -175,8 +175,9 @@ impl Services for Shared {
 
     fn artifacts_needed_ms(&self, _tenant: String, jobs: String) -> BoxFuture<'static, Result<Option<u64>, Error>> {
         assert_eq!(jobs, JOBS);
-        let first_ms = |topic| {
-            let replicas = self.partitions.lock().unwrap()[topic].clone();
+        let first_ms = |topic: &str| {
+            // There are none while the cluster restarts.
+            let replicas = self.partitions.lock().unwrap().get(topic)?.clone();
             let leader = replicas.into_iter().find(|(_, partition)| partition.replica.leading_term().is_some());
             leader.map(|(_, leader)| leader.full_status().artifacts_ms)
         };
