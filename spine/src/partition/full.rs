@@ -15,6 +15,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use arqon_proto::{Offset, TopicClass};
+use tokio::sync::Notify;
 
 use super::Replica;
 use crate::error::{Error, Why, error};
@@ -30,6 +31,14 @@ const RETRY_AFTER_MS: u32 = 500;
 pub(super) struct Fullness {
     is_full: AtomicBool,
     size_since: AtomicU64,
+    judged: Notify,
+}
+
+impl Fullness {
+    /// Waits until some more has been written, or refused: for the one task that can make room before it is needed.
+    pub(super) async fn grown(&self) {
+        self.judged.notified().await;
+    }
 }
 
 impl Replica {
@@ -39,6 +48,7 @@ impl Replica {
         if since < JUDGED_SIZE && !self.fullness.is_full.load(Relaxed) {
             return self.storage_refusal();
         }
+        self.fullness.judged.notify_one();
         self.refusal()
     }
 

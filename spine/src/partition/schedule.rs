@@ -3,8 +3,9 @@
 //!
 //! One that waits long must not keep the log from being trimmed: it is written again before its segment is wanted, and goes on
 //! waiting. The entry that has the job at its new place is what takes it away from the old one, so there is one at any time.
+//! That ends where such jobs are half of the log behind the first of them: they would only go round and round.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use arqon_proto::{
     BatchBuilder, Compression, EncodedRecord, Offset, RecordCursor, StampIndex, TopicClass, encode_job_stamps, limits,
@@ -12,7 +13,7 @@ use arqon_proto::{
 };
 use tokio::{
     sync::oneshot,
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until},
 };
 
 use super::{
@@ -20,7 +21,10 @@ use super::{
     submit::{Submission, Unplaced},
     term::Leading,
 };
-use crate::error::{Error, Why, error};
+use crate::{
+    error::{Error, Why, error},
+    state::Jobs,
+};
 
 /// Jobs that are written again in one entry.
 const MOVED_COUNT_MAX: usize = 5_000;
@@ -32,12 +36,31 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How often is looked at what scheduled jobs keep from being trimmed, and at a clock that may have jumped.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The entries in which this leader has written jobs again that go on waiting: their offsets, and their size in bytes.
+///
+/// The state does not know the size of a job. These are a lower bound for that of all scheduled ones, and exact after one round.
+#[derive(Default)]
+struct Carried(Vec<(Range<u64>, u64)>);
+
+impl Carried {
+    /// Of those that still wait where they were put.
+    fn size(&mut self, jobs: &Jobs) -> u64 {
+        let mut all = 0;
+        self.0.retain(|(offsets, size)| {
+            let count = jobs.scheduled_count_in(offsets.clone());
+            all += size * count / (offsets.end - offsets.start).max(1);
+            count > 0
+        });
+        all
+    }
+}
+
 /// Runs for as long as this replica leads.
 pub(super) async fn run(replica: Arc<Replica>, leading: Leading) {
     if replica.class != TopicClass::Jobs {
         return;
     }
-    let mut scheduled = replica.machine.scheduled();
+    let (mut scheduled, mut carried) = (replica.machine.scheduled(), Carried::default());
     loop {
         let (count, due_ms) = *scheduled.borrow_and_update();
         if count == 0 {
@@ -49,28 +72,35 @@ pub(super) async fn run(replica: Arc<Replica>, leading: Leading) {
         // No job comes before its time, whichever clock is right.
         let (now_ms, _) = replica.services.times_ms();
         let (jobs, is_due) = match replica.due_jobs(now_ms) {
-            due if due.is_empty() => (replica.jobs_in_the_way(now_ms), false),
+            due if due.is_empty() => (replica.jobs_in_the_way(now_ms, &mut carried), false),
             due => (due, true),
         };
         if jobs.is_empty() {
             let pause = Duration::from_millis(due_ms.saturating_sub(now_ms)).min(LOOK_INTERVAL);
-            // Either way it is looked again.
-            let _ = timeout(pause, scheduled.changed()).await;
+            tokio::select! {
+                biased;
+                _ = scheduled.changed() => {}
+                () = replica.fullness.grown() => {}
+                () = sleep(pause) => {}
+            }
             continue;
         }
         let began = Instant::now();
-        if let Err(refused) = replica.write_again(&leading, &jobs, is_due).await {
-            tracing::debug!(
-                partition = replica.name(),
-                refused = refused.message,
-                "scheduled jobs stay where they are"
-            );
-            sleep(RETRY_DELAY).await;
-            if refused.why == Why::UnknownOutcome && leading.see_past().await.is_err() {
+        match replica.write_again(&leading, &jobs, is_due).await {
+            Ok(written) if !is_due => carried.0.push(written),
+            Ok(_) if replica.machine.lock().state.jobs().due(now_ms).next().is_some() => {}
+            Ok(_) => sleep_until(began + ENTRY_INTERVAL).await,
+            Err(refused) => {
+                tracing::debug!(
+                    partition = replica.name(),
+                    refused = refused.message,
+                    "scheduled jobs stay where they are"
+                );
                 sleep(RETRY_DELAY).await;
+                if refused.why == Why::UnknownOutcome && leading.see_past().await.is_err() {
+                    sleep(RETRY_DELAY).await;
+                }
             }
-        } else if is_due && replica.machine.lock().state.jobs().due(now_ms).next().is_none() {
-            sleep_until(began + ENTRY_INTERVAL).await;
         }
     }
 }
@@ -83,7 +113,7 @@ impl Replica {
     }
 
     /// Scheduled jobs, lowest first, in front of which the log would soon be trimmed but for them.
-    fn jobs_in_the_way(&self, now_ms: u64) -> Vec<u64> {
+    fn jobs_in_the_way(&self, now_ms: u64, carried: &mut Carried) -> Vec<u64> {
         let settings = self.settings();
         let half = |limit: u64| (limit > 0).then_some(limit / 2);
         let age_ms = half(settings.retention_ms).filter(|_| self.services.clock_is_sound());
@@ -93,16 +123,19 @@ impl Replica {
         let shared = self.machine.lock();
         let jobs = shared.state.jobs();
         let Some(first) = jobs.scheduled_offsets().next().filter(|first| *first < wanted.0) else { return Vec::new() };
-        // Somebody else holds more, or nearly all that is there are scheduled jobs: nothing would be won.
-        let is_held = shared.state.queues().any(|(_, queue)| queue.floor() < first);
-        if is_held || (end - first) < 2 * jobs.scheduled_count() as u64 {
+        // A group holds more, or there is nothing but scheduled jobs: nothing would be won.
+        let is_held = shared.state.live_queues().any(|(_, queue)| queue.floor() < first);
+        if is_held || end.saturating_sub(first) <= jobs.scheduled_count() as u64 {
             return Vec::new();
         }
-        jobs.scheduled_offsets().take_while(|offset| *offset < wanted.0).take(MOVED_COUNT_MAX).collect()
+        let size = carried.size(jobs);
+        let offsets = jobs.scheduled_offsets().take_while(|offset| *offset < wanted.0).take(MOVED_COUNT_MAX).collect();
+        drop(shared);
+        if 2 * size <= log.size_from(Offset(first)) { offsets } else { Vec::new() }
     }
 
-    /// Writes jobs at the end of the log, in this order, as many as fit one entry.
-    async fn write_again(&self, leading: &Leading, jobs: &[u64], is_due: bool) -> Result<(), Error> {
+    /// Writes jobs at the end of the log, in this order, as many as fit one entry. Gives their offsets and its size.
+    async fn write_again(&self, leading: &Leading, jobs: &[u64], is_due: bool) -> Result<(Range<u64>, u64), Error> {
         let (mut builder, mut stamps) = (BatchBuilder::new(), Vec::with_capacity(jobs.len()));
         for (offset, found) in jobs.iter().zip(self.scheduled_records(jobs)?) {
             let Some((record, stamp)) = found else { continue };
@@ -115,9 +148,10 @@ impl Replica {
             let due_ms = if is_due { 0 } else { stamp.due_ms };
             stamps.push(Some(JobStamp { due_ms, origin, ..stamp }));
         }
-        let mut batch = builder.build(Compression::None, None);
+        // Those that go on waiting may have come packed, and are not to fill the topic now.
+        let mut batch = builder.build(if is_due { Compression::None } else { Compression::Lz4 }, None);
         let stamps = self.put_stamps(&mut batch, encode_job_stamps(stamps))?;
-        let size = batch.header.batch_size();
+        let (size, count) = (batch.header.batch_size(), u64::from(batch.header.record_count));
         self.reserve(size)?;
         let (reply, placed) = oneshot::channel();
         let submission = Submission::Data { batch, stamps, partition_count: 0, judging: None, derived: None, reply };
@@ -126,7 +160,10 @@ impl Replica {
             return Err(self.not_leader());
         }
         match placed.await.map_err(|_| self.not_leader())? {
-            Ok(placed) => placed.applied().await.map(drop).map_err(|cause| self.propose_error(&cause, true)),
+            Ok(placed) => {
+                let first = placed.applied().await.map_err(|cause| self.propose_error(&cause, true))?.base_offset.0;
+                Ok((first..first + count, size as u64))
+            }
             Err(Unplaced::Refused(refused)) => Err(self.refused(refused)),
             Err(Unplaced::Failed(refused)) => Err(refused),
         }

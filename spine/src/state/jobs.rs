@@ -10,7 +10,10 @@
 //!
 //! From *parked* offsets no job is handed out, whatever stands there. Whoever grants passes over them.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    ops::Range,
+};
 
 use arqon_proto::{
     DecodeError, limits,
@@ -226,6 +229,12 @@ impl Jobs {
     /// Jobs that wait for their time.
     pub(crate) fn scheduled_count(&self) -> usize {
         self.scheduled.len()
+    }
+
+    /// How many of them stand at these offsets.
+    pub(crate) fn scheduled_count_in(&self, offsets: Range<u64>) -> u64 {
+        let before = |offset: u64| offset.checked_sub(1).map_or(0, |last| self.scheduled_offsets.rank(last));
+        before(offsets.end) - before(offsets.start)
     }
 
     /// Offsets of scheduled jobs, lowest first.

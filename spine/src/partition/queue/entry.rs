@@ -267,7 +267,7 @@ impl Lead<'_> {
         // Grants go over what was passed over.
         let mut passed = grants.take_passed_over();
         grants.read_ahead();
-        let replays = std::mem::take(&mut passed.passed);
+        let passes = std::mem::take(&mut passed.passed);
         // The first grant of a group may be what makes its queue.
         let is_served = |group: &String| served.iter().any(|served| served.group == *group);
         let held = std::mem::take(&mut passed.held);
@@ -279,7 +279,7 @@ impl Lead<'_> {
             command.ordered.extend(held.remove(&group).unwrap_or_default());
             entry.put(&group, Command::Grant(command), Part::Grant(Box::new(served)));
         }
-        for (group, pass) in replays {
+        for (group, pass) in passes {
             entry.put_own(&group, Command::Pass(pass));
         }
     }

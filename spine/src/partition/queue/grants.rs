@@ -92,7 +92,7 @@ pub(super) struct PassedOver {
     pub expired: Vec<Withdrawal>,
     /// By group: likewise, after an attempt that failed.
     pub ended: BTreeMap<String, Vec<(u64, u32)>>,
-    /// Of replays, by group: none of the jobs before is to be handed out any more.
+    /// Of replays and of new groups that are paused, by group: none of the jobs before is to be handed out any more.
     pub passed: Vec<(String, wire::QueuePass)>,
 }
 
@@ -223,7 +223,11 @@ impl<'a> Grants<'a> {
         let replays = self.replica.replays.borrow().clone();
         let takes_live = |waiting: &Waiting| waiting.takes_live(&replays);
         let mut next = next_of(line, 0, takes_live);
-        if next.is_none() || self.replica.machine.lock().state.jobs().is_paused(group) {
+        let (is_paused, is_known) = {
+            let shared = self.replica.machine.lock();
+            (shared.state.jobs().is_paused(group), shared.state.queue(group).is_some())
+        };
+        if next.is_none() || (is_paused && is_known) {
             return Vec::new();
         }
         let wanted_count = line.values().map(|waiting| waiting.job_count_max).sum();
@@ -235,6 +239,12 @@ impl<'a> Grants<'a> {
             return std::mem::take(line).into_iter().map(|(ticket, waiting)| (ticket, waiting, Err(full()))).collect();
         };
         let mut out = Vec::new();
+        if is_paused {
+            // Its first grant would make its queue, and until then nothing would keep its jobs for it.
+            let pass = wire::QueuePass { end: stock.floor, start: stock.floor, queue_id: stock.queue_id };
+            self.passed.passed.push((group.to_owned(), pass));
+            return out;
+        }
         let (size_before, beyond) = (self.size, stock.fresh.back().map(|(_, end)| *end));
         while stock.first().is_some()
             && self.size < GRANTED_SIZE_MAX
@@ -613,7 +623,7 @@ fn next_of(line: &Line, ticket: u64, takes: impl Fn(&Waiting) -> bool) -> Option
 
 /// Why a job ends whose time is over.
 pub(super) fn expired() -> wire::JobEnd {
-    let reason = "its time was over before anybody began to work on it".to_owned();
+    let reason = "its time was over while it waited for a worker".to_owned();
     wire::JobEnd { kind: wire::JobEndKind::Expired.into(), reason }
 }
 

@@ -7,11 +7,13 @@ use arqon_proto::{
     Record, TTL_HEADER, decode_stamps,
     wire::{self, ErrorCode, JobState, Lease},
 };
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::timeout;
 
 use super::{
     cluster::*,
     queue::{ack, result_of, take, work},
+    retention::trimmed,
 };
 use crate::{error::Error, partition::Partition};
 
@@ -416,12 +418,13 @@ async fn a_dead_letter_is_tried_again_once_or_dropped() {
     assert!(is_idle(&jobs).await);
 }
 
-/// The story: a job for next month is the first of its log, and the topic's limit is written ten times over after it.
+/// The story: jobs for next month are the first of their log, and the topic's limit is written ten times over after them, in
+/// fewer jobs than they are.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_that_waits_long_makes_no_topic_full() {
     let cluster = Cluster::start(1).await;
     let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
-    put(&jobs, [job("next month", "", &[(DELAY_HEADER, "2592000000")])]).await;
+    put(&jobs, (0..1_000).map(|_| job("next month", "", &[(DELAY_HEADER, "2592000000")]))).await;
     let mut random = 1u64;
     for at in 0..120 {
         let text: String = (0..100_000)
@@ -443,8 +446,7 @@ async fn a_job_that_waits_long_makes_no_topic_full() {
         let leases = take(&jobs, 1).await;
         assert!(jobs.ack(ack(&leases)).await.unwrap().lost.is_empty());
     }
-    let status = jobs.status();
-    assert!(status.log_start > 0, "{status:?}");
+    assert!(trimmed(&jobs).await >= 1_000);
     assert_eq!(describe(&jobs, 0).await.state(), JobState::Scheduled);
     cluster.shared.now_ms.store(NOW + 2_592_000_000, Ordering::Relaxed);
     let (payload, lease) = take_one(&jobs).await;
@@ -452,6 +454,44 @@ async fn a_job_that_waits_long_makes_no_topic_full() {
     result_of(&answers, &lease).await.unwrap();
     let stamps = decode_stamps(&drain(&answers).await[0].stamps, 1).unwrap().unwrap();
     assert_eq!(stamps.at(0).unwrap().first, Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_for_later_that_are_most_of_a_log_do_not_go_round_in_it() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    let mut random = StdRng::seed_from_u64(1);
+    let mut large = || (0..100_000).map(|_| char::from(random.random_range(33..127u8))).collect::<String>();
+    let later = [(DELAY_HEADER, "2592000000")];
+    let first = [job(&large(), "", &later), job("plain", "", &[])];
+    put(&jobs, first).await;
+    assert!(jobs.ack(ack(&take(&jobs, 1).await)).await.unwrap().lost.is_empty());
+    let mut count = 2;
+    while jobs.produce(produce_to(JOBS), batch([job(&large(), "", &later)])).await.is_ok() {
+        count += 1;
+    }
+    // Each refusal has the leader look for room.
+    for _ in 0..200 {
+        count += u64::from(jobs.produce(produce_to(JOBS), batch([job("", "", &later)])).await.is_ok());
+        assert!(is_idle(&jobs).await);
+    }
+    assert!(jobs.status().committed <= 3 * count, "{} records for {count} jobs", jobs.status().committed);
+}
+
+/// The story: a group is paused before its first job, while another works and the log is trimmed behind that one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_group_that_has_asked_for_jobs_keeps_them() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    put(&jobs, [job("first", "", &[])]).await;
+    jobs.pause(&wire::QueuePause { group: "late".into(), paused: true }).await.unwrap();
+    let late = |wait_ms| jobs.work(wire::Work { group: "late".into(), ..work(1, wait_ms) }, None);
+    assert!(late(0).await.unwrap().0.leases.is_empty());
+    assert!(jobs.ack(ack(&take(&jobs, 1).await)).await.unwrap().lost.is_empty());
+    assert!(jobs.full_status().holders.iter().any(|holder| holder.name == "late" && holder.floor == 0));
+    assert_eq!(describe(&jobs, 0).await.state(), JobState::Waiting);
+    jobs.pause(&wire::QueuePause { group: "late".into(), paused: false }).await.unwrap();
+    assert_eq!(late(20_000).await.unwrap().0.leases[0].offset, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
