@@ -43,6 +43,8 @@ pub struct Job {
     /// Which lease of the grant.
     index: u32,
     desk: Arc<Desk>,
+    /// From then on the program does not get it any more.
+    pub(crate) expires_at: Option<tokio::time::Instant>,
 }
 
 /// To which a job of the past belongs that is worked on again.
@@ -80,9 +82,16 @@ impl fmt::Debug for Job {
 
 impl Job {
     /// Takes one of the desk's places.
-    pub(crate) fn new(event: Event, lease: wire::Lease, grant: Arc<Grant>, index: u32, desk: Arc<Desk>) -> Self {
+    pub(crate) fn new(
+        event: Event,
+        lease: wire::Lease,
+        grant: Arc<Grant>,
+        index: u32,
+        desk: Arc<Desk>,
+        expires_at: Option<tokio::time::Instant>,
+    ) -> Self {
         let attempt = if lease.begun > 0 { lease.begun } else { lease.attempt };
-        Self { event, attempt, token: lease.token, grant, index, desk }
+        Self { event, attempt, token: lease.token, grant, index, desk, expires_at }
     }
 
     /// Its lease.

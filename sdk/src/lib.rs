@@ -40,6 +40,7 @@ mod consumer;
 mod credentials;
 mod error;
 mod event;
+mod expiry;
 mod feed;
 mod flight;
 mod group;

@@ -171,6 +171,12 @@ impl Producer {
         &self.inner.layouts.shared
     }
 
+    /// Whether its topic is a queue: on others, what a job wants of one is a header like any other.
+    #[must_use]
+    pub fn takes_jobs(&self) -> bool {
+        self.inner.jobs_format.is_some()
+    }
+
     /// The id under which this producer's events are de-duplicated.
     #[must_use]
     pub fn producer_id(&self) -> [u8; 16] {
@@ -283,7 +289,7 @@ impl Producer {
     /// # Errors
     /// As [`Producer::publish`]; [`Error::Invalid`] where the topic holds no jobs, and nothing is written.
     pub async fn submit(&self, job: NewEvent) -> Result<JobHandle, Error> {
-        if self.inner.jobs_format.is_none() {
+        if !self.takes_jobs() {
             return Err(Error::invalid("topic", format!("{} holds no jobs", self.shared().topic)));
         }
         Ok(self.inner.client.job(&self.publish(job).await?))

@@ -25,6 +25,7 @@ use crate::{
     answers::{self, Answer},
     client::{invalid_name, split_batches},
     event::{Events, Origin},
+    expiry::Expiries,
     leases::{Grant, Leases, Place, Queue, Settle, Settlement, renew, settle},
     limits,
     places::Places,
@@ -302,12 +303,17 @@ impl Worker {
     /// stopped. The leaders know then who is begun and who waits on: a job that ends this process uses up its own attempt,
     /// and no other's.
     async fn prepare(&mut self, count_max: usize) -> Result<usize, Error> {
-        if count_max == 1 && self.ready.front().is_some_and(Job::is_begun) {
+        if count_max == 1 && self.ready.front().is_some_and(|job| job.is_begun() && !is_expired(job)) {
             return Ok(1);
         }
         loop {
             if !self.fill().await? {
                 return Ok(0);
+            }
+            if self.ready.iter().take(count_max).any(is_expired) {
+                // Dropped unseen, they go back without having used an attempt.
+                self.ready.retain(|job| !is_expired(job));
+                continue;
             }
             let count = count_max.min(self.ready.len());
             // Who takes one job after the other, and does not work in between, will have them all in a moment: they are
@@ -389,6 +395,10 @@ impl Worker {
             Err(_) => place_count - places.available_permits().min(place_count),
         }
     }
+}
+
+fn is_expired(job: &Job) -> bool {
+    job.expires_at.is_some_and(|at| at <= Instant::now())
 }
 
 /// The program has the job from here on.
@@ -687,21 +697,24 @@ impl Taker {
         let partition = place.partition;
         let what = format!("a request for jobs of {}/{partition}", self.queue.topic);
         let bad_data = |source| Error::BadData { server: format!("the answer to {what}"), source };
+        let is_live = replay.is_none();
         let grant = Arc::new(Grant::new(place, replay, &granted));
         let origin = Origin { topic: self.topic.clone(), tenant: self.desk.client.router().tenant(), partition };
         let mut events = Vec::with_capacity(granted.len());
         let is_granted = |offset| granted.binary_search_by_key(&offset, |lease| lease.offset).is_ok();
         for batch in split_batches(payload, &what)? {
             let mut of_batch = Events::new(origin.clone(), &batch).map_err(bad_data)?;
+            let mut expiries = Expiries::new(&batch);
             while let Some(event) = of_batch.next(is_granted).map_err(bad_data)? {
-                events.push(event);
+                let expires_at = expiries.of(&event).map_err(bad_data)?.filter(|_| is_live);
+                events.push((event, expires_at));
             }
         }
         let mut jobs = Vec::with_capacity(events.len());
         let mut leases = granted.into_iter().enumerate();
-        for event in events {
+        for (event, expires_at) in events {
             let Some((index, lease)) = leases.find(|(_, lease)| lease.offset == event.offset) else { break };
-            jobs.push(Job::new(event, lease, grant.clone(), index as u32, self.desk.clone()));
+            jobs.push(Job::new(event, lease, grant.clone(), index as u32, self.desk.clone(), expires_at));
         }
         if jobs.len() < grant.count() {
             // Their leases run out: nothing better can be done with jobs that did not come.

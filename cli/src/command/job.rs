@@ -19,7 +19,7 @@ pub enum JobCommand {
     Show(ShowArgs),
     /// End a job: no worker gets it any more, and its result says that it was cancelled
     #[command(after_help = "Example: arqon job cancel demo.jobs/0/17 --reason 'ordered twice'\n\n\
-        Fails when the job is done already.")]
+        Fails when the job has ended otherwise.")]
     Cancel(CancelArgs),
 }
 

@@ -49,13 +49,16 @@ pub async fn queue(command: QueueCommand) -> Result<(), Failure> {
     };
     let mut control = args.connect.control().await?;
     let group = args.group.clone().unwrap_or_default();
+    let before = if paused || group.is_empty() { Vec::new() } else { pauses(&mut control, &args.topic).await? };
     let request = control.request(wire::PauseQueueRequest { topic: args.topic.clone(), group, paused });
     control.client().pause_queue(request).await?;
-    if let Some(group) = args.group.as_deref().filter(|_| !paused)
-        && are_all_paused(&mut control, &args.topic).await?
-    {
+    let resumed = args.group.as_ref().filter(|_| !paused);
+    if let Some(group) = resumed.filter(|_| before.iter().any(String::is_empty)) {
         let (topic, all) = (&args.topic, "all groups are paused");
         return Err(Failure::failed(format!("{group} still waits, for {all}: `arqon queue resume {topic}` ends that")));
+    }
+    if let Some(group) = resumed.filter(|group| !before.contains(group)) {
+        eprintln!("arqon: group {group} was not paused; `arqon topic describe {}` shows which are", args.topic);
     }
     if args.json {
         return output::json(&json!({ "topic": args.topic, "group": args.group, "paused": paused }));
@@ -65,8 +68,9 @@ pub async fn queue(command: QueueCommand) -> Result<(), Failure> {
     output::line(format_args!("{what} {} for {whose}", args.topic))
 }
 
-async fn are_all_paused(control: &mut Control, topic: &str) -> Result<bool, Failure> {
+/// Groups that are paused; an empty name stands for all.
+async fn pauses(control: &mut Control, topic: &str) -> Result<Vec<String>, Failure> {
     let request = control.request(wire::DescribeTopic { topic: topic.to_owned() });
     let status = control.client().describe_topic(request).await?.into_inner();
-    Ok(status.leaders.iter().any(|leader| leader.paused.iter().any(String::is_empty)))
+    Ok(status.leaders.into_iter().flat_map(|leader| leader.paused).collect())
 }

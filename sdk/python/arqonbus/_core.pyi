@@ -162,6 +162,8 @@ class NewEvent:
 
 @final
 class Producer:
+    def submit(self, job: NewEvent) -> Pending[Receipt]:
+        """As `publish`, where the topic is a queue."""
     def publish(self, event: NewEvent) -> Pending[Receipt]: ...
     def publish_many(self, events: Sequence[bytes | NewEvent]) -> Pending[list[Receipt]]:
         """In this order; raises for the first one that is not written, after all have ended."""

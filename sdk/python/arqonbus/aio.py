@@ -410,7 +410,7 @@ class AsyncBusClient(AsyncOperatorMixin):
 
     async def submit(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> AsyncJobHandle:
         event = new_event(payload, **options)
-        return self.job(await outcome((await self._producer(topic)).publish(event)))
+        return self.job(await outcome((await self._producer(topic)).submit(event)))
 
     def job(self, receipt: Receipt) -> AsyncJobHandle:
         core = self._core.job(receipt.topic, receipt.partition, receipt.offset, receipt.time_ms)

@@ -196,7 +196,7 @@ class BusClient(OperatorMixin):
 
     def submit(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> JobHandle:
         """Writes a job. The handle waits for its result, tells how it is, and cancels it. See `JobOptions`."""
-        receipt = self._producer(topic).publish(new_event(payload, **options)).wait()
+        receipt = self._producer(topic).submit(new_event(payload, **options)).wait()
         return self.job(receipt)
 
     def job(self, receipt: Receipt) -> JobHandle:

@@ -119,6 +119,8 @@ class Task:
             self.payload = read(job.event, subscription.schema)
         except ValueError as problem:
             self.unfit = str(problem)
+        if not subscription.options.get("replay_safe", True) and job.replay and not Replay(*job.replay).effects:
+            self.unfit = "the handler is not replay_safe, and the replay allows no effects"
         self.id = job_id_of(job.event, self.payload)
         self._receipt: _core.Receipt | None = None
         self._deadline = time.monotonic() + subscription.job_timeout

@@ -71,6 +71,9 @@ class SubscribeOptions(TypedDict, total=False):
     """So soon others get the jobs of a program that died; it is renewed while a handler works. Default: 30 s."""
     replays: Literal["no", "also", "only"]
     """Whether jobs of the past are taken: see `JobMessage.replay`. Default: no."""
+    replay_safe: bool
+    """`False`: the handler reaches others than the bus, and jobs of a replay fail unseen unless it allows effects. Default: it is safe, or
+    looks at `job.replay.effects` itself."""
 
 
 def _check(field: str, *values: str) -> None:

@@ -57,6 +57,13 @@ pub fn settled() -> Pending {
 
 #[pymethods]
 impl Producer {
+    fn submit(&self, job: &NewEvent) -> PyResult<Pending> {
+        if !self.0.get()?.takes_jobs() {
+            return Err(crate::error::invalid("topic", "holds no jobs: they are in topics like nvm.jobs"));
+        }
+        self.publish(job)
+    }
+
     fn publish(&self, event: &NewEvent) -> PyResult<Pending> {
         let (producer, event) = (self.0.get()?.clone(), event.event().clone());
         Ok(Pending::new(async move { producer.publish(event).await.map(Receipt::from) }))

@@ -3,6 +3,8 @@
 import os
 import subprocess
 import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -112,6 +114,29 @@ def test_a_job_that_fails_is_tried_again(bus: BusClient, jobs: str) -> None:
     assert failed.value.code == "JOB_FAILED"
 
 
+def test_a_job_that_expires_in_the_hand_of_a_busy_worker_is_not_begun(bus: BusClient, jobs: str) -> None:
+    bus.submit(jobs, b"slow")
+    brief = bus.submit(jobs, b"brief", ttl=1)
+    bus.submit(jobs, b"patient", ttl=3600)
+    with bus.worker(jobs) as worker:
+        slow = worker.next()
+        assert slow is not None
+        time.sleep(1.2)  # The work, which takes longer than the next job lives.
+        slow.ack()
+        job = worker.next()
+        assert job is not None
+        assert (job.payload, job.attempt) == (b"patient", 1)
+        assert worker.next(timeout=0.2) is None
+        with pytest.raises(JobFailed, match="EXPIRED"):
+            brief.result(timeout=60)
+
+
+def test_jobs_are_submitted_to_queues_alone(bus: BusClient, topic: str) -> None:
+    with pytest.raises(Invalid, match="holds no jobs"):
+        bus.submit(topic, b"", delay=3600)
+    assert bus.offset_at(topic, 0, "latest") == 0
+
+
 def test_a_paused_group_waits_and_others_do_not(bus: BusClient, jobs: str) -> None:
     bus.pause_queue(jobs, "slow")
     bus.submit(jobs, b"one")
@@ -142,7 +167,8 @@ def test_dead_letters_are_listed_tried_again_and_dropped(bus: BusClient, jobs: s
         assert len(bus.dead_letters(jobs, limit=2)) == 2
         with pytest.raises(Invalid, match="letters"):
             bus.drop_dead_letters(jobs, [letters[0], failed.value.result])
-        assert [bus.retry_dead_letters(jobs, letters[3:4]) for _ in range(2)] == [1, 0]
+        with ThreadPoolExecutor(4) as people:
+            assert sum(people.map(lambda _: bus.retry_dead_letters(jobs, letters[3:4]), range(4))) == 1
         assert bus.drop_dead_letters(jobs, letters[:2]) == 2
         assert sorted(letter.json()["n"] for letter in bus.dead_letters(jobs)) == [2, 4, 5]
         job = worker.next()

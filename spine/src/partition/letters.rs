@@ -58,6 +58,7 @@ impl Partition {
         if offsets.len() > LETTER_COUNT_MAX {
             return Err(invalid("offsets", format_args!("name {LETTER_COUNT_MAX} at most")));
         }
+        let _turn = replica.handling_letters.lock().await;
         let (log_start, end) = (replica.log_start().0, replica.group.readable().borrow().next_offset.0);
         let mut open: Vec<u64> = offsets.iter().copied().filter(|offset| (log_start..end).contains(offset)).collect();
         open.sort_unstable();

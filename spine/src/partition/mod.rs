@@ -240,6 +240,8 @@ pub(crate) struct Replica {
     metrics: Arc<PartitionMetrics>,
     queued_size: AtomicUsize,
     quarantined: Mutex<quarantine::Quarantined>,
+    /// Taken by whoever has dead letters tried again or drops them: each is open for one of them.
+    handling_letters: tokio::sync::Mutex<()>,
     /// Taken by whoever looks for a batch that came again.
     searching: tokio::sync::Mutex<()>,
 }
@@ -315,6 +317,7 @@ impl Partition {
             metrics,
             queued_size,
             quarantined: Mutex::default(),
+            handling_letters: tokio::sync::Mutex::default(),
             searching: tokio::sync::Mutex::default(),
         });
         let (submissions, submitted) = mpsc::channel(SUBMISSION_COUNT_MAX);

@@ -2,6 +2,8 @@
 
 import json
 import logging
+import os
+import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -312,3 +314,25 @@ def test_logs_have_the_whole_story_when_asked(
     serve(lambda _, job: job.payload["missing"])
     error_of(bus, jobs, {})
     assert "KeyError: 'missing'" in caplog.text
+
+
+def test_a_handler_that_is_not_safe_sees_only_replays_that_allow_effects(
+    local_bus: LocalBus, bus: BusClient, jobs: str
+) -> None:
+    seen: list[bool] = []
+
+    def handler(_: BusClient, job: JobMessage) -> object:
+        seen.append(job.replay is not None and job.replay.effects)
+        return {}
+
+    bus.submit(jobs, {})
+    environment = os.environ | {"ARQON_SERVER": local_bus.url, "ARQON_TOKEN": local_bus.token}
+    with local_bus.connect() as candidate:
+        candidate.register_operator("payer", version="2")
+        candidate.subscribe(jobs, handler, replays="only", replay_safe=False)
+        candidate.start()
+        for more in [], ["--allow-effects"]:
+            arguments = ["replay", "start", "--source", jobs, "--operator", "generic@2", "--wait", *more]
+            subprocess.run([local_bus.program, *arguments], env=environment, check=True, timeout=60)
+        candidate.stop()
+    assert seen == [True]

@@ -1,0 +1,41 @@
+//! Jobs whose time to live ends while they wait in the hands of a worker. They go back, and the leader judges by its clock.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use arqon_proto::{Batch, DecodeError, EXPIRES_HEADER, StampIndex, TTL_HEADER};
+use tokio::time::Instant;
+
+use crate::Event;
+
+/// For so long a job is good that the leader has just handed out: by a clock that is ahead it would go back and forth for ever.
+const FRESH_TIME: Duration = Duration::from_millis(100);
+
+/// When the jobs of a batch expire that has just come.
+pub(crate) struct Expiries<'a> {
+    batch: &'a Batch,
+    /// Most batches have no such job, and their stamps are not looked into.
+    stamps: Option<StampIndex>,
+}
+
+impl<'a> Expiries<'a> {
+    pub(crate) fn new(batch: &'a Batch) -> Self {
+        Self { batch, stamps: None }
+    }
+
+    /// # Errors
+    /// Stamps that are malformed.
+    pub(crate) fn of(&mut self, job: &Event) -> Result<Option<Instant>, DecodeError> {
+        // The header's time counts from when the job was first written, which only its stamp knows.
+        if !job.headers.keys().any(|name| name == TTL_HEADER || name == EXPIRES_HEADER) {
+            return Ok(None);
+        }
+        if self.stamps.is_none() {
+            self.stamps = StampIndex::new(&self.batch.stamps, self.batch.header.record_count)?;
+        }
+        let Some(stamps) = &self.stamps else { return Ok(None) };
+        let index = job.offset - self.batch.header.base_offset.0;
+        let expires_ms = stamps.read(index, |stamp| stamp.job.map_or(0, |job| job.expires_ms))?;
+        let left = (UNIX_EPOCH + Duration::from_millis(expires_ms)).duration_since(SystemTime::now());
+        Ok(Instant::now().checked_add(left.unwrap_or_default().max(FRESH_TIME)).filter(|_| expires_ms > 0))
+    }
+}
