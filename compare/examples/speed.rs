@@ -28,7 +28,7 @@ fn order(number: u64, size: usize, change: u64) -> Outcome {
         }
         payload.push(',');
     }
-    Outcome { schema: "order.v1".into(), payload: (payload + "]}").into(), failure: None }
+    Outcome { schema: "order.v1".into(), payload: (payload + "]}").into(), ..Default::default() }
 }
 
 /// The most that was in memory, as Linux tells it.

@@ -8,7 +8,6 @@ use std::{
 use crate::{
     limits::PATH_COUNT_MAX,
     path::{self, Step},
-    rules::SCHEMA_PATH,
     summary::{Example, Extremes},
 };
 
@@ -25,9 +24,9 @@ impl Place {
         Self { depth: steps.len(), path: path::text(steps), schema: schema.clone() }
     }
 
-    /// The place of a schema that is another one.
-    pub(crate) fn schema(schema: &Arc<str>) -> Self {
-        Self { depth: 0, path: SCHEMA_PATH.to_owned(), schema: schema.clone() }
+    /// The place of something beside the payload.
+    pub(crate) fn beside(path: &str, schema: &Arc<str>) -> Self {
+        Self { depth: 0, path: path.to_owned(), schema: schema.clone() }
     }
 
     /// Stands for the place in the file, where its name would take much room.

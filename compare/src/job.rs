@@ -23,6 +23,8 @@ impl fmt::Display for Job {
 pub struct Outcome {
     pub schema: String,
     pub payload: Bytes,
+    /// Stands for the contents of the files that belong to the result: their digests.
+    pub artifacts: String,
     /// Why the job has no good result. Schema and payload do not count then.
     pub failure: Option<String>,
 }

@@ -11,7 +11,7 @@
 //! use arqon_compare::{About, Comparison, Job, Outcome, Rules, terminal};
 //!
 //! let rules = Rules::parse("[[rule]]\nschema = 'order.*'\nignore = ['made_at']", "rules.toml")?;
-//! let outcome = |payload| Outcome { schema: "order.v1".into(), payload, failure: None };
+//! let outcome = |payload| Outcome { schema: "order.v1".into(), payload, ..Default::default() };
 //! let job = Job { partition: 0, offset: 7 };
 //!
 //! let mut comparison = Comparison::new(rules)?;

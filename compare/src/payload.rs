@@ -16,7 +16,7 @@ use crate::{
     limits::TRIAL_COUNT_MAX,
     number::Number,
     path::Step,
-    rules::{Elements, NO_RULE, Rule},
+    rules::{ARTIFACTS_PATH, Elements, NO_RULE, Rule, SCHEMA_PATH},
     signal::{bit_error_rate, cosine},
     summary::{Example, Extremes},
 };
@@ -28,7 +28,13 @@ pub(crate) fn differences(rules: &Rules, job: Job, old: &Outcome, new: &Outcome)
     let schema = old.schema.as_str().into();
     let mut found = Differences::default();
     if old.schema != new.schema && !rule.ignores_schema {
-        found.add(Place::schema(&schema), Extremes::default(), || example(job, &old.schema, &new.schema, None));
+        found.add(Place::beside(SCHEMA_PATH, &schema), Extremes::default(), || {
+            example(job, &old.schema, &new.schema, None)
+        });
+    }
+    if old.artifacts != new.artifacts && !rule.ignores_artifacts {
+        let example = || example(job, &old.artifacts, &new.artifacts, None);
+        found.add(Place::beside(ARTIFACTS_PATH, &schema), Extremes::default(), example);
     }
     if old.payload == new.payload || rule.ignores(&[]) {
         return found;

@@ -7,6 +7,8 @@ pub use source::Refusal;
 
 /// The path of the schema itself. Names of fields with brackets are quoted.
 pub(crate) const SCHEMA_PATH: &str = "(schema)";
+/// The path of the files that belong to a result.
+pub(crate) const ARTIFACTS_PATH: &str = "(artifacts)";
 
 /// How results are compared. Without rules, payloads that both are objects or arrays of JSON are compared as JSON, all
 /// others byte by byte. docs/replay-compare.md has the file format.
@@ -22,6 +24,7 @@ pub(crate) struct Rule {
     pub(crate) is_exact: bool,
     /// A new version may give its results another schema.
     pub(crate) ignores_schema: bool,
+    pub(crate) ignores_artifacts: bool,
     ignored: Vec<Pattern>,
     arrays: Vec<(Pattern, Elements)>,
     tolerances: Vec<(Pattern, Tolerance)>,
@@ -34,6 +37,7 @@ pub(crate) static NO_RULE: Rule = Rule {
     schema: String::new(),
     is_exact: false,
     ignores_schema: false,
+    ignores_artifacts: false,
     ignored: Vec::new(),
     arrays: Vec::new(),
     tolerances: Vec::new(),

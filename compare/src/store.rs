@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use crate::{Outcome, limits::BUFFER_SIZE_MAX};
 
@@ -16,8 +16,8 @@ pub(crate) struct Span {
 /// Only ever appended to. Nothing that a read finds was written by anybody else.
 ///
 /// ```text
-/// 0          4           8         8 + s       8 + s + f
-/// │ schema s │ failure f │ schema… │ failure…  │ payload…     a failure of 2^32 - 1 bytes is none
+/// 0          4             8           12
+/// │ schema s │ artifacts a │ failure f │ schema… │ artifacts… │ failure… │ payload…     a failure of 2^32 - 1 bytes is none
 /// ```
 #[derive(Debug)]
 pub(crate) struct Store<F> {
@@ -28,7 +28,6 @@ pub(crate) struct Store<F> {
     buffer: Vec<u8>,
 }
 
-const HEADER_SIZE: usize = 8;
 const NO_FAILURE: u32 = u32::MAX;
 
 fn invalid(problem: &str) -> io::Error {
@@ -75,10 +74,10 @@ impl<F: Read + Write + Seek> Store<F> {
 
     pub(crate) fn append_outcome(&mut self, outcome: &Outcome) -> io::Result<Span> {
         let size = |text: &str| u32::try_from(text.len()).map_err(|_| invalid("a text of 4 GiB or more"));
-        let schema_size = size(&outcome.schema)?.to_le_bytes();
-        let failure_size = outcome.failure.as_deref().map_or(Ok(NO_FAILURE), size)?.to_le_bytes();
-        let failure = outcome.failure.as_deref().unwrap_or_default();
-        self.append(&[&schema_size, &failure_size, outcome.schema.as_bytes(), failure.as_bytes(), &outcome.payload])
+        let Outcome { schema, payload, artifacts, failure } = outcome;
+        let sizes = [size(schema)?, size(artifacts)?, failure.as_deref().map_or(Ok(NO_FAILURE), size)?];
+        let (sizes, failure) = (sizes.map(u32::to_le_bytes), failure.as_deref().unwrap_or_default());
+        self.append(&[sizes.as_flattened(), schema.as_bytes(), artifacts.as_bytes(), failure.as_bytes(), payload])
     }
 
     pub(crate) fn outcome(&mut self, span: Span) -> io::Result<Outcome> {
@@ -88,18 +87,14 @@ impl<F: Read + Write + Seek> Store<F> {
 }
 
 fn parsed(bytes: &Bytes) -> Option<Outcome> {
-    let (header, texts) = bytes.split_at_checked(HEADER_SIZE)?;
-    let (schema_size, failure_size) = header.split_first_chunk::<4>()?;
-    let schema_size = u32::from_le_bytes(*schema_size) as usize;
-    let failure_size = u32::from_le_bytes(failure_size.try_into().ok()?);
-    let (schema, rest) = texts.split_at_checked(schema_size)?;
-    let is_failed = failure_size != NO_FAILURE;
-    let failure_size = if is_failed { failure_size as usize } else { 0 };
-    let (failure, _) = rest.split_at_checked(failure_size)?;
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
-    Some(Outcome {
-        schema: text(schema)?,
-        failure: if is_failed { Some(text(failure)?) } else { None },
-        payload: bytes.slice(HEADER_SIZE + schema_size + failure_size..),
-    })
+    let mut rest = bytes.clone();
+    let (schema_size, artifacts_size) = (rest.try_get_u32_le().ok()?, rest.try_get_u32_le().ok()?);
+    let failure_size = rest.try_get_u32_le().ok()?;
+    let mut text = |size: u32| {
+        let bytes = (size as usize <= rest.len()).then(|| rest.split_to(size as usize))?;
+        String::from_utf8(bytes.to_vec()).ok()
+    };
+    let (schema, artifacts) = (text(schema_size)?, text(artifacts_size)?);
+    let failure = if failure_size == NO_FAILURE { None } else { Some(text(failure_size)?) };
+    Some(Outcome { schema, payload: rest, artifacts, failure })
 }

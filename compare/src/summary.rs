@@ -183,18 +183,20 @@ impl Summary {
     /// All counts and rates by name, for conditions such as `changed_rate < 0.01`. Rates are shares of all jobs, 0 to 1.
     pub fn figures(&self) -> Vec<(&'static str, f64)> {
         let counts = &self.counts;
+        // Jobs that were not compared must not make what is bad look rare, nor what is good look common.
+        let (all, compared) = (counts.jobs, counts.jobs - counts.missing - counts.only_new);
         let with_rate = [
-            ("equal", "equal_rate", counts.equal),
-            ("both_failed", "both_failed_rate", counts.both_failed),
-            ("changed", "changed_rate", counts.changed),
-            ("newly_failing", "newly_failing_rate", counts.newly_failing),
-            ("newly_fixed", "newly_fixed_rate", counts.newly_fixed),
-            ("missing", "missing_rate", counts.missing),
-            ("only_new", "only_new_rate", counts.only_new),
+            ("equal", "equal_rate", counts.equal, all),
+            ("both_failed", "both_failed_rate", counts.both_failed, compared),
+            ("changed", "changed_rate", counts.changed, compared),
+            ("newly_failing", "newly_failing_rate", counts.newly_failing, compared),
+            ("newly_fixed", "newly_fixed_rate", counts.newly_fixed, all),
+            ("missing", "missing_rate", counts.missing, all),
+            ("only_new", "only_new_rate", counts.only_new, all),
         ];
         let mut figures = vec![("jobs", counts.jobs as f64)];
-        for (name, rate_name, count) in with_rate {
-            figures.extend([(name, count as f64), (rate_name, counts.rate(count))]);
+        for (name, rate_name, count, of) in with_rate {
+            figures.extend([(name, count as f64), (rate_name, count as f64 / of.max(1) as f64)]);
         }
         figures.extend([
             ("changed_paths", self.paths.len() as f64 + self.paths_left_out as f64),

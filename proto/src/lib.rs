@@ -43,6 +43,8 @@ mod policy;
 #[cfg(feature = "server")]
 pub mod quantity;
 mod record;
+#[cfg(feature = "control")]
+mod replay;
 mod request;
 mod stamp;
 #[cfg(feature = "tls")]

@@ -169,8 +169,6 @@ impl Known {
 
     /// Jobs handed out, and how much it has done of its range, or of its limit where that is more: 0 to 1.
     fn done(&self) -> (u64, f64) {
-        let partition_count = self.spec.ranges.iter().filter(|range| range.first < range.end).count() as u64;
-        let limit = self.spec.job_count_max.div_ceil(partition_count.max(1));
         let (mut jobs, mut passed, mut all) = (0, 0.0, 0.0);
         for range in &self.spec.ranges {
             let part = self.state.parts.iter().find(|part| part.partition == range.partition);
@@ -182,7 +180,8 @@ impl Known {
                 (_, Some(live)) => {
                     jobs += live.jobs;
                     let settled = live.jobs.saturating_sub(live.leased + live.pending);
-                    let of_limit = if limit > 0 { size * settled.min(limit) as f64 / limit as f64 } else { 0.0 };
+                    let limit = self.spec.job_count_max_of(range.partition);
+                    let of_limit = limit.map_or(0.0, |limit| size * settled.min(limit) as f64 / limit.max(1) as f64);
                     passed += of_limit.max((live.floor.clamp(range.first, range.end) - range.first) as f64);
                 }
                 _ => {}

@@ -75,6 +75,7 @@ fn only_the_version_that_made_the_old_results_tells_their_noise() {
     for _ in 0..2 {
         succeed(&mut arqon("replay promote right --retire 1 --if data.newly_failing==0"), b"");
     }
+    assert_eq!(documents(&mut arqon("consume genesis.replays --from earliest --stop-at-end --json"), b"").len(), 1);
     succeed(&mut arqon("replay promote right --undo"), b"");
     assert_eq!(documents(&mut arqon("replay list --json"), b"")[0]["promotions"], json!([]));
 
@@ -98,6 +99,7 @@ fn the_results_of_replays_keep_their_place_and_go_with_their_queue() {
     let start = "replay start --source a.jobs --operator x@2 --name idle";
     make(1);
     succeed(&mut arqon(start), b"");
+    assert!(succeed(&mut arqon("topic describe a.jobs"), b"").contains("replay idle: 1 events"));
     assert!(fail(&mut arqon("topic delete a.replays.results"), b"", 1).contains("arqon replay cancel idle"));
     for topic in ["a.jobs", "a.results", "a.jobs.dead"] {
         succeed(&mut arqon(&format!("topic delete {topic}")), b"");

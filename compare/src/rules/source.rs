@@ -5,7 +5,7 @@ use toml::{
     de::{DeTable, DeValue},
 };
 
-use super::{Elements, Rule, SCHEMA_PATH, Tolerance};
+use super::{ARTIFACTS_PATH, Elements, Rule, SCHEMA_PATH, Tolerance};
 use crate::path::Pattern;
 
 /// What is wrong with a file of rules, and where.
@@ -77,11 +77,12 @@ fn rule(table: &Table<'_>) -> Result<Rule, Refusal> {
     if let (true, Some(key)) = (is_exact, RULE_KEYS[2..].iter().find(|key| table.get(key).is_some())) {
         return Err(table.refusal(key, "it has no effect where `exact` is true"));
     }
-    let mut ignores_schema = false;
+    let (mut ignores_schema, mut ignores_artifacts) = (false, false);
     let mut ignored = Vec::new();
     for (at, path) in table.texts("ignore")? {
         match path {
             SCHEMA_PATH => ignores_schema = true,
+            ARTIFACTS_PATH => ignores_artifacts = true,
             path => ignored.push(table.pattern("ignore", at, path)?),
         }
     }
@@ -112,6 +113,7 @@ fn rule(table: &Table<'_>) -> Result<Rule, Refusal> {
         schema: schema.to_owned(),
         is_exact,
         ignores_schema,
+        ignores_artifacts,
         ignored,
         arrays,
         tolerances,

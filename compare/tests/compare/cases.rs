@@ -127,7 +127,7 @@ fn each_job_has_its_class() {
         ("equal", 2.0),
         ("both_failed", 1.0),
         ("changed", 1.0),
-        ("changed_rate", 0.125),
+        ("changed_rate", 0.2),
         ("newly_failing", 1.0),
         ("newly_fixed", 1.0),
         ("missing", 2.0),

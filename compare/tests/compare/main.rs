@@ -11,7 +11,7 @@ mod store;
 use arqon_compare::{Comparison, Job, Outcome, Rules, Summary};
 
 fn good(payload: &str) -> Outcome {
-    Outcome { schema: "order.v1".into(), payload: payload.to_owned().into(), failure: None }
+    Outcome { schema: "order.v1".into(), payload: payload.to_owned().into(), ..Default::default() }
 }
 
 fn failed(reason: &str) -> Outcome {

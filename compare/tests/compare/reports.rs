@@ -49,7 +49,7 @@ fn summary_of(text: &[String; 4]) -> (Summary, About) {
     let [one, two, three, four] = text;
     let result = |name: &str, value: &str, noise: u32| {
         let payload = serde_json::json!({ name: value, "n": { name: noise }, "vector": [noise, 1], "same": 1 });
-        Some(Outcome { schema: four.clone(), payload: payload.to_string().into(), failure: None })
+        Some(Outcome { schema: four.clone(), payload: payload.to_string().into(), ..Default::default() })
     };
     let mut jobs = vec![
         (result(one, two, 1), result(one, three, 2), result(one, two, 3)),

@@ -134,14 +134,18 @@ impl Replica {
 
     pub(super) fn holder_statuses(&self, committed: u64) -> Vec<wire::RetentionHolder> {
         let log = self.group.log();
-        let status = |holder: Holder| wire::RetentionHolder {
-            kind: holder.kind.name().to_owned(),
-            floor: holder.floor.0,
-            records: committed.saturating_sub(holder.floor.0),
-            size: if holder.floor.0 < committed { log.size_from(holder.floor) } else { 0 },
-            name: holder.name,
+        let status = |kind: &str, name: String, floor: Offset| wire::RetentionHolder {
+            kind: kind.to_owned(),
+            floor: floor.0,
+            records: committed.saturating_sub(floor.0),
+            size: if floor.0 < committed { log.size_from(floor) } else { 0 },
+            name,
         };
         let holds_any = |holder: &Holder| holder.kind != Kind::Unworked || holder.floor.0 < committed;
-        self.holders().into_iter().filter(holds_any).map(status).collect()
+        let holders = self.holders().into_iter().filter(holds_any);
+        let replays = self.replay_holds().into_iter();
+        let replays =
+            replays.map(|(replay, floor)| status("replay", replay.spec().name.clone(), floor.max(self.log_start())));
+        holders.map(|holder| status(holder.kind.name(), holder.name, holder.floor)).chain(replays).collect()
     }
 }

@@ -55,6 +55,8 @@ pub(super) struct Replay {
     pub group: String,
     pub first: u64,
     pub end: u64,
+    /// That this partition may hand out, where the replay has a limit.
+    pub job_count_max: Option<u64>,
     /// The metadata know that some of its jobs here are no longer kept.
     pub is_cut_short: bool,
 }
@@ -67,7 +69,15 @@ impl Replay {
         let id = crate::metadata::replay_id(state);
         let group = format!("{REPLAY_GROUP}{id}");
         let is_cut_short = state.parts.iter().any(|part| part.partition == partition && part.cut_short);
-        Some(Self { state: state.clone(), id, group, first: range.first, end: range.end, is_cut_short })
+        Some(Self {
+            state: state.clone(),
+            id,
+            group,
+            first: range.first,
+            end: range.end,
+            job_count_max: spec.job_count_max_of(partition),
+            is_cut_short,
+        })
     }
 
     pub(super) fn spec(&self) -> &wire::ReplaySpec {
@@ -78,12 +88,12 @@ impl Replay {
         self.state.phase() != wire::ReplayPhase::Running
     }
 
-    /// Jobs that this partition may hand out, and how many a second, beside live ones or alone; 0: no such limit.
-    pub(super) fn limits(&self, is_alone: bool) -> (u64, f64) {
+    /// Jobs that this partition may hand out a second, beside live ones or alone; 0: no such limit.
+    pub(super) fn rate(&self, is_alone: bool) -> f64 {
         let spec = self.spec();
         let partitions = spec.ranges.iter().filter(|range| range.first < range.end).count().max(1) as u64;
         let rate = if spec.rate == 0 && !is_alone { RATE_BESIDE_LIVE } else { spec.rate };
-        (spec.job_count_max.div_ceil(partitions), f64::from(rate) / partitions as f64)
+        f64::from(rate) / partitions as f64
     }
 
     /// Whether the sample has the job. It has the same ones each time.
@@ -166,28 +176,27 @@ impl Replica {
             return None;
         }
         let log_start = self.log_start().0;
-        let (job_count_max, _) = replay.limits(true);
         let shared = self.machine.lock();
         let queue = shared.state.queue(&replay.group);
         let (floor, next, jobs) =
             queue.map_or((replay.first, replay.first, 0), |queue| (queue.floor(), queue.next(), queue.job_count()));
-        let is_settled = queue.is_some_and(|queue| queue.outstanding_count() == 0);
+        let is_settled = queue.is_none_or(|queue| queue.outstanding_count() == 0);
         let is_at_end = next >= replay.end && queue.is_some_and(|queue| queue.order().held().is_empty());
-        let is_at_limit = job_count_max > 0 && jobs >= job_count_max;
+        let is_at_limit = replay.job_count_max.is_some_and(|limit| jobs >= limit);
         let done = (floor >= replay.end || log_start >= replay.end) || (is_settled && (is_at_end || is_at_limit));
         let cut_short = log_start > floor.max(replay.first) || replay.is_cut_short;
         let is_news = done || cut_short != replay.is_cut_short;
         is_news.then_some(wire::ReplayPart { partition, done, jobs, cut_short })
     }
 
-    /// Up to where replays still need the log, and how much of it beyond the topic's own limits.
-    pub(super) fn replay_holds(&self) -> Vec<(Offset, u64)> {
+    /// From where replays still need the log.
+    pub(super) fn replay_holds(&self) -> Vec<(Replay, Offset)> {
         let replays = self.replays.borrow().running.clone();
         let shared = self.machine.lock();
         let hold = |state: &Arc<wire::ReplayState>| {
             let replay = Replay::new(state, self.partition.0)?;
             let floor = shared.state.queue(&replay.group).map_or(replay.first, |queue| queue.floor());
-            (floor < replay.end).then(|| (Offset(floor), replay.spec().hold_bytes))
+            (floor < replay.end).then_some((replay, Offset(floor)))
         };
         replays.iter().filter_map(hold).collect()
     }

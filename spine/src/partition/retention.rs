@@ -150,10 +150,11 @@ impl Replica {
     /// Where the log may begin, if all before `point` could go but for replays: they keep some of it, and no more than they may.
     fn before_replays(&self, point: (LogPosition, Offset)) -> Option<(LogPosition, Offset)> {
         let holds = self.replay_holds();
-        let Some(floor) = holds.iter().map(|(floor, _)| *floor).min().filter(|floor| *floor < point.1) else {
+        let Some(floor) = holds.iter().map(|(_, floor)| *floor).min().filter(|floor| *floor < point.1) else {
             return Some(point);
         };
-        let (log, size_max) = (self.group.log(), holds.iter().map(|(_, size)| *size).max().unwrap_or(0));
+        let (log, size_max) =
+            (self.group.log(), holds.iter().map(|(replay, _)| replay.spec().hold_bytes).max().unwrap_or(0));
         let kept = log.size_from(point.1);
         if log.size_from(floor) - kept <= size_max {
             return log.retention_point(0, None, Some(0), floor);

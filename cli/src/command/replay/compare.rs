@@ -108,6 +108,10 @@ pub(super) async fn compare(connect: &ConnectControl, name: &str, criteria: Crit
     let seen = live.put(&makers, &jobs, version_again.as_deref(), &mut comparison).await?;
     caveats(&replay, baseline, &seen).iter().for_each(|caveat| eprintln!("arqon: {caveat}"));
     let summary = comparison.finish().map_err(Failure::failed)?;
+    if let Some(again) = baseline.filter(|_| 2 * summary.noise.failing_once > summary.noise.jobs) {
+        let (operator, results) = (again.operator(), &again.spec.results);
+        eprintln!("arqon: {operator} failed on most jobs only once; is it replay_safe? Its results are on {results}");
+    }
     let time = |time_ms: Option<u64>| time_ms.map(format_time).unwrap_or_default();
     let old: Vec<_> = seen.versions.iter().map(|version| format!("{}@{version}", replay.spec.operator_type)).collect();
     let about = About {

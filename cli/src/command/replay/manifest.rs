@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use arqon_compare::{Counts, Job};
+use arqon_compare::{Counts, Job, Outcome};
 use arqon_proto::wire;
-use arqon_sdk::{Client, ConsumerOptions, From, NewEvent, ProducerOptions};
+use arqon_sdk::{Client, ConsumerOptions, Event, From, NewEvent, ProducerOptions};
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
 use super::Known;
 use super::compare::Compared;
+use super::results::outcome_of;
 use crate::Failure;
 
 const SCHEMA: &str = "arqonbus.replay.manifest.v1";
@@ -129,11 +130,13 @@ impl Manifest {
 
 /// Of the jobs that have a result, and of these.
 async fn digests(client: &Client, replay: &Known) -> Result<(String, String), Failure> {
-    let digest = |schema: &str, payload: &[u8]| {
+    let digest = |event: &Event| {
+        let Outcome { schema, payload, artifacts, .. } = outcome_of(event);
         let mut hash = Context::new(&SHA256);
         hash.update(&(schema.len() as u64).to_le_bytes());
         hash.update(schema.as_bytes());
-        hash.update(payload);
+        hash.update(&payload);
+        hash.update(artifacts.as_bytes());
         hash.finish()
     };
     let (id, spec) = (replay.id(), &replay.spec);
@@ -143,7 +146,7 @@ async fn digests(client: &Client, replay: &Known) -> Result<(String, String), Fa
     while let Some(event) = results.next().await? {
         if let Some(cause) = event.cause.as_deref().filter(|cause| cause.replay_id == id) {
             let job = Job { partition: cause.partition, offset: cause.offset };
-            outputs.insert(job, digest(&event.schema, &event.payload));
+            outputs.insert(job, digest(&event));
         }
     }
     let mut inputs = BTreeMap::new();
@@ -155,7 +158,7 @@ async fn digests(client: &Client, replay: &Known) -> Result<(String, String), Fa
         while let Some(event) = jobs.next().await?.filter(|event| event.offset < range.end) {
             let job = Job { partition: event.partition, offset: event.offset };
             if outputs.contains_key(&job) {
-                inputs.insert(job, digest(&event.schema, &event.payload));
+                inputs.insert(job, digest(&event));
             }
         }
     }

@@ -24,9 +24,9 @@ pub struct PromoteArgs {
     /// Only if this is true of the comparison's figures, as in 'data.changed_rate < 0.01' [default: nothing differs]
     #[arg(long = "if", value_name = "EXPRESSION")]
     condition: Option<String>,
-    /// Only if so many jobs have results of both versions
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    min_jobs: u64,
+    /// Only if so many jobs have results of both versions [default: 1; a cancelled replay needs it]
+    #[arg(long, value_name = "N")]
+    min_jobs: Option<u64>,
     /// Take the last promotion of this operator on this topic back
     #[arg(long, conflicts_with_all = ["retires", "condition"])]
     undo: bool,
@@ -49,10 +49,21 @@ pub async fn promote(args: PromoteArgs) -> Result<(), Failure> {
         if let Some(doubt) = doubt(&args.retires, &compared.old_versions) {
             eprintln!("arqon: {doubt}");
         }
-        let client = args.compare.connect.client().await?;
-        let manifest = Manifest { condition: args.condition, ..Manifest::of(&client, &compared).await? };
-        let manifest = manifest.record(&client, &compared.replay).await?;
-        wire::Promotion { retires: args.retires, manifest, ..promotion_by(&compared.replay) }
+        let promotion = wire::Promotion { retires: args.retires, ..promotion_by(&compared.replay) };
+        // A manifest tells of a promotion, and none is made without a worker, nor twice.
+        if compared.replay.operators.is_empty() {
+            let operator = compared.replay.operator();
+            return Err(Failure::failed(format!(
+                "no worker of {operator} is alive: start one first, or nobody takes the jobs"
+            )));
+        }
+        if is_made(&mut control, &promotion).await? {
+            promotion
+        } else {
+            let client = args.compare.connect.client().await?;
+            let manifest = Manifest { condition: args.condition, ..Manifest::of(&client, &compared).await? };
+            wire::Promotion { manifest: manifest.record(&client, &compared.replay).await?, ..promotion }
+        }
     };
     let request = control.request(wire::PromoteOperatorRequest { promotion: Some(promotion), undo: args.undo });
     let promotion = control.client().promote_operator(request).await?.into_inner().promotion.unwrap_or_default();
@@ -61,6 +72,14 @@ pub async fn promote(args: PromoteArgs) -> Result<(), Failure> {
     }
     let text = promotion_text(&promotion);
     if args.undo { output::line(format_args!("undone: {text}")) } else { output::line(text) }
+}
+
+/// Whether the last promotion of its operator is the same.
+async fn is_made(control: &mut Control, promotion: &wire::Promotion) -> Result<bool, Failure> {
+    let request = control.request(wire::ListPromotionsRequest { topic: promotion.topic.clone() });
+    let made = control.client().list_promotions(request).await?.into_inner().promotions;
+    let last = made.iter().rfind(|made| made.operator_type == promotion.operator_type);
+    Ok(last.is_some_and(|last| (&last.version, &last.retires) == (&promotion.version, &promotion.retires)))
 }
 
 /// A version that is mistyped leaves the one that was meant at work. It may also be newer than the jobs, so it is not refused.
@@ -105,10 +124,15 @@ fn judge(replay: &Known, summary: &Summary, args: &PromoteArgs) -> Result<(), Fa
         return refuse("its replay was cut short, as some jobs were no longer kept".to_owned());
     }
     let compared = compared_count(summary);
-    if compared < args.min_jobs.max(1) {
-        let of = summary.counts.jobs;
-        let wanted = args.min_jobs.max(1);
+    let (of, wanted) = (summary.counts.jobs, args.min_jobs.unwrap_or(0).max(1));
+    if compared < wanted {
         return refuse(format!("{compared} of {of} jobs have results of both versions, and --min-jobs is {wanted}"));
+    }
+    if replay.state.phase() == wire::ReplayPhase::Cancelled && args.min_jobs.is_none() {
+        return refuse(format!("its replay was cancelled after {compared} jobs; --min-jobs says how many are enough"));
+    }
+    if args.retires.contains(&replay.spec.version) {
+        return refuse(format!("--retire {} names that very version", replay.spec.version));
     }
     let Some(condition) = &args.condition else {
         let (all, same) = (summary.counts.jobs, summary.counts.equal);

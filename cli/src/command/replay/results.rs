@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use arqon_compare::{Comparison, Error, Job, Outcome};
 use arqon_proto::wire::{self, Cause};
+use arqon_proto::{ARTIFACTS_HEADER, ArtifactName};
 use arqon_sdk::{Client, ConsumerOptions, Event, From};
 
 use super::Known;
@@ -82,13 +83,44 @@ pub(super) async fn each(
     Ok(())
 }
 
+/// The name of an artifact also tells where and when it was put: its digest stands for it, in a payload of text too.
 pub(super) fn outcome_of(event: &Event) -> Outcome {
-    Outcome { schema: event.schema.to_string(), payload: event.payload.clone(), failure: event.job_error() }
+    let (mut payload, mut digests) = (event.payload.clone(), Vec::new());
+    for name in event.headers.get(ARTIFACTS_HEADER).into_iter().flat_map(|names| names.split_whitespace()) {
+        let digest =
+            name.parse().map_or_else(|_| name.to_owned(), |name: ArtifactName| format!("sha256:{}", name.sha256()));
+        if let Ok(text) = str::from_utf8(&payload)
+            && text.contains(name)
+        {
+            payload = text.replace(name, &digest).into();
+        }
+        digests.push(digest);
+    }
+    Outcome { schema: event.schema.to_string(), payload, artifacts: digests.join(" "), failure: event.job_error() }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn artifacts_are_compared_by_their_contents() {
+        let changed_count = |rules: &str, made: [(u64, &str); 2]| {
+            let [old, new] = made.map(|(time_ms, digit)| {
+                let name = format!("artifact:v1:a.artifacts:0:7:{time_ms}:{}", digit.repeat(64));
+                let payload = if rules.is_empty() { format!("{{\"model\": \"{name}\"}}") } else { "{}".to_owned() };
+                let headers = [(ARTIFACTS_HEADER.to_owned(), name)].into();
+                outcome_of(&Event { payload: payload.into(), headers, ..Default::default() })
+            });
+            let mut comparison = Comparison::new(arqon_compare::Rules::parse(rules, "").unwrap()).unwrap();
+            comparison.put_new(Job { partition: 0, offset: 0 }, &new).unwrap();
+            comparison.put_old(Job { partition: 0, offset: 0 }, &old).unwrap();
+            comparison.finish().unwrap().counts.changed
+        };
+        assert_eq!(changed_count("", [(1, "a"), (2, "a")]), 0, "the same file, put another day");
+        assert_eq!(changed_count("[[rule]]\nschema = '*'", [(1, "a"), (1, "b")]), 1);
+        assert_eq!(changed_count("[[rule]]\nschema = '*'\nignore = ['(artifacts)']", [(1, "a"), (1, "b")]), 0);
+    }
 
     #[test]
     fn a_result_that_says_error_has_failed() {

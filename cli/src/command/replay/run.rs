@@ -13,7 +13,7 @@ use super::start::{live_versions, split_operator, start_all, tell};
 use super::wait::until_done;
 use crate::command::trace::event_at;
 use crate::connect::ConnectControl;
-use crate::{Failure, output};
+use crate::{Failure, confirm, output};
 
 /// Arguments of `arqon replay run`.
 #[derive(Clone, Debug, clap::Args)]
@@ -23,6 +23,9 @@ pub struct RunArgs {
     /// Give the jobs to this type and version instead, as in genesis@3
     #[arg(long, value_name = "TYPE@VERSION")]
     operator: Option<String>,
+    /// Do not ask before workers reach others than the bus again, where the manifest allows that
+    #[arg(long)]
+    yes: bool,
     /// Wait until it is done, and compare it by the manifest's rules; exit code 3 if its results have another digest
     #[arg(long)]
     wait: bool,
@@ -51,6 +54,9 @@ pub async fn run(args: RunArgs) -> Result<(), Failure> {
         .map_err(|error| Failure::failed(format!("it is no manifest of a replay: {error}")).at(path.display()))?;
     if let Some(operator) = args.operator {
         manifest.operator = operator;
+    }
+    if manifest.allow_effects {
+        confirm_effects(&manifest, args.yes)?;
     }
     let origin = if manifest.rules.is_empty() { String::new() } else { format!("the rules of {}", path.display()) };
     let criteria = Criteria { rules: manifest.rules.clone(), origin, group: manifest.group.clone() };
@@ -86,6 +92,18 @@ pub async fn run(args: RunArgs) -> Result<(), Failure> {
         _ if args.json => Ok(()),
         _ => output::line(format_args!("\nthe same jobs and results as in {earlier}: {}", now.outputs)),
     }
+}
+
+fn confirm_effects(manifest: &Manifest, is_confirmed: bool) -> Result<(), Failure> {
+    let told = format!("the manifest allows effects: workers of {} may reach others than the bus", manifest.operator);
+    // Scripts were never asked.
+    if is_confirmed || !std::io::stdin().is_terminal() {
+        eprintln!("arqon: {told}");
+        return Ok(());
+    }
+    let typed = confirm::ask(&format!("{told}. Type yes"), "--yes")?;
+    let is_yes = matches!(typed.to_lowercase().as_str(), "y" | "yes");
+    if is_yes { Ok(()) } else { Err(Failure::failed("not confirmed; nothing was started")) }
 }
 
 /// Whether another version of that operator has live workers.

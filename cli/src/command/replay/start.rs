@@ -81,6 +81,9 @@ fn parse_filter(text: &str) -> Result<String, String> {
 /// Of a million jobs.
 fn parse_share(text: &str) -> Result<u32, String> {
     let percent = text.trim().trim_end_matches('%').trim_end().parse::<f64>().ok();
+    if let Some(percent) = percent.filter(|percent| *percent > 0.0 && *percent <= 1.0 && !text.contains('%')) {
+        eprintln!("arqon: --sample {text} is taken as {percent}% of the jobs");
+    }
     let share = percent.filter(|percent| *percent > 0.0 && *percent <= 100.0).map(|percent| (percent * 1e4).round());
     share.map(|share| (share as u32).max(1)).ok_or_else(|| "is no share of the jobs, as in 5%".to_owned())
 }
@@ -98,7 +101,7 @@ fn parse_rate(text: &str) -> Result<Rate, String> {
         "original" => Ok(Rate::Original),
         number => match number.parse() {
             Ok(rate) if rate > 0 => Ok(Rate::PerSecond(rate)),
-            _ => Err("is neither a number of jobs a second, nor `original`, nor `max`".to_owned()),
+            _ => Err("is neither a whole number of jobs a second, nor `original`, nor `max`".to_owned()),
         },
     }
 }

@@ -111,12 +111,12 @@ impl Running {
 
     /// How many jobs it may have now, and how many of them for the first time: its limit does not count further attempts.
     fn allowance(&mut self, job_count: u64, is_alone: bool, now: Instant) -> (usize, usize) {
-        let (job_count_max, rate) = self.replay.limits(is_alone);
+        let rate = self.replay.rate(is_alone);
         if self.rate == 0.0 {
             (self.allowed, self.since) = (0.0, now);
         }
         self.rate = rate;
-        let left = if job_count_max == 0 { u64::MAX } else { job_count_max.saturating_sub(job_count) };
+        let left = self.replay.job_count_max.map_or(u64::MAX, |limit| limit.saturating_sub(job_count));
         let mut count = JOB_COUNT_MAX;
         if rate > 0.0 {
             let gathered = self.allowed + now.duration_since(self.since).as_secs_f64() * rate;
