@@ -1,11 +1,13 @@
 //! `arqon replay start`.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use arqon_expressions::{Expression, Wants};
 use arqon_proto::quantity::parse_size;
 use arqon_proto::wire::{self, replay_point};
 use arqon_sdk::{Client, From};
+use tokio::time::sleep;
 
 use super::results::times;
 use super::wait::until_done;
@@ -13,6 +15,9 @@ use super::{Known, operators, status};
 use crate::connect::ConnectControl;
 use crate::time::{Point, parse_point};
 use crate::{Failure, output};
+
+/// So late a node may hear of a worker that has just registered.
+const REGISTRATION_LAG: Duration = Duration::from_millis(500);
 
 /// Arguments of `arqon replay start`.
 #[derive(Clone, Debug, clap::Args)]
@@ -184,7 +189,12 @@ pub(super) async fn start_all(
     let mut control = connect.control().await?;
     let mut start = async |request| {
         let asked = control.request(request);
-        let replay: Known = control.client().start_replay(asked).await?.into_inner().into();
+        let mut replay: Known = control.client().start_replay(asked).await?.into_inner().into();
+        if replay.operators.is_empty() {
+            sleep(REGISTRATION_LAG).await;
+            let again = Known::find(&mut control, &replay.spec.name).await;
+            replay.operators = again.map(|again| again.operators).unwrap_or_default();
+        }
         if replay.operators.is_empty() && !replay.has_ended() {
             let operator = replay.operator();
             eprintln!("arqon: no worker of {operator} is alive; the replay waits for one that takes replays");
