@@ -21,10 +21,7 @@ use super::{
     submit::{Submission, Unplaced},
     term::Leading,
 };
-use crate::{
-    error::{Error, Why, error},
-    state::Jobs,
-};
+use crate::error::{Error, Why, error};
 
 /// Jobs that are written again in one entry.
 const MOVED_COUNT_MAX: usize = 5_000;
@@ -43,15 +40,16 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 struct Carried(Vec<(Range<u64>, u64)>);
 
 impl Carried {
-    /// Of those that still wait where they were put.
-    fn size(&mut self, jobs: &Jobs) -> u64 {
+    /// Whether they are half at most of so much log: else to write them again costs more than it frees. `waiting_count` tells
+    /// how many jobs still wait at some offsets.
+    fn are_few(&mut self, log_size: u64, waiting_count: impl Fn(Range<u64>) -> u64) -> bool {
         let mut all = 0;
         self.0.retain(|(offsets, size)| {
-            let count = jobs.scheduled_count_in(offsets.clone());
+            let count = waiting_count(offsets.clone());
             all += size * count / (offsets.end - offsets.start).max(1);
             count > 0
         });
-        all
+        2 * all <= log_size
     }
 }
 
@@ -120,18 +118,19 @@ impl Replica {
         let size = half(settings.retention_bytes);
         let (log, end) = (self.group.log(), self.group.readable().borrow().next_offset.0);
         let Some((_, wanted)) = log.retention_point(now_ms, age_ms, size, Offset(u64::MAX)) else { return Vec::new() };
+        let first = self.machine.lock().state.jobs().scheduled_offsets().next();
+        let Some(first) = first.filter(|first| *first < wanted.0) else { return Vec::new() };
+        // Read before the lock: the log has one of its own.
+        let log_size = log.size_from(Offset(first));
         let shared = self.machine.lock();
         let jobs = shared.state.jobs();
-        let Some(first) = jobs.scheduled_offsets().next().filter(|first| *first < wanted.0) else { return Vec::new() };
-        // A group holds more, or there is nothing but scheduled jobs: nothing would be won.
+        // A group holds more, or there is little but scheduled jobs: nothing would be won.
         let is_held = shared.state.live_queues().any(|(_, queue)| queue.floor() < first);
-        if is_held || end.saturating_sub(first) <= jobs.scheduled_count() as u64 {
+        let are_all = end.saturating_sub(first) <= jobs.scheduled_count() as u64;
+        if is_held || are_all || !carried.are_few(log_size, |offsets| jobs.scheduled_count_in(offsets)) {
             return Vec::new();
         }
-        let size = carried.size(jobs);
-        let offsets = jobs.scheduled_offsets().take_while(|offset| *offset < wanted.0).take(MOVED_COUNT_MAX).collect();
-        drop(shared);
-        if 2 * size <= log.size_from(Offset(first)) { offsets } else { Vec::new() }
+        jobs.scheduled_offsets().take_while(|offset| *offset < wanted.0).take(MOVED_COUNT_MAX).collect()
     }
 
     /// Writes jobs at the end of the log, in this order, as many as fit one entry. Gives their offsets and its size.
@@ -196,5 +195,23 @@ impl Replica {
             }
         }
         Ok(out)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The story: a trickle of small jobs comes behind a megabyte of scheduled ones, and each would have all of these written again.
+    #[test]
+    fn jobs_are_not_written_again_before_as_much_else_has_come_or_they_have_become_fewer() {
+        let mut carried = Carried::default();
+        let from = |first: u64| move |offsets: Range<u64>| offsets.end.saturating_sub(offsets.start.max(first));
+        assert!(carried.are_few(1_000_000, from(0)), "nothing is known of their size before the first round");
+        carried.0.extend([(100..110, 600_000), (110..120, 400_000)]);
+        assert!(!carried.are_few(1_000_100, from(0)));
+        assert!(carried.are_few(2_000_000, from(0)));
+        assert!(!carried.are_few(1_000_100, from(105)));
+        assert!(carried.are_few(1_000_100, from(110)));
     }
 }
