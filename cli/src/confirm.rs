@@ -19,3 +19,14 @@ pub(crate) fn ask(prompt: &str, flag: &str) -> Result<String, Failure> {
     std::io::stdin().lock().read_line(&mut line).map_err(Failure::failed)?;
     Ok(line.trim().to_owned())
 }
+
+/// Asks for a yes, which `--yes` gives where nobody can be asked.
+///
+/// # Errors
+/// As [`ask`], or the answer is another.
+pub(crate) fn agreed(question: &str) -> Result<(), Failure> {
+    match ask(&format!("{question} Type yes"), "--yes")?.to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::failed("not confirmed; nothing was changed")),
+    }
+}

@@ -43,11 +43,7 @@ pub async fn handle(args: HandleArgs, retry: bool) -> Result<(), Failure> {
     let counted = if count == 1 { "1 dead letter".to_owned() } else { format!("{count} dead letters") };
     if count > 0 && !args.yes {
         let what = if retry { "Try again" } else { "Drop" };
-        let prompt = format!("{what} {counted} of {}? Type yes", args.topic);
-        let typed = confirm::ask(&prompt, "--yes").map_err(|refused| refused.at(&counted))?;
-        if !matches!(typed.to_lowercase().as_str(), "y" | "yes") {
-            return Err(Failure::failed("not confirmed; nothing was changed"));
-        }
+        confirm::agreed(&format!("{what} {counted} of {}?", args.topic)).map_err(|refused| refused.at(&counted))?;
     }
     let mut done = 0;
     for (partition, offsets) in meant {

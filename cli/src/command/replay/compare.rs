@@ -70,9 +70,6 @@ impl Criteria {
     /// # Errors
     /// Wrong rules.
     pub(super) fn parsed(&self) -> Result<Rules, Failure> {
-        if self.origin.is_empty() {
-            return Ok(Rules::default());
-        }
         Rules::parse(&self.rules, &self.origin).map_err(Failure::failed)
     }
 }

@@ -58,8 +58,9 @@ pub async fn run(args: RunArgs) -> Result<(), Failure> {
     if manifest.allow_effects {
         confirm_effects(&manifest, args.yes)?;
     }
-    let origin = if manifest.rules.is_empty() { String::new() } else { format!("the rules of {}", path.display()) };
+    let origin = format!("the rules of {}", path.display());
     let criteria = Criteria { rules: manifest.rules.clone(), origin, group: manifest.group.clone() };
+    // Before any work is done for them.
     criteria.parsed()?;
     // The old version may be gone for good by now. Its noise changes no digest.
     let baseline = match &manifest.baseline {
@@ -101,9 +102,7 @@ fn confirm_effects(manifest: &Manifest, is_confirmed: bool) -> Result<(), Failur
         eprintln!("arqon: {told}");
         return Ok(());
     }
-    let typed = confirm::ask(&format!("{told}. Type yes"), "--yes")?;
-    let is_yes = matches!(typed.to_lowercase().as_str(), "y" | "yes");
-    if is_yes { Ok(()) } else { Err(Failure::failed("not confirmed; nothing was started")) }
+    confirm::agreed(&format!("{told}."))
 }
 
 /// Whether another version of that operator has live workers.
