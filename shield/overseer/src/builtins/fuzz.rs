@@ -139,7 +139,7 @@ fn check(name: &str, operands: &[Value]) -> Result<bool, &'static str> {
 fn mutated_calls_neither_panic_nor_run_away() {
     let (seed, case_count) = (setting("BUILTIN_SEED", 1), setting("BUILTIN_CASES", 60));
     let corpus = corpus();
-    let names = include_str!("mod.rs").lines().filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" =>"));
+    let names = include_str!("../builtins.rs").lines().filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" =>"));
     let missing: Vec<_> = names.map(|(name, _)| name).filter(|name| !corpus.contains_key(*name)).collect();
     assert!(missing.is_empty(), "no recorded call to start from: {missing:?}");
 

@@ -12,7 +12,7 @@ type names map[string]bool
 // What the Overseer has.
 var provided = sync.OnceValue(func() names {
 	found := names{}
-	for _, match := range matches("../../src/builtins/mod.rs", `"([\w.]+)" => \w`) {
+	for _, match := range matches("../../src/builtins.rs", `"([\w.]+)" => \w`) {
 		found[match[1]] = true
 	}
 	return found
