@@ -1,7 +1,7 @@
-//! How long a comparison takes, and how much memory:
+//! Measures the time and memory of a comparison:
 //!
 //! ```text
-//! cargo run --release -p arqon-compare --example speed -- [jobs] [bytes of a payload] [share that differs]
+//! cargo run --release -p arqon-compare --example speed -- [jobs] [payload bytes] [fraction changed]
 //! ```
 
 use std::{error::Error, fmt::Write, time::Instant};
@@ -15,14 +15,14 @@ ignore = ['made_at']
 tolerance = [{ path = 'items[*].price', absolute = 0.001 }]
 ";
 
-/// An order with items, as long as wanted. With `change`, one in ten of its prices is another one.
+/// Builds an order of about `size` bytes. A nonzero `change` alters one price in ten.
 fn order(number: u64, size: usize, change: u64) -> Outcome {
     let mut payload =
         format!(r#"{{"id":{number},"made_at":{},"customer":{{"name":"n{number}"}},"items":["#, number + change);
     for item in 0.. {
         let price = (number * 7 + item * 13) % 1000 + if item % 10 == 0 { change } else { 0 };
         write!(payload, r#"{{"sku":"article-{item:05}","count":{},"price":{price}.25,"tags":["a","b"]}}"#, item % 5)
-            .expect("a String takes everything");
+            .expect("writing to a String cannot fail");
         if payload.len() + 2 >= size {
             break;
         }
@@ -31,7 +31,7 @@ fn order(number: u64, size: usize, change: u64) -> Outcome {
     Outcome { schema: "order.v1".into(), payload: (payload + "]}").into(), ..Default::default() }
 }
 
-/// The most that was in memory, as Linux tells it.
+/// Peak memory usage, as reported by Linux.
 fn memory_max() -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
@@ -46,7 +46,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let job = |number: u64| Job { partition: (number % 8) as u32, offset: number / 8 };
     let change = |number: u64| u64::from((number % 1000) as f64 / 1000.0 < share);
 
-    let began = Instant::now();
+    let start = Instant::now();
     let mut comparison = Comparison::new(Rules::parse(RULES, "rules")?)?;
     for number in 0..jobs {
         comparison.put_new(job(number), &order(number, size, change(number)))?;
@@ -54,16 +54,16 @@ fn main() -> Result<(), Box<dyn Error>> {
             comparison.put_again(job(number), &order(number, size, 0))?;
         }
     }
-    let put = began.elapsed();
-    // Not in the order in which the new ones came.
+    let put = start.elapsed();
+    // Add the old results in a different order than the new ones.
     for number in (0..jobs).rev() {
         comparison.put_old(job(number), &order(number, size, 0))?;
     }
     let summary = comparison.finish()?;
     println!(
-        "{jobs} jobs of {size} bytes, {} changed: {:.1} s, of which {:.1} s to take the new results; at most {} in memory",
+        "{jobs} jobs of {size} bytes, {} changed: {:.1} s, of which {:.1} s to store the new results; peak memory {}",
         summary.counts.changed,
-        began.elapsed().as_secs_f64(),
+        start.elapsed().as_secs_f64(),
         put.as_secs_f64(),
         memory_max()
     );

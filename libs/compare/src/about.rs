@@ -1,8 +1,8 @@
-//! What a report says of itself.
+//! Report metadata.
 
 use serde::{Deserialize, Serialize};
 
-/// The head of a report, as the caller wants it to be read. What is empty is left out.
+/// The header of a report, formatted by the caller. Empty fields are omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct About {
     /// Id of the replay.
@@ -10,7 +10,7 @@ pub struct About {
     pub topic: String,
     pub old_version: String,
     pub new_version: String,
-    /// When the first and the last of the jobs were published.
+    /// Publish times of the first and the last job.
     pub from: String,
     pub until: String,
     /// Why the comparison does not cover the whole replay. A JUnit report fails on it.

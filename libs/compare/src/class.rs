@@ -1,14 +1,14 @@
-//! What became of a job in the new version.
+//! Classification of a job by its old and new outcome.
 
-/// Each job has one.
+/// Each job has exactly one class.
 ///
 /// | old result | new result | class |
 /// |---|---|---|
-/// | good | good, the same by the rules | equal |
-/// | failed | failed, for whatever reason | both failed |
-/// | good | good, another one | changed |
-/// | good | failed | newly failing |
-/// | failed | good | newly fixed |
+/// | succeeded | succeeded, equal under the rules | equal |
+/// | failed | failed, for any reason | both failed |
+/// | succeeded | succeeded, different | changed |
+/// | succeeded | failed | newly failing |
+/// | failed | succeeded | newly fixed |
 /// | any | none | missing |
 /// | none | any | only new |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +33,7 @@ impl Class {
         Class::OnlyNew,
     ];
 
-    /// For people.
+    /// The name shown in reports.
     pub fn label(self) -> &'static str {
         match self {
             Class::Equal => "equal",

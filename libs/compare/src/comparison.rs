@@ -1,4 +1,4 @@
-//! Takes outcomes as they come, and sums up what differs.
+//! Accepts job outcomes as a stream and summarizes the differences.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -9,7 +9,7 @@ use std::{
 use crate::{
     Class, Job, Outcome, Rules,
     coverage::Coverage,
-    differences::{Change, Difference, Differences, Kinds, Place},
+    differences::{Change, Difference, Differences, Kinds, Location},
     excerpt::excerpt,
     limits::{EXAMPLE_COUNT_MAX, EXAMPLE_PATH_COUNT_MAX, SUMMARY_PATH_COUNT_MAX},
     noise,
@@ -19,72 +19,72 @@ use crate::{
     summary::{Counts, Examples, JobExample, Noise, NoisyPath, PathDifference, Summary},
 };
 
-/// First all outcomes of the new version are put, and, if there is a baseline, those of another run of the old one. Then
-/// come those of the old version, each of which is compared at once. Within each of the three any order will do, and
-/// gives the same summary.
+/// Add all outcomes of the new version first, and those of the baseline (a second run of the old version) if there is
+/// one. Then add the old version's outcomes, which are compared immediately. The order within each of the three sets
+/// does not affect the summary.
 ///
-/// Memory holds about 100 bytes a job, statistics of at most 1,000 paths, and what is being compared; payloads wait in
-/// the file.
+/// Memory holds about 100 bytes per job, statistics for at most 1,000 paths, and the payloads being compared. All other
+/// payloads are spooled to the file.
 #[derive(Debug)]
 pub struct Comparison<F = File> {
     rules: Rules,
     coverage: Coverage,
     store: Store<F>,
-    jobs: HashMap<Job, Known>,
+    jobs: HashMap<Job, JobState>,
     counts: Counts,
-    examples: BTreeMap<Class, Lowest>,
+    examples: BTreeMap<Class, ExampleJobs>,
     differences: Differences,
     noise: Differences,
     noisy_jobs: Noise,
-    /// Whether they are changed is known when all noise is.
-    differing: Vec<Differing>,
+    /// Jobs with differences. They are classified once the whole baseline is known.
+    differing: Vec<DifferingJob>,
 }
 
-/// What is known of a job.
+/// The outcomes received for a job.
 #[derive(Debug, Default)]
-struct Known {
+struct JobState {
     new: Option<Span>,
-    again: Option<Span>,
+    baseline: Option<Span>,
     has_old: bool,
 }
 
 #[derive(Debug)]
-struct Differing {
+struct DifferingJob {
     job: Job,
-    /// One record of [`noise::encode`] for each of its places.
-    places: Span,
-    /// It has more of them.
-    is_cut: bool,
+    /// One [`noise::encode`] record per differing path.
+    locations: Span,
+    /// The job differs in more paths than were recorded.
+    is_truncated: bool,
     /// Some other value was compared and found equal.
     is_confirmed: bool,
 }
 
-/// The lowest jobs.
-type Lowest = BTreeMap<Job, JobExample>;
+/// Examples from the jobs with the lowest partition and offset.
+type ExampleJobs = BTreeMap<Job, JobExample>;
 
-/// Why an outcome was not taken. The comparison stands as if it had not been put.
+/// An outcome was rejected. The comparison is left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("job {0} has this outcome already")]
+    #[error("duplicate outcome for job {0}")]
     Twice(Job),
-    #[error("job {0} comes too late: results of the old version are put last")]
-    Late(Job),
-    #[error("the temporary file of the comparison: {0}")]
+    #[error("cannot add job {0}: new and baseline results must be added before the old results")]
+    OutOfOrder(Job),
+    #[error("cannot use the comparison's temporary file: {0}")]
     File(#[from] io::Error),
 }
 
 impl Comparison {
-    /// With an unnamed file in the directory for temporary ones.
+    /// Creates a comparison that spools to an unnamed temporary file.
     ///
     /// # Errors
-    /// No file can be made there.
+    /// The file cannot be created.
     pub fn new(rules: Rules) -> io::Result<Self> {
         Ok(Self::with_file(rules, tempfile::tempfile()?))
     }
 }
 
 impl<F: Read + Write + Seek> Comparison<F> {
-    /// The file is overwritten from its beginning.
+    /// Creates a comparison that spools to `file`, overwriting it from the start.
     pub fn with_file(rules: Rules, file: F) -> Self {
         Self {
             coverage: Coverage::new(&rules),
@@ -100,45 +100,45 @@ impl<F: Read + Write + Seek> Comparison<F> {
         }
     }
 
-    /// An outcome of the new version.
+    /// Adds an outcome of the new version.
     ///
     /// # Errors
-    /// The job has one, an old one was put before, or the file did not take it.
+    /// The job already has one, old outcomes have already been added, or the write failed.
     pub fn put_new(&mut self, job: Job, outcome: &Outcome) -> Result<(), Error> {
-        self.put(job, outcome, |known| &mut known.new)
+        self.put(job, outcome, |state| &mut state.new)
     }
 
-    /// The baseline: an outcome of the old version, which was run once more. Any sample of the jobs will do.
+    /// Adds a baseline outcome, from a second run of the old version. The baseline may be any sample of the jobs.
     ///
     /// # Errors
-    /// The job has one, an old one was put before, or the file did not take it.
+    /// The job already has one, old outcomes have already been added, or the write failed.
     pub fn put_again(&mut self, job: Job, outcome: &Outcome) -> Result<(), Error> {
-        self.put(job, outcome, |known| &mut known.again)
+        self.put(job, outcome, |state| &mut state.baseline)
     }
 
-    /// The baseline's outcome of this job does not count: the old one is of another version, and what differs between the two
-    /// is no noise. Gives whether there was one.
+    /// Discards the job's baseline outcome, and returns whether it had one. Use it when the old outcome came from
+    /// another version than the baseline, because differences between those two are not noise.
     pub fn forget_again(&mut self, job: Job) -> bool {
-        self.jobs.get_mut(&job).filter(|known| !known.has_old).and_then(|known| known.again.take()).is_some()
+        self.jobs.get_mut(&job).filter(|state| !state.has_old).and_then(|state| state.baseline.take()).is_some()
     }
 
     /// Leaves a job out of the comparison, unless its old outcome was put already. Returns whether it had a new outcome.
     pub fn forget(&mut self, job: Job) -> bool {
-        self.jobs.get_mut(&job).filter(|known| !known.has_old).and_then(|known| std::mem::take(known).new).is_some()
+        self.jobs.get_mut(&job).filter(|state| !state.has_old).and_then(|state| std::mem::take(state).new).is_some()
     }
 
-    /// Counts jobs that the new version received and left without a result, when it is not known which they are.
-    /// Belongs after all new outcomes.
+    /// Counts jobs that the new version received but has no result for, when their identities are unknown. Call it
+    /// after adding all new outcomes.
     pub fn add_missing(&mut self, count: u64) {
         self.counts.jobs += count;
         self.counts.missing += count;
     }
 
-    fn put(&mut self, job: Job, outcome: &Outcome, slot: fn(&mut Known) -> &mut Option<Span>) -> Result<(), Error> {
+    fn put(&mut self, job: Job, outcome: &Outcome, slot: fn(&mut JobState) -> &mut Option<Span>) -> Result<(), Error> {
         if self.counts.jobs > 0 {
-            return Err(Error::Late(job));
+            return Err(Error::OutOfOrder(job));
         }
-        if self.jobs.get_mut(&job).is_some_and(|known| slot(known).is_some()) {
+        if self.jobs.get_mut(&job).is_some_and(|state| slot(state).is_some()) {
             return Err(Error::Twice(job));
         }
         let span = self.store.append_outcome(outcome)?;
@@ -146,18 +146,18 @@ impl<F: Read + Write + Seek> Comparison<F> {
         Ok(())
     }
 
-    /// An outcome that the old version had.
+    /// Adds an outcome of the old version and compares it.
     ///
     /// # Errors
-    /// The job has one, or the file cannot be read or written.
+    /// The job already has one, or the file cannot be read or written.
     pub fn put_old(&mut self, job: Job, old: &Outcome) -> Result<(), Error> {
-        let known = self.jobs.get(&job);
-        if known.is_some_and(|known| known.has_old) {
+        let state = self.jobs.get(&job);
+        if state.is_some_and(|state| state.has_old) {
             return Err(Error::Twice(job));
         }
-        let (new, again) = known.map_or((None, None), |known| (known.new, known.again));
+        let (new, baseline) = state.map_or((None, None), |state| (state.new, state.baseline));
         let new = new.map(|span| self.store.outcome(span)).transpose()?;
-        let again = again.map(|span| self.store.outcome(span)).transpose()?;
+        let baseline = baseline.map(|span| self.store.outcome(span)).transpose()?;
         let failure = |outcome: &Outcome| outcome.failure.clone();
         match (old.failure.is_some(), new) {
             (_, None) => self.count(Class::Missing, job, None),
@@ -166,8 +166,8 @@ impl<F: Read + Write + Seek> Comparison<F> {
             (false, Some(new)) if new.failure.is_some() => self.count(Class::NewlyFailing, job, failure(&new)),
             (false, Some(new)) => self.compare(job, old, &new)?,
         }
-        if let Some(again) = again {
-            self.listen(job, old, &again);
+        if let Some(baseline) = baseline {
+            self.record_noise(job, old, &baseline);
         }
         self.jobs.entry(job).or_default().has_old = true;
         Ok(())
@@ -176,7 +176,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
     fn count(&mut self, class: Class, job: Job, failure: Option<String>) {
         self.counts.add(class);
         let failure = failure.as_deref().map(excerpt);
-        keep(self.examples.entry(class).or_default(), JobExample { job, failure, paths: Vec::new() });
+        keep_example(self.examples.entry(class).or_default(), JobExample { job, failure, paths: Vec::new() });
     }
 
     fn compare(&mut self, job: Job, old: &Outcome, new: &Outcome) -> io::Result<()> {
@@ -187,9 +187,9 @@ impl<F: Read + Write + Seek> Comparison<F> {
             self.counts.unchecked += u64::from(!is_confirmed);
         } else {
             let records =
-                found.iter().flat_map(|(place, difference)| noise::encode(place.digest(), &difference.change));
-            let places = self.store.append(&[&records.collect::<Vec<_>>()])?;
-            self.differing.push(Differing { job, places, is_cut: found.is_cut, is_confirmed });
+                found.iter().flat_map(|(location, difference)| noise::encode(location.digest(), &difference.change));
+            let locations = self.store.append(&[&records.collect::<Vec<_>>()])?;
+            self.differing.push(DifferingJob { job, locations, is_truncated: found.is_truncated, is_confirmed });
             self.counts.jobs += 1;
             self.differences.merge(found);
         }
@@ -197,28 +197,30 @@ impl<F: Read + Write + Seek> Comparison<F> {
         Ok(())
     }
 
-    /// Hears where the old version differs from itself.
-    fn listen(&mut self, job: Job, old: &Outcome, again: &Outcome) {
+    /// Records the differences between two runs of the old version.
+    fn record_noise(&mut self, job: Job, old: &Outcome, baseline: &Outcome) {
         self.noisy_jobs.jobs += 1;
-        match (&old.failure, &again.failure) {
-            (None, None) => self.noise.merge(payload::compare(&self.rules, job, &Parsed::pair(old, again)).differences),
+        match (&old.failure, &baseline.failure) {
+            (None, None) => {
+                self.noise.merge(payload::compare(&self.rules, job, &Parsed::pair(old, baseline)).differences)
+            }
             (Some(_), Some(_)) => {}
             _ => self.noisy_jobs.failing_once += 1,
         }
     }
 
-    /// The sum of all that was put.
+    /// Summarizes all outcomes.
     ///
     /// # Errors
     /// The file cannot be read or written.
     pub fn finish(mut self) -> Result<Summary, Error> {
-        let only_new = self.jobs.iter().filter_map(|(job, known)| Some((*job, known.new.filter(|_| !known.has_old)?)));
+        let only_new = self.jobs.iter().filter_map(|(job, state)| Some((*job, state.new.filter(|_| !state.has_old)?)));
         for (job, span) in only_new.collect::<Vec<_>>() {
             let failure = self.store.outcome(span)?.failure;
             self.counts.only_new_failing += u64::from(failure.is_some());
             self.count(Class::OnlyNew, job, failure);
         }
-        let unexplained = self.settle()?;
+        let unexplained = self.classify_differing()?;
         let mut examples = |class: Class| {
             let lowest = self.examples.remove(&class).unwrap_or_default();
             lowest.into_values().collect()
@@ -231,33 +233,36 @@ impl<F: Read + Write + Seek> Comparison<F> {
             missing: examples(Class::Missing),
             only_new: examples(Class::OnlyNew),
         };
-        let is_noise = |place: &Place| self.noise.get(place).is_some();
-        let beyond_noise = self.differences.iter().filter(|(place, _)| is_noise(place)).filter_map(|(place, found)| {
-            let mut found = Difference { job_count: *unexplained.get(&place.digest())?, ..found.clone() };
-            found.example.note = Some("the baseline differs here too, but by much less or in another way".to_owned());
-            Some((place, found))
-        });
+        let is_noise = |location: &Location| self.noise.get(location).is_some();
+        let beyond_noise =
+            self.differences.iter().filter(|(location, _)| is_noise(location)).filter_map(|(location, found)| {
+                let mut found = Difference { job_count: *unexplained.get(&location.digest())?, ..found.clone() };
+                found.example.note =
+                    Some("the baseline also varies here, but this difference is larger or of another kind".to_owned());
+                Some((location, found))
+            });
         let beyond_noise: Vec<_> = beyond_noise.collect();
-        let quiet = self.differences.iter().filter(|(place, _)| !is_noise(place));
-        let (paths, paths_left_out) = ranked(quiet.chain(beyond_noise.iter().map(|(place, found)| (*place, found))));
+        let noise_free = self.differences.iter().filter(|(location, _)| !is_noise(location));
+        let (paths, paths_left_out) =
+            ranked(noise_free.chain(beyond_noise.iter().map(|(location, found)| (*location, found))));
         let (noisy_paths, noisy_paths_left_out) = ranked(self.noise.iter());
-        let noisy_paths = noisy_paths.into_iter().map(|(place, noise)| {
-            let new = self.differences.get(place);
+        let noisy_paths = noisy_paths.into_iter().map(|(location, noise)| {
+            let new = self.differences.get(location);
             NoisyPath {
-                noise: listed((place, noise)),
+                noise: to_path_difference((location, noise)),
                 new_jobs: new.map_or(0, |new| new.job_count),
                 new_extremes: new.map(|new| new.change.extremes).unwrap_or_default(),
             }
         });
         Ok(Summary {
             counts: self.counts,
-            paths: paths.into_iter().map(listed).collect(),
+            paths: paths.into_iter().map(to_path_difference).collect(),
             paths_left_out,
-            paths_are_cut: self.differences.is_cut,
+            paths_are_cut: self.differences.is_truncated,
             noise: Noise {
                 paths: noisy_paths.collect(),
                 paths_left_out: noisy_paths_left_out,
-                paths_are_cut: self.noise.is_cut,
+                paths_are_cut: self.noise.is_truncated,
                 ..self.noisy_jobs
             },
             examples,
@@ -265,67 +270,71 @@ impl<F: Read + Write + Seek> Comparison<F> {
         })
     }
 
-    /// Decides which of the jobs that differ are changed, now that the noise is known. Returns, by the digest of each noisy
-    /// place, how many jobs differ there in a way that the noise does not explain.
-    fn settle(&mut self) -> io::Result<HashMap<u64, u64>> {
+    /// Classifies the differing jobs, now that the noise is known. Returns, for the digest of each noisy path, the
+    /// number of jobs with a difference there that noise does not explain.
+    fn classify_differing(&mut self) -> io::Result<HashMap<u64, u64>> {
         let noise: HashMap<u64, Change> =
-            self.noise.iter().map(|(place, found)| (place.digest(), found.change)).collect();
-        let names: HashMap<u64, &Place> = self.differences.iter().map(|(place, _)| (place.digest(), place)).collect();
+            self.noise.iter().map(|(location, found)| (location.digest(), found.change)).collect();
+        let names: HashMap<u64, &Location> =
+            self.differences.iter().map(|(location, _)| (location.digest(), location)).collect();
         let changed = self.examples.entry(Class::Changed).or_default();
         let mut unexplained = HashMap::new();
-        for Differing { job, places, is_cut, mut is_confirmed } in self.differing.drain(..) {
-            let records = self.store.read(places)?;
-            let mut telling = Vec::new();
+        for DifferingJob { job, locations, is_truncated, mut is_confirmed } in self.differing.drain(..) {
+            let records = self.store.read(locations)?;
+            let mut real_changes = Vec::new();
             for (digest, change) in records.as_chunks::<{ noise::RECORD_SIZE }>().0.iter().map(noise::decode) {
                 match noise.get(&digest) {
-                    // A magnitude that stays near the noise is a comparison, too.
+                    // A numeric difference within the noise still counts as a compared value.
                     Some(noise) if noise::explains(noise, &change, self.noisy_jobs.jobs) => {
                         is_confirmed |= change.kinds == Kinds::default()
                     }
                     Some(_) => {
                         *unexplained.entry(digest).or_default() += 1;
-                        telling.push(digest);
+                        real_changes.push(digest);
                     }
-                    None => telling.push(digest),
+                    None => real_changes.push(digest),
                 }
             }
-            if telling.is_empty() && !is_cut {
+            if real_changes.is_empty() && !is_truncated {
                 self.counts.equal += 1;
                 self.counts.unchecked += u64::from(!is_confirmed);
                 self.noisy_jobs.jobs_excused += 1;
                 continue;
             }
             self.counts.changed += 1;
-            let paths = telling.iter().filter_map(|digest| Some(names.get(digest)?.path.clone()));
-            keep(changed, JobExample { job, failure: None, paths: paths.take(EXAMPLE_PATH_COUNT_MAX).collect() });
+            let paths = real_changes.iter().filter_map(|digest| Some(names.get(digest)?.path.clone()));
+            keep_example(
+                changed,
+                JobExample { job, failure: None, paths: paths.take(EXAMPLE_PATH_COUNT_MAX).collect() },
+            );
         }
         Ok(unexplained)
     }
 }
 
-fn keep(lowest: &mut Lowest, example: JobExample) {
+fn keep_example(lowest: &mut ExampleJobs, example: JobExample) {
     lowest.insert(example.job, example);
     if lowest.len() > EXAMPLE_COUNT_MAX {
         lowest.pop_last();
     }
 }
 
-type Found<'a> = (&'a Place, &'a Difference);
+type Found<'a> = (&'a Location, &'a Difference);
 
-/// Those that most jobs have first, and how many there are beyond those that a summary lists.
+/// Sorts by job count, highest first, and truncates to the summary's limit. Also returns the number of paths omitted.
 fn ranked<'a>(found: impl Iterator<Item = Found<'a>>) -> (Vec<Found<'a>>, u64) {
     let mut found: Vec<_> = found.collect();
-    // The sort keeps the order of places where as many jobs differ.
+    // The sort is stable, so paths with equal counts keep their order.
     found.sort_by_key(|(_, difference)| std::cmp::Reverse(difference.job_count));
     let left_out = found.len().saturating_sub(SUMMARY_PATH_COUNT_MAX) as u64;
     found.truncate(SUMMARY_PATH_COUNT_MAX);
     (found, left_out)
 }
 
-fn listed((place, difference): Found<'_>) -> PathDifference {
+fn to_path_difference((location, difference): Found<'_>) -> PathDifference {
     PathDifference {
-        schema: place.schema.to_string(),
-        path: place.path.clone(),
+        schema: location.schema.to_string(),
+        path: location.path.clone(),
         jobs: difference.job_count,
         extremes: difference.change.extremes,
         example: difference.example.clone(),

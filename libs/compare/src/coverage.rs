@@ -27,9 +27,9 @@ pub(crate) struct Coverage {
 #[derive(Clone, Debug, Default)]
 struct Usage {
     is_applied: bool,
-    misfit_count: u64,
+    failure_count: u64,
     /// The lowest job where the entry could not be applied, and why.
-    misfit: Option<(Job, String)>,
+    failure: Option<(Job, String)>,
 }
 
 impl Coverage {
@@ -52,16 +52,16 @@ impl Coverage {
         if rule.entries.is_empty() {
             return;
         }
-        let mut survey = Survey { rule, steps: Vec::new(), usages, misfits: BTreeMap::new() };
+        let mut survey = CoverageWalk { rule, steps: Vec::new(), usages, failures: BTreeMap::new() };
         survey.payload(&payloads[0]);
         if old != new {
             survey.payload(&payloads[1]);
         }
-        for (index, reason) in survey.misfits {
+        for (index, reason) in survey.failures {
             let usage = &mut usages[index];
-            usage.misfit_count += 1;
-            if usage.misfit.as_ref().is_none_or(|(lowest, _)| job < *lowest) {
-                usage.misfit = Some((job, reason));
+            usage.failure_count += 1;
+            if usage.failure.as_ref().is_none_or(|(lowest, _)| job < *lowest) {
+                usage.failure = Some((job, reason));
             }
         }
     }
@@ -79,11 +79,11 @@ impl Coverage {
                 reason,
             };
             let Some(usages) = usages else {
-                warnings.push(warning(None, RuleProblem::MatchedNothing, 0, self.why_unused(rule)));
+                warnings.push(warning(None, RuleProblem::MatchedNothing, 0, self.unused_reason(rule)));
                 continue;
             };
             for (entry, usage) in rule.entries.iter().zip(usages) {
-                let (problem, reason) = match &usage.misfit {
+                let (problem, reason) = match &usage.failure {
                     // A wildcard is expected to match values of other types as well.
                     Some((job, reason)) if !(usage.is_applied && entry.pattern.ends_in_wildcard()) => {
                         (RuleProblem::NotApplicable, format!("in job {job}, {reason}"))
@@ -100,18 +100,18 @@ impl Coverage {
                     }
                     _ => continue,
                 };
-                let jobs = if problem == RuleProblem::NotApplicable { usage.misfit_count } else { 0 };
+                let jobs = if problem == RuleProblem::NotApplicable { usage.failure_count } else { 0 };
                 warnings.push(warning(Some(entry), problem, jobs, reason));
             }
         }
         warnings
     }
 
-    fn why_unused(&self, rule: &Rule) -> String {
+    fn unused_reason(&self, rule: &Rule) -> String {
         if self.schemas.is_empty() {
             return "no job succeeded in both versions".to_owned();
         }
-        if self.schemas.iter().any(|schema| rule.fits(schema)) {
+        if self.schemas.iter().any(|schema| rule.matches_schema(schema)) {
             return "an earlier rule takes precedence".to_owned();
         }
         let schemas: Vec<_> = self.schemas.iter().map(|schema| format!("{schema:?}")).collect();
@@ -120,15 +120,15 @@ impl Coverage {
 }
 
 /// Visits one job's payloads as the comparison would, and notes which entries apply.
-struct Survey<'r, 'v> {
+struct CoverageWalk<'r, 'v> {
     rule: &'r Rule,
     steps: Vec<Step<'v>>,
     usages: &'r mut [Usage],
     /// The first reason for each entry that could not be applied.
-    misfits: BTreeMap<usize, String>,
+    failures: BTreeMap<usize, String>,
 }
 
-impl<'v> Survey<'_, 'v> {
+impl<'v> CoverageWalk<'_, 'v> {
     fn payload(&mut self, payload: &'v Parsed<'_>) {
         for (entry, usage) in self.rule.entries.iter().zip(self.usages.iter_mut()) {
             usage.is_applied |= entry.setting == Setting::IgnoreArtifacts && !payload.outcome.artifacts.is_empty();
@@ -150,7 +150,7 @@ impl<'v> Survey<'_, 'v> {
         };
         for (index, entry) in self.rule.entries.iter().enumerate() {
             if entry.setting != Setting::IgnoreArtifacts {
-                self.misfits.entry(index).or_insert_with(|| reason.clone());
+                self.failures.entry(index).or_insert_with(|| reason.clone());
             }
         }
     }
@@ -172,7 +172,7 @@ impl<'v> Survey<'_, 'v> {
         let applies = checked.is_ok();
         self.usages[index].is_applied |= applies;
         if let Err(reason) = checked {
-            self.misfits.entry(index).or_insert(reason);
+            self.failures.entry(index).or_insert(reason);
         }
         applies
     }

@@ -1,4 +1,4 @@
-//! Where results differ, by schema and path: for one job, or for all together.
+//! Differences by schema and path, for one job or aggregated over all jobs.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -12,27 +12,27 @@ use crate::{
     summary::{Example, Extremes},
 };
 
-/// A path in the results of a schema. The order is that in which paths are kept when there are too many.
+/// A path in the results of one schema. When there are too many paths, the lowest in this order are kept.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     depth: usize,
     pub(crate) path: String,
     pub(crate) schema: Arc<str>,
 }
 
-impl Place {
+impl Location {
     pub(crate) fn new(steps: &[Step<'_>], schema: &Arc<str>) -> Self {
         Self { depth: steps.len(), path: path::text(steps), schema: schema.clone() }
     }
 
-    /// The place of something beside the payload.
-    pub(crate) fn beside(path: &str, schema: &Arc<str>) -> Self {
+    /// The location of a result property outside the payload.
+    pub(crate) fn metadata(path: &str, schema: &Arc<str>) -> Self {
         Self { depth: 0, path: path.to_owned(), schema: schema.clone() }
     }
 
-    /// Stands for the place in the file, where its name would take much room.
+    /// A hash that replaces the location in the spool file, to save space.
     pub(crate) fn digest(&self) -> u64 {
-        // No path has a zero in it: names with control characters are quoted.
+        // Paths never contain NUL, because names with control characters are quoted.
         xxhash_rust::xxh3::xxh3_64(format!("{}\0{}", self.schema, self.path).as_bytes())
     }
 }
@@ -42,7 +42,7 @@ impl Place {
 pub(crate) struct Kinds(pub(crate) u8);
 
 impl Kinds {
-    /// Another value of the same type, such as another string.
+    /// A different value of the same type, such as a different string.
     pub(crate) const VALUE: Self = Self(1);
     /// A value is missing or empty, or has another type or length.
     pub(crate) const STRUCTURE: Self = Self(2);
@@ -84,7 +84,7 @@ impl From<Distance> for Change {
     }
 }
 
-/// What is known of a place.
+/// The aggregated differences at one location.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Difference {
     /// How many jobs differ there.
@@ -94,72 +94,73 @@ pub(crate) struct Difference {
     pub(crate) example: Example,
 }
 
-/// At most [`PATH_COUNT_MAX`] places, the first ones. Since a place that is among the first of all is among the first of
-/// each job that has it, its numbers are whole, in whatever order the jobs came.
+/// The lowest [`PATH_COUNT_MAX`] locations. A location that is among the lowest overall is also among the lowest of
+/// every job that has it, so its counts are complete regardless of job order.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Differences {
-    places: BTreeMap<Place, Difference>,
-    /// Some places were left out.
-    pub(crate) is_cut: bool,
+    locations: BTreeMap<Location, Difference>,
+    /// Some locations were omitted.
+    pub(crate) is_truncated: bool,
 }
 
 impl Differences {
-    /// Another difference of the same job.
-    pub(crate) fn add(&mut self, place: Place, change: Change, example: impl FnOnce() -> Example) {
-        if self.has_no_room_for(&place) {
-            self.is_cut = true;
+    /// Adds a difference of the same job.
+    pub(crate) fn add(&mut self, location: Location, change: Change, example: impl FnOnce() -> Example) {
+        if self.is_over_capacity_with(&location) {
+            self.is_truncated = true;
             return;
         }
-        match self.places.entry(place) {
-            Entry::Occupied(mut known) => known.get_mut().change.join(&change),
-            Entry::Vacant(free) => {
-                free.insert(Difference { job_count: 1, change, example: example() });
+        match self.locations.entry(location) {
+            Entry::Occupied(mut state) => state.get_mut().change.join(&change),
+            Entry::Vacant(vacant) => {
+                vacant.insert(Difference { job_count: 1, change, example: example() });
             }
         }
-        self.cut();
+        self.truncate();
     }
 
-    /// The differences of other jobs.
+    /// Merges the differences of other jobs.
     pub(crate) fn merge(&mut self, others: Differences) {
-        self.is_cut |= others.is_cut;
-        for (place, other) in others.places {
-            match self.places.entry(place) {
-                Entry::Occupied(mut known) => {
-                    let known = known.get_mut();
-                    known.job_count += other.job_count;
-                    known.change.join(&other.change);
-                    if other.example.job < known.example.job {
-                        known.example = other.example;
+        self.is_truncated |= others.is_truncated;
+        for (location, other) in others.locations {
+            match self.locations.entry(location) {
+                Entry::Occupied(mut state) => {
+                    let state = state.get_mut();
+                    state.job_count += other.job_count;
+                    state.change.join(&other.change);
+                    if other.example.job < state.example.job {
+                        state.example = other.example;
                     }
                 }
-                Entry::Vacant(free) => {
-                    free.insert(other);
+                Entry::Vacant(vacant) => {
+                    vacant.insert(other);
                 }
             }
-            self.cut();
+            self.truncate();
         }
     }
 
-    fn has_no_room_for(&self, place: &Place) -> bool {
-        self.places.len() == PATH_COUNT_MAX && self.places.last_key_value().is_some_and(|(last, _)| last < place)
+    fn is_over_capacity_with(&self, location: &Location) -> bool {
+        self.locations.len() == PATH_COUNT_MAX
+            && self.locations.last_key_value().is_some_and(|(last, _)| last < location)
     }
 
-    fn cut(&mut self) {
-        if self.places.len() > PATH_COUNT_MAX {
-            self.places.pop_last();
-            self.is_cut = true;
+    fn truncate(&mut self) {
+        if self.locations.len() > PATH_COUNT_MAX {
+            self.locations.pop_last();
+            self.is_truncated = true;
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.locations.is_empty()
     }
 
-    pub(crate) fn get(&self, place: &Place) -> Option<&Difference> {
-        self.places.get(place)
+    pub(crate) fn get(&self, location: &Location) -> Option<&Difference> {
+        self.locations.get(location)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Place, &Difference)> {
-        self.places.iter()
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Location, &Difference)> {
+        self.locations.iter()
     }
 }

@@ -1,33 +1,33 @@
-//! Two texts that differ, cut to where they do.
+//! Shortens two strings to the part where they differ.
 
 use crate::limits::EXCERPT_LENGTH_MAX;
 
 /// Characters before the first difference that are kept.
 const CONTEXT_LENGTH: usize = 30;
 
-/// Bytes that both texts begin with, up to the end of a character.
-fn common_start(old: &str, new: &str) -> usize {
+/// Length in bytes of the common prefix, ending on a character boundary.
+fn common_prefix_size(old: &str, new: &str) -> usize {
     let same = old.char_indices().zip(new.chars()).take_while(|((_, one), other)| one == other);
     same.last().map_or(0, |((at, character), _)| at + character.len_utf8())
 }
 
-fn common_end(old: &str, new: &str) -> usize {
+fn common_suffix_size(old: &str, new: &str) -> usize {
     let same = old.chars().rev().zip(new.chars().rev()).take_while(|(one, other)| one == other);
     same.map(|(character, _)| character.len_utf8()).sum()
 }
 
-/// Both, short enough to be shown. What stands far before the first difference, or behind it, is left out.
+/// Shortens both strings for display, keeping the text around the first difference.
 pub(crate) fn excerpts(old: &str, new: &str) -> [String; 2] {
     excerpts_within(old, new, EXCERPT_LENGTH_MAX, CONTEXT_LENGTH)
 }
 
-/// At most `length` characters of each, and the marks of what is left out. Of those that both begin with, `context` stay
-/// if there is no room for all.
+/// Keeps at most `length` characters of each string, plus ellipses. If they do not fit, the common prefix is shortened
+/// to `context` characters.
 pub(crate) fn excerpts_within(old: &str, new: &str, length: usize, context: usize) -> [String; 2] {
     let is_short = |text: &str| text.chars().nth(length).is_none();
-    let before = if is_short(old) && is_short(new) { "" } else { &old[..common_start(old, new)] };
+    let before = if is_short(old) && is_short(new) { "" } else { &old[..common_prefix_size(old, new)] };
     let skipped = match before.char_indices().rev().nth(context) {
-        // The mark takes the place of a character.
+        // The ellipsis replaces one character.
         Some((at, _)) if at > 1 => at,
         _ => 0,
     };
@@ -38,16 +38,16 @@ pub(crate) fn excerpts_within(old: &str, new: &str, length: usize, context: usiz
     })
 }
 
-/// The beginning of a text that has nothing to be compared with.
+/// Shortens a single string, keeping its start.
 pub(crate) fn excerpt(text: &str) -> String {
     let [shown, _] = excerpts(text, "");
     shown
 }
 
-/// Two texts in three parts each: what both begin with, what differs, what both end with.
+/// Splits each string into the common prefix, the differing part and the common suffix.
 pub(crate) fn parts<'a>(old: &'a str, new: &'a str) -> [[&'a str; 3]; 2] {
-    let start = common_start(old, new);
-    let end = common_end(&old[start..], &new[start..]);
+    let start = common_prefix_size(old, new);
+    let end = common_suffix_size(&old[start..], &new[start..]);
     [old, new].map(|text| [&text[..start], &text[start..text.len() - end], &text[text.len() - end..]])
 }
 
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_excerpt_shows_the_difference_wherever_it_is() {
+    fn excerpts_show_the_first_difference() {
         assert_eq!(excerpts("abc", "abd"), ["abc", "abd"]);
         let long = |middle: &str| format!("{}{middle}{}", "é".repeat(5000), "z".repeat(5000));
         let [old, new] = excerpts(&long("old"), &long("new"));
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_put_together_are_the_text() {
+    fn parts_concatenate_to_the_original() {
         for (old, new, differing) in [
             ("1.25", "1.35", ["2", "3"]),
             ("aa", "aaa", ["", "a"]),

@@ -1,21 +1,21 @@
-//! A summary as a page of its own: nothing is loaded, and nothing in it runs.
+//! The HTML report: a self-contained page without scripts or external resources.
 
 use std::fmt::{Result, Write};
 
 use crate::{
     About, Class, Example, JobExample, NoisyPath, PathDifference, Summary,
+    display::{count, counted, distance, header, headline, path_label, percent, printable, warnings},
     excerpt::parts,
     markup::escaped,
-    visible::{count, counted, distance, head, headline, percent, place, visible, warnings},
 };
 
-/// Paths with an example.
+/// Maximum number of paths shown with an example.
 const EXAMPLE_COUNT_MAX: usize = 30;
 
-/// For light and dark screens, wide and narrow ones.
+/// Renders the summary as a responsive page that supports light and dark themes.
 pub fn html(summary: &Summary, about: &About) -> String {
     let mut out = String::new();
-    write_page(&mut out, summary, about).expect("a String takes everything");
+    write_page(&mut out, summary, about).expect("writing to a String cannot fail");
     out
 }
 
@@ -31,7 +31,7 @@ fn write_page(out: &mut String, summary: &Summary, about: &About) -> Result {
         include_str!("html.css")
     )?;
     write!(out, "<dl>")?;
-    for (name, value) in head(about) {
+    for (name, value) in header(about) {
         write!(out, "<div><dt>{name}</dt><dd>{}</dd></div>", escaped(&value))?;
     }
     writeln!(out, "</dl>")?;
@@ -41,13 +41,13 @@ fn write_page(out: &mut String, summary: &Summary, about: &About) -> Result {
     write_classes(out, summary)?;
     write_jobs(out, "Newly failing", &summary.examples.newly_failing)?;
     write_paths(out, summary)?;
-    write_jobs(out, "Newly fixed: why they failed before", &summary.examples.newly_fixed)?;
+    write_jobs(out, "Newly fixed, with their old errors", &summary.examples.newly_fixed)?;
     write_jobs(out, "Failed in both versions", &summary.examples.both_failed)?;
     write_noise(out, summary)?;
     writeln!(out, "</main>\n</body>\n</html>")
 }
 
-/// The name of its colour.
+/// The CSS class that sets the colour.
 fn style(class: Class) -> String {
     class.label().replace(' ', "-")
 }
@@ -63,18 +63,18 @@ fn write_classes(out: &mut String, summary: &Summary) -> Result {
     writeln!(out, "</div>\n<div class=\"wide\"><table>")?;
     writeln!(
         out,
-        "<tr><th>class</th><th class=\"number\">jobs</th><th class=\"number\">share</th><th>such as</th></tr>"
+        "<tr><th>class</th><th class=\"number\">jobs</th><th class=\"number\">share</th><th>examples</th></tr>"
     )?;
     for class in Class::ALL {
         let (number, examples) = (counts.of(class), summary.examples.of(class));
-        let such = match (class, counts.unchecked) {
+        let example_text = match (class, counts.unchecked) {
             (Class::Equal, 1..) => format!("nothing was compared in {}", count(counts.unchecked)),
             _ => examples.iter().take(4).map(|example| example.job.to_string()).collect::<Vec<_>>().join(", "),
         };
         writeln!(
             out,
             "<tr><td class=\"name\"><span class=\"key {}\"></span>{}</td><td class=\"number\">{}</td><td class=\"number\">{}</td>\
-             <td class=\"soft\">{such}</td></tr>",
+             <td class=\"soft\">{example_text}</td></tr>",
             style(class),
             class.label(),
             count(number),
@@ -102,17 +102,17 @@ fn write_paths(out: &mut String, summary: &Summary) -> Result {
         return Ok(());
     }
     writeln!(out, "<h2>Where results differ</h2>\n<div class=\"wide\"><table>")?;
-    writeln!(out, "<tr><th>path</th><th class=\"number\">jobs</th><th>at most</th></tr>")?;
+    writeln!(out, "<tr><th>path</th><th class=\"number\">jobs</th><th>max difference</th></tr>")?;
     for (index, path) in paths.iter().enumerate() {
-        let name = format!("<code>{}</code>", escaped(&place(path, paths)));
+        let name = format!("<code>{}</code>", escaped(&path_label(path, paths)));
         let name = if index < EXAMPLE_COUNT_MAX { format!("<a href=\"#path-{index}\">{name}</a>") } else { name };
         let (jobs, distance) = (count(path.jobs), escaped(&distance(&path.extremes)));
         writeln!(out, "<tr><td>{name}</td><td class=\"number\">{jobs}</td><td>{distance}</td></tr>")?;
     }
     writeln!(out, "</table></div>")?;
     if *paths_left_out > 0 {
-        let least = if *paths_are_cut { "at least " } else { "" };
-        writeln!(out, "<p class=\"soft\">And {least}{}.</p>", counted(*paths_left_out, "other path"))?;
+        let qualifier = if *paths_are_cut { "at least " } else { "" };
+        writeln!(out, "<p class=\"soft\">And {qualifier}{}.</p>", counted(*paths_left_out, "other path"))?;
     }
     writeln!(out, "<h2>Examples</h2>")?;
     for (index, path) in paths.iter().take(EXAMPLE_COUNT_MAX).enumerate() {
@@ -123,7 +123,7 @@ fn write_paths(out: &mut String, summary: &Summary) -> Result {
 
 fn write_example(out: &mut String, index: usize, path: &PathDifference, all: &[PathDifference]) -> Result {
     let Example { job, old, new, note } = &path.example;
-    let name = escaped(&place(path, all));
+    let name = escaped(&path_label(path, all));
     writeln!(
         out,
         "<article id=\"path-{index}\">\n<h3><code>{name}</code> <span class=\"soft\">in job {job}</span></h3>"
@@ -131,7 +131,7 @@ fn write_example(out: &mut String, index: usize, path: &PathDifference, all: &[P
     if let Some(note) = note {
         writeln!(out, "<p class=\"soft\">{}</p>", escaped(note))?;
     }
-    let [old_text, new_text] = [old, new].map(|text| visible(text.as_deref().unwrap_or_default()));
+    let [old_text, new_text] = [old, new].map(|text| printable(text.as_deref().unwrap_or_default()));
     let [old_parts, new_parts] = parts(&old_text, &new_text);
     write!(out, "<div class=\"pair\">")?;
     for (side, text, [start, differing, end]) in [("old", old, old_parts), ("new", new, new_parts)] {
@@ -153,17 +153,17 @@ fn write_noise(out: &mut String, summary: &Summary) -> Result {
     if noise.jobs == 0 {
         return Ok(());
     }
-    write!(out, "<h2>Noise</h2>\n<p>The old version did {} twice. ", counted(noise.jobs, "job"))?;
+    write!(out, "<h2>Noise</h2>\n<p>The baseline reran {} on the old version. ", counted(noise.jobs, "job"))?;
     match noise.paths.is_empty() {
-        true => write!(out, "Its results did not differ from each other.")?,
+        true => write!(out, "Both runs gave the same results.")?,
         false => write!(
             out,
-            "Differences like those between its two runs are ignored, which makes {} equal.",
+            "Similar differences in the new version are ignored as noise; as a result, {} counted as equal.",
             counted(noise.jobs_excused, "job")
         )?,
     }
     if noise.failing_once > 0 {
-        write!(out, " {} failed only one of both times.", counted(noise.failing_once, "job"))?;
+        write!(out, " {} failed in only one of the two runs.", counted(noise.failing_once, "job"))?;
     }
     writeln!(out, "</p>")?;
     if noise.paths.is_empty() {
@@ -172,15 +172,15 @@ fn write_noise(out: &mut String, summary: &Summary) -> Result {
     writeln!(out, "<div class=\"wide\"><table>")?;
     writeln!(
         out,
-        "<tr><th>path</th><th class=\"number\">jobs, old and old</th><th>at most</th>\
-         <th class=\"number\">jobs, old and new</th><th>at most</th></tr>"
+        "<tr><th>path</th><th class=\"number\">jobs, baseline vs old</th><th>max difference</th>\
+         <th class=\"number\">jobs, new vs old</th><th>max difference</th></tr>"
     )?;
     let all: Vec<_> = noise.paths.iter().map(|path| path.noise.clone()).collect();
     for NoisyPath { noise: path, new_jobs, new_extremes } in &noise.paths {
         writeln!(
             out,
             "<tr><td><code>{}</code></td><td class=\"number\">{}</td><td>{}</td><td class=\"number\">{}</td><td>{}</td></tr>",
-            escaped(&place(path, &all)),
+            escaped(&path_label(path, &all)),
             count(path.jobs),
             escaped(&distance(&path.extremes)),
             count(*new_jobs),

@@ -1,11 +1,11 @@
-//! What is compared: jobs and their outcomes.
+//! Jobs and their outcomes.
 
 use std::fmt;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A job, by its place in the jobs topic. It is written `partition/offset`.
+/// A job's position in the jobs topic, displayed as `partition/offset`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Job {
     pub partition: u32,
@@ -18,16 +18,16 @@ impl fmt::Display for Job {
     }
 }
 
-/// What an operator made of a job.
+/// The result or failure of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
     pub schema: String,
     pub payload: Bytes,
-    /// Stands for the contents of the files that belong to the result: their digests.
+    /// The digests of the result's artifacts, which are compared in place of their contents.
     pub artifacts: String,
     /// Set if the payload is a raw array of numbers.
     pub layout: Option<Layout>,
-    /// Why the job has no good result. Schema and payload do not count then.
+    /// The error, if the job failed. Schema and payload are then ignored.
     pub failure: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! JSON as it was written: numbers keep their digits, so that nothing is rounded before it is compared.
+//! A JSON parser that keeps the digits of numbers, so that nothing is rounded before it is compared.
 
 use std::borrow::Cow;
 
@@ -11,7 +11,7 @@ pub(crate) enum Value<'a> {
     Number(Number<'a>),
     String(Cow<'a, str>),
     Array(Vec<Value<'a>>),
-    /// By name, and each name once: of several fields with the same name the last one counts.
+    /// Sorted by name. Of duplicate names, the last one wins.
     Object(Vec<(Cow<'a, str>, Value<'a>)>),
 }
 
@@ -24,7 +24,7 @@ pub(crate) enum Error {
 }
 
 /// # Errors
-/// It is no JSON, or nests too deep.
+/// The payload is not JSON, or is nested too deeply.
 pub(crate) fn read(payload: &[u8]) -> Result<Value<'_>, Error> {
     let text = std::str::from_utf8(payload).map_err(|error| Error::Syntax(error.valid_up_to()))?;
     let mut reader = Reader { text, at: 0 };
@@ -52,7 +52,7 @@ impl Value<'_> {
         }
     }
 
-    /// Without spaces, numbers as they were written.
+    /// Writes compact JSON. Numbers keep their original text.
     pub(crate) fn write(&self, out: &mut String) {
         match self {
             Value::Null => out.push_str("null"),
@@ -80,7 +80,7 @@ impl Value<'_> {
 }
 
 pub(crate) fn write_text(text: &str, out: &mut String) {
-    out.push_str(&serde_json::to_string(text).expect("a text is JSON"));
+    out.push_str(&serde_json::to_string(text).expect("strings always serialize"));
 }
 
 struct Reader<'a> {
@@ -97,7 +97,7 @@ impl<'a> Reader<'a> {
         self.text.as_bytes().get(self.at).copied()
     }
 
-    /// The next byte that is no space; it is not taken.
+    /// Skips whitespace and returns the next byte without consuming it.
     fn next_byte(&mut self) -> Option<u8> {
         while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.peek() {
             self.at += 1;
@@ -181,15 +181,15 @@ impl<'a> Reader<'a> {
     }
 
     fn digits(&mut self) -> Result<(), Error> {
-        let began = self.at;
+        let start = self.at;
         while self.peek().is_some_and(|byte| byte.is_ascii_digit()) {
             self.at += 1;
         }
-        if self.at == began { self.error() } else { Ok(()) }
+        if self.at == start { self.error() } else { Ok(()) }
     }
 
     fn number(&mut self) -> Result<Value<'a>, Error> {
-        let began = self.at;
+        let start = self.at;
         self.take(b'-');
         if !self.take(b'0') {
             self.digits()?;
@@ -201,7 +201,7 @@ impl<'a> Reader<'a> {
             let _ = self.take(b'-') || self.take(b'+');
             self.digits()?;
         }
-        Ok(Value::Number(Number::new(&self.text[began..self.at])))
+        Ok(Value::Number(Number::new(&self.text[start..self.at])))
     }
 
     fn string(&mut self) -> Result<Cow<'a, str>, Error> {
@@ -213,7 +213,7 @@ impl<'a> Reader<'a> {
                 self.at = self.text.len();
                 return self.error();
             };
-            // The sum of nothing and a borrowed text is borrowed.
+            // Appending to an empty `Cow` borrows instead of allocating.
             text += &rest[..length];
             self.at += length;
             if self.take(b'"') {
@@ -272,7 +272,7 @@ impl<'a> Reader<'a> {
 
 fn sorted<'a>(mut fields: Vec<(Cow<'a, str>, Value<'a>)>) -> Vec<(Cow<'a, str>, Value<'a>)> {
     fields.sort_by(|one, other| one.0.cmp(&other.0));
-    // The sort keeps the order of equal names: what comes later takes the place of what it is removed for.
+    // The sort is stable. `dedup_by` keeps the earlier entry, so swap to keep the last duplicate.
     fields.dedup_by(|later, earlier| {
         let is_same = later.0 == earlier.0;
         if is_same {
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_keep_their_digits_and_the_last_field_of_a_name_counts() {
+    fn numbers_keep_their_digits_and_the_last_duplicate_field_wins() {
         let text =
             r#" {"b": [1.0, 123456789012345678901234567890, -0e+1], "a": 1, "a": "\u00e9\ud83d\ude00\n", "a": {}} "#;
         assert_eq!(written(text).unwrap(), r#"{"a":{},"b":[1.0,123456789012345678901234567890,-0e+1]}"#);
@@ -304,14 +304,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_deep_is_said_to_be() {
+    fn nesting_is_limited() {
         let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
         assert!(written(&nested(JSON_DEPTH_MAX)).is_ok());
         assert_eq!(written(&nested(JSON_DEPTH_MAX + 1)), Err(Error::Depth));
         assert_eq!(written(&"[".repeat(1 << 20)), Err(Error::Depth));
     }
 
-    /// Pieces from which JSON is made, so that many of the texts are nearly right.
+    /// Concatenates JSON fragments, so that many inputs are almost valid.
     fn nearly_json() -> impl Strategy<Value = String> {
         let pieces = [
             "{",
@@ -351,14 +351,14 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 20_000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn it_reads_what_serde_json_reads(text in nearly_json()) {
+        fn accepts_the_same_documents_as_serde_json(text in nearly_json()) {
             let expected = serde_json::from_str::<serde_json::Value>(&text);
             match written(&text) {
                 Ok(written) => {
-                    let again = serde_json::from_str::<serde_json::Value>(&written).unwrap();
-                    prop_assert_eq!(again, expected.unwrap());
+                    let reparsed = serde_json::from_str::<serde_json::Value>(&written).unwrap();
+                    prop_assert_eq!(reparsed, expected.unwrap());
                 }
-                // A number that a double cannot hold is a number here.
+                // Numbers beyond the range of a double are valid here.
                 Err(error) => prop_assert!(expected.is_err(), "{text:?}: {error}"),
             }
         }

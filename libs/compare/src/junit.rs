@@ -1,11 +1,11 @@
-//! A summary as a report of tests, for CI servers.
+//! The JUnit XML report, for CI servers.
 
 use std::fmt::Write;
 
 use crate::{
     About, Class, Summary,
+    display::{count, counted, distance, header, path_label, percent, value},
     markup::escaped,
-    visible::{count, counted, distance, head, percent, place, value},
 };
 
 const PATH_COUNT_MAX: usize = 50;
@@ -19,7 +19,7 @@ struct Case {
 
 enum Result {
     Passed,
-    /// What is not compared.
+    /// Reported for information; does not fail the build.
     Skipped(String),
     Failed {
         message: String,
@@ -27,9 +27,9 @@ enum Result {
     },
 }
 
-/// A test case for each class of difference, which fails if a job has it, and one for each of the first 50 paths that
-/// differ. Jobs that are newly fixed, or only new and successful, are no failures; noisy paths and warnings are skipped tests. A
-/// comparison that is inconclusive or incomplete fails.
+/// Renders one test case per class and one for each of the first 50 differing paths. A class fails if it has jobs,
+/// except that newly fixed jobs and successful only-new jobs pass. Noisy paths and warnings are skipped tests. An
+/// inconclusive or incomplete comparison fails.
 pub fn junit(summary: &Summary, about: &About) -> String {
     let mut cases: Vec<_> = Class::ALL.into_iter().map(|class| class_case(summary, class)).collect();
     cases.extend(summary.paths.iter().take(PATH_COUNT_MAX).map(|path| {
@@ -42,10 +42,10 @@ pub fn junit(summary: &Summary, about: &About) -> String {
         );
         details.extend(example.note.iter().map(|note| format!("\n{note}")));
         let message = format!("{} {}", counted(path.jobs, "job"), distance(&path.extremes)).trim_end().to_owned();
-        Case { group: "path", name: place(path, &summary.paths), result: Result::Failed { message, details } }
+        Case { group: "path", name: path_label(path, &summary.paths), result: Result::Failed { message, details } }
     }));
     cases.extend(summary.noise.paths.iter().take(PATH_COUNT_MAX).map(|path| {
-        let message = format!("noise: the old version differs from itself in {}", counted(path.noise.jobs, "job"));
+        let message = format!("noise: two runs of the old version differ in {}", counted(path.noise.jobs, "job"));
         Case { group: "noise", name: path.noise.path.clone(), result: Result::Skipped(message) }
     }));
     for (name, message) in [("conclusive", summary.counts.inconclusive()), ("complete", about.incomplete.clone())] {
@@ -62,7 +62,7 @@ pub fn junit(summary: &Summary, about: &About) -> String {
         result: Result::Skipped(warning.clone()),
     }));
     let mut out = String::new();
-    write_all(&mut out, &cases, about).expect("a String takes everything");
+    write_all(&mut out, &cases, about).expect("writing to a String cannot fail");
     out
 }
 
@@ -96,10 +96,10 @@ fn write_all(out: &mut String, cases: &[Case], about: &About) -> std::fmt::Resul
     let numbers = format!("tests=\"{}\" failures=\"{failures}\" errors=\"0\"", cases.len());
     writeln!(out, "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites {numbers}>")?;
     writeln!(out, "  <testsuite name=\"replay\" {numbers} skipped=\"{skipped}\">")?;
-    let head = head(about);
-    if !head.is_empty() {
+    let header = header(about);
+    if !header.is_empty() {
         writeln!(out, "    <properties>")?;
-        for (name, value) in head {
+        for (name, value) in header {
             writeln!(out, "      <property name=\"{name}\" value=\"{}\"/>", escaped(&value))?;
         }
         writeln!(out, "    </properties>")?;

@@ -1,4 +1,4 @@
-//! What differs between the results of an old and a new version of an operator.
+//! Compares the results of an old and a new version of an operator.
 //!
 //! ```text
 //! put_new, put_again -> file          rules
@@ -28,16 +28,16 @@
 //!
 //! Only a job that succeeded in both versions can be equal:
 //!
-//! - Payloads of the same bytes, and payloads that are the same by the rules for their schema.
-//! - With a baseline, a job that differs only by *noise*: in paths where the old version differs from itself, in the same
-//!   way, and by at most ten times as much.
+//! - Identical payloads, and payloads that are equal under the rules for their schema.
+//! - With a baseline, a job that differs only by *noise*: in paths that vary between two runs of the old version, in
+//!   the same way, and by at most three times as much (ten times with fewer than 10 baseline jobs).
 //!
-//! # What a baseline cannot see
+//! # What a baseline cannot detect
 //!
-//! - Noise that no job of the sample showed. A path that changes once in a thousand runs wants a sample of thousands.
-//! - Real changes in a noisy string or binary payload, which have no magnitude. A job in which nothing else was compared
-//!   is counted as `unchecked`.
-//! - Failures that come and go. They are counted, and a job that fails by chance in the new version is newly failing.
+//! - Noise that is absent from the sample. A path that changes once in a thousand runs needs a sample of thousands.
+//! - Real changes in a noisy string or binary payload, which have no magnitude. A job in which nothing else was
+//!   compared is counted as `unchecked`.
+//! - Intermittent failures. They are counted, but a job that fails by chance in the new version is newly failing.
 
 mod about;
 mod array;
@@ -45,6 +45,7 @@ mod class;
 mod comparison;
 mod coverage;
 mod differences;
+mod display;
 mod excerpt;
 mod html;
 mod job;
@@ -59,11 +60,10 @@ mod parsed;
 mod path;
 mod payload;
 mod rules;
-mod signal;
+mod similarity;
 mod store;
 mod summary;
 mod terminal;
-mod visible;
 
 pub use about::About;
 pub use class::Class;
@@ -72,7 +72,7 @@ pub use html::html;
 pub use job::{Job, Layout, Outcome};
 pub use junit::junit;
 pub use markdown::markdown;
-pub use rules::{Refusal, Rules};
+pub use rules::{Rules, RulesError};
 pub use summary::{
     Counts, Example, Examples, Extremes, JobExample, Noise, NoisyPath, PathDifference, RuleProblem, RuleWarning,
     Summary,

@@ -1,30 +1,30 @@
-//! A summary for a comment on a change, or a page of a wiki.
+//! The Markdown report, for pull request comments and wiki pages.
 
 use std::fmt::Write;
 
 use crate::{
     About, Class, Summary,
-    visible::{count, counted, distance, head, headline, percent, place, value, visible, warnings},
+    display::{count, counted, distance, header, headline, path_label, percent, printable, value, warnings},
 };
 
-/// Rows of a table. A comment on GitHub has at most 65,536 characters.
+/// Maximum rows per table. A GitHub comment is limited to 65,536 characters.
 const ROW_COUNT_MAX: usize = 30;
 const CELL_LENGTH_MAX: usize = 200;
 const WARNING_LENGTH_MAX: usize = 400;
 
-/// Tables as GitHub, GitLab and most others read them. Texts of users stand in code, where nothing of them has a meaning.
+/// Renders GitHub-flavoured tables. User data is formatted as code, so it is never interpreted as Markdown.
 pub fn markdown(summary: &Summary, about: &About) -> String {
     let mut out = String::new();
-    write_all(&mut out, summary, about).expect("a String takes everything");
+    write_all(&mut out, summary, about).expect("writing to a String cannot fail");
     out
 }
 
 fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Result {
     let Summary { counts, paths, paths_left_out, noise, examples, .. } = summary;
     writeln!(out, "## {}\n", headline(counts))?;
-    let head = head(about);
-    if !head.is_empty() {
-        let parts: Vec<_> = head.iter().map(|(name, value)| format!("{name} {}", code(value))).collect();
+    let header = header(about);
+    if !header.is_empty() {
+        let parts: Vec<_> = header.iter().map(|(name, value)| format!("{name} {}", code(value))).collect();
         writeln!(out, "{}\n", parts.join(", "))?;
     }
     let warnings = warnings(summary, about);
@@ -34,10 +34,10 @@ fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Re
     if warnings.len() > ROW_COUNT_MAX {
         writeln!(out, "And {}.\n", counted((warnings.len() - ROW_COUNT_MAX) as u64, "other warning"))?;
     }
-    writeln!(out, "| class | jobs | share | such as |\n|---|--:|--:|---|")?;
+    writeln!(out, "| class | jobs | share | example |\n|---|--:|--:|---|")?;
     for class in Class::ALL {
         let number = counts.of(class);
-        let such = match examples.of(class).first() {
+        let example_text = match examples.of(class).first() {
             Some(example) => match &example.failure {
                 Some(failure) => format!("{}: {}", example.job, code(failure)),
                 None => example.job.to_string(),
@@ -47,23 +47,23 @@ fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Re
             }
             None => String::new(),
         };
-        writeln!(out, "| {} | {} | {} | {such} |", class.label(), count(number), percent(counts.rate(number)))?;
+        writeln!(out, "| {} | {} | {} | {example_text} |", class.label(), count(number), percent(counts.rate(number)))?;
     }
     if !paths.is_empty() {
-        writeln!(out, "\n| differs in | jobs | at most | old | new | job |\n|---|--:|---|---|---|---|")?;
+        writeln!(out, "\n| changed path | jobs | max difference | old | new | job |\n|---|--:|---|---|---|---|")?;
         for path in paths.iter().take(ROW_COUNT_MAX) {
             let [old, new] = [&path.example.old, &path.example.new].map(|text| code(&value(text.as_deref())));
-            let (place, job) = (code(&place(path, paths)), path.example.job);
+            let (path_label, job) = (code(&path_label(path, paths)), path.example.job);
             let (jobs, distance) = (count(path.jobs), distance(&path.extremes));
-            writeln!(out, "| {place} | {jobs} | {distance} | {old} | {new} | {job} |")?;
+            writeln!(out, "| {path_label} | {jobs} | {distance} | {old} | {new} | {job} |")?;
         }
         write_more(out, paths.len(), *paths_left_out)?;
     }
     if noise.jobs > 0 {
         writeln!(
             out,
-            "\nThe old version did {} twice. Differences like those between its two runs are ignored, which makes \
-             {} equal.",
+            "\nThe baseline reran {} on the old version. Similar differences in the new version are \
+             ignored as noise; as a result, {} counted as equal.",
             counted(noise.jobs, "job"),
             counted(noise.jobs_excused, "job")
         )?;
@@ -71,7 +71,7 @@ fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Re
     if !noise.paths.is_empty() {
         writeln!(
             out,
-            "\n| noise in | jobs, old and old | at most | jobs, old and new | at most |\n|---|--:|---|--:|---|"
+            "\n| noisy path | jobs, baseline vs old | max difference | jobs, new vs old | max difference |\n|---|--:|---|--:|---|"
         )?;
         for path in noise.paths.iter().take(ROW_COUNT_MAX) {
             let (jobs, new_jobs) = (count(path.noise.jobs), count(path.new_jobs));
@@ -90,13 +90,13 @@ fn write_more(out: &mut String, listed: usize, left_out: u64) -> std::fmt::Resul
     }
 }
 
-/// A text that can stand anywhere, also in a table.
+/// Formats text as inline code that is also safe in a table cell.
 fn code(text: &str) -> String {
     code_within(text, CELL_LENGTH_MAX)
 }
 
 fn code_within(text: &str, length_max: usize) -> String {
-    let mut text = visible(text);
+    let mut text = printable(text);
     if let Some((end, _)) = text.char_indices().nth(length_max) {
         text.truncate(end);
         text.push('…');
@@ -104,7 +104,7 @@ fn code_within(text: &str, length_max: usize) -> String {
     if text.is_empty() {
         return String::new();
     }
-    // Between backticks, readers of Markdown do not agree on these; and a space at both ends would go.
+    // Markdown parsers disagree about these characters between backticks, and strip surrounding spaces.
     if !text.contains(['`', '|', '\\']) && text.trim() == text {
         return format!("`{text}`");
     }
@@ -112,7 +112,7 @@ fn code_within(text: &str, length_max: usize) -> String {
     for character in text.chars() {
         match character.is_ascii_alphanumeric() || !character.is_ascii() {
             true => out.push(character),
-            false => write!(out, "&#{};", u32::from(character)).expect("a String takes everything"),
+            false => write!(out, "&#{};", u32::from(character)).expect("writing to a String cannot fail"),
         }
     }
     out + "</code>"
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_code_without_a_meaning() {
+    fn text_is_escaped_as_inline_code() {
         assert_eq!(code("items[*].price <b>"), "`items[*].price <b>`");
         assert_eq!(code("a|b`"), "<code>a&#124;b&#96;</code>");
         assert_eq!(code("a\nb"), "<code>a&#92;nb</code>");

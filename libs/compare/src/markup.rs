@@ -1,11 +1,11 @@
-//! Texts of users in XML and HTML.
+//! Escaping of user data for XML and HTML.
 
-use crate::visible::visible;
+use crate::display::printable;
 
-/// Text that can stand between tags and between quotes.
+/// Escapes text for use in element content and quoted attributes.
 pub(crate) fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for character in visible(text).chars() {
+    for character in printable(text).chars() {
         match character {
             '&' => out.push_str("&amp;"),
             '<' => out.push_str("&lt;"),

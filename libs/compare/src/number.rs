@@ -1,16 +1,16 @@
-//! Numbers as their decimal digits say. Two are equal if they mean the same, however they are written.
+//! Exact decimal numbers. Equality is by value, regardless of notation.
 
 use std::fmt::Write;
 
-/// A number of JSON, as it was written.
+/// The original text of a JSON number.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Number<'a>(&'a str);
 
-/// How far two numbers are apart.
+/// The difference between two numbers.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Distance {
     pub(crate) absolute: f64,
-    /// In relation to the larger one, without signs: 0 to 2.
+    /// Relative to the larger magnitude: 0 to 2.
     pub(crate) relative: f64,
 }
 
@@ -21,7 +21,7 @@ impl Distance {
     }
 }
 
-/// The digits without zeros at either end, and the power of ten of the point before them: 0.12 is (12, 0), 120 is (12, 3).
+/// The significant digits and the exponent of a decimal point before them: 0.12 is (12, 0), 120 is (12, 3).
 #[derive(PartialEq)]
 struct Decimal {
     is_negative: bool,
@@ -30,7 +30,7 @@ struct Decimal {
 }
 
 impl<'a> Number<'a> {
-    /// `text` is a number of JSON.
+    /// `text` must be a valid JSON number.
     pub(crate) fn new(text: &'a str) -> Self {
         Self(text)
     }
@@ -39,14 +39,14 @@ impl<'a> Number<'a> {
         self.0
     }
 
-    /// Unless a double cannot hold it.
+    /// Returns `None` if the number is out of range for a double.
     pub(crate) fn to_double(self) -> Option<f64> {
         self.0.parse().ok().filter(|value: &f64| value.is_finite())
     }
 
     fn decimal(self) -> Decimal {
         let (number, exponent) = self.0.split_once(['e', 'E']).unwrap_or((self.0, "0"));
-        // Only digits that nobody can write out make it overflow.
+        // Clamp an exponent that overflows `i64`.
         let exponent = exponent.parse().unwrap_or(if exponent.starts_with('-') { i64::MIN / 4 } else { i64::MAX / 4 });
         let (is_negative, number) = number.strip_prefix('-').map_or((false, number), |number| (true, number));
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -66,14 +66,14 @@ impl<'a> Number<'a> {
         self.0 == other.0 || self.decimal() == other.decimal()
     }
 
-    /// The same text for equal numbers.
+    /// Writes a form that is identical for equal numbers.
     pub(crate) fn write_canonical(self, out: &mut String) {
         let Decimal { is_negative, digits, point } = self.decimal();
         let sign = if is_negative { "-" } else { "" };
-        write!(out, "{sign}0.{digits}e{point}").expect("a String takes everything");
+        write!(out, "{sign}0.{digits}e{point}").expect("writing to a String cannot fail");
     }
 
-    /// Unless one of them is too large for a double.
+    /// Returns `None` if either number is out of range for a double.
     pub(crate) fn distance(self, other: Number<'_>) -> Option<Distance> {
         let (one, two) = (self.to_double()?, other.to_double()?);
         let largest = one.abs().max(two.abs());
@@ -84,7 +84,7 @@ impl<'a> Number<'a> {
     }
 }
 
-/// The nearest double to the difference, if the digits of both fit side by side.
+/// The double nearest to the exact difference, if both numbers fit in an `i128` at a common scale.
 fn exact_difference(one: &Decimal, two: &Decimal) -> Option<f64> {
     let last = |decimal: &Decimal| decimal.point.checked_sub(decimal.digits.len() as i64);
     let unit = last(one)?.min(last(two)?);
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_equal_if_they_mean_the_same() {
+    fn equality_ignores_notation() {
         for (one, two, is_equal) in [
             ("1", "1.0", true),
             ("1", "10e-1", true),
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn distances_are_those_of_the_digits() {
+    fn distances_are_computed_in_decimal() {
         let distance = |one, two| Number(one).distance(Number(two)).map(|found| (found.absolute, found.relative));
         assert_eq!(distance("1.10", "1.11"), Some((0.01, 0.01 / 1.11)));
         assert_eq!(distance("9007199254740993", "9007199254740992").unwrap().0, 1.0);

@@ -1,4 +1,4 @@
-//! Places in a payload, and patterns of them. In reports, the elements of an array share one path.
+//! Paths in a payload, and path patterns. In reports, all elements of an array share one path.
 //!
 //! ```text
 //! $                 the payload itself
@@ -7,8 +7,8 @@
 //! a[3]              the fourth element of a
 //! a.*               every field of a
 //! **.b              field b at any depth, also at the top
-//! a.**              a and all below it
-//! "x.y"."[z]"       names with characters that mean something here, quoted as in JSON
+//! a.**              a and everything below it
+//! "x.y"."[z]"       names with special characters, quoted as in JSON
 //! ```
 
 use std::fmt;
@@ -24,7 +24,7 @@ pub(crate) enum Step<'a> {
     Index(usize),
 }
 
-/// The path as it is shown, which is also the pattern of it.
+/// Formats the path for display. The text is also a pattern that matches the path.
 pub(crate) fn text(steps: &[Step<'_>]) -> String {
     let mut out = String::new();
     for step in steps {
@@ -62,31 +62,31 @@ enum Part {
     AnyField,
     Element,
     Index(usize),
-    /// Any number of steps, also none.
+    /// Zero or more steps.
     Any,
 }
 
-/// Which paths a rule is about.
+/// Selects the paths that a rule entry applies to.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Pattern(Vec<Part>);
 
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(crate) enum PatternError {
-    #[error("the path is empty; the payload itself is `$`")]
+    #[error("the path is empty; use `$` for the whole payload")]
     Empty,
-    #[error("an index is [*] for every element, or a number from 0, as in [3]")]
+    #[error("invalid index; use [*] for every element, or a zero-based number such as [3]")]
     Index,
-    #[error("a name is missing behind {0:?}")]
+    #[error("a field name is missing after {0:?}")]
     NameMissing(String),
-    #[error("{0:?} is not expected here; names with such characters are quoted: \"a.b\".c")]
+    #[error("unexpected {0:?}; names with special characters must be quoted, as in \"a.b\".c")]
     Unexpected(String),
-    #[error("the quotes of a name are not closed, or it has a wrong escape")]
+    #[error("a quoted name is not closed, or has an invalid escape")]
     Quotes,
 }
 
 impl Pattern {
     /// # Errors
-    /// It is not written as the module says.
+    /// The text does not follow the syntax in the module documentation.
     pub(crate) fn parse(text: &str) -> Result<Self, PatternError> {
         let mut parts = Vec::new();
         let mut rest = text;
@@ -99,14 +99,14 @@ impl Pattern {
             return Err(PatternError::Empty);
         }
         while !rest.is_empty() {
-            let (part, behind) = part(rest, &text[..text.len() - rest.len()])?;
+            let (part, remainder) = part(rest, &text[..text.len() - rest.len()])?;
             parts.push(part);
-            rest = match behind.strip_prefix('.') {
+            rest = match remainder.strip_prefix('.') {
                 Some("") => return Err(PatternError::NameMissing(text.to_owned())),
                 Some(below) if below.starts_with('[') => return Err(PatternError::Unexpected("[".to_owned())),
                 Some(below) => below,
-                None if behind.is_empty() || behind.starts_with('[') => behind,
-                None => return Err(PatternError::Unexpected(behind.chars().take(1).collect())),
+                None if remainder.is_empty() || remainder.starts_with('[') => remainder,
+                None => return Err(PatternError::Unexpected(remainder.chars().take(1).collect())),
             };
         }
         Ok(Self(parts))
@@ -125,12 +125,12 @@ impl Pattern {
         matches!(self.0.last(), Some(Part::Any | Part::AnyField))
     }
 
-    /// The positions in arrays that it names.
+    /// The array indexes that appear in the pattern.
     pub(crate) fn indexes(&self) -> impl Iterator<Item = usize> {
         self.0.iter().filter_map(|part| if let Part::Index(index) = part { Some(*index) } else { None })
     }
 
-    /// The names of fields that lead there, if there is nothing else in it.
+    /// The field names, if the pattern consists of nothing else.
     pub(crate) fn names(self) -> Option<Vec<String>> {
         let names = self.0.into_iter().map(|part| if let Part::Field(name) = part { Some(name) } else { None });
         names.collect::<Option<Vec<_>>>().filter(|names| !names.is_empty())
@@ -138,7 +138,7 @@ impl Pattern {
 
     pub(crate) fn matches(&self, steps: &[Step<'_>]) -> bool {
         let (mut part, mut step) = (0, 0);
-        // Where the last `**` stands, and up to which step it reaches.
+        // For backtracking: the position of the last `**`, and the step it has consumed up to.
         let mut any = None;
         while step < steps.len() {
             let is_match = match (self.0.get(part), steps[step]) {
@@ -165,19 +165,19 @@ impl Pattern {
     }
 }
 
-/// The first part of `rest`, and what stands behind it. `before` stands before it.
+/// Parses the first part of `rest`, and returns it with the remainder. `before` is the text already parsed.
 fn part<'a>(rest: &'a str, before: &str) -> Result<(Part, &'a str), PatternError> {
     if let Some(inner) = rest.strip_prefix('[') {
         return match inner.split_once(']').ok_or(PatternError::Index)? {
-            ("*", behind) => Ok((Part::Element, behind)),
-            (index, behind) => Ok((Part::Index(index.parse().map_err(|_| PatternError::Index)?), behind)),
+            ("*", remainder) => Ok((Part::Element, remainder)),
+            (index, remainder) => Ok((Part::Index(index.parse().map_err(|_| PatternError::Index)?), remainder)),
         };
     }
-    if let Some(behind) = rest.strip_prefix("**") {
-        return Ok((Part::Any, behind));
+    if let Some(remainder) = rest.strip_prefix("**") {
+        return Ok((Part::Any, remainder));
     }
-    if let Some(behind) = rest.strip_prefix('*') {
-        return Ok((Part::AnyField, behind));
+    if let Some(remainder) = rest.strip_prefix('*') {
+        return Ok((Part::AnyField, remainder));
     }
     if rest.starts_with('"') {
         let mut names = serde_json::Deserializer::from_str(rest).into_iter::<String>();
@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_match_as_the_module_says() {
+    fn patterns_match_as_documented() {
         use Step::{Element, Field};
         let price = [Field("items"), Element, Field("price")];
         for (pattern, steps, is_match) in [
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_paths_are_refused_with_advice() {
+    fn invalid_paths_are_rejected_with_a_hint() {
         for (path, problem) in [
             ("", "`$`"),
             ("a[-1].b", "[*]"),
@@ -274,7 +274,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn a_path_is_the_pattern_of_itself(names in proptest::collection::vec(proptest::option::of("[a$.*\\[\"\\\\ é\n-]{0,4}"), 0..6)) {
+        fn a_formatted_path_is_a_pattern_that_matches_it(names in proptest::collection::vec(proptest::option::of("[a$.*\\[\"\\\\ é\n-]{0,4}"), 0..6)) {
             let steps: Vec<_> = names.iter().map(|name| name.as_ref().map_or(Step::Element, |name| Step::Field(name))).collect();
             let text = text(&steps);
             let pattern = Pattern::parse(&text).unwrap();

@@ -1,4 +1,4 @@
-//! What differs between two good results of a job.
+//! Compares two successful results of a job.
 
 mod arrays;
 
@@ -12,15 +12,15 @@ use base64::{
 
 use crate::{
     Job, Rules,
-    differences::{Change, Differences, Kinds, Place},
+    differences::{Change, Differences, Kinds, Location},
     excerpt::{excerpt, excerpts},
     json::{self, Value},
-    limits::TRIAL_COUNT_MAX,
+    limits::TRIAL_DEPTH_MAX,
     number::{Distance, Number},
     parsed::Parsed,
     path::Step,
     rules::{ARTIFACTS_PATH, DTYPE_PATH, NO_RULE, Rule, SCHEMA_PATH, SHAPE_PATH, Setting, Tolerance},
-    signal::{bit_error_rate, cosine},
+    similarity::{bit_error_rate, cosine},
     summary::{Example, Extremes},
 };
 
@@ -31,14 +31,14 @@ pub(crate) struct Compared {
     pub(crate) is_confirmed: bool,
 }
 
-/// The rules are those of the old schema.
+/// Applies the rule for the old result's schema.
 pub(crate) fn compare(rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2]) -> Compared {
     let (old, new) = (payloads[0].outcome, payloads[1].outcome);
     let given = rules.of(&old.schema);
     let rule = given.unwrap_or(&NO_RULE);
     let (schema, found) = (old.schema.as_str().into(), Differences::default());
     let is_confirmed = old.payload == new.payload || (!old.artifacts.is_empty() && old.artifacts == new.artifacts);
-    let mut walk = Walk { rule, job, schema, steps: Vec::new(), trial_count: 0, found, is_confirmed };
+    let mut walk = Walk { rule, job, schema, steps: Vec::new(), trial_depth: 0, found, is_confirmed };
     walk.metadata(SCHEMA_PATH, rule.ignores_schema, &old.schema, &new.schema);
     walk.metadata(ARTIFACTS_PATH, rule.ignores_artifacts(), &old.artifacts, &new.artifacts);
     let layouts = old.layout.as_ref().zip(new.layout.as_ref());
@@ -46,7 +46,7 @@ pub(crate) fn compare(rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2]) -> Co
         walk.metadata(DTYPE_PATH, rule.ignores_dtype, &old.dtype, &new.dtype);
         walk.metadata(SHAPE_PATH, rule.ignores_shape, &old.shape, &new.shape);
     }
-    // The same bytes are other numbers under another dtype.
+    // Identical bytes encode different numbers under a different dtype.
     let is_same = old.payload == new.payload && layouts.is_none_or(|(old, new)| old.dtype == new.dtype);
     if !is_same && !rule.ignores(&[]) {
         walk.payloads(payloads, given.is_some());
@@ -64,25 +64,24 @@ fn example(job: Job, old: &str, new: &str, note: Option<String>) -> Example {
     Example { job, old: Some(old), new: Some(new), note }
 }
 
-/// Goes through both payloads side by side. What is written of paths in the rules is asked where something differs,
-/// and at arrays and objects.
+/// Traverses both payloads in parallel. Rule entries are looked up only at differences, arrays and objects.
 struct Walk<'r, 'v> {
     rule: &'r Rule,
     job: Job,
     schema: Arc<str>,
     steps: Vec<Step<'v>>,
-    /// Of how many trials it is a part, each within the other.
-    trial_count: usize,
+    /// Nesting depth of trial comparisons, which match the elements of unordered arrays.
+    trial_depth: usize,
     found: Differences,
     is_confirmed: bool,
 }
 
 impl<'v> Walk<'_, 'v> {
     fn add(&mut self, change: Change, example: impl FnOnce() -> Example) {
-        self.found.add(Place::new(&self.steps, &self.schema), change, example);
+        self.found.add(Location::new(&self.steps, &self.schema), change, example);
     }
 
-    /// The values at the current path are equal.
+    /// Records that the values at the current path are equal.
     fn confirm(&mut self) {
         self.is_confirmed = self.is_confirmed || !self.rule.ignores(&self.steps);
     }
@@ -91,14 +90,14 @@ impl<'v> Walk<'_, 'v> {
     fn metadata(&mut self, path: &str, is_ignored: bool, old: &str, new: &str) {
         if old != new && !is_ignored {
             let (job, kinds) = (self.job, kind_of_change(old.as_bytes(), new.as_bytes()));
-            self.found.add(Place::beside(path, &self.schema), kinds.into(), || example(job, old, new, None));
+            self.found.add(Location::metadata(path, &self.schema), kinds.into(), || example(job, old, new, None));
         }
     }
 
     fn payloads(&mut self, [old, new]: &'v [Parsed<'_>; 2], has_rule: bool) {
         let (old_bytes, new_bytes) = (&old.outcome.payload[..], &new.outcome.payload[..]);
-        if let Some(most) = self.rule.payload_bit_errors() {
-            return self.bytes_by_bits(old_bytes, new_bytes, most);
+        if let Some(max) = self.rule.payload_bit_errors() {
+            return self.bytes_by_bits(old_bytes, new_bytes, max);
         }
         let value = kind_of_change(old_bytes, new_bytes);
         let (kinds, problem) = match (old.array(), new.array()) {
@@ -120,14 +119,15 @@ impl<'v> Walk<'_, 'v> {
                 {
                     return self.values(old, new);
                 }
-                // Of what was never meant to be JSON nothing has to be said.
+                // Report a parse error only if the payload was expected to be JSON.
                 let problem = |name, payload: &Parsed<'_>| {
-                    let is_meant = has_rule || matches!(payload.outcome.payload.trim_ascii_start(), [b'{' | b'[', ..]);
+                    let expects_json =
+                        has_rule || matches!(payload.outcome.payload.trim_ascii_start(), [b'{' | b'[', ..]);
                     payload
                         .json()
                         .as_ref()
                         .err()
-                        .filter(|_| is_meant)
+                        .filter(|_| expects_json)
                         .map(|error| format!("the {name} payload {error}"))
                 };
                 let is_container = |payload: &Parsed<'_>| payload.json().as_ref().is_ok_and(Value::is_container);
@@ -140,36 +140,42 @@ impl<'v> Walk<'_, 'v> {
         }
     }
 
-    /// Payloads that are not the same.
+    /// Records a difference between two payloads that are compared as bytes.
     fn bytes(&mut self, old: &[u8], new: &[u8], kinds: Kinds, note: Option<String>) {
         let job = self.job;
         self.add(kinds.into(), || match (std::str::from_utf8(old), std::str::from_utf8(new)) {
             (Ok(old), Ok(new)) => example(job, old, new, note),
             _ => {
                 let start = old.iter().zip(new).take_while(|(old, new)| old == new).count();
-                let place = format!("in hexadecimal from byte {start}");
-                let note = note.map_or_else(|| place.clone(), |note| format!("{note}; {place}"));
+                let position = format!("in hexadecimal from byte {start}");
+                let note = note.map_or_else(|| position.clone(), |note| format!("{note}; {position}"));
                 let [old, new] = [old, new].map(|bytes| Some(hexadecimal(&bytes[start..])));
                 Example { job, old, new, note: Some(note) }
             }
         });
     }
 
-    fn bytes_by_bits(&mut self, old: &[u8], new: &[u8], most: f64) {
+    fn bytes_by_bits(&mut self, old: &[u8], new: &[u8], max: f64) {
         let rate = bit_error_rate(old, new);
-        if rate > most {
+        if rate > max {
             let extremes = Extremes { bit_error_rate_max: Some(rate), ..Default::default() };
             let size = |bytes: &[u8]| Some(format!("{} bytes", bytes.len()));
-            let note = Some(format!("bit-error rate {rate:.6}, at most {most}"));
+            let note = Some(format!("bit-error rate {rate:.6}, the maximum is {max}"));
             let job = self.job;
             self.add(extremes.into(), || Example { job, old: size(old), new: size(new), note });
-        } else if most < 1.0 {
+        } else if max < 1.0 {
             self.confirm();
         }
     }
 
-    /// At least one is there.
-    fn differ(&mut self, old: Option<&'v Value<'v>>, new: Option<&'v Value<'v>>, change: Change, note: Option<String>) {
+    /// Records a difference at the current path. At least one value must be present.
+    fn add_difference(
+        &mut self,
+        old: Option<&'v Value<'v>>,
+        new: Option<&'v Value<'v>>,
+        change: Change,
+        note: Option<String>,
+    ) {
         if self.rule.ignores(&self.steps) {
             return;
         }
@@ -186,14 +192,14 @@ impl<'v> Walk<'_, 'v> {
         });
     }
 
-    /// A difference without a magnitude. At least one is there.
+    /// Records a difference without a magnitude. At least one value must be present.
     fn mismatch(&mut self, old: Option<&'v Value<'v>>, new: Option<&'v Value<'v>>, note: Option<String>) {
         let kinds = match (old, new) {
             (Some(Value::String(old)), Some(Value::String(new))) => kind_of_change(old.as_bytes(), new.as_bytes()),
             (Some(old), Some(new)) if old.type_name() == new.type_name() => Kinds::VALUE,
             _ => Kinds::STRUCTURE,
         };
-        self.differ(old, new, kinds.into(), note);
+        self.add_difference(old, new, kinds.into(), note);
     }
 
     fn values(&mut self, old: &'v Value<'v>, new: &'v Value<'v>) {
@@ -203,14 +209,14 @@ impl<'v> Walk<'_, 'v> {
                 if self.rule.ignores(&self.steps) => {}
             (Value::Object(old), Value::Object(new)) if !old.is_empty() || !new.is_empty() => self.objects(old, new),
             (Value::Array(one), Value::Array(other)) if !one.is_empty() || !other.is_empty() => {
-                if let Some(least) = self.rule.cosine(&self.steps) {
+                if let Some(min) = self.rule.cosine(&self.steps) {
                     match (vector(old), vector(new)) {
-                        (Some(one), Some(other)) => return self.vectors(old, new, [&one, &other], least),
+                        (Some(one), Some(other)) => return self.vectors(old, new, [&one, &other], min),
                         // The entry does not apply here, which the coverage reports.
                         (None, None) => {}
                         _ => {
-                            let note = Some("only one is an array of numbers".to_owned());
-                            return self.differ(Some(old), Some(new), Kinds::STRUCTURE.into(), note);
+                            let note = Some("only one value is an array of numbers".to_owned());
+                            return self.add_difference(Some(old), Some(new), Kinds::STRUCTURE.into(), note);
                         }
                     }
                 }
@@ -241,44 +247,49 @@ impl<'v> Walk<'_, 'v> {
         }
         let distance = one.distance(other);
         if !self.is_tolerated(distance, self.rule.tolerance(&self.steps)) {
-            self.differ(Some(old), Some(new), distance.map_or_else(|| Kinds::VALUE.into(), Change::from), None);
+            self.add_difference(Some(old), Some(new), distance.map_or_else(|| Kinds::VALUE.into(), Change::from), None);
         }
     }
 
     fn texts(&mut self, old: &'v Value<'v>, new: &'v Value<'v>, texts: [&str; 2]) {
-        let Some(most) = self.rule.bit_errors(&self.steps) else {
+        let Some(max) = self.rule.bit_errors(&self.steps) else {
             return self.mismatch(Some(old), Some(new), None);
         };
         let [Some(one), Some(other)] = texts.map(decoded) else {
-            return self.mismatch(Some(old), Some(new), Some("not both are base64".to_owned()));
+            return self.mismatch(Some(old), Some(new), Some("at least one value is not base64".to_owned()));
         };
         let rate = bit_error_rate(&one, &other);
-        if rate > most {
+        if rate > max {
             let change = Extremes { bit_error_rate_max: Some(rate), ..Default::default() }.into();
-            self.differ(Some(old), Some(new), change, Some(format!("bit-error rate {rate:.6}, at most {most}")));
-        } else if most < 1.0 {
+            self.add_difference(
+                Some(old),
+                Some(new),
+                change,
+                Some(format!("bit-error rate {rate:.6}, the maximum is {max}")),
+            );
+        } else if max < 1.0 {
             self.confirm();
         }
     }
 
-    fn vectors(&mut self, old: &'v Value<'v>, new: &'v Value<'v>, [one, other]: [&[f64]; 2], least: f64) {
+    fn vectors(&mut self, old: &'v Value<'v>, new: &'v Value<'v>, [one, other]: [&[f64]; 2], min: f64) {
         let found = if one.len() == other.len() {
-            self.check_cosine(cosine(one.iter().copied(), other.iter().copied()), least)
+            self.check_cosine(cosine(one.iter().copied(), other.iter().copied()), min)
         } else {
             Some((Kinds::STRUCTURE.into(), format!("vectors of {} and {} numbers", one.len(), other.len())))
         };
         if let Some((change, note)) = found {
-            self.differ(Some(old), Some(new), change, Some(note));
+            self.add_difference(Some(old), Some(new), change, Some(note));
         }
     }
 
     /// The difference and its note, if the similarity is too low.
-    fn check_cosine(&mut self, similarity: f64, least: f64) -> Option<(Change, String)> {
-        if similarity < least {
+    fn check_cosine(&mut self, similarity: f64, min: f64) -> Option<(Change, String)> {
+        if similarity < min {
             let extremes = Extremes { cosine_min: Some(similarity), ..Default::default() };
-            return Some((extremes.into(), format!("cosine similarity {similarity:.6}, at least {least}")));
+            return Some((extremes.into(), format!("cosine similarity {similarity:.6}, the minimum is {min}")));
         }
-        if least > -1.0 {
+        if min > -1.0 {
             self.confirm();
         }
         None
@@ -286,7 +297,7 @@ impl<'v> Walk<'_, 'v> {
 
     fn objects(&mut self, old: &'v [Field<'v>], new: &'v [Field<'v>]) {
         let order = |old: &&Field<'_>, new: &&Field<'_>| old.0.cmp(&new.0);
-        for (old, new) in joined(old.iter(), new.iter(), order) {
+        for (old, new) in merge_join(old.iter(), new.iter(), order) {
             let Some((name, _)) = old.or(new) else { continue };
             self.steps.push(Step::Field(name));
             self.pair(old.map(|(_, value)| value), new.map(|(_, value)| value));
@@ -309,7 +320,7 @@ impl<'v> Walk<'_, 'v> {
         }
     }
 
-    /// Elements with the same key, or without one, belong together in the order in which they stand.
+    /// Pairs elements by key. Elements with the same key, or with none, are paired in their original order.
     fn keyed(&mut self, old: &'v [Value<'v>], new: &'v [Value<'v>], names: &[String]) {
         self.steps.push(Step::Element);
         let [old, new] = [old, new].map(|elements| {
@@ -317,36 +328,36 @@ impl<'v> Walk<'_, 'v> {
             elements.sort_by(|one, other| one.0.cmp(&other.0));
             elements
         });
-        for (old, new) in joined(old.into_iter(), new.into_iter(), |old, new| old.0.cmp(&new.0)) {
+        for (old, new) in merge_join(old.into_iter(), new.into_iter(), |old, new| old.0.cmp(&new.0)) {
             self.pair(old.map(|(_, value)| value), new.map(|(_, value)| value));
         }
         self.steps.pop();
     }
 
-    /// First those find each other that are equal, then, in their order, those that are within the tolerances.
+    /// Pairs equal elements first, then, in sort order, those that are within the tolerances.
     fn unordered(&mut self, old: &'v [Value<'v>], new: &'v [Value<'v>]) {
         self.steps.push(Step::Element);
         let old_count = old.len();
         let [old, new] = [old, new].map(|elements| {
-            let mut elements: Vec<_> = elements.iter().map(|element| (self.rank(element), element)).collect();
-            elements.sort_by(|one, other| compare_ranks(&one.0, &other.0));
+            let mut elements: Vec<_> = elements.iter().map(|element| (self.sort_key(element), element)).collect();
+            elements.sort_by(|one, other| compare_sort_keys(&one.0, &other.0));
             elements
         });
-        // Ignored parts are left out of a rank, so one with nothing but brackets confirms nothing.
+        // Sort keys omit ignored parts, so a key with nothing but brackets confirms nothing.
         let has_values = old.iter().any(|((_, text), _)| text.contains(|character| !"[]{},".contains(character)));
-        let pairs = joined(old.into_iter(), new.into_iter(), |old, new| compare_ranks(&old.0, &new.0));
-        let lonely = pairs.filter(|(old, new)| old.is_none() || new.is_none());
-        let (old, new): (Vec<_>, Vec<_>) = lonely.unzip();
+        let pairs = merge_join(old.into_iter(), new.into_iter(), |old, new| compare_sort_keys(&old.0, &new.0));
+        let unmatched = pairs.filter(|(old, new)| old.is_none() || new.is_none());
+        let (old, new): (Vec<_>, Vec<_>) = unmatched.unzip();
         let [old, new] = [old, new].map(|elements| elements.into_iter().flatten());
-        let pairs = joined(old, new, |old, new| match self.is_equal(old.1, new.1) {
+        let pairs = merge_join(old, new, |old, new| match self.is_equal(old.1, new.1) {
             true => Ordering::Equal,
-            // Whichever comes first finds nobody any more.
-            false => compare_ranks(&old.0, &new.0),
+            // The lower element can no longer be matched.
+            false => compare_sort_keys(&old.0, &new.0),
         });
-        let lonely: Vec<_> = pairs.filter(|(old, new)| old.is_none() || new.is_none()).collect();
-        self.is_confirmed |= has_values && lonely.iter().filter(|(old, _)| old.is_some()).count() < old_count;
-        let mut old = lonely.iter().filter_map(|(old, _)| Some(old.as_ref()?.1));
-        let mut new = lonely.iter().filter_map(|(_, new)| Some(new.as_ref()?.1));
+        let unmatched: Vec<_> = pairs.filter(|(old, new)| old.is_none() || new.is_none()).collect();
+        self.is_confirmed |= has_values && unmatched.iter().filter(|(old, _)| old.is_some()).count() < old_count;
+        let mut old = unmatched.iter().filter_map(|(old, _)| Some(old.as_ref()?.1));
+        let mut new = unmatched.iter().filter_map(|(_, new)| Some(new.as_ref()?.1));
         loop {
             match (old.next(), new.next()) {
                 (None, None) => break,
@@ -356,21 +367,21 @@ impl<'v> Walk<'_, 'v> {
         self.steps.pop();
     }
 
-    /// Tries whether two elements are equal within the tolerances. Deep down they have to be the same: each level of such
-    /// arrays would double the work.
+    /// Whether two elements are equal within the tolerances. Beyond [`TRIAL_DEPTH_MAX`] levels they must match exactly,
+    /// because each level of unordered arrays would double the work.
     fn is_equal(&self, old: &'v Value<'v>, new: &'v Value<'v>) -> bool {
-        if self.trial_count == TRIAL_COUNT_MAX {
+        if self.trial_depth == TRIAL_DEPTH_MAX {
             return false;
         }
-        let (schema, steps, trial_count) = (self.schema.clone(), self.steps.clone(), self.trial_count + 1);
+        let (schema, steps, trial_depth) = (self.schema.clone(), self.steps.clone(), self.trial_depth + 1);
         let found = Differences::default();
-        let mut walk = Walk { rule: self.rule, job: self.job, schema, steps, trial_count, found, is_confirmed: true };
+        let mut walk = Walk { rule: self.rule, job: self.job, schema, steps, trial_depth, found, is_confirmed: true };
         walk.values(old, new);
         walk.found.is_empty()
     }
 
-    /// Equal elements have the same one, and numbers stand in their order.
-    fn rank(&self, element: &'v Value<'v>) -> Rank {
+    /// Equal elements have the same sort key, and numbers sort numerically.
+    fn sort_key(&self, element: &'v Value<'v>) -> SortKey {
         let mut text = String::new();
         write_canonical(element, &mut self.steps.clone(), self.rule, &mut text);
         let number = if let Value::Number(number) = element { number.to_double() } else { None };
@@ -379,15 +390,15 @@ impl<'v> Walk<'_, 'v> {
 }
 
 type Field<'v> = (std::borrow::Cow<'v, str>, Value<'v>);
-type Rank = (f64, String);
+type SortKey = (f64, String);
 
-fn compare_ranks(one: &Rank, other: &Rank) -> Ordering {
+fn compare_sort_keys(one: &SortKey, other: &SortKey) -> Ordering {
     // -0 is 0.
     (one.0 + 0.0).total_cmp(&(other.0 + 0.0)).then_with(|| one.1.cmp(&other.1))
 }
 
-/// Two sorted lists side by side; what has no equal in the other one stands alone.
-fn joined<T>(
+/// Merge-joins two sorted lists. An item without a match is paired with `None`.
+fn merge_join<T>(
     old: impl Iterator<Item = T>,
     new: impl Iterator<Item = T>,
     order: impl Fn(&T, &T) -> Ordering,
@@ -415,7 +426,7 @@ pub(crate) fn key(element: &Value<'_>, names: &[String]) -> Option<String> {
     Some(text)
 }
 
-/// The same text for equal values. What the rule ignores is left out.
+/// Writes a form that is identical for equal values, omitting what the rule ignores.
 fn write_canonical<'v>(value: &'v Value<'v>, steps: &mut Vec<Step<'v>>, rule: &Rule, out: &mut String) {
     if rule.ignores(steps) {
         return;
@@ -466,7 +477,7 @@ pub(crate) fn vector(value: &Value<'_>) -> Option<Vec<f64>> {
     numbers.collect()
 }
 
-/// With the standard alphabet or that of URLs, with or without padding.
+/// Decodes standard or URL-safe base64, with or without padding.
 pub(crate) fn decoded(text: &str) -> Option<Vec<u8>> {
     let config = GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
     let decode = |alphabet| GeneralPurpose::new(alphabet, config).decode(text).ok();

@@ -1,38 +1,38 @@
-//! What counts as a difference, for each schema.
+//! Comparison rules, by schema.
 
-mod source;
+mod parse;
 
 use crate::path::{Pattern, Step};
-pub use source::Refusal;
+pub use parse::RulesError;
 
-/// The path of the schema itself. Names of fields with brackets are quoted.
+/// The pseudo-path of the schema. It cannot collide with a field, because names with parentheses are quoted.
 pub(crate) const SCHEMA_PATH: &str = "(schema)";
-/// The path of the files that belong to a result.
+/// The pseudo-path of a result's artifacts.
 pub(crate) const ARTIFACTS_PATH: &str = "(artifacts)";
 /// The paths of an array result's element type and shape.
 pub(crate) const DTYPE_PATH: &str = "(dtype)";
 pub(crate) const SHAPE_PATH: &str = "(shape)";
 
-/// How results are compared. Without rules, payloads that both are objects or arrays of JSON are compared as JSON, all
-/// others byte by byte. docs/guides/replay-compare.md has the file format.
+/// Comparison rules. Without a rule, two payloads that are both JSON objects or arrays are compared as JSON, and all
+/// others byte by byte. See docs/guides/replay-compare.md for the file format.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rules(Vec<Rule>);
 
-/// What holds for the results of some schemas.
+/// The settings for results whose schema matches.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Rule {
     /// `*` is a wildcard.
     pub(crate) schema: String,
-    /// Bytes count, not what they mean.
+    /// Compare the raw bytes without parsing them.
     pub(crate) is_exact: bool,
-    /// A new version may give its results another schema.
+    /// The new version may change the result schema.
     pub(crate) ignores_schema: bool,
     pub(crate) ignores_dtype: bool,
     pub(crate) ignores_shape: bool,
     pub(crate) entries: Vec<Entry>,
 }
 
-/// What holds where no rule is given.
+/// The settings used when no rule matches.
 pub(crate) static NO_RULE: Rule = Rule {
     schema: String::new(),
     is_exact: false,
@@ -42,7 +42,7 @@ pub(crate) static NO_RULE: Rule = Rule {
     entries: Vec::new(),
 };
 
-/// One setting of a rule, and the paths that it is for.
+/// One setting of a rule, and the paths it applies to.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Entry {
     pub(crate) pattern: Pattern,
@@ -54,16 +54,16 @@ pub(crate) enum Setting {
     Ignore,
     IgnoreArtifacts,
     Unordered,
-    /// Elements are paired by the field that these names lead to.
+    /// Elements are paired by the field at this path.
     Keyed(Vec<String>),
     Tolerance(Tolerance),
-    /// The least similarity that is accepted.
+    /// The minimum cosine similarity.
     Cosine(f64),
-    /// The highest bit-error rate that is accepted.
+    /// The maximum bit-error rate.
     Bits(f64),
 }
 
-/// Numbers within one of both are equal.
+/// Two numbers are equal if they are within either limit.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Tolerance {
     pub(crate) absolute: f64,
@@ -74,29 +74,29 @@ impl Rules {
     /// Reads a TOML file. `file` is its name, for errors.
     ///
     /// # Errors
-    /// The first thing that is wrong, with its place.
-    pub fn parse(text: &str, file: &str) -> Result<Self, Refusal> {
-        source::parse(text, file).map(Self)
+    /// The first error, with its line and column.
+    pub fn parse(text: &str, file: &str) -> Result<Self, RulesError> {
+        parse::parse(text, file).map(Self)
     }
 
     pub(crate) fn all(&self) -> &[Rule] {
         &self.0
     }
 
-    /// The index of the first rule that fits.
+    /// The index of the first rule that matches `schema`.
     pub(crate) fn position(&self, schema: &str) -> Option<usize> {
-        self.0.iter().position(|rule| rule.fits(schema))
+        self.0.iter().position(|rule| rule.matches_schema(schema))
     }
 
-    /// The first rule that fits.
+    /// The first rule that matches `schema`.
     pub(crate) fn of(&self, schema: &str) -> Option<&Rule> {
         self.position(schema).map(|index| &self.0[index])
     }
 }
 
 impl Rule {
-    pub(crate) fn fits(&self, schema: &str) -> bool {
-        fits(&self.schema, schema)
+    pub(crate) fn matches_schema(&self, schema: &str) -> bool {
+        matches_schema(&self.schema, schema)
     }
 
     /// The first entry of a kind that matches the path, with its index.
@@ -135,17 +135,17 @@ impl Rule {
         self.array_tolerance_entry(steps)?.1.setting.tolerance()
     }
 
-    /// The least similarity that will do.
+    /// The minimum cosine similarity at this path.
     pub(crate) fn cosine(&self, steps: &[Step<'_>]) -> Option<f64> {
         self.setting(Setting::is_cosine, steps)?.limit()
     }
 
-    /// The highest bit-error rate that will do for the text in base64 at this path.
+    /// The maximum bit-error rate for the base64 string at this path.
     pub(crate) fn bit_errors(&self, steps: &[Step<'_>]) -> Option<f64> {
         self.setting(Setting::is_bits, steps)?.limit()
     }
 
-    /// The same for the bytes of the payload.
+    /// The maximum bit-error rate for the raw payload.
     pub(crate) fn payload_bit_errors(&self) -> Option<f64> {
         self.entries.iter().find(|entry| entry.is_payload_bits())?.setting.limit()
     }
@@ -166,8 +166,8 @@ impl Entry {
         match self.setting {
             Setting::Ignore => self.pattern.matches(&[]),
             Setting::Tolerance(tolerance) => tolerance.accepts_everything(),
-            Setting::Cosine(least) => least <= -1.0,
-            Setting::Bits(most) => most >= 1.0,
+            Setting::Cosine(min) => min <= -1.0,
+            Setting::Bits(max) => max >= 1.0,
             Setting::IgnoreArtifacts | Setting::Unordered | Setting::Keyed(_) => false,
         }
     }
@@ -218,8 +218,8 @@ impl Tolerance {
     }
 }
 
-/// Whether `*` in the pattern can be filled so that it is the schema.
-fn fits(pattern: &str, schema: &str) -> bool {
+/// Matches `schema` against a pattern in which `*` is any sequence of characters.
+fn matches_schema(pattern: &str, schema: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else { return pattern == schema };
     let Some(mut schema) = schema.strip_prefix(start) else { return false };
     let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_stands_for_any_characters() {
+    fn a_star_matches_any_characters() {
         for (pattern, schema, expected) in [
             ("order.v1", "order.v1", true),
             ("order.v1", "order.v12", false),
@@ -248,7 +248,7 @@ mod tests {
             ("a*b*c", "aXc", false),
             ("a**c", "ac", true),
         ] {
-            assert_eq!(fits(pattern, schema), expected, "{pattern} and {schema:?}");
+            assert_eq!(matches_schema(pattern, schema), expected, "{pattern} and {schema:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Outcomes in a file: memory keeps where they stand.
+//! The spool file for outcomes. Only their positions are kept in memory.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
@@ -6,14 +6,14 @@ use bytes::{Buf, Bytes};
 
 use crate::{Layout, Outcome, limits::BUFFER_SIZE_MAX};
 
-/// Where something stands in the file.
+/// A byte range in the file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Span {
     position: u64,
     size: u32,
 }
 
-/// Only ever appended to. Nothing that a read finds was written by anybody else.
+/// An append-only file that no other process writes.
 ///
 /// ```text
 /// 0        4           8         12      16      20
@@ -22,9 +22,9 @@ pub(crate) struct Span {
 #[derive(Debug)]
 pub(crate) struct Store<F> {
     file: F,
-    /// Bytes in the file.
+    /// Bytes written to the file.
     written: u64,
-    /// What follows them.
+    /// Appended bytes that have not been written yet.
     buffer: Vec<u8>,
 }
 
@@ -40,20 +40,20 @@ impl<F: Read + Write + Seek> Store<F> {
     }
 
     /// # Errors
-    /// The file did not take what was appended before; this part is not in the store then.
+    /// Flushing earlier data failed. `parts` is not stored in that case.
     pub(crate) fn append(&mut self, parts: &[&[u8]]) -> io::Result<Span> {
         if self.buffer.len() >= BUFFER_SIZE_MAX {
             self.flush()?;
         }
         let size = parts.iter().map(|part| part.len()).sum::<usize>();
-        let size = u32::try_from(size).map_err(|_| invalid("an outcome of 4 GiB or more"))?;
+        let size = u32::try_from(size).map_err(|_| invalid("an outcome must be smaller than 4 GiB"))?;
         let position = self.written + self.buffer.len() as u64;
         parts.iter().for_each(|part| self.buffer.extend_from_slice(part));
         Ok(Span { position, size })
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        // A write that failed may have left a part of it behind.
+        // A failed write may have left partial data behind.
         self.file.seek(SeekFrom::Start(self.written))?;
         self.file.write_all(&self.buffer)?;
         self.file.flush()?;
@@ -73,21 +73,21 @@ impl<F: Read + Write + Seek> Store<F> {
     }
 
     pub(crate) fn append_outcome(&mut self, outcome: &Outcome) -> io::Result<Span> {
-        let size = |text: &str| u32::try_from(text.len()).map_err(|_| invalid("a text of 4 GiB or more"));
+        let size = |text: &str| u32::try_from(text.len()).map_err(|_| invalid("a string must be smaller than 4 GiB"));
         let Outcome { schema, payload, artifacts, layout, failure } = outcome;
         let (dtype, shape) = layout.as_ref().map(|layout| (&layout.dtype, &layout.shape)).unzip();
         let texts = [Some(schema), Some(artifacts), failure.as_ref(), dtype, shape];
-        let mut head = Vec::new();
+        let mut header = Vec::new();
         for text in texts {
-            head.extend(text.map_or(Ok(NO_TEXT), |text| size(text))?.to_le_bytes());
+            header.extend(text.map_or(Ok(NO_TEXT), |text| size(text))?.to_le_bytes());
         }
-        head.extend(texts.into_iter().flatten().flat_map(|text| text.bytes()));
-        self.append(&[&head, payload])
+        header.extend(texts.into_iter().flatten().flat_map(|text| text.bytes()));
+        self.append(&[&header, payload])
     }
 
     pub(crate) fn outcome(&mut self, span: Span) -> io::Result<Outcome> {
         let bytes = Bytes::from(self.read(span)?);
-        parsed(&bytes).ok_or_else(|| invalid("the temporary file was changed by somebody else"))
+        parsed(&bytes).ok_or_else(|| invalid("the temporary file is corrupt"))
     }
 }
 

@@ -1,23 +1,23 @@
-//! What a comparison found. It has the same bytes of JSON for the same input, in whatever order that came.
+//! The result of a comparison. The same outcomes give identical JSON, regardless of their order.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Class, Job, visible::counted};
+use crate::{Class, Job, display::counted};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
     pub counts: Counts,
-    /// Where results differ: what most jobs have first, at most 100 paths. Noise is left out.
+    /// The paths that differ, excluding noise. At most 100, sorted by job count, highest first.
     pub paths: Vec<PathDifference>,
-    /// How many more there are; with `paths_are_cut`, at least.
+    /// Number of paths omitted. A lower bound if `paths_are_cut` is set.
     pub paths_left_out: u64,
-    /// There were over 1,000 paths, and those that lie deeper were not counted.
+    /// There were over 1,000 paths, and the deepest were not counted.
     pub paths_are_cut: bool,
     pub noise: Noise,
     pub examples: Examples,
-    /// Rules that did not do what they say.
+    /// Rules that did not have the intended effect.
     #[serde(default)]
     pub rule_warnings: Vec<RuleWarning>,
 }
@@ -60,7 +60,7 @@ impl fmt::Display for RuleWarning {
 /// Jobs by [`Class`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
-    /// All of them: the sum of the classes.
+    /// The total of all classes.
     pub jobs: u64,
     pub equal: u64,
     /// Equal jobs whose payloads differ, and in which rules or noise left no value to compare.
@@ -108,7 +108,7 @@ impl Counts {
         self.equal + self.changed
     }
 
-    /// Jobs whose outcome in the new version is not the old one.
+    /// Jobs whose outcome differs between the versions.
     pub fn differing(&self) -> u64 {
         self.changed + self.newly_failing + self.newly_fixed + self.missing
     }
@@ -130,26 +130,26 @@ impl Counts {
         2 * self.unchecked > self.both_succeeded()
     }
 
-    /// The share of all jobs, 0 to 1.
+    /// `count` as a fraction of all jobs, from 0 to 1.
     pub fn rate(&self, count: u64) -> f64 {
         if self.jobs == 0 { 0.0 } else { count as f64 / self.jobs as f64 }
     }
 }
 
-/// The furthest that two values of a path are apart, over all jobs that differ there.
+/// The largest differences at a path, over all jobs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Extremes {
-    /// Of numbers.
+    /// Largest absolute difference between numbers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub absolute_max: Option<f64>,
-    /// Of numbers, in relation to the larger one: 0 to 2.
+    /// Largest difference between numbers relative to the larger magnitude: 0 to 2.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub relative_max: Option<f64>,
-    /// Of vectors: -1 to 1.
+    /// Lowest cosine similarity between vectors: -1 to 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cosine_min: Option<f64>,
-    /// Of signals: 0 to 1.
+    /// Highest bit-error rate: 0 to 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bit_error_rate_max: Option<f64>,
 }
@@ -169,52 +169,52 @@ impl Extremes {
 /// A path in which results differ.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PathDifference {
-    /// Of the old results.
+    /// The schema of the old results.
     pub schema: String,
     /// Such as `items[*].price`; `$` is the whole payload, `(schema)` the schema.
     pub path: String,
-    /// How many differ there.
+    /// Number of jobs that differ at this path.
     pub jobs: u64,
     pub extremes: Extremes,
     pub example: Example,
 }
 
-/// Both values of a path in the lowest job that differs there, cut to where they differ.
+/// The old and new value at a path, from the lowest job that differs there, shortened to the differing part.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Example {
     pub job: Job,
-    /// As JSON, where the payload is JSON. Nothing if there is no such path.
+    /// JSON if the payload is JSON. `None` if the path is absent.
     pub old: Option<String>,
     pub new: Option<String>,
-    /// What else there is to say.
+    /// Further detail about the difference.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }
 
-/// Where the old version differs from itself.
+/// The differences between two runs of the old version.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Noise {
-    /// Jobs that the old version did twice. Without any, nothing is known of noise.
+    /// Number of baseline jobs. If zero, no noise was measured.
     pub jobs: u64,
-    /// Of these, how many failed one time only. They are not taken off the comparison.
+    /// Baseline jobs that failed in only one of the two runs. They are still compared.
     pub failing_once: u64,
-    /// Jobs that count as equal since the versions differ only in noise.
+    /// Jobs that count as equal because they differ only by noise.
     pub jobs_excused: u64,
-    /// The paths in which differences like the baseline's are ignored; what most jobs have first, at most 100.
+    /// The paths that vary in the baseline. At most 100, sorted by job count, highest first.
     pub paths: Vec<NoisyPath>,
     pub paths_left_out: u64,
-    /// There were over 1,000 paths. Those that lie deeper still count as differences.
+    /// There were over 1,000 paths. Noise in the deepest ones counts as a difference.
     pub paths_are_cut: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NoisyPath {
-    /// Between two runs of the old version.
+    /// The differences between two runs of the old version.
     #[serde(flatten)]
     pub noise: PathDifference,
     /// Jobs in which the new version differs there.
     pub new_jobs: u64,
-    /// Between the versions: much larger ones than those of the noise are worth a look.
+    /// The differences between the versions. Values far above the baseline's deserve a look.
     pub new_extremes: Extremes,
 }
 
@@ -231,7 +231,7 @@ pub struct Examples {
 }
 
 impl Examples {
-    /// Equal jobs have none.
+    /// Empty for equal jobs.
     pub fn of(&self, class: Class) -> &[JobExample] {
         match class {
             Class::Equal => &[],
@@ -248,10 +248,10 @@ impl Examples {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobExample {
     pub job: Job,
-    /// Why it failed: in the new version, if it failed in both.
+    /// The job's error. If it failed in both versions, that of the new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
-    /// Some of the paths in which it is changed.
+    /// Some of the paths that changed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
 }
@@ -260,7 +260,8 @@ impl Summary {
     /// All counts and rates by name, for conditions such as `changed_rate < 0.01`. Rates are 0 to 1.
     pub fn figures(&self) -> Vec<(&'static str, f64)> {
         let counts = &self.counts;
-        // Jobs that were not compared must not make what is bad look rare, nor what is good look common.
+        // The denominators are chosen so that jobs that were not compared neither dilute bad rates nor inflate good
+        // ones.
         let (all, compared) = (counts.jobs, counts.jobs - counts.missing - counts.only_new);
         let succeeded = counts.both_succeeded();
         let with_rate = [

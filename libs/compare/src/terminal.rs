@@ -1,11 +1,11 @@
-//! A summary on one screen: 30 lines of 100 columns at most, followed by warnings about the rules.
+//! The terminal report: at most 30 lines of 100 columns, followed by rule warnings.
 
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use crate::{
     About, Class, Counts, Summary,
+    display::{count, counted, distance, header, path_label, percent, printable, value},
     excerpt::excerpts_within,
-    visible::{count, counted, distance, head, percent, place, value, visible},
 };
 
 const WIDTH: usize = 100;
@@ -14,7 +14,8 @@ const PATH_COUNT_MAX: usize = 8;
 const FAILURE_COUNT_MAX: usize = 3;
 const NOISY_PATH_COUNT_MAX: usize = 4;
 
-/// What is worse stands first. With `colour` there are the escapes of ANSI in it, and nobody else's in any case.
+/// Renders the summary, most serious findings first. `colour` adds ANSI colours. Control characters in user data are
+/// always escaped.
 pub fn terminal(summary: &Summary, about: &About, colour: bool) -> String {
     let mut lines = heading(about);
     lines.extend(classes(&summary.counts, colour));
@@ -26,17 +27,17 @@ pub fn terminal(summary: &Summary, about: &About, colour: bool) -> String {
 }
 
 fn heading(about: &About) -> Vec<String> {
-    let parts: Vec<_> = head(about).into_iter().map(|(name, value)| format!("{name} {value}")).collect();
+    let parts: Vec<_> = header(about).into_iter().map(|(name, value)| format!("{name} {value}")).collect();
     let lines = if parts.join("  ").width() <= WIDTH {
         vec![parts.join("  ")]
     } else {
         vec![parts[..parts.len() / 2].join("  "), parts[parts.len() / 2..].join("  ")]
     };
-    lines.into_iter().filter(|line| !line.is_empty()).map(|line| cut(&line, WIDTH)).collect()
+    lines.into_iter().filter(|line| !line.is_empty()).map(|line| truncate(&line, WIDTH)).collect()
 }
 
-/// The mark of a class in the bar, and its colour.
-fn look(class: Class) -> (char, &'static str) {
+/// The bar character and ANSI colour of a class.
+fn style(class: Class) -> (char, &'static str) {
     match class {
         Class::Equal => ('█', "32"),
         Class::BothFailed => ('-', "90"),
@@ -58,12 +59,12 @@ fn classes(counts: &Counts, colour: bool) -> Vec<String> {
         return lines;
     }
     let bar = bar(counts).map(|(class, width)| {
-        let (mark, code) = look(class);
+        let (mark, code) = style(class);
         paint(&mark.to_string().repeat(width), code, colour)
     });
     lines.push(bar.concat());
     for class in Class::ALL.into_iter().filter(|class| counts.of(*class) > 0) {
-        let (mark, code) = look(class);
+        let (mark, code) = style(class);
         let number = counts.of(class);
         let remark = match (class, counts.unchecked, counts.only_new_failing) {
             (Class::Equal, unchecked @ 1.., _) => format!("  nothing was compared in {} of them", count(unchecked)),
@@ -77,7 +78,7 @@ fn classes(counts: &Counts, colour: bool) -> Vec<String> {
     lines
 }
 
-/// Every class that has jobs can be seen.
+/// The width of each class in the bar. A class with any jobs gets at least one column.
 fn bar(counts: &Counts) -> [(Class, usize); Class::ALL.len()] {
     let mut widths = Class::ALL.map(|class| match counts.of(class) {
         0 => (class, 0),
@@ -93,18 +94,18 @@ fn bar(counts: &Counts) -> [(Class, usize); Class::ALL.len()] {
 fn failures(summary: &Summary, colour: bool) -> Vec<String> {
     let examples = &summary.examples;
     let mut lines = Vec::new();
-    let is_hopeless = examples.newly_failing.is_empty() && summary.counts.both_succeeded() == 0;
-    let class = if is_hopeless { Class::BothFailed } else { Class::NewlyFailing };
+    let none_succeeded = examples.newly_failing.is_empty() && summary.counts.both_succeeded() == 0;
+    let class = if none_succeeded { Class::BothFailed } else { Class::NewlyFailing };
     for example in examples.of(class).iter().take(FAILURE_COUNT_MAX) {
-        let line = format!("{}  {}", example.job, visible(example.failure.as_deref().unwrap_or_default()));
-        lines.push(format!("  {}", cut(&line, WIDTH - 2)));
+        let line = format!("{}  {}", example.job, printable(example.failure.as_deref().unwrap_or_default()));
+        lines.push(format!("  {}", truncate(&line, WIDTH - 2)));
     }
     if !lines.is_empty() {
-        lines.insert(0, paint(&format!("{}, such as", class.label()), "1", colour));
+        lines.insert(0, paint(&format!("{}, for example:", class.label()), "1", colour));
     }
     if !examples.missing.is_empty() {
         let jobs: Vec<_> = examples.missing.iter().map(|example| example.job.to_string()).collect();
-        lines.push(cut(&format!("missing, such as {}", jobs.join(" ")), WIDTH));
+        lines.push(truncate(&format!("missing, for example: {}", jobs.join(" ")), WIDTH));
     }
     lines
 }
@@ -115,26 +116,26 @@ fn paths(summary: &Summary, colour: bool) -> Vec<String> {
         return Vec::new();
     }
     let rows = paths.iter().take(PATH_COUNT_MAX);
-    let rows: Vec<_> = rows.map(|path| (path, place(path, paths), distance(&path.extremes))).collect();
-    // What these columns do not need is for the examples.
-    let width = |texts: &mut dyn Iterator<Item = usize>, most: usize| texts.fold(10, usize::max).min(most);
-    let place_width = width(&mut rows.iter().map(|(_, place, _)| place.width()), 40);
+    let rows: Vec<_> = rows.map(|path| (path, path_label(path, paths), distance(&path.extremes))).collect();
+    // The examples get the remaining width.
+    let width = |texts: &mut dyn Iterator<Item = usize>, max: usize| texts.fold(10, usize::max).min(max);
+    let path_width = width(&mut rows.iter().map(|(_, path_label, _)| path_label.width()), 40);
     let distance_width = width(&mut rows.iter().map(|(_, _, distance)| distance.width()), 22);
-    let value_width = (WIDTH - place_width - distance_width - 20) / 2;
-    let line = |place: &str, jobs: &str, distance: &str, example: &str| {
-        format!("{} {jobs:>11}  {}  {example}", pad(place, place_width), pad(distance, distance_width))
+    let value_width = (WIDTH - path_width - distance_width - 20) / 2;
+    let line = |path_label: &str, jobs: &str, distance: &str, example: &str| {
+        format!("{} {jobs:>11}  {}  {example}", pad(path_label, path_width), pad(distance, distance_width))
     };
-    let mut lines = vec![paint(&line("differs in", "jobs", "at most", "such as"), "1", colour)];
-    for (path, place, distance) in &rows {
+    let mut lines = vec![paint(&line("changed path", "jobs", "max diff", "example"), "1", colour)];
+    for (path, path_label, distance) in &rows {
         let [old, new] = [&path.example.old, &path.example.new].map(|text| value(text.as_deref()));
-        // Two marks of what is left out.
-        let [old, new] = excerpts_within(&old, &new, value_width - 2, 6).map(|text| cut(&text, value_width));
-        lines.push(line(place, &count(path.jobs), distance, &format!("{old} → {new}")));
+        // Leave room for two ellipses.
+        let [old, new] = excerpts_within(&old, &new, value_width - 2, 6).map(|text| truncate(&text, value_width));
+        lines.push(line(path_label, &count(path.jobs), distance, &format!("{old} → {new}")));
     }
     let more = paths.len().saturating_sub(PATH_COUNT_MAX) as u64 + paths_left_out;
     if more > 0 {
-        let least = if summary.paths_are_cut { "at least " } else { "" };
-        lines.push(format!("and in {least}{}", counted(more, "other path")));
+        let qualifier = if summary.paths_are_cut { "at least " } else { "" };
+        lines.push(format!("and {qualifier}{}", counted(more, "other path")));
     }
     lines
 }
@@ -147,15 +148,15 @@ fn noise(summary: &Summary) -> Vec<String> {
     let number = noise.paths.len() as u64 + noise.paths_left_out;
     let failing = match noise.failing_once {
         0 => String::new(),
-        once => format!("; {} failed only once", counted(once, "job")),
+        once => format!("; {} failed in only one run", counted(once, "job")),
     };
     let (paths, jobs) = (counted(number, "path"), counted(noise.jobs, "job"));
-    let mut lines = vec![format!("noise: {paths}, by {jobs} that the old version did twice{failing}")];
+    let mut lines = vec![format!("noise: {paths}, in a baseline of {jobs}{failing}")];
     if number > 0 {
         let paths: Vec<_> =
-            noise.paths.iter().take(NOISY_PATH_COUNT_MAX).map(|path| visible(&path.noise.path)).collect();
+            noise.paths.iter().take(NOISY_PATH_COUNT_MAX).map(|path| printable(&path.noise.path)).collect();
         let more = if number > paths.len() as u64 { ", …" } else { "" };
-        lines.push(cut(&format!("  in: {}{more}", paths.join(", ")), WIDTH));
+        lines.push(truncate(&format!("  paths: {}{more}", paths.join(", ")), WIDTH));
     }
     lines
 }
@@ -163,18 +164,18 @@ fn noise(summary: &Summary) -> Vec<String> {
 /// Breaks a text into lines between words, and indents all but the first.
 fn wrapped(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
-    for word in visible(text).split(' ') {
+    for word in printable(text).split(' ') {
         match lines.last_mut() {
             Some(line) if line.width() + 1 + word.width() <= WIDTH => line.extend([" ", word]),
-            Some(_) => lines.push(cut(&format!("  {word}"), WIDTH)),
-            None => lines.push(cut(word, WIDTH)),
+            Some(_) => lines.push(truncate(&format!("  {word}"), WIDTH)),
+            None => lines.push(truncate(word, WIDTH)),
         }
     }
     lines
 }
 
-/// At most as many columns; what is left out is marked.
-fn cut(text: &str, width: usize) -> String {
+/// Truncates to `width` columns, with an ellipsis.
+fn truncate(text: &str, width: usize) -> String {
     if text.width() <= width {
         return text.to_owned();
     }
@@ -186,9 +187,9 @@ fn cut(text: &str, width: usize) -> String {
     text.chars().take_while(fits).collect::<String>() + "…"
 }
 
-/// As many columns.
+/// Truncates or pads to exactly `width` columns.
 fn pad(text: &str, width: usize) -> String {
-    let text = cut(text, width);
+    let text = truncate(text, width);
     let missing = width.saturating_sub(text.width());
     text + &" ".repeat(missing)
 }

@@ -1,4 +1,4 @@
-//! From the parser's tree to nodes that run: names are looked up, and types checked as far as they are known.
+//! Compiles the parser's AST to executable nodes: resolves names, and checks the types that are known statically.
 
 use std::{slice, sync::Arc};
 
@@ -6,23 +6,23 @@ use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, L
 
 use crate::{
     Event, Failure, Key, Refusal, Type, Value,
-    evaluate::Run,
+    evaluate::Evaluator,
     event::Field,
     functions::{Form, OVERLOADS, Overload, are_comparable},
     limits::{DEPTH_MAX, NODE_COUNT_MAX, PARSER_STACK_SIZE, SOURCE_SIZE_MAX},
-    macros::{Meaning, meaning},
+    macros::{Macro, recognize},
     meter::Meter,
     node::{Body, Call, Loop, Node},
-    parse::{Source, parse, refuse},
+    parse::{Source, error_at, parse},
     pattern::Pattern,
     time::parse_offset,
 };
 
-/// What the names of an expression mean.
+/// The variables in scope.
 pub(crate) struct Scope {
-    /// The inner ones last.
+    /// Innermost last.
     pub variables: Vec<(String, Type)>,
-    /// Whether types and names are known before it runs.
+    /// Whether names and types are checked at compile time.
     pub is_checked: bool,
 }
 
@@ -32,21 +32,21 @@ struct Typed {
 }
 
 /// # Errors
-/// The first mistake in it.
+/// The first syntax, name or type error.
 pub(crate) fn compile(
     text: &str,
     scope: Scope,
-    is_wanted: impl FnOnce(Type) -> Result<(), String>,
+    check_result_type: impl FnOnce(Type) -> Result<(), String>,
 ) -> Result<Node, Refusal> {
     if text.len() > SOURCE_SIZE_MAX {
-        return Err(refuse(1, 1, format!("it is longer than {SOURCE_SIZE_MAX} bytes")));
+        return Err(error_at(1, 1, format!("the expression is {} bytes, the limit is {SOURCE_SIZE_MAX}", text.len())));
     }
-    // The tree has a level for every operator of a chain: all that recurses over it, its end included, happens here.
+    // The AST has one level per operator in a chain, so all recursion over it, including its drop, runs on this stack.
     stacker::grow(PARSER_STACK_SIZE, || {
         let (tree, source) = parse(text)?;
         let mut compiler = Compiler { source, scope, node_count: 0, depth: 0 };
         let Typed { node, kind } = compiler.compile(&tree)?;
-        is_wanted(kind).map_err(|reason| refuse(1, 1, reason))?;
+        check_result_type(kind).map_err(|reason| error_at(1, 1, reason))?;
         Ok(node)
     })
 }
@@ -62,11 +62,15 @@ impl Compiler {
     fn compile(&mut self, from: &IdedExpr) -> Result<Typed, Refusal> {
         self.node_count += 1;
         if self.node_count > NODE_COUNT_MAX {
-            return Err(self.source.refuse(from.id, "", format!("it has more than {NODE_COUNT_MAX} parts")));
+            return Err(self.source.error_at(
+                from.id,
+                "",
+                format!("the expression has more than {NODE_COUNT_MAX} syntax nodes"),
+            ));
         }
         if self.depth == DEPTH_MAX {
-            let reason = format!("a chain of more than {DEPTH_MAX} operators; put some of them in brackets");
-            return Err(self.source.refuse(from.id, "", reason));
+            let reason = format!("more than {DEPTH_MAX} operators are chained; group some of them in parentheses");
+            return Err(self.source.error_at(from.id, "", reason));
         }
         self.depth += 1;
         let typed = self.expression(from);
@@ -94,8 +98,8 @@ impl Compiler {
                     let EntryExpr::MapEntry(entry) = &entry.expr else { continue };
                     let key = self.compile(&entry.key)?;
                     if !matches!(key.kind, Type::Dyn | Type::Bool | Type::Int | Type::Uint | Type::String) {
-                        let reason = format!("{} is no key of a map", key.kind.with_article());
-                        return Err(self.source.refuse(entry.key.id, "", reason));
+                        let reason = format!("{} cannot be a map key", key.kind.with_article());
+                        return Err(self.source.error_at(entry.key.id, "", reason));
                     }
                     entries.push((key.node, self.compile(&entry.value)?.node));
                 }
@@ -103,17 +107,17 @@ impl Compiler {
             }
             Expr::Comprehension(comprehension) => self.comprehension(from, comprehension),
             Expr::Struct(message) => {
-                let reason = format!("there is no message type {}", message.type_name);
-                Err(self.source.refuse(from.id, &message.type_name, reason))
+                let reason = format!("unknown message type {}; protobuf messages are not supported", message.type_name);
+                Err(self.source.error_at(from.id, &message.type_name, reason))
             }
-            Expr::Unspecified => Err(self.source.refuse(from.id, "", "it is no expression")),
+            Expr::Unspecified => Err(self.source.error_at(from.id, "", "invalid expression")),
         }
     }
 
-    /// Refuses the node, or lets it fail when it runs if nothing is checked before.
+    /// Reports an unknown name: as a compile error, or at evaluation time if checks are disabled.
     fn unknown(&self, id: u64, name: &str, reason: String) -> Result<Typed, Refusal> {
         if self.scope.is_checked {
-            return Err(self.source.refuse(id, name, reason));
+            return Err(self.source.error_at(id, name, reason));
         }
         Ok(Typed { node: Node::Failure(reason), kind: Type::Dyn })
     }
@@ -128,8 +132,12 @@ impl Compiler {
         }
         match name {
             "data" => Ok(Typed { node: Node::Data, kind: Type::Dyn }),
-            "event" => self.unknown(from.id, "", format!("event is no value, but has {}", fields())),
-            _ => self.unknown(from.id, "", format!("there is no {name:?}; an expression knows event and data")),
+            "event" => self.unknown(
+                from.id,
+                "",
+                format!("event cannot be used as a value; select one of its fields: {}", fields()),
+            ),
+            _ => self.unknown(from.id, "", format!("unknown name {name:?}; expressions can use event and data")),
         }
     }
 
@@ -141,7 +149,11 @@ impl Compiler {
     fn select(&mut self, from: &IdedExpr, select: &SelectExpr) -> Result<Typed, Refusal> {
         if self.is_event(&select.operand) {
             let Some((_, field, kind)) = Field::ALL.into_iter().find(|(name, ..)| *name == select.field) else {
-                return self.unknown(from.id, "", format!("event has no {:?}; it has {}", select.field, fields()));
+                return self.unknown(
+                    from.id,
+                    "",
+                    format!("event has no field {:?}; its fields are {}", select.field, fields()),
+                );
             };
             return Ok(match select.test {
                 true => Typed { node: Node::HasEvent(field), kind: Type::Bool },
@@ -152,9 +164,9 @@ impl Compiler {
             return Ok(constant(Value::Type(kind)));
         }
         let operand = self.compile(&select.operand)?;
-        if !operand.kind.meets(Type::Map) {
+        if !operand.kind.is_compatible_with(Type::Map) {
             let reason = format!("{} has no field {:?}", operand.kind.with_article(), select.field);
-            return Err(self.source.refuse(from.id, "", reason));
+            return Err(self.source.error_at(from.id, "", reason));
         }
         let (operand, name) = (Box::new(operand.node), Key::String((*select.field).into()));
         Ok(match select.test {
@@ -186,14 +198,14 @@ impl Compiler {
 
     fn condition(&mut self, from: &IdedExpr) -> Result<Node, Refusal> {
         let condition = self.compile(from)?;
-        if !condition.kind.meets(Type::Bool) {
-            let reason = format!("a condition is a bool, and this is {}", condition.kind.with_article());
-            return Err(self.source.refuse(from.id, "", reason));
+        if !condition.kind.is_compatible_with(Type::Bool) {
+            let reason = format!("a condition must be a bool, got {}", condition.kind.with_article());
+            return Err(self.source.error_at(from.id, "", reason));
         }
         Ok(condition.node)
     }
 
-    /// Targets of methods count as first arguments.
+    /// A method's receiver is its first argument.
     fn arguments(&mut self, call: &CallExpr) -> Result<(Vec<Node>, Vec<Type>), Refusal> {
         let arguments = call.target.as_deref().into_iter().chain(&call.args);
         let typed = arguments.map(|argument| self.compile(argument)).collect::<Result<Vec<_>, _>>()?;
@@ -203,60 +215,60 @@ impl Compiler {
     fn function(&mut self, from: &IdedExpr, call: &CallExpr) -> Result<Typed, Refusal> {
         let name = &*call.func_name;
         let count = call.target.iter().len() + call.args.len();
-        let is_meant = |overload: &&Overload| {
+        let is_candidate = |overload: &&Overload| {
             let other = if call.target.is_some() { Form::Function } else { Form::Method };
-            overload.name == name && overload.form != other && overload.takes.len() == count
+            overload.name == name && overload.form != other && overload.parameters.len() == count
         };
-        let named = OVERLOADS.iter().filter(is_meant).collect::<Vec<_>>();
+        let named = OVERLOADS.iter().filter(is_candidate).collect::<Vec<_>>();
         let Some(first) = named.first() else {
             return self.unknown(from.id, name, unknown_function(call));
         };
         let (arguments, types) = self.arguments(call)?;
-        let misfit = first.misfit(&types);
-        // Only numbers of data mix: whoever writes a literal can write it in the right type.
+        let mismatch_message = first.mismatch_message(&types);
+        // Numeric types mix only for dynamic values, because a literal can be written in the right type.
         let may_mix = types.contains(&Type::Dyn);
-        let fits =
-            |overload: &&Overload| (may_mix || overload.form != Form::Mixed) && overload.fits(types.iter().copied());
-        let overloads = named.into_iter().filter(fits).collect::<Vec<_>>();
+        let accepts =
+            |overload: &&Overload| (may_mix || overload.form != Form::Mixed) && overload.accepts(types.iter().copied());
+        let overloads = named.into_iter().filter(accepts).collect::<Vec<_>>();
         let is_comparable = !matches!(*types, [one, two] if !are_comparable(name, one, two));
         let Some(first) = overloads.first().filter(|_| is_comparable) else {
-            return Err(self.source.refuse(from.id, name, misfit));
+            return Err(self.source.error_at(from.id, name, mismatch_message));
         };
-        check_text(first, &arguments).map_err(|failure| self.source.refuse(from.id, name, failure.0))?;
-        let kind = if overloads.iter().all(|other| other.gives == first.gives) { first.gives } else { Type::Dyn };
+        check_literal(first, &arguments).map_err(|failure| self.source.error_at(from.id, name, failure.0))?;
+        let kind = if overloads.iter().all(|other| other.returns == first.returns) { first.returns } else { Type::Dyn };
         Ok(fold(Node::Call(Call { overloads, arguments }), kind))
     }
 
     fn matches(&mut self, from: &IdedExpr, call: &CallExpr) -> Result<Typed, Refusal> {
         let (arguments, types) = self.arguments(call)?;
-        to_matches(arguments, &types).map_err(|reason| self.source.refuse(from.id, "matches", reason))
+        to_matches(arguments, &types).map_err(|reason| self.source.error_at(from.id, "matches", reason))
     }
 
     fn comprehension(&mut self, from: &IdedExpr, it: &ComprehensionExpr) -> Result<Typed, Refusal> {
         let range = self.compile(&it.iter_range)?;
-        if !range.kind.meets(Type::List) && !range.kind.meets(Type::Map) {
-            let reason = format!("{} has no elements to go through", range.kind.with_article());
-            return Err(self.source.refuse(from.id, "", reason));
+        if !range.kind.is_compatible_with(Type::List) && !range.kind.is_compatible_with(Type::Map) {
+            let reason = format!("cannot iterate over {}", range.kind.with_article());
+            return Err(self.source.error_at(from.id, "", reason));
         }
-        let Some(meaning) = meaning(it) else {
-            return Err(self.source.refuse(from.id, "", "there is no such loop"));
+        let Some(recognized) = recognize(it) else {
+            return Err(self.source.error_at(from.id, "", "unsupported comprehension"));
         };
         self.scope.variables.push((it.iter_var.clone(), Type::Dyn));
-        let body = self.body(&meaning);
+        let body = self.body(&recognized);
         self.scope.variables.pop();
         let body = body?;
         let kind = if matches!(body, Body::Map(..)) { Type::List } else { Type::Bool };
         Ok(Typed { node: Node::Loop(Box::new(Loop { range: range.node, body })), kind })
     }
 
-    fn body(&mut self, meaning: &Meaning<'_>) -> Result<Body, Refusal> {
-        Ok(match meaning {
-            Meaning::All(condition) => Body::All(self.condition(condition)?),
-            Meaning::Exists(condition) => Body::Exists(self.condition(condition)?),
-            Meaning::ExistsOne(condition) => Body::ExistsOne(self.condition(condition)?),
-            Meaning::Map(make, condition) => {
+    fn body(&mut self, recognized: &Macro<'_>) -> Result<Body, Refusal> {
+        Ok(match recognized {
+            Macro::All(condition) => Body::All(self.condition(condition)?),
+            Macro::Exists(condition) => Body::Exists(self.condition(condition)?),
+            Macro::ExistsOne(condition) => Body::ExistsOne(self.condition(condition)?),
+            Macro::Map(transform, condition) => {
                 let condition = condition.map(|condition| self.condition(condition)).transpose()?;
-                Body::Map(self.compile(make)?.node, condition)
+                Body::Map(self.compile(transform)?.node, condition)
             }
         })
     }
@@ -267,24 +279,24 @@ fn constant(value: Value) -> Typed {
     Typed { node: Node::Value(value), kind }
 }
 
-/// Patterns are literals, so that they are compiled once and a wrong one is found here.
+/// Patterns must be literals, so that they are compiled once and errors are found at compile time.
 fn to_matches(arguments: Vec<Node>, types: &[Type]) -> Result<Typed, String> {
     let Ok([text, pattern]) = <[Node; 2]>::try_from(arguments) else {
-        return Err("it is written text.matches('pattern')".to_owned());
+        return Err("invalid call; write text.matches('pattern')".to_owned());
     };
-    if !types[0].meets(Type::String) {
-        return Err(format!("{} matches no pattern", types[0].with_article()));
+    if !types[0].is_compatible_with(Type::String) {
+        return Err(format!("matches() needs a string, got {}", types[0].with_article()));
     }
     let Node::Value(Value::String(pattern)) = pattern else {
-        return Err("the pattern is a string in quotes, not made by the expression".to_owned());
+        return Err("the pattern must be a string literal".to_owned());
     };
     let pattern = Pattern::compile(&pattern)?;
     Ok(Typed { node: Node::Matches(Box::new((text, pattern))), kind: Type::Bool })
 }
 
-/// A literal that says nothing, such as `duration('1 day')`, would fail for every event.
-fn check_text(overload: &Overload, arguments: &[Node]) -> Result<(), Failure> {
-    match (overload.takes, arguments) {
+/// Rejects an invalid literal such as `duration('1 day')`, which would fail for every event.
+fn check_literal(overload: &Overload, arguments: &[Node]) -> Result<(), Failure> {
+    match (overload.parameters, arguments) {
         ([Type::String], [Node::Value(text @ Value::String(_))]) => {
             (overload.run)(slice::from_ref(text), &mut Meter::new()).map(drop)
         }
@@ -293,7 +305,7 @@ fn check_text(overload: &Overload, arguments: &[Node]) -> Result<(), Failure> {
     }
 }
 
-/// What depends on no event is computed once. What fails is left: perhaps nobody asks for it.
+/// Folds constants. A constant that fails is left unfolded, because it may never be evaluated.
 fn fold(node: Node, kind: Type) -> Typed {
     let is_value = |node: &Node| matches!(node, Node::Value(_));
     let is_constant = match &node {
@@ -302,7 +314,7 @@ fn fold(node: Node, kind: Type) -> Typed {
         Node::Call(call) => call.arguments.iter().all(is_value),
         _ => false,
     };
-    match is_constant.then(|| Run::new(&Event::default(), Vec::new()).value(&node)) {
+    match is_constant.then(|| Evaluator::new(&Event::default(), Vec::new()).value(&node)) {
         Some(Ok(value)) => Typed { node: Node::Value(value), kind },
         _ => Typed { node, kind },
     }
@@ -320,7 +332,7 @@ fn to_value(literal: &LiteralValue) -> Value {
     }
 }
 
-/// `google.protobuf.Timestamp`, as one name.
+/// Joins a qualified name such as `google.protobuf.Timestamp`.
 fn qualified(from: &IdedExpr) -> Option<String> {
     match &from.expr {
         Expr::Ident(name) if name == "google" => Some(name.clone()),
@@ -337,13 +349,13 @@ fn unknown_function(call: &CallExpr) -> String {
     let name = &call.func_name;
     match &**name {
         "all" | "exists" | "exists_one" | "map" | "filter" => {
-            format!("{name} is written list.{name}(element, expression)")
+            format!("invalid call; write list.{name}(element, expression)")
         }
-        "has" => "has is written has(data.field)".to_owned(),
+        "has" => "invalid call; write has(data.field)".to_owned(),
         _ => {
             let count = call.args.len();
             let form = if call.target.is_some() { "method" } else { "function" };
-            format!("there is no {form} {name:?} with {count} argument{}", if count == 1 { "" } else { "s" })
+            format!("unknown {form} {name:?} with {count} argument{}", if count == 1 { "" } else { "s" })
         }
     }
 }

@@ -1,4 +1,4 @@
-/// Why a source text is no expression, and where: lines and columns count from 1, columns in characters.
+/// A compile error, with its position. Lines and columns start at 1, and columns count characters.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {reason}")]
 pub struct Refusal {
@@ -7,7 +7,7 @@ pub struct Refusal {
     pub reason: String,
 }
 
-/// Why an expression has no value for an event. The same event always fails for the same reason.
+/// An evaluation error. The same expression and event always give the same error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Failure(pub String);
@@ -18,7 +18,7 @@ impl Failure {
     }
 }
 
-/// Text of an event as a message shows it: its beginning, if it is long.
+/// Quotes event data for an error message, truncating it if it is long.
 pub(crate) fn quoted(text: &str) -> String {
     const LENGTH_MAX: usize = 60;
     match text.char_indices().nth(LENGTH_MAX) {

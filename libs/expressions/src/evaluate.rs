@@ -1,4 +1,4 @@
-//! Runs the nodes of an expression. It recurses as deep as they nest, which the compiler bounds.
+//! Evaluates compiled nodes. The compiler limits their depth, which bounds the recursion.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::{
     value::Map,
 };
 
-pub(crate) struct Run<'a> {
+pub(crate) struct Evaluator<'a> {
     event: &'a Event<'a>,
     locals: Vec<Value>,
     meter: Meter,
@@ -20,8 +20,8 @@ pub(crate) struct Run<'a> {
     pub rounds_numbers: bool,
 }
 
-impl<'a> Run<'a> {
-    /// `locals` are the variables that the outermost nodes know.
+impl<'a> Evaluator<'a> {
+    /// `locals` are the variables in the outermost scope.
     pub(crate) fn new(event: &'a Event<'a>, locals: Vec<Value>) -> Self {
         Self { event, locals, meter: Meter::new(), rounds_numbers: false }
     }
@@ -31,7 +31,7 @@ impl<'a> Run<'a> {
         match node {
             Node::Value(value) => Ok(value.clone()),
             Node::Event(field) => field.of(self.event),
-            Node::HasEvent(field) => Ok(Value::Bool(field.is_in(self.event))),
+            Node::HasEvent(field) => Ok(Value::Bool(field.is_present_in(self.event))),
             Node::Data if self.rounds_numbers => self.event.rounded_data().clone(),
             Node::Data => self.event.data().clone(),
             Node::Local(index) => Ok(self.locals[*index].clone()),
@@ -39,8 +39,8 @@ impl<'a> Run<'a> {
             Node::Has(from, name) => self.has(from, name),
             Node::List(elements) => self.list(elements),
             Node::Map(entries) => self.map(entries),
-            Node::And(sides) => self.decide(sides, false),
-            Node::Or(sides) => self.decide(sides, true),
+            Node::And(sides) => self.short_circuit(sides, false),
+            Node::Or(sides) => self.short_circuit(sides, true),
             Node::If(branches) => {
                 let [condition, then, otherwise] = &**branches;
                 let is_met = self.condition(condition)?;
@@ -55,7 +55,7 @@ impl<'a> Run<'a> {
 
     fn select(&mut self, from: &Node, name: &Key) -> Result<Value, Failure> {
         match self.value(from)? {
-            Value::Map(map) => map.get(name).cloned().ok_or_else(|| Failure(format!("there is no field {name}"))),
+            Value::Map(map) => map.get(name).cloned().ok_or_else(|| Failure(format!("no such field {name}"))),
             other => Err(no_fields(&other, name)),
         }
     }
@@ -68,33 +68,33 @@ impl<'a> Run<'a> {
     }
 
     fn list(&mut self, elements: &[Node]) -> Result<Value, Failure> {
-        self.meter.make(elements.len() * Value::SIZE)?;
+        self.meter.allocate(elements.len() * Value::SIZE)?;
         let elements = elements.iter().map(|element| self.value(element)).collect::<Result<Vec<_>, _>>()?;
         Ok(Value::List(Arc::new(elements)))
     }
 
     fn map(&mut self, entries: &[(Node, Node)]) -> Result<Value, Failure> {
-        self.meter.make(entries.len() * size_of::<(Key, Value)>())?;
+        self.meter.allocate(entries.len() * size_of::<(Key, Value)>())?;
         let mut map = Map::with_capacity(entries.len());
         for (key, value) in entries {
             let key = self.value(key)?;
-            let key =
-                Key::of(&key).ok_or_else(|| Failure(format!("{} is no key of a map", key.type_of().with_article())))?;
+            let key = Key::of(&key)
+                .ok_or_else(|| Failure(format!("{} cannot be a map key", key.type_of().with_article())))?;
             self.meter.read(key.size())?;
             if map.contains_key(&key) {
-                return Err(Failure(format!("a map has the key {key} twice")));
+                return Err(Failure(format!("duplicate map key {key}")));
             }
             map.insert(key, self.value(value)?);
         }
         Ok(Value::Map(Arc::new(map)))
     }
 
-    /// `&&` is decided by a side that is false, and `||` by one that is true, whatever becomes of the other.
-    fn decide(&mut self, [one, two]: &[Node; 2], decisive: bool) -> Result<Value, Failure> {
+    /// A false operand decides `&&` and a true one decides `||`, even if the other operand fails.
+    fn short_circuit(&mut self, [one, two]: &[Node; 2], decisive: bool) -> Result<Value, Failure> {
         let one = self.condition(one);
         match &one {
             Ok(value) if *value == decisive => return Ok(Value::Bool(decisive)),
-            Err(failure) if self.meter.is_spent() => return Err(failure.clone()),
+            Err(failure) if self.meter.is_exhausted() => return Err(failure.clone()),
             _ => {}
         }
         match self.condition(two) {
@@ -106,7 +106,7 @@ impl<'a> Run<'a> {
     fn condition(&mut self, node: &Node) -> Result<bool, Failure> {
         match self.value(node)? {
             Value::Bool(value) => Ok(value),
-            other => Err(Failure(format!("a condition is a bool, and this is {}", other.type_of().with_article()))),
+            other => Err(Failure(format!("a condition must be a bool, got {}", other.type_of().with_article()))),
         }
     }
 
@@ -116,7 +116,7 @@ impl<'a> Run<'a> {
                 self.meter.read(text.len())?;
                 Ok(Value::Bool(pattern.is_match(&text)))
             }
-            other => Err(Failure(format!("{} matches no pattern", other.type_of().with_article()))),
+            other => Err(Failure(format!("matches() needs a string, got {}", other.type_of().with_article()))),
         }
     }
 
@@ -139,12 +139,12 @@ impl<'a> Run<'a> {
 
     fn apply(&mut self, call: &Call, arguments: &[Value]) -> Result<Value, Failure> {
         let types = arguments.iter().map(Value::type_of);
-        match call.overloads.iter().find(|overload| overload.fits(types.clone())) {
+        match call.overloads.iter().find(|overload| overload.accepts(types.clone())) {
             Some(overload) if arguments.iter().any(|argument| matches!(argument, Value::Exact(_))) => {
                 self.apply_exact(call, overload, arguments)
             }
             Some(overload) => (overload.run)(arguments, &mut self.meter),
-            None => Err(Failure(call.overloads[0].misfit(&types.collect::<Vec<_>>()))),
+            None => Err(Failure(call.overloads[0].mismatch_message(&types.collect::<Vec<_>>()))),
         }
     }
 
@@ -154,11 +154,11 @@ impl<'a> Run<'a> {
         let result = match (overload.name, arguments, mixed) {
             ("-_", [Value::Exact(number)], _) => return number.negated(&mut self.meter),
             ("string", [Value::Exact(number)], _) => {
-                self.meter.make(number.text().len())?;
+                self.meter.allocate(number.text().len())?;
                 return Ok(number.text().into());
             }
             (_, _, Some(mixed)) => (mixed.run)(arguments, &mut self.meter)?,
-            _ if overload.takes.contains(&Type::Double) => {
+            _ if overload.parameters.contains(&Type::Double) => {
                 let rounded = |argument: &Value| match argument {
                     Value::Exact(number) => Value::Double(number.to_double()),
                     other => other.clone(),
@@ -172,41 +172,36 @@ impl<'a> Run<'a> {
 
     fn run_loop(&mut self, it: &Loop) -> Result<Value, Failure> {
         let range = self.value(&it.range)?;
-        let place = self.locals.len();
+        let slot = self.locals.len();
         self.locals.push(Value::Null);
         let result = match &range {
-            Value::List(list) => self.go_through(list.iter().cloned(), place, &it.body),
-            Value::Map(map) => self.go_through(map.keys().map(Key::to_value), place, &it.body),
-            other => Err(Failure(format!("{} has no elements to go through", other.type_of().with_article()))),
+            Value::List(list) => self.iterate(list.iter().cloned(), slot, &it.body),
+            Value::Map(map) => self.iterate(map.keys().map(Key::to_value), slot, &it.body),
+            other => Err(Failure(format!("cannot iterate over {}", other.type_of().with_article()))),
         };
-        self.locals.truncate(place);
+        self.locals.truncate(slot);
         result
     }
 
-    fn go_through(
-        &mut self,
-        elements: impl Iterator<Item = Value>,
-        place: usize,
-        body: &Body,
-    ) -> Result<Value, Failure> {
+    fn iterate(&mut self, elements: impl Iterator<Item = Value>, slot: usize, body: &Body) -> Result<Value, Failure> {
         match body {
-            Body::All(condition) => self.find(elements, place, condition, false),
-            Body::Exists(condition) => self.find(elements, place, condition, true),
+            Body::All(condition) => self.find(elements, slot, condition, false),
+            Body::Exists(condition) => self.find(elements, slot, condition, true),
             Body::ExistsOne(condition) => {
                 let mut count = 0;
                 for element in elements {
-                    self.locals[place] = element;
+                    self.locals[slot] = element;
                     count += usize::from(self.condition(condition)?);
                 }
                 Ok(Value::Bool(count == 1))
             }
-            Body::Map(make, condition) => {
+            Body::Map(transform, condition) => {
                 let mut list = Vec::new();
                 for element in elements {
-                    self.locals[place] = element;
+                    self.locals[slot] = element;
                     if condition.as_ref().map_or(Ok(true), |condition| self.condition(condition))? {
-                        self.meter.make(Value::SIZE)?;
-                        list.push(self.value(make)?);
+                        self.meter.allocate(Value::SIZE)?;
+                        list.push(self.value(transform)?);
                     }
                 }
                 Ok(Value::List(Arc::new(list)))
@@ -214,21 +209,21 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// An element for which the condition is as wanted decides, whatever becomes of the others.
+    /// Evaluates `all` or `exists`. An element whose condition equals `wanted` decides, even if other elements fail.
     fn find(
         &mut self,
         elements: impl Iterator<Item = Value>,
-        place: usize,
+        slot: usize,
         condition: &Node,
         wanted: bool,
     ) -> Result<Value, Failure> {
         let mut otherwise = Ok(Value::Bool(!wanted));
         for element in elements {
-            self.locals[place] = element;
+            self.locals[slot] = element;
             match self.condition(condition) {
                 Ok(is_met) if is_met == wanted => return Ok(Value::Bool(wanted)),
                 Ok(_) => {}
-                Err(failure) if self.meter.is_spent() => return Err(failure),
+                Err(failure) if self.meter.is_exhausted() => return Err(failure),
                 Err(failure) => otherwise = otherwise.and(Err(failure)),
             }
         }

@@ -1,10 +1,10 @@
-//! The event that expressions ask about.
+//! The event that an expression is evaluated against.
 
 use std::cell::OnceCell;
 
-use crate::{Failure, Key, Type, Value, json, parse_json, time::moment, value::Map};
+use crate::{Failure, Key, Type, Value, json, parse_json, time::timestamp, value::Map};
 
-/// An event as the log has it. Expressions that run on the same one share what is decoded of it.
+/// An event from the log. Expressions evaluated against the same event share its decoded values.
 #[derive(Debug, Default)]
 pub struct Event<'a> {
     pub id: [u8; 16],
@@ -14,14 +14,14 @@ pub struct Event<'a> {
     pub time_ms: u64,
     pub schema: &'a str,
     pub key: &'a [u8],
-    /// Of headers with the same name the last one counts.
+    /// Of duplicate headers, the last one wins.
     pub headers: Vec<(&'a str, &'a str)>,
     pub payload: &'a [u8],
     /// Filled on demand.
     pub decoded: Decoded,
 }
 
-/// What payload and headers are as values, once an expression has asked.
+/// The payload and headers as values, cached on first use.
 #[derive(Debug, Default)]
 pub struct Decoded {
     data: OnceCell<Result<Value, Failure>>,
@@ -52,7 +52,7 @@ fn not_json(cause: impl std::fmt::Display) -> Failure {
     Failure(format!("the payload is not JSON: {cause}"))
 }
 
-/// What `event` has.
+/// The fields of `event`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Field {
     Id,
@@ -82,18 +82,18 @@ impl Field {
     ];
 
     /// # Errors
-    /// A key that is no UTF-8, where it is asked for as a string.
+    /// `event.key` is read, and the key is not UTF-8.
     pub(crate) fn of(self, event: &Event<'_>) -> Result<Value, Failure> {
         Ok(match self {
             Self::Id => write_id(event.id).into(),
             Self::Topic => event.topic.into(),
             Self::Partition => Value::Int(event.partition.into()),
             Self::Offset => Value::Int(event.offset.cast_signed()),
-            Self::Time => Value::Timestamp(moment(i128::from(event.time_ms) * 1_000_000)?),
+            Self::Time => Value::Timestamp(timestamp(i128::from(event.time_ms) * 1_000_000)?),
             Self::Schema => event.schema.into(),
             Self::Key => {
                 let text = str::from_utf8(event.key);
-                text.map_err(|_| Failure::new("event.key is not UTF-8; event.key_bytes has it as bytes"))?.into()
+                text.map_err(|_| Failure::new("event.key is not UTF-8; use event.key_bytes"))?.into()
             }
             Self::KeyBytes => Value::Bytes(event.key.into()),
             Self::Headers => event.headers().clone(),
@@ -101,8 +101,8 @@ impl Field {
         })
     }
 
-    /// Whether the event has something there.
-    pub(crate) fn is_in(self, event: &Event<'_>) -> bool {
+    /// Whether the field is non-empty, as reported by `has()`.
+    pub(crate) fn is_present_in(self, event: &Event<'_>) -> bool {
         match self {
             Self::Schema => !event.schema.is_empty(),
             Self::Key | Self::KeyBytes => !event.key.is_empty(),
@@ -113,7 +113,7 @@ impl Field {
     }
 }
 
-/// With hyphens, as UUIDs are written.
+/// Formats the id as a hyphenated UUID.
 fn write_id(id: [u8; 16]) -> String {
     let digits = format!("{:032x}", u128::from_be_bytes(id));
     [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")

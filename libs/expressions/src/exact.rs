@@ -74,7 +74,7 @@ impl Exact {
 
     /// Negates without rounding.
     pub(crate) fn negated(&self, meter: &mut Meter) -> Result<Value, Failure> {
-        meter.make(self.text.len() + 1)?;
+        meter.allocate(self.text.len() + 1)?;
         let text = self.text.strip_prefix('-').map_or_else(|| format!("-{}", self.text), str::to_owned);
         Ok(Self::parse(&text).expect("a JSON number with the other sign is a JSON number"))
     }

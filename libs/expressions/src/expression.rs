@@ -3,22 +3,22 @@ use std::{fmt, sync::Arc};
 use crate::{
     Event, Failure, Refusal, Type, Value,
     compile::{Scope, compile},
-    evaluate::Run,
+    evaluate::Evaluator,
     node::Node,
 };
 
-/// What an expression is for.
+/// The result type that an expression must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wants {
-    /// To tell which events are taken.
+    /// A filter condition.
     Bool,
-    /// To make a payload.
+    /// A payload.
     Any,
-    /// To make a key.
+    /// An event key.
     Key,
 }
 
-/// Ready to run. Copies share it.
+/// A compiled expression. Clones share it.
 #[derive(Clone)]
 pub struct Expression {
     node: Arc<Node>,
@@ -33,7 +33,7 @@ impl fmt::Debug for Expression {
 
 impl Expression {
     /// # Errors
-    /// What is wrong with it and where, as far as that does not depend on an event.
+    /// The source has a syntax, name or type error that can be detected without an event.
     pub fn compile(source: &str, wants: Wants) -> Result<Self, Refusal> {
         let scope = Scope { variables: Vec::new(), is_checked: true };
         compile(source, scope, |kind| check(kind, wants)).map(Self::new)
@@ -51,15 +51,15 @@ impl Expression {
     }
 
     /// # Errors
-    /// Why it has no value for this event.
+    /// Evaluation fails for this event.
     pub fn run(&self, event: &Event<'_>) -> Result<Value, Failure> {
-        let mut run = Run::new(event, Vec::new());
+        let mut run = Evaluator::new(event, Vec::new());
         run.rounds_numbers = self.rounds_numbers;
         run.value(&self.node)
     }
 
-    /// With other names than an event gives, for the cases of the specification. Without checks, mistakes show when it
-    /// runs.
+    /// Compiles with custom variables, for the CEL conformance cases. Without `is_checked`, name and type errors are
+    /// reported at evaluation time.
     #[doc(hidden)]
     pub fn compile_with(source: &str, variables: &[(&str, Type)], is_checked: bool) -> Result<Self, Refusal> {
         let variables = variables.iter().map(|(name, kind)| ((*name).to_owned(), *kind)).collect();
@@ -68,13 +68,13 @@ impl Expression {
 
     #[doc(hidden)]
     pub fn run_with(&self, variables: Vec<Value>) -> Result<Value, Failure> {
-        Run::new(&Event::default(), variables).value(&self.node)
+        Evaluator::new(&Event::default(), variables).value(&self.node)
     }
 }
 
 fn check(kind: Type, wants: Wants) -> Result<(), String> {
-    let is_fit = match wants {
-        Wants::Bool => kind.meets(Type::Bool),
+    let is_valid = match wants {
+        Wants::Bool => kind.is_compatible_with(Type::Bool),
         Wants::Any => kind != Type::Type,
         Wants::Key => {
             !matches!(kind, Type::Double | Type::List | Type::Map | Type::Timestamp | Type::Duration | Type::Type)
@@ -83,7 +83,7 @@ fn check(kind: Type, wants: Wants) -> Result<(), String> {
     let wanted = match wants {
         Wants::Bool => "a bool",
         Wants::Any => "a payload",
-        Wants::Key => "a key, which is a string, bytes, a whole number, a bool or null",
+        Wants::Key => "a key (a string, bytes, an integer, a bool or null)",
     };
-    if is_fit { Ok(()) } else { Err(format!("it gives {}, not {wanted}", kind.with_article())) }
+    if is_valid { Ok(()) } else { Err(format!("the expression returns {}, expected {wanted}", kind.with_article())) }
 }

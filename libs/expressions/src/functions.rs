@@ -1,4 +1,4 @@
-//! Every operator and function, for those who check types and those who run alike.
+//! The table of all operators and functions, shared by the type checker and the evaluator.
 
 use std::{
     cmp::Ordering,
@@ -12,20 +12,20 @@ use crate::{
     Failure, Key, Type, Value,
     error::quoted,
     meter::Meter,
-    number::{Number, division_by_zero, mix, overflow, write_double},
-    time::{Duration, local, moment, parse_moment, write_moment},
+    number::{Number, division_by_zero, mixed_arithmetic, overflow, write_double},
+    time::{Duration, format_timestamp, local, parse_timestamp, timestamp},
     value::Map,
 };
 
 type Outcome = Result<Value, Failure>;
 
-/// One meaning of a name, for arguments of certain types.
+/// One signature of a function or operator, with its implementation.
 pub(crate) struct Overload {
     pub name: &'static str,
     pub form: Form,
-    /// `Dyn` takes any value.
-    pub takes: &'static [Type],
-    pub gives: Type,
+    /// The parameter types. `Dyn` accepts any value.
+    pub parameters: &'static [Type],
+    pub returns: Type,
     pub run: fn(&[Value], &mut Meter) -> Outcome,
 }
 
@@ -37,21 +37,21 @@ pub(crate) enum Form {
     Method,
     /// Both.
     Either,
-    /// An operator whose operands have different types, of which one at least must come from data.
+    /// An operator on different numeric types. At least one operand must be dynamic.
     Mixed,
 }
 
 impl Overload {
-    pub(crate) fn fits(&self, types: impl ExactSizeIterator<Item = Type>) -> bool {
-        let takes = |(takes, given): (&Type, Type)| match self.form {
+    pub(crate) fn accepts(&self, types: impl ExactSizeIterator<Item = Type>) -> bool {
+        let parameters = |(parameters, given): (&Type, Type)| match self.form {
             Form::Mixed => given.is_number() || given == Type::Dyn,
-            _ => takes.meets(given),
+            _ => parameters.is_compatible_with(given),
         };
-        self.takes.len() == types.len() && self.takes.iter().zip(types).all(takes)
+        self.parameters.len() == types.len() && self.parameters.iter().zip(types).all(parameters)
     }
 
-    /// Tells that no overload of this name takes arguments of these types.
-    pub(crate) fn misfit(&self, types: &[Type]) -> String {
+    /// The error message for arguments that match no overload of this name.
+    pub(crate) fn mismatch_message(&self, types: &[Type]) -> String {
         let arguments = |types: &[Type]| types.iter().map(Type::to_string).collect::<Vec<_>>().join(", ");
         let call = match (self.name, types) {
             ("_[_]", [from, index]) => format!("{from}[{index}]"),
@@ -61,13 +61,13 @@ impl Overload {
             (name, [target, rest @ ..]) if self.form == Form::Method => format!("{target}.{name}({})", arguments(rest)),
             (name, types) => format!("{name}({})", arguments(types)),
         };
-        format!("there is no {call}")
+        format!("no matching overload for {call}")
     }
 }
 
-/// Whether `operator` makes sense for operands of these types, which the table cannot say: it takes any.
+/// Whether `operator` can compare these types. The table cannot express this, because its comparisons accept any type.
 pub(crate) fn are_comparable(operator: &str, one: Type, two: Type) -> bool {
-    let are_alike = one.meets(two) || one.is_number() && two.is_number();
+    let are_alike = one.is_compatible_with(two) || one.is_number() && two.is_number();
     let has_order = |kind| !matches!(kind, Type::Null | Type::List | Type::Map | Type::Type);
     match operator {
         "_==_" | "_!=_" => are_alike,
@@ -87,15 +87,15 @@ macro_rules! argument {
 
 /// `form "name" (argument: Type, ...) -> Type { ... }`
 macro_rules! overloads {
-    (|$meter:ident| $($form:ident $name:literal ($($argument:ident: $type:ident),*) -> $gives:ident $body:block)*) => {
+    (|$meter:ident| $($form:ident $name:literal ($($argument:ident: $type:ident),*) -> $returns:ident $body:block)*) => {
         &[$(Overload {
             name: $name,
             form: Form::$form,
-            takes: &[$(Type::$type),*],
-            gives: Type::$gives,
+            parameters: &[$(Type::$type),*],
+            returns: Type::$returns,
             run: |arguments, $meter| {
                 let _ = &$meter;
-                let [$(argument!($argument $type)),*] = arguments else { unreachable!("the types were compared") };
+                let [$(argument!($argument $type)),*] = arguments else { unreachable!("argument types are checked before the call") };
                 $body
             },
         }),*]
@@ -113,10 +113,10 @@ pub(crate) static OVERLOADS: &[Overload] = overloads! { |meter|
     Function "_+_" (a: String, b: String) -> String { join_text(a, b, meter) }
     Function "_+_" (a: Bytes, b: Bytes) -> Bytes { join_bytes(a, b, meter) }
     Function "_+_" (a: List, b: List) -> List { join_lists(a, b, meter) }
-    Function "_+_" (a: Timestamp, b: Duration) -> Timestamp { move_by(a, b.0.into()) }
-    Function "_+_" (a: Duration, b: Timestamp) -> Timestamp { move_by(b, a.0.into()) }
+    Function "_+_" (a: Timestamp, b: Duration) -> Timestamp { add_nanoseconds(a, b.0.into()) }
+    Function "_+_" (a: Duration, b: Timestamp) -> Timestamp { add_nanoseconds(b, a.0.into()) }
     Function "_+_" (a: Duration, b: Duration) -> Duration { duration(i128::from(a.0) + i128::from(b.0)) }
-    Mixed "_+_" (a: Dyn, b: Dyn) -> Dyn { mix(a, b, i128::checked_add, Some(f64::add), overflow) }
+    Mixed "_+_" (a: Dyn, b: Dyn) -> Dyn { mixed_arithmetic(a, b, i128::checked_add, Some(f64::add), overflow) }
 
     Function "_-_" (a: Int, b: Int) -> Int { int(a.checked_sub(*b)) }
     Function "_-_" (a: Uint, b: Uint) -> Uint { uint(a.checked_sub(*b)) }
@@ -124,23 +124,23 @@ pub(crate) static OVERLOADS: &[Overload] = overloads! { |meter|
     Function "_-_" (a: Timestamp, b: Timestamp) -> Duration {
         duration(a.unix_timestamp_nanos() - b.unix_timestamp_nanos())
     }
-    Function "_-_" (a: Timestamp, b: Duration) -> Timestamp { move_by(a, -i128::from(b.0)) }
+    Function "_-_" (a: Timestamp, b: Duration) -> Timestamp { add_nanoseconds(a, -i128::from(b.0)) }
     Function "_-_" (a: Duration, b: Duration) -> Duration { duration(i128::from(a.0) - i128::from(b.0)) }
-    Mixed "_-_" (a: Dyn, b: Dyn) -> Dyn { mix(a, b, i128::checked_sub, Some(f64::sub), overflow) }
+    Mixed "_-_" (a: Dyn, b: Dyn) -> Dyn { mixed_arithmetic(a, b, i128::checked_sub, Some(f64::sub), overflow) }
 
     Function "_*_" (a: Int, b: Int) -> Int { int(a.checked_mul(*b)) }
     Function "_*_" (a: Uint, b: Uint) -> Uint { uint(a.checked_mul(*b)) }
     Function "_*_" (a: Double, b: Double) -> Double { Ok(Value::Double(a * b)) }
-    Mixed "_*_" (a: Dyn, b: Dyn) -> Dyn { mix(a, b, i128::checked_mul, Some(f64::mul), overflow) }
+    Mixed "_*_" (a: Dyn, b: Dyn) -> Dyn { mixed_arithmetic(a, b, i128::checked_mul, Some(f64::mul), overflow) }
 
     Function "_/_" (a: Int, b: Int) -> Int { if *b == 0 { Err(division_by_zero()) } else { int(a.checked_div(*b)) } }
     Function "_/_" (a: Uint, b: Uint) -> Uint { a.checked_div(*b).map(Value::Uint).ok_or_else(division_by_zero) }
     Function "_/_" (a: Double, b: Double) -> Double { Ok(Value::Double(a / b)) }
-    Mixed "_/_" (a: Dyn, b: Dyn) -> Dyn { mix(a, b, i128::checked_div, Some(f64::div), division_by_zero) }
+    Mixed "_/_" (a: Dyn, b: Dyn) -> Dyn { mixed_arithmetic(a, b, i128::checked_div, Some(f64::div), division_by_zero) }
 
     Function "_%_" (a: Int, b: Int) -> Int { if *b == 0 { Err(division_by_zero()) } else { int(a.checked_rem(*b)) } }
     Function "_%_" (a: Uint, b: Uint) -> Uint { a.checked_rem(*b).map(Value::Uint).ok_or_else(division_by_zero) }
-    Mixed "_%_" (a: Dyn, b: Dyn) -> Dyn { mix(a, b, i128::checked_rem, None, division_by_zero) }
+    Mixed "_%_" (a: Dyn, b: Dyn) -> Dyn { mixed_arithmetic(a, b, i128::checked_rem, None, division_by_zero) }
 
     Function "_==_" (a: Dyn, b: Dyn) -> Bool { Ok(Value::Bool(a.equals(b, meter)?)) }
     Function "_!=_" (a: Dyn, b: Dyn) -> Bool { Ok(Value::Bool(!a.equals(b, meter)?)) }
@@ -183,37 +183,37 @@ pub(crate) static OVERLOADS: &[Overload] = overloads! { |meter|
         match &**text {
             "1" | "t" | "true" | "TRUE" | "True" => Ok(Value::Bool(true)),
             "0" | "f" | "false" | "FALSE" | "False" => Ok(Value::Bool(false)),
-            _ => Err(unreadable(text, Type::Bool)),
+            _ => Err(conversion_error(text, Type::Bool)),
         }
     }
     Function "bytes" (a: Bytes) -> Bytes { Ok(Value::Bytes(a.clone())) }
-    Function "bytes" (text: String) -> Bytes { meter.make(text.len())?; Ok(Value::Bytes(text.as_bytes().into())) }
+    Function "bytes" (text: String) -> Bytes { meter.allocate(text.len())?; Ok(Value::Bytes(text.as_bytes().into())) }
     Function "double" (a: Double) -> Double { Ok(Value::Double(*a)) }
     Function "double" (a: Int) -> Double { Ok(Value::Double(*a as f64)) }
     Function "double" (a: Uint) -> Double { Ok(Value::Double(*a as f64)) }
     Function "double" (text: String) -> Double {
         meter.read(text.len())?;
-        text.parse().map(Value::Double).map_err(|_| unreadable(text, Type::Double))
+        text.parse().map(Value::Double).map_err(|_| conversion_error(text, Type::Double))
     }
     Function "int" (a: Int) -> Int { Ok(Value::Int(*a)) }
     Function "int" (a: Uint) -> Int { int((*a).try_into().ok()) }
     Function "int" (a: Double) -> Int {
-        let whole = Number::Double(a.trunc()).to_whole().filter(|whole| *whole > i64::MIN.into());
-        int(whole.and_then(|whole| whole.try_into().ok()))
+        let integer = Number::Double(a.trunc()).as_integer().filter(|integer| *integer > i64::MIN.into());
+        int(integer.and_then(|integer| integer.try_into().ok()))
     }
     Function "int" (text: String) -> Int {
         meter.read(text.len())?;
-        text.parse().map(Value::Int).map_err(|_| unreadable(text, Type::Int))
+        text.parse().map(Value::Int).map_err(|_| conversion_error(text, Type::Int))
     }
     Function "int" (a: Timestamp) -> Int { Ok(Value::Int(a.unix_timestamp())) }
     Function "uint" (a: Uint) -> Uint { Ok(Value::Uint(*a)) }
     Function "uint" (a: Int) -> Uint { uint((*a).try_into().ok()) }
     Function "uint" (a: Double) -> Uint {
-        uint(Number::Double(a.trunc()).to_whole().and_then(|whole| whole.try_into().ok()))
+        uint(Number::Double(a.trunc()).as_integer().and_then(|integer| integer.try_into().ok()))
     }
     Function "uint" (text: String) -> Uint {
         meter.read(text.len())?;
-        text.parse().map(Value::Uint).map_err(|_| unreadable(text, Type::Uint))
+        text.parse().map(Value::Uint).map_err(|_| conversion_error(text, Type::Uint))
     }
     Function "string" (a: String) -> String { Ok(Value::String(a.clone())) }
     Function "string" (a: Bool) -> String { Ok(a.to_string().into()) }
@@ -221,18 +221,18 @@ pub(crate) static OVERLOADS: &[Overload] = overloads! { |meter|
     Function "string" (a: Uint) -> String { Ok(a.to_string().into()) }
     Function "string" (a: Double) -> String { Ok(write_double(*a).into()) }
     Function "string" (bytes: Bytes) -> String {
-        meter.make(bytes.len())?;
+        meter.allocate(bytes.len())?;
         str::from_utf8(bytes).map(Value::from).map_err(|_| Failure::new("the bytes are not UTF-8"))
     }
-    Function "string" (a: Timestamp) -> String { Ok(write_moment(*a).into()) }
+    Function "string" (a: Timestamp) -> String { Ok(format_timestamp(*a).into()) }
     Function "string" (a: Duration) -> String { Ok(a.to_string().into()) }
     Function "timestamp" (a: Timestamp) -> Timestamp { Ok(Value::Timestamp(*a)) }
     Function "timestamp" (text: String) -> Timestamp {
         meter.read(text.len())?;
-        parse_moment(text).map(Value::Timestamp)
+        parse_timestamp(text).map(Value::Timestamp)
     }
     Function "timestamp" (seconds: Int) -> Timestamp {
-        moment(i128::from(*seconds) * 1_000_000_000).map(Value::Timestamp)
+        timestamp(i128::from(*seconds) * 1_000_000_000).map(Value::Timestamp)
     }
     Function "duration" (a: Duration) -> Duration { Ok(Value::Duration(*a)) }
     Function "duration" (text: String) -> Duration {
@@ -294,48 +294,49 @@ fn duration(nanoseconds: i128) -> Outcome {
     Duration::from_nanoseconds(nanoseconds).map(Value::Duration)
 }
 
-fn move_by(from: &UtcDateTime, nanoseconds: i128) -> Outcome {
-    moment(from.unix_timestamp_nanos() + nanoseconds).map(Value::Timestamp)
+fn add_nanoseconds(from: &UtcDateTime, nanoseconds: i128) -> Outcome {
+    timestamp(from.unix_timestamp_nanos() + nanoseconds).map(Value::Timestamp)
 }
 
-fn unreadable(text: &str, kind: Type) -> Failure {
-    Failure(format!("{} is no {kind}", quoted(text)))
+fn conversion_error(text: &str, kind: Type) -> Failure {
+    Failure(format!("cannot convert {} to {kind}", quoted(text)))
 }
 
 fn join_text(one: &Arc<str>, two: &Arc<str>, meter: &mut Meter) -> Outcome {
-    meter.make(one.len() + two.len())?;
+    meter.allocate(one.len() + two.len())?;
     Ok([&**one, &**two].concat().into())
 }
 
 fn join_bytes(one: &Arc<[u8]>, two: &Arc<[u8]>, meter: &mut Meter) -> Outcome {
-    meter.make(one.len() + two.len())?;
+    meter.allocate(one.len() + two.len())?;
     Ok(Value::Bytes([&**one, &**two].concat().into()))
 }
 
 fn join_lists(one: &Arc<Vec<Value>>, two: &Arc<Vec<Value>>, meter: &mut Meter) -> Outcome {
-    meter.make((one.len() + two.len()) * Value::SIZE)?;
+    meter.allocate((one.len() + two.len()) * Value::SIZE)?;
     Ok(Value::List(Arc::new(one.iter().chain(two.iter()).cloned().collect())))
 }
 
 fn element(list: &[Value], index: &Value) -> Outcome {
-    let whole = Number::of(index).and_then(Number::to_whole);
-    let whole = whole.ok_or_else(|| Failure(format!("a list has no element at {}", index.type_of().with_article())))?;
-    let element = usize::try_from(whole).ok().and_then(|index| list.get(index)).cloned();
-    element.ok_or_else(|| Failure(format!("a list of {} has no element {whole}", list.len())))
+    let integer = Number::of(index).and_then(Number::as_integer);
+    let integer = integer
+        .ok_or_else(|| Failure(format!("a list index must be an integer, got {}", index.type_of().with_article())))?;
+    let element = usize::try_from(integer).ok().and_then(|index| list.get(index)).cloned();
+    element.ok_or_else(|| Failure(format!("index {integer} is out of range for a list of size {}", list.len())))
 }
 
 fn find<'a>(map: &'a Map, key: &Value, meter: &mut Meter) -> Result<Option<&'a Value>, Failure> {
-    let Some(key) = Key::to_find(key) else { return Ok(None) };
+    let Some(key) = Key::for_lookup(key) else { return Ok(None) };
     meter.read(key.size())?;
     Ok(map.get(&key))
 }
 
 fn no_key(key: &Value) -> Failure {
     match key {
-        Value::String(name) => Failure(format!("there is no field {}", quoted(name))),
+        Value::String(name) => Failure(format!("no such field {}", quoted(name))),
         other => match Key::of(other) {
-            Some(key) => Failure(format!("a map has no key {key}")),
-            None => Failure(format!("a map has no key of type {}", other.type_of())),
+            Some(key) => Failure(format!("no such key {key}")),
+            None => Failure(format!("no such key of type {}", other.type_of())),
         },
     }
 }

@@ -1,4 +1,4 @@
-//! JSON as values, and values as JSON.
+//! Conversion between JSON and values.
 
 use std::{collections::HashSet, fmt};
 
@@ -10,17 +10,17 @@ use serde::{
 
 use crate::{
     Failure, Key, Value,
-    limits::{JSON_DEPTH_MAX, MADE_SIZE_MAX},
+    limits::{JSON_DEPTH_MAX, OUTPUT_SIZE_MAX},
     number::write_double,
-    time::write_moment,
+    time::format_timestamp,
     value::Map,
 };
 
-/// For version 1 of the language. Whole numbers become ints, or uints above their range, and all others doubles. Of fields with the same name the last
-/// one counts.
+/// Parses JSON for version 1 of the language. Integers become ints, or uints above the int range, and all other numbers
+/// become doubles. Of duplicate fields, the last one wins.
 ///
 /// # Errors
-/// It is no JSON, or nests deeper than 127 levels.
+/// The input is not JSON, or nests deeper than 127 levels.
 pub(crate) fn read(text: &[u8]) -> Result<Value, serde_json::Error> {
     let mut reader = serde_json::Deserializer::from_slice(text);
     let value = Reader.deserialize(&mut reader)?;
@@ -31,7 +31,7 @@ pub(crate) fn read(text: &[u8]) -> Result<Value, serde_json::Error> {
 #[derive(Clone, Copy)]
 struct Reader;
 
-/// Objects of more fields are rare; each step beyond it costs a copy.
+/// Initial capacity of an object. Larger objects are rare, and each reallocation costs a copy.
 pub(crate) const FIELD_COUNT: usize = 7;
 
 impl<'de> DeserializeSeed<'de> for Reader {
@@ -91,10 +91,10 @@ impl<'de> Visitor<'de> for Reader {
     }
 }
 
-/// The same bytes for the same value, without spaces, fields in the order of the map.
+/// Serializes `value` as compact, deterministic JSON, with fields in map order.
 ///
 /// # Errors
-/// JSON has no such value, or it is longer than a run may make.
+/// The value has no JSON form, or exceeds the size limit.
 pub(crate) fn write(value: &Value) -> Result<Vec<u8>, Failure> {
     let mut out = Vec::new();
     write_value(value, 0, &mut out)?;
@@ -102,17 +102,17 @@ pub(crate) fn write(value: &Value) -> Result<Vec<u8>, Failure> {
     Ok(out)
 }
 
-/// What is shared in memory is written each time: a small value can be a long text.
+/// Shared values are written once per reference, so a value that is small in memory can be large as JSON.
 fn check_size(out: &[u8]) -> Result<(), Failure> {
-    if out.len() > MADE_SIZE_MAX {
-        return Err(Failure(format!("it makes more than {MADE_SIZE_MAX} bytes")));
+    if out.len() > OUTPUT_SIZE_MAX {
+        return Err(Failure(format!("evaluation exceeded the size limit of {OUTPUT_SIZE_MAX} bytes")));
     }
     Ok(())
 }
 
 fn write_value(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), Failure> {
     if depth == JSON_DEPTH_MAX && matches!(value, Value::List(_) | Value::Map(_)) {
-        return Err(Failure(format!("it makes JSON of more than {JSON_DEPTH_MAX} levels")));
+        return Err(Failure(format!("the result is nested more than {JSON_DEPTH_MAX} levels deep")));
     }
     match value {
         Value::Null => out.extend(b"null"),
@@ -120,13 +120,13 @@ fn write_value(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), Fai
         Value::Int(value) => out.extend(value.to_string().bytes()),
         Value::Uint(value) => out.extend(value.to_string().bytes()),
         Value::Double(value) if value.is_finite() => out.extend(write_double(*value).bytes()),
-        Value::Double(value) => return Err(Failure(format!("JSON has no number {}", write_double(*value)))),
+        Value::Double(value) => return Err(Failure(format!("cannot encode {} as JSON", write_double(*value)))),
         Value::Exact(number) => out.extend(number.text().bytes()),
         Value::String(text) => write_text(text, out),
         Value::Bytes(bytes) => write_text(&STANDARD.encode(bytes), out),
-        Value::Timestamp(moment) => write_text(&write_moment(*moment), out),
+        Value::Timestamp(timestamp) => write_text(&format_timestamp(*timestamp), out),
         Value::Duration(duration) => write_text(&duration.to_string(), out),
-        Value::Type(_) => return Err(Failure::new("JSON has no types")),
+        Value::Type(_) => return Err(Failure::new("cannot encode a type as JSON")),
         Value::List(list) => {
             out.push(b'[');
             for (index, element) in list.iter().enumerate() {
@@ -139,7 +139,7 @@ fn write_value(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), Fai
             out.push(b']');
         }
         Value::Map(map) => {
-            check_names(map)?;
+            check_duplicate_names(map)?;
             out.push(b'{');
             for (index, (key, element)) in map.iter().enumerate() {
                 if index > 0 {
@@ -164,20 +164,20 @@ fn name(key: &Key) -> std::borrow::Cow<'_, str> {
 }
 
 /// # Errors
-/// Two keys are written alike, such as 1 and "1".
-fn check_names(map: &Map) -> Result<(), Failure> {
+/// Two keys have the same JSON name, such as 1 and "1".
+fn check_duplicate_names(map: &Map) -> Result<(), Failure> {
     if map.keys().all(|key| matches!(key, Key::String(_))) {
         return Ok(());
     }
     let mut names = HashSet::new();
     match map.keys().map(name).find(|name| !names.insert(name.clone())) {
-        Some(name) => Err(Failure(format!("two keys of a map are {name:?} in JSON"))),
+        Some(name) => Err(Failure(format!("two map keys have the same JSON name {name:?}"))),
         None => Ok(()),
     }
 }
 
 fn write_text(text: &str, out: &mut Vec<u8>) {
-    serde_json::to_writer(out, text).expect("text is JSON, and memory takes it");
+    serde_json::to_writer(out, text).expect("serializing a string to memory cannot fail");
 }
 
 #[cfg(test)]
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_can_be_read() {
+    fn reading_and_writing_have_the_same_depth_limit() {
         let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
         let deepest = read(nested(JSON_DEPTH_MAX).as_bytes()).unwrap();
         assert_eq!(write(&deepest).unwrap(), nested(JSON_DEPTH_MAX).as_bytes());
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_field_of_a_name_counts() {
+    fn the_last_duplicate_field_wins() {
         assert_eq!(write(&read(br#"{"a":1,"b":2,"a":3}"#).unwrap()).unwrap(), br#"{"a":3,"b":2}"#);
     }
 }

@@ -1,11 +1,11 @@
-//! Expressions of circuits: which events an edge takes, and what it makes of them. They are written in
-//! [CEL](https://cel.dev), and the same expression gives the same bytes for the same event on every machine, whenever it
-//! runs: there is no clock and no chance, maps keep their order, and work is counted, not timed.
+//! Expressions for circuits: they filter and transform the events of an edge. The language is [CEL](https://cel.dev).
+//! Evaluation is deterministic, giving the same bytes for the same event on every machine: there is no clock or
+//! randomness, maps keep their order, and limits count steps instead of time.
 //!
 //! ```text
 //! text -- parse --> tree of the cel crate -- compile --> nodes -- evaluate(event) --> value --> payload, key or bool
 //!                                               |                    |
-//!                                               +---- functions -----+   one table for types and for work
+//!                                               +---- functions -----+   shared by type checks and evaluation
 //! ```
 //!
 //! ```
@@ -22,29 +22,29 @@
 //! # The language
 //!
 //! - `event` has `id`, `topic`, `partition`, `offset`, `time`, `schema`, `key`, `key_bytes`, `headers` and `payload`.
-//!   `key` is a string and fails if it is not UTF-8; `key_bytes` and `payload` are bytes. `has(event.key)` tells whether
+//!   `key` is a string and fails if it is not UTF-8; `key_bytes` and `payload` are bytes. `has(event.key)` reports whether
 //!   there is one.
-//! - `data` is the payload, read as JSON. Only expressions that use it fail when it is none.
-//! - A missing field is a failure, not null: `has(data.discount) && data.discount > 5`. `&&` and `||` need only the side
-//!   that decides; a failure of the other does not count.
-//! - Whole numbers of JSON are ints (uints above 2^63), others doubles. When the type of an operand is not known before
-//!   the expression runs, as with all of `data`, numbers of different types go together: with a double the result is a
-//!   double, else a whole number. Where both types are known they must be the same: `1 + 1.5` is refused.
+//! - `data` is the payload, read as JSON. If it is not JSON, only expressions that use `data` fail.
+//! - A missing field is an error, not null: `has(data.discount) && data.discount > 5`. `&&` and `||` ignore an error in
+//!   one operand if the other decides the result.
+//! - JSON integers are ints (uints above 2^63), and other numbers are doubles. If an operand's type is dynamic, as for
+//!   everything in `data`, numeric types can be mixed: the result is a double if either operand is one, and otherwise an
+//!   integer. If both types are known at compile time they must match: `1 + 1.5` is rejected.
 //! - A number that is copied from `data` keeps its text, also through `string()`. Integers beyond 64 bits have the type
 //!   double, but compare exactly, can be keys, and are computed exactly with other integers up to 128 bits.
-//! - Whole numbers divide to whole numbers: with a price of 10, `data.price / 4` is 2 and `data.price / 4.0` is 2.5.
+//! - Integer division truncates: with a price of 10, `data.price / 4` is 2 and `data.price / 4.0` is 2.5.
 //! - Comparisons take any two numbers. An int or uint is rounded to the nearest double when it is compared with one.
-//! - A result that is a string or bytes becomes the payload as it is, any other one JSON: doubles as JavaScript writes
-//!   them (`5 * 2.0` is `10`), with `.0` added if they were computed from a double of `data`, times in RFC 3339, durations as `3.5s`, bytes in base64. A key is a string, bytes, a
-//!   whole number or a bool; null is no key.
-//! - Patterns of `matches` are literals in the syntax of RE2: no look-around or back references, and `\d`, `\w`, `\s` and
-//!   `\b` know ASCII alone.
-//! - Times are in UTC or at an offset: `event.time.getHours('+02:00')`. Named zones are refused, since their rules
-//!   change. Durations reach 292 years.
-//! - There are the functions and macros of the specification, but no messages of protobuf, optional values or macros with
-//!   two variables.
-//! - An expression has at most 4 KiB, 1,000 parts, 32 levels of brackets and 200 operators in a chain. A run takes at most
-//!   100,000 steps and makes at most 2 MiB.
+//! - A result that is a string or bytes becomes the payload unchanged. Any other result is encoded as JSON: doubles as
+//!   in JavaScript (`5 * 2.0` is `10`), with `.0` added if they were computed from a double in `data`; timestamps in
+//!   RFC 3339; durations as `3.5s`; bytes in base64. A key is a string, bytes, an integer or a bool; null means no key.
+//! - Patterns of `matches` are literals in RE2 syntax: no look-around or back references, and `\d`, `\w`, `\s` and
+//!   `\b` match ASCII only.
+//! - Times are in UTC or at an offset: `event.time.getHours('+02:00')`. Named zones are rejected, since their rules
+//!   change. Durations are limited to 292 years.
+//! - The specification's functions and macros are supported. Protobuf messages, optional values and two-variable macros
+//!   are not.
+//! - An expression is limited to 4 KiB, 1,000 syntax nodes, 32 levels of nesting and 200 chained operators. An
+//!   evaluation is limited to 100,000 steps and 2 MiB of new data.
 
 mod compile;
 mod error;

@@ -1,22 +1,22 @@
-//! Every bound of an expression. They are counted and never timed: a run ends the same on every machine.
+//! All limits of expressions. None is based on time, so evaluation has the same outcome on every machine.
 
 pub(crate) const SOURCE_SIZE_MAX: usize = 4 << 10;
 pub(crate) const NODE_COUNT_MAX: usize = 1_000;
-/// Brackets, arguments and branches within each other.
+/// Maximum nesting of brackets, arguments and branches.
 pub(crate) const NESTING_MAX: u16 = 32;
-/// Levels of the tree, where each operator of a chain is one. Evaluation recurses so deep on the caller's stack.
+/// Maximum AST depth, where each chained operator adds a level. Evaluation recurses this deep on the caller's stack.
 pub(crate) const DEPTH_MAX: usize = 200;
-/// Stack of the parser, which recurses along chains of operators as well.
+/// Stack size for the parser, which also recurses along operator chains.
 pub(crate) const PARSER_STACK_SIZE: usize = 32 << 20;
-/// What a regular expression may take in memory, before and after it is made a table.
+/// Memory limits for a regular expression, as an NFA and as a DFA table.
 pub(crate) const PATTERN_SIZE_MAX: usize = 256 << 10;
 pub(crate) const PATTERN_TABLE_SIZE_MAX: usize = 1 << 20;
 
-/// Steps of one run: a node that is evaluated, an element that is compared, or some bytes that are read.
+/// Maximum steps per evaluation. A step evaluates a node, compares an element, or reads [`STEP_READ_SIZE`] bytes.
 pub(crate) const STEP_COUNT_MAX: u32 = 100_000;
-/// Bytes that are read in one step.
+/// Bytes read per step.
 pub(crate) const STEP_READ_SIZE: usize = 64;
-/// What one run may make of strings, lists and maps, and the largest payload that comes of it.
-pub(crate) const MADE_SIZE_MAX: usize = 2 << 20;
-/// Lists and objects within each other, in JSON that expressions make. Those that read it take no more.
+/// Maximum bytes of strings, lists and maps that one evaluation creates, and the maximum size of its JSON result.
+pub(crate) const OUTPUT_SIZE_MAX: usize = 2 << 20;
+/// Maximum nesting depth of JSON results, which is the most that the JSON parser accepts.
 pub(crate) const JSON_DEPTH_MAX: usize = 127;

@@ -1,31 +1,31 @@
-//! The parser writes `all`, `exists`, `exists_one`, `map` and `filter` out as loops over an accumulator. This reads back
-//! what was meant, so that a list need not be copied for each of its elements.
+//! The parser expands `all`, `exists`, `exists_one`, `map` and `filter` to loops over an accumulator. This module
+//! recovers the original macro, so that the result list is not copied for every element.
 
 use cel::common::ast::{CallExpr, ComprehensionExpr, Expr, IdedExpr, LiteralValue, operators};
 
-pub(crate) enum Meaning<'a> {
+pub(crate) enum Macro<'a> {
     All(&'a IdedExpr),
     Exists(&'a IdedExpr),
     ExistsOne(&'a IdedExpr),
-    /// What to make of each element, and of which ones.
+    /// The transform, and an optional filter.
     Map(&'a IdedExpr, Option<&'a IdedExpr>),
 }
 
-pub(crate) fn meaning(it: &ComprehensionExpr) -> Option<Meaning<'_>> {
+pub(crate) fn recognize(it: &ComprehensionExpr) -> Option<Macro<'_>> {
     let Expr::Call(step) = &it.loop_step.expr else { return None };
     match (&it.accu_init.expr, &*step.func_name, &*step.args) {
         (Expr::Literal(LiteralValue::Boolean(_)), operators::LOGICAL_AND, [_, condition]) => {
-            Some(Meaning::All(condition))
+            Some(Macro::All(condition))
         }
         (Expr::Literal(LiteralValue::Boolean(_)), operators::LOGICAL_OR, [_, condition]) => {
-            Some(Meaning::Exists(condition))
+            Some(Macro::Exists(condition))
         }
         (Expr::Literal(LiteralValue::Int(_)), operators::CONDITIONAL, [condition, ..]) => {
-            Some(Meaning::ExistsOne(condition))
+            Some(Macro::ExistsOne(condition))
         }
-        (Expr::List(_), operators::ADD, _) => Some(Meaning::Map(added(step)?, None)),
+        (Expr::List(_), operators::ADD, _) => Some(Macro::Map(added(step)?, None)),
         (Expr::List(_), operators::CONDITIONAL, [condition, then, _]) => match &then.expr {
-            Expr::Call(step) => Some(Meaning::Map(added(step)?, Some(condition))),
+            Expr::Call(step) => Some(Macro::Map(added(step)?, Some(condition))),
             _ => None,
         },
         _ => None,

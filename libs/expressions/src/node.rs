@@ -1,4 +1,4 @@
-//! An expression as it runs: names are places, and every call knows the few overloads that can be meant.
+//! The compiled form of an expression. Variables are slot indexes, and each call lists its candidate overloads.
 
 use crate::{Key, Value, event::Field, functions::Overload, pattern::Pattern};
 
@@ -8,9 +8,9 @@ pub(crate) enum Node {
     Event(Field),
     /// `has(event.key)`
     HasEvent(Field),
-    /// The payload from JSON.
+    /// The payload, parsed as JSON.
     Data,
-    /// A variable of a loop, counted from the outermost one.
+    /// A loop variable, indexed from the outermost loop.
     Local(usize),
     Select(Box<Node>, Key),
     Has(Box<Node>, Key),
@@ -18,22 +18,22 @@ pub(crate) enum Node {
     Map(Vec<(Node, Node)>),
     And(Box<[Node; 2]>),
     Or(Box<[Node; 2]>),
-    /// Condition, and what is meant when it holds and when not.
+    /// The condition, the then branch and the else branch.
     If(Box<[Node; 3]>),
     Matches(Box<(Node, Pattern)>),
     Call(Call),
     Loop(Box<Loop>),
-    /// What cannot be, where it may yet turn out that nobody asks.
+    /// An error that is raised only if this node is evaluated.
     Failure(String),
 }
 
 pub(crate) struct Call {
-    /// With the same name, all of them.
+    /// The candidates, which all have the same name.
     pub overloads: Vec<&'static Overload>,
     pub arguments: Vec<Node>,
 }
 
-/// Goes through the elements of a list or the keys of a map.
+/// Iterates over the elements of a list or the keys of a map.
 pub(crate) struct Loop {
     pub range: Node,
     pub body: Body,
@@ -43,6 +43,6 @@ pub(crate) enum Body {
     All(Node),
     Exists(Node),
     ExistsOne(Node),
-    /// What to make of each element, and of which ones.
+    /// The transform, and an optional filter.
     Map(Node, Option<Node>),
 }

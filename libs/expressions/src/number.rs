@@ -1,4 +1,4 @@
-//! Numbers of different types with each other, and how doubles are written.
+//! Mixed-type arithmetic and comparison, and formatting of doubles.
 
 use std::cmp::Ordering;
 
@@ -6,76 +6,79 @@ use crate::{Failure, Value, exact::Exact};
 
 #[derive(Clone, Copy)]
 pub(crate) enum Number {
-    Whole(i128),
+    Integer(i128),
     Double(f64),
 }
 
 impl Number {
     pub(crate) fn of(value: &Value) -> Option<Self> {
         match value {
-            Value::Int(value) => Some(Self::Whole((*value).into())),
-            Value::Uint(value) => Some(Self::Whole((*value).into())),
+            Value::Int(value) => Some(Self::Integer((*value).into())),
+            Value::Uint(value) => Some(Self::Integer((*value).into())),
             Value::Double(value) => Some(Self::Double(*value)),
-            Value::Exact(number) => Some(number.to_integer().map_or(Self::Double(number.to_double()), Self::Whole)),
+            Value::Exact(number) => Some(number.to_integer().map_or(Self::Double(number.to_double()), Self::Integer)),
             _ => None,
         }
     }
 
-    /// A whole number is rounded to the nearest double before it is compared with one, as the specification has it.
-    /// `None` with a NaN.
+    /// As the specification requires, an integer is rounded to the nearest double when it is compared with a double.
+    /// Returns `None` for NaN.
     pub(crate) fn order(self, other: Self) -> Option<Ordering> {
         match (self, other) {
-            (Self::Whole(one), Self::Whole(two)) => Some(one.cmp(&two)),
+            (Self::Integer(one), Self::Integer(two)) => Some(one.cmp(&two)),
             _ => self.to_double().partial_cmp(&other.to_double()),
         }
     }
 
-    /// `None` if it has a fraction or is beyond all integers.
-    pub(crate) fn to_whole(self) -> Option<i128> {
+    /// Returns `None` if the number has a fraction or is out of the integer range.
+    pub(crate) fn as_integer(self) -> Option<i128> {
         match self {
-            Self::Whole(whole) => Some(whole),
+            Self::Integer(integer) => Some(integer),
             Self::Double(double) => (double.fract() == 0.0 && double.abs() < 1e30).then_some(double as i128),
         }
     }
 
     fn to_double(self) -> f64 {
         match self {
-            Self::Whole(whole) => whole as f64,
+            Self::Integer(integer) => integer as f64,
             Self::Double(double) => double,
         }
     }
 }
 
-/// Arithmetic with numbers of two types, which is for data alone: with a double the result is one, else it is an int if
-/// it fits, or a uint.
+/// Arithmetic on two different numeric types, which only dynamic values allow. The result is a double if either operand
+/// is one, otherwise an int if it fits, otherwise a uint.
 ///
 /// # Errors
-/// Doubles have no such operator, or the result is out of range; `failure` where `whole` gives none.
-pub(crate) fn mix(
+/// The operator is not defined for doubles, or the result is out of range. Returns `failure` if the integer operation
+/// fails.
+pub(crate) fn mixed_arithmetic(
     one: &Value,
     two: &Value,
-    whole: fn(i128, i128) -> Option<i128>,
+    integer: fn(i128, i128) -> Option<i128>,
     double: Option<fn(f64, f64) -> f64>,
     failure: fn() -> Failure,
 ) -> Result<Value, Failure> {
     let is_large = |value: &Value| matches!(value, Value::Exact(number) if number.is_integer());
     let is_integer = |value: &Value| is_large(value) || matches!(value, Value::Int(_) | Value::Uint(_));
     let (has_large, are_integers) = (is_large(one) || is_large(two), is_integer(one) && is_integer(two));
-    let (Some(one), Some(two)) = (Number::of(one), Number::of(two)) else { unreachable!("the types were compared") };
+    let (Some(one), Some(two)) = (Number::of(one), Number::of(two)) else {
+        unreachable!("argument types are checked before the call")
+    };
     match (one, two) {
-        (Number::Whole(one), Number::Whole(two)) => {
-            let result = whole(one, two).ok_or_else(failure)?;
+        (Number::Integer(one), Number::Integer(two)) => {
+            let result = integer(one, two).ok_or_else(failure)?;
             if has_large {
                 return Exact::parse(&result.to_string()).ok_or_else(overflow);
             }
             let uint = |_| u64::try_from(result).map(Value::Uint).map_err(|_| overflow());
             i64::try_from(result).map(Value::Int).or_else(uint)
         }
-        // One of them is beyond 128 bits.
+        // One operand exceeds 128 bits.
         _ if are_integers => Err(overflow()),
         _ => match double {
             Some(double) => Ok(Value::Double(double(one.to_double(), two.to_double()))),
-            None => Err(Failure::new("a double has no remainder")),
+            None => Err(Failure::new("the % operator is not defined for doubles")),
         },
     }
 }
@@ -88,7 +91,7 @@ pub(crate) fn division_by_zero() -> Failure {
     Failure::new("division by zero")
 }
 
-/// The shortest digits that are read as the same number, laid out as in JavaScript: 10, 1.5, 1e+21, 1e-7.
+/// Formats a double as JavaScript does, with the shortest digits that round-trip: 10, 1.5, 1e+21, 1e-7.
 pub(crate) fn write_double(double: f64) -> String {
     if !double.is_finite() {
         return if double.is_nan() {

@@ -1,8 +1,8 @@
-//! Regular expressions as RE2 reads them: `\d`, `\w`, `\s` and `\b` know ASCII alone, whose characters are the same in
-//! every version of Unicode.
+//! Regular expressions with RE2 semantics. `\d`, `\w`, `\s` and `\b` match ASCII only, so they do not depend on the
+//! Unicode version.
 //!
-//! Each becomes a table with one look-up for a byte of text. An engine that also takes patterns without a small table
-//! needs up to 18 us for a byte with some, which is seconds for an event.
+//! Each pattern is compiled to a DFA, which needs one lookup per byte. An engine that also accepts patterns with no
+//! small DFA needs up to 18 us per byte for some of them, which is seconds per event.
 
 use regex_automata::{
     Input,
@@ -17,14 +17,14 @@ pub(crate) struct Pattern(dense::DFA<Vec<u32>>);
 
 impl Pattern {
     /// # Errors
-    /// What is wrong with it.
+    /// The pattern is invalid, or its DFA is too large.
     pub(crate) fn compile(pattern: &str) -> Result<Self, String> {
         let pattern = with_ascii_classes(pattern);
         let syntax = syntax::Config::new().utf8(false);
         syntax::parse_with(&pattern, &syntax).map_err(|failure| {
             let message = failure.to_string();
             let reason = message.lines().last().unwrap_or_default().trim_start_matches("error: ");
-            format!("the pattern is wrong: {reason}")
+            format!("invalid pattern: {reason}")
         })?;
         let table = dense::Config::new()
             .start_kind(StartKind::Unanchored)
@@ -35,12 +35,12 @@ impl Pattern {
             .syntax(syntax)
             .thompson(thompson::Config::new().utf8(false).nfa_size_limit(Some(PATTERN_SIZE_MAX)))
             .build(&pattern);
-        built.map(Self).map_err(|_| "the pattern has too many ways to match; shorter counts in braces help".to_owned())
+        built.map(Self).map_err(|_| "the pattern is too complex; use smaller repetition counts in braces".to_owned())
     }
 
     pub(crate) fn is_match(&self, text: &str) -> bool {
         let found = self.0.try_search_fwd(&Input::new(text).earliest(true));
-        found.expect("only anchored searches and bytes to stop at fail").is_some()
+        found.expect("an unanchored search without quit bytes cannot fail").is_some()
     }
 }
 
@@ -86,12 +86,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told() {
+    fn invalid_patterns_are_rejected_with_a_reason() {
         let reason = |pattern| Pattern::compile(pattern).err().unwrap();
-        assert_eq!(reason("a("), "the pattern is wrong: unclosed group");
-        assert!(reason("(a{0,1000}){1000}").contains("too many ways"));
-        assert!(reason("a.{30}b").contains("too many ways"));
-        assert!(reason(r"[\b]").contains("wrong"));
+        assert_eq!(reason("a("), "invalid pattern: unclosed group");
+        assert!(reason("(a{0,1000}){1000}").contains("too complex"));
+        assert!(reason("a.{30}b").contains("too complex"));
+        assert!(reason(r"[\b]").contains("invalid pattern"));
         assert!(reason("(?=a)b").contains("look-around"));
     }
 }

@@ -1,4 +1,4 @@
-//! Moments and durations. Offsets from UTC are fixed: the rules of named zones change from one machine's tables to the next.
+//! Timestamps and durations. Only fixed UTC offsets are supported, because time zone databases differ between machines.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use time::{Date, OffsetDateTime, Time, UtcDateTime, UtcOffset, format_descriptio
 
 use crate::{Failure, error::quoted};
 
-/// In nanoseconds, which reach 292 years both ways.
+/// A duration in nanoseconds, up to 292 years in either direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Duration(pub i64);
 
@@ -24,9 +24,9 @@ const UNITS: [(&str, i128); 8] = [
 const SECOND: i64 = 1_000_000_000;
 
 impl Duration {
-    /// Reads `90s`, `1h30m`, `-1.5ms`.
+    /// Parses durations such as `90s`, `1h30m` and `-1.5ms`.
     pub(crate) fn parse(text: &str) -> Result<Self, Failure> {
-        let invalid = || Failure(format!("{} is no duration such as \"1h30m\" or \"1.5s\"", quoted(text)));
+        let invalid = || Failure(format!("invalid duration {}; write it like \"1h30m\" or \"1.5s\"", quoted(text)));
         let sign = if text.starts_with('-') { -1 } else { 1 };
         let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
         if rest == "0" {
@@ -37,16 +37,16 @@ impl Duration {
             let digits = rest.find(|at: char| !at.is_ascii_digit() && at != '.').ok_or_else(invalid)?;
             let (number, tail) = rest.split_at(digits);
             let (unit, size) = UNITS.into_iter().find(|(unit, _)| tail.starts_with(unit)).ok_or_else(invalid)?;
-            let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-            if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
+            let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
+            if integer.is_empty() && fraction.is_empty() || fraction.contains('.') {
                 return Err(invalid());
             }
-            // More digits than these change no nanosecond, and longer numbers are out of range.
+            // Further fraction digits are below a nanosecond, and longer integers are out of range.
             let parse = |digits: &str| if digits.is_empty() { Ok(0) } else { digits.parse::<i64>() };
-            let whole = parse(whole).map_err(|_| Self::out_of_range())?;
+            let integer = parse(integer).map_err(|_| Self::out_of_range())?;
             let fraction = &fraction[..fraction.len().min(15)];
             let scale = 10_i128.pow(fraction.len() as u32);
-            total += i128::from(whole) * size + i128::from(parse(fraction).map_err(|_| invalid())?) * size / scale;
+            total += i128::from(integer) * size + i128::from(parse(fraction).map_err(|_| invalid())?) * size / scale;
             rest = &tail[unit.len()..];
             if rest.is_empty() {
                 return Self::from_nanoseconds(sign * total);
@@ -59,7 +59,7 @@ impl Duration {
     }
 
     fn out_of_range() -> Failure {
-        Failure::new("a duration is out of range: the longest is 292 years")
+        Failure::new("duration out of range; the limit is 292 years")
     }
 
     pub(crate) fn seconds(self) -> i64 {
@@ -86,29 +86,29 @@ impl fmt::Display for Duration {
 
 /// # Errors
 /// It is outside the years 1 to 9999.
-pub(crate) fn moment(nanoseconds: i128) -> Result<UtcDateTime, Failure> {
+pub(crate) fn timestamp(nanoseconds: i128) -> Result<UtcDateTime, Failure> {
     const FIRST: UtcDateTime = match Date::from_ordinal_date(1, 1) {
         Ok(date) => UtcDateTime::new(date, Time::MIDNIGHT),
         Err(_) => panic!("the year 1 has a first day"),
     };
-    let moment = UtcDateTime::from_unix_timestamp_nanos(nanoseconds).ok().filter(|moment| *moment >= FIRST);
-    moment.ok_or_else(|| Failure::new("a timestamp is out of range: years are 1 to 9999"))
+    let timestamp = UtcDateTime::from_unix_timestamp_nanos(nanoseconds).ok().filter(|timestamp| *timestamp >= FIRST);
+    timestamp.ok_or_else(|| Failure::new("timestamp out of range; the year must be 1 to 9999"))
 }
 
 /// Reads RFC 3339.
-pub(crate) fn parse_moment(text: &str) -> Result<UtcDateTime, Failure> {
-    let invalid = |_| Failure(format!("{} is no timestamp such as \"2026-01-31T12:00:00Z\"", quoted(text)));
-    moment(OffsetDateTime::parse(text, &Rfc3339).map_err(invalid)?.unix_timestamp_nanos())
+pub(crate) fn parse_timestamp(text: &str) -> Result<UtcDateTime, Failure> {
+    let invalid = |_| Failure(format!("invalid timestamp {}; write it like \"2026-01-31T12:00:00Z\"", quoted(text)));
+    timestamp(OffsetDateTime::parse(text, &Rfc3339).map_err(invalid)?.unix_timestamp_nanos())
 }
 
 /// As RFC 3339 in UTC.
-pub(crate) fn write_moment(moment: UtcDateTime) -> String {
-    moment.format(&Rfc3339).expect("years are 1 to 9999")
+pub(crate) fn format_timestamp(timestamp: UtcDateTime) -> String {
+    timestamp.format(&Rfc3339).expect("years are 1 to 9999")
 }
 
-/// The moment as clocks show it at `offset`, which is `UTC` or such as `+02:00`.
-pub(crate) fn local(moment: UtcDateTime, offset: &str) -> Result<OffsetDateTime, Failure> {
-    let local = moment.checked_to_offset(parse_offset(offset)?);
+/// Converts to local time at `offset`, which is `UTC` or an offset such as `+02:00`.
+pub(crate) fn local(timestamp: UtcDateTime, offset: &str) -> Result<OffsetDateTime, Failure> {
+    let local = timestamp.checked_to_offset(parse_offset(offset)?);
     local.ok_or_else(|| Failure::new("the local time is out of range"))
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn parse_offset(text: &str) -> Result<UtcOffset, Failure> {
         _ => None,
     };
     offset.ok_or_else(|| {
-        Failure(format!("{} is no time zone: it is \"UTC\" or an offset such as \"+02:00\"", quoted(text)))
+        Failure(format!("invalid time zone {}; use \"UTC\" or an offset such as \"+02:00\"", quoted(text)))
     })
 }
 

@@ -1,4 +1,4 @@
-//! What expressions compute with.
+//! The values and types of expressions.
 
 use std::{
     cmp::Ordering,
@@ -13,7 +13,7 @@ use time::UtcDateTime;
 
 use crate::{Failure, error::quoted, exact::Exact, json, meter::Meter, number::Number, time::Duration};
 
-/// A result. Copies share what it holds.
+/// A value. Clones share its contents.
 #[derive(Clone, Debug)]
 pub enum Value {
     Null,
@@ -32,10 +32,10 @@ pub enum Value {
     Type(Type),
 }
 
-/// In the order in which the entries were made.
+/// Keeps insertion order.
 pub type Map = IndexMap<Key, Value>;
 
-/// Keys with the same number are equal, whatever its type.
+/// A map key. An int and a uint with the same value are equal.
 #[derive(Clone, Debug)]
 pub enum Key {
     Bool(bool),
@@ -63,7 +63,7 @@ pub enum Type {
 }
 
 impl Type {
-    /// Those that values have.
+    /// All types except `Dyn`.
     pub(crate) const ALL: [Self; 12] = [
         Self::Null,
         Self::Bool,
@@ -79,7 +79,7 @@ impl Type {
         Self::Type,
     ];
 
-    /// As expressions write it.
+    /// The type's name in CEL.
     pub fn name(self) -> &'static str {
         match self {
             Self::Dyn => "dyn",
@@ -110,8 +110,8 @@ impl Type {
         matches!(self, Self::Int | Self::Uint | Self::Double)
     }
 
-    /// Whether a value of this type can be one of `other`, as far as it is known.
-    pub(crate) fn meets(self, other: Self) -> bool {
+    /// Whether the types are equal, or either is dynamic.
+    pub(crate) fn is_compatible_with(self, other: Self) -> bool {
         self == other || self == Self::Dyn || other == Self::Dyn
     }
 }
@@ -146,18 +146,20 @@ impl Value {
     }
 
     /// # Errors
-    /// It is no bool.
+    /// The value is not a bool.
     pub fn to_bool(&self) -> Result<bool, Failure> {
         match self {
             Self::Bool(value) => Ok(*value),
-            other => Err(Failure(format!("it gives {}, not a bool", other.type_of().with_article()))),
+            other => {
+                Err(Failure(format!("the expression returns {}, expected a bool", other.type_of().with_article())))
+            }
         }
     }
 
-    /// Bytes as they are, a string as UTF-8, and everything else as JSON.
+    /// Encodes the value as a payload: bytes unchanged, a string as UTF-8, and everything else as JSON.
     ///
     /// # Errors
-    /// JSON has no such value, or it is longer than a run may make.
+    /// The value has no JSON form, or exceeds the size limit.
     pub fn to_payload(&self) -> Result<Bytes, Failure> {
         match self {
             Self::Bytes(bytes) => Ok(Bytes::from_owner(bytes.clone())),
@@ -166,20 +168,20 @@ impl Value {
         }
     }
 
-    /// What events are put in order by; empty for null, which is no key.
+    /// Encodes the value as an event key. Null gives an empty key, which means no key.
     ///
     /// # Errors
-    /// It is neither null, a string, bytes, a whole number nor a bool.
+    /// The value is not null, a string, bytes, an integer or a bool.
     pub fn to_key(&self) -> Result<Bytes, Failure> {
         match self {
             Self::Null => Ok(Bytes::new()),
             Self::String(_) | Self::Bytes(_) | Self::Int(_) | Self::Uint(_) | Self::Bool(_) => self.to_payload(),
             Self::Exact(number) if number.is_integer() => self.to_payload(),
-            other => Err(Failure(format!("{} is no key", other.type_of().with_article()))),
+            other => Err(Failure(format!("{} cannot be an event key", other.type_of().with_article()))),
         }
     }
 
-    /// The bytes that a copy of it in memory takes, without what it shares.
+    /// The size of a value in memory, excluding its shared contents.
     pub(crate) const SIZE: usize = size_of::<Self>();
 
     /// Values of different types differ, but numbers are equal when their values are.
@@ -207,7 +209,7 @@ impl Value {
         }
     }
 
-    /// Apart from `equals`, which recurses and needs a small frame on the stack.
+    /// Separate from `equals`, which recurses and must keep its stack frame small.
     fn equals_simple(&self, other: &Self, meter: &mut Meter) -> Result<bool, Failure> {
         if let Some(order) = Exact::order_integers(self, other, meter)? {
             return Ok(order.is_eq());
@@ -233,10 +235,10 @@ impl Value {
         })
     }
 
-    /// Which of two comes first. `None` with a NaN.
+    /// Compares two values. Returns `None` for NaN.
     ///
     /// # Errors
-    /// Their types have no common order.
+    /// The types are not comparable.
     pub(crate) fn order(&self, other: &Self, meter: &mut Meter) -> Result<Option<Ordering>, Failure> {
         if let Some(order) = Exact::order_integers(self, other, meter)? {
             return Ok(Some(order));
@@ -257,7 +259,7 @@ impl Value {
                 (Some(one), Some(two)) => one.order(two),
                 _ => {
                     let (one, two) = (self.type_of(), other.type_of());
-                    return Err(Failure(format!("{one} and {two} have no order")));
+                    return Err(Failure(format!("cannot compare {one} with {two}")));
                 }
             },
         })
@@ -277,7 +279,7 @@ impl From<String> for Value {
 }
 
 impl Key {
-    /// `None` for what no map has as a key.
+    /// Returns `None` for a type that cannot be a map key.
     pub(crate) fn of(value: &Value) -> Option<Self> {
         match value {
             Value::Bool(value) => Some(Self::Bool(*value)),
@@ -288,18 +290,18 @@ impl Key {
         }
     }
 
-    /// As `of`, and a double finds the whole number that it equals.
-    pub(crate) fn to_find(value: &Value) -> Option<Self> {
+    /// Like `of`, but also converts a double to the integer that it equals.
+    pub(crate) fn for_lookup(value: &Value) -> Option<Self> {
         match value {
-            Value::Double(_) | Value::Exact(_) => match Number::of(value)?.to_whole()? {
-                whole if whole < 0 => i64::try_from(whole).ok().map(Self::Int),
-                whole => u64::try_from(whole).ok().map(Self::Uint),
+            Value::Double(_) | Value::Exact(_) => match Number::of(value)?.as_integer()? {
+                integer if integer < 0 => i64::try_from(integer).ok().map(Self::Int),
+                integer => u64::try_from(integer).ok().map(Self::Uint),
             },
             other => Self::of(other),
         }
     }
 
-    /// The bytes that are read to find it.
+    /// The bytes read by a lookup of this key.
     pub(crate) fn size(&self) -> usize {
         if let Self::String(text) = self { text.len() } else { 0 }
     }
@@ -344,7 +346,7 @@ impl Hash for Key {
     fn hash<H: Hasher>(&self, state: &mut H) {
         match self {
             Self::Bool(value) => value.hash(state),
-            // The same bits for the same number, and rarely for another.
+            // Equal ints and uints hash alike, and different numbers rarely do.
             Self::Int(value) => value.cast_unsigned().hash(state),
             Self::Uint(value) => value.hash(state),
             Self::String(value) => value.hash(state),

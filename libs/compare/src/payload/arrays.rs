@@ -6,7 +6,7 @@ use crate::{
     differences::{Change, Kinds},
     number::Distance,
     path::Step,
-    signal::cosine,
+    similarity::cosine,
 };
 
 impl Walk<'_, '_> {
@@ -18,12 +18,12 @@ impl Walk<'_, '_> {
         if self.rule.ignores(&self.steps) {
             return;
         }
-        if let Some(most) = self.rule.bit_errors(&self.steps) {
-            return self.bytes_by_bits(old.bytes, new.bytes, most);
+        if let Some(max) = self.rule.bit_errors(&self.steps) {
+            return self.bytes_by_bits(old.bytes, new.bytes, max);
         }
-        if let Some(least) = self.rule.cosine(&self.steps).filter(|_| old.is_vector() && new.is_vector()) {
+        if let Some(min) = self.rule.cosine(&self.steps).filter(|_| old.is_vector() && new.is_vector()) {
             let similarity = cosine(old.elements().flat_map(Element::parts), new.elements().flat_map(Element::parts));
-            if let Some((change, note)) = self.check_cosine(similarity, least) {
+            if let Some((change, note)) = self.check_cosine(similarity, min) {
                 let job = self.job;
                 self.add(change, || example(job, &old.excerpt(), &new.excerpt(), Some(note)));
             }
@@ -47,7 +47,7 @@ impl Walk<'_, '_> {
         if self.is_tolerated(distance, self.rule.array_tolerance(&self.steps)) {
             return;
         }
-        // A number that becomes NaN or infinite is no small deviation.
+        // A number that becomes NaN or infinite is not a small deviation.
         let change = distance.map_or_else(|| Kinds::STRUCTURE.into(), Change::from);
         let job = self.job;
         self.add(change, || example(job, &old.to_string(), &new.to_string(), None));

@@ -5,7 +5,11 @@ use arqon_compare::Layout;
 use super::*;
 
 fn typed(dtype: &str, shape: &str, bytes: Vec<u8>) -> Outcome {
-    Outcome { payload: bytes.into(), layout: Some(Layout { dtype: dtype.into(), shape: shape.into() }), ..good("") }
+    Outcome {
+        payload: bytes.into(),
+        layout: Some(Layout { dtype: dtype.into(), shape: shape.into() }),
+        ..succeeded("")
+    }
 }
 
 fn floats(shape: &str, values: &[f32]) -> Outcome {
@@ -70,13 +74,13 @@ fn rules_apply_to_the_elements_of_arrays() {
         (COSINE, &retyped("<f4", "5", &old), &retyped("<f4", "5", &near), "changed: $"),
     ] {
         let rules = format!("[[rule]]\nschema='*'\n{rule}");
-        assert_eq!(verdict(&rules, old, new), expected, "{rule}\n{old:?}\n{new:?}");
-        assert_eq!(verdict(&rules, new, old), expected, "{rule}\n{new:?}\n{old:?}");
+        assert_eq!(classify(&rules, old, new), expected, "{rule}\n{old:?}\n{new:?}");
+        assert_eq!(classify(&rules, new, old), expected, "{rule}\n{new:?}\n{old:?}");
     }
 }
 
 #[test]
-fn entries_that_do_not_fit_an_array_are_reported() {
+fn inapplicable_entries_are_reported_for_arrays() {
     let vector = floats("2", &[1.0, 2.0]);
     for (entry, result, expected) in [
         ("cosine=[{path='$',at_least=0.9}]", &vector, None),

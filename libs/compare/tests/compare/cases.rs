@@ -1,4 +1,4 @@
-//! What is equal and what is not, case by case.
+//! Table-driven tests of equality under each kind of rule.
 
 use super::*;
 
@@ -32,7 +32,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("ignore=['a.b']", r#"{"a":{"b":1,"c":1}}"#, r#"{"a":{"b":2,"c":2}}"#, "changed: a.c"),
     ("ignore=['**.t']", r#"{"t":1,"a":[{"t":1}]}"#, r#"{"t":2,"a":[{"t":2}]}"#, "equal"),
     ("ignore=['$']", "anything", "else", "equal"),
-    // Arrays without an order.
+    // Unordered arrays.
     ("unordered=['a']", r#"{"a":[1,"x",{"b":1,"c":2}]}"#, r#"{"a":[{"c":2.0,"b":1},"x",1.0]}"#, "equal"),
     ("unordered=['a']", r#"{"a":[1,1,2]}"#, r#"{"a":[1,2,2]}"#, "changed: a[*]"),
     ("unordered=['a']", r#"{"a":[[1,2]]}"#, r#"{"a":[[2,1]]}"#, "changed: a[*]"),
@@ -55,7 +55,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
         r#"{"a":[{"i":2,"p":1.1},{"i":1,"p":0.9,"t":[[3],[2,1]]}]}"#,
         "equal",
     ),
-    // Arrays by a key.
+    // Arrays matched by key.
     (
         "by_key=[{path='a',key='k.id'}]",
         r#"{"a":[{"k":{"id":1},"v":1},{"k":{"id":2},"v":2}]}"#,
@@ -80,7 +80,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     // Elements by index.
     ("ignore=['$[1]']", "[1,2,3]", "[1,9,3]", "equal"),
     ("tolerance=[{path='a[1]',absolute=1}]", r#"{"a":[1,2]}"#, r#"{"a":[2,2]}"#, "changed: a[*]"),
-    // Signals.
+    // Bit-error rate.
     ("bits=[{path='$',at_most=0.125}]", "a", "c", "equal"),
     ("bits=[{path='$',at_most=0.1}]", "a", "c", "changed: $"),
     ("bits=[{path='$',at_most=0.4}]", "aa", "a", "changed: $"),
@@ -96,33 +96,33 @@ const CASES: &[(&str, &str, &str, &str)] = &[
 fn the_rules_decide_what_is_equal() {
     for (rule, old, new, expected) in CASES {
         let rules = if rule.is_empty() { String::new() } else { format!("[[rule]]\nschema='order.*'\n{rule}") };
-        assert_eq!(verdict(&rules, &good(old), &good(new)), *expected, "{rule}\nold {old}\nnew {new}");
-        // Whatever the versions are called.
-        assert_eq!(verdict(&rules, &good(new), &good(old)), *expected, "{rule}\nold {new}\nnew {old}");
+        assert_eq!(classify(&rules, &succeeded(old), &succeeded(new)), *expected, "{rule}\nold {old}\nnew {new}");
+        // The comparison is symmetric.
+        assert_eq!(classify(&rules, &succeeded(new), &succeeded(old)), *expected, "{rule}\nold {new}\nnew {old}");
     }
 }
 
 #[test]
 fn another_schema_is_a_difference_unless_it_is_ignored() {
-    let new = Outcome { schema: "order.v2".into(), ..good("{}") };
-    assert_eq!(verdict("", &good("{}"), &new), "changed: (schema)");
-    assert_eq!(verdict("[[rule]]\nschema='*'\nignore=['(schema)']", &good("{}"), &new), "equal");
+    let new = Outcome { schema: "order.v2".into(), ..succeeded("{}") };
+    assert_eq!(classify("", &succeeded("{}"), &new), "changed: (schema)");
+    assert_eq!(classify("[[rule]]\nschema='*'\nignore=['(schema)']", &succeeded("{}"), &new), "equal");
 }
 
 #[test]
-fn each_job_has_its_class() {
+fn jobs_are_classified_by_their_outcomes() {
     let outcomes = |old: Option<Outcome>, new: Option<Outcome>| (old, new, None);
     let summary = compared(
         "",
         &[
-            outcomes(Some(good("1")), Some(good("1"))),
-            outcomes(Some(good("1")), Some(good("2"))),
-            outcomes(Some(good("1")), Some(failed("out of memory"))),
-            outcomes(Some(failed("no such order")), Some(good("1"))),
+            outcomes(Some(succeeded("1")), Some(succeeded("1"))),
+            outcomes(Some(succeeded("1")), Some(succeeded("2"))),
+            outcomes(Some(succeeded("1")), Some(failed("out of memory"))),
+            outcomes(Some(failed("no such order")), Some(succeeded("1"))),
             outcomes(Some(failed("one reason")), Some(failed("another"))),
-            outcomes(Some(good("1")), None),
+            outcomes(Some(succeeded("1")), None),
             outcomes(Some(failed("why")), None),
-            outcomes(None, Some(good("1"))),
+            outcomes(None, Some(succeeded("1"))),
         ],
     );
     let figures: std::collections::BTreeMap<_, _> = summary.figures().into_iter().collect();
@@ -151,8 +151,8 @@ fn each_job_has_its_class() {
 }
 
 #[test]
-fn the_summary_tells_how_far_values_are_apart_and_shows_them() {
-    let both = |old: &str, new: &str| (Some(good(old)), Some(good(new)), None);
+fn the_summary_reports_largest_differences_and_examples() {
+    let both = |old: &str, new: &str| (Some(succeeded(old)), Some(succeeded(new)), None);
     let summary = compared(
         "",
         &[
@@ -168,42 +168,42 @@ fn the_summary_tells_how_far_values_are_apart_and_shows_them() {
 }
 
 #[test]
-fn payloads_that_are_hard_to_read_are_compared_all_the_same() {
+fn deep_binary_and_large_payloads_are_compared() {
     let nested = |middle: &str| "[".repeat(200) + middle + &"]".repeat(200);
-    let summary = compared("", &[(Some(good(&nested("1"))), Some(good(&nested("2"))), None)]);
+    let summary = compared("", &[(Some(succeeded(&nested("1"))), Some(succeeded(&nested("2"))), None)]);
     let note = summary.paths[0].example.note.as_deref().unwrap();
     assert!(note.contains("old payload nests deeper than 128 levels"), "{note}");
 
-    let bytes = |last: u8| Outcome { payload: vec![0xff, 0, last].into(), ..good("") };
+    let bytes = |last: u8| Outcome { payload: vec![0xff, 0, last].into(), ..succeeded("") };
     let summary = compared("", &[(Some(bytes(1)), Some(bytes(2)), None)]);
     assert_eq!(summary.paths[0].example.new.as_deref(), Some("02"));
     assert_eq!(summary.paths[0].example.note.as_deref(), Some("in hexadecimal from byte 2"));
 
-    // Arrays without an order in each other: nobody has found a partner before the innermost were compared.
+    // Nested unordered arrays: no element can be matched until the innermost ones are compared.
     fn tree(depth: u32, leaf: u32) -> String {
         if depth == 0 { leaf.to_string() } else { format!("[{},{}]", tree(depth - 1, leaf), tree(depth - 1, leaf + 1)) }
     }
     let rules = "[[rule]]\nschema='*'\nunordered=['**']\ntolerance=[{path='**',absolute=0.5}]";
-    assert_eq!(verdict(rules, &good(&tree(16, 1)), &good(&tree(16, 100))), "changed: [*]");
+    assert_eq!(classify(rules, &succeeded(&tree(16, 1)), &succeeded(&tree(16, 100))), "changed: [*]");
     let chain = |leaf| "[1,".repeat(127) + leaf + &"]".repeat(127);
-    assert_eq!(verdict(rules, &good(&chain("1")), &good(&chain("2"))), "changed: [*]");
+    assert_eq!(classify(rules, &succeeded(&chain("1")), &succeeded(&chain("2"))), "changed: [*]");
 
-    // 1 MiB of names, of one text, and of small arrays.
+    // 1 MiB each of field names, of a single string, and of small arrays.
     let names = |value: u8| {
         format!("{{{}}}", (0..70_000).map(|name| format!("\"n{name:06}\":{value}")).collect::<Vec<_>>().join(","))
     };
-    let summary = compared("", &[(Some(good(&names(1))), Some(good(&names(2))), None)]);
+    let summary = compared("", &[(Some(succeeded(&names(1))), Some(succeeded(&names(2))), None)]);
     assert_eq!((summary.counts.changed, summary.paths.len(), summary.paths_are_cut), (1, 100, true));
     assert_eq!(summary.paths[0].path, "n000000");
     let text = |end| format!("{{\"a\":\"{}{end}\"}}", "é".repeat(500_000));
-    let summary = compared("", &[(Some(good(&text("1"))), Some(good(&text("2"))), None)]);
+    let summary = compared("", &[(Some(succeeded(&text("1"))), Some(succeeded(&text("2"))), None)]);
     assert!(summary.paths[0].example.new.as_deref().unwrap().ends_with("é2\""));
     let arrays = |last| format!("[{}{last}]", "[0],".repeat(250_000));
-    assert_eq!(verdict("", &good(&arrays(1)), &good(&arrays(2))), "changed: [*]");
+    assert_eq!(classify("", &succeeded(&arrays(1)), &succeeded(&arrays(2))), "changed: [*]");
 }
 
 #[test]
-fn jobs_that_failed_in_both_versions_prove_nothing() {
+fn a_comparison_with_only_failed_jobs_is_inconclusive() {
     let mut jobs = vec![(Some(failed("old")), Some(failed("new")), None); 3];
     jobs.push((None, Some(failed("new")), None));
     let counts = compared("", &jobs).counts;
@@ -225,7 +225,7 @@ fn rules_that_leave_nothing_to_compare_are_inconclusive() {
         ("ignore=['v']\ntolerance=[{path='a',absolute=1}]", 0),
         ("ignore=['a']\nunordered=['v']", 0),
     ] {
-        let job = (Some(good(r#"{"a":1,"v":[1,2]}"#)), Some(good(r#"{"a":2,"v":[2,1]}"#)), None);
+        let job = (Some(succeeded(r#"{"a":1,"v":[1,2]}"#)), Some(succeeded(r#"{"a":2,"v":[2,1]}"#)), None);
         let counts = compared(&format!("[[rule]]\nschema='*'\n{rule}"), &[job]).counts;
         assert_eq!(
             (counts.equal, counts.unchecked, counts.inconclusive().is_some()),

@@ -6,9 +6,9 @@ use super::*;
 
 const RESULT: &str = r#"{"n":1,"s":"a b","v":[1,2],"items":[{"id":1},{"id":2}],"audio":"AAAA"}"#;
 
-/// For a job whose results are the same bytes.
+/// The warnings for a job whose old and new results are identical.
 fn warnings(rules: &str, payload: &str) -> Vec<String> {
-    let summary = compared(rules, &[(Some(good(payload)), Some(good(payload)), None)]);
+    let summary = compared(rules, &[(Some(succeeded(payload)), Some(succeeded(payload)), None)]);
     summary.rule_warnings.iter().map(ToString::to_string).collect()
 }
 
@@ -45,8 +45,9 @@ fn entries_that_apply_are_not_reported() {
     let rules = "[[rule]]\nschema='order.*'\nignore=['s','(schema)']\nby_key=[{path='items',key='id'}]\n\
         tolerance=[{path='**',absolute=1}]\ncosine=[{path='v',at_least=0.9}]\nbits=[{path='audio',at_most=0.1}]";
     assert_eq!(warnings(rules, RESULT), [""; 0]);
-    let added = compared("[[rule]]\nschema='*'\nignore=['b']", &[(Some(good("{}")), Some(good(r#"{"b":1}"#)), None)]);
-    assert_eq!(added.rule_warnings, [], "a field of the new version alone");
+    let added =
+        compared("[[rule]]\nschema='*'\nignore=['b']", &[(Some(succeeded("{}")), Some(succeeded(r#"{"b":1}"#)), None)]);
+    assert_eq!(added.rule_warnings, [], "the field exists only in the new version");
 }
 
 #[test]
@@ -64,7 +65,8 @@ fn a_rule_for_another_schema_is_reported() {
 
 #[test]
 fn every_report_has_the_warnings() {
-    let summary = compared("[[rule]]\nschema='*'\nignore=['mistyped']", &[(Some(good("{}")), Some(good("{}")), None)]);
+    let summary =
+        compared("[[rule]]\nschema='*'\nignore=['mistyped']", &[(Some(succeeded("{}")), Some(succeeded("{}")), None)]);
     let (about, json) = (About::default(), serde_json::to_string(&summary).unwrap());
     for report in
         [terminal(&summary, &about, false), markdown(&summary, &about), junit(&summary, &about), html(&summary, &about)]

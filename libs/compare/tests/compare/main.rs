@@ -1,18 +1,18 @@
-//! What people see who compare two versions.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! Tests of the public API.
+#![expect(clippy::unwrap_used, reason = "tests may panic")]
 
 mod arrays;
 mod cases;
 mod coverage;
+mod guide;
 mod noise;
 mod order;
-mod page;
 mod reports;
 mod store;
 
 use arqon_compare::{Comparison, Job, Outcome, Rules, Summary};
 
-fn good(payload: &str) -> Outcome {
+fn succeeded(payload: &str) -> Outcome {
     Outcome { schema: "order.v1".into(), payload: payload.to_owned().into(), ..Default::default() }
 }
 
@@ -24,13 +24,13 @@ fn job(offset: u64) -> Job {
     Job { partition: 0, offset }
 }
 
-/// Old, new and, with a baseline, the other old outcomes, by their offset.
+/// Compares jobs given as (old, new, baseline) outcomes. The index is the job's offset.
 fn compared(rules: &str, jobs: &[(Option<Outcome>, Option<Outcome>, Option<Outcome>)]) -> Summary {
     let mut comparison = Comparison::new(Rules::parse(rules, "rules.toml").unwrap()).unwrap();
     let jobs = || jobs.iter().zip(0..).map(|(outcomes, offset)| (job(offset), outcomes));
-    for (job, (_, new, again)) in jobs() {
+    for (job, (_, new, baseline)) in jobs() {
         new.iter().for_each(|new| comparison.put_new(job, new).unwrap());
-        again.iter().for_each(|again| comparison.put_again(job, again).unwrap());
+        baseline.iter().for_each(|baseline| comparison.put_again(job, baseline).unwrap());
     }
     for (job, (old, ..)) in jobs() {
         old.iter().for_each(|old| comparison.put_old(job, old).unwrap());
@@ -38,8 +38,8 @@ fn compared(rules: &str, jobs: &[(Option<Outcome>, Option<Outcome>, Option<Outco
     comparison.finish().unwrap()
 }
 
-/// `equal`, or `changed: ` and the paths by name.
-fn verdict(rules: &str, old: &Outcome, new: &Outcome) -> String {
+/// Returns `equal`, or `changed: ` and the sorted paths.
+fn classify(rules: &str, old: &Outcome, new: &Outcome) -> String {
     let summary = compared(rules, &[(Some(old.clone()), Some(new.clone()), None)]);
     let mut paths: Vec<_> = summary.paths.iter().map(|path| path.path.clone()).collect();
     paths.sort();

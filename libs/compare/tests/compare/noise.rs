@@ -1,14 +1,14 @@
-//! What the old version does not do the same way twice.
+//! Baseline noise: differences between two runs of the old version.
 
 use super::*;
 
 #[test]
-fn what_differs_by_itself_is_not_compared() {
-    let order = |total: u64, at: u64| Some(good(&format!(r#"{{"total":{total},"at":{at}}}"#)));
+fn paths_that_vary_in_the_baseline_are_ignored() {
+    let order = |total: u64, at: u64| Some(succeeded(&format!(r#"{{"total":{total},"at":{at}}}"#)));
     let summary = compared(
         "",
         &[
-            // The baseline is a sample, and comes to light after the first job was compared.
+            // The baseline is a sample, so the noise is first seen after the first job was compared.
             (order(1, 10), order(1, 11), None),
             (order(2, 20), order(3, 21), None),
             (order(4, 40), order(4, 55), order(4, 42)),
@@ -21,15 +21,15 @@ fn what_differs_by_itself_is_not_compared() {
     assert_eq!(summary.examples.changed[0].paths, ["total"]);
     let noise = &summary.noise;
     assert_eq!((noise.jobs, noise.jobs_excused, noise.paths.len()), (2, 2, 1));
-    // How much more the new version differs there is for people to see.
+    // The report shows the deviations of both the baseline and the new version.
     let path = &noise.paths[0];
     assert_eq!((&*path.noise.path, path.noise.jobs, path.noise.extremes.absolute_max), ("at", 1, Some(2.0)));
     assert_eq!((path.new_jobs, path.new_extremes.absolute_max), (3, Some(15.0)));
 }
 
 #[test]
-fn noise_of_one_schema_hides_nothing_in_another() {
-    let outcome = |schema: &str, at: u64| Some(Outcome { schema: schema.into(), ..good(&format!("[{at}]")) });
+fn noise_applies_only_to_its_own_schema() {
+    let outcome = |schema: &str, at: u64| Some(Outcome { schema: schema.into(), ..succeeded(&format!("[{at}]")) });
     let summary = compared(
         "",
         &[(outcome("a", 1), outcome("a", 2), outcome("a", 3)), (outcome("b", 1), outcome("b", 2), outcome("b", 1))],
@@ -39,11 +39,11 @@ fn noise_of_one_schema_hides_nothing_in_another() {
 }
 
 #[test]
-fn failures_by_chance_are_counted_and_excuse_nothing() {
+fn intermittent_failures_are_counted_but_not_ignored() {
     let summary = compared(
         "",
         &[
-            (Some(good("1")), Some(failed("timeout")), Some(failed("timeout"))),
+            (Some(succeeded("1")), Some(failed("timeout")), Some(failed("timeout"))),
             (Some(failed("timeout")), Some(failed("timeout")), Some(failed("timeout"))),
         ],
     );
@@ -51,9 +51,9 @@ fn failures_by_chance_are_counted_and_excuse_nothing() {
 }
 
 #[test]
-fn noise_explains_only_differences_like_its_own() {
+fn noise_explains_only_differences_of_similar_kind_and_size() {
     // Old result, baseline, new result; whether the job is changed, and whether it is unchecked.
-    for (old, again, new, expected) in [
+    for (old, baseline, new, expected) in [
         ("[0.5]", "[0.5001]", "[0.5005]", (0, 0)),
         ("[0.5]", "[0.5001]", "[-3]", (1, 0)),
         ("[0.5]", "[0.5001]", "[null]", (1, 0)),
@@ -65,15 +65,15 @@ fn noise_explains_only_differences_like_its_own() {
         ("one text", "another", "garbage", (0, 1)),
         ("one text", "another", "", (1, 0)),
     ] {
-        let summary = compared("", &[(Some(good(old)), Some(good(new)), Some(good(again)))]);
-        assert_eq!((summary.counts.changed, summary.counts.unchecked), expected, "{old}, {again}, {new}");
-        assert_eq!(summary.paths.len() as u64, summary.counts.changed, "{old}, {again}, {new}");
+        let summary = compared("", &[(Some(succeeded(old)), Some(succeeded(new)), Some(succeeded(baseline)))]);
+        assert_eq!((summary.counts.changed, summary.counts.unchecked), expected, "{old}, {baseline}, {new}");
+        assert_eq!(summary.paths.len() as u64, summary.counts.changed, "{old}, {baseline}, {new}");
     }
 }
 
 #[test]
-fn a_larger_baseline_allows_less() {
-    let job = |new: &str| (Some(good("[0.9]")), Some(good(new)), Some(good("[0.8]")));
+fn a_larger_baseline_allows_a_smaller_deviation() {
+    let job = |new: &str| (Some(succeeded("[0.9]")), Some(succeeded(new)), Some(succeeded("[0.8]")));
     assert_eq!(compared("", &vec![job("[0.1]"); 20]).counts.changed, 20);
     assert_eq!(compared("", &vec![job("[0.7]"); 20]).counts.changed, 0);
 }

@@ -1,4 +1,4 @@
-//! The order in which outcomes come does not matter.
+//! The summary does not depend on the order of outcomes.
 
 use proptest::{prelude::*, test_runner::RngSeed};
 
@@ -11,7 +11,7 @@ fn outcome() -> impl Strategy<Value = Option<Outcome>> {
         prop_oneof![Just(String::new()), (0..9u8, 0..3u8).prop_map(|(name, value)| format!("\"f{name}\":{value}"))];
     let payload = (field.clone(), field).prop_map(|(one, other)| {
         let fields = [one, other].into_iter().filter(|field| !field.is_empty()).collect::<Vec<_>>();
-        good(&format!("{{{}}}", fields.join(",")))
+        succeeded(&format!("{{{}}}", fields.join(",")))
     });
     proptest::option::weighted(0.9, prop_oneof![9 => payload, 1 => Just(failed("why"))])
 }
@@ -23,8 +23,8 @@ fn summary(jobs: &[(Job, Outcomes)], orders: [&[usize]; 3]) -> String {
         new.iter().for_each(|new| comparison.put_new(*job, new).unwrap());
     }
     for index in orders[1] {
-        let (job, (_, _, again)) = &jobs[*index];
-        again.iter().for_each(|again| comparison.put_again(*job, again).unwrap());
+        let (job, (_, _, baseline)) = &jobs[*index];
+        baseline.iter().for_each(|baseline| comparison.put_again(*job, baseline).unwrap());
     }
     for index in orders[2] {
         let (job, (old, ..)) = &jobs[*index];
@@ -37,12 +37,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_same_outcomes_give_the_same_bytes(
+    fn the_same_outcomes_give_identical_json(
         outcomes in proptest::collection::vec((outcome(), outcome(), proptest::option::weighted(0.2, outcome())), 0..40),
         orders in proptest::array::uniform3(Just((0..40).collect::<Vec<usize>>()).prop_shuffle()),
     ) {
-        let jobs: Vec<_> = outcomes.into_iter().zip(0..).map(|((old, new, again), number)| {
-            (Job { partition: number as u32 % 3, offset: number / 3 }, (old, new, again.flatten()))
+        let jobs: Vec<_> = outcomes.into_iter().zip(0..).map(|((old, new, baseline), number)| {
+            (Job { partition: number as u32 % 3, offset: number / 3 }, (old, new, baseline.flatten()))
         }).collect();
         let sorted: Vec<_> = (0..jobs.len()).collect();
         let orders = orders.map(|order| order.into_iter().filter(|index| *index < jobs.len()).collect::<Vec<_>>());
@@ -58,11 +58,11 @@ proptest! {
 }
 
 #[test]
-fn which_of_too_many_paths_are_counted_does_not_depend_on_the_order() {
+fn path_truncation_does_not_depend_on_job_order() {
     // 2,400 paths, 3 in each job, and each in two jobs.
     let outcome = |job: u64, value: u64| {
         let fields = (0..3).map(|field| format!("\"f{:04}\":{value}", (job * 3 + field) * 7 % 2400));
-        Some(good(&format!("{{{}}}", fields.collect::<Vec<_>>().join(","))))
+        Some(succeeded(&format!("{{{}}}", fields.collect::<Vec<_>>().join(","))))
     };
     let jobs: Vec<_> = (0..1600).map(|number| (job(number), (outcome(number, 1), outcome(number, 2), None))).collect();
     let forwards: Vec<_> = (0..jobs.len()).collect();

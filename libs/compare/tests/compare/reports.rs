@@ -1,4 +1,4 @@
-//! Reports can be read, whatever stands in the results.
+//! Reports stay well-formed for any result content.
 
 use arqon_compare::{About, html, junit, markdown, terminal};
 use proptest::{prelude::*, test_runner::RngSeed};
@@ -6,7 +6,7 @@ use unicode_width::UnicodeWidthStr;
 
 use super::*;
 
-/// Pieces that mean something to a terminal, to Markdown, to XML or to HTML.
+/// Fragments with a special meaning in a terminal, Markdown, XML or HTML.
 const PIECES: [&str; 30] = [
     "<script>alert(1)</script>",
     "</pre>",
@@ -40,11 +40,11 @@ const PIECES: [&str; 30] = [
     "word",
 ];
 
-fn hostile() -> impl Strategy<Value = String> {
+fn special_text() -> impl Strategy<Value = String> {
     proptest::collection::vec(proptest::sample::select(PIECES.to_vec()), 0..40).prop_map(|pieces| pieces.concat())
 }
 
-/// Every part of a summary has something in it.
+/// Builds a summary in which every section is populated.
 fn summary_of(text: &[String; 4]) -> (Summary, About) {
     let [one, two, three, four] = text;
     let result = |name: &str, value: &str, noise: u32| {
@@ -56,12 +56,12 @@ fn summary_of(text: &[String; 4]) -> (Summary, About) {
         (result(one, two, 1), result(two, two, 1), None),
         (result(one, two, 1), Some(failed(three)), None),
         (Some(failed(two)), result(one, two, 1), Some(failed(two))),
-        (Some(good(one)), Some(good(&format!("{one}{two}x"))), None),
-        (Some(good(one)), None, Some(failed(one))),
-        (None, Some(good(one)), None),
+        (Some(succeeded(one)), Some(succeeded(&format!("{one}{two}x"))), None),
+        (Some(succeeded(one)), None, Some(failed(one))),
+        (None, Some(succeeded(one)), None),
     ];
     let fields = |value: u32| {
-        good(
+        succeeded(
             &serde_json::json!(
                 (0..40).map(|name| (format!("{name}{one}"), value)).collect::<std::collections::BTreeMap<_, _>>()
             )
@@ -83,8 +83,8 @@ fn summary_of(text: &[String; 4]) -> (Summary, About) {
     (compared(&rules, &jobs), about)
 }
 
-/// Whether tags are closed, attributes quoted, and entities known. Not a whole parser, but stricter than one of HTML.
-fn check_markup(text: &str, lonely: &[&str]) {
+/// Checks that tags are closed, attributes quoted and entities known. Not a full parser, but stricter than HTML.
+fn check_markup(text: &str, void_elements: &[&str]) {
     assert!(!text.contains(|character: char| character.is_control() && character != '\n' || character == '\u{ffff}'));
     let mut open = Vec::new();
     let mut rest = text;
@@ -118,7 +118,7 @@ fn check_markup(text: &str, lonely: &[&str]) {
             assert!(!pair[1].contains('<'));
             check_text(pair[1]);
         }
-        if !is_closed && !lonely.contains(&name) {
+        if !is_closed && !void_elements.contains(&name) {
             open.push(name);
         }
     }
@@ -161,7 +161,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_text_of_users_breaks_a_report(text in proptest::array::uniform4(hostile())) {
+    fn user_data_cannot_break_a_report(text in proptest::array::uniform4(special_text())) {
         let (summary, about) = summary_of(&text);
         check_markup(&junit(&summary, &about), &[]);
         let page = html(&summary, &about);
@@ -173,20 +173,20 @@ proptest! {
 }
 
 #[test]
-fn the_terminal_shows_what_is_worst_first() {
-    let both = |old: &str, new: &str| (Some(good(old)), Some(good(new)), None);
+fn the_terminal_report_lists_the_most_serious_first() {
+    let both = |old: &str, new: &str| (Some(succeeded(old)), Some(succeeded(new)), None);
     let mut jobs = vec![both(r#"{"total":12,"note":"a"}"#, r#"{"total":12.5,"note":"b"}"#); 2];
     jobs.push(both(r#"{"total":12}"#, r#"{"total":13}"#));
-    jobs.push((Some(good("1")), Some(failed("out of memory")), None));
+    jobs.push((Some(succeeded("1")), Some(failed("out of memory")), None));
     jobs.extend(vec![both("[]", "[]"); 996]);
     let about = About { replay: "r7".into(), topic: "orders".into(), ..Default::default() };
     let summary = compared("", &jobs);
     let screen = terminal(&summary, &about, false);
-    let place = |text: &str| screen.find(text).unwrap_or_else(|| panic!("{text} is in\n{screen}"));
-    assert!(place("replay r7") < place("1,000 jobs") && place("1,000 jobs") < place("out of memory"));
-    assert!(place("out of memory") < place("total ") && place("total ") < place("note "));
+    let position = |text: &str| screen.find(text).unwrap_or_else(|| panic!("{text} is in\n{screen}"));
+    assert!(position("replay r7") < position("1,000 jobs") && position("1,000 jobs") < position("out of memory"));
+    assert!(position("out of memory") < position("total ") && position("total ") < position("note "));
     assert!(screen.contains("12 → 12.5") && screen.contains("±1 "), "{screen}");
-    // Colours change nothing but colours.
+    // Colour adds only escape sequences.
     let coloured = terminal(&summary, &about, true);
     let plain = coloured
         .split('\u{1b}')
@@ -196,16 +196,18 @@ fn the_terminal_shows_what_is_worst_first() {
 }
 
 #[test]
-fn ci_servers_see_failures_for_what_got_worse_only() {
-    let same = (Some(good("1")), Some(good("1")), None);
-    let fixed = compared("", &[(Some(failed("why")), Some(good("1")), None), (None, Some(good("1")), None), same]);
+fn junit_fails_only_on_regressions() {
+    let same = (Some(succeeded("1")), Some(succeeded("1")), None);
+    let fixed =
+        compared("", &[(Some(failed("why")), Some(succeeded("1")), None), (None, Some(succeeded("1")), None), same]);
     assert!(junit(&fixed, &About::default()).contains("tests=\"7\" failures=\"0\""));
-    let missing = compared("", &[(Some(good("1")), None, None), (Some(good("[1]")), Some(good("[2]")), None)]);
+    let missing =
+        compared("", &[(Some(succeeded("1")), None, None), (Some(succeeded("[1]")), Some(succeeded("[2]")), None)]);
     assert!(junit(&missing, &About::default()).contains("tests=\"8\" failures=\"3\""));
 }
 
 #[test]
-fn nothing_to_report_is_a_report_too() {
+fn an_empty_summary_gives_valid_reports() {
     let (summary, about) = (Summary::default(), About::default());
     check_markup(&junit(&summary, &about), &[]);
     check_markup(&html(&summary, &about), &["meta"]);
@@ -214,7 +216,7 @@ fn nothing_to_report_is_a_report_too() {
 }
 
 #[test]
-fn no_report_calls_a_version_good_that_never_succeeded() {
+fn reports_say_when_no_job_succeeded() {
     let (summary, about) = (compared("", &[(Some(failed("old")), Some(failed("boom")), None)]), About::default());
     assert!(junit(&summary, &about).contains("<failure message=\"no job succeeded in both versions"));
     assert!(markdown(&summary, &about).starts_with("## No job succeeded in both versions"));

@@ -1,4 +1,4 @@
-//! The file in which outcomes wait.
+//! The spool file.
 
 use std::io::{self, Cursor, Read, Seek, SeekFrom, Write};
 
@@ -7,22 +7,22 @@ use arqon_compare::Error;
 use super::*;
 
 #[test]
-fn an_outcome_is_taken_once_and_in_time() {
+fn duplicate_and_late_outcomes_are_rejected() {
     let mut comparison = Comparison::with_file(Rules::default(), Cursor::new(Vec::new()));
-    comparison.put_new(job(1), &good("1")).unwrap();
-    assert!(matches!(comparison.put_new(job(1), &good("2")), Err(Error::Twice(twice)) if twice == job(1)));
-    comparison.put_again(job(1), &good("1")).unwrap();
-    comparison.put_old(job(1), &good("1")).unwrap();
-    comparison.put_old(job(2), &good("1")).unwrap();
+    comparison.put_new(job(1), &succeeded("1")).unwrap();
+    assert!(matches!(comparison.put_new(job(1), &succeeded("2")), Err(Error::Twice(twice)) if twice == job(1)));
+    comparison.put_again(job(1), &succeeded("1")).unwrap();
+    comparison.put_old(job(1), &succeeded("1")).unwrap();
+    comparison.put_old(job(2), &succeeded("1")).unwrap();
     for offset in [1, 2] {
-        assert!(matches!(comparison.put_old(job(offset), &good("1")), Err(Error::Twice(_))));
+        assert!(matches!(comparison.put_old(job(offset), &succeeded("1")), Err(Error::Twice(_))));
     }
-    assert!(matches!(comparison.put_new(job(3), &good("1")), Err(Error::Late(_))));
+    assert!(matches!(comparison.put_new(job(3), &succeeded("1")), Err(Error::OutOfOrder(_))));
     let counts = comparison.finish().unwrap().counts;
     assert_eq!((counts.jobs, counts.equal, counts.missing), (2, 1, 1));
 }
 
-/// A disk that is full for a while.
+/// A disk with limited free space.
 struct Disk {
     file: Cursor<Vec<u8>>,
     free_size: usize,
@@ -56,8 +56,8 @@ impl Seek for Disk {
 }
 
 #[test]
-fn a_full_disk_is_an_error_and_nothing_else() {
-    let payload = |number: u64| good(&format!("[{number}{}]", " ".repeat(700_000)));
+fn a_full_disk_returns_an_error() {
+    let payload = |number: u64| succeeded(&format!("[{number}{}]", " ".repeat(700_000)));
     let mut free_size = 1_000_000;
     loop {
         let mut comparison = Comparison::with_file(Rules::default(), Disk { file: Cursor::default(), free_size });

@@ -1,16 +1,16 @@
-//! Runs the public cases of the CEL specification (github.com/google/cel-spec):
+//! Runs the conformance cases of the CEL specification (github.com/google/cel-spec):
 //!
 //!     cargo run -p arqon-expressions --example conformance -- PATH-OF-A-CHECKOUT
 //!
-//! It prints how many cases of each file pass, every case that fails, and how many are left out for which reason. Exits
-//! with 1 if one fails.
+//! Prints the pass count for each file, every failing case, and the number of skipped cases by reason. Exits with 1 if
+//! any case fails.
 
 mod case;
 mod values;
 
 use std::{collections::BTreeMap, error::Error, fs, path::Path, process::ExitCode};
 
-use case::{Case, LeftOut};
+use case::{Case, SkipReason};
 use prost_reflect::{DescriptorPool, DynamicMessage};
 
 const FILES: [&str; 13] = [
@@ -37,14 +37,14 @@ const PROTOS: [&str; 4] = [
 
 fn main() -> Result<ExitCode, Box<dyn Error>> {
     let Some(checkout) = std::env::args_os().nth(1) else {
-        return Err("the path of a checkout of cel-spec is missing".into());
+        return Err("missing argument: the path of a cel-spec checkout".into());
     };
     let checkout = Path::new(&checkout);
     let protos = protox::compile(PROTOS, [checkout.join("proto")])?;
     let pool = DescriptorPool::from_file_descriptor_set(protos)?;
     let file_type = pool.get_message_by_name("cel.expr.conformance.test.SimpleTestFile").ok_or("no SimpleTestFile")?;
 
-    let (mut passed, mut failed, mut left_out) = (0, 0, BTreeMap::<LeftOut, usize>::new());
+    let (mut passed, mut failed, mut skipped) = (0, 0, BTreeMap::<SkipReason, usize>::new());
     for name in FILES {
         let path = checkout.join("tests/simple/testdata").join(name).with_extension("textproto");
         let file = DynamicMessage::parse_text_format(file_type.clone(), &fs::read_to_string(path)?)?;
@@ -56,7 +56,7 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
             let case = match Case::read(&case, &pool) {
                 Ok(case) => case,
                 Err(reason) => {
-                    *left_out.entry(reason).or_default() += 1;
+                    *skipped.entry(reason).or_default() += 1;
                     continue;
                 }
             };
@@ -71,8 +71,8 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
         failed += total - passed_here;
     }
     println!("{:<13} {passed:>3} of {:>3}", "all", passed + failed);
-    for (reason, count) in left_out {
-        println!("left out: {count:>3} that {}", reason.text());
+    for (reason, count) in skipped {
+        println!("skipped: {count:>3} that {}", reason.text());
     }
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -1,4 +1,4 @@
-//! Messages of the specification as values of expressions.
+//! Converts the specification's protobuf messages to expression values.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub fn messages(message: &DynamicMessage, field: &str) -> impl Iterator<Item = D
     list.unwrap_or_default().into_iter().filter_map(|value| value.as_message().cloned())
 }
 
-/// `None` for what only protobuf has.
+/// Returns `None` for protobuf-only values.
 pub fn value(message: &DynamicMessage, pool: &DescriptorPool) -> Option<Value> {
     let (field, value) = message.fields().next()?;
     Some(match (field.name(), value) {
@@ -98,7 +98,7 @@ fn type_named(name: &str) -> Option<Type> {
     TYPES.into_iter().find(|kind| kind.name() == name)
 }
 
-/// The type of a declaration. `None` for what only protobuf has.
+/// The type of a declaration. Returns `None` for protobuf-only types.
 pub fn declared(kind: &DynamicMessage) -> Option<Type> {
     let (field, value) = kind.fields().next()?;
     Some(match (field.name(), value) {
@@ -118,7 +118,7 @@ pub fn declared(kind: &DynamicMessage) -> Option<Type> {
     })
 }
 
-/// Whether they are the same in type and value, with NaN like itself and maps in any order.
+/// Whether both have the same type and value. NaN equals NaN, and map order is ignored.
 pub fn are_same(one: &Value, two: &Value) -> bool {
     match (one, two) {
         (Value::Null, Value::Null) => true,

@@ -1,15 +1,15 @@
-//! What those who write circuits see of expressions.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! Tests of the public API.
+#![expect(clippy::unwrap_used, reason = "tests may panic")]
 
-mod bounds;
+mod compile_errors;
+mod limits;
 mod numbers;
 mod random;
-mod refusals;
 mod results;
 
 use arqon_expressions::{Event, Expression, Failure, Wants};
 
-/// An order of a shop.
+/// A sample order.
 const ORDER: &[u8] = br#"{
     "id": 7, "customer": "ada", "price": 10, "weight": 1.5, "paid": true, "hash": 18446744073709551615,
     "items": [{"name": "pen", "count": 2}, {"name": "ink", "count": 1}], "address": {"city": "Paris"}, "note": null
@@ -31,7 +31,7 @@ fn order() -> Event<'static> {
 }
 
 fn payload(source: &str, event: &Event<'_>) -> Result<String, Failure> {
-    let expression = Expression::compile(source, Wants::Any).unwrap_or_else(|refusal| panic!("{source}: {refusal}"));
+    let expression = Expression::compile(source, Wants::Any).unwrap_or_else(|error| panic!("{source}: {error}"));
     let payload = expression.run(event)?.to_payload()?;
     Ok(String::from_utf8(payload.to_vec()).unwrap())
 }

@@ -1,13 +1,13 @@
-//! Random sources about random payloads: whatever becomes of them, it is the same twice, and nothing panics.
-//! `EXPRESSION_CASES=1000000 EXPRESSION_SEED=2` goes further.
+//! Evaluates random expressions on random payloads, and checks that results are repeatable and nothing panics. For a
+//! longer run, set `EXPRESSION_CASES=1000000 EXPRESSION_SEED=2`.
 
 use std::thread;
 
 use arqon_expressions::{Event, Expression, Wants};
 
-/// A number that someone has set, or else `usual`.
-fn setting(name: &str, usual: u64) -> u64 {
-    std::env::var(name).map_or(usual, |text| text.parse().unwrap())
+/// Reads a number from the environment, or returns `default`.
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
 /// SplitMix64.
@@ -42,13 +42,13 @@ const JSON_LEAVES: &str = "\
     1; -0; 1.5; 1e400; -9223372036854775808; 18446744073709551615; \"\"; \"a\"; \"\\u0000é\"; null; true; {; [1,]";
 const JSON_SHAPES: &str = "[$]; [$,$,$]; {\"a\":$}; {\"a\":$,\"b\":$,\"c\":$}; {\"b\":$,\"b\":$}";
 
-/// Fills the gaps of a shape, down to leaves.
-fn grow(random: &mut Random, shapes: &str, leaves: &str, depth: u32) -> String {
+/// Expands the `$` placeholders of a random template recursively, down to leaves.
+fn expand(random: &mut Random, shapes: &str, leaves: &str, depth: u32) -> String {
     let from = if depth == 0 || random.next().is_multiple_of(4) { leaves } else { shapes };
     let mut text = String::new();
     for part in random.pick(from).split_inclusive('$') {
         match part.strip_suffix('$') {
-            Some(part) => text = text + part + &grow(random, shapes, leaves, depth - u32::from(depth > 0)),
+            Some(part) => text = text + part + &expand(random, shapes, leaves, depth - u32::from(depth > 0)),
             None => text += part,
         }
     }
@@ -59,7 +59,7 @@ fn run(source: &str, payload: &str) -> String {
     let wants = [Wants::Bool, Wants::Any, Wants::Key][source.len() % 3];
     let expression = match Expression::compile(source, wants) {
         Ok(expression) => expression,
-        Err(refusal) => return refusal.to_string(),
+        Err(error) => return error.to_string(),
     };
     let event = Event { payload: payload.as_bytes(), key: b"k", headers: vec![("a", "b")], ..Default::default() };
     match expression.run(&event) {
@@ -69,7 +69,7 @@ fn run(source: &str, payload: &str) -> String {
 }
 
 #[test]
-fn anything_gives_the_same_twice() {
+fn random_expressions_are_deterministic() {
     let (seed, count) = (setting("EXPRESSION_SEED", 1), setting("EXPRESSION_CASES", 2_000));
     println!("EXPRESSION_SEED={seed} EXPRESSION_CASES={count}");
     let rounds = move || {
@@ -77,15 +77,15 @@ fn anything_gives_the_same_twice() {
         let mut results = 0;
         for _ in 0..count {
             let depth = (random.next() % 6) as u32;
-            let source = grow(&mut random, SHAPES, LEAVES, depth);
-            let payload = grow(&mut random, JSON_SHAPES, JSON_LEAVES, 3);
+            let source = expand(&mut random, SHAPES, LEAVES, depth);
+            let payload = expand(&mut random, JSON_SHAPES, JSON_LEAVES, 3);
             let result = run(&source, &payload);
             assert_eq!(result, run(&source, &payload), "{source} of {payload}");
             results += u64::from(result.starts_with("Ok"));
         }
         results
     };
-    // As large as that of the threads of a server.
+    // The stack size of a server thread.
     let results = thread::Builder::new().stack_size(2 << 20).spawn(rounds).unwrap().join().unwrap();
     assert!(results > count / 20, "only {results} of {count} have a result");
 }

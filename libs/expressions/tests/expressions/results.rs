@@ -3,8 +3,8 @@ use arqon_expressions::{Event, Expression, Wants};
 use crate::{order, payload};
 
 #[test]
-fn filters_take_events_by_content() {
-    let takes = |source| Expression::compile(source, Wants::Bool).unwrap().run(&order()).unwrap().to_bool().unwrap();
+fn filters_match_on_event_content() {
+    let matches = |source| Expression::compile(source, Wants::Bool).unwrap().run(&order()).unwrap().to_bool().unwrap();
     for source in [
         "data.paid && data.price >= 10",
         "data.price > 9.99 && data.price < 10.01",
@@ -16,17 +16,17 @@ fn filters_take_events_by_content() {
         "event.schema.startsWith('shop.') && event.schema.matches('[.]v[0-9]+$')",
         "event.time > timestamp('2026-01-01T00:00:00Z') && event.time.getHours('+02:00') == 2",
         "has(event.key) && event.key == data.customer",
-        // One side decides, though the other fails.
+        // One operand decides, although the other fails.
         "data.discount > 5 || data.paid",
         "data['price'] == 10.0 && data.items[1].name == 'ink'",
     ] {
-        assert!(takes(source), "{source}");
+        assert!(matches(source), "{source}");
     }
-    assert!(!takes("data.customer == 'bob'"));
+    assert!(!matches("data.customer == 'bob'"));
 }
 
 #[test]
-fn maps_make_json() {
+fn results_are_encoded_as_payloads() {
     let cases = [
         ("data.price * 1.2", "12"),
         ("data.price * 1.25", "12.5"),
@@ -56,31 +56,31 @@ fn maps_make_json() {
 }
 
 #[test]
-fn keys_are_what_events_are_put_in_order_by() {
+fn results_are_encoded_as_keys() {
     let key = |source| Expression::compile(source, Wants::Key).unwrap().run(&order()).unwrap().to_key();
     assert_eq!(key("data.customer").unwrap(), "ada");
     assert_eq!(key("data.id").unwrap(), "7");
     assert_eq!(key("data.paid").unwrap(), "true");
     assert_eq!(key("event.key_bytes").unwrap(), "ada");
     assert_eq!(key("data.note").unwrap(), "");
-    assert_eq!(key("data.weight").unwrap_err().to_string(), "a double is no key");
+    assert_eq!(key("data.weight").unwrap_err().to_string(), "a double cannot be an event key");
 }
 
 #[test]
-fn failures_say_what_is_missing() {
+fn evaluation_errors_name_the_cause() {
     let cases = [
-        ("data.discount + 1", r#"there is no field "discount""#),
+        ("data.discount + 1", r#"no such field "discount""#),
         ("data.address.city.name", r#"a string has no field "name""#),
-        ("data.items[2]", "a list of 2 has no element 2"),
-        ("data.customer + 1", "there is no string + int"),
-        ("data.customer.contains(data.id)", "there is no string.contains(int)"),
+        ("data.items[2]", "index 2 is out of range for a list of size 2"),
+        ("data.customer + 1", "no matching overload for string + int"),
+        ("data.customer.contains(data.id)", "no matching overload for string.contains(int)"),
         ("data.price / 0", "division by zero"),
         ("data.id * 9223372036854775807", "the result is out of range"),
-        ("int(data.customer)", r#""ada" is no int"#),
-        ("{data.customer: 1, 'ada': 2}", r#"a map has the key "ada" twice"#),
-        ("[data.weight / 0.0]", "JSON has no number Infinity"),
-        ("{1: 1, string(data.id - 6): 2}", r#"two keys of a map are "1" in JSON"#),
-        ("event.time.getHours(data.customer)", r#""ada" is no time zone: it is "UTC" or an offset such as "+02:00""#),
+        ("int(data.customer)", r#"cannot convert "ada" to int"#),
+        ("{data.customer: 1, 'ada': 2}", r#"duplicate map key "ada""#),
+        ("[data.weight / 0.0]", "cannot encode Infinity as JSON"),
+        ("{1: 1, string(data.id - 6): 2}", r#"two map keys have the same JSON name "1""#),
+        ("event.time.getHours(data.customer)", r#"invalid time zone "ada"; use "UTC" or an offset such as "+02:00""#),
     ];
     for (source, expected) in cases {
         assert_eq!(payload(source, &order()).unwrap_err().to_string(), expected, "{source}");
@@ -88,11 +88,11 @@ fn failures_say_what_is_missing() {
 }
 
 #[test]
-fn only_expressions_about_data_need_json() {
+fn only_expressions_that_use_data_require_json() {
     let event = Event { payload: b"\xffplain", key: b"\xff", ..Default::default() };
     assert_eq!(payload("string(size(event.payload))", &event).unwrap(), "6");
     let failure = payload("data.name", &event).unwrap_err().to_string();
     assert_eq!(failure, "the payload is not JSON: expected value at line 1 column 1");
     let failure = payload("event.key", &event).unwrap_err().to_string();
-    assert_eq!(failure, "event.key is not UTF-8; event.key_bytes has it as bytes");
+    assert_eq!(failure, "event.key is not UTF-8; use event.key_bytes");
 }

@@ -1,25 +1,25 @@
-//! Texts of users, and numbers, for people to read.
+//! Formats user data and numbers for reports.
 
 use crate::{About, Counts, Extremes, PathDifference, Summary};
 
-/// Without characters that do something instead of being seen: they are written as escapes, such as `\n` or `\u{1b}`.
-pub(crate) fn visible(text: &str) -> String {
+/// Replaces control and invisible characters with escapes such as `\n` or `\u{1b}`.
+pub(crate) fn printable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
-        if is_seen(character) { out.push(character) } else { out.extend(character.escape_default()) }
+        if is_printable(character) { out.push(character) } else { out.extend(character.escape_default()) }
     }
     out
 }
 
-fn is_seen(character: char) -> bool {
+fn is_printable(character: char) -> bool {
     !character.is_control()
         && !matches!(character,
-            // Marks of zero width, and those that turn the direction of what follows; ends of lines; what XML bars.
+            // Zero-width characters, bidirectional controls, line separators, and characters that XML forbids.
             '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}'
             | '\u{feff}' | '\u{fff0}'..='\u{fffb}' | '\u{fffe}' | '\u{ffff}' | '\u{e0000}'..='\u{e0fff}')
 }
 
-/// 1234567 is 1,234,567.
+/// Adds thousands separators: 1234567 becomes 1,234,567.
 pub(crate) fn count(count: u64) -> String {
     let digits = count.to_string();
     let mut out = String::new();
@@ -37,7 +37,7 @@ pub(crate) fn counted(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
 }
 
-/// What there is to say first.
+/// The title of a report.
 pub(crate) fn headline(counts: &Counts) -> String {
     match counts.differing() {
         0 if counts.jobs == 0 => "No jobs were compared".to_owned(),
@@ -55,7 +55,7 @@ pub(crate) fn warnings(summary: &Summary, about: &About) -> Vec<String> {
     serious.chain(rules).chain(about.warnings.iter().cloned()).collect()
 }
 
-/// A share in percent. What is not nothing is not shown as 0%, nor what is not all as 100%.
+/// Formats a fraction as a percentage. Never rounds to 0% or 100%.
 pub(crate) fn percent(share: f64) -> String {
     match 100.0 * share {
         percent if percent > 0.0 && percent < 0.01 => "<0.01%".to_owned(),
@@ -66,7 +66,7 @@ pub(crate) fn percent(share: f64) -> String {
     }
 }
 
-/// A few digits are enough to see how large it is.
+/// Formats a number with a few significant digits.
 pub(crate) fn number(number: f64) -> String {
     match number.abs() {
         0.0 => "0".to_owned(),
@@ -79,7 +79,7 @@ pub(crate) fn number(number: f64) -> String {
     }
 }
 
-/// How far the values are apart: the furthest of all jobs.
+/// Formats the largest differences at a path.
 pub(crate) fn distance(extremes: &Extremes) -> String {
     let mut parts = Vec::new();
     parts.extend(extremes.absolute_max.map(|absolute| format!("±{}", number(absolute))));
@@ -89,8 +89,8 @@ pub(crate) fn distance(extremes: &Extremes) -> String {
     parts.join(" ")
 }
 
-/// What is known of the replay, in lines of name and value.
-pub(crate) fn head(about: &About) -> Vec<(&'static str, String)> {
+/// The report header, as names and values.
+pub(crate) fn header(about: &About) -> Vec<(&'static str, String)> {
     let range = |one: &str, other: &str, between: &str| match (one, other) {
         ("", other) => other.to_owned(),
         (one, "") => one.to_owned(),
@@ -102,20 +102,20 @@ pub(crate) fn head(about: &About) -> Vec<(&'static str, String)> {
         ("versions", range(&about.old_version, &about.new_version, " → ")),
         ("jobs from", range(&about.from, &about.until, " to ")),
     ];
-    lines.into_iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| (name, visible(&value))).collect()
+    lines.into_iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| (name, printable(&value))).collect()
 }
 
-/// The schema is named where there are several.
-pub(crate) fn place(path: &PathDifference, all: &[PathDifference]) -> String {
+/// The path, with its schema if the report has several schemas.
+pub(crate) fn path_label(path: &PathDifference, all: &[PathDifference]) -> String {
     match all.iter().all(|other| other.schema == path.schema) {
-        true => visible(&path.path),
-        false => format!("{} in {}", visible(&path.path), visible(&path.schema)),
+        true => printable(&path.path),
+        false => format!("{} in {}", printable(&path.path), printable(&path.schema)),
     }
 }
 
-/// A value of an example.
+/// Formats an example value.
 pub(crate) fn value(value: Option<&str>) -> String {
-    value.map_or_else(|| "(none)".to_owned(), visible)
+    value.map_or_else(|| "(none)".to_owned(), printable)
 }
 
 #[cfg(test)]
@@ -123,8 +123,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_of_a_text_acts() {
-        assert_eq!(visible("a\n\u{1b}[31mé\u{202e}\u{0}😀"), "a\\n\\u{1b}[31mé\\u{202e}\\u{0}😀");
+    fn control_characters_are_escaped() {
+        assert_eq!(printable("a\n\u{1b}[31mé\u{202e}\u{0}😀"), "a\\n\\u{1b}[31mé\\u{202e}\\u{0}😀");
     }
 
     #[test]

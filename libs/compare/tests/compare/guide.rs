@@ -1,9 +1,9 @@
-//! docs/guides/replay-compare.md says what is so.
+//! Checks docs/guides/replay-compare.md against the code.
 
 use super::*;
 
 #[test]
-fn the_examples_of_the_page_are_right() {
+fn the_examples_in_the_guide_are_correct() {
     let page = include_str!("../../../../docs/guides/replay-compare.md");
     let mut rules = "";
     let mut example_count = 0;
@@ -14,15 +14,15 @@ fn the_examples_of_the_page_are_right() {
             continue;
         }
         let [old, new, expected] = text.lines().collect::<Vec<_>>()[..] else { panic!("three lines: {text}") };
-        let payload = |line: &str, name| good(line.strip_prefix(name).unwrap());
-        assert_eq!(verdict(rules, &payload(old, "old: "), &payload(new, "new: ")), expected, "{text}");
+        let payload = |line: &str, name| succeeded(line.strip_prefix(name).unwrap());
+        assert_eq!(classify(rules, &payload(old, "old: "), &payload(new, "new: ")), expected, "{text}");
         example_count += 1;
     }
     assert_eq!(example_count, 6);
 }
 
 #[test]
-fn the_page_names_all_figures() {
+fn the_guide_lists_all_figures() {
     let page = include_str!("../../../../docs/guides/replay-compare.md");
     for (name, _) in Summary::default().figures() {
         assert!(page.contains(&format!("| `{name}` |")), "{name}");

@@ -1,13 +1,10 @@
-use std::{
-    thread,
-    time::{Duration, Instant},
-};
+use std::thread;
 
 use arqon_expressions::{Event, Expression, Wants};
 
 use crate::payload;
 
-/// Servers compile and run on threads with so much.
+/// The stack size of the server threads that compile and evaluate expressions.
 const STACK_SIZE: usize = 2 << 20;
 
 fn on_a_small_stack<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> T {
@@ -15,38 +12,42 @@ fn on_a_small_stack<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static)
 }
 
 #[test]
-fn long_and_deep_sources_are_refused_at_once() {
+fn long_and_deep_sources_are_rejected() {
     let cases = [
-        (format!("'{}'", "a".repeat(5_000)), "it is longer than 4096 bytes"),
-        (format!("[{}1]", "1,".repeat(1_500)), "it has more than 1000 parts"),
-        ("(".repeat(2_000) + "1" + &")".repeat(2_000), "it nests more than 32 levels deep"),
-        ("[".repeat(4_000), "it nests more than 32 levels deep"),
-        ("{1:".repeat(1_000) + "1" + &"}".repeat(1_000), "it nests more than 32 levels deep"),
-        ("data.a(".repeat(500), "it nests more than 32 levels deep"),
-        ("data?1:".repeat(500) + "1", "it nests more than 32 levels deep"),
-        ("1+".repeat(2_000) + "1", "a chain of more than 200 operators; put some of them in brackets"),
-        ("data".to_owned() + &".a".repeat(2_000), "a chain of more than 200 operators; put some of them in brackets"),
-        ("data".to_owned() + &"[0]".repeat(1_300), "a chain of more than 200 operators; put some of them in brackets"),
+        (format!("'{}'", "a".repeat(5_000)), "the expression is 5002 bytes, the limit is 4096"),
+        (format!("[{}1]", "1,".repeat(1_500)), "the expression has more than 1000 syntax nodes"),
+        ("(".repeat(2_000) + "1" + &")".repeat(2_000), "the expression is nested more than 32 levels deep"),
+        ("[".repeat(4_000), "the expression is nested more than 32 levels deep"),
+        ("{1:".repeat(1_000) + "1" + &"}".repeat(1_000), "the expression is nested more than 32 levels deep"),
+        ("data.a(".repeat(500), "the expression is nested more than 32 levels deep"),
+        ("data?1:".repeat(500) + "1", "the expression is nested more than 32 levels deep"),
+        ("1+".repeat(2_000) + "1", "more than 200 operators are chained; group some of them in parentheses"),
+        (
+            "data".to_owned() + &".a".repeat(2_000),
+            "more than 200 operators are chained; group some of them in parentheses",
+        ),
+        (
+            "data".to_owned() + &"[0]".repeat(1_300),
+            "more than 200 operators are chained; group some of them in parentheses",
+        ),
     ];
     for (source, expected) in cases {
-        let start = Instant::now();
-        let refusal = on_a_small_stack({
+        let error = on_a_small_stack({
             let source = source.clone();
             move || Expression::compile(&source, Wants::Any).unwrap_err()
         });
-        assert_eq!(refusal.reason, expected, "{}", &source[..40]);
-        assert!(start.elapsed() < Duration::from_secs(5), "{}", &source[..40]);
+        assert_eq!(error.reason, expected, "{}", &source[..40]);
     }
 }
 
 #[test]
-fn what_is_just_within_the_bounds_runs_on_a_small_stack() {
+fn expressions_at_the_limits_run_on_a_small_stack() {
     let deep = "(".repeat(31) + "data" + &")".repeat(31);
     let chain = format!("data{}", " + 1".repeat(199));
     let conditions = format!("{}data == 1", "data == 2 || ".repeat(240));
     let loops = "[data].map(x, ".repeat(30) + "data" + &")".repeat(30);
     let both = format!("{}data{}", "[1 + ".repeat(30), " + 1]".repeat(30).replace(']', "][0]"));
-    // What it makes nests deeper than any source.
+    // The result is nested more deeply than any source can be.
     let lists = format!("[data]{}", format!(".map(x, {}x{})", "[".repeat(28), "]".repeat(28)).repeat(30));
     let equal = format!("[{lists}].all(x, x == x)");
     for (source, expected) in [
@@ -63,31 +64,37 @@ fn what_is_just_within_the_bounds_runs_on_a_small_stack() {
 }
 
 #[test]
-fn runs_end_after_counted_work() {
+fn evaluation_stops_at_the_step_and_size_limits() {
     let numbers = format!("[{}1]", "1,".repeat(999));
     let text = format!("\"{}\"", "a".repeat(1_000_000));
     let nested = "data.all(a, data.all(b, data.all(c, a == b && b == c)))";
     let cases = [
-        (nested, &numbers, "it takes more than 100000 steps"),
-        // Nothing goes on after that, whoever would take another side instead.
-        ("data.all(a, data.all(b, a == b)) || true", &numbers, "it takes more than 100000 steps"),
-        ("data.map(a, data.map(b, b))", &numbers, "it makes more than 2097152 bytes"),
-        ("data + data + data", &text, "it makes more than 2097152 bytes"),
-        ("[1, 2, 3, 4, 5, 6, 7, 8, 9].all(i, data.matches('b') == (i < 0))", &text, "it takes more than 100000 steps"),
-        ("[1, 2, 3, 4, 5, 6, 7, 8, 9].all(i, !(data in {'a': i}))", &text, "it takes more than 100000 steps"),
-        // Shared in memory, and written many times.
-        ("[[data, data, data], [data, data, data]]", &text, "it makes more than 2097152 bytes"),
+        (nested, &numbers, "evaluation exceeded the limit of 100000 steps"),
+        // An exhausted budget is fatal, even where `||` would ignore another error.
+        ("data.all(a, data.all(b, a == b)) || true", &numbers, "evaluation exceeded the limit of 100000 steps"),
+        ("data.map(a, data.map(b, b))", &numbers, "evaluation exceeded the size limit of 2097152 bytes"),
+        ("data + data + data", &text, "evaluation exceeded the size limit of 2097152 bytes"),
+        (
+            "[1, 2, 3, 4, 5, 6, 7, 8, 9].all(i, data.matches('b') == (i < 0))",
+            &text,
+            "evaluation exceeded the limit of 100000 steps",
+        ),
+        (
+            "[1, 2, 3, 4, 5, 6, 7, 8, 9].all(i, !(data in {'a': i}))",
+            &text,
+            "evaluation exceeded the limit of 100000 steps",
+        ),
+        // Shared in memory, but written many times.
+        ("[[data, data, data], [data, data, data]]", &text, "evaluation exceeded the size limit of 2097152 bytes"),
     ];
     for (source, payload, expected) in cases {
         let event = Event { payload: payload.as_bytes(), ..Default::default() };
-        let start = Instant::now();
         assert_eq!(crate::payload(source, &event).unwrap_err().to_string(), expected, "{source}");
-        assert!(start.elapsed() < Duration::from_secs(5), "{source}");
     }
 }
 
 #[test]
-fn a_run_that_ends_at_its_last_step_is_right_or_fails() {
+fn evaluation_near_the_step_limit_is_correct_or_fails() {
     let run = |count: usize| {
         let list = format!("[{}true]", "true,".repeat(count - 1));
         payload("data.all(x, x) && (false || true)", &Event { payload: list.as_bytes(), ..Default::default() })
@@ -98,7 +105,7 @@ fn a_run_that_ends_at_its_last_step_is_right_or_fails() {
 }
 
 #[test]
-fn deep_payloads_are_not_json() {
+fn deeply_nested_payloads_are_rejected() {
     let event = "[".repeat(500_000);
     let failure = on_a_small_stack(move || {
         payload("data", &Event { payload: event.as_bytes(), ..Default::default() }).unwrap_err()

@@ -1,13 +1,13 @@
-//! How alike two signals are: vectors by their direction, bytes by their bits.
+//! Similarity measures: cosine similarity for vectors, bit-error rate for bytes.
 
-/// The cosine of the angle between two vectors of the same length: -1 to 1. A vector of zeros is like itself alone.
-/// The numbers are finite.
+/// The cosine similarity of two finite vectors of the same length, from -1 to 1. A zero vector is similar only to
+/// itself.
 pub(crate) fn cosine<I: Iterator<Item = f64> + Clone>(old: I, new: I) -> f64 {
-    // Rounded, equal vectors could be less than 1.
+    // Rounding could otherwise give equal vectors less than 1.
     if old.clone().eq(new.clone()) {
         return 1.0;
     }
-    // Squares of large and small numbers would not fit a double.
+    // Scale first, because squares of very large or small numbers overflow or underflow.
     let scale = |vector: I| vector.fold(0.0, |largest: f64, value| largest.max(value.abs()));
     let (old_scale, new_scale) = (scale(old.clone()), scale(new.clone()));
     if old_scale == 0.0 || new_scale == 0.0 {
@@ -23,7 +23,7 @@ pub(crate) fn cosine<I: Iterator<Item = f64> + Clone>(old: I, new: I) -> f64 {
     (product / (old_square.sqrt() * new_square.sqrt())).clamp(-1.0, 1.0)
 }
 
-/// The share of bits that differ, 0 to 1. Bits that only the longer one has are wrong.
+/// The fraction of bits that differ, from 0 to 1. Extra bits of the longer input count as errors.
 pub(crate) fn bit_error_rate(old: &[u8], new: &[u8]) -> f64 {
     let longest = old.len().max(new.len());
     if longest == 0 {
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn vectors_are_alike_by_their_direction() {
+    fn cosine_depends_only_on_direction() {
         for (old, new, expected) in [
             (vec![1.0, 0.0], vec![0.0, 5.0], 0.0),
             (vec![1.0, 2.0], vec![10.0, 20.0], 1.0),
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_bits_are_wrong() {
+    fn missing_bits_count_as_errors() {
         assert_eq!(bit_error_rate(b"", b""), 0.0);
         assert_eq!(bit_error_rate(&[0b1111_0000], &[0b1111_0001]), 0.125);
         assert_eq!(bit_error_rate(&[1, 2], &[1, 2, 0, 0]), 0.5);
