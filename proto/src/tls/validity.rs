@@ -18,9 +18,9 @@ const SOON_SECONDS_MAX: u64 = 30 * DAY_SECONDS;
 /// The period in which all certificates of a chain are valid, in seconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TlsValidity {
-    /// From then on.
+    /// The latest `notBefore` in the chain.
     pub begins: u64,
-    /// Until then.
+    /// The earliest `notAfter` in the chain.
     pub ends: u64,
 }
 
@@ -28,27 +28,28 @@ impl TlsValidity {
     /// The validity of the certificates in `pem`; `None` if one cannot be parsed.
     #[must_use]
     pub fn of(pem: &[u8]) -> Option<Self> {
-        let each: Option<Vec<Self>> = certificates("certificate", pem).ok()?.iter().map(Self::of_one).collect();
-        each?
+        let periods: Option<Vec<Self>> =
+            certificates("certificate", pem).ok()?.iter().map(Self::of_certificate).collect();
+        periods?
             .into_iter()
             .reduce(|one, other| Self { begins: one.begins.max(other.begins), ends: one.ends.min(other.ends) })
     }
 
-    // The library checks the time first, and its error reports the start or end of the validity period.
-    fn of_one(certificate: &CertificateDer<'_>) -> Option<Self> {
+    // rustls checks the time first, and its error holds the start or end of the period. This avoids an X.509 parser.
+    fn of_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
         let parsed = ParsedCertificate::try_from(certificate).ok()?;
-        let refusal = |at: Duration| {
+        let error_at = |at: Duration| {
             let (roots, at) = (RootCertStore::empty(), UnixTime::since_unix_epoch(at));
             match verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], at, &[]) {
                 Err(Error::InvalidCertificate(reason)) => Some(reason),
                 _ => None,
             }
         };
-        let begins = match refusal(Duration::ZERO) {
+        let begins = match error_at(Duration::ZERO) {
             Some(CertificateError::NotValidYetContext { not_before, .. }) => not_before.as_secs(),
             _ => 0,
         };
-        match refusal(Duration::MAX)? {
+        match error_at(Duration::MAX)? {
             CertificateError::ExpiredContext { not_after, .. } => Some(Self { begins, ends: not_after.as_secs() }),
             _ => None,
         }
@@ -85,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_is_told_in_time_and_for_short_certificates_later() {
+    fn expiry_warning_starts_earlier_for_long_lived_certificates() {
         let year = TlsValidity { begins: 1_000, ends: 1_000 + 365 * DAY_SECONDS };
         assert_eq!(year.warning(year.ends - 31 * DAY_SECONDS), None);
         assert_eq!(year.warning(year.ends - 9 * DAY_SECONDS).unwrap(), "it expires in 9 days");

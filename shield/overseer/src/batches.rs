@@ -33,17 +33,17 @@ impl Tally {
     const VERDICTS: [wire::Verdict; 4] =
         [wire::Verdict::Allow, wire::Verdict::AllowWithRedaction, wire::Verdict::Block, wire::Verdict::Quarantine];
 
-    fn add(&mut self, judgement: &Judgement) {
-        let index = match judgement.verdict {
+    fn add(&mut self, evaluation: &Judgement) {
+        let index = match evaluation.verdict {
             Verdict::Allow => 0,
             Verdict::Redact(_) => 1,
             Verdict::Block => 2,
             Verdict::Quarantine => 3,
         };
         self.counts[index] += 1;
-        self.fuel[index] += judgement.fuel;
+        self.fuel[index] += evaluation.fuel;
         let reasons = &mut self.reasons[index];
-        for reason in &judgement.reasons {
+        for reason in &evaluation.reasons {
             if reasons.len() < REASON_COUNT_MAX && !reasons.contains(reason) {
                 reasons.insert(reason.clone());
             }
@@ -51,9 +51,9 @@ impl Tally {
     }
 
     fn into_verdicts(self, policy: &PolicyState) -> Vec<wire::Verdicts> {
-        let told = Self::VERDICTS.into_iter().zip(self.counts).zip(self.fuel).zip(self.reasons);
-        let told = told.filter(|(((_, count), _), _)| *count > 0);
-        let told = told.map(|(((verdict, count), fuel), reasons)| wire::Verdicts {
+        let totals = Self::VERDICTS.into_iter().zip(self.counts).zip(self.fuel).zip(self.reasons);
+        let totals = totals.filter(|(((_, count), _), _)| *count > 0);
+        let totals = totals.map(|(((verdict, count), fuel), reasons)| wire::Verdicts {
             policy: policy.name.clone(),
             hash: policy.hash.clone(),
             verdict: verdict.into(),
@@ -62,38 +62,38 @@ impl Tally {
             fuel,
             ..Default::default()
         });
-        told.collect()
+        totals.collect()
     }
 }
 
 /// Evaluates each event of `batch`. Also returns the time spent on evaluations that ran out of fuel or time. Blocks the
 /// thread for at most [`BATCH_TIME_MAX`] plus one evaluation.
-pub(crate) fn judge_batch(policy: &Policy, state: &PolicyState, topic: &str, batch: &Batch) -> (Judged, Duration) {
+pub(crate) fn evaluate_batch(policy: &Policy, state: &PolicyState, topic: &str, batch: &Batch) -> (Judged, Duration) {
     let count = batch.header.record_count;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut tally = Tally::default();
     let mut blocked = Vec::new();
     let mut redacted: Vec<(u32, Bytes)> = Vec::new();
     let (mut reasons_size, mut spent, mut wasted) = (0, Duration::ZERO, Duration::ZERO);
     let read = records(batch, |index, record| {
         if spent > BATCH_TIME_MAX || wasted > WASTED_TIME_MAX {
-            return Err(Stopped::Late);
+            return Err(Abort::TimedOut);
         }
         let event = Event::of(topic, &record);
-        let judgement = policy.try_judge(&state.tenant, &event).map_err(Stopped::Engine)?;
-        let took = began.elapsed() - spent;
-        spent += took;
-        if policy.was_stopped(&event, &judgement, took) {
-            wasted += took;
+        let evaluation = policy.try_judge(&state.tenant, &event).map_err(Abort::Engine)?;
+        let duration = started_at.elapsed() - spent;
+        spent += duration;
+        if policy.hit_limit(&event, &evaluation, duration) {
+            wasted += duration;
         }
-        tally.add(&judgement);
-        match judgement.verdict {
+        tally.add(&evaluation);
+        match evaluation.verdict {
             Verdict::Allow => {}
             Verdict::Redact(payload) => redacted.push((index, payload.into())),
             Verdict::Block | Verdict::Quarantine => {
-                reasons_size += judgement.reasons.iter().map(String::len).sum::<usize>();
-                let reasons = if reasons_size > REASONS_SIZE_MAX { Vec::new() } else { judgement.reasons };
-                let quarantined = matches!(judgement.verdict, Verdict::Quarantine);
+                reasons_size += evaluation.reasons.iter().map(String::len).sum::<usize>();
+                let reasons = if reasons_size > REASONS_SIZE_MAX { Vec::new() } else { evaluation.reasons };
+                let quarantined = matches!(evaluation.verdict, Verdict::Quarantine);
                 blocked.push(wire::BlockedRecord { record: index, reasons, quarantined });
             }
         }
@@ -101,37 +101,37 @@ pub(crate) fn judge_batch(policy: &Policy, state: &PolicyState, topic: &str, bat
     });
     match read {
         Ok(()) => {}
-        Err(Stopped::Late) => {
-            let why = format!("it takes too long for {count} events at once");
-            return (Judged::unjudged(state, count, why), wasted);
+        Err(Abort::TimedOut) => {
+            let reason = format!("evaluating {count} events took too long; publish smaller batches");
+            return (Judged::unjudged(state, count, reason), wasted);
         }
-        Err(Stopped::Engine(failure)) => return (Judged::engine_failed(failure.0), wasted),
-        Err(Stopped::Damaged(cause)) => return (Judged::unjudged(state, count, cause.to_string()), wasted),
+        Err(Abort::Engine(failure)) => return (Judged::engine_failed(failure.0), wasted),
+        Err(Abort::Decode(error)) => return (Judged::unjudged(state, count, error.to_string()), wasted),
     }
     let mut verdicts = tally.into_verdicts(state);
     if !blocked.is_empty() {
         // The remaining events will be resent without the blocked ones.
-        verdicts.retain(|said| matches!(said.verdict(), wire::Verdict::Block | wire::Verdict::Quarantine));
+        verdicts.retain(|summary| matches!(summary.verdict(), wire::Verdict::Block | wire::Verdict::Quarantine));
     }
     if !blocked.is_empty() || redacted.is_empty() {
         return (Judged { blocked, verdicts, ..Judged::default() }, wasted);
     }
-    let judged = match rebuild(batch, redacted) {
+    let outcome = match rebuild(batch, redacted) {
         Ok(changed) => Judged { batch: Some(changed), verdicts, ..Judged::default() },
-        Err(cause) => Judged::unjudged(state, count, format!("what it makes of an event cannot be written: {cause}")),
+        Err(error) => Judged::unjudged(state, count, format!("a redacted event cannot be encoded: {error}")),
     };
-    (judged, wasted)
+    (outcome, wasted)
 }
 
-enum Stopped {
-    Late,
+enum Abort {
+    TimedOut,
     Engine(EngineFailure),
-    Damaged(DecodeError),
+    Decode(DecodeError),
 }
 
-impl From<DecodeError> for Stopped {
-    fn from(cause: DecodeError) -> Self {
-        Self::Damaged(cause)
+impl From<DecodeError> for Abort {
+    fn from(error: DecodeError) -> Self {
+        Self::Decode(error)
     }
 }
 

@@ -1,7 +1,7 @@
-//! The functions of Rego that a module of OPA's compiler leaves to its host: those that are pure work.
+//! The pure Rego builtins that an OPA-compiled module imports from its host.
 
-mod address;
 mod aws;
+mod cidr;
 mod collection;
 mod encoding;
 mod glob;
@@ -16,30 +16,31 @@ mod patch;
 mod quote;
 mod regex;
 mod schema;
+mod semver;
 mod sprintf;
 mod template;
 mod text;
 mod time;
 mod units;
 mod url;
+mod uuid;
 mod value;
-mod version;
 mod yaml;
 
 pub(crate) use value::{Number, Value};
 
-/// What a builtin answers: a value, or `None` for "undefined", which a type error or a bad argument also is in OPA's
-/// default mode. It never panics, blocks or asks anybody, and what one call may take of time and memory is bounded.
+/// Returns `None` for "undefined". As in OPA's default mode, that includes type errors and invalid arguments. A builtin
+/// never panics, blocks or does I/O, and its time and memory are bounded.
 pub(crate) type Builtin = fn(&[Value]) -> Option<Value>;
 
-/// Longest text that a builtin makes, in bytes.
+/// Maximum length of a string result, in bytes.
 const TEXT_SIZE_MAX: usize = 8 << 20;
-/// Most items that a builtin makes.
+/// Maximum number of elements in a result.
 const ITEM_COUNT_MAX: usize = 1_000_000;
-/// Steps of a builtin whose work grows faster than its operands.
+/// Step limit for builtins whose cost is superlinear in their input.
 const WORK_MAX: usize = 100_000_000;
 
-/// The builtin of this name, such as `sprintf` or `regex.find_n`.
+/// Looks up a builtin by name, such as `sprintf` or `regex.find_n`.
 pub(crate) fn find(name: &str) -> Option<Builtin> {
     Some(match name {
         "base64url.encode_no_pad" => encoding::encode_base64url,
@@ -95,10 +96,10 @@ pub(crate) fn find(name: &str) -> Option<Builtin> {
         "json.patch" => patch::patch,
         "json.pointer_escape" => json::pointer_escape,
         "json.verify_schema" => schema::verify,
-        "net.cidr_contains_matches" => address::contains_matches,
-        "net.cidr_expand" => address::expand,
-        "net.cidr_is_valid" => address::is_valid,
-        "net.cidr_merge" => address::merge,
+        "net.cidr_contains_matches" => cidr::contains_matches,
+        "net.cidr_expand" => cidr::expand,
+        "net.cidr_is_valid" => cidr::is_valid,
+        "net.cidr_merge" => cidr::merge,
         "numbers.range_step" => collection::range_step,
         "object.subset" => collection::subset,
         "providers.aws.sign_req" => aws::sign_req,
@@ -107,8 +108,8 @@ pub(crate) fn find(name: &str) -> Option<Builtin> {
         "regex.replace" => regex::replace,
         "regex.split" => regex::split,
         "regex.template_match" => regex::template_match,
-        "semver.compare" => version::compare,
-        "semver.is_valid" => version::is_valid,
+        "semver.compare" => semver::compare,
+        "semver.is_valid" => semver::is_valid,
         "sprintf" => sprintf::sprintf,
         "strings.any_prefix_match" => text::any_prefix_match,
         "strings.any_suffix_match" => text::any_suffix_match,
@@ -133,7 +134,7 @@ pub(crate) fn find(name: &str) -> Option<Builtin> {
         "urlquery.decode_object" => url::decode_object,
         "urlquery.encode" => url::encode,
         "urlquery.encode_object" => url::encode_object,
-        "uuid.parse" => version::parse_uuid,
+        "uuid.parse" => uuid::parse,
         "yaml.is_valid" => yaml::is_valid,
         "yaml.marshal" => yaml::marshal,
         "yaml.unmarshal" => yaml::unmarshal,

@@ -11,7 +11,7 @@ use std::io::Read;
 
 use flate2::read::GzDecoder;
 
-const PACKED: [u8; 2] = [0x1f, 0x8b];
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 const BLOCK_SIZE: usize = 512;
 /// Maximum size of a bundle's contents, including its source files.
 const BUNDLE_SIZE_MAX: u64 = 16 << 20;
@@ -27,31 +27,33 @@ impl Bundle {
     /// Unpacks a bundle, or accepts a bare module unchanged.
     pub(crate) fn open(bytes: &[u8]) -> Result<Self, String> {
         let mut bundle = Self { module: Vec::new(), data: b"{}".to_vec() };
-        if !bytes.starts_with(&PACKED) {
+        if !bytes.starts_with(&GZIP_MAGIC) {
             bundle.module = bytes.to_vec();
             return Ok(bundle);
         }
         let mut archive = Vec::new();
         let unpacked = GzDecoder::new(bytes).take(BUNDLE_SIZE_MAX + 1).read_to_end(&mut archive);
-        unpacked.map_err(|error| format!("the bundle is damaged: {error}"))?;
+        unpacked.map_err(|error| format!("cannot decompress the bundle: {error}"))?;
         if archive.len() as u64 > BUNDLE_SIZE_MAX {
-            return Err(format!("the bundle holds more than {} MiB", BUNDLE_SIZE_MAX >> 20));
+            return Err(format!("the unpacked bundle exceeds the limit of {} MiB", BUNDLE_SIZE_MAX >> 20));
         }
         let mut rest = archive.as_slice();
-        while let Some((name, content, behind)) = file(rest) {
+        while let Some((name, content, remaining)) = file(rest) {
             match name.trim_start_matches(['.', '/']) {
                 "policy.wasm" => bundle.module = content.to_vec(),
                 "data.json" => bundle.data = content.to_vec(),
-                // Without its data, a policy might allow what it is to block.
+                // Without its data, a policy might allow events that it should block.
                 name if name.ends_with("/data.json") || name.ends_with("data.yaml") || name.ends_with("data.yml") => {
-                    return Err(format!("the bundle has data in {name}; opa build puts all of it into data.json"));
+                    return Err(format!(
+                        "the bundle has data in {name}, which is not supported; rebuild it with opa build"
+                    ));
                 }
                 _ => {}
             }
-            rest = behind;
+            rest = remaining;
         }
         if bundle.module.is_empty() {
-            return Err("the bundle has no policy.wasm: make it with opa build -t wasm -e PACKAGE/RULE".to_owned());
+            return Err("the bundle has no policy.wasm; build it with opa build -t wasm -e PACKAGE/RULE".to_owned());
         }
         Ok(bundle)
     }

@@ -37,7 +37,7 @@ static ENGINE: LazyLock<Result<Engine, String>> = LazyLock::new(|| {
         config.memory_reservation(SMALL_RESERVATION_SIZE).memory_reservation_for_growth(SMALL_RESERVATION_SIZE);
         config.memory_guard_size(SMALL_GUARD_SIZE);
     }
-    Engine::new(&config).map_err(|error| format!("this machine runs no WebAssembly: {error:#}"))
+    Engine::new(&config).map_err(|error| format!("cannot start the WebAssembly engine: {error:#}"))
 });
 
 pub(crate) fn engine() -> Result<&'static Engine, PolicyError> {
@@ -63,21 +63,21 @@ pub(crate) fn classify(error: &wasmtime::Error, reason: impl FnOnce() -> String)
 
 /// Resource limits for one evaluation.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Bounds {
+pub(crate) struct Limits {
     pub(crate) fuel: u64,
     pub(crate) time_ms: u32,
     pub(crate) memory_size: usize,
 }
 
-impl Bounds {
+impl Limits {
     /// For an event whose payload has `size` bytes.
     pub(crate) fn with_payload(self, size: usize) -> Self {
         Self { fuel: self.fuel.saturating_add(FUEL_PER_PAYLOAD_BYTE * size as u64), ..self }
     }
 
-    /// Sets the guest's fuel and time limits. They are enforced until the [`Turn`] is dropped.
-    pub(crate) fn arm<T: 'static>(&self, store: &mut Store<T>) -> Result<Turn, PolicyError> {
-        store.set_fuel(self.fuel).expect("the engine counts fuel");
+    /// Sets the guest's fuel and time limits. They are enforced until the [`ClockGuard`] is dropped.
+    pub(crate) fn arm<T: 'static>(&self, store: &mut Store<T>) -> Result<ClockGuard, PolicyError> {
+        store.set_fuel(self.fuel).expect("fuel metering is enabled");
         store.set_epoch_deadline(1);
         // The limit is CPU time, so that a busy host does not block good events. Counting starts at the first tick:
         // most evaluations end before it and never read a clock.
@@ -91,18 +91,18 @@ impl Bounds {
                 return Ok(UpdateDeadline::Interrupt);
             }
             if wall_start.elapsed() > used + STARVED_MAX {
-                return Err(HostFailure(format!("the evaluation waited over {STARVED_MAX:?} for a processor")).into());
+                return Err(HostFailure(format!("the evaluation waited over {STARVED_MAX:?} for a CPU")).into());
             }
             Ok(UpdateDeadline::Continue(1))
         });
-        Turn::begin()
+        ClockGuard::begin()
     }
 
     /// Converts a guest error to a readable `PolicyError`.
     pub(crate) fn explain(&self, error: &wasmtime::Error) -> PolicyError {
         classify(error, || match error.downcast_ref() {
-            Some(Trap::OutOfFuel) => format!("the policy took more than {} steps", self.fuel),
-            Some(Trap::Interrupt) => format!("the policy took longer than {} ms", self.time_ms),
+            Some(Trap::OutOfFuel) => format!("the policy exceeded the limit of {} steps", self.fuel),
+            Some(Trap::Interrupt) => format!("the policy exceeded the limit of {} ms of CPU time", self.time_ms),
             Some(trap) => format!("the policy failed: {}", trap.to_string().trim_start_matches("wasm trap: ")),
             None => error.root_cause().to_string(),
         })
@@ -117,12 +117,12 @@ pub(crate) fn charge(caller: &mut wasmtime::Caller<'_, impl Sized + 'static>, fu
 
 /// Limits a guest's memory and tables.
 #[derive(Debug)]
-pub(crate) struct Room(pub(crate) usize);
+pub(crate) struct MemoryLimiter(pub(crate) usize);
 
-impl ResourceLimiter for Room {
-    fn memory_growing(&mut self, _now: usize, wanted: usize, _most: Option<usize>) -> wasmtime::Result<bool> {
-        let too_much = || wasmtime::format_err!("the policy wants more than {} MiB of memory", self.0 >> 20);
-        if wanted <= self.0 { Ok(true) } else { Err(too_much()) }
+impl ResourceLimiter for MemoryLimiter {
+    fn memory_growing(&mut self, _current: usize, requested: usize, _maximum: Option<usize>) -> wasmtime::Result<bool> {
+        let over_limit = || wasmtime::format_err!("the policy exceeded the limit of {} MiB of memory", self.0 >> 20);
+        if requested <= self.0 { Ok(true) } else { Err(over_limit()) }
     }
 
     /// Otherwise the guest would see `memory.grow` fail and abort, which looks like its own fault.
@@ -130,8 +130,8 @@ impl ResourceLimiter for Room {
         if is_host_failure(&error) { Err(error) } else { Ok(()) }
     }
 
-    fn table_growing(&mut self, _now: usize, wanted: usize, _most: Option<usize>) -> wasmtime::Result<bool> {
-        Ok(wanted <= TABLE_SIZE_MAX)
+    fn table_growing(&mut self, _current: usize, requested: usize, _maximum: Option<usize>) -> wasmtime::Result<bool> {
+        Ok(requested <= TABLE_SIZE_MAX)
     }
 
     fn memories(&self) -> usize {
@@ -144,9 +144,9 @@ static RUNNING: AtomicUsize = AtomicUsize::new(0);
 static STOPPED: AtomicBool = AtomicBool::new(false);
 
 /// A guard that keeps the engine's clock ticking.
-pub(crate) struct Turn(());
+pub(crate) struct ClockGuard(());
 
-impl Turn {
+impl ClockGuard {
     fn begin() -> Result<Self, PolicyError> {
         let clock = clock()?;
         RUNNING.fetch_add(1, Ordering::SeqCst);
@@ -173,7 +173,7 @@ fn clock() -> Result<&'static Thread, PolicyError> {
     Ok(CLOCK.get_or_init(|| started.thread().clone()))
 }
 
-impl Drop for Turn {
+impl Drop for ClockGuard {
     fn drop(&mut self) {
         RUNNING.fetch_sub(1, Ordering::SeqCst);
     }

@@ -46,18 +46,18 @@ impl<'a> Event<'a> {
     /// The whole event as JSON with the names that `arqon consume --json` uses, and with the payload as JSON.
     pub(crate) fn document(&self, tenant: &str, payload: &RawValue) -> String {
         let kind = self.event_type.as_str_name().trim_start_matches("EVENT_TYPE_").to_lowercase();
-        let mut members = Map::new();
-        members.insert("tenant".to_owned(), json!(tenant));
-        members.insert("topic".to_owned(), json!(self.topic));
-        members.insert("time_ms".to_owned(), json!(self.time_ms));
-        members.insert("type".to_owned(), json!(kind));
-        members.insert("schema".to_owned(), json!(self.schema));
+        let mut fields = Map::new();
+        fields.insert("tenant".to_owned(), json!(tenant));
+        fields.insert("topic".to_owned(), json!(self.topic));
+        fields.insert("time_ms".to_owned(), json!(self.time_ms));
+        fields.insert("type".to_owned(), json!(kind));
+        fields.insert("schema".to_owned(), json!(self.schema));
         match std::str::from_utf8(self.key) {
-            Ok(key) => members.insert("key".to_owned(), json!(key)),
-            Err(_) => members.insert("key_base64".to_owned(), json!(BASE64_STANDARD.encode(self.key))),
+            Ok(key) => fields.insert("key".to_owned(), json!(key)),
+            Err(_) => fields.insert("key_base64".to_owned(), json!(BASE64_STANDARD.encode(self.key))),
         };
-        members.insert("headers".to_owned(), self.headers.iter().map(|(name, value)| (*name, *value)).collect());
-        let mut text = Value::Object(members).to_string();
+        fields.insert("headers".to_owned(), self.headers.iter().map(|(name, value)| (*name, *value)).collect());
+        let mut text = Value::Object(fields).to_string();
         text.pop();
         text + ",\"payload\":" + payload.get() + "}"
     }

@@ -2,9 +2,9 @@
 //! modules or bundles (`opa build -t wasm`), and Redpanda-style data transforms.
 //!
 //! ```text
-//! module -- Policy::new --> compiled once --+-- opa: input as JSON -> result as JSON -> answer --+
+//! module -- Policy::new --> compiled once --+-- opa: input as JSON -> JSON result -> decision ---+
 //!                                           |                                                    +--> Judgement
-//! event -- judge --> per-tenant instance ---+-- transform: record in -> records out -------------+
+//! event -- evaluate --> tenant's instance --+-- transform: record in -> records out -------------+
 //! ```
 //!
 //! A guest has no access to files, the network, a clock, randomness or the environment. Its fuel, time and memory are
@@ -15,24 +15,24 @@
 //!
 //! let policy = Policy::new(&std::fs::read("policy.wasm")?, &Settings::default())?;
 //! let event = Event { topic: "orders", payload: br#"{"price": 10}"#, ..Event::default() };
-//! if policy.judge("acme", &event).verdict == Verdict::Block { /* it is not written */ }
+//! if policy.evaluate("acme", &event).verdict == Verdict::Block { /* reject the event */ }
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-mod answer;
 mod batches;
 mod builtins;
 mod bundle;
-mod court;
+mod decision;
 mod engine;
+mod evaluation;
+mod evaluator;
 mod event;
-mod judgement;
 mod opa;
 mod policy;
 mod transform;
 mod wasi;
 
-pub use court::Court;
+pub use evaluation::{Judgement, Verdict};
+pub use evaluator::Court;
 pub use event::Event;
-pub use judgement::{Judgement, Verdict};
-pub use policy::{EngineFailure, Input, Policy, Settings, Unusable};
+pub use policy::{EngineFailure, Input, LoadError, Policy, Settings};

@@ -8,7 +8,7 @@ use arqon_proto::PolicyError;
 use wasmtime::{Caller, Instance, Linker, Memory, Module, Store, TypedFunc, WasmParams, WasmResults};
 
 use crate::builtins::{self, Builtin, Value};
-use crate::engine::{Bounds, HostFailure, Room, charge, classify, engine};
+use crate::engine::{HostFailure, Limits, MemoryLimiter, charge, classify, engine};
 
 const MODULE: &str = "env";
 const IMPORTS: [&str; 8] = [
@@ -21,7 +21,7 @@ const IMPORTS: [&str; 8] = [
     "opa_builtin3",
     "opa_builtin4",
 ];
-/// Longest text that a module may hand to a builtin.
+/// Maximum size of a serialized builtin argument, in bytes.
 const ARGUMENT_SIZE_MAX: usize = 4 << 20;
 /// Extra memory pages, matching the minimum that OPA's own host provides.
 const SPARE_PAGE_COUNT: u64 = 16;
@@ -32,7 +32,7 @@ const FUEL_PER_BYTE: u64 = 20;
 /// A compiled module and the state shared by its instances.
 pub(crate) struct Program {
     module: Module,
-    /// What the policy finds in `data`, as JSON.
+    /// The policy's `data` document, as JSON.
     data: Vec<u8>,
     linker: Linker<Host>,
     builtins: Arc<BTreeMap<i32, Builtin>>,
@@ -42,15 +42,15 @@ pub(crate) struct Program {
 
 /// Per-instance state available to host functions.
 struct Host {
-    room: Room,
+    limiter: MemoryLimiter,
     memory: Option<Memory>,
     builtins: Arc<BTreeMap<i32, Builtin>>,
-    texts: Option<Texts>,
+    text_functions: Option<TextFunctions>,
 }
 
 /// Guest functions used to exchange values as text.
 #[derive(Clone)]
-struct Texts {
+struct TextFunctions {
     malloc: TypedFunc<u32, u32>,
     value_dump: TypedFunc<u32, u32>,
     value_parse: TypedFunc<(u32, u32), u32>,
@@ -61,13 +61,13 @@ pub(crate) struct Guest {
     store: Store<Host>,
     memory: Memory,
     instance: Instance,
-    calls: Calls,
+    exports: Exports,
     /// The heap pointer before the first evaluation.
     heap: u32,
     data: u32,
 }
 
-struct Calls {
+struct Exports {
     malloc: TypedFunc<u32, u32>,
     json_parse: TypedFunc<(u32, u32), u32>,
     json_dump: TypedFunc<u32, u32>,
@@ -81,7 +81,7 @@ struct Calls {
 }
 
 /// Whether the module was compiled by OPA.
-pub(crate) fn speaks(module: &Module) -> bool {
+pub(crate) fn is_compatible(module: &Module) -> bool {
     module.get_export("opa_eval_ctx_new").is_some()
 }
 
@@ -101,28 +101,28 @@ impl Program {
         module: Module,
         data: Vec<u8>,
         entrypoint: Option<&str>,
-        bounds: &Bounds,
+        limits: &Limits,
     ) -> Result<Self, PolicyError> {
         let linker = linker().map_err(|error| classify(&error, || error.to_string()))?;
         for import in module.imports() {
             let (from, name) = (import.module(), import.name());
             if from != MODULE || !IMPORTS.contains(&name) {
-                return Err(format!("the module asks its host for {from}.{name}, which no policy gets").into());
+                return Err(format!("the module imports {from}.{name}, which is not available to policies").into());
             }
         }
         let mut program = Self { module, data, linker, builtins: Arc::default(), entrypoint: 0, rule: String::new() };
-        let mut guest = program.start(bounds)?;
-        let mut listed = |name| {
-            guest.listed(name).map_err(|error| {
-                classify(&error, || format!("the module does not list its {name}: {}", bounds.explain(&error)))
+        let mut guest = program.start(limits)?;
+        let mut list_ids = |name| {
+            guest.list_ids(name).map_err(|error| {
+                classify(&error, || format!("cannot read the module's {name}: {}", limits.explain(&error)))
             })
         };
-        let builtins = listed("builtins")?.into_iter().map(|(name, id)| match builtins::find(&name) {
+        let builtins = list_ids("builtins")?.into_iter().map(|(name, id)| match builtins::find(&name) {
             Some(builtin) => Ok((id, builtin)),
-            None => Err(format!("the policy calls {name}, which no policy gets")),
+            None => Err(format!("the policy calls {name}, which is not available to policies")),
         });
         program.builtins = Arc::new(builtins.collect::<Result<_, _>>()?);
-        (program.rule, program.entrypoint) = choose(&listed("entrypoints")?, entrypoint)?;
+        (program.rule, program.entrypoint) = select_entrypoint(&list_ids("entrypoints")?, entrypoint)?;
         Ok(program)
     }
 
@@ -132,48 +132,53 @@ impl Program {
     }
 
     /// Creates an instance, under the same limits as one evaluation.
-    pub(crate) fn start(&self, bounds: &Bounds) -> Result<Guest, PolicyError> {
-        let host = Host { room: Room(bounds.memory_size), memory: None, builtins: self.builtins.clone(), texts: None };
+    pub(crate) fn start(&self, limits: &Limits) -> Result<Guest, PolicyError> {
+        let host = Host {
+            limiter: MemoryLimiter(limits.memory_size),
+            memory: None,
+            builtins: self.builtins.clone(),
+            text_functions: None,
+        };
         let mut store = Store::new(engine()?, host);
-        store.limiter(|host| &mut host.room);
-        let turn = bounds.arm(&mut store)?;
-        let guest = self.instantiate(store).map_err(|error| bounds.explain(&error));
-        drop(turn);
+        store.limiter(|host| &mut host.limiter);
+        let clock_guard = limits.arm(&mut store)?;
+        let guest = self.instantiate(store).map_err(|error| limits.explain(&error));
+        drop(clock_guard);
         guest
     }
 
     fn instantiate(&self, mut store: Store<Host>) -> wasmtime::Result<Guest> {
         let mut linker = self.linker.clone();
-        let wanted = self.module.imports().find_map(|import| import.ty().memory().cloned());
-        let wanted = wanted.ok_or_else(|| wasmtime::format_err!("the module does not import env.memory"))?;
-        let memory = Memory::new(&mut store, wanted)?;
+        let memory_type = self.module.imports().find_map(|import| import.ty().memory().cloned());
+        let memory_type = memory_type.ok_or_else(|| wasmtime::format_err!("the module does not import env.memory"))?;
+        let memory = Memory::new(&mut store, memory_type)?;
         // The minimum memory that the compiler declares omits some of its tables.
         memory.grow(&mut store, SPARE_PAGE_COUNT)?;
         store.data_mut().memory = Some(memory);
         linker.define(&store, MODULE, "memory", memory)?;
         let instance = linker.instantiate(&mut store, &self.module)?;
-        let calls = Calls::of(&mut store, &instance)?;
-        store.data_mut().texts = Some(Texts {
-            malloc: calls.malloc.clone(),
+        let exports = Exports::of(&mut store, &instance)?;
+        store.data_mut().text_functions = Some(TextFunctions {
+            malloc: exports.malloc.clone(),
             value_dump: function(&mut store, &instance, "opa_value_dump")?,
             value_parse: function(&mut store, &instance, "opa_value_parse")?,
         });
         let heap_get: TypedFunc<(), u32> = function(&mut store, &instance, "opa_heap_ptr_get")?;
-        let mut guest = Guest { store, memory, instance, calls, heap: 0, data: 0 };
-        guest.data = guest.read_json(&self.data)?;
+        let mut guest = Guest { store, memory, instance, exports, heap: 0, data: 0 };
+        guest.data = guest.write_json(&self.data)?;
         guest.heap = heap_get.call(&mut guest.store, ())?;
         Ok(guest)
     }
 }
 
 /// Selects the entrypoint and returns its name and id.
-fn choose(entrypoints: &BTreeMap<String, i32>, wanted: Option<&str>) -> Result<(String, i32), String> {
+fn select_entrypoint(entrypoints: &BTreeMap<String, i32>, requested: Option<&str>) -> Result<(String, i32), String> {
     let names = entrypoints.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-    let chosen = match wanted {
+    let chosen = match requested {
         // OPA writes a rule both as a path and as a reference.
-        Some(wanted) => {
-            let path = wanted.trim_start_matches("data.").replace('.', "/");
-            entrypoints.get_key_value(wanted).or_else(|| entrypoints.get_key_value(&path))
+        Some(requested) => {
+            let path = requested.trim_start_matches("data.").replace('.', "/");
+            entrypoints.get_key_value(requested).or_else(|| entrypoints.get_key_value(&path))
         }
         None if entrypoints.len() > 1 => {
             return Err(format!("the module has several entrypoints; choose one with --entrypoint: {names}"));
@@ -181,15 +186,15 @@ fn choose(entrypoints: &BTreeMap<String, i32>, wanted: Option<&str>) -> Result<(
         None => entrypoints.first_key_value(),
     };
     let Some((rule, number)) = chosen else {
-        return Err(match wanted {
-            Some(wanted) => format!("the module has no entrypoint {wanted:?}, but {names}"),
-            None => "the module has no entrypoint: build it with one, -e PACKAGE/RULE".to_owned(),
+        return Err(match requested {
+            Some(requested) => format!("the module has no entrypoint {requested:?}; available entrypoints: {names}"),
+            None => "the module has no entrypoint; build it with opa build -t wasm -e PACKAGE/RULE".to_owned(),
         });
     };
     Ok((rule.clone(), *number))
 }
 
-impl Calls {
+impl Exports {
     fn of(store: &mut Store<Host>, instance: &Instance) -> wasmtime::Result<Self> {
         Ok(Self {
             malloc: function(store, instance, "opa_malloc")?,
@@ -211,7 +216,9 @@ fn function<P: WasmParams, R: WasmResults>(
     instance: &Instance,
     name: &str,
 ) -> wasmtime::Result<TypedFunc<P, R>> {
-    instance.get_typed_func(store, name).map_err(|error| error.context(format!("the module's function {name}")))
+    instance
+        .get_typed_func(store, name)
+        .map_err(|error| error.context(format!("cannot use the module's export {name}")))
 }
 
 impl Guest {
@@ -221,57 +228,57 @@ impl Guest {
     }
 
     /// Evaluates the rule on the JSON `input`. Returns the result set as JSON, and the fuel consumed.
-    pub(crate) fn ask(
+    pub(crate) fn query(
         &mut self,
         program: &Program,
         input: &[u8],
-        bounds: &Bounds,
+        limits: &Limits,
     ) -> (Result<&[u8], PolicyError>, u64) {
-        let turn = match bounds.arm(&mut self.store) {
-            Ok(turn) => turn,
+        let clock_guard = match limits.arm(&mut self.store) {
+            Ok(clock_guard) => clock_guard,
             Err(error) => return (Err(error), 0),
         };
-        let answer = self.evaluate(program.entrypoint, input);
-        drop(turn);
-        let fuel = bounds.fuel - self.store.get_fuel().unwrap_or(0).min(bounds.fuel);
-        let text = match answer {
+        let result = self.evaluate(program.entrypoint, input);
+        drop(clock_guard);
+        let fuel = limits.fuel - self.store.get_fuel().unwrap_or(0).min(limits.fuel);
+        let text = match result {
             Ok(address) => text_at(self.memory.data(&self.store), address, usize::MAX)
-                .ok_or_else(|| PolicyError::Module("the policy's answer lies outside of its memory".to_owned())),
-            Err(error) => Err(bounds.explain(&error)),
+                .ok_or_else(|| PolicyError::Module("the policy's result is outside its memory".to_owned())),
+            Err(error) => Err(limits.explain(&error)),
         };
         (text, fuel)
     }
 
     fn evaluate(&mut self, entrypoint: i32, input: &[u8]) -> wasmtime::Result<u32> {
         // Reset the heap, or every evaluation would leak its values.
-        self.calls.heap_set.call(&mut self.store, self.heap)?;
-        let input = self.read_json(input)?;
-        let (store, calls) = (&mut self.store, &self.calls);
-        let context = calls.context_new.call(&mut *store, ())?;
-        calls.set_input.call(&mut *store, (context, input))?;
-        calls.set_data.call(&mut *store, (context, self.data))?;
-        calls.set_entrypoint.call(&mut *store, (context, entrypoint))?;
-        calls.eval.call(&mut *store, context)?;
-        let result = calls.get_result.call(&mut *store, context)?;
-        calls.json_dump.call(&mut *store, result)
+        self.exports.heap_set.call(&mut self.store, self.heap)?;
+        let input = self.write_json(input)?;
+        let (store, exports) = (&mut self.store, &self.exports);
+        let context = exports.context_new.call(&mut *store, ())?;
+        exports.set_input.call(&mut *store, (context, input))?;
+        exports.set_data.call(&mut *store, (context, self.data))?;
+        exports.set_entrypoint.call(&mut *store, (context, entrypoint))?;
+        exports.eval.call(&mut *store, context)?;
+        let result = exports.get_result.call(&mut *store, context)?;
+        exports.json_dump.call(&mut *store, result)
     }
 
     /// Parses JSON into a guest value.
-    fn read_json(&mut self, text: &[u8]) -> wasmtime::Result<u32> {
+    fn write_json(&mut self, text: &[u8]) -> wasmtime::Result<u32> {
         let size = u32::try_from(text.len())?;
-        let address = self.calls.malloc.call(&mut self.store, size)?;
+        let address = self.exports.malloc.call(&mut self.store, size)?;
         self.memory.write(&mut self.store, address as usize, text)?;
-        match self.calls.json_parse.call(&mut self.store, (address, size))? {
-            0 => wasmtime::bail!("the policy does not understand its input"),
+        match self.exports.json_parse.call(&mut self.store, (address, size))? {
+            0 => wasmtime::bail!("the policy cannot parse its JSON input or data"),
             value => Ok(value),
         }
     }
 
     /// Names and numbers of the module's entrypoints or builtins.
-    fn listed(&mut self, name: &str) -> wasmtime::Result<BTreeMap<String, i32>> {
+    fn list_ids(&mut self, name: &str) -> wasmtime::Result<BTreeMap<String, i32>> {
         let list: TypedFunc<(), u32> = function(&mut self.store, &self.instance, name)?;
-        let listed = list.call(&mut self.store, ())?;
-        let address = self.calls.json_dump.call(&mut self.store, listed)?;
+        let ids = list.call(&mut self.store, ())?;
+        let address = self.exports.json_dump.call(&mut self.store, ids)?;
         let text = text_at(self.memory.data(&self.store), address, usize::MAX);
         serde_json::from_slice(text.unwrap_or_default()).map_err(|error| wasmtime::format_err!("{error}"))
     }
@@ -289,7 +296,7 @@ fn linker() -> wasmtime::Result<Linker<Host>> {
     linker.func_wrap(MODULE, "opa_abort", |caller: Caller<'_, Host>, address: u32| -> wasmtime::Result<()> {
         let memory = caller.data().memory.map_or(&[][..], |memory| memory.data(&caller));
         let message = text_at(memory, address, MESSAGE_SIZE_MAX).unwrap_or_default();
-        wasmtime::bail!("the policy gave up: {}", String::from_utf8_lossy(message))
+        wasmtime::bail!("the policy aborted: {}", String::from_utf8_lossy(message))
     })?;
     linker.func_wrap(MODULE, "opa_println", |_: u32| ())?;
     linker.func_wrap(MODULE, "opa_builtin0", |caller: Caller<'_, Host>, id: i32, _: u32| call(caller, id, &[]))?;
@@ -310,21 +317,27 @@ fn linker() -> wasmtime::Result<Linker<Host>> {
     Ok(linker)
 }
 
-/// Calls a builtin. The address of its value, or 0 for "undefined".
+/// Calls a builtin. Returns the address of its result, or 0 for "undefined".
 fn call(mut caller: Caller<'_, Host>, id: i32, arguments: &[u32]) -> wasmtime::Result<u32> {
     let host = caller.data();
-    let (Some(builtin), Some(texts), Some(memory)) = (host.builtins.get(&id).copied(), host.texts.clone(), host.memory)
+    let (Some(builtin), Some(text_functions), Some(memory)) =
+        (host.builtins.get(&id).copied(), host.text_functions.clone(), host.memory)
     else {
-        wasmtime::bail!("the policy calls a function that it has not named");
+        wasmtime::bail!("the policy called builtin {id}, which it does not declare");
     };
     let mut values = Vec::with_capacity(arguments.len());
     for argument in arguments {
-        let address = texts.value_dump.call(&mut caller, *argument)?;
+        let address = text_functions.value_dump.call(&mut caller, *argument)?;
         let text = text_at(memory.data(&caller), address, ARGUMENT_SIZE_MAX);
-        let text = text.ok_or_else(|| wasmtime::format_err!("the policy gives a function too much"))?;
+        let text = text.ok_or_else(|| {
+            wasmtime::format_err!(
+                "a builtin argument is outside the policy's memory or exceeds {ARGUMENT_SIZE_MAX} bytes"
+            )
+        })?;
         let (size, value) = (text.len(), Value::parse(&String::from_utf8_lossy(text)));
         charge(&mut caller, FUEL_PER_BYTE * size as u64)?;
-        values.push(value.ok_or_else(|| wasmtime::format_err!("the policy gives a function what is no value"))?);
+        values
+            .push(value.ok_or_else(|| wasmtime::format_err!("a builtin argument is malformed or nested too deeply"))?);
     }
     // No policy may crash the host, even if it triggers a bug in a builtin.
     let value = panic::catch_unwind(|| builtin(&values));
@@ -333,7 +346,7 @@ fn call(mut caller: Caller<'_, Host>, id: i32, arguments: &[u32]) -> wasmtime::R
     let text = value.to_string();
     charge(&mut caller, FUEL_PER_BYTE * text.len() as u64)?;
     let size = u32::try_from(text.len())?;
-    let address = texts.malloc.call(&mut caller, size)?;
+    let address = text_functions.malloc.call(&mut caller, size)?;
     memory.write(&mut caller, address as usize, text.as_bytes())?;
-    texts.value_parse.call(&mut caller, (address, size))
+    text_functions.value_parse.call(&mut caller, (address, size))
 }

@@ -11,17 +11,17 @@ use ring::digest::{SHA256, digest};
 use serde_json::value::RawValue;
 use wasmtime::Module;
 
-use crate::engine::{Bounds, classify, engine};
-use crate::{Event, Judgement, Verdict, answer, bundle::Bundle, opa, transform};
+use crate::engine::{Limits, classify, engine};
+use crate::{Event, Judgement, Verdict, bundle::Bundle, decision, opa, transform};
 
 /// Compilation takes a few seconds per megabyte.
 const MODULE_SIZE_MAX: usize = 4 << 20;
 /// Maximum idle instances kept for reuse. Each is reused only by the same tenant.
-const WAITING_COUNT_MAX: usize = 32;
+const IDLE_COUNT_MAX: usize = 32;
 /// An instance whose memory has grown by more than this many bytes is not reused.
-const WAITING_GROWTH_MAX: usize = 8 << 20;
+const IDLE_GROWTH_MAX: usize = 8 << 20;
 
-/// What an OPA policy finds in `input`.
+/// The `input` document of an OPA policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Input {
     /// The whole event, with `payload` as JSON.
@@ -36,7 +36,7 @@ pub enum Input {
 pub struct Settings {
     /// The OPA rule to evaluate, such as `rig/pulse/deny`. Optional if the module has only one.
     pub entrypoint: Option<String>,
-    /// What an OPA policy finds in `input`.
+    /// The `input` document of an OPA policy.
     pub input: Input,
     /// Fuel per event, roughly in instructions. Each payload byte adds to it.
     pub fuel: u64,
@@ -56,9 +56,9 @@ impl Default for Settings {
 /// The reason a module cannot be used as a policy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Unusable(pub(crate) PolicyError);
+pub struct LoadError(pub(crate) PolicyError);
 
-impl Unusable {
+impl LoadError {
     /// Whether the policy engine failed, so that the module may be fine.
     #[must_use]
     pub fn is_engine_failure(&self) -> bool {
@@ -78,13 +78,13 @@ pub struct Policy(Arc<Inner>);
 struct Inner {
     hash: String,
     input: Input,
-    bounds: Bounds,
+    limits: Limits,
     guest: Guest,
 }
 
 /// The module's ABI.
 enum Guest {
-    Opa { program: Box<opa::Program>, is_reusable: bool, waiting: Mutex<Vec<(String, opa::Guest)>> },
+    Opa { program: Box<opa::Program>, is_reusable: bool, idle_pool: Mutex<Vec<(String, opa::Guest)>> },
     Transform(transform::Program),
 }
 
@@ -93,8 +93,8 @@ impl Policy {
     ///
     /// # Errors
     /// The reason the module is unusable.
-    pub fn new(module: &[u8], settings: &Settings) -> Result<Self, Unusable> {
-        contain_panic(|| Inner::new(module, settings)).map(|inner| Self(Arc::new(inner))).map_err(Unusable)
+    pub fn new(module: &[u8], settings: &Settings) -> Result<Self, LoadError> {
+        contain_panic(|| Inner::new(module, settings)).map(|inner| Self(Arc::new(inner))).map_err(LoadError)
     }
 
     /// SHA-256 of the module or the bundle, in hex.
@@ -103,26 +103,27 @@ impl Policy {
         &self.0.hash
     }
 
-    /// Whether the evaluation of `event`, which lasted `took`, ran out of fuel or time.
-    pub(crate) fn was_stopped(&self, event: &Event<'_>, judgement: &Judgement, took: Duration) -> bool {
-        let Bounds { fuel, time_ms, .. } = self.0.bounds.with_payload(event.payload.len());
-        judgement.verdict == Verdict::Block && (judgement.fuel >= fuel || took >= Duration::from_millis(time_ms.into()))
+    /// Whether the evaluation of `event`, which lasted `elapsed`, ran out of fuel or time.
+    pub(crate) fn hit_limit(&self, event: &Event<'_>, evaluation: &Judgement, elapsed: Duration) -> bool {
+        let Limits { fuel, time_ms, .. } = self.0.limits.with_payload(event.payload.len());
+        evaluation.verdict == Verdict::Block
+            && (evaluation.fuel >= fuel || elapsed >= Duration::from_millis(time_ms.into()))
     }
 
     /// Evaluates an event of `tenant`. Blocks the thread for a bounded time, typically a few microseconds.
     ///
     /// An engine failure blocks the event. Callers that report verdicts use [`Policy::try_judge`].
     #[must_use]
-    pub fn judge(&self, tenant: &str, event: &Event<'_>) -> Judgement {
+    pub fn evaluate(&self, tenant: &str, event: &Event<'_>) -> Judgement {
         self.try_judge(tenant, event).unwrap_or_else(|failure| Judgement::block(failure.to_string()))
     }
 
-    /// As [`Policy::judge`].
+    /// As [`Policy::evaluate`].
     ///
     /// # Errors
     /// The engine failed and there is no verdict. The event must not be written, and a retry may succeed.
     pub fn try_judge(&self, tenant: &str, event: &Event<'_>) -> Result<Judgement, EngineFailure> {
-        contain_panic(|| self.evaluate(tenant, event)).or_else(|error| match error {
+        contain_panic(|| self.run(tenant, event)).or_else(|error| match error {
             PolicyError::Module(reason) => Ok(Judgement::block(reason)),
             PolicyError::Engine(reason) => Err(EngineFailure(reason)),
         })
@@ -130,35 +131,35 @@ impl Policy {
 
     /// Frees the instances that are kept for later events.
     pub(crate) fn drop_idle_instances(&self) {
-        if let Guest::Opa { waiting, .. } = &self.0.guest {
-            waiting.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        if let Guest::Opa { idle_pool, .. } = &self.0.guest {
+            idle_pool.lock().unwrap_or_else(PoisonError::into_inner).clear();
         }
     }
 
-    fn evaluate(&self, tenant: &str, event: &Event<'_>) -> Result<Judgement, PolicyError> {
-        let bounds = &self.0.bounds.with_payload(event.payload.len());
+    fn run(&self, tenant: &str, event: &Event<'_>) -> Result<Judgement, PolicyError> {
+        let limits = &self.0.limits.with_payload(event.payload.len());
         match &self.0.guest {
-            Guest::Transform(program) => program.judge(event, bounds),
-            Guest::Opa { program, is_reusable, waiting } => {
+            Guest::Transform(program) => program.evaluate(event, limits),
+            Guest::Opa { program, is_reusable, idle_pool } => {
                 // OPA returns the same empty result for "undefined" and for input that it cannot parse.
                 let Ok(payload) = serde_json::from_slice::<&RawValue>(event.payload) else {
-                    return Ok(Judgement::block("the payload is no JSON, and the policy reads nothing else"));
+                    return Ok(Judgement::block("the payload is not valid JSON, which OPA policies require"));
                 };
                 let input = match self.0.input {
                     Input::Event => Cow::Owned(event.document(tenant, payload)),
                     Input::Payload => Cow::Borrowed(payload.get()),
                 };
-                let mut guest = take(waiting, tenant).map_or_else(|| program.start(bounds), Ok)?;
-                let (answered, fuel) = guest.ask(program, input.as_bytes(), bounds);
-                let judgement = match answered {
-                    Ok(results) => answer::read(results, program.rule()),
+                let mut guest = acquire(idle_pool, tenant).map_or_else(|| program.start(limits), Ok)?;
+                let (result, fuel) = guest.query(program, input.as_bytes(), limits);
+                let evaluation = match result {
+                    Ok(results) => decision::read(results, program.rule()),
                     Err(PolicyError::Module(reason)) => return Ok(Judgement { fuel, ..Judgement::block(reason) }),
                     Err(failure) => return Err(failure),
                 };
-                if *is_reusable && guest.growth() <= WAITING_GROWTH_MAX {
-                    put_back(waiting, tenant, guest);
+                if *is_reusable && guest.growth() <= IDLE_GROWTH_MAX {
+                    release(idle_pool, tenant, guest);
                 }
-                Ok(Judgement { fuel, ..judgement })
+                Ok(Judgement { fuel, ..evaluation })
             }
         }
     }
@@ -168,7 +169,7 @@ impl Policy {
 /// stack.
 fn contain_panic<T>(work: impl FnOnce() -> Result<T, PolicyError>) -> Result<T, PolicyError> {
     // The instance in use is dropped while unwinding, and nothing else is left half changed.
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(PolicyError::Engine("it panicked".to_owned())))
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(PolicyError::Engine("internal panic".to_owned())))
 }
 
 impl std::fmt::Debug for Policy {
@@ -177,18 +178,18 @@ impl std::fmt::Debug for Policy {
     }
 }
 
-fn take(waiting: &Mutex<Vec<(String, opa::Guest)>>, tenant: &str) -> Option<opa::Guest> {
-    let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-    let place = waiting.iter().rposition(|(of, _)| of == tenant)?;
-    Some(waiting.remove(place).1)
+fn acquire(idle_pool: &Mutex<Vec<(String, opa::Guest)>>, tenant: &str) -> Option<opa::Guest> {
+    let mut idle_pool = idle_pool.lock().unwrap_or_else(PoisonError::into_inner);
+    let index = idle_pool.iter().rposition(|(owner, _)| owner == tenant)?;
+    Some(idle_pool.remove(index).1)
 }
 
 /// Returns an instance to the idle pool, evicting the oldest if the pool is full.
-fn put_back(waiting: &Mutex<Vec<(String, opa::Guest)>>, tenant: &str, guest: opa::Guest) {
-    let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-    let oldest = (waiting.len() >= WAITING_COUNT_MAX).then(|| waiting.remove(0));
-    waiting.push((tenant.to_owned(), guest));
-    drop(waiting);
+fn release(idle_pool: &Mutex<Vec<(String, opa::Guest)>>, tenant: &str, guest: opa::Guest) {
+    let mut idle_pool = idle_pool.lock().unwrap_or_else(PoisonError::into_inner);
+    let oldest = (idle_pool.len() >= IDLE_COUNT_MAX).then(|| idle_pool.remove(0));
+    idle_pool.push((tenant.to_owned(), guest));
+    drop(idle_pool);
     drop(oldest);
 }
 
@@ -196,28 +197,26 @@ impl Inner {
     fn new(bytes: &[u8], settings: &Settings) -> Result<Self, PolicyError> {
         let Bundle { module, data } = Bundle::open(bytes)?;
         if module.len() > MODULE_SIZE_MAX {
-            return Err(
-                format!("the module has {} bytes, and at most {MODULE_SIZE_MAX} are judged by", module.len()).into()
-            );
+            return Err(format!("the module is {} bytes, the limit is {MODULE_SIZE_MAX}", module.len()).into());
         }
-        if let Some(what) = other_than_module(&module) {
-            return Err(what.to_owned().into());
+        if let Some(hint) = wrong_file_hint(&module) {
+            return Err(hint.to_owned().into());
         }
         let is_reusable = opa::is_reusable(&module);
         let module = Module::new(engine()?, &module)
-            .map_err(|error| classify(&error, || format!("the module is broken: {error:#}")))?;
+            .map_err(|error| classify(&error, || format!("the module is invalid: {error:#}")))?;
         let Settings { entrypoint, input, fuel, time_ms, memory_size } = settings.clone();
-        let bounds = Bounds { fuel, time_ms, memory_size };
-        let guest = if opa::speaks(&module) {
-            let program = opa::Program::new(module, data, entrypoint.as_deref(), &bounds)?;
-            Guest::Opa { program: Box::new(program), is_reusable, waiting: Mutex::default() }
-        } else if transform::speaks(&module) {
+        let limits = Limits { fuel, time_ms, memory_size };
+        let guest = if opa::is_compatible(&module) {
+            let program = opa::Program::new(module, data, entrypoint.as_deref(), &limits)?;
+            Guest::Opa { program: Box::new(program), is_reusable, idle_pool: Mutex::default() }
+        } else if transform::is_compatible(&module) {
             if let Some(entrypoint) = entrypoint {
-                return Err(format!("the module is a transform, and has no entrypoint {entrypoint:?}").into());
+                return Err(format!("entrypoint {entrypoint:?} was given, but a transform has no entrypoints").into());
             }
-            Guest::Transform(transform::Program::new(&module, &bounds)?)
+            Guest::Transform(transform::Program::new(&module, &limits)?)
         } else {
-            return Err("the module is neither from opa build -t wasm nor a transform of Redpanda's kind"
+            return Err("the module is neither an OPA policy (opa build -t wasm) nor a Redpanda transform"
                 .to_owned()
                 .into());
         };
@@ -226,20 +225,20 @@ impl Inner {
             // Writing to a string cannot fail.
             let _ = write!(hash, "{byte:02x}");
         }
-        Ok(Self { hash, input, bounds, guest })
+        Ok(Self { hash, input, limits, guest })
     }
 }
 
 /// Recognizes files commonly passed in place of a module, and returns a hint.
-fn other_than_module(bytes: &[u8]) -> Option<&'static str> {
+fn wrong_file_hint(bytes: &[u8]) -> Option<&'static str> {
     if bytes.starts_with(b"\0asm") {
         return None;
     }
     Some(if bytes.is_empty() {
         "the module is empty"
     } else if bytes.windows(8).take(1 << 16).any(|text| text == b"package ") {
-        "this is a policy in Rego: compile it with opa build -t wasm -e PACKAGE/RULE, which makes a bundle"
+        "this is Rego source; compile it to a bundle with opa build -t wasm -e PACKAGE/RULE"
     } else {
-        "this is no WebAssembly module"
+        "this is not a WebAssembly module"
     })
 }

@@ -14,7 +14,7 @@
 use arqon_proto::PolicyError;
 use wasmtime::{Caller, InstancePre, Linker, Memory, Module, Store};
 
-use crate::engine::{Bounds, Room, charge, classify, engine};
+use crate::engine::{Limits, MemoryLimiter, charge, classify, engine};
 use crate::{Event, Judgement, Verdict, wasi};
 
 const MODULE: &str = "redpanda_transform";
@@ -22,74 +22,74 @@ const QUARANTINE: &str = "quarantine";
 /// Returned to the guest for a buffer that is too small or holds no record.
 const INVALID_BUFFER: i32 = -2;
 /// Maximum bytes kept of a guest's stderr.
-const PRINTED_SIZE_MAX: usize = 4 << 10;
+const STDERR_SIZE_MAX: usize = 4 << 10;
 
 /// A linked module, instantiated once per event.
 pub(crate) struct Program(InstancePre<Host>);
 
 /// Per-instance state available to host functions.
 pub(crate) struct Host {
-    room: Room,
+    limiter: MemoryLimiter,
     /// The input record, until the guest reads it.
     input: Option<Vec<u8>>,
-    asked: bool,
-    written: Vec<Written>,
-    printed: Vec<u8>,
+    has_read_header: bool,
+    written: Vec<OutputRecord>,
+    stderr: Vec<u8>,
 }
 
 impl Host {
-    /// Keeps what the guest prints to its standard error.
+    /// Captures the guest's stderr, up to the limit.
     pub(crate) fn print(&mut self, text: &[u8]) {
-        let left = PRINTED_SIZE_MAX - self.printed.len();
-        self.printed.extend_from_slice(&text[..text.len().min(left)]);
+        let left = STDERR_SIZE_MAX - self.stderr.len();
+        self.stderr.extend_from_slice(&text[..text.len().min(left)]);
     }
 
     fn reasons(&self) -> Vec<String> {
-        let printed = String::from_utf8_lossy(&self.printed);
-        printed.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect()
+        let stderr = String::from_utf8_lossy(&self.stderr);
+        stderr.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect()
     }
 }
 
-/// A record as the guest wrote it, and for which topic.
-struct Written {
+/// A record written by the guest, with its destination topic.
+struct OutputRecord {
     topic: Option<Vec<u8>>,
     key: Vec<u8>,
     value: Vec<u8>,
     headers: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// The guest asks for the next record.
+/// Stops the guest when it requests the next record.
 #[derive(Debug, thiserror::Error)]
-#[error("the policy asks for the next record")]
+#[error("the policy requested the next record")]
 struct Finished;
 
 /// Whether a module is a transform.
-pub(crate) fn speaks(module: &Module) -> bool {
+pub(crate) fn is_compatible(module: &Module) -> bool {
     module.imports().any(|import| import.module() == MODULE)
 }
 
 impl Program {
     /// Links a module, and checks that it runs far enough to request a record.
-    pub(crate) fn new(module: &Module, bounds: &Bounds) -> Result<Self, PolicyError> {
+    pub(crate) fn new(module: &Module, limits: &Limits) -> Result<Self, PolicyError> {
         let mut linker = Linker::new(engine()?);
         link(&mut linker).and_then(|()| wasi::link(&mut linker, module)).map_err(|error| error.to_string())?;
         for import in module.imports() {
             let (from, name) = (import.module(), import.name());
-            if linker.get_by_import(&mut Store::new(engine()?, Host::new(None, bounds)), &import).is_none() {
-                return Err(format!("the module asks its host for {from}.{name}, which no policy gets").into());
+            if linker.get_by_import(&mut Store::new(engine()?, Host::new(None, limits)), &import).is_none() {
+                return Err(format!("the module imports {from}.{name}, which is not available to policies").into());
             }
         }
         let program =
             linker.instantiate_pre(module).map(Self).map_err(|error| classify(&error, || format!("{error:#}")))?;
-        let (ended, host, _) = program.run(None, bounds)?;
-        ended.map(|()| program).map_err(|reason| [vec![reason], host.reasons()].concat().join("; ").into())
+        let (outcome, host, _) = program.run(None, limits)?;
+        outcome.map(|()| program).map_err(|reason| [vec![reason], host.reasons()].concat().join("; ").into())
     }
 
     /// Evaluates an event in a fresh instance.
-    pub(crate) fn judge(&self, event: &Event<'_>, bounds: &Bounds) -> Result<Judgement, PolicyError> {
-        let (ended, host, fuel) = self.run(Some(encode(event)), bounds)?;
+    pub(crate) fn evaluate(&self, event: &Event<'_>, limits: &Limits) -> Result<Judgement, PolicyError> {
+        let (outcome, host, fuel) = self.run(Some(encode(event)), limits)?;
         let mut reasons = host.reasons();
-        let verdict = match (ended, host.written.as_slice()) {
+        let verdict = match (outcome, host.written.as_slice()) {
             (Err(reason), _) => Err(reason),
             (Ok(()), []) => Ok(Verdict::Block),
             (Ok(()), [record]) => verdict(record, event),
@@ -100,41 +100,47 @@ impl Program {
             Verdict::Block
         });
         if verdict == Verdict::Block && reasons.is_empty() {
-            reasons.push("the policy lets no record through".to_owned());
+            reasons.push("the policy wrote no record".to_owned());
         }
         Ok(Judgement { fuel, ..Judgement::new(verdict, reasons) })
     }
 
     /// Runs a guest until it asks for more than `input`. The outer error is the engine's, the inner one the guest's.
-    fn run(&self, input: Option<Vec<u8>>, bounds: &Bounds) -> Result<(Result<(), String>, Host, u64), PolicyError> {
-        let mut store = Store::new(engine()?, Host::new(input, bounds));
-        store.limiter(|host| &mut host.room);
-        let turn = bounds.arm(&mut store)?;
-        let ended = self
+    fn run(&self, input: Option<Vec<u8>>, limits: &Limits) -> Result<(Result<(), String>, Host, u64), PolicyError> {
+        let mut store = Store::new(engine()?, Host::new(input, limits));
+        store.limiter(|host| &mut host.limiter);
+        let clock_guard = limits.arm(&mut store)?;
+        let outcome = self
             .0
             .instantiate(&mut store)
             .and_then(|instance| instance.get_typed_func::<(), ()>(&mut store, "_start")?.call(&mut store, ()));
-        drop(turn);
-        let fuel = bounds.fuel - store.get_fuel().unwrap_or(0).min(bounds.fuel);
-        let ended = match ended {
-            Ok(()) => Err("the policy ended before it asked for the next record".to_owned()),
+        drop(clock_guard);
+        let fuel = limits.fuel - store.get_fuel().unwrap_or(0).min(limits.fuel);
+        let outcome = match outcome {
+            Ok(()) => Err("the policy exited before requesting the next record".to_owned()),
             Err(error) if error.is::<Finished>() => Ok(()),
-            Err(error) => match bounds.explain(&error) {
+            Err(error) => match limits.explain(&error) {
                 PolicyError::Module(reason) => Err(reason),
                 failure @ PolicyError::Engine(_) => return Err(failure),
             },
         };
-        Ok((ended, store.into_data(), fuel))
+        Ok((outcome, store.into_data(), fuel))
     }
 }
 
 impl Host {
-    fn new(input: Option<Vec<u8>>, bounds: &Bounds) -> Self {
-        Self { room: Room(bounds.memory_size), input, asked: false, written: Vec::new(), printed: Vec::new() }
+    fn new(input: Option<Vec<u8>>, limits: &Limits) -> Self {
+        Self {
+            limiter: MemoryLimiter(limits.memory_size),
+            input,
+            has_read_header: false,
+            written: Vec::new(),
+            stderr: Vec::new(),
+        }
     }
 }
 
-fn verdict(record: &Written, event: &Event<'_>) -> Result<Verdict, String> {
+fn verdict(record: &OutputRecord, event: &Event<'_>) -> Result<Verdict, String> {
     match record.topic.as_deref() {
         Some(topic) if topic == QUARANTINE.as_bytes() => return Ok(Verdict::Quarantine),
         Some(topic) if topic != event.topic.as_bytes() => {
@@ -147,7 +153,7 @@ fn verdict(record: &Written, event: &Event<'_>) -> Result<Verdict, String> {
             name == given_name.as_bytes() && value == given_value.as_bytes()
         });
     if record.key != event.key || !same_headers {
-        return Err("the policy changed the key or the headers, where only the value may change".to_owned());
+        return Err("the policy changed the key or the headers; only the value may change".to_owned());
     }
     Ok(if record.value == event.payload { Verdict::Allow } else { Verdict::Redact(record.value.clone()) })
 }
@@ -170,20 +176,20 @@ fn link(linker: &mut Linker<Host>) -> wasmtime::Result<()> {
     Ok(())
 }
 
-/// The memory of the guest that calls.
+/// The calling guest's memory.
 pub(crate) fn memory(caller: &mut Caller<'_, Host>) -> wasmtime::Result<Memory> {
     let memory = caller.get_export("memory").and_then(wasmtime::Extern::into_memory);
-    memory.ok_or_else(|| wasmtime::format_err!("the module has no memory that its host can reach"))
+    memory.ok_or_else(|| wasmtime::format_err!("the module does not export its memory"))
 }
 
-/// The bytes of a guest from `address` on.
+/// A bounds-checked slice of guest memory.
 pub(crate) fn bytes(memory: &[u8], address: u32, size: u32) -> wasmtime::Result<&[u8]> {
     let rest = memory.get(address as usize..).and_then(|rest| rest.get(..size as usize));
-    rest.ok_or_else(|| wasmtime::format_err!("the policy points outside of its memory"))
+    rest.ok_or_else(|| wasmtime::format_err!("the policy passed a pointer outside its memory"))
 }
 
 /// Describes a one-record batch and the buffer size that it needs. Values that would come from a log are zero.
-#[expect(clippy::too_many_arguments, reason = "the ABI has them")]
+#[expect(clippy::too_many_arguments, reason = "the ABI defines the arguments")]
 fn read_batch_header(
     mut caller: Caller<'_, Host>,
     base_offset: u32,
@@ -199,10 +205,10 @@ fn read_batch_header(
 ) -> wasmtime::Result<i32> {
     let host = caller.data_mut();
     let size = match &host.input {
-        Some(input) if !host.asked => input.len(),
+        Some(input) if !host.has_read_header => input.len(),
         _ => return Err(Finished.into()),
     };
-    host.asked = true;
+    host.has_read_header = true;
     let memory = memory(&mut caller)?;
     for (address, number) in [
         (base_offset, &[0; 8][..]),
@@ -230,7 +236,7 @@ fn read_next_record(
     buffer_size: u32,
 ) -> wasmtime::Result<i32> {
     let host = caller.data_mut();
-    let Some(input) = host.input.take_if(|input| host.asked && input.len() <= buffer_size as usize) else {
+    let Some(input) = host.input.take_if(|input| host.has_read_header && input.len() <= buffer_size as usize) else {
         return Ok(INVALID_BUFFER);
     };
     let memory = memory(&mut caller)?;
@@ -312,7 +318,7 @@ fn take(from: &mut &[u8]) -> Option<Vec<u8>> {
     Some(bytes.to_vec())
 }
 
-fn decode(mut record: &[u8], mut options: &[u8]) -> Option<Written> {
+fn decode(mut record: &[u8], mut options: &[u8]) -> Option<OutputRecord> {
     let (key, value) = (take(&mut record)?, take(&mut record)?);
     let mut headers = Vec::new();
     for _ in 0..take_size(&mut record)? {
@@ -326,5 +332,5 @@ fn decode(mut record: &[u8], mut options: &[u8]) -> Option<Written> {
         }
         Some(_) => return None,
     };
-    (record.is_empty() && options.is_empty()).then_some(Written { topic, key, value, headers })
+    (record.is_empty() && options.is_empty()).then_some(OutputRecord { topic, key, value, headers })
 }

@@ -1,5 +1,5 @@
 //! The policy engine under `ulimit -v`. The limit applies to the whole process, so this test has a binary of its own.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![expect(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::sync::Arc;
 
@@ -47,24 +47,24 @@ async fn many_instances_fit_and_running_out_of_address_space_is_not_a_verdict() 
         assert_eq!(policy.try_judge(&format!("tenant-{tenant}"), &event).unwrap().verdict, Verdict::Allow);
     }
 
-    // There is room for an instance, but not for its growth.
+    // There is address space for an instance, but not for its memory to grow.
     let growing = Policy::new(&wat::parse_str(GROWING).unwrap(), &Settings::default()).unwrap();
     leave_free(16 << 20);
     let failed = growing.try_judge("acme", &event);
     limit_to(LIMIT);
     assert!(failed.unwrap_err().to_string().contains("mmap"));
-    assert_eq!(growing.try_judge("acme", &event).unwrap().reasons, ["the policy lets no record through"]);
+    assert_eq!(growing.try_judge("acme", &event).unwrap().reasons, ["the policy wrote no record"]);
 
-    // There is no room for an instance.
+    // There is no address space for an instance.
     let module = pack_module(PULSES).unwrap();
     let state = Arc::new(PolicyState { module, input: PolicyInput::Payload.into(), ..Default::default() });
-    let court = Court::default();
-    court.check(state.clone()).await.unwrap();
+    let evaluator = Court::default();
+    evaluator.check(state.clone()).await.unwrap();
     let mut builder = BatchBuilder::new();
     builder.push(&Record { payload: GOOD.into(), ..Record::default() }).unwrap();
     let batch = builder.build(Compression::None, None);
     leave_free(6 << 20);
-    let failed = court.judge(state.clone(), "pulses", batch.clone()).await;
+    let failed = evaluator.judge(state.clone(), "pulses", batch.clone()).await;
     let not_loaded = Policy::new(&wat::parse_str(GROWING).unwrap(), &Settings::default());
     limit_to(LIMIT);
     assert!(not_loaded.unwrap_err().is_engine_failure());
@@ -72,5 +72,5 @@ async fn many_instances_fit_and_running_out_of_address_space_is_not_a_verdict() 
     let refusal = failed.refusal("pulses").unwrap();
     assert_eq!(refusal.code(), ErrorCode::Overloaded);
     assert!(refusal.message.contains("the policy engine failed"), "{}", refusal.message);
-    assert_eq!(court.judge(state, "pulses", batch).await.refusal("pulses"), None);
+    assert_eq!(evaluator.judge(state, "pulses", batch).await.refusal("pulses"), None);
 }

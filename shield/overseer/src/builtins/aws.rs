@@ -1,4 +1,4 @@
-//! `providers.aws.sign_req`: signatures of version 4 for requests to AWS.
+//! `providers.aws.sign_req`: AWS Signature Version 4.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::time::iso_8601;
 use super::url::Url;
 use super::{Value, json};
 
-/// Members that a request may have; they are those of `http.send`.
+/// The keys allowed in a request object, as for `http.send`.
 const REQUEST_MEMBERS: [&str; 28] = [
     "method",
     "url",
@@ -40,7 +40,7 @@ const REQUEST_MEMBERS: [&str; 28] = [
     "max_retry_attempts",
     "cache_ignored_headers",
 ];
-/// Proxies may change these on the way.
+/// Proxies may change these headers in transit.
 const UNSIGNED_HEADERS: [&str; 3] = ["authorization", "user-agent", "x-amzn-trace-id"];
 
 fn sign(key: &[u8], text: &str) -> Vec<u8> {
@@ -98,10 +98,10 @@ pub(super) fn sign_req(operands: &[Value]) -> Option<Value> {
 
     let day = &time[..8];
     let scope = format!("{day}/{region}/{service}/aws4_request");
-    let wanted = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", sha256(canonical.as_bytes()));
+    let string_to_sign = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", sha256(canonical.as_bytes()));
     let parts = [day, region, service, "aws4_request"];
     let key = parts.into_iter().fold(format!("AWS4{secret_key}").into_bytes(), |key, part| sign(&key, part));
-    let signature = hex(&sign(&key, &wanted));
+    let signature = hex(&sign(&key, &string_to_sign));
     let authorization =
         format!("AWS4-HMAC-SHA256 Credential={access_key}/{scope},SignedHeaders={names},Signature={signature}");
 

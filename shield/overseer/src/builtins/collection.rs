@@ -14,7 +14,7 @@ pub(super) fn cast_set(operands: &[Value]) -> Option<Value> {
     Some(Value::Set(operands.first()?.items()?.into_iter().cloned().collect()))
 }
 
-/// A value of the type that the name of the builtin says, as it is.
+/// Returns the operand unchanged if it is a string. The casts below work the same way.
 pub(super) fn cast_string(operands: &[Value]) -> Option<Value> {
     operands.first().filter(|value| matches!(value, Value::String(_))).cloned()
 }
@@ -48,21 +48,21 @@ pub(super) fn subset(operands: &[Value]) -> Option<Value> {
 
 fn is_object_subset(whole: &BTreeMap<Value, Value>, part: &BTreeMap<Value, Value>) -> Option<bool> {
     for (key, value) in part {
-        let fits = match (whole.get(key), value) {
+        let is_contained = match (whole.get(key), value) {
             (None, _) => false,
             (Some(Value::Object(whole)), Value::Object(part)) => is_object_subset(whole, part)?,
             (Some(Value::Set(whole)), Value::Set(part)) => part.is_subset(whole),
             (Some(Value::Array(whole)), Value::Array(part)) => is_array_subset(whole, part)?,
             (Some(other), _) => other == value,
         };
-        if !fits {
+        if !is_contained {
             return Some(false);
         }
     }
     Some(true)
 }
 
-/// Whether the items come in a row somewhere.
+/// Whether `part` is a contiguous slice of `whole`.
 fn is_array_subset(whole: &[Value], part: &[Value]) -> Option<bool> {
     let work = whole.len().saturating_mul(part.len());
     (work <= WORK_MAX).then(|| part.is_empty() || whole.windows(part.len()).any(|items| items == part))
@@ -93,7 +93,7 @@ pub(super) fn reachable_paths(operands: &[Value]) -> Option<Value> {
         let neighbors = edges.items().unwrap_or_default();
         paths.path = vec![start];
         if neighbors.is_empty() {
-            paths.keep()?;
+            paths.record_path()?;
         }
         for neighbor in neighbors {
             paths.walk(neighbor, start)?;
@@ -106,18 +106,18 @@ struct Paths<'a> {
     graph: &'a BTreeMap<Value, Value>,
     path: Vec<&'a Value>,
     found: BTreeSet<Value>,
-    /// Items of all paths together.
+    /// Total length of all paths found.
     size: usize,
 }
 
 impl<'a> Paths<'a> {
-    fn keep(&mut self) -> Option<()> {
+    fn record_path(&mut self) -> Option<()> {
         self.size += self.path.len();
         self.found.insert(Value::Array(self.path.iter().copied().cloned().collect()));
         (self.size <= ITEM_COUNT_MAX).then_some(())
     }
 
-    /// Depth first, with a stack of its own: a path may be as long as the graph is large.
+    /// Depth-first search with an explicit stack, because a path may include every node of the graph.
     fn walk(&mut self, node: &'a Value, start: &'a Value) -> Option<()> {
         let mut reached = BTreeSet::from([start]);
         let mut open: Vec<(std::vec::IntoIter<&'a Value>, bool)> = Vec::new();
@@ -128,7 +128,7 @@ impl<'a> Paths<'a> {
                 self.path.extend(edges.map(|_| node));
                 let neighbors = edges.and_then(Value::items).unwrap_or_default();
                 if neighbors.is_empty() {
-                    self.keep()?;
+                    self.record_path()?;
                     self.path.truncate(self.path.len() - usize::from(edges.is_some()));
                 } else {
                     open.push((neighbors.into_iter(), reached.insert(node)));
@@ -136,7 +136,7 @@ impl<'a> Paths<'a> {
             }
             let Some((neighbors, is_new)) = open.last_mut() else { return Some(()) };
             match neighbors.next() {
-                Some(neighbor) if reached.contains(neighbor) => self.keep()?,
+                Some(neighbor) if reached.contains(neighbor) => self.record_path()?,
                 Some(neighbor) => next = Some(neighbor),
                 None => {
                     let node = self.path.pop();

@@ -7,7 +7,7 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
 use super::Value;
 
-/// As Go decodes: bits that are left over in the last character do not matter.
+/// Like Go, ignores the unused bits of the last character.
 const CONFIG: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_allow_trailing_bits(true)
     .with_decode_padding_mode(DecodePaddingMode::RequireCanonical);
@@ -25,7 +25,7 @@ pub(super) fn unhex(digits: &[u8]) -> Option<Vec<u8>> {
     rest.is_empty().then_some(bytes)
 }
 
-/// Base64 as tokens have it: in the alphabet for URLs, with padding or without. Line breaks may stand anywhere.
+/// Decodes base64url as used in JWTs. Padding is optional, and line breaks are ignored.
 pub(super) fn decode_base64url(text: &str) -> Option<Vec<u8>> {
     let padding = match text.len() % 4 {
         _ if text.ends_with('=') => "",
@@ -37,7 +37,7 @@ pub(super) fn decode_base64url(text: &str) -> Option<Vec<u8>> {
     URL_SAFE.decode([text, padding].concat().replace(['\r', '\n'], "")).ok()
 }
 
-/// Base64 with padding; line breaks may stand anywhere.
+/// Decodes padded base64, ignoring line breaks.
 pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text.replace(['\r', '\n'], "")).ok()
 }
@@ -47,7 +47,7 @@ pub(super) fn encode_hex(operands: &[Value]) -> Option<Value> {
     Some(hex(text.as_bytes()).into())
 }
 
-/// Bytes that are no text are undefined: a module has no way to take them.
+/// Undefined if the bytes are not valid UTF-8, because they cannot be passed to the module.
 pub(super) fn decode_hex(operands: &[Value]) -> Option<Value> {
     let [Value::String(text)] = operands else { return None };
     String::from_utf8(unhex(text.as_bytes())?).ok().map(Value::from)

@@ -1,5 +1,5 @@
-//! Calls every builtin with mutations of the recorded calls: none may panic, do unbounded work or answer differently twice.
-//! `BUILTIN_CASES=100000 BUILTIN_SEED=2` goes further; the count is per builtin.
+//! Calls every builtin with mutations of the recorded calls. None may panic, do unbounded work or be nondeterministic.
+//! For a longer run, set `BUILTIN_CASES=100000 BUILTIN_SEED=2`; the count is per builtin.
 
 use std::collections::BTreeMap;
 use std::panic::catch_unwind;
@@ -11,8 +11,8 @@ use super::{TEXT_SIZE_MAX, Value, find};
 
 /// CPU time, so that load does not matter, and far above what any bounded call takes in an unoptimised build.
 const CPU_TIME_MAX: Duration = Duration::from_secs(20);
-/// Escapes and separators make the text of an answer longer than its strings.
-const ANSWER_SIZE_MAX: usize = 8 * TEXT_SIZE_MAX;
+/// Escapes and separators make a serialized result longer than its strings.
+const RESULT_SIZE_MAX: usize = 8 * TEXT_SIZE_MAX;
 
 const VALUES: &str = r#"[null, true, 0, -1, 1, 0.5, -0.0, 1e400, 1e-400, 1e4000, 255, 65536, 2147483647, -2147483648,
     4294967296, 9223372036854775807, -9223372036854775808, 18446744073709551616, "", " ", "\u0000", "é", "😀", [], {}, set(),
@@ -48,7 +48,7 @@ impl Mutator {
         &from[self.below(from.len())]
     }
 
-    /// Changes one place in `value`.
+    /// Applies one mutation to `value`.
     fn mutate(&mut self, value: &mut Value) {
         let descends = self.below(8) > 0;
         match value {
@@ -123,23 +123,24 @@ fn corpus() -> BTreeMap<String, Vec<Vec<Value>>> {
 /// Returns whether the call is defined, or the rule that it breaks.
 fn check(name: &str, operands: &[Value]) -> Result<bool, &'static str> {
     let builtin = find(name).unwrap();
-    let call = || catch_unwind(|| builtin(operands).map(|answer| answer.to_string())).map_err(|_| "panics");
+    let call = || catch_unwind(|| builtin(operands).map(|result| result.to_string())).map_err(|_| "panics");
     let start = cpu_time();
-    let answer = call()?;
+    let result = call()?;
     if cpu_time() - start > CPU_TIME_MAX {
         return Err("does too much work");
     }
-    if answer.as_ref().is_some_and(|text| text.len() > ANSWER_SIZE_MAX) {
-        return Err("answers too much");
+    if result.as_ref().is_some_and(|text| text.len() > RESULT_SIZE_MAX) {
+        return Err("returns an oversized result");
     }
-    if call()? == answer { Ok(answer.is_some()) } else { Err("answers differently the second time") }
+    if call()? == result { Ok(result.is_some()) } else { Err("is not deterministic") }
 }
 
 #[test]
-fn mutated_calls_neither_panic_nor_run_away() {
+fn mutated_calls_are_bounded_deterministic_and_do_not_panic() {
     let (seed, case_count) = (setting("BUILTIN_SEED", 1), setting("BUILTIN_CASES", 60));
     let corpus = corpus();
-    let names = include_str!("../builtins.rs").lines().filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" =>"));
+    let names =
+        include_str!("../builtins.rs").lines().filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" =>"));
     let missing: Vec<_> = names.map(|(name, _)| name).filter(|name| !corpus.contains_key(*name)).collect();
     assert!(missing.is_empty(), "no recorded call to start from: {missing:?}");
 

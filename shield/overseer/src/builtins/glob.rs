@@ -1,9 +1,9 @@
-//! `glob.quote_meta`, and `regex.globs_match`, which asks whether any text fits two patterns at once. OPA asks the
-//! library glob-intersection, whose answers are not always what its documentation promises; these are the same ones.
+//! `glob.quote_meta`, and `regex.globs_match`, which tests whether any string matches both of two patterns. This
+//! reproduces OPA's glob-intersection library, including where that deviates from its documentation.
 
 use super::Value;
 
-/// Longer patterns are refused: the search goes as deep as they are long.
+/// Longer patterns are rejected, because the recursion depth grows with their length.
 const TOKEN_COUNT_MAX: usize = 512;
 const STEP_COUNT_MAX: usize = 1_000_000;
 
@@ -28,23 +28,23 @@ pub(super) fn globs_match(operands: &[Value]) -> Option<Value> {
     (search.step_count <= STEP_COUNT_MAX).then(|| found.into())
 }
 
-/// What one character may be, and how often it may come.
+/// A character set and its quantifier.
 #[derive(Clone, PartialEq)]
 struct Token {
-    /// Ranges in order; `None` is any character.
+    /// Sorted ranges; `None` matches any character.
     set: Option<Vec<(char, char)>>,
-    times: Times,
+    quantifier: Quantifier,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Times {
+enum Quantifier {
     Once,
-    OnceOrMore,
-    Any,
+    OneOrMore,
+    ZeroOrMore,
 }
 
 impl Token {
-    fn meets(&self, other: &Token) -> bool {
+    fn intersects(&self, other: &Token) -> bool {
         let (Some(left), Some(right)) = (&self.set, &other.set) else { return true };
         left.iter().any(|(first, last)| right.iter().any(|(low, high)| first <= high && low <= last))
     }
@@ -62,20 +62,20 @@ fn tokens(pattern: &str) -> Option<Vec<Token>> {
             ']' | '+' | '*' if !escaped => return None,
             _ => Some(vec![(character, character)]),
         };
-        let times = match characters.get(at) {
-            Some('+') => Times::OnceOrMore,
-            Some('*') => Times::Any,
+        let quantifier = match characters.get(at) {
+            Some('+') => Quantifier::OneOrMore,
+            Some('*') => Quantifier::ZeroOrMore,
             Some('\\') if at + 1 == characters.len() => return None,
-            _ => Times::Once,
+            _ => Quantifier::Once,
         };
-        at += usize::from(times != Times::Once);
+        at += usize::from(quantifier != Quantifier::Once);
         match tokens.last_mut() {
-            Some(last) if last.set == set && last.times != Times::Once && times != Times::Once => {
-                if times == Times::OnceOrMore {
-                    last.times = times;
+            Some(last) if last.set == set && last.quantifier != Quantifier::Once && quantifier != Quantifier::Once => {
+                if quantifier == Quantifier::OneOrMore {
+                    last.quantifier = quantifier;
                 }
             }
-            _ => tokens.push(Token { set, times }),
+            _ => tokens.push(Token { set, quantifier }),
         }
     }
     (tokens.len() <= TOKEN_COUNT_MAX).then_some(tokens)
@@ -123,15 +123,15 @@ fn set(characters: &[char], at: &mut usize) -> Option<Vec<(char, char)>> {
     Some(merged)
 }
 
-/// Cuts off what both begin and end with, except for one token; `None` if they differ there.
+/// Removes the common prefix and suffix, except for one token of each. `None` if they cannot match.
 fn trim<'a>(left: &'a [Token], right: &'a [Token]) -> Option<(&'a [Token], &'a [Token])> {
-    let once = |token: &Token| token.times == Times::Once;
+    let once = |token: &Token| token.quantifier == Quantifier::Once;
     let mut start = 0;
     while let (Some(one), Some(other)) = (left.get(start), right.get(start))
         && once(one)
         && once(other)
     {
-        if !one.meets(other) {
+        if !one.intersects(other) {
             return None;
         }
         start += 1;
@@ -139,7 +139,7 @@ fn trim<'a>(left: &'a [Token], right: &'a [Token]) -> Option<(&'a [Token], &'a [
     start = start.saturating_sub(1);
     let (mut left_end, mut right_end) = (left.len(), right.len());
     while left_end > start && right_end > start && once(&left[left_end - 1]) && once(&right[right_end - 1]) {
-        if !left[left_end - 1].meets(&right[right_end - 1]) {
+        if !left[left_end - 1].intersects(&right[right_end - 1]) {
             return None;
         }
         (left_end, right_end) = (left_end - 1, right_end - 1);
@@ -156,41 +156,42 @@ impl Search {
     fn normal(&mut self, left: &[Token], right: &[Token]) -> bool {
         for (index, (one, other)) in left.iter().zip(right).enumerate() {
             self.step_count += 1;
-            if one.times != Times::Once {
+            if one.quantifier != Quantifier::Once {
                 return self.special(&left[index..], &right[index..]);
             }
-            if other.times != Times::Once {
+            if other.quantifier != Quantifier::Once {
                 return self.special(&right[index..], &left[index..]);
             }
-            if !one.meets(other) {
+            if !one.intersects(other) {
                 return false;
             }
         }
         left.len() == right.len()
     }
 
-    /// `repeated` begins with a token that may come more than once.
+    /// `repeated` starts with a token that has the quantifier `+` or `*`.
     fn special(&mut self, repeated: &[Token], other: &[Token]) -> bool {
         if self.step_count > STEP_COUNT_MAX {
             return false;
         }
-        if repeated[0].times == Times::Any {
+        if repeated[0].quantifier == Quantifier::ZeroOrMore {
             return self.star(repeated, other);
         }
-        repeated[0].meets(&other[0])
+        repeated[0].intersects(&other[0])
             && (self.star(repeated, &other[1..])
-                || (other[0].times != Times::Once && self.normal(&repeated[1..], other)))
+                || (other[0].quantifier != Quantifier::Once && self.normal(&repeated[1..], other)))
     }
 
     fn star(&mut self, repeated: &[Token], other: &[Token]) -> bool {
         let following = repeated.get(1);
         for (index, token) in other.iter().enumerate() {
             self.step_count += 1;
-            if following.is_some_and(|following| token.meets(following)) && self.normal(&repeated[1..], &other[index..])
+            if following.is_some_and(|following| token.intersects(following))
+                && self.normal(&repeated[1..], &other[index..])
             {
                 return true;
             }
-            if !token.meets(&repeated[0]) {
+            if !token.intersects(&repeated[0]) {
                 return false;
             }
         }

@@ -1,4 +1,4 @@
-//! `graphql.*`: queries and schemas as trees with the members that Go's gqlparser gives them, and checked by its rules.
+//! `graphql.*`: parses and validates queries and schemas, with the AST and the rules of Go's gqlparser.
 
 mod lexer;
 mod parser;
@@ -11,7 +11,7 @@ use super::Value;
 use super::json::plain;
 use super::operand::object;
 
-/// Members that are null or empty are left out of every tree.
+/// Removes positions, and members that are null or empty, from an AST.
 fn pruned(value: &Value) -> Value {
     let is_kept = |value: &Value| match value {
         Value::Null => false,
@@ -30,7 +30,7 @@ fn pruned(value: &Value) -> Value {
     }
 }
 
-/// A document as text, or as the tree of one.
+/// Accepts a query as source text or as an AST.
 fn query_document(value: &Value) -> Option<Value> {
     match value {
         Value::String(text) => parser::query(text),
@@ -39,7 +39,7 @@ fn query_document(value: &Value) -> Option<Value> {
     }
 }
 
-/// In trees that come from outside, gqlparser takes whatever is selected for a field.
+/// In an AST passed by the policy, gqlparser treats every selection as a field.
 fn with_fields(value: &Value) -> Value {
     match value {
         Value::Array(items) => items.iter().map(with_fields).collect(),
@@ -83,7 +83,7 @@ pub(super) fn schema_is_valid(operands: &[Value]) -> Option<Value> {
     Some(schema_document(schema).and_then(|document| Schema::new(&document)).is_some().into())
 }
 
-fn checked(operands: &[Value]) -> Option<[Value; 2]> {
+fn validated(operands: &[Value]) -> Option<[Value; 2]> {
     let [query, schema] = operands else { return None };
     let (query, document) = (query_document(query)?, schema_document(schema)?);
     query::check(&query, &Schema::new(&document)?)?;
@@ -91,15 +91,15 @@ fn checked(operands: &[Value]) -> Option<[Value; 2]> {
 }
 
 pub(super) fn is_valid(operands: &[Value]) -> Option<Value> {
-    Some(checked(operands).is_some().into())
+    Some(validated(operands).is_some().into())
 }
 
 pub(super) fn parse(operands: &[Value]) -> Option<Value> {
-    checked(operands).map(|trees| trees.into_iter().collect())
+    validated(operands).map(|trees| trees.into_iter().collect())
 }
 
 pub(super) fn parse_and_verify(operands: &[Value]) -> Option<Value> {
-    let (is_valid, [query, schema]) = match checked(operands) {
+    let (is_valid, [query, schema]) = match validated(operands) {
         Some(trees) => (true, trees),
         None => (false, [object([]), object([])]),
     };

@@ -57,7 +57,7 @@ fn sign(operands: &[Value], algorithm: hmac::Algorithm) -> Option<Value> {
 
 pub(super) fn hmac_equal(operands: &[Value]) -> Option<Value> {
     let [Value::String(left), Value::String(right)] = operands else { return None };
-    // As long for every pair of one length, so that the time tells nothing of a secret.
+    // Compare in constant time, so that timing does not leak the secret.
     let difference = left.bytes().zip(right.bytes()).fold(0, |difference, (one, other)| difference | (one ^ other));
     Some((left.len() == right.len() && difference == 0).into())
 }

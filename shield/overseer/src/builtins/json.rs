@@ -1,4 +1,4 @@
-//! Values as the JSON that Go writes: `json.marshal_with_options`, and what other builtins hash, sign or send.
+//! JSON serialization that matches Go's, for `json.marshal_with_options` and for builtins that hash or sign values.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -29,19 +29,19 @@ pub(super) fn marshal_with_options(operands: &[Value]) -> Option<Value> {
         return Some(marshal(&value).into());
     }
     let prefix = prefix.unwrap_or("");
-    let lines = Lines { prefix, indent: indent.unwrap_or("\t") };
+    let printer = PrettyPrinter { prefix, indent: indent.unwrap_or("\t") };
     let mut out = prefix.to_owned();
-    lines.write(&mut out, &value, 0);
+    printer.write(&mut out, &value, 0);
     (out.len() <= super::TEXT_SIZE_MAX).then(|| out.into())
 }
 
-/// Reads JSON; of members with one name the last counts.
+/// Parses JSON. For duplicate keys, the last value wins.
 pub(super) fn parse(text: &str) -> Option<Value> {
     serde_json::from_str::<&RawValue>(text).ok()?;
     Value::parse(text)
 }
 
-/// As JSON has it: sets become arrays, and keys text.
+/// Converts to JSON's data model: sets become arrays, and keys become strings.
 pub(super) fn plain(value: &Value) -> Value {
     match value {
         Value::Array(items) => items.iter().map(plain).collect(),
@@ -84,11 +84,11 @@ fn write(out: &mut String, value: &Value) {
             }
             out.push_str(if members.is_empty() { "{}" } else { "}" });
         }
-        other => write!(out, "{other}").expect("a String takes what it is given"),
+        other => write!(out, "{other}").expect("writing to a String cannot fail"),
     }
 }
 
-/// Go also escapes what HTML or JavaScript might take for its own.
+/// Go also escapes characters that are special in HTML or JavaScript.
 fn quote(out: &mut String, text: &str) {
     out.push('"');
     for character in text.chars() {
@@ -100,7 +100,7 @@ fn quote(out: &mut String, text: &str) {
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
             ..' ' | '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
-                write!(out, "\\u{:04x}", u32::from(character)).expect("a String takes what it is given");
+                write!(out, "\\u{:04x}", u32::from(character)).expect("writing to a String cannot fail");
             }
             _ => out.push(character),
         }
@@ -108,14 +108,14 @@ fn quote(out: &mut String, text: &str) {
     out.push('"');
 }
 
-struct Lines<'a> {
+struct PrettyPrinter<'a> {
     prefix: &'a str,
     indent: &'a str,
 }
 
-impl Lines<'_> {
+impl PrettyPrinter<'_> {
     fn write(&self, out: &mut String, value: &Value, depth: usize) {
-        // Beyond the limit the text is thrown away, so that it need not be written either.
+        // Output above the limit is discarded, so stop early.
         if out.len() > super::TEXT_SIZE_MAX {
             return;
         }

@@ -1,4 +1,4 @@
-//! `io.jwt.*`: tokens read, checked and signed.
+//! `io.jwt.*`: decodes, verifies and signs JWTs.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use super::keys::{PublicKey, VerifyingKey, is_algorithm, signing_key, verifying_
 use super::operand::object;
 use super::{Number, Value, json};
 
-/// A token may hold another one. Each is shorter than the one around it.
+/// Maximum depth of nested tokens.
 const DEPTH_MAX: usize = 16;
 
 struct Token<'a> {
-    /// Header and payload as they are signed.
+    /// The signing input: the encoded header and payload.
     signed: &'a str,
     header: BTreeMap<Value, Value>,
     payload: &'a str,
@@ -23,11 +23,11 @@ impl<'a> Token<'a> {
         let (signed, signature) = text.rsplit_once('.')?;
         let (header, payload) = signed.split_once('.').filter(|(_, payload)| !payload.contains('.'))?;
         let header = members(&decode_base64url(header)?)?;
-        // Tokens that are encrypted are not supported.
+        // Encrypted tokens (JWE) are not supported.
         (!header.contains_key(&Value::from("enc"))).then_some(Token { signed, header, payload, signature })
     }
 
-    /// A text of the header; `None` if it is something else.
+    /// A string in the header: empty if absent, `None` if it has another type.
     fn text(&self, name: &str) -> Option<&str> {
         self.header.get(&Value::from(name)).map_or(Some(""), Value::text)
     }
@@ -36,13 +36,13 @@ impl<'a> Token<'a> {
         decode_base64url(self.signature)
     }
 
-    /// Whether a key fits. One with the id that the token names is the only one that counts.
-    fn is_signed(&self, algorithm: &str, keys: &[VerifyingKey], fits: impl Fn(&VerifyingKey) -> bool) -> bool {
+    /// Whether any key verifies the signature. If a key has the token's `kid`, only that key is tried.
+    fn is_signed(&self, algorithm: &str, keys: &[VerifyingKey], verifies: impl Fn(&VerifyingKey) -> bool) -> bool {
         let id = self.text("kid").filter(|id| !id.is_empty());
         if let Some(key) = keys.iter().find(|key| id.is_some() && key.id.as_deref() == id) {
-            return fits(key);
+            return verifies(key);
         }
-        keys.iter().any(|key| key.algorithm.as_deref().is_none_or(|named| named == algorithm) && fits(key))
+        keys.iter().any(|key| key.algorithm.as_deref().is_none_or(|named| named == algorithm) && verifies(key))
     }
 }
 
@@ -93,7 +93,7 @@ verifiers! {
     verify_rs512 "RS512",
 }
 
-/// Checks the signature alone, by the algorithm of the builtin, whichever the token names.
+/// Verifies only the signature, with the builtin's algorithm regardless of the token's `alg`.
 fn verify(operands: &[Value], algorithm: &str) -> Option<Value> {
     let [Value::String(text), Value::String(key)] = operands else { return None };
     if algorithm.starts_with("HS") {
@@ -105,11 +105,12 @@ fn verify(operands: &[Value], algorithm: &str) -> Option<Value> {
     let (token, keys) = (Token::parse(text)?, verifying_keys(key)?);
     let (signature, named) = (token.signature()?, token.text("alg")?);
     check_header(&token)?;
-    let fits = |key: &VerifyingKey| !key.is_private && key.key.verifies(algorithm, token.signed.as_bytes(), &signature);
-    Some(token.is_signed(named, &keys, fits).into())
+    let verifies =
+        |key: &VerifyingKey| !key.is_private && key.key.verifies(algorithm, token.signed.as_bytes(), &signature);
+    Some(token.is_signed(named, &keys, verifies).into())
 }
 
-/// Parts of the header that have to be text, or a list of it.
+/// Checks the types of the standard header parameters.
 fn check_header(token: &Token<'_>) -> Option<()> {
     ["alg", "kid", "typ", "cty"].into_iter().try_for_each(|name| token.text(name).map(drop))?;
     match token.header.get(&Value::from("crit")) {
@@ -118,7 +119,7 @@ fn check_header(token: &Token<'_>) -> Option<()> {
     }
 }
 
-/// What a token has to meet.
+/// The constraints passed to `io.jwt.decode_verify`.
 #[derive(Default)]
 struct Constraints<'a> {
     keys: Option<Vec<VerifyingKey>>,
@@ -126,7 +127,7 @@ struct Constraints<'a> {
     algorithm: &'a str,
     issuer: &'a str,
     audience: &'a str,
-    /// In nanoseconds since 1970. There is no clock to ask instead: without it, no token is good that has a time.
+    /// Unix nanoseconds. Policies have no clock, so without this any token with `exp` or `nbf` is invalid.
     time: Option<f64>,
 }
 
@@ -155,8 +156,8 @@ impl<'a> Constraints<'a> {
         })
     }
 
-    /// `None` if a claim is not what it has to be.
-    fn are_met(&self, claims: &BTreeMap<Value, Value>) -> Option<bool> {
+    /// `None` if a claim has the wrong type.
+    fn accept(&self, claims: &BTreeMap<Value, Value>) -> Option<bool> {
         let claim = |name: &str| claims.get(&Value::from(name));
         if !self.issuer.is_empty() && claim("iss").map_or(Some(""), Value::text)? != self.issuer {
             return Some(false);
@@ -185,7 +186,7 @@ impl<'a> Constraints<'a> {
 pub(super) fn decode_verify(operands: &[Value]) -> Option<Value> {
     let [Value::String(text), Value::Object(constraints)] = operands else { return None };
     let constraints = Constraints::parse(constraints)?;
-    let refused = Some(Value::Array(vec![false.into(), object([]), object([])]));
+    let invalid = Some(Value::Array(vec![false.into(), object([]), object([])]));
     let mut text = text.clone();
     for _ in 0..DEPTH_MAX {
         let token = Token::parse(&text)?;
@@ -197,16 +198,16 @@ pub(super) fn decode_verify(operands: &[Value]) -> Option<Value> {
             |name: &Value| name.text().is_some_and(|text| !known.contains(&text)) && token.header.contains_key(name);
         let is_other = !constraints.algorithm.is_empty() && constraints.algorithm != algorithm;
         if algorithm.is_empty() || critical.iter().any(is_unknown) || is_other {
-            return refused;
+            return invalid;
         }
         if !constraints.is_signed(&token, algorithm)? {
-            return refused;
+            return invalid;
         }
         let payload = decode_base64url(token.payload)?;
         if !token.text("cty")?.eq_ignore_ascii_case("JWT") {
             let claims = members(&payload)?;
-            if !constraints.are_met(&claims)? {
-                return refused;
+            if !constraints.accept(&claims)? {
+                return invalid;
             }
             return Some(Value::Array(vec![true.into(), Value::Object(token.header), Value::Object(claims)]));
         }

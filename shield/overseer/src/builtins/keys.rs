@@ -1,7 +1,9 @@
-//! Keys and certificates: read from DER, PEM and JSON, used by tokens, and shown as OPA shows them.
+//! Parses keys and certificates from DER, PEM and JWK, for `io.jwt.*` and `crypto.*`.
 
 mod certificate;
 mod der;
+mod extensions;
+mod members;
 mod pem;
 mod private;
 mod public;

@@ -1,14 +1,14 @@
-//! Numbers as Go reads and writes them.
+//! Number parsing and formatting that match Go's.
 
 use num_bigint::{BigInt, BigUint, Sign};
 
 use super::{Number, Value};
 
-/// Longer numbers are refused: work with them grows with the square of their length.
+/// Longer numbers are rejected, because arithmetic on them takes quadratic time.
 const DIGIT_COUNT_MAX: i64 = 4_096;
 
 impl Number {
-    /// A whole number of up to 19 digits, as OPA takes them for counts and places: `3.0` is one, `3e0` is none.
+    /// An integer of up to 19 digits, as OPA requires for counts and indexes: `3.0` is accepted, `3e0` is not.
     pub(super) fn int(&self) -> Option<i64> {
         match self {
             Number::Int(int) => Some(*int),
@@ -16,7 +16,7 @@ impl Number {
         }
     }
 
-    /// The exact value, if it is whole, however it is written.
+    /// The exact value if it is an integer, in any notation.
     pub(super) fn whole(&self) -> Option<BigInt> {
         if let Number::Int(int) = self {
             return Some((*int).into());
@@ -26,7 +26,7 @@ impl Number {
         (rest == BigUint::ZERO).then(|| BigInt::from_biguint(decimal.sign(), whole))
     }
 
-    /// The nearest float; `None` beyond their range.
+    /// The nearest `f64`; `None` on overflow.
     pub(super) fn float(&self) -> Option<f64> {
         let float: f64 = match self {
             Number::Int(int) => *int as f64,
@@ -35,7 +35,7 @@ impl Number {
         float.is_finite().then_some(float)
     }
 
-    /// As Go writes floats in JSON, where there is no infinite one.
+    /// Formats a float as Go does in JSON; `None` if it is not finite.
     pub(super) fn from_float(float: f64) -> Option<Number> {
         let text = if float == 0.0 || (1e-6..1e21).contains(&float.abs()) {
             format_float(float, 'f', None)
@@ -74,7 +74,7 @@ pub(super) struct Decimal {
 }
 
 impl Decimal {
-    /// Reads what Go's `big` does of decimal numbers: a sign, digits with a point anywhere, an exponent.
+    /// Parses a decimal as Go's `math/big` does: a sign, digits with an optional point, and an exponent.
     pub(super) fn parse(text: &str) -> Option<Decimal> {
         Self::parse_within(text, DIGIT_COUNT_MAX.unsigned_abs())
     }
@@ -106,21 +106,21 @@ impl Decimal {
         }
     }
 
-    /// The amount as a fraction.
+    /// The absolute value as numerator and denominator.
     pub(super) fn ratio(&self) -> (BigUint, BigUint) {
         let power = BigUint::from(10u8).pow(self.exponent.unsigned_abs() as u32);
         if self.exponent < 0 { (self.digits.clone(), power) } else { (&self.digits * power, 1u8.into()) }
     }
 
-    /// The whole part, and what is left over of the fraction's numerator.
+    /// The quotient and remainder of [`Decimal::ratio`].
     fn split(&self) -> (BigUint, BigUint) {
         let (numerator, denominator) = self.ratio();
         (&numerator / &denominator, numerator % denominator)
     }
 }
 
-/// Go's `strconv.FormatFloat` for the verbs `e`, `f` and `g`, and for `E` and `G`; without a precision as many digits
-/// as tell the float from others.
+/// Go's `strconv.FormatFloat` for the verbs `e`, `E`, `f`, `g` and `G`. Without a precision, it uses the fewest digits
+/// that round-trip.
 pub(super) fn format_float(float: f64, verb: char, precision: Option<usize>) -> String {
     let text = match (verb.to_ascii_lowercase(), precision) {
         ('f', None) => format!("{float}"),

@@ -1,4 +1,4 @@
-//! Builtins read their operands and write their answers with these.
+//! Accessors and conversions for the operands and results of builtins.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +44,7 @@ impl Value {
         }
     }
 
-    /// What an array or a set has.
+    /// The elements of an array or set.
     pub(super) fn items(&self) -> Option<Vec<&Value>> {
         match self {
             Value::Array(items) => Some(items.iter().collect()),
@@ -53,25 +53,23 @@ impl Value {
         }
     }
 
-    /// The strings of an array or a set that has nothing else.
+    /// The elements of an array or set, if all are strings.
     pub(super) fn texts(&self) -> Option<Vec<&str>> {
         self.items()?.into_iter().map(Value::text).collect()
     }
 
-    /// Values within this one and, roughly, the room of their texts: what a copy costs.
-    pub(super) fn part_count(&self) -> usize {
+    /// The approximate cost of a copy: one per nested value, plus one per 32 bytes of string.
+    pub(super) fn cost(&self) -> usize {
         match self {
             Value::String(text) => 1 + text.len() / 32,
-            Value::Array(items) => 1 + items.iter().map(Value::part_count).sum::<usize>(),
-            Value::Set(items) => 1 + items.iter().map(Value::part_count).sum::<usize>(),
-            Value::Object(members) => {
-                1 + members.iter().map(|(key, value)| key.part_count() + value.part_count()).sum::<usize>()
-            }
+            Value::Array(items) => 1 + items.iter().map(Value::cost).sum::<usize>(),
+            Value::Set(items) => 1 + items.iter().map(Value::cost).sum::<usize>(),
+            Value::Object(members) => 1 + members.iter().map(|(key, value)| key.cost() + value.cost()).sum::<usize>(),
             _ => 1,
         }
     }
 
-    /// The member of an object, whose keys may be of any type.
+    /// Looks up a string key in an object.
     pub(super) fn member(&self, name: &str) -> Option<&Value> {
         self.object()?.get(&Value::from(name))
     }
@@ -103,7 +101,7 @@ impl From<i64> for Value {
 
 impl From<usize> for Value {
     fn from(count: usize) -> Self {
-        Value::from(i64::try_from(count).expect("nothing in memory has more parts than an i64 counts"))
+        Value::from(i64::try_from(count).expect("in-memory sizes fit in an i64"))
     }
 }
 
@@ -113,7 +111,7 @@ impl<T: Into<Value>> FromIterator<T> for Value {
     }
 }
 
-/// An object whose keys are names.
+/// Builds an object with string keys.
 pub(super) fn object<const N: usize>(members: [(&str, Value); N]) -> Value {
     Value::Object(members.into_iter().map(|(name, value)| (name.into(), value)).collect())
 }

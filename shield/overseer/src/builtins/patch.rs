@@ -24,7 +24,7 @@ pub(super) fn patch(operands: &[Value]) -> Option<Value> {
             }
             "copy" => {
                 let value = find(root.as_ref()?, &from()?)?;
-                copied_count += value.part_count();
+                copied_count += value.cost();
                 if copied_count > ITEM_COUNT_MAX {
                     return None;
                 }
@@ -71,17 +71,17 @@ fn find<'a>(value: &'a Value, path: &[Value]) -> Option<&'a Value> {
     find(child, rest)
 }
 
-/// Runs the change on the value that holds the last key of the path.
+/// Calls `last` on the value at `path`.
 fn change<T>(value: &mut Value, path: &[Value], last: impl FnOnce(&mut Value) -> Option<T>) -> Option<T> {
     let [key, rest @ ..] = path else { return last(value) };
     match value {
         Value::Object(members) => change(members.get_mut(key)?, rest, last),
-        // An item of a set is its own key, and changes its place with its value.
+        // A set element is its own key, so it must be removed and reinserted.
         Value::Set(items) => {
             let mut item = items.take(key)?;
-            let answer = change(&mut item, rest, last)?;
+            let result = change(&mut item, rest, last)?;
             items.insert(item);
-            Some(answer)
+            Some(result)
         }
         Value::Array(items) => {
             let index = index(key, items.len())?;
@@ -96,7 +96,7 @@ fn insert(root: &mut Option<Value>, path: &[Value], value: Value) -> Option<()> 
         *root = Some(value);
         return Some(());
     };
-    let place = |parent: &mut Value| {
+    let insert_into = |parent: &mut Value| {
         match parent {
             Value::Object(members) => drop(members.insert(key.clone(), value)),
             Value::Set(items) if *key == value => drop(items.insert(value)),
@@ -108,7 +108,7 @@ fn insert(root: &mut Option<Value>, path: &[Value], value: Value) -> Option<()> 
         }
         Some(())
     };
-    change(root.as_mut()?, parents, place)
+    change(root.as_mut()?, parents, insert_into)
 }
 
 fn remove(root: &mut Option<Value>, path: &[Value]) -> Option<Value> {

@@ -1,4 +1,4 @@
-//! Strings and values as Go quotes them.
+//! Quoting of strings and values that matches Go's.
 
 use std::fmt::Write as _;
 
@@ -27,7 +27,7 @@ pub(super) fn quote(text: &str, mark: char, ascii: bool) -> String {
                     0x80..0x1_0000 => write!(out, "\\u{code:04x}"),
                     _ => write!(out, "\\U{code:08x}"),
                 };
-                written.expect("a String takes what it is given");
+                written.expect("writing to a String cannot fail");
             }
         }
     }
@@ -35,17 +35,17 @@ pub(super) fn quote(text: &str, mark: char, ascii: bool) -> String {
     out
 }
 
-/// Letters, marks, numbers, punctuation, symbols, and the space of ASCII alone.
+/// Go's `unicode.IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII space.
 pub(super) fn is_printable(character: char) -> bool {
     match character {
         ' '..='~' => true,
         ..='\u{a0}' => false,
-        // Behind another character, Rust escapes exactly what is not printable.
+        // After the first character of a string, `escape_debug` escapes exactly the unprintable characters.
         _ => ['a', character].iter().collect::<String>().escape_debug().count() == 2,
     }
 }
 
-/// A value as `sprintf` gives it: like [`Value`] prints itself, but for what strings escape.
+/// Formats a value for `sprintf`: like [`Value`]'s `Display`, but with Go's string escapes.
 pub(super) fn term(value: &Value) -> String {
     match value {
         Value::String(text) => quote(text, '"', false),

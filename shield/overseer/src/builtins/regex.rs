@@ -1,4 +1,4 @@
-//! `regex.*`, for patterns in the syntax of Go, which is that of RE2.
+//! `regex.*`, for patterns in Go's (RE2) syntax.
 
 mod syntax;
 
@@ -11,20 +11,20 @@ use regex::{Captures, Regex, RegexBuilder};
 
 use super::{ITEM_COUNT_MAX, TEXT_SIZE_MAX, Value};
 
-/// A compiled pattern, and the tables of one that is in use, in bytes.
+/// Size limit in bytes for a compiled pattern, and for its DFA cache.
 const PATTERN_SIZE_MAX: usize = 1 << 20;
-/// Compiled patterns that a thread keeps: policies ask for the same few again and again.
+/// Compiled patterns cached per thread. Policies typically reuse a few patterns.
 const PATTERN_COUNT_MAX: usize = 32;
-/// The steps of one search are at most the bytes of the text times the parts of the pattern.
+/// Limit on text length times pattern cost, which bounds the steps of one search.
 const SEARCH_STEP_COUNT_MAX: usize = 200_000_000;
-/// A search for all matches may read the rest of the text again for each of them.
+/// Finding all matches can take quadratic time, because each search may scan the rest of the text.
 const SEARCH_TIME_MAX: Duration = Duration::from_millis(500);
 
 pub(super) struct Pattern {
     regex: Regex,
-    /// Names of groups with their numbers; several may have one name.
+    /// Capture group names and indexes. Names need not be unique.
     names: Vec<(String, usize)>,
-    part_count: usize,
+    cost: usize,
 }
 
 impl Pattern {
@@ -42,7 +42,7 @@ impl Pattern {
             .dfa_size_limit(PATTERN_SIZE_MAX)
             .build()
             .ok()?;
-        let compiled = Rc::new(Pattern { regex, names: translated.names, part_count: translated.part_count });
+        let compiled = Rc::new(Pattern { regex, names: translated.names, cost: translated.cost });
         COMPILED.with_borrow_mut(|all| {
             if all.len() >= PATTERN_COUNT_MAX {
                 all.clear();
@@ -53,29 +53,34 @@ impl Pattern {
     }
 
     pub(super) fn is_match(&self, text: &str) -> Option<bool> {
-        self.fits(text).then(|| self.regex.is_match(text))
+        self.is_within_limit(text).then(|| self.regex.is_match(text))
     }
 
-    fn fits(&self, text: &str) -> bool {
-        text.len().saturating_mul(self.part_count) <= SEARCH_STEP_COUNT_MAX
+    fn is_within_limit(&self, text: &str) -> bool {
+        text.len().saturating_mul(self.cost) <= SEARCH_STEP_COUNT_MAX
     }
 
-    /// Calls back for each match, as many as are wanted.
-    fn each<'a>(&self, text: &'a str, wanted: usize, mut take: impl FnMut(Captures<'a>) -> Option<()>) -> Option<()> {
-        if !self.fits(text) {
+    /// Calls `on_match` for each match, up to `limit` times.
+    fn for_each_match<'a>(
+        &self,
+        text: &'a str,
+        limit: usize,
+        mut on_match: impl FnMut(Captures<'a>) -> Option<()>,
+    ) -> Option<()> {
+        if !self.is_within_limit(text) {
             return None;
         }
         let started = Instant::now();
-        for (index, found) in self.regex.captures_iter(text).take(wanted).enumerate() {
+        for (index, found) in self.regex.captures_iter(text).take(limit).enumerate() {
             if index >= ITEM_COUNT_MAX || started.elapsed() > SEARCH_TIME_MAX {
                 return None;
             }
-            take(found)?;
+            on_match(found)?;
         }
         Some(())
     }
 
-    /// Appends a template, in which `$1`, `$name` and `${name}` stand for groups.
+    /// Appends a replacement template, expanding `$1`, `$name` and `${name}`.
     fn expand(&self, template: &str, found: &Captures<'_>, out: &mut String) {
         let mut rest = template;
         while let Some((before, after)) = rest.split_once('$') {
@@ -110,9 +115,9 @@ impl Pattern {
 
 pub(super) fn find_n(operands: &[Value]) -> Option<Value> {
     let [Value::String(pattern), Value::String(text), count] = operands else { return None };
-    let wanted = usize::try_from(count.int()?).unwrap_or(usize::MAX);
+    let limit = usize::try_from(count.int()?).unwrap_or(usize::MAX);
     let mut found = Vec::new();
-    Pattern::compile(pattern)?.each(text, wanted, |captures| {
+    Pattern::compile(pattern)?.for_each_match(text, limit, |captures| {
         found.push(Value::from(&captures[0]));
         Some(())
     })?;
@@ -126,7 +131,7 @@ pub(super) fn split(operands: &[Value]) -> Option<Value> {
         return Some([""].into_iter().collect());
     }
     let (mut parts, mut start, mut end) = (Vec::new(), 0, 0);
-    compiled.each(text, usize::MAX, |captures| {
+    compiled.for_each_match(text, usize::MAX, |captures| {
         let found = captures.get_match();
         end = found.start();
         if found.end() != 0 {
@@ -145,7 +150,7 @@ pub(super) fn replace(operands: &[Value]) -> Option<Value> {
     let [Value::String(text), Value::String(pattern), Value::String(template)] = operands else { return None };
     let compiled = Pattern::compile(pattern)?;
     let (mut out, mut end) = (String::new(), 0);
-    compiled.each(text, usize::MAX, |captures| {
+    compiled.for_each_match(text, usize::MAX, |captures| {
         let found = captures.get_match();
         out.push_str(&text[end..found.start()]);
         compiled.expand(template, &captures, &mut out);
@@ -156,7 +161,7 @@ pub(super) fn replace(operands: &[Value]) -> Option<Value> {
     Some(out.into())
 }
 
-/// A text with patterns between delimiters: `urn:foo:{.*}`.
+/// Matches a template that has patterns between delimiters, such as `urn:foo:{.*}`.
 pub(super) fn template_match(operands: &[Value]) -> Option<Value> {
     let [Value::String(template), Value::String(text), Value::String(open), Value::String(close)] = operands else {
         return None;

@@ -1,5 +1,8 @@
-//! `json.match_schema` and `json.verify_schema`: JSON Schema up to draft 7, with the findings of the library that OPA
-//! has, gojsonschema, word for word.
+//! `json.match_schema` and `json.verify_schema`: JSON Schema up to draft 7.
+//!
+//! Policies see the errors of OPA's library, gojsonschema: their text, their order, and which `anyOf` branch they come
+//! from. The `jsonschema` and `boon` crates report different errors, so they cannot be used here. Remote `$ref`s are
+//! never fetched.
 
 mod compile;
 mod format;
@@ -9,15 +12,15 @@ mod validate;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use self::compile::{Fault, Schema};
+use self::compile::{CompileError, Schema};
 use super::json::{self, plain};
 use super::operand::object;
 use super::{Number, Value};
 
-/// Compiled schemas that a thread keeps, with what they were made of.
+/// Compiled schemas cached per thread.
 const SCHEMA_COUNT_MAX: usize = 8;
 
-/// A document or schema: JSON as text, an object or an array.
+/// Accepts a document or schema as a JSON string, an object or an array.
 fn document(value: &Value) -> Result<Value, &'static str> {
     match value {
         Value::String(text) => json::parse(text).ok_or("invalid JSON string"),
@@ -29,11 +32,11 @@ fn document(value: &Value) -> Result<Value, &'static str> {
 pub(super) fn verify(operands: &[Value]) -> Option<Value> {
     let [schema] = operands else { return None };
     let checked =
-        document(schema).map_err(|reason| Fault::Wrong(reason.to_owned())).and_then(|it| Schema::compile(&it));
+        document(schema).map_err(|reason| CompileError::Invalid(reason.to_owned())).and_then(|it| Schema::compile(&it));
     let (is_valid, reason) = match checked {
         Ok(_) => (true, Value::Null),
-        Err(Fault::Wrong(reason)) => (false, format!("jsonschema: {reason}").into()),
-        Err(Fault::Remote) => return None,
+        Err(CompileError::Invalid(reason)) => (false, format!("jsonschema: {reason}").into()),
+        Err(CompileError::Remote) => return None,
     };
     Some(Value::Array(vec![is_valid.into(), reason]))
 }
@@ -41,17 +44,17 @@ pub(super) fn verify(operands: &[Value]) -> Option<Value> {
 pub(super) fn validate(operands: &[Value]) -> Option<Value> {
     let [value, schema] = operands else { return None };
     let value = document(value).ok()?;
-    let findings = validate::run(&*compiled(schema)?, &value)?;
-    let is_valid = findings.is_empty();
-    let findings = findings.into_iter().map(|finding| {
+    let violations = validate::run(&*compiled(schema)?, &value)?;
+    let is_valid = violations.is_empty();
+    let violations = violations.into_iter().map(|violation| {
         object([
-            ("error", format!("{}: {}", finding.field, finding.text).into()),
-            ("type", finding.kind.into()),
-            ("field", finding.field.into()),
-            ("desc", finding.text.into()),
+            ("error", format!("{}: {}", violation.field, violation.text).into()),
+            ("type", violation.kind.into()),
+            ("field", violation.field.into()),
+            ("desc", violation.text.into()),
         ])
     });
-    Some(Value::Array(vec![is_valid.into(), findings.collect()]))
+    Some(Value::Array(vec![is_valid.into(), violations.collect()]))
 }
 
 fn compiled(schema: &Value) -> Option<Rc<Schema>> {
@@ -72,7 +75,7 @@ fn compiled(schema: &Value) -> Option<Rc<Schema>> {
     Some(compiled)
 }
 
-/// JSON in which equal numbers are written alike.
+/// Serializes to JSON with numbers normalized, so that equal values have equal text.
 fn canonical(value: &Value) -> String {
     fn normal(value: &Value) -> Value {
         match value {

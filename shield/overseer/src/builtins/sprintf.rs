@@ -1,5 +1,4 @@
-//! `sprintf`, which is that of Go's package `fmt`: with its flags, widths, places of arguments, and its words for what
-//! is wrong with them.
+//! `sprintf`, matching Go's `fmt`: flags, widths, argument indexes and error markers such as `%!d(MISSING)`.
 
 use num_bigint::BigInt;
 
@@ -7,7 +6,7 @@ use super::number::format_float;
 use super::quote::{is_printable, quote, term};
 use super::{TEXT_SIZE_MAX, Value};
 
-/// Go reads no longer width or precision.
+/// Go's limit for widths and precisions.
 const WIDTH_MAX: i64 = 1_000_000;
 
 pub(super) fn sprintf(operands: &[Value]) -> Option<Value> {
@@ -16,13 +15,13 @@ pub(super) fn sprintf(operands: &[Value]) -> Option<Value> {
     print(format, &arguments).map(Value::from)
 }
 
-/// What OPA gives to Go for a value.
+/// The Go value that OPA passes to `fmt`.
 pub(super) enum Argument {
     Int(i64),
     Big(BigInt),
     Float(f64),
     Text(String),
-    /// These two are only in templates, where numbers of the data are text.
+    /// `Bool` and `Number` (Go's `json.Number`) occur only in templates.
     Bool(bool),
     Number(String),
 }
@@ -64,7 +63,7 @@ struct Flags {
     plus: bool,
     minus: bool,
     space: bool,
-    /// `%#v`: in Go's syntax.
+    /// `%#v`: format in Go syntax.
     syntax: bool,
     width: Option<usize>,
     precision: Option<usize>,
@@ -75,9 +74,9 @@ struct Printer<'a> {
     at: usize,
     arguments: &'a [Argument],
     next: usize,
-    /// An argument was named by its place, so that others may be left over.
+    /// An explicit argument index was used, so unused arguments are not an error.
     reordered: bool,
-    place_is_good: bool,
+    is_index_valid: bool,
     out: String,
 }
 
@@ -90,7 +89,7 @@ pub(super) fn print(format: &str, arguments: &[Argument]) -> Option<String> {
         arguments,
         next: 0,
         reordered: false,
-        place_is_good: true,
+        is_index_valid: true,
         out: String::with_capacity(format.len()),
     };
     while printer.at < bytes.len() {
@@ -105,13 +104,13 @@ pub(super) fn print(format: &str, arguments: &[Argument]) -> Option<String> {
             return None;
         }
     }
-    printer.left_over();
+    printer.report_extra();
     (printer.out.len() <= TEXT_SIZE_MAX).then_some(printer.out)
 }
 
 impl Printer<'_> {
     fn verb(&mut self, format: &str) {
-        self.place_is_good = true;
+        self.is_index_valid = true;
         let mut flags = Flags::default();
         while let Some(byte) = self.format.get(self.at) {
             match byte {
@@ -124,7 +123,7 @@ impl Printer<'_> {
             }
             self.at += 1;
         }
-        let mut after_place = self.place();
+        let mut after_index = self.argument_index();
         if self.take(b'*') {
             let width = self.count();
             if width.is_none() {
@@ -134,26 +133,26 @@ impl Printer<'_> {
                 (flags.minus, flags.zero) = (true, false);
             }
             flags.width = width.map(|width| width.unsigned_abs() as usize);
-            after_place = false;
+            after_index = false;
         } else {
             flags.width = self.digits();
-            self.place_is_good &= !(after_place && flags.width.is_some());
+            self.is_index_valid &= !(after_index && flags.width.is_some());
         }
         if self.at + 1 < self.format.len() && self.take(b'.') {
-            self.place_is_good &= !after_place;
-            after_place = self.place();
+            self.is_index_valid &= !after_index;
+            after_index = self.argument_index();
             if self.take(b'*') {
                 flags.precision = self.count().and_then(|precision| usize::try_from(precision).ok());
                 if flags.precision.is_none() {
                     self.out.push_str("%!(BADPREC)");
                 }
-                after_place = false;
+                after_index = false;
             } else {
                 flags.precision = Some(self.digits().unwrap_or(0));
             }
         }
-        if !after_place {
-            self.place();
+        if !after_index {
+            self.argument_index();
         }
         let Some(verb) = format.get(self.at..).and_then(|rest| rest.chars().next()) else {
             self.out.push_str("%!(NOVERB)");
@@ -162,7 +161,7 @@ impl Printer<'_> {
         self.at += verb.len_utf8();
         match self.arguments.get(self.next) {
             _ if verb == '%' => self.out.push('%'),
-            _ if !self.place_is_good => self.out.extend(["%!", verb.encode_utf8(&mut [0; 4]), "(BADINDEX)"]),
+            _ if !self.is_index_valid => self.out.extend(["%!", verb.encode_utf8(&mut [0; 4]), "(BADINDEX)"]),
             None => self.out.extend(["%!", verb.encode_utf8(&mut [0; 4]), "(MISSING)"]),
             Some(argument) => {
                 if verb == 'v' {
@@ -187,7 +186,7 @@ impl Printer<'_> {
         digits
     }
 
-    /// A width or precision that is an argument.
+    /// Reads a width or precision from the next argument (`*`).
     fn count(&mut self) -> Option<i64> {
         let argument = self.arguments.get(self.next)?;
         self.next += 1;
@@ -197,31 +196,31 @@ impl Printer<'_> {
         }
     }
 
-    /// `[2]`: the place of the next argument.
-    fn place(&mut self) -> bool {
+    /// Parses an explicit argument index such as `[2]`.
+    fn argument_index(&mut self) -> bool {
         let rest = &self.format[self.at.min(self.format.len())..];
         if rest.first() != Some(&b'[') {
             return false;
         }
         self.reordered = true;
         let Some(end) = rest.iter().position(|byte| *byte == b']').filter(|_| rest.len() >= 3) else {
-            self.place_is_good = false;
+            self.is_index_valid = false;
             self.at += 1;
             return false;
         };
         self.at += end + 1;
-        let place = match digits(&rest[1..end]) {
-            (Some(place), size) if size == end - 1 => Some(place),
+        let index = match digits(&rest[1..end]) {
+            (Some(index), size) if size == end - 1 => Some(index),
             _ => None,
         };
-        match place.and_then(|place| place.checked_sub(1)).filter(|place| *place < self.arguments.len()) {
-            Some(place) => self.next = place,
-            None => self.place_is_good = false,
+        match index.and_then(|index| index.checked_sub(1)).filter(|index| *index < self.arguments.len()) {
+            Some(index) => self.next = index,
+            None => self.is_index_valid = false,
         }
-        place.is_some()
+        index.is_some()
     }
 
-    fn left_over(&mut self) {
+    fn report_extra(&mut self) {
         if self.reordered || self.next >= self.arguments.len() {
             return;
         }
@@ -234,7 +233,7 @@ impl Printer<'_> {
     }
 }
 
-/// A number without a sign, and the bytes read for it: all of them where it is too large.
+/// Returns an unsigned number and the bytes consumed. A number that is too large consumes all of `text`.
 fn digits(text: &[u8]) -> (Option<usize>, usize) {
     let mut number = None;
     for (index, byte) in text.iter().enumerate() {
@@ -340,13 +339,13 @@ fn digits_of(out: &mut String, flags: &Flags, verb: char, int: i64) {
     if flags.precision == Some(0) && int == 0 {
         return pad(out, &Flags { minus: false, ..*flags }, false, "");
     }
-    let amount = int.unsigned_abs();
+    let magnitude = int.unsigned_abs();
     let mut digits = match verb {
-        'b' => format!("{amount:b}"),
-        'o' | 'O' => format!("{amount:o}"),
-        'x' => format!("{amount:x}"),
-        'X' => format!("{amount:X}"),
-        _ => amount.to_string(),
+        'b' => format!("{magnitude:b}"),
+        'o' | 'O' => format!("{magnitude:o}"),
+        'x' => format!("{magnitude:x}"),
+        'X' => format!("{magnitude:X}"),
+        _ => magnitude.to_string(),
     };
     let sign = sign(flags, int < 0);
     let zeros = match flags.precision {
@@ -427,18 +426,18 @@ fn float(out: &mut String, flags: &Flags, verb: char, number: f64) -> bool {
     true
 }
 
-/// `%#g` keeps the point and the zeros behind it.
+/// `%#g` keeps the decimal point and trailing zeros.
 fn with_point(digits: &str, verb: char, precision: Option<usize>) -> String {
     let exponent = digits.find(if matches!(verb, 'x' | 'X') { ['p', 'P'] } else { ['e', 'E'] }).unwrap_or(digits.len());
     let (mantissa, tail) = digits.split_at(exponent);
-    let wanted = if matches!(verb, 'g' | 'G' | 'x') { precision.unwrap_or(6) } else { 0 };
+    let digit_count = if matches!(verb, 'g' | 'G' | 'x') { precision.unwrap_or(6) } else { 0 };
     let counted = mantissa.trim_start_matches(['0', '.']).bytes().filter(|byte| *byte != b'.').count();
     let counted = counted + usize::from(mantissa == "0");
     let point = if mantissa.contains('.') { "" } else { "." };
-    [mantissa, point, &"0".repeat(wanted.saturating_sub(counted)), tail].concat()
+    [mantissa, point, &"0".repeat(digit_count.saturating_sub(counted)), tail].concat()
 }
 
-/// `%b`: the mantissa as a whole number, and the exponent of two.
+/// `%b`: an integer mantissa and a binary exponent.
 fn binary(number: f64) -> String {
     let bits = number.to_bits();
     let exponent = (bits >> 52) as i64;

@@ -1,4 +1,4 @@
-//! `strings.render_template`: the templates of Go's package `text/template`.
+//! `strings.render_template`: Go's `text/template`.
 
 mod functions;
 mod item;

@@ -1,30 +1,30 @@
-//! Calls with the answers of `opa` itself; `tests/builtins/README.md` says how they are made.
+//! Compares the builtins with results recorded from OPA (see `tests/builtins/README.md`), and tests their limits.
 
 use super::{Value, find};
 use crate::{Event, Input, Policy, Settings, Verdict};
 
 #[test]
-fn answers_are_those_of_opa() {
+fn results_match_opa() {
     let path = std::env::var("BUILTIN_CALLS").unwrap_or("tests/builtins/calls.jsonl".to_owned());
     let calls = std::fs::read_to_string(path).unwrap();
-    let (mut count, mut wrong) = (0, Vec::new());
+    let (mut count, mut mismatches) = (0, Vec::new());
     for line in calls.lines() {
         let (name, operands, expected): (String, Vec<String>, Option<String>) = serde_json::from_str(line).unwrap();
         let operands: Vec<_> = operands.iter().map(|text| Value::parse(text).expect(text)).collect();
         let expected = expected.map(|text| Value::parse(&text).expect(&text));
-        let answer = find(&name).map(|builtin| builtin(&operands));
+        let result = find(&name).map(|builtin| builtin(&operands));
         count += 1;
-        // Numbers that differ only in how they are written are equal as values, but not to the policy that prints them.
-        let texts = |answer: &Option<Value>| answer.as_ref().map(ToString::to_string);
-        if answer.as_ref().map(texts) != Some(texts(&expected)) {
-            wrong.push(format!("{line}\n    {:?}", answer.as_ref().map(texts)));
+        // Compare as text: `1` and `1.0` are equal values, but a policy that prints them sees the difference.
+        let texts = |result: &Option<Value>| result.as_ref().map(ToString::to_string);
+        if result.as_ref().map(texts) != Some(texts(&expected)) {
+            mismatches.push(format!("{line}\n    {:?}", result.as_ref().map(texts)));
         }
     }
-    assert!(wrong.is_empty(), "{} of {count} differ:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{} of {count} differ:\n{}", mismatches.len(), mismatches.join("\n"));
 }
 
 #[test]
-fn calls_that_take_too_much_are_undefined() {
+fn calls_that_exceed_a_limit_are_undefined() {
     let long = "a".repeat(1 << 20);
     let copies = r#"{"op": "copy", "from": "/a", "path": "/a/-"}"#;
     let copies = format!("[{}]", vec![copies; 64].join(","));
@@ -47,13 +47,100 @@ fn calls_that_take_too_much_are_undefined() {
     }
 }
 
+fn call(name: &str, operands: &[&str]) -> Option<Value> {
+    let operands: Vec<_> = operands.iter().map(|text| Value::from(*text)).collect();
+    find(name).unwrap()(&operands)
+}
+
+/// A schema with a chain of `length` definitions, each of which refers to the next one `fan_out` times.
+fn reference_chain(length: usize, fan_out: usize) -> String {
+    let definitions = (0..length).map(|index| {
+        let next = format!(r##"{{"$ref": "#/definitions/{}"}}"##, index + 1);
+        format!(r#""{index}": {{"allOf": [{}]}}"#, vec![next; fan_out].join(","))
+    });
+    let definitions = definitions.collect::<Vec<_>>().join(",");
+    format!(r##"{{"$ref": "#/definitions/0", "definitions": {{{definitions}, "{length}": {{}}}}}}"##)
+}
+
 #[test]
-#[ignore = "needs modules that tests/builtins makes"]
-fn conformance_cases_of_opa_pass() {
+fn schemas_that_exceed_a_limit_are_undefined() {
+    let nested = |depth| format!("{}{{}}{}", r#"{"not": "#.repeat(depth), "}".repeat(depth));
+    let pattern = r#"{"pattern": "(a|aa|a?a?a?a?a?a?a?a?){90}b"}"#;
+    for schema in [reference_chain(4, 2).as_str(), &nested(10), pattern] {
+        assert!(call("json.match_schema", &[r#""a""#, schema]).is_some(), "{schema}");
+    }
+    for (case, document, schema) in [
+        ("exponential references", "1", reference_chain(40, 2).as_str()),
+        ("long reference chain", "1", &reference_chain(1_000, 1)),
+        ("reference loop", "1", r##"{"$ref": "#"}"##),
+        ("deep schema", "1", &nested(10_000)),
+        ("deep document", &format!("{}{}", "[".repeat(10_000), "]".repeat(10_000)), "{}"),
+        ("large pattern", r#""a""#, r#"{"pattern": "((a{900}){900}){900}"}"#),
+        ("long search", &format!("{:?}", "a".repeat(1 << 20)), pattern),
+    ] {
+        assert_eq!(call("json.match_schema", &[document, schema]), None, "{case}");
+    }
+}
+
+#[test]
+fn schema_references_are_not_fetched() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let url = format!("http://{}/schema.json", listener.local_addr().unwrap());
+    // The file holds a JSON object that would be a valid schema.
+    let file = concat!("file://", env!("CARGO_MANIFEST_DIR"), "/tests/policies/storage.json");
+    for reference in [url.as_str(), file] {
+        let schema = serde_json::json!({ "$ref": reference }).to_string();
+        assert_eq!(call("json.verify_schema", &[&schema]), None, "{reference}");
+        assert_eq!(call("json.match_schema", &["1", &schema]), None, "{reference}");
+    }
+    assert_eq!(listener.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+}
+
+const CERTIFICATE: &str = include_str!("../../tests/builtins/extensions.crt");
+
+#[test]
+fn certificate_with_unusual_fields_is_parsed() {
+    let certificates = call("crypto.x509.parse_certificates", &[CERTIFICATE]).unwrap();
+    for (field, expected) in [
+        ("NotBefore", r#""1960-01-02T03:04:05Z""#),
+        ("MaxPathLen", "300"),
+        ("KeyUsage", "289"),
+        ("ExtKeyUsage", "[2, 1]"),
+        ("Policies", r#"["2.999.1"]"#),
+        ("IPAddresses", r#"["192.0.2.1", "2001:db8::1"]"#),
+        ("URIStrings", r#"["spiffe://example.com/a"]"#),
+        ("PermittedDNSDomains", r#"[".example.com"]"#),
+        ("ExcludedIPRanges", r#"[{"IP": "10.0.0.0", "Mask": "/wAAAA=="}]"#),
+        ("CRLDistributionPoints", r#"["http://example.com/crl"]"#),
+        ("OCSPServer", r#"["http://example.com/ocsp"]"#),
+        ("InhibitPolicyMapping", "2"),
+        ("UnhandledCriticalExtensions", "[[1, 2, 3, 5]]"),
+    ] {
+        assert_eq!(certificates.array().unwrap()[0].member(field).unwrap().to_string(), expected, "{field}");
+    }
+}
+
+#[test]
+fn unterminated_pem_blocks_are_skipped_in_linear_time() {
+    let text = "-----BEGIN CERTIFICATE-----\n".repeat(100_000) + CERTIFICATE;
+    assert_eq!(call("crypto.x509.parse_certificates", &[&text]).unwrap().array().unwrap().len(), 1);
+}
+
+#[test]
+fn merging_ipv4_with_the_adjacent_ipv6_range_gives_few_networks() {
+    let networks = Value::parse(r#"["255.255.255.0/24", "0:0:0:0:1::/80"]"#).unwrap();
+    let merged = find("net.cidr_merge").unwrap()(&[networks]).unwrap();
+    assert_eq!(merged.to_string(), r#"{"255.255.255.0/24", "::1:0:0:0/80"}"#);
+}
+
+#[test]
+#[ignore = "needs the modules generated by tests/builtins"]
+fn opa_conformance_cases_pass() {
     let directory = std::env::var("CONFORMANCE_CASES").expect("CONFORMANCE_CASES names the directory of the modules");
     let cases = std::fs::read_to_string(format!("{directory}/cases.jsonl")).unwrap();
     let settings = Settings { input: Input::Payload, fuel: u64::MAX, time_ms: 60_000, ..Settings::default() };
-    let (mut count, mut wrong, mut policy) = (0, Vec::new(), None);
+    let (mut count, mut mismatches, mut policy) = (0, Vec::new(), None);
     for line in cases.lines() {
         let (module, case, fails): (String, String, bool) = serde_json::from_str(line).unwrap();
         let policy = match &mut policy {
@@ -64,11 +151,11 @@ fn conformance_cases_of_opa_pass() {
             }
         };
         let payload = serde_json::json!({ "case": case }).to_string();
-        let judgement = policy.judge("acme", &Event { payload: payload.as_bytes(), ..Event::default() });
+        let evaluation = policy.evaluate("acme", &Event { payload: payload.as_bytes(), ..Event::default() });
         count += 1;
-        if (judgement.verdict == Verdict::Allow) == fails {
-            wrong.push(format!("{case}: {:?}", judgement.reasons));
+        if (evaluation.verdict == Verdict::Allow) == fails {
+            mismatches.push(format!("{case}: {:?}", evaluation.reasons));
         }
     }
-    assert!(wrong.is_empty(), "{} of {count} differ:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{} of {count} differ:\n{}", mismatches.len(), mismatches.join("\n"));
 }

@@ -2,16 +2,16 @@
 
 use super::{Value, WORK_MAX};
 
-/// Where a string stands in another one, in characters, also where it overlaps itself.
+/// The character index of every occurrence, including overlapping ones.
 pub(super) fn indexof_n(operands: &[Value]) -> Option<Value> {
-    let [Value::String(text), Value::String(wanted)] = operands else { return None };
-    let first = wanted.chars().next()?.len_utf8();
+    let [Value::String(text), Value::String(needle)] = operands else { return None };
+    let first = needle.chars().next()?.len_utf8();
     let (mut found, mut start, mut character_count) = (Vec::new(), 0, 0);
-    while let Some(at) = text[start..].find(wanted.as_str()) {
+    while let Some(at) = text[start..].find(needle.as_str()) {
         character_count += text[start..start + at].chars().count();
         found.push(Value::from(character_count));
         (start, character_count) = (start + at + first, character_count + 1);
-        if found.len().saturating_mul(wanted.len()) > WORK_MAX {
+        if found.len().saturating_mul(needle.len()) > WORK_MAX {
             return None;
         }
     }
@@ -24,11 +24,11 @@ pub(super) fn trace(operands: &[Value]) -> Option<Value> {
 }
 
 pub(super) fn count(operands: &[Value]) -> Option<Value> {
-    let [Value::String(text), Value::String(wanted)] = operands else { return None };
-    Some(text.matches(wanted.as_str()).count().into())
+    let [Value::String(text), Value::String(needle)] = operands else { return None };
+    Some(text.matches(needle.as_str()).count().into())
 }
 
-/// The first parts, or with a negative count the last ones.
+/// The first `count` parts, or the last ones if `count` is negative.
 pub(super) fn split_n(operands: &[Value]) -> Option<Value> {
     let [Value::String(text), Value::String(separator), count] = operands else { return None };
     let count = count.int()?;
@@ -37,21 +37,21 @@ pub(super) fn split_n(operands: &[Value]) -> Option<Value> {
     } else {
         text.split(separator.as_str()).collect()
     };
-    let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX).min(parts.len());
-    let start = if count < 0 { parts.len() - wanted } else { 0 };
-    Some(parts[start..start + wanted].iter().copied().collect())
+    let limit = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX).min(parts.len());
+    let start = if count < 0 { parts.len() - limit } else { 0 };
+    Some(parts[start..start + limit].iter().copied().collect())
 }
 
 pub(super) fn any_prefix_match(operands: &[Value]) -> Option<Value> {
     let [texts, prefixes] = operands else { return None };
-    Some(any_starts(one_or_more(texts)?, &one_or_more(prefixes)?).into())
+    Some(any_has_prefix(one_or_more(texts)?, &one_or_more(prefixes)?).into())
 }
 
 pub(super) fn any_suffix_match(operands: &[Value]) -> Option<Value> {
     let [texts, suffixes] = operands else { return None };
     let reversed = |texts: Vec<Vec<u8>>| texts.into_iter().map(|text| text.into_iter().rev().collect()).collect();
     let suffixes: Vec<Vec<u8>> = reversed(one_or_more(suffixes)?);
-    Some(any_starts(reversed(one_or_more(texts)?), &suffixes).into())
+    Some(any_has_prefix(reversed(one_or_more(texts)?), &suffixes).into())
 }
 
 fn one_or_more(value: &Value) -> Option<Vec<Vec<u8>>> {
@@ -59,8 +59,8 @@ fn one_or_more(value: &Value) -> Option<Vec<Vec<u8>>> {
     Some(texts.into_iter().map(|text| text.as_bytes().to_vec()).collect())
 }
 
-/// Texts with a prefix follow it directly in their order, so that one look each is enough.
-fn any_starts(mut texts: Vec<Vec<u8>>, prefixes: &[Vec<u8>]) -> bool {
+/// In sorted order, strings directly follow their prefix, so one binary search per prefix is enough.
+fn any_has_prefix(mut texts: Vec<Vec<u8>>, prefixes: &[Vec<u8>]) -> bool {
     texts.sort_unstable();
     prefixes.iter().any(|prefix| {
         let first = texts.partition_point(|text| text < prefix);

@@ -1,4 +1,4 @@
-//! `time.*`, but for the clock: times are nanoseconds since 1970, layouts are those of Go, and zones have their names.
+//! `time.*` except `time.now_ns`. Times are Unix nanoseconds, layouts are Go's, and zones are IANA names.
 
 mod duration;
 mod layout;
@@ -7,10 +7,10 @@ mod moment;
 use self::moment::{Civil, Moment};
 use super::Value;
 
-pub(super) use self::layout::fits as fits_layout;
+pub(super) use self::layout::matches as matches_layout;
 pub(super) use self::moment::iso_8601;
 
-/// Years, months or days beyond this lead out of what fits into nanoseconds.
+/// Adding more years, months or days than this overflows `i64` nanoseconds.
 const STEP_MAX: i64 = 1_000_000;
 
 const LAYOUTS: [(&str, &str); 10] = [
@@ -102,7 +102,7 @@ pub(super) fn diff(operands: &[Value]) -> Option<Value> {
         days -= 1;
     }
     if days < 0 {
-        days += moment::day_count(first.year, first.month);
+        days += moment::days_in_month(first.year, first.month);
         months -= 1;
     }
     if months < 0 {

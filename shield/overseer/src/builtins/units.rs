@@ -5,7 +5,7 @@ use num_bigint::{BigInt, BigUint};
 use super::number::Decimal;
 use super::{Number, Value};
 
-/// Digits of an exponent; OPA refuses more.
+/// OPA's limit on the digits of an exponent.
 const EXPONENT_SIZE_MAX: usize = 6;
 /// OPA accepts magnitudes from 2^-100000 to 2^100000.
 const EXPONENT_MAX: u64 = 30_102;
@@ -14,16 +14,16 @@ pub(super) fn parse(operands: &[Value]) -> Option<Value> {
     let [Value::String(text)] = operands else { return None };
     let text = text.replace('"', "");
     let (amount, unit) = split(&text)?;
-    // `m` and `M` differ, the letters behind them do not.
+    // Only the first letter is case-sensitive, to distinguish `m` from `M`.
     let (first, rest) = unit.split_at(unit.chars().next().map_or(0, char::len_utf8));
     let unit = [first, &rest.to_lowercase()].concat();
-    let small = unit.to_lowercase();
+    let lowercase = unit.to_lowercase();
     let (factor, divisor): (u64, u64) = match unit.as_str() {
-        // The float nearest to 0.001, as OPA has it.
+        // The `f64` nearest to 0.001, as in OPA.
         "m" => (1_152_921_504_606_847, 1 << 60),
         "" => (1, 1),
         "M" => (1_000_000, 1),
-        _ => (factor(&small).filter(|_| !small.ends_with('b'))?, 1),
+        _ => (factor(&lowercase).filter(|_| !lowercase.ends_with('b'))?, 1),
     };
     let decimal = Decimal::parse_within(amount, EXPONENT_MAX)?;
     let (numerator, denominator) = decimal.ratio();
@@ -31,11 +31,11 @@ pub(super) fn parse(operands: &[Value]) -> Option<Value> {
     if &numerator % &denominator == BigUint::ZERO {
         return Some(BigInt::from_biguint(decimal.sign(), numerator / denominator).into());
     }
-    // Ten digits behind the point, halves away from zero.
-    let places = BigUint::from(10_000_000_000u64);
-    let scaled = (numerator * &places * 2u8 + &denominator) / (denominator * 2u8);
+    // Round to ten decimal places, half away from zero.
+    let scale = BigUint::from(10_000_000_000u64);
+    let scaled = (numerator * &scale * 2u8 + &denominator) / (denominator * 2u8);
     let sign = if decimal.negative { "-" } else { "" };
-    let text = format!("{sign}{}.{:0>10}", &scaled / &places, (scaled % &places).to_string());
+    let text = format!("{sign}{}.{:0>10}", &scaled / &scale, (scaled % &scale).to_string());
     Number::parse(&text).map(Value::Number)
 }
 
@@ -46,7 +46,7 @@ pub(super) fn parse_bytes(operands: &[Value]) -> Option<Value> {
     let factor = if unit.is_empty() { 1 } else { factor(unit)? };
     let decimal = Decimal::parse_within(amount, EXPONENT_MAX)?;
     let (numerator, denominator) = decimal.ratio();
-    // OPA counts in floats of 64 bits, and so rounds twice.
+    // OPA computes with a 64-bit mantissa, so it rounds twice.
     let (mantissa, exponent) = round(&numerator, &denominator);
     let (mantissa, more) = round(&(mantissa * factor), &1u8.into());
     let exponent = exponent + more;
@@ -55,7 +55,7 @@ pub(super) fn parse_bytes(operands: &[Value]) -> Option<Value> {
     Some(BigInt::from_biguint(decimal.sign(), amount).into())
 }
 
-/// The factor of a unit in small letters, such as `k`, `kb`, `ki` and `kib`.
+/// The multiplier of a lowercase unit, such as `k`, `kb`, `ki` or `kib`.
 fn factor(unit: &str) -> Option<u64> {
     let power = "kmgtpe".find(unit.chars().next()?)? as u32 + 1;
     match &unit[1..] {
@@ -65,7 +65,7 @@ fn factor(unit: &str) -> Option<u64> {
     }
 }
 
-/// `mantissa * 2^exponent` with at most 64 bits, the nearest one to the fraction, and of two the even one.
+/// Rounds a fraction to `mantissa * 2^exponent` with a 64-bit mantissa, ties to even.
 fn round(numerator: &BigUint, denominator: &BigUint) -> (BigUint, i64) {
     if *numerator == BigUint::ZERO {
         return (BigUint::ZERO, 0);
@@ -82,7 +82,7 @@ fn round(numerator: &BigUint, denominator: &BigUint) -> (BigUint, i64) {
     (mantissa, extra as i64 - shift as i64)
 }
 
-/// The number and the unit behind it.
+/// Splits an amount into number and unit.
 fn split(text: &str) -> Option<(&str, &str)> {
     if text.contains(' ') {
         return None;

@@ -1,4 +1,4 @@
-//! `uri.*` and `urlquery.*`, with addresses as Go reads them.
+//! `uri.*` and `urlquery.*`, matching Go's `net/url`.
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -7,12 +7,12 @@ use super::Value;
 use super::json::plain;
 use super::operand::object;
 
-/// More parameters than this are an error in Go too.
+/// Go's limit on query parameters.
 const PARAMETER_COUNT_MAX: usize = 10_000;
 
-/// Where text stands in an address, which says what has to be escaped there.
+/// The URL component, which determines what must be escaped.
 #[derive(Clone, Copy, PartialEq)]
-enum Part {
+enum Component {
     Host,
     Path,
     Query,
@@ -20,70 +20,70 @@ enum Part {
     User,
 }
 
-fn must_escape(byte: u8, part: Part) -> bool {
+fn must_escape(byte: u8, component: Component) -> bool {
     match byte {
         b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' | b'-' | b'_' | b'.' | b'~' => false,
-        b'!' | b'\'' | b'(' | b')' | b'*' => !matches!(part, Part::Host | Part::Fragment),
-        b'$' | b'&' | b'+' | b',' | b'/' | b':' | b';' | b'=' | b'?' | b'@' => match part {
-            Part::Path => byte == b'?',
-            Part::Host => matches!(byte, b'/' | b'?' | b'@'),
-            Part::Fragment => false,
-            Part::Query | Part::User => true,
+        b'!' | b'\'' | b'(' | b')' | b'*' => !matches!(component, Component::Host | Component::Fragment),
+        b'$' | b'&' | b'+' | b',' | b'/' | b':' | b';' | b'=' | b'?' | b'@' => match component {
+            Component::Path => byte == b'?',
+            Component::Host => matches!(byte, b'/' | b'?' | b'@'),
+            Component::Fragment => false,
+            Component::Query | Component::User => true,
         },
-        b'[' | b']' | b'<' | b'>' | b'"' => part != Part::Host,
+        b'[' | b']' | b'<' | b'>' | b'"' => component != Component::Host,
         _ => true,
     }
 }
 
 /// Go's `url.QueryEscape`.
 pub(super) fn escape_query(text: &str) -> String {
-    escape(text, Part::Query)
+    escape(text, Component::Query)
 }
 
-fn escape(text: &str, part: Part) -> String {
+fn escape(text: &str, component: Component) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {
-            b' ' if part == Part::Query => out.push('+'),
-            _ if must_escape(byte, part) => out.push_str(&format!("%{byte:02X}")),
+            b' ' if component == Component::Query => out.push('+'),
+            _ if must_escape(byte, component) => out.push_str(&format!("%{byte:02X}")),
             _ => out.push(char::from(byte)),
         }
     }
     out
 }
 
-/// Bytes that are no text are an error here: a module has no way to take them.
-fn unescape(text: &str, part: Part) -> Option<String> {
+/// `None` if the result is not valid UTF-8, because it cannot be passed to the module.
+fn unescape(text: &str, component: Component) -> Option<String> {
     let (mut out, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
     while let [byte, tail @ ..] = rest {
         rest = tail;
         match byte {
             b'%' => {
                 let byte = super::encoding::unhex(tail.get(..2)?)?[0];
-                if part == Part::Host && byte < 0x80 && &tail[..2] != b"25" {
+                if component == Component::Host && byte < 0x80 && &tail[..2] != b"25" {
                     return None;
                 }
                 out.push(byte);
                 rest = &tail[2..];
             }
-            b'+' if part == Part::Query => out.push(b' '),
-            _ if part == Part::Host && byte.is_ascii() && must_escape(*byte, part) => return None,
+            b'+' if component == Component::Query => out.push(b' '),
+            _ if component == Component::Host && byte.is_ascii() && must_escape(*byte, component) => return None,
             _ => out.push(*byte),
         }
     }
     String::from_utf8(out).ok()
 }
 
-/// An address; parts that it lacks are empty.
+/// A parsed URL. Missing components are empty.
 #[derive(Default)]
 pub(super) struct Url {
     scheme: String,
-    /// What follows the scheme of an address without any slash, such as `mailto:`.
+    /// The part after the scheme if it does not start with a slash, as in `mailto:`.
     opaque: String,
     has_user: bool,
     pub(super) host: String,
     path: String,
-    /// The path as it was written, where that is not how Go would write it.
+    /// The original path, if it differs from Go's default encoding.
     raw_path: String,
     pub(super) query: String,
     fragment: String,
@@ -92,7 +92,7 @@ pub(super) struct Url {
 impl Url {
     pub(super) fn parse(text: &str) -> Option<Url> {
         let (address, fragment) = text.split_once('#').unwrap_or((text, ""));
-        let mut url = Url { fragment: unescape(fragment, Part::Fragment)?, ..Url::default() };
+        let mut url = Url { fragment: unescape(fragment, Component::Fragment)?, ..Url::default() };
         if address.bytes().any(|byte| byte.is_ascii_control()) {
             return None;
         }
@@ -120,8 +120,8 @@ impl Url {
             url.host = host(&url.scheme, &authority[..end])?;
             url.has_user = authority[..end].contains('@');
         }
-        url.path = unescape(path, Part::Path)?;
-        if escape(&url.path, Part::Path) != path {
+        url.path = unescape(path, Component::Path)?;
+        if escape(&url.path, Component::Path) != path {
             url.raw_path = path.to_owned();
         }
         Some(url)
@@ -131,7 +131,7 @@ impl Url {
         !self.scheme.is_empty()
     }
 
-    /// As Go's addresses look in JSON.
+    /// The JSON form of Go's `url.URL`.
     pub(super) fn value(&self) -> Value {
         object([
             ("Scheme", self.scheme.as_str().into()),
@@ -148,13 +148,13 @@ impl Url {
         ])
     }
 
-    /// The path as it is sent.
+    /// The percent-encoded path.
     pub(super) fn escaped_path(&self) -> String {
-        let fits = |byte: u8| b"!$&'()*+,;=:@[]%".contains(&byte) || !must_escape(byte, Part::Path);
-        if !self.raw_path.is_empty() && self.raw_path.bytes().all(fits) {
+        let is_allowed = |byte: u8| b"!$&'()*+,;=:@[]%".contains(&byte) || !must_escape(byte, Component::Path);
+        if !self.raw_path.is_empty() && self.raw_path.bytes().all(is_allowed) {
             return self.raw_path.clone();
         }
-        if self.path == "*" { self.path.clone() } else { escape(&self.path, Part::Path) }
+        if self.path == "*" { self.path.clone() } else { escape(&self.path, Component::Path) }
     }
 
     fn host_and_port(&self) -> (&str, &str) {
@@ -166,7 +166,7 @@ impl Url {
     }
 }
 
-/// `None` where the address begins with its colon.
+/// Splits off the scheme. `None` if the URL starts with a colon.
 fn scheme(address: &str) -> Option<(&str, &str)> {
     let end = address.find(|it: char| !it.is_ascii_alphanumeric() && !matches!(it, '+' | '-' | '.'));
     match end {
@@ -180,8 +180,8 @@ fn scheme(address: &str) -> Option<(&str, &str)> {
 
 fn host(scheme: &str, authority: &str) -> Option<String> {
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:~!$&'()*+,;=%@".contains(&byte);
-    if !user.bytes().all(fits) || unescape(user, Part::User).is_none() {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:~!$&'()*+,;=%@".contains(&byte);
+    if !user.bytes().all(is_allowed) || unescape(user, Component::User).is_none() {
         return None;
     }
     match host.rfind('[') {
@@ -190,17 +190,17 @@ fn host(scheme: &str, authority: &str) -> Option<String> {
         None => {
             let strict = matches!(scheme, "http" | "https");
             let colon = if strict { host.find(':') } else { host.rfind(':') };
-            let is_good = colon.is_none_or(|colon| is_port(&host[colon..]));
-            return if is_good { unescape(host, Part::Host) } else { None };
+            let is_host_valid = colon.is_none_or(|colon| is_port(&host[colon..]));
+            return if is_host_valid { unescape(host, Component::Host) } else { None };
         }
     }
     let end = host.rfind(']')?;
     let (address, port) = (&host[1..end], &host[end + 1..]);
-    // Behind `%25` comes the zone of the address, where more may be escaped.
+    // `%25` starts the IPv6 zone, which allows more escapes.
     let (address, zone) = address.split_at(address.find("%25").unwrap_or(address.len()));
-    let (address, zone) = (unescape(address, Part::Host)?, unescape(zone, Part::User)?);
-    let is_good = address.parse::<Ipv6Addr>().is_ok() && is_port(port) && zone != "%";
-    is_good.then(|| format!("[{address}{zone}]{port}"))
+    let (address, zone) = (unescape(address, Component::Host)?, unescape(zone, Component::User)?);
+    let is_host_valid = address.parse::<Ipv6Addr>().is_ok() && is_port(port) && zone != "%";
+    is_host_valid.then(|| format!("[{address}{zone}]{port}"))
 }
 
 fn is_port(text: &str) -> bool {
@@ -221,8 +221,8 @@ pub(super) fn parse(operands: &[Value]) -> Option<Value> {
         ("raw_query", &url.query),
         ("fragment", &url.fragment),
     ];
-    let Value::Object(mut parts) = object(parts.map(|(name, part)| (name, part.into()))) else { return None };
-    parts.retain(|_, part| part.text() != Some(""));
+    let Value::Object(mut parts) = object(parts.map(|(name, component)| (name, component.into()))) else { return None };
+    parts.retain(|_, component| component.text() != Some(""));
     Some(Value::Object(parts))
 }
 
@@ -233,21 +233,21 @@ pub(super) fn is_valid(operands: &[Value]) -> Option<Value> {
 
 pub(super) fn encode(operands: &[Value]) -> Option<Value> {
     let [Value::String(text)] = operands else { return None };
-    Some(escape(text, Part::Query).into())
+    Some(escape(text, Component::Query).into())
 }
 
 pub(super) fn decode(operands: &[Value]) -> Option<Value> {
     let [Value::String(text)] = operands else { return None };
-    unescape(text, Part::Query).map(Value::from)
+    unescape(text, Component::Query).map(Value::from)
 }
 
 pub(super) fn encode_object(operands: &[Value]) -> Option<Value> {
     let Value::Object(members) = plain(operands.first()?) else { return None };
     let mut parameters = Vec::new();
     for (name, value) in &members {
-        let name = escape(name.text()?, Part::Query);
+        let name = escape(name.text()?, Component::Query);
         for value in value.text().map(|text| vec![text]).or_else(|| value.texts())? {
-            parameters.push(format!("{name}={}", escape(value, Part::Query)));
+            parameters.push(format!("{name}={}", escape(value, Component::Query)));
         }
     }
     Some(parameters.join("&").into())
@@ -264,7 +264,7 @@ pub(super) fn decode_object(operands: &[Value]) -> Option<Value> {
             continue;
         }
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
-        let (name, value) = (unescape(name, Part::Query)?, unescape(value, Part::Query)?);
+        let (name, value) = (unescape(name, Component::Query)?, unescape(value, Component::Query)?);
         if let Value::Array(values) = parameters.entry(name.into()).or_insert_with(|| Value::Array(Vec::new())) {
             values.push(value.into());
         }

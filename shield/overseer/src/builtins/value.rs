@@ -1,5 +1,5 @@
-//! Values of Rego, and the text in which they pass between a module and its builtins: JSON, with sets as `{1, 2}` and
-//! `set()`, and with keys of any type.
+//! Rego values, and the text format in which a module exchanges them with builtins: JSON plus sets (`{1, 2}`,
+//! `set()`) and keys of any type.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,10 +7,10 @@ use std::fmt;
 
 use serde_json::value::RawValue;
 
-/// What is nested deeper has no business in a policy, and would cost the host its stack.
+/// Maximum nesting, which protects the host's stack.
 const DEPTH_MAX: usize = 200;
 
-/// A value of Rego. The order is that of OPA: by type, then by value.
+/// A Rego value, ordered as in OPA: by type, then by value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Value {
     Null,
@@ -22,16 +22,16 @@ pub(crate) enum Value {
     Set(BTreeSet<Value>),
 }
 
-/// A number, with all digits that it was written with.
+/// A number that keeps its full precision.
 #[derive(Clone, Debug)]
 pub(crate) enum Number {
     Int(i64),
-    /// As JSON writes it: a fraction, with an exponent, or beyond 64 bits.
+    /// The JSON text of a number that has a fraction or exponent, or does not fit in an `i64`.
     Text(Box<str>),
 }
 
 impl Value {
-    /// Reads what `opa_value_dump` wrote, or JSON.
+    /// Parses JSON or the output of `opa_value_dump`.
     pub(crate) fn parse(text: &str) -> Option<Value> {
         let mut reader = Reader { text, at: 0 };
         let value = reader.value(DEPTH_MAX)?;
@@ -40,7 +40,7 @@ impl Value {
 }
 
 impl Number {
-    /// Reads a number of JSON, or one of Rego, which may begin with its point.
+    /// Parses a JSON number. As in Rego, it may also start with a decimal point.
     pub(crate) fn parse(text: &str) -> Option<Number> {
         if let Some(fraction) = text.strip_prefix('.') {
             return Number::parse(&format!("0.{fraction}"));
@@ -51,28 +51,28 @@ impl Number {
         let plain = text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E'));
         match serde_json::from_str(text) {
             Ok(int) if plain => Some(Number::Int(int)),
-            // An `f64` would refuse 1e400.
+            // Parsing as `f64` would reject 1e400.
             _ if plain && serde_json::from_str::<&RawValue>(text).is_ok() => Some(Number::Text(text.into())),
             _ => None,
         }
     }
 
-    /// Sign, place of the first digit that counts, and the digits, without zeroes at either end: comparable exactly.
+    /// The sign, decimal exponent and significant digits, for exact comparison.
     fn parts(&self) -> (bool, i64, Vec<u8>) {
         let text = self.to_string();
         let (negative, text) = text.strip_prefix('-').map_or((false, &*text), |rest| (true, rest));
         let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-        let far = if exponent.starts_with('-') { i64::MIN / 2 } else { i64::MAX / 2 };
-        let exponent: i64 = exponent.parse().unwrap_or(far).clamp(i64::MIN / 2, i64::MAX / 2);
+        let overflow = if exponent.starts_with('-') { i64::MIN / 2 } else { i64::MAX / 2 };
+        let exponent: i64 = exponent.parse().unwrap_or(overflow).clamp(i64::MIN / 2, i64::MAX / 2);
         let mut digits: Vec<u8> = whole.bytes().chain(fraction.bytes()).collect();
         let leading = digits.iter().take_while(|digit| **digit == b'0').count();
         digits.drain(..leading);
         while digits.last() == Some(&b'0') {
             digits.pop();
         }
-        let place = exponent + whole.len() as i64 - leading as i64;
-        if digits.is_empty() { (false, 0, digits) } else { (negative, place, digits) }
+        let magnitude = exponent + whole.len() as i64 - leading as i64;
+        if digits.is_empty() { (false, 0, digits) } else { (negative, magnitude, digits) }
     }
 }
 
@@ -81,10 +81,11 @@ impl Ord for Number {
         if let (Number::Int(left), Number::Int(right)) = (self, other) {
             return left.cmp(right);
         }
-        let ((left_negative, left_place, left), (right_negative, right_place, right)) = (self.parts(), other.parts());
+        let ((left_negative, left_magnitude, left), (right_negative, right_magnitude, right)) =
+            (self.parts(), other.parts());
         let sign = |negative: bool, digits: &[u8]| if digits.is_empty() { 0 } else { 1 - 2 * i32::from(negative) };
         let (left_sign, right_sign) = (sign(left_negative, &left), sign(right_negative, &right));
-        let size = (left_place, left).cmp(&(right_place, right));
+        let size = (left_magnitude, left).cmp(&(right_magnitude, right));
         left_sign.cmp(&right_sign).then(if left_negative { size.reverse() } else { size })
     }
 }
@@ -112,7 +113,7 @@ impl fmt::Display for Number {
     }
 }
 
-/// As OPA prints a term, which `opa_value_parse` reads.
+/// Formats the value as an OPA term, which `opa_value_parse` accepts.
 impl fmt::Display for Value {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -152,7 +153,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// The next byte that is no space.
+    /// Skips whitespace and returns the next byte.
     fn peek(&mut self) -> Option<u8> {
         let rest = &self.text.as_bytes()[self.at..];
         self.at += rest.iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r')).count();
@@ -245,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_module_dumps_is_read_and_written_without_a_loss() {
+    fn dumped_values_round_trip() {
         for text in [
             r#"{"a": [1, 2.50, -3e7, 123456789012345678901234567890], "b": {1, "x\n\"}"}, {}: set()}"#,
             "[]",
@@ -253,8 +254,8 @@ mod tests {
         ] {
             assert_eq!(Value::parse(text).map(|value| value.to_string()).as_deref(), Some(text));
         }
-        for wrong in ["", "{1, 2: 3}", "[1", "[1,]", "01", "+1", "\"", "1 2", "{1", &"[".repeat(10_000)] {
-            assert_eq!(Value::parse(wrong), None, "{wrong}");
+        for invalid in ["", "{1, 2: 3}", "[1", "[1,]", "01", "+1", "\"", "1 2", "{1", &"[".repeat(10_000)] {
+            assert_eq!(Value::parse(invalid), None, "{invalid}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! `yaml.*`, which reads and writes like Go's package of that name.
+//! `yaml.*`, matching the Go YAML library that OPA uses.
 
 mod read;
 mod scalar;
@@ -9,16 +9,16 @@ use super::{TEXT_SIZE_MAX, Value};
 
 pub(super) fn marshal(operands: &[Value]) -> Option<Value> {
     let value = plain(operands.first()?);
-    // The package reads back what it is about to write, and refuses these characters.
-    if !is_readable(&json::marshal(&value)) {
+    // The Go library parses the JSON form as YAML first, and rejects these characters.
+    if !has_no_control_characters(&json::marshal(&value)) {
         return None;
     }
     let text = write::write(&value);
     (text.len() <= TEXT_SIZE_MAX).then(|| text.into())
 }
 
-/// Whether there are no control characters but those of lines.
-fn is_readable(text: &str) -> bool {
+/// Whether the text is free of control characters other than tabs and line breaks.
+fn has_no_control_characters(text: &str) -> bool {
     let is_control = |it| matches!(it, '\0'..='\u{8}' | '\u{b}' | '\u{c}' | '\u{e}'..='\u{1f}' | '\u{7f}'..='\u{84}');
     !text.chars().any(|it| is_control(it) || matches!(it, '\u{86}'..='\u{9f}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}'))
 }

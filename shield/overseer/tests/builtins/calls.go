@@ -14,13 +14,13 @@ import (
 	"github.com/open-policy-agent/opa/v1/topdown"
 )
 
-// Of the calls that cases make, longer ones stay out.
+// Longer calls from conformance cases are not recorded.
 const callSizeMax = 3000
 
-// Calls as lines, each with the answer that stands behind it.
+// The set of lines in calls.jsonl.
 type table map[string]bool
 
-// Answers the calls of the table anew, and adds those that the conformance cases make.
+// Re-evaluates the recorded calls, and adds those made by the conformance cases.
 func writeCalls(path string) {
 	old, err := os.ReadFile(path)
 	check(err)
@@ -45,7 +45,7 @@ func writeCalls(path string) {
 	}
 	for name, version := range versions {
 		for _, c := range conformanceCases(name) {
-			// The answers are in the table by now.
+			// The result is not needed: the calls are recorded as a side effect.
 			_, _ = rego.New(append(options(c, version), rego.Query(c.Query))...).Eval(context.Background())
 		}
 	}
@@ -61,7 +61,7 @@ func writeCalls(path string) {
 	check(os.WriteFile(path, all.Bytes(), 0o644))
 }
 
-// From now on, whoever calls the builtin adds to the table.
+// Wraps the builtin so that each call is recorded.
 func (calls table) record(name string) {
 	builtin, count := topdown.GetBuiltin(name), len(ast.BuiltinMap[name].Decl.FuncArgs().Args)
 	recorder := func(context topdown.BuiltinContext, operands []*ast.Term, then func(*ast.Term) error) error {
@@ -78,16 +78,16 @@ func (calls table) add(name string, builtin topdown.BuiltinFunc, operands []*ast
 	for i, operand := range operands {
 		texts[i] = text(operand)
 	}
-	early, late := answer(builtin, operands, "0"), answer(builtin, operands, "4000000000000000000")
+	early, late := evaluate(builtin, operands, "0"), evaluate(builtin, operands, "4000000000000000000")
 	line := string(encode([]any{name, texts, early}))
-	// What changes with the clock is no builtin's business here.
+	// Skip calls whose result depends on the clock.
 	if len(line) <= sizeMax && line == string(encode([]any{name, texts, late})) {
 		calls[line] = true
 	}
 }
 
-// The answer as text, or nil for "undefined", which errors are too.
-func answer(builtin topdown.BuiltinFunc, operands []*ast.Term, now string) any {
+// Returns the result as text, or nil if it is undefined or an error.
+func evaluate(builtin topdown.BuiltinFunc, operands []*ast.Term, now string) any {
 	context := topdown.BuiltinContext{
 		Context: context.Background(), Capabilities: offline(ast.RegoV1), Time: ast.NumberTerm(json.Number(now)),
 	}

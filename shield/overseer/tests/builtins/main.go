@@ -1,4 +1,4 @@
-// Asks OPA for the answers that the builtins of the Overseer are held to. README.md says how to run it.
+// Generates the expected results of the Overseer's builtins with OPA. See README.md.
 package main
 
 import (
@@ -21,7 +21,7 @@ import (
 var versions = map[string]ast.RegoVersion{"v0": ast.RegoV0, "v1": ast.RegoV1}
 
 func main() {
-	askNobody()
+	disableNetwork()
 	switch {
 	case len(os.Args) == 2 && os.Args[1] == "calls":
 		writeCalls("calls.jsonl")
@@ -33,23 +33,23 @@ func main() {
 	}
 }
 
-// Some cases look up names or send requests. Here they find nobody.
-func askNobody() {
+// Makes DNS lookups and HTTP requests fail.
+func disableNetwork() {
 	for _, name := range []string{"http.send", "net.lookup_ip_addr"} {
 		topdown.RegisterBuiltinFunc(name, func(topdown.BuiltinContext, []*ast.Term, func(*ast.Term) error) error {
-			return fmt.Errorf("%s is not for tests", name)
+			return fmt.Errorf("%s is disabled in tests", name)
 		})
 	}
 }
 
-// What OPA may use: no host from which it might fetch a schema.
+// Capabilities that allow no hosts, so that OPA cannot fetch a schema.
 func offline(version ast.RegoVersion) *ast.Capabilities {
 	capabilities := ast.CapabilitiesForThisVersion(ast.CapabilitiesRegoVersion(version))
 	capabilities.AllowNet = []string{}
 	return capabilities
 }
 
-// Where the source of OPA lies, which has its conformance cases.
+// The directory of OPA's source, which contains the conformance cases.
 func source() string {
 	path, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "github.com/open-policy-agent/opa").Output()
 	check(err)
@@ -60,9 +60,9 @@ func conformanceCases(version string) []cases.TestCase {
 	return cases.MustLoad(filepath.Join(source(), "v1/test/cases/testdata", version)).Sorted().Cases
 }
 
-// What the interpreter needs to know of a case.
+// The interpreter options for a case.
 func options(c cases.TestCase, version ast.RegoVersion) []func(*rego.Rego) {
-	// Some cases hand the time to other builtins, and the table is to stay as it is.
+	// Fix the clock: some cases pass the time to other builtins, and calls.jsonl must be reproducible.
 	options := []func(*rego.Rego){
 		rego.SetRegoVersion(version), rego.Capabilities(offline(version)), rego.Time(time.Unix(0, 0)),
 	}
@@ -88,7 +88,7 @@ func inputOf(c cases.TestCase) *ast.Term {
 	return nil
 }
 
-// A value as a module writes it for its host.
+// Formats a value as a module does for its host.
 func text(term *ast.Term) string {
 	list := func(terms []*ast.Term) string {
 		texts := make([]string, len(terms))
@@ -99,7 +99,7 @@ func text(term *ast.Term) string {
 	}
 	switch value := term.Value.(type) {
 	case ast.String:
-		// OPA does not read this mark where it stands for itself.
+		// OPA cannot parse an unescaped byte order mark.
 		return strings.ReplaceAll(strings.TrimSpace(string(encode(string(value)))), "\ufeff", `\ufeff`)
 	case *ast.Array:
 		var items []*ast.Term

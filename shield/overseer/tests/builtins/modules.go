@@ -17,11 +17,11 @@ import (
 	"github.com/open-policy-agent/opa/v1/test/cases"
 )
 
-// Cases that share a module: most of each would be the same runtime.
+// Cases per module. They share modules because most of a module is OPA's runtime.
 const caseCountMax = 300
 
 // Compiles the conformance cases that need builtins of their host, and lists them in cases.jsonl: the module, the name
-// of the case, and whether OPA ends it with an error.
+// of the case, and whether it fails in OPA.
 func writeModules(directory string) {
 	check(os.MkdirAll(directory, 0o755))
 	var list []byte
@@ -50,17 +50,17 @@ func writeModules(directory string) {
 	fmt.Printf("%d cases\n", strings.Count(string(list), "\n"))
 	var reasons []string
 	for reason, count := range left {
-		reasons = append(reasons, fmt.Sprintf("%d left out: %s", count, reason))
+		reasons = append(reasons, fmt.Sprintf("%d skipped: %s", count, reason))
 	}
 	sort.Strings(reasons)
 	fmt.Println(strings.Join(reasons, "\n"))
 }
 
-// One module with a verdict for each question, which the input chooses by its name.
+// Builds one module for several cases. The input selects a case by name.
 func build(questions []question, version ast.RegoVersion) []byte {
 	var all bundle.Bundle
 	all.Data = map[string]any{}
-	// Some builtins answer what their declared type rules out, which the compiler would not compare.
+	// Some builtins return values outside their declared type, and the type checker would reject a direct comparison.
 	verdict := "package conformance\nimport rego.v1\nsame(x, y) if x == y\n"
 	for _, question := range questions {
 		all.Modules = append(all.Modules, question.modules...)
@@ -81,7 +81,7 @@ func file(name string, module *ast.Module) bundle.ModuleFile {
 	return bundle.ModuleFile{URL: name, Path: name, RelativePath: name, Parsed: module, Raw: []byte(module.String())}
 }
 
-// A conformance case: its modules under a root of its own, beside a rule that allows where the answer is OPA's.
+// A conformance case: its modules under a separate root, and a rule that allows if the result matches OPA's.
 type question struct {
 	note     string
 	builtins []string
@@ -93,7 +93,7 @@ type question struct {
 
 func newQuestion(c cases.TestCase, version ast.RegoVersion, root string) question {
 	made := question{note: root + " " + c.Note}
-	// Its answer is the set of all bindings of the variables in the query.
+	// The result is the set of all bindings of the variables in the query.
 	query, err := ast.ParseBodyWithOpts(c.Query, parser(version))
 	if err != nil {
 		return made
@@ -114,7 +114,7 @@ func newQuestion(c cases.TestCase, version ast.RegoVersion, root string) questio
 		if err != nil {
 			made.builtins = nil
 			if i == 0 {
-				made.reason = "the query is no body of a rule: " + err.Error()
+				made.reason = "the query is not a valid rule body: " + err.Error()
 			}
 			return made
 		}
@@ -148,7 +148,7 @@ func newQuestion(c cases.TestCase, version ast.RegoVersion, root string) questio
 		return made
 	}
 	if late, err := ask(4_000_000_000); err == nil && !reflect.DeepEqual(late, results) {
-		made.reason = "its answer changes with the clock"
+		made.reason = "the result depends on the clock"
 		return made
 	}
 	with := ""
@@ -171,7 +171,7 @@ verdict := {"verdict": "BLOCK", "reason": json.marshal(x)} if {
 	return made
 }
 
-// A reference to data, moved under a root.
+// Moves a reference to data under the root.
 func rooted(ref ast.Ref, root string) ast.Ref {
 	if !ref.HasPrefix(ast.DefaultRootRef) {
 		return ref
@@ -179,7 +179,7 @@ func rooted(ref ast.Ref, root string) ast.Ref {
 	return append(ast.Ref{ref[0], ast.StringTerm(root)}, ref[1:]...)
 }
 
-// The documents of a case, in place of those of the module. Packages in their midst stay.
+// Returns "with" clauses that replace the module's data by the case's, leaving packages intact.
 func overridden(path ast.Ref, value ast.Value, packages []ast.Ref, root string) string {
 	inside := len(path) == 1
 	for _, name := range packages {

@@ -9,7 +9,7 @@ import (
 
 type names map[string]bool
 
-// What the Overseer has.
+// The builtins that the Overseer implements.
 var provided = sync.OnceValue(func() names {
 	found := names{}
 	for _, match := range matches("../../src/builtins.rs", `"([\w.]+)" => \w`) {
@@ -18,7 +18,7 @@ var provided = sync.OnceValue(func() names {
 	return found
 })
 
-// What modules bring along, by OPA's compiler.
+// The builtins that OPA compiles into the module.
 var native = sync.OnceValue(func() names {
 	named := map[string]string{}
 	for _, match := range matches(filepath.Join(source(), "v1/ast/builtins.go"), `(\w+) = &Builtin{\s*Name:\s*"(.+)"`) {

@@ -1,5 +1,5 @@
-# What no policy should do, as the event says: grow, fail or lie; without a word it never comes to an end, and to other
-# words it has no answer. For tests and measurements of what others notice.
+# A misbehaving policy, for isolation tests and benchmarks. `input.does` makes it exhaust memory (grow), fail (fail) or
+# return a non-verdict (lie). Without `input.does` it runs until it is stopped; for other values it is undefined.
 package busy
 
 verdict := "ALLOW" if {

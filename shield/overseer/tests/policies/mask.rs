@@ -1,4 +1,4 @@
-//! A transform that hides numbers of four digits or more, refuses passports and puts aside what is empty. `build` compiles it.
+//! A transform that masks numbers of four or more digits, blocks passports and quarantines empty payloads.
 
 use redpanda_transform_sdk::{on_record_written, BorrowedRecord, RecordWriter, WriteError, WriteEvent, WriteOptions};
 

@@ -1,4 +1,4 @@
-# Looks up in data.json, as policies do that come with what their makers know.
+# Reads its limits from the bundle's data.json.
 package storage
 
 deny contains sprintf("%s may hold %d bytes", [input.bucket, most]) if {

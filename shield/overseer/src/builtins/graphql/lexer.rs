@@ -1,9 +1,9 @@
-//! Text of GraphQL as tokens, each with the comments before it.
+//! GraphQL lexer. Each token carries the comments that precede it.
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Kind {
-    /// One character, or `.` for three of them.
-    Sign(char),
+    /// A punctuation character; `.` represents `...`.
+    Punctuator(char),
     Name,
     Int,
     Float,
@@ -35,9 +35,9 @@ pub(super) fn tokens(text: &str) -> Option<Vec<Token>> {
         }
         let (kind, text, size) = match first {
             '!' | '$' | '&' | '(' | ')' | ':' | '=' | '@' | '[' | ']' | '{' | '}' | '|' => {
-                (Kind::Sign(first), String::new(), 1)
+                (Kind::Punctuator(first), String::new(), 1)
             }
-            '.' if rest.starts_with("...") => (Kind::Sign('.'), String::new(), 3),
+            '.' if rest.starts_with("...") => (Kind::Punctuator('.'), String::new(), 3),
             '_' | 'a'..='z' | 'A'..='Z' => {
                 let size = rest.find(|it: char| !it.is_ascii_alphanumeric() && it != '_').unwrap_or(rest.len());
                 (Kind::Name, rest[..size].to_owned(), size)
@@ -85,7 +85,7 @@ fn number(text: &str) -> Option<(Kind, usize)> {
     Some((kind, at))
 }
 
-/// The value of a string, and its size with quotes.
+/// Returns a string's value, and its length in the source including quotes.
 fn string(text: &str) -> Option<(String, usize)> {
     let (mut out, mut characters) = (String::new(), text.char_indices().skip(1));
     while let Some((at, character)) = characters.next() {
@@ -103,7 +103,7 @@ fn string(text: &str) -> Option<(String, usize)> {
                     'u' => {
                         let rest = &text[at + 2..];
                         let (character, size) = unicode(rest)?;
-                        // All of it is ASCII.
+                        // The escape is ASCII, so its bytes and characters correspond.
                         characters.nth(size - 1)?;
                         character
                     }
@@ -117,7 +117,7 @@ fn string(text: &str) -> Option<(String, usize)> {
     None
 }
 
-/// Behind `\u`: four digits, two such escapes for one character, or any digits in braces.
+/// Parses what follows `\u`: four hex digits, a surrogate pair, or hex digits in braces.
 fn unicode(text: &str) -> Option<(char, usize)> {
     let code = |digits: &str| {
         let plain = digits.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -137,7 +137,7 @@ fn unicode(text: &str) -> Option<(char, usize)> {
     }
 }
 
-/// Text between three quotes, without the indentation that all its lines share.
+/// Parses a `"""` block string and removes its common indentation.
 fn block(text: &str) -> Option<(String, usize)> {
     let (mut out, mut rest) = (String::new(), &text[3..]);
     loop {

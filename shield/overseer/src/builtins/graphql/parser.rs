@@ -1,4 +1,4 @@
-//! Queries and schemas as trees.
+//! Parses GraphQL queries and schemas into ASTs.
 
 use super::super::Value;
 use super::super::operand::object;
@@ -70,7 +70,7 @@ struct Parser {
 
 struct Description {
     text: String,
-    is_given: bool,
+    is_present: bool,
     comment: Value,
 }
 
@@ -97,14 +97,14 @@ impl Parser {
         comments(&self.peek().comments)
     }
 
-    fn skip(&mut self, sign: char) -> bool {
-        let found = self.peek().kind == Kind::Sign(sign);
+    fn skip(&mut self, punctuator: char) -> bool {
+        let found = self.peek().kind == Kind::Punctuator(punctuator);
         self.at += usize::from(found);
         found
     }
 
-    fn expect(&mut self, sign: char) -> Option<()> {
-        self.skip(sign).then_some(())
+    fn expect(&mut self, punctuator: char) -> Option<()> {
+        self.skip(punctuator).then_some(())
     }
 
     fn word(&mut self, word: &str) -> Option<()> {
@@ -118,19 +118,23 @@ impl Parser {
     }
 
     fn description(&mut self) -> Description {
-        let is_given = matches!(self.peek().kind, Kind::Text | Kind::Block);
-        let comment = if is_given { self.comment() } else { Value::Null };
-        let text = if is_given { self.next().text } else { String::new() };
-        Description { text, is_given, comment }
+        let is_present = matches!(self.peek().kind, Kind::Text | Kind::Block);
+        let comment = if is_present { self.comment() } else { Value::Null };
+        let text = if is_present { self.next().text } else { String::new() };
+        Description { text, is_present, comment }
     }
 
-    /// One or more between two signs, or nothing at all. Comes with the comments before the end.
-    fn some(&mut self, [open, close]: [char; 2], one: impl Fn(&mut Self) -> Option<Value>) -> Option<(Value, Value)> {
+    /// Parses an optional, non-empty list between `open` and `close`. Also returns the comments before `close`.
+    fn delimited(
+        &mut self,
+        [open, close]: [char; 2],
+        one: impl Fn(&mut Self) -> Option<Value>,
+    ) -> Option<(Value, Value)> {
         let mut found = Vec::new();
         if !self.skip(open) {
             return Some((Value::Array(found), Value::Null));
         }
-        while self.peek().kind != Kind::Sign(close) {
+        while self.peek().kind != Kind::Punctuator(close) {
             found.push(one(self)?);
         }
         let comment = self.comment();
@@ -140,20 +144,20 @@ impl Parser {
 
     fn nested<T>(&mut self, inner: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
         self.depth += 1;
-        let answer = if self.depth > DEPTH_MAX { None } else { inner(self) };
+        let result = if self.depth > DEPTH_MAX { None } else { inner(self) };
         self.depth -= 1;
-        answer
+        result
     }
 
     fn operation(&mut self, description: &Description) -> Option<Value> {
-        if self.peek().kind == Kind::Sign('{') {
+        if self.peek().kind == Kind::Punctuator('{') {
             let members = [
                 ("Description", "".into()),
                 ("Operation", "query".into()),
                 ("Name", "".into()),
                 ("SelectionSet", self.selection_set()?),
             ];
-            return (!description.is_given).then(|| object(members));
+            return (!description.is_present).then(|| object(members));
         }
         let comment = joined(&description.comment, self.comment());
         let token = self.next();
@@ -189,7 +193,7 @@ impl Parser {
                 ("Comment", comment),
             ]))
         };
-        self.some(['(', ')'], variable).map(|(variables, _)| variables)
+        self.delimited(['(', ')'], variable).map(|(variables, _)| variables)
     }
 
     fn fragment(&mut self, description: &Description) -> Option<Value> {
@@ -210,10 +214,10 @@ impl Parser {
     }
 
     fn selection_set(&mut self) -> Option<Value> {
-        if self.peek().kind != Kind::Sign('{') {
+        if self.peek().kind != Kind::Punctuator('{') {
             return None;
         }
-        self.nested(|parser| parser.some(['{', '}'], Self::selection)).map(|(selections, _)| selections)
+        self.nested(|parser| parser.delimited(['{', '}'], Self::selection)).map(|(selections, _)| selections)
     }
 
     fn selection(&mut self) -> Option<Value> {
@@ -239,7 +243,7 @@ impl Parser {
         let alias = self.name()?;
         let name = if self.skip(':') { self.name()? } else { alias.clone() };
         let (arguments, directives) = (self.arguments(false)?, self.directives(false)?);
-        let selections = if self.peek().kind == Kind::Sign('{') { self.selection_set()? } else { Value::Null };
+        let selections = if self.peek().kind == Kind::Punctuator('{') { self.selection_set()? } else { Value::Null };
         Some(object([
             ("Alias", alias),
             ("Name", name),
@@ -256,7 +260,7 @@ impl Parser {
             parser.expect(':')?;
             Some(object([("Name", name), ("Value", parser.value(is_constant)?), ("Comment", comment)]))
         };
-        self.some(['(', ')'], argument).map(|(arguments, _)| arguments)
+        self.delimited(['(', ')'], argument).map(|(arguments, _)| arguments)
     }
 
     fn directives(&mut self, is_constant: bool) -> Option<Value> {
@@ -272,7 +276,7 @@ impl Parser {
         let comment = self.comment();
         let token = self.next();
         let (kind, raw, children, comment) = match token.kind {
-            Kind::Sign('$') if !is_constant => (0, self.name()?, Value::Null, Value::Null),
+            Kind::Punctuator('$') if !is_constant => (0, self.name()?, Value::Null, Value::Null),
             Kind::Int => (1, token.text.into(), Value::Null, Value::Null),
             Kind::Float => (2, token.text.into(), Value::Null, Value::Null),
             Kind::Text => (3, token.text.into(), Value::Null, Value::Null),
@@ -285,7 +289,7 @@ impl Parser {
                 };
                 (kind, token.text.into(), Value::Null, Value::Null)
             }
-            Kind::Sign(open @ ('[' | '{')) => {
+            Kind::Punctuator(open @ ('[' | '{')) => {
                 let children = self.nested(|parser| parser.children(open == '{', is_constant))?;
                 (if open == '[' { 8 } else { 9 }, "".into(), children, comment)
             }
@@ -300,7 +304,7 @@ impl Parser {
         ]))
     }
 
-    /// Behind the bracket that opens a list or an object.
+    /// Parses the contents of a list or object, after its opening bracket.
     fn children(&mut self, is_object: bool, is_constant: bool) -> Option<Value> {
         let mut children = Vec::new();
         while !self.skip(if is_object { '}' } else { ']' }) {
@@ -330,7 +334,7 @@ impl Parser {
         if self.skip('=') { self.value(true) } else { Some(Value::Null) }
     }
 
-    /// A field of a type, with arguments, or one of an input, which may have a default, as an argument has.
+    /// Parses a field definition. Input fields and arguments may have a default value; other fields may have arguments.
     fn field(&mut self, is_input: bool) -> Option<Value> {
         let description = self.description();
         let before = if description.text.is_empty() { Value::Null } else { description.comment };
@@ -352,10 +356,10 @@ impl Parser {
     }
 
     fn argument_definitions(&mut self) -> Option<Value> {
-        self.some(['(', ')'], |parser| parser.field(true)).map(|(arguments, _)| arguments)
+        self.delimited(['(', ')'], |parser| parser.field(true)).map(|(arguments, _)| arguments)
     }
 
-    fn choice(&mut self) -> Option<Value> {
+    fn enum_value(&mut self) -> Option<Value> {
         let description = self.description();
         let before = if description.text.is_empty() { Value::Null } else { description.comment };
         Some(object([
@@ -367,17 +371,17 @@ impl Parser {
         ]))
     }
 
-    /// Names between signs, of which one may also come first.
-    fn names(&mut self, sign: char) -> Option<Value> {
-        self.skip(sign);
+    /// Parses names with a separator between them. A leading separator is allowed.
+    fn names(&mut self, punctuator: char) -> Option<Value> {
+        self.skip(punctuator);
         let mut names = vec![self.name()?];
-        while self.skip(sign) {
+        while self.skip(punctuator) {
             names.push(self.name()?);
         }
         Some(Value::Array(names))
     }
 
-    /// Extensions bring the comment before their first word.
+    /// For an extension, `comment` is the comment before `extend`.
     fn type_definition(&mut self, description: &Description, comment: Option<Value>) -> Option<Value> {
         let comment = comment.unwrap_or_else(|| self.comment());
         let word = self.next().text;
@@ -401,12 +405,13 @@ impl Parser {
         let directives = self.directives(true)?;
         let nothing = (Value::Null, Value::Null);
         let (fields, fields_end) = match kind {
-            "OBJECT" | "INTERFACE" => self.some(['{', '}'], |parser| parser.field(false))?,
-            "INPUT_OBJECT" => self.some(['{', '}'], |parser| parser.field(true))?,
+            "OBJECT" | "INTERFACE" => self.delimited(['{', '}'], |parser| parser.field(false))?,
+            "INPUT_OBJECT" => self.delimited(['{', '}'], |parser| parser.field(true))?,
             _ => nothing.clone(),
         };
         let types = if kind == "UNION" && self.skip('=') { self.names('|')? } else { Value::Null };
-        let (choices, choices_end) = if kind == "ENUM" { self.some(['{', '}'], Self::choice)? } else { nothing };
+        let (enum_values, enum_values_end) =
+            if kind == "ENUM" { self.delimited(['{', '}'], Self::enum_value)? } else { nothing };
         Some(object([
             ("Kind", kind.into()),
             ("Description", description.text.as_str().into()),
@@ -415,11 +420,11 @@ impl Parser {
             ("Interfaces", interfaces),
             ("Fields", fields),
             ("Types", types),
-            ("EnumValues", choices),
+            ("EnumValues", enum_values),
             ("BuiltIn", false.into()),
             ("BeforeDescriptionComment", description.comment.clone()),
             ("AfterDescriptionComment", comment),
-            ("EndOfDefinitionComment", if kind == "ENUM" { choices_end } else { fields_end }),
+            ("EndOfDefinitionComment", if kind == "ENUM" { enum_values_end } else { fields_end }),
         ]))
     }
 
@@ -433,7 +438,7 @@ impl Parser {
             parser.expect(':').filter(|()| is_known)?;
             Some(object([("Operation", operation), ("Type", parser.name()?), ("Comment", comment)]))
         };
-        let (roots, end) = self.some(['{', '}'], root)?;
+        let (roots, end) = self.delimited(['{', '}'], root)?;
         Some(object([
             ("Description", description.text.as_str().into()),
             ("Directives", directives),
@@ -460,7 +465,7 @@ impl Parser {
             self.word("on")?;
             self.names('|')?
         };
-        let is_known = |place: &Value| place.text().is_some_and(|place| LOCATIONS.contains(&place));
+        let is_known = |location: &Value| location.text().is_some_and(|location| LOCATIONS.contains(&location));
         if !locations.array().unwrap_or_default().iter().all(is_known) {
             return None;
         }
@@ -500,7 +505,7 @@ const LOCATIONS: [&str; 20] = [
     "DIRECTIVE_DEFINITION",
 ];
 
-/// The comments before a description, and those behind it.
+/// Concatenates the comments before and after a description.
 fn joined(before: &Value, after: Value) -> Value {
     let list = |comments: &Value| comments.member("List").and_then(Value::array).map(<[Value]>::to_vec);
     match (list(before), list(&after)) {

@@ -1,4 +1,4 @@
-//! The rules that a query keeps against a schema.
+//! Validates a query against a schema.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,19 +8,19 @@ use super::types::{Definition, Field, Type, find, kind_of, kinds, list, text};
 
 const STEP_COUNT_MAX: usize = 1_000_000;
 const DEPTH_MAX: usize = 200;
-/// Lists of a schema within each other that a query may ask for.
+/// Nesting limit for list fields in an introspection query.
 const INTROSPECTION_DEPTH_MAX: usize = 3;
 
-/// `None` if it breaks a rule, or takes too long.
+/// `None` if the query is invalid or exceeds the work limit.
 pub(super) fn check(document: &Value, schema: &Schema) -> Option<()> {
     let (operations, fragments) = (list(document, "Operations"), list(document, "Fragments"));
-    let mut checker = Checker {
+    let mut validator = Validator {
         schema,
         fragments: fragments.iter().rev().map(|fragment| (text(fragment, "Name"), fragment)).collect(),
         variables: None,
         used_variables: BTreeSet::new(),
         used_fragments: BTreeSet::new(),
-        entered: BTreeSet::new(),
+        visited: BTreeSet::new(),
         step_count: 0,
     };
     let names: BTreeSet<&str> = operations.iter().map(|operation| text(operation, "Name")).collect();
@@ -28,42 +28,42 @@ pub(super) fn check(document: &Value, schema: &Schema) -> Option<()> {
         return None;
     }
     for operation in operations {
-        checker.operation(operation)?;
+        validator.operation(operation)?;
     }
     for (index, fragment) in fragments.iter().enumerate() {
         let name = text(fragment, "Name");
-        checker.entered.clear();
-        let used = checker.used_fragments.clone();
-        checker.fragment(fragment)?;
-        // gqlparser also counts what the first fragment spreads.
+        validator.visited.clear();
+        let used = validator.used_fragments.clone();
+        validator.fragment(fragment)?;
+        // gqlparser also counts fragments that the first fragment spreads as used.
         if index > 0 {
-            checker.used_fragments = used;
+            validator.used_fragments = used;
         }
-        (checker.used_fragments.contains(name) && !checker.is_circular(name)).then_some(())?;
+        (validator.used_fragments.contains(name) && !validator.is_circular(name)).then_some(())?;
     }
-    (checker.fragments.len() == fragments.len()).then_some(())
+    (validator.fragments.len() == fragments.len()).then_some(())
 }
 
-struct Checker<'a> {
+struct Validator<'a> {
     schema: &'a Schema,
     fragments: BTreeMap<&'a str, &'a Value>,
-    /// Those of the operation that is being checked.
+    /// The variables of the current operation.
     variables: Option<&'a [Value]>,
     used_variables: BTreeSet<&'a str>,
     used_fragments: BTreeSet<&'a str>,
-    /// Fragments through which the operation has come.
-    entered: BTreeSet<&'a str>,
+    /// Fragments already visited from the current operation.
+    visited: BTreeSet<&'a str>,
     step_count: usize,
 }
 
-/// A field with the types that it has and that has it.
+/// A selected field, with its parent type and its own type.
 struct Selected<'a> {
     field: &'a Value,
     parent: &'a Definition,
     kind: Option<Type>,
 }
 
-impl<'a> Checker<'a> {
+impl<'a> Validator<'a> {
     fn step(&mut self) -> Option<()> {
         self.step_count += 1;
         (self.step_count <= STEP_COUNT_MAX).then_some(())
@@ -78,7 +78,7 @@ impl<'a> Checker<'a> {
         let variables = list(operation, "VariableDefinitions");
         self.variables = Some(variables);
         self.used_variables.clear();
-        self.entered.clear();
+        self.visited.clear();
         let names: BTreeSet<&str> = variables.iter().map(|variable| text(variable, "Variable")).collect();
         (names.len() == variables.len()).then_some(())?;
         for variable in variables {
@@ -108,16 +108,16 @@ impl<'a> Checker<'a> {
         self.selections(list(fragment, "SelectionSet"), Some(definition), 0)
     }
 
-    fn top_fields(&self, selections: &'a [Value], names: &mut BTreeSet<&'a str>, entered: &mut BTreeSet<&'a str>) {
+    fn top_fields(&self, selections: &'a [Value], names: &mut BTreeSet<&'a str>, visited: &mut BTreeSet<&'a str>) {
         for selection in selections {
             if selection.member("Alias").is_some() {
                 names.insert(text(selection, "Name"));
             } else if selection.member("TypeCondition").is_some() {
-                self.top_fields(list(selection, "SelectionSet"), names, entered);
+                self.top_fields(list(selection, "SelectionSet"), names, visited);
             } else if let Some(fragment) = self.fragments.get(text(selection, "Name"))
-                && entered.insert(text(selection, "Name"))
+                && visited.insert(text(selection, "Name"))
             {
-                self.top_fields(list(fragment, "SelectionSet"), names, entered);
+                self.top_fields(list(fragment, "SelectionSet"), names, visited);
             }
         }
     }
@@ -150,9 +150,9 @@ impl<'a> Checker<'a> {
         for directive in directives {
             let name = text(directive, "Name");
             let definition = self.schema.directives.get(name)?;
-            let is_good = definition.locations.iter().any(|known| known == location)
+            let is_valid = definition.locations.iter().any(|known| known == location)
                 && (known.insert(name) || definition.is_repeatable);
-            is_good.then_some(())?;
+            is_valid.then_some(())?;
             self.arguments(list(directive, "Arguments"), &definition.arguments)?;
         }
         Some(())
@@ -165,11 +165,11 @@ impl<'a> Checker<'a> {
             known.insert(definition.name.as_str()).then_some(())?;
             self.value(argument.member("Value")?, Some(&definition.kind), definition.has_default(), 0)?;
         }
-        let is_given = |field: &Field| !field.must_be_given() || known.contains(field.name.as_str());
-        definitions.iter().all(is_given).then_some(())
+        let is_present = |field: &Field| !field.is_mandatory() || known.contains(field.name.as_str());
+        definitions.iter().all(is_present).then_some(())
     }
 
-    /// A value where this type is expected, if any is.
+    /// Validates a value against the expected type, if there is one.
     fn value(&mut self, value: &'a Value, expected: Option<&Type>, has_default: bool, depth: usize) -> Option<()> {
         self.step()?;
         let (kind, raw) = (kind_of(value), text(value, "Raw"));
@@ -197,21 +197,22 @@ impl<'a> Checker<'a> {
         if definition.kind == "SCALAR" && !is_one_of(&["Int", "Float", "String", "Boolean", "ID"]) {
             return Some(());
         }
-        let is_good = match kind {
-            kinds::LIST => expected.item.is_some() && list(value, "Children").iter().all(has_size),
+        let is_valid = match kind {
+            kinds::LIST => expected.item.is_some() && list(value, "Children").iter().all(numbers_fit),
             kinds::INT => is_one_of(&["Int", "Float", "ID"]) && raw.parse::<i64>().is_ok(),
             kinds::FLOAT => is_one_of(&["Float"]) && raw.parse::<f64>().is_ok_and(f64::is_finite),
             kinds::TEXT | kinds::BLOCK => is_one_of(&["String", "ID"]),
             kinds::BOOLEAN => is_one_of(&["Boolean"]),
-            kinds::CHOICE => {
-                definition.kind == "ENUM" && definition.choices.iter().any(|choice| text(choice, "Name") == raw)
+            kinds::ENUM => {
+                definition.kind == "ENUM"
+                    && definition.enum_values.iter().any(|enum_value| text(enum_value, "Name") == raw)
             }
-            _ => self.is_object_good(value, definition),
+            _ => self.is_object_valid(value, definition),
         };
-        is_good.then_some(())
+        is_valid.then_some(())
     }
 
-    fn is_object_good(&self, value: &Value, definition: &Definition) -> bool {
+    fn is_object_valid(&self, value: &Value, definition: &Definition) -> bool {
         let children = list(value, "Children");
         let has = |name: &str| children.iter().any(|child| text(child, "Name") == name);
         let is_single = |value: &Value| {
@@ -226,14 +227,14 @@ impl<'a> Checker<'a> {
             }
         };
         let is_one_of = definition.directives.iter().any(|directive| text(directive, "Name") == "oneOf");
-        definition.fields.iter().all(|field| !field.must_be_given() || has(&field.name))
+        definition.fields.iter().all(|field| !field.is_mandatory() || has(&field.name))
             && children.iter().all(|child| find(&definition.fields, text(child, "Name")).is_some())
             && (!is_one_of || (children.len() == 1 && children[0].member("Value").is_some_and(is_single)))
-            && children.iter().all(has_size)
+            && children.iter().all(numbers_fit)
     }
 
     fn variable(&mut self, name: &'a str, expected: Option<&Type>, has_default: bool) -> Option<()> {
-        // Fragments are checked once more with each operation that spreads them.
+        // A fragment's variables are checked with each operation that spreads it.
         let Some(variables) = self.variables else { return Some(()) };
         let variable = variables.iter().find(|variable| text(variable, "Variable") == name)?;
         self.used_variables.insert(name);
@@ -241,7 +242,7 @@ impl<'a> Checker<'a> {
         let default = variable.member("DefaultValue").filter(|value| value.object().is_some());
         let has_default = has_default || default.is_some_and(|default| kind_of(default) != kinds::NULL);
         let expected = Type { is_required: expected.is_required && !has_default, ..expected.clone() };
-        Type::new(variable.member("Type")?).fits(&expected).then_some(())
+        Type::new(variable.member("Type")?).is_assignable_to(&expected).then_some(())
     }
 
     fn selections(&mut self, selections: &'a [Value], parent: Option<&'a Definition>, depth: usize) -> Option<()> {
@@ -255,9 +256,9 @@ impl<'a> Checker<'a> {
                 self.field(selection, parent, depth)?;
             } else if let Some(condition) = selection.member("TypeCondition").and_then(Value::text) {
                 let inner = if condition.is_empty() { parent } else { Some(self.schema.types.get(condition)?) };
-                let is_good =
-                    condition.is_empty() || inner.is_some_and(|it| it.is_composite()) && self.can_be(parent, condition);
-                is_good.then_some(())?;
+                let is_valid = condition.is_empty()
+                    || inner.is_some_and(|it| it.is_composite()) && self.types_overlap(parent, condition);
+                is_valid.then_some(())?;
                 self.directives(directives, "INLINE_FRAGMENT")?;
                 self.selections(list(selection, "SelectionSet"), inner, depth + 1)?;
             } else {
@@ -266,12 +267,12 @@ impl<'a> Checker<'a> {
                 let condition = text(fragment, "TypeCondition");
                 self.directives(directives, "FRAGMENT_SPREAD")?;
                 self.used_fragments.insert(name);
-                if self.entered.insert(name) {
+                if self.visited.insert(name) {
                     self.directives(list(fragment, "Directives"), "FRAGMENT_DEFINITION")?;
                     let inner = self.schema.types.get(condition);
                     self.selections(list(fragment, "SelectionSet"), inner, depth + 1)?;
                 }
-                self.can_be(parent, condition).then_some(())?;
+                self.types_overlap(parent, condition).then_some(())?;
             }
         }
         self.can_merge(&[(selections, parent)], false, 0)
@@ -280,7 +281,7 @@ impl<'a> Checker<'a> {
     fn field(&mut self, field: &'a Value, parent: Option<&'a Definition>, depth: usize) -> Option<()> {
         let (name, selections) = (text(field, "Name"), list(field, "SelectionSet"));
         let definition = parent.and_then(|parent| find(&parent.fields, name));
-        let kind = self.kind_of_field(name, parent);
+        let kind = self.field_type(name, parent);
         if let Some(definition) = definition {
             self.arguments(list(field, "Arguments"), &definition.arguments)?;
         } else if parent.is_some() && name != "__typename" {
@@ -294,19 +295,19 @@ impl<'a> Checker<'a> {
         let inner = kind.and_then(|kind| self.schema.types.get(kind.inner()));
         self.directives(list(field, "Directives"), "FIELD")?;
         self.selections(selections, inner, depth + 1)?;
-        let is_good = inner.is_none_or(|inner| inner.is_leaf() == selections.is_empty())
+        let is_valid = inner.is_none_or(|inner| inner.is_leaf() == selections.is_empty())
             && !(matches!(name, "__schema" | "__type") && self.is_too_deep(field, 0, &mut BTreeSet::new()));
-        is_good.then_some(())
+        is_valid.then_some(())
     }
 
-    fn kind_of_field(&self, name: &str, parent: Option<&Definition>) -> Option<Type> {
+    fn field_type(&self, name: &str, parent: Option<&Definition>) -> Option<Type> {
         if name == "__typename" {
             return Some(Type::named("String", false));
         }
         find(&parent?.fields, name).map(|field| field.kind.clone())
     }
 
-    fn is_too_deep(&self, selection: &'a Value, depth: usize, entered: &mut BTreeSet<(&'a str, usize)>) -> bool {
+    fn is_too_deep(&self, selection: &'a Value, depth: usize, visited: &mut BTreeSet<(&'a str, usize)>) -> bool {
         let name = text(selection, "Name");
         let is_field = selection.member("Alias").is_some();
         let is_list = matches!(name, "fields" | "interfaces" | "possibleTypes" | "inputFields");
@@ -316,15 +317,15 @@ impl<'a> Checker<'a> {
         }
         let is_spread = !is_field && selection.member("TypeCondition").is_none();
         let inner = match self.fragments.get(name).filter(|_| is_spread) {
-            Some(_) if !entered.insert((name, depth)) => return false,
+            Some(_) if !visited.insert((name, depth)) => return false,
             Some(fragment) => *fragment,
             None => selection,
         };
-        list(inner, "SelectionSet").iter().any(|selection| self.is_too_deep(selection, depth, entered))
+        list(inner, "SelectionSet").iter().any(|selection| self.is_too_deep(selection, depth, visited))
     }
 
-    /// Whether a value of the one type can be one of the other too.
-    fn can_be(&self, parent: Option<&Definition>, name: &str) -> bool {
+    /// Whether the two types have a possible type in common.
+    fn types_overlap(&self, parent: Option<&Definition>, name: &str) -> bool {
         let is_composite = self.schema.types.get(name).is_some_and(Definition::is_composite);
         let Some(parent) = parent.filter(|parent| parent.is_composite() && is_composite) else { return true };
         let possible = |name: &str| self.schema.possible.get(name).map_or(&[][..], Vec::as_slice);
@@ -333,7 +334,7 @@ impl<'a> Checker<'a> {
         parents.iter().any(|parent| possible(name).contains(parent))
     }
 
-    /// Fields that answer by one name have to be one field, or at least to look alike where never both can be there.
+    /// Fields with the same response name must be identical, or have the same shape if they are mutually exclusive.
     fn can_merge(
         &mut self,
         sets: &[(&'a [Value], Option<&'a Definition>)],
@@ -344,13 +345,13 @@ impl<'a> Checker<'a> {
             return None;
         }
         let mut fields: BTreeMap<&str, Vec<Selected<'a>>> = BTreeMap::new();
-        let mut entered = BTreeSet::new();
+        let mut visited = BTreeSet::new();
         for (selections, parent) in sets {
-            self.collect(selections, *parent, &mut fields, &mut entered)?;
+            self.collect(selections, *parent, &mut fields, &mut visited)?;
         }
-        for alike in fields.values() {
-            for (index, one) in alike.iter().enumerate() {
-                for other in &alike[index + 1..] {
+        for same_name in fields.values() {
+            for (index, one) in same_name.iter().enumerate() {
+                for other in &same_name[index + 1..] {
                     self.step()?;
                     if std::ptr::eq(one.field, other.field) {
                         continue;
@@ -363,11 +364,11 @@ impl<'a> Checker<'a> {
                             && other.kind.is_some());
                     let is_same = text(one.field, "Name") == text(other.field, "Name")
                         && have_same_arguments(one.field, other.field);
-                    let looks_alike = match (&one.kind, &other.kind) {
-                        (Some(one), Some(other)) => self.look_alike(one, other),
+                    let has_same_shape = match (&one.kind, &other.kind) {
+                        (Some(one), Some(other)) => self.have_same_shape(one, other),
                         _ => true,
                     };
-                    ((are_exclusive || is_same) && looks_alike).then_some(())?;
+                    ((are_exclusive || is_same) && has_same_shape).then_some(())?;
                     let inner = |selected: &Selected<'a>| {
                         let kind = selected.kind.as_ref().and_then(|kind| self.schema.types.get(kind.inner()));
                         (list(selected.field, "SelectionSet"), kind)
@@ -387,35 +388,35 @@ impl<'a> Checker<'a> {
         selections: &'a [Value],
         parent: Option<&'a Definition>,
         fields: &mut BTreeMap<&'a str, Vec<Selected<'a>>>,
-        entered: &mut BTreeSet<&'a str>,
+        visited: &mut BTreeSet<&'a str>,
     ) -> Option<()> {
         for selection in selections {
             self.step()?;
             let name = text(selection, "Name");
             if let Some(alias) = selection.member("Alias").and_then(Value::text) {
                 let Some(parent) = parent else { continue };
-                let kind = self.kind_of_field(name, Some(parent));
+                let kind = self.field_type(name, Some(parent));
                 let name = if alias.is_empty() { name } else { alias };
                 fields.entry(name).or_default().push(Selected { field: selection, parent, kind });
             } else if let Some(condition) = selection.member("TypeCondition").and_then(Value::text) {
                 let inner = if condition.is_empty() { parent } else { self.schema.types.get(condition) };
-                self.collect(list(selection, "SelectionSet"), inner, fields, entered)?;
+                self.collect(list(selection, "SelectionSet"), inner, fields, visited)?;
             } else if let Some(fragment) = self.fragments.get(name).copied()
-                && entered.insert(name)
+                && visited.insert(name)
             {
                 let inner = self.schema.types.get(text(fragment, "TypeCondition"));
-                self.collect(list(fragment, "SelectionSet"), inner, fields, entered)?;
+                self.collect(list(fragment, "SelectionSet"), inner, fields, visited)?;
             }
         }
         Some(())
     }
 
-    fn look_alike(&self, one: &Type, other: &Type) -> bool {
+    fn have_same_shape(&self, one: &Type, other: &Type) -> bool {
         if one.is_required != other.is_required {
             return false;
         }
         match (&one.item, &other.item) {
-            (Some(one), Some(other)) => self.look_alike(one, other),
+            (Some(one), Some(other)) => self.have_same_shape(one, other),
             (None, None) => {
                 let is_leaf = |kind: &Type| self.schema.types.get(&kind.name).is_some_and(Definition::is_leaf);
                 one.name == other.name || !(is_leaf(one) || is_leaf(other))
@@ -425,14 +426,14 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// Numbers within lists and objects fit into 64 bits.
-fn has_size(child: &Value) -> bool {
+/// Whether all numbers in a list or object fit in 64 bits.
+fn numbers_fit(child: &Value) -> bool {
     let Some(value) = child.member("Value") else { return true };
     let raw = text(value, "Raw");
     match kind_of(value) {
         kinds::INT => raw.parse::<i64>().is_ok(),
         kinds::FLOAT => raw.parse::<f64>().is_ok_and(f64::is_finite),
-        _ => list(value, "Children").iter().all(has_size),
+        _ => list(value, "Children").iter().all(numbers_fit),
     }
 }
 

@@ -1,4 +1,4 @@
-//! A schema that keeps the rules, together with the types that every schema has.
+//! Builds and validates a schema, including the built-in types.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use super::super::Value;
 use super::parser;
 use super::types::{Definition, Directive, Field, Type, find, kind_of, kinds, list, text, texts};
 
-/// What every schema has without defining it.
+/// The built-in scalars, directives and introspection types.
 const PRELUDE: &str = "
 scalar Int scalar Float scalar String scalar Boolean scalar ID
 directive @defer(if: Boolean = true, label: String) on FRAGMENT_SPREAD | INLINE_FRAGMENT
@@ -49,9 +49,9 @@ enum __DirectiveLocation {
 pub(super) struct Schema {
     pub(super) types: BTreeMap<String, Definition>,
     pub(super) directives: BTreeMap<String, Directive>,
-    /// What a value of a type may really be.
+    /// The possible runtime types of each type.
     pub(super) possible: BTreeMap<String, Vec<String>>,
-    /// The types with which queries, mutations and subscriptions begin.
+    /// The root types of queries, mutations and subscriptions.
     pub(super) roots: BTreeMap<&'static str, String>,
 }
 
@@ -67,7 +67,7 @@ fn is_reserved(name: &str) -> bool {
 }
 
 impl Schema {
-    /// `None` if it breaks a rule.
+    /// `None` if the schema is invalid.
     pub(super) fn new(document: &Value) -> Option<Schema> {
         let mut schema = Schema::default();
         let prelude = parser::schema(PRELUDE)?;
@@ -99,8 +99,8 @@ impl Schema {
         }
         schema.check_inputs()?;
         for (name, directive) in &schema.directives {
-            let is_good = !is_reserved(name) && are_unique(directive.arguments.iter().map(|it| it.name.as_str()));
-            is_good.then_some(())?;
+            let is_valid = !is_reserved(name) && are_unique(directive.arguments.iter().map(|it| it.name.as_str()));
+            is_valid.then_some(())?;
             schema.check_directives(&directive.directives, "DIRECTIVE_DEFINITION", Some(name), true)?;
             schema.check_arguments(&directive.arguments, Some(name))?;
         }
@@ -140,7 +140,7 @@ impl Schema {
             definition.interfaces.extend(extension.interfaces);
             definition.fields.extend(extension.fields);
             definition.members.extend(extension.members);
-            definition.choices.extend(extension.choices);
+            definition.enum_values.extend(extension.enum_values);
         }
         for node in list(document, "DirectiveExtensions") {
             let directive = self.directives.get_mut(text(node, "Name"))?;
@@ -181,11 +181,11 @@ impl Schema {
         let (kind, is_input) = (definition.kind.as_str(), definition.kind == "INPUT_OBJECT");
         for field in &definition.fields {
             let named = self.types.get(field.kind.inner())?;
-            let is_good = !is_reserved(&field.name)
+            let is_valid = !is_reserved(&field.name)
                 && field.default.as_ref().is_none_or(has_unique_fields)
                 && are_unique(field.arguments.iter().map(|argument| argument.name.as_str()))
                 && if is_input { named.is_input() } else { named.kind != "INPUT_OBJECT" };
-            is_good.then_some(())?;
+            is_valid.then_some(())?;
             self.check_arguments(&field.arguments, None)?;
             let location = if is_input { "INPUT_FIELD_DEFINITION" } else { "FIELD_DEFINITION" };
             self.check_directives(&field.directives, location, None, true)?;
@@ -196,33 +196,33 @@ impl Schema {
         for interface in &definition.interfaces {
             self.check_interface(definition, interface)?;
         }
-        for choice in &definition.choices {
-            let name = text(choice, "Name");
+        for enum_value in &definition.enum_values {
+            let name = text(enum_value, "Name");
             (!is_reserved(name) && !matches!(name, "true" | "false" | "null")).then_some(())?;
-            self.check_directives(list(choice, "Directives"), "ENUM_VALUE", None, true)?;
+            self.check_directives(list(enum_value, "Directives"), "ENUM_VALUE", None, true)?;
         }
         let is_empty = match kind {
             "OBJECT" | "INTERFACE" | "INPUT_OBJECT" => definition.fields.is_empty(),
-            "ENUM" => definition.choices.is_empty(),
+            "ENUM" => definition.enum_values.is_empty(),
             "UNION" => definition.members.is_empty(),
             _ => false,
         };
-        let is_good = !is_empty
+        let is_valid = !is_empty
             && are_unique(definition.fields.iter().map(|field| field.name.as_str()))
-            && are_unique(definition.choices.iter().map(|choice| text(choice, "Name")))
+            && are_unique(definition.enum_values.iter().map(|enum_value| text(enum_value, "Name")))
             && are_unique(definition.members.iter().map(String::as_str))
             && are_unique(definition.interfaces.iter().map(String::as_str))
             && (definition.is_built_in || !is_reserved(&definition.name));
-        is_good.then_some(())?;
+        is_valid.then_some(())?;
         self.check_directives(&definition.directives, kind, None, false)
     }
 
     fn check_arguments(&self, arguments: &[Field], directive: Option<&str>) -> Option<()> {
         for argument in arguments {
-            let is_good = !is_reserved(&argument.name)
+            let is_valid = !is_reserved(&argument.name)
                 && argument.default.as_ref().is_none_or(has_unique_fields)
                 && self.types.get(argument.kind.inner())?.is_input();
-            is_good.then_some(())?;
+            is_valid.then_some(())?;
             self.check_directives(&argument.directives, "ARGUMENT_DEFINITION", directive, true)?;
         }
         Some(())
@@ -234,58 +234,58 @@ impl Schema {
         directives: &[Value],
         location: &str,
         within: Option<&str>,
-        is_one_place: bool,
+        must_be_unique: bool,
     ) -> Option<()> {
         let mut known = BTreeSet::new();
         for directive in directives {
             let name = text(directive, "Name");
             let definition = self.directives.get(name)?;
             let arguments = list(directive, "Arguments");
-            let is_given = |field: &Field| {
+            let is_present = |field: &Field| {
                 let given = arguments.iter().find(|argument| text(argument, "Name") == field.name);
                 given.and_then(|given| given.member("Value")).is_some_and(|value| kind_of(value) != kinds::NULL)
             };
-            let is_good = !is_reserved(name)
+            let is_valid = !is_reserved(name)
                 && within != Some(name)
-                && (known.insert(name) || !is_one_place || definition.is_repeatable)
+                && (known.insert(name) || !must_be_unique || definition.is_repeatable)
                 && definition.locations.iter().any(|known| known == location)
                 && arguments.iter().all(|argument| find(&definition.arguments, text(argument, "Name")).is_some())
                 && are_unique(arguments.iter().map(|argument| text(argument, "Name")))
-                && definition.arguments.iter().all(|argument| !argument.must_be_given() || is_given(argument))
+                && definition.arguments.iter().all(|argument| !argument.is_mandatory() || is_present(argument))
                 && arguments.iter().filter_map(|argument| argument.member("Value")).all(has_unique_fields);
-            is_good.then_some(())?;
+            is_valid.then_some(())?;
         }
         Some(())
     }
 
     fn check_interface(&self, definition: &Definition, name: &str) -> Option<()> {
         let interface = self.types.get(name).filter(|it| it.kind == "INTERFACE" && it.name != definition.name)?;
-        for wanted in &interface.fields {
-            let found = find(&definition.fields, &wanted.name)?;
-            self.is_covariant(&wanted.kind, &found.kind).then_some(())?;
-            for argument in &wanted.arguments {
-                argument.kind.fits(&find(&found.arguments, &argument.name)?.kind).then_some(())?;
+        for expected in &interface.fields {
+            let found = find(&definition.fields, &expected.name)?;
+            self.is_covariant(&expected.kind, &found.kind).then_some(())?;
+            for argument in &expected.arguments {
+                argument.kind.is_assignable_to(&find(&found.arguments, &argument.name)?.kind).then_some(())?;
             }
-            let is_optional = |it: &Field| find(&wanted.arguments, &it.name).is_some() || !it.must_be_given();
+            let is_optional = |it: &Field| find(&expected.arguments, &it.name).is_some() || !it.is_mandatory();
             found.arguments.iter().all(is_optional).then_some(())?;
         }
-        interface.interfaces.iter().all(|above| definition.interfaces.contains(above)).then_some(())
+        interface.interfaces.iter().all(|ancestor| definition.interfaces.contains(ancestor)).then_some(())
     }
 
-    fn is_covariant(&self, wanted: &Type, found: &Type) -> bool {
-        let is_good = found.is_required || !wanted.is_required;
-        is_good
-            && match (&wanted.item, &found.item) {
-                (Some(wanted), Some(found)) => self.is_covariant(wanted, found),
+    fn is_covariant(&self, expected: &Type, found: &Type) -> bool {
+        let is_valid = found.is_required || !expected.is_required;
+        is_valid
+            && match (&expected.item, &found.item) {
+                (Some(expected), Some(found)) => self.is_covariant(expected, found),
                 (Some(_), None) => false,
                 (None, _) => {
-                    wanted.name == found.name
-                        || self.possible.get(&wanted.name).is_some_and(|possible| possible.contains(&found.name))
+                    expected.name == found.name
+                        || self.possible.get(&expected.name).is_some_and(|possible| possible.contains(&found.name))
                 }
             }
     }
 
-    /// An input that has to hold itself could never be written down.
+    /// Rejects cycles of required input fields, which no finite value could satisfy.
     fn check_inputs(&self) -> Option<()> {
         let required = |name: &str| {
             let fields = self.types.get(name).map_or(&[][..], |definition| &definition.fields);
@@ -308,7 +308,7 @@ impl Schema {
     }
 }
 
-/// Objects within a value have each field once.
+/// Whether no object in the value has a duplicate field.
 pub(super) fn has_unique_fields(value: &Value) -> bool {
     let children = list(value, "Children");
     let is_unique = kind_of(value) != kinds::OBJECT || are_unique(children.iter().map(|child| text(child, "Name")));

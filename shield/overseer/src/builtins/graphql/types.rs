@@ -1,4 +1,4 @@
-//! What a schema defines, read from its tree.
+//! Type, field and directive definitions, read from a schema's AST.
 
 use super::super::Value;
 
@@ -14,7 +14,7 @@ pub(super) fn texts(node: &Value, name: &str) -> Vec<String> {
     list(node, name).iter().filter_map(Value::text).map(ToOwned::to_owned).collect()
 }
 
-/// The kinds of values, as numbers in their trees.
+/// The `Kind` numbers of values in the AST.
 pub(super) mod kinds {
     pub(in super::super) const VARIABLE: i64 = 0;
     pub(in super::super) const INT: i64 = 1;
@@ -23,7 +23,7 @@ pub(super) mod kinds {
     pub(in super::super) const BLOCK: i64 = 4;
     pub(in super::super) const BOOLEAN: i64 = 5;
     pub(in super::super) const NULL: i64 = 6;
-    pub(in super::super) const CHOICE: i64 = 7;
+    pub(in super::super) const ENUM: i64 = 7;
     pub(in super::super) const LIST: i64 = 8;
     pub(in super::super) const OBJECT: i64 = 9;
 }
@@ -54,15 +54,15 @@ impl Type {
         Type { name: name.to_owned(), item: None, is_required }
     }
 
-    /// The name without lists around it.
+    /// The named type inside any lists.
     pub(super) fn inner(&self) -> &str {
         self.item.as_ref().map_or(&self.name, |item| item.inner())
     }
 
-    /// Whether a value of this type can stand where the other one is expected.
-    pub(super) fn fits(&self, other: &Type) -> bool {
+    /// Whether a value of this type is allowed where `other` is expected.
+    pub(super) fn is_assignable_to(&self, other: &Type) -> bool {
         let items = match (&self.item, &other.item) {
-            (Some(item), Some(other)) => item.fits(other),
+            (Some(item), Some(other)) => item.is_assignable_to(other),
             (Some(_), None) => false,
             (None, _) => true,
         };
@@ -99,7 +99,7 @@ impl Field {
         self.default.as_ref().is_some_and(|default| kind_of(default) != kinds::NULL)
     }
 
-    pub(super) fn must_be_given(&self) -> bool {
+    pub(super) fn is_mandatory(&self) -> bool {
         self.kind.is_required && self.default.is_none()
     }
 }
@@ -116,7 +116,7 @@ pub(super) struct Definition {
     pub(super) fields: Vec<Field>,
     pub(super) members: Vec<String>,
     /// The values of an enum.
-    pub(super) choices: Vec<Value>,
+    pub(super) enum_values: Vec<Value>,
     pub(super) is_built_in: bool,
 }
 
@@ -129,7 +129,7 @@ impl Definition {
             interfaces: texts(node, "Interfaces"),
             fields: Field::all(node, "Fields"),
             members: texts(node, "Types"),
-            choices: list(node, "EnumValues").to_vec(),
+            enum_values: list(node, "EnumValues").to_vec(),
             is_built_in,
         }
     }

@@ -1,87 +1,100 @@
-//! The encoding of certificates and keys: a tag, a size, and so many bytes.
+//! A cursor over DER elements. The `der` crate decodes tags, lengths, integers and bit strings.
+//!
+//! Its types for OIDs and times are not used, because they reject values that OPA accepts: OIDs under `2.999`, and
+//! dates before 1970.
 
-use num_bigint::{BigInt, BigUint};
+use der::asn1::{AnyRef, BitStringRef, UintRef};
+use der::{Decode, Reader, SliceReader, Tag, TagNumber, Tagged};
+use num_bigint::BigUint;
 
-pub(super) const BOOLEAN: u8 = 0x01;
-pub(super) const INTEGER: u8 = 0x02;
-pub(super) const BIT_STRING: u8 = 0x03;
-pub(super) const OCTET_STRING: u8 = 0x04;
-pub(super) const OBJECT_ID: u8 = 0x06;
-pub(super) const UTC_TIME: u8 = 0x17;
-pub(super) const GENERALIZED_TIME: u8 = 0x18;
-pub(super) const SEQUENCE: u8 = 0x30;
-pub(super) const SET: u8 = 0x31;
-
-/// A tag that depends on what stands around it.
-pub(super) const fn context(number: u8, constructed: bool) -> u8 {
-    0x80 | number | if constructed { 0x20 } else { 0 }
+/// The context-specific tag `[number]`.
+pub(super) const fn context(number: u32, constructed: bool) -> Tag {
+    Tag::ContextSpecific { constructed, number: TagNumber(number) }
 }
 
 #[derive(Clone, Copy)]
 pub(super) struct Element<'a> {
-    pub(super) tag: u8,
+    pub(super) tag: Tag,
     pub(super) content: &'a [u8],
-    /// With tag and size.
-    pub(super) whole: &'a [u8],
+    /// The full encoding, including tag and length.
+    pub(super) raw: &'a [u8],
 }
 
-/// The elements that follow each other.
-#[derive(Clone, Copy)]
+impl<'a> Element<'a> {
+    /// The nested elements. `None` if one is malformed, so that no list is cut short silently.
+    pub(super) fn children(self) -> Option<Der<'a>> {
+        let mut rest = Der(self.content);
+        while !rest.0.is_empty() {
+            rest.next()?;
+        }
+        Some(Der(self.content))
+    }
+
+    /// The arcs of an OID.
+    pub(super) fn oid(self) -> Option<Vec<u64>> {
+        if self.tag != Tag::ObjectIdentifier || *self.content.last()? >= 0x80 {
+            return None;
+        }
+        let base128 =
+            |arc: &[u8]| arc.iter().try_fold(0u64, |sum, byte| Some(sum.checked_mul(128)? | u64::from(byte & 0x7f)));
+        let mut arcs: Vec<u64> =
+            self.content.split_inclusive(|byte| *byte < 0x80).map(base128).collect::<Option<_>>()?;
+        // The first two arcs are encoded as one number.
+        let root = (arcs[0] / 40).min(2);
+        arcs[0] -= root * 40;
+        arcs.insert(0, root);
+        Some(arcs)
+    }
+}
+
+/// The elements that remain to be read.
+#[derive(Clone, Copy, Default)]
 pub(super) struct Der<'a>(pub(super) &'a [u8]);
 
 impl<'a> Der<'a> {
     pub(super) fn next(&mut self) -> Option<Element<'a>> {
-        let [tag, first, rest @ ..] = self.0 else { return None };
-        let (size, rest) = match *first {
-            size @ 0..=0x7f => (usize::from(size), rest),
-            count @ 0x81..=0x84 => {
-                let (size, rest) = rest.split_at_checked(usize::from(count & 0x7f))?;
-                (size.iter().fold(0, |size, byte| size << 8 | usize::from(*byte)), rest)
-            }
-            _ => return None,
-        };
-        let (content, rest) = rest.split_at_checked(size)?;
-        let whole = &self.0[..self.0.len() - rest.len()];
-        self.0 = rest;
-        Some(Element { tag: *tag, content, whole })
+        let raw = SliceReader::new(self.0).ok()?.tlv_bytes().ok()?;
+        let any = AnyRef::from_der(raw).ok()?;
+        self.0 = &self.0[raw.len()..];
+        Some(Element { tag: any.tag(), content: any.value(), raw })
     }
 
-    /// The next element, if it has this tag.
-    pub(super) fn take(&mut self, tag: u8) -> Option<Element<'a>> {
-        if self.0.first() == Some(&tag) { self.next() } else { None }
+    /// Reads the next element only if it has this tag.
+    pub(super) fn take(&mut self, tag: Tag) -> Option<Element<'a>> {
+        let mut rest = *self;
+        let element = rest.next().filter(|element| element.tag == tag)?;
+        *self = rest;
+        Some(element)
     }
 
     pub(super) fn sequence(&mut self) -> Option<Der<'a>> {
-        Some(Der(self.take(SEQUENCE)?.content))
+        self.take(Tag::Sequence)?.children()
     }
 
-    pub(super) fn object_id(&mut self) -> Option<Vec<u64>> {
-        object_id(self.take(OBJECT_ID)?.content)
+    /// All remaining elements, each of which must be a sequence.
+    pub(super) fn sequences(mut self) -> Option<Vec<Der<'a>>> {
+        std::iter::from_fn(|| (!self.0.is_empty()).then(|| self.sequence())).collect()
     }
 
-    /// A whole number of at least zero.
+    /// The children of the optional element `[number]`; empty if it is absent.
+    pub(super) fn optional(&mut self, number: u32) -> Option<Der<'a>> {
+        self.take(context(number, true)).map_or(Some(Der::default()), Element::children)
+    }
+
+    pub(super) fn oid(&mut self) -> Option<Vec<u64>> {
+        self.next()?.oid()
+    }
+
     pub(super) fn unsigned(&mut self) -> Option<BigUint> {
-        BigInt::from_signed_bytes_be(self.take(INTEGER)?.content).to_biguint()
+        Some(BigUint::from_bytes_be(UintRef::from_der(self.take(Tag::Integer)?.raw).ok()?.as_bytes()))
     }
 
     pub(super) fn bits(&mut self) -> Option<&'a [u8]> {
-        self.take(BIT_STRING)?.content.split_first().map(|(_, bits)| bits)
+        Some(BitStringRef::from_der(self.next()?.raw).ok()?.raw_bytes())
     }
-}
 
-pub(super) fn object_id(content: &[u8]) -> Option<Vec<u64>> {
-    let (mut numbers, mut number) = (Vec::new(), 0u64);
-    for byte in content {
-        number = number.checked_mul(128)? | u64::from(byte & 0x7f);
-        if byte & 0x80 == 0 {
-            if numbers.is_empty() {
-                let first = (number / 40).min(2);
-                numbers.push(first);
-                number -= first * 40;
-            }
-            numbers.push(std::mem::take(&mut number));
-        }
+    /// An optional boolean that defaults to false.
+    pub(super) fn flag(&mut self) -> bool {
+        self.take(Tag::Boolean).is_some_and(|flag| flag.content != [0])
     }
-    let is_whole = content.last().is_some_and(|byte| byte & 0x80 == 0);
-    is_whole.then_some(numbers)
 }

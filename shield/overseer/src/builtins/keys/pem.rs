@@ -1,45 +1,24 @@
-//! Blocks of base64 between lines that say what they hold.
+//! Finds PEM blocks as Go's `pem.Decode` does, and decodes them with the `pem` crate.
 
-use super::super::encoding::decode_base64;
+use pem::Pem;
 
 pub(super) const BEGIN: &[u8] = b"-----BEGIN ";
 
-pub(super) struct Block {
-    pub(super) kind: String,
-    pub(super) content: Vec<u8>,
-}
-
-/// The next block, and what follows it. Lines that are no block are passed over.
-pub(super) fn next(text: &[u8]) -> Option<(Block, &[u8])> {
-    let mut rest = text;
-    loop {
-        let start = find(rest, BEGIN)?;
-        let is_line = start == 0 || rest[start - 1] == b'\n';
-        rest = &rest[start + BEGIN.len()..];
-        if let Some(found) = is_line.then(|| block(rest)).flatten() {
-            return Some(found);
+/// Each block, with the text after it. Unlike `pem::parse_many`, this skips malformed blocks, and allows blank lines
+/// inside a block.
+pub(super) fn blocks(text: &[u8]) -> impl Iterator<Item = (Pem, &[u8])> {
+    let (mut lines, mut end) = (Vec::new(), 0);
+    text.split_inclusive(|byte| *byte == b'\n').filter_map(move |line| {
+        end += line.len();
+        let is_header = lines.len() == 1 && line.contains(&b':');
+        if line.starts_with(BEGIN) {
+            lines = vec![line];
+        } else if !lines.is_empty() && !is_header && !line.trim_ascii().is_empty() {
+            lines.push(line);
+            if line.starts_with(b"-----END ") {
+                return Some((pem::parse(std::mem::take(&mut lines).concat()).ok()?, &text[end..]));
+            }
         }
-    }
-}
-
-fn block(text: &[u8]) -> Option<(Block, &[u8])> {
-    let line = find(text, b"\n")?;
-    let kind = std::str::from_utf8(&text[..line]).ok()?.trim_end().strip_suffix("-----")?;
-    let end = format!("-----END {kind}-----");
-    let at = find(&text[line..], format!("\n{end}").as_bytes())? + line;
-    let mut content = std::str::from_utf8(&text[line..at]).ok()?;
-    // Lines such as `Proc-Type: 4,ENCRYPTED` come first, and an empty one behind them.
-    while let Some((first, after)) = content.trim_start_matches(['\r', '\n']).split_once('\n')
-        && first.contains(':')
-    {
-        content = after;
-    }
-    let content = decode_base64(&content.replace([' ', '\t'], ""))?;
-    let rest = &text[at + 1 + end.len()..];
-    let rest = find(rest, b"\n").map_or(&[][..], |line| &rest[line + 1..]);
-    Some((Block { kind: kind.to_owned(), content }, rest))
-}
-
-fn find(text: &[u8], wanted: &[u8]) -> Option<usize> {
-    text.windows(wanted.len()).position(|window| window == wanted)
+        None
+    })
 }

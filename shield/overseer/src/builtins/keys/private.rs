@@ -1,37 +1,39 @@
-//! Private keys: those in PEM are shown, those in JSON sign tokens.
+//! Private keys: parses PEM keys for `crypto.*`, and signs JWTs with JWKs.
 
+use der::Tag;
 use num_bigint::{BigInt, BigUint};
 use ring::rand::SystemRandom;
 use ring::rsa::{KeyPairComponents, PublicKeyComponents};
 use ring::signature::{self, Ed25519KeyPair, KeyPair as _, RsaEncoding, RsaKeyPair};
 use ring::{hmac, rsa};
+use sec1::EcPrivateKey;
 
 use super::super::encoding::{decode_base64, encode_standard, encode_url_safe};
 use super::super::operand::object;
 use super::super::{Value, json};
 use super::certificate::Certificate;
-use super::der::{BIT_STRING, Der, OCTET_STRING, context};
+use super::der::Der;
 use super::pem::{self, BEGIN};
 use super::public::{self, Curve, PublicKey};
 
 pub(crate) enum PrivateKey {
-    Rsa(Box<RsaNumbers>),
+    Rsa(Box<RsaComponents>),
     Ec { curve: Curve, point: Vec<u8>, secret: Vec<u8> },
     Ed25519 { seed: Vec<u8>, public: Vec<u8> },
     Secret(Vec<u8>),
 }
 
-pub(crate) struct RsaNumbers {
+pub(crate) struct RsaComponents {
     modulus: BigUint,
     exponent: BigUint,
     secret: BigUint,
     primes: [BigUint; 2],
-    /// What makes signing faster: the secret modulo each prime less one, and the second prime's inverse.
+    /// The CRT values: the private exponent modulo `p - 1` and `q - 1`, and the inverse of `q` modulo `p`.
     exponents: [BigUint; 2],
     coefficient: BigUint,
 }
 
-impl RsaNumbers {
+impl RsaComponents {
     fn new(modulus: BigUint, exponent: BigUint, secret: BigUint, primes: [BigUint; 2]) -> Option<Self> {
         let [first, second] = &primes;
         if first * second != modulus || *first <= BigUint::from(2u8) || *second <= BigUint::from(2u8) {
@@ -39,7 +41,7 @@ impl RsaNumbers {
         }
         let exponents = [&secret % (first - 1u8), &secret % (second - 1u8)];
         let coefficient = second.modinv(first)?;
-        Some(RsaNumbers { modulus, exponent, secret, primes, exponents, coefficient })
+        Some(RsaComponents { modulus, exponent, secret, primes, exponents, coefficient })
     }
 }
 
@@ -47,21 +49,17 @@ impl PrivateKey {
     fn from_pkcs1(bytes: &[u8]) -> Option<PrivateKey> {
         let mut numbers = Der(bytes).sequence()?;
         let mut next = || numbers.unsigned();
-        // The version comes first.
+        // Skip the version.
         next()?;
         let (modulus, exponent, secret) = (next()?, next()?, next()?);
-        RsaNumbers::new(modulus, exponent, secret, [next()?, next()?]).map(|key| PrivateKey::Rsa(Box::new(key)))
+        RsaComponents::new(modulus, exponent, secret, [next()?, next()?]).map(|key| PrivateKey::Rsa(Box::new(key)))
     }
 
     fn from_sec1(bytes: &[u8], curve: Option<Curve>) -> Option<PrivateKey> {
-        let mut parts = Der(bytes).sequence()?;
-        parts.unsigned()?;
-        let secret = parts.take(OCTET_STRING)?.content.to_vec();
-        let named = parts.take(context(0, true));
-        let named = named.and_then(|id| Der(id.content).object_id()).and_then(|id| Curve::from_id(&id));
-        let curve = curve.or(named)?;
-        let point = Der(parts.take(context(1, true))?.content).take(BIT_STRING)?.content;
-        match PublicKey::from_point(curve, &point[1..])? {
+        let key = EcPrivateKey::try_from(bytes).ok()?;
+        let named = || Curve::from_id(&key.parameters?.named_curve()?.arcs().map(u64::from).collect::<Vec<_>>());
+        let (curve, secret) = (curve.or_else(named)?, key.private_key.to_vec());
+        match PublicKey::from_point(curve, key.public_key?)? {
             PublicKey::Ec { point, .. } => Some(PrivateKey::Ec { curve, point, secret }),
             _ => None,
         }
@@ -71,12 +69,12 @@ impl PrivateKey {
         let mut parts = Der(bytes).sequence()?;
         parts.unsigned()?;
         let mut algorithm = parts.sequence()?;
-        let key = parts.take(OCTET_STRING)?.content;
-        match algorithm.object_id()?.as_slice() {
+        let key = parts.take(Tag::OctetString)?.content;
+        match algorithm.oid()?.as_slice() {
             public::RSA => PrivateKey::from_pkcs1(key),
-            public::EC => PrivateKey::from_sec1(key, Curve::from_id(&algorithm.object_id()?)),
+            public::EC => PrivateKey::from_sec1(key, Curve::from_id(&algorithm.oid()?)),
             public::ED25519 => {
-                let seed = Der(key).take(OCTET_STRING)?.content.to_vec();
+                let seed = Der(key).take(Tag::OctetString)?.content.to_vec();
                 let pair = Ed25519KeyPair::from_seed_unchecked(&seed).ok()?;
                 Some(PrivateKey::Ed25519 { seed, public: pair.public_key().as_ref().to_vec() })
             }
@@ -91,7 +89,7 @@ impl PrivateKey {
             (PublicKey::Secret(secret), _) => Some(PrivateKey::Secret(secret)),
             (PublicKey::Rsa { modulus, exponent }, Some(secret)) => {
                 let secret = BigUint::from_bytes_be(&secret);
-                let key = RsaNumbers::new(modulus, exponent, secret, [number("p")?, number("q")?])?;
+                let key = RsaComponents::new(modulus, exponent, secret, [number("p")?, number("q")?])?;
                 Some(PrivateKey::Rsa(Box::new(key)))
             }
             (PublicKey::Ec { curve, point }, Some(secret)) => Some(PrivateKey::Ec { curve, point, secret }),
@@ -100,8 +98,8 @@ impl PrivateKey {
         }
     }
 
-    /// Signs by the algorithm that a token names. Those that need chance, such as `ES256` and `PS256`, are refused:
-    /// the same event would be judged differently each time.
+    /// Signs with a JWT algorithm. Randomized algorithms, such as `ES256` and `PS256`, are rejected, because evaluation
+    /// must be deterministic.
     pub(crate) fn sign(&self, algorithm: &str, text: &[u8]) -> Option<Vec<u8>> {
         match self {
             PrivateKey::Secret(secret) => {
@@ -133,7 +131,7 @@ impl PrivateKey {
         }
     }
 
-    /// As Go's keys look in JSON.
+    /// The JSON form of Go's key struct.
     fn value(&self) -> Value {
         let number = |number: &BigUint| Value::from(BigInt::from(number.clone()));
         match self {
@@ -163,7 +161,7 @@ impl PrivateKey {
         }
     }
 
-    /// As the members of a key in JSON.
+    /// The key as a JWK.
     fn jwk(&self) -> Value {
         let text = |bytes: &[u8]| Value::from(encode_url_safe(bytes));
         let number = |number: &BigUint| text(&number.to_bytes_be());
@@ -192,7 +190,7 @@ impl PrivateKey {
         }
     }
 
-    fn fits(&self, public: &PublicKey) -> bool {
+    fn matches(&self, public: &PublicKey) -> bool {
         match (self, public) {
             (PrivateKey::Rsa(key), PublicKey::Rsa { modulus, .. }) => key.modulus == *modulus,
             (PrivateKey::Ec { point, .. }, PublicKey::Ec { point: other, .. }) => point == other,
@@ -202,7 +200,7 @@ impl PrivateKey {
     }
 }
 
-impl RsaNumbers {
+impl RsaComponents {
     fn pair(&self) -> Option<RsaKeyPair> {
         let bytes = BigUint::to_bytes_be;
         let components = KeyPairComponents {
@@ -218,15 +216,14 @@ impl RsaNumbers {
     }
 }
 
-/// All private keys among the blocks; `None` if one is broken.
+/// All private keys in the PEM text; `None` if one is malformed.
 fn read(text: &[u8]) -> Option<Vec<PrivateKey>> {
-    let (mut keys, mut rest) = (Vec::new(), text);
-    while let Some((block, after)) = pem::next(rest) {
-        rest = after;
-        match block.kind.as_str() {
-            "RSA PRIVATE KEY" => keys.push(PrivateKey::from_pkcs1(&block.content)?),
-            "PRIVATE KEY" => keys.push(PrivateKey::from_pkcs8(&block.content)?),
-            "EC PRIVATE KEY" => keys.push(PrivateKey::from_sec1(&block.content, None)?),
+    let mut keys = Vec::new();
+    for (block, _) in pem::blocks(text) {
+        match block.tag() {
+            "RSA PRIVATE KEY" => keys.push(PrivateKey::from_pkcs1(block.contents())?),
+            "PRIVATE KEY" => keys.push(PrivateKey::from_pkcs8(block.contents())?),
+            "EC PRIVATE KEY" => keys.push(PrivateKey::from_sec1(block.contents(), None)?),
             _ => {}
         }
     }
@@ -253,7 +250,7 @@ pub(crate) fn parse_jwk(operands: &[Value]) -> Option<Value> {
     Some(keys.first().map_or(Value::Null, PrivateKey::jwk))
 }
 
-/// A chain of certificates with the key of the first one.
+/// Parses a certificate chain and the private key of its leaf.
 pub(crate) fn parse_key_pair(operands: &[Value]) -> Option<Value> {
     let [Value::String(certificates), Value::String(key)] = operands else { return None };
     let decoded = |text: &str| {
@@ -261,25 +258,14 @@ pub(crate) fn parse_key_pair(operands: &[Value]) -> Option<Value> {
     };
     let (certificates, key) = (decoded(certificates)?, decoded(key)?);
     let chain = if certificates.starts_with(BEGIN) {
-        let (mut chain, mut rest) = (Vec::new(), certificates.as_slice());
-        while let Some((block, after)) = pem::next(rest) {
-            rest = after;
-            if block.kind == "CERTIFICATE" {
-                chain.push(block.content);
-            }
-        }
-        chain
+        let blocks = pem::blocks(&certificates).filter(|(block, _)| block.tag() == "CERTIFICATE");
+        blocks.map(|(block, _)| block.into_contents()).collect()
     } else {
         vec![certificates]
     };
     let key = if key.starts_with(BEGIN) {
         let is_key = |kind: &str| kind == "PRIVATE KEY" || kind.ends_with(" PRIVATE KEY");
-        let (mut rest, mut found) = (key.as_slice(), None);
-        while let (None, Some((block, after))) = (&found, pem::next(rest)) {
-            rest = after;
-            found = is_key(&block.kind).then_some(block.content);
-        }
-        found?
+        pem::blocks(&key).find(|(block, _)| is_key(block.tag()))?.0.into_contents()
     } else {
         key
     };
@@ -287,7 +273,7 @@ pub(crate) fn parse_key_pair(operands: &[Value]) -> Option<Value> {
         .or_else(|| PrivateKey::from_pkcs8(&key))
         .or_else(|| PrivateKey::from_sec1(&key, None))?;
     let leaf = Certificate::parse(chain.first()?)?;
-    if !key.fits(leaf.key.as_ref()?) {
+    if !key.matches(leaf.key.as_ref()?) {
         return None;
     }
     Some(object([
@@ -300,7 +286,7 @@ pub(crate) fn parse_key_pair(operands: &[Value]) -> Option<Value> {
     ]))
 }
 
-/// The first key of a set, or a single one.
+/// Parses a JWK, or the first key of a JWK set.
 pub(crate) fn signing_key(text: &str) -> Option<PrivateKey> {
     let value = json::parse(text)?;
     match value.member("keys") {

@@ -1,4 +1,4 @@
-//! Public keys, and the secrets that serve as keys of tokens.
+//! Public keys and HMAC secrets, for verifying JWTs.
 
 use num_bigint::BigUint;
 use p521::ecdsa::signature::hazmat::PrehashVerifier;
@@ -47,7 +47,7 @@ impl Curve {
         }
     }
 
-    /// Of one coordinate.
+    /// Size of one coordinate, in bytes.
     pub(super) fn size(self) -> usize {
         match self {
             Curve::P256 => 32,
@@ -63,7 +63,7 @@ pub(crate) enum PublicKey {
         modulus: BigUint,
         exponent: BigUint,
     },
-    /// Both coordinates behind each other.
+    /// `point` is the concatenation of x and y.
     Ec {
         curve: Curve,
         point: Vec<u8>,
@@ -74,16 +74,16 @@ pub(crate) enum PublicKey {
 
 impl PublicKey {
     /// Reads a `SubjectPublicKeyInfo`.
-    pub(super) fn from_info(info: &[u8]) -> Option<PublicKey> {
+    pub(super) fn from_spki(info: &[u8]) -> Option<PublicKey> {
         let mut info = Der(info).sequence()?;
         let mut algorithm = info.sequence()?;
         let key = info.bits()?;
-        match algorithm.object_id()?.as_slice() {
+        match algorithm.oid()?.as_slice() {
             RSA => {
                 let mut numbers = Der(key).sequence()?;
                 Some(PublicKey::Rsa { modulus: numbers.unsigned()?, exponent: numbers.unsigned()? })
             }
-            EC => PublicKey::from_point(Curve::from_id(&algorithm.object_id()?)?, key),
+            EC => PublicKey::from_point(Curve::from_id(&algorithm.oid()?)?, key),
             ED25519 => Some(PublicKey::Ed25519(key.to_vec())),
             _ => None,
         }
@@ -94,7 +94,7 @@ impl PublicKey {
         Some(PublicKey::Ec { curve, point: point.to_vec() })
     }
 
-    /// Go numbers the kinds: RSA, DSA, ECDSA, Ed25519.
+    /// The value of Go's `x509.PublicKeyAlgorithm`.
     pub(super) fn algorithm(&self) -> i64 {
         match self {
             PublicKey::Rsa { .. } => 1,
@@ -104,7 +104,7 @@ impl PublicKey {
         }
     }
 
-    /// As Go's keys look in JSON.
+    /// The JSON form of Go's key struct.
     pub(super) fn value(&self) -> Value {
         let number = |bytes: &[u8]| Value::from(num_bigint::BigInt::from(BigUint::from_bytes_be(bytes)));
         match self {
@@ -120,7 +120,7 @@ impl PublicKey {
         }
     }
 
-    /// Checks a signature by the algorithm that a token names, such as `RS256`.
+    /// Verifies a signature with a JWT algorithm, such as `RS256`.
     pub(crate) fn verifies(&self, algorithm: &str, text: &[u8], signature: &[u8]) -> bool {
         let (family, size) = algorithm.split_at_checked(2).unwrap_or((algorithm, ""));
         match self {
@@ -170,12 +170,12 @@ impl PublicKey {
     }
 }
 
-/// A key with what a set of keys says of it.
+/// A key with its JWK metadata.
 pub(crate) struct VerifyingKey {
     pub(crate) key: PublicKey,
     pub(crate) algorithm: Option<String>,
     pub(crate) id: Option<String>,
-    /// It is the public half of a private key.
+    /// Whether the JWK also contains the private key.
     pub(crate) is_private: bool,
 }
 
@@ -187,12 +187,12 @@ pub(crate) fn is_algorithm(name: &str) -> bool {
     ALGORITHMS.contains(&name)
 }
 
-/// The keys of a certificate, of a public key in PEM, or of one or more keys in JSON.
+/// Parses a PEM certificate, a PEM public key, a JWK or a JWK set.
 pub(crate) fn verifying_keys(text: &str) -> Option<Vec<VerifyingKey>> {
-    if let Some((block, rest)) = pem::next(text.as_bytes()) {
-        let key = match block.kind.as_str() {
-            "CERTIFICATE" => Certificate::parse(&block.content)?.key?,
-            "PUBLIC KEY" => PublicKey::from_info(&block.content)?,
+    if let Some((block, rest)) = pem::blocks(text.as_bytes()).next() {
+        let key = match block.tag() {
+            "CERTIFICATE" => Certificate::parse(block.contents())?.key?,
+            "PUBLIC KEY" => PublicKey::from_spki(block.contents())?,
             _ => return None,
         };
         return rest.is_empty().then(|| vec![VerifyingKey { key, algorithm: None, id: None, is_private: false }]);
@@ -217,7 +217,7 @@ pub(crate) fn verifying_keys(text: &str) -> Option<Vec<VerifyingKey>> {
     Some(found)
 }
 
-/// Bytes of a member of a key in JSON.
+/// Decodes a base64url member of a JWK.
 pub(super) fn bytes(key: &Value, name: &str) -> Option<Vec<u8>> {
     decode_base64url(key.member(name)?.text()?).filter(|bytes| !bytes.is_empty())
 }
@@ -237,7 +237,7 @@ pub(super) fn from_jwk(key: &Value) -> Option<PublicKey> {
     }
 }
 
-/// Big-endian, with zeroes in front.
+/// Big-endian bytes, zero-padded to `size`.
 pub(super) fn padded(number: &BigUint, size: usize) -> Option<Vec<u8>> {
     let digits = number.to_bytes_be();
     let mut bytes = vec![0; size.checked_sub(digits.len())?];

@@ -1,14 +1,14 @@
-//! Patterns of Go in the words of the crate `regex`. Both find the same, but Go's `\d`, `\s`, `\w` and `\b` know
-//! ASCII alone, it takes `{` for itself where no count follows, and it refuses some of what the crate reads.
+//! Translates Go's regex syntax to that of the `regex` crate. In Go, `\d`, `\s`, `\w` and `\b` are ASCII-only, a `{`
+//! that starts no repetition is a literal, and some syntax that the crate accepts is invalid.
 
 use std::fmt::Write as _;
 
-/// The most that a part may be repeated, also by repetitions around each other.
+/// Maximum repetition count. Nested repetitions multiply.
 const REPEAT_COUNT_MAX: usize = 1_000;
 const DEPTH_MAX: usize = 200;
-/// Characters beyond ASCII are several bytes, and classes of them many sequences.
-const WIDE_PART_COUNT: usize = 4;
-const CLASS_PART_COUNT: usize = 100;
+/// Estimated matching costs: a non-ASCII character has several bytes, and a Unicode class many byte sequences.
+const MULTIBYTE_COST: usize = 4;
+const UNICODE_CLASS_COST: usize = 100;
 const NAMED_CLASSES: [&str; 14] = [
     "alnum", "alpha", "ascii", "blank", "cntrl", "digit", "graph", "lower", "print", "punct", "space", "upper", "word",
     "xdigit",
@@ -17,18 +17,18 @@ const NAMED_CLASSES: [&str; 14] = [
 pub(super) struct Translated {
     pub(super) pattern: String,
     pub(super) names: Vec<(String, usize)>,
-    pub(super) part_count: usize,
+    pub(super) cost: usize,
 }
 
-/// `None` for what Go refuses.
+/// `None` if Go rejects the pattern.
 pub(super) fn translate(pattern: &str) -> Option<Translated> {
-    let mut reader = Reader { rest: pattern, out: String::new(), names: Vec::new(), group_count: 0 };
-    let part = reader.alternatives(0)?;
-    reader.rest.is_empty().then_some(())?;
-    Some(Translated { pattern: reader.out, names: reader.names, part_count: part.part_count.max(1) })
+    let mut translator = Translator { rest: pattern, out: String::new(), names: Vec::new(), group_count: 0 };
+    let part = translator.alternatives(0)?;
+    translator.rest.is_empty().then_some(())?;
+    Some(Translated { pattern: translator.out, names: translator.names, cost: part.cost.max(1) })
 }
 
-struct Reader<'a> {
+struct Translator<'a> {
     rest: &'a str,
     out: String,
     names: Vec<(String, usize)>,
@@ -36,19 +36,19 @@ struct Reader<'a> {
 }
 
 #[derive(Clone, Copy)]
-struct Part {
-    part_count: usize,
-    /// How often it is repeated inside of itself.
+struct Expression {
+    cost: usize,
+    /// The largest product of nested repetition counts.
     repeat_count: usize,
 }
 
-impl Part {
-    fn new(part_count: usize) -> Self {
-        Part { part_count, repeat_count: 1 }
+impl Expression {
+    fn new(cost: usize) -> Self {
+        Expression { cost, repeat_count: 1 }
     }
 }
 
-impl Reader<'_> {
+impl Translator<'_> {
     fn next(&mut self) -> Option<char> {
         let character = self.rest.chars().next()?;
         self.rest = &self.rest[character.len_utf8()..];
@@ -61,19 +61,19 @@ impl Reader<'_> {
         rest.is_some()
     }
 
-    /// Up to the end, or to the bracket that closes the group.
-    fn alternatives(&mut self, depth: usize) -> Option<Part> {
+    /// Translates up to the end of the pattern or of the current group.
+    fn alternatives(&mut self, depth: usize) -> Option<Expression> {
         if depth > DEPTH_MAX {
             return None;
         }
-        let mut whole = Part::new(0);
-        let mut last: Option<Part> = None;
+        let mut total = Expression::new(0);
+        let mut last: Option<Expression> = None;
         while !self.rest.is_empty() && !self.rest.starts_with(')') {
             let before = self.rest;
             let part = match self.next()? {
                 '|' => {
                     self.out.push('|');
-                    whole = add(whole, last.take());
+                    total = add(total, last.take());
                     continue;
                 }
                 '(' => match self.group(depth)? {
@@ -82,7 +82,7 @@ impl Reader<'_> {
                 },
                 '[' => {
                     self.class()?;
-                    Part::new(WIDE_PART_COUNT)
+                    Expression::new(MULTIBYTE_COST)
                 }
                 '\\' if self.take("Q") => {
                     let (text, rest) = self.rest.split_once("\\E").unwrap_or((self.rest, ""));
@@ -91,34 +91,35 @@ impl Reader<'_> {
                     if text.is_empty() {
                         continue;
                     }
-                    Part::new(text.len())
+                    Expression::new(text.len())
                 }
                 '\\' => self.escape()?,
                 character @ ('*' | '+' | '?' | '{') => {
                     let count = if character == '{' { self.count() } else { Some((0, None)) };
-                    let Some((least, most)) = count else {
+                    let Some((min, max)) = count else {
                         self.literal('{');
-                        whole = add(whole, last.replace(Part::new(1)));
+                        total = add(total, last.replace(Expression::new(1)));
                         continue;
                     };
                     let part = last.as_mut()?;
                     if character == '{' {
-                        let times = most.unwrap_or(least);
-                        if least > REPEAT_COUNT_MAX || times > REPEAT_COUNT_MAX || times < least {
+                        let times = max.unwrap_or(min);
+                        if min > REPEAT_COUNT_MAX || times > REPEAT_COUNT_MAX || times < min {
                             return None;
                         }
                         part.repeat_count *= times.max(1);
                         if part.repeat_count > REPEAT_COUNT_MAX {
                             return None;
                         }
-                        part.part_count = part.part_count.saturating_mul(times.max(1));
+                        part.cost = part.cost.saturating_mul(times.max(1));
                     }
                     self.take("?");
-                    // `a**` has no meaning that Go would give it.
+                    // Go rejects repeated quantifiers such as `a**`.
                     let after = self.rest;
-                    let again = self.rest.starts_with(['*', '+', '?']) || (self.take("{") && self.count().is_some());
+                    let is_repeated =
+                        self.rest.starts_with(['*', '+', '?']) || (self.take("{") && self.count().is_some());
                     self.rest = after;
-                    if again {
+                    if is_repeated {
                         return None;
                     }
                     self.out.push_str(&before[..before.len() - after.len()]);
@@ -126,43 +127,43 @@ impl Reader<'_> {
                 }
                 character @ ('.' | '^' | '$') => {
                     self.out.push(character);
-                    Part::new(WIDE_PART_COUNT)
+                    Expression::new(MULTIBYTE_COST)
                 }
                 character => {
                     self.literal(character);
-                    Part::new(character.len_utf8())
+                    Expression::new(character.len_utf8())
                 }
             };
-            whole = add(whole, last.replace(part));
+            total = add(total, last.replace(part));
         }
-        Some(add(whole, last))
+        Some(add(total, last))
     }
 
     fn literal(&mut self, character: char) {
         self.out.push_str(&regex::escape(character.encode_utf8(&mut [0; 4])));
     }
 
-    /// `n}`, `n,}` or `n,m}`; nothing is read if there is something else.
+    /// Parses `n}`, `n,}` or `n,m}`. Consumes nothing otherwise.
     fn count(&mut self) -> Option<(usize, Option<usize>)> {
         let (counts, rest) = self.rest.split_once('}')?;
-        let (least, most) = counts.split_once(',').map_or((counts, None), |(least, most)| (least, Some(most)));
+        let (min, max) = counts.split_once(',').map_or((counts, None), |(min, max)| (min, Some(max)));
         let number = |text: &str| {
             let plain = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
             let plain = plain && (text == "0" || !text.starts_with('0'));
             plain.then(|| text.parse().unwrap_or(usize::MAX))
         };
-        let least = number(least)?;
-        let most = match most {
-            None => Some(least),
+        let min = number(min)?;
+        let max = match max {
+            None => Some(min),
             Some("") => None,
-            Some(most) => Some(number(most)?),
+            Some(max) => Some(number(max)?),
         };
         self.rest = rest;
-        Some((least, most))
+        Some((min, max))
     }
 
-    /// Behind the bracket that opens it; `None` inside if it only sets flags.
-    fn group(&mut self, depth: usize) -> Option<Option<Part>> {
+    /// Translates a group, after its `(`. `Some(None)` if it only sets flags.
+    fn group(&mut self, depth: usize) -> Option<Option<Expression>> {
         if self.take("?P<") || self.take("?<") {
             let (name, rest) = self.rest.split_once('>')?;
             self.rest = rest;
@@ -194,11 +195,11 @@ impl Reader<'_> {
         }
         let part = self.alternatives(depth + 1)?;
         self.take(")").then(|| self.out.push(')'))?;
-        Some(Some(Part { part_count: part.part_count.max(1), ..part }))
+        Some(Some(Expression { cost: part.cost.max(1), ..part }))
     }
 
-    /// Behind a backslash, outside of classes.
-    fn escape(&mut self) -> Option<Part> {
+    /// Translates an escape outside a character class, after its backslash.
+    fn escape(&mut self) -> Option<Expression> {
         let word = match self.rest.chars().next()? {
             'A' => r"\A",
             'z' => r"\z",
@@ -209,20 +210,24 @@ impl Reader<'_> {
                 if let Some(class) = self.named_class() {
                     let class = class?;
                     self.out.push_str(&format!("[{class}]"));
-                    return Some(Part::new(if class.starts_with(r"\p") { CLASS_PART_COUNT } else { WIDE_PART_COUNT }));
+                    return Some(Expression::new(if class.starts_with(r"\p") {
+                        UNICODE_CLASS_COST
+                    } else {
+                        MULTIBYTE_COST
+                    }));
                 }
                 self.rest = before;
                 let character = self.character()?;
                 self.literal(character);
-                return Some(Part::new(character.len_utf8()));
+                return Some(Expression::new(character.len_utf8()));
             }
         };
         self.next();
         self.out.push_str(word);
-        Some(Part::new(1))
+        Some(Expression::new(1))
     }
 
-    /// Classes that a backslash begins, in the form that stands in brackets. `None` if there is another escape.
+    /// Translates a class escape such as `\d` for use inside brackets. `None` for any other escape.
     fn named_class(&mut self) -> Option<Option<String>> {
         let class = match self.next()? {
             'd' => "0-9",
@@ -250,7 +255,7 @@ impl Reader<'_> {
         is_name.then(|| format!(r"\{}{{{name}}}", if negated { 'P' } else { 'p' }))
     }
 
-    /// A single character behind a backslash.
+    /// Parses an escaped character, after its backslash.
     fn character(&mut self) -> Option<char> {
         let first = self.next()?;
         let code = match first {
@@ -285,7 +290,7 @@ impl Reader<'_> {
         char::from_u32(code)
     }
 
-    /// Behind the bracket that opens it.
+    /// Translates a character class, after its `[`.
     fn class(&mut self) -> Option<()> {
         let open = if self.take("^") { "[^" } else { "[" };
         self.out.push_str(open);
@@ -331,10 +336,7 @@ impl Reader<'_> {
     }
 }
 
-fn add(whole: Part, part: Option<Part>) -> Part {
-    let part = part.unwrap_or(Part::new(0));
-    Part {
-        part_count: whole.part_count.saturating_add(part.part_count),
-        repeat_count: whole.repeat_count.max(part.repeat_count),
-    }
+fn add(total: Expression, part: Option<Expression>) -> Expression {
+    let part = part.unwrap_or(Expression::new(0));
+    Expression { cost: total.cost.saturating_add(part.cost), repeat_count: total.repeat_count.max(part.repeat_count) }
 }

@@ -1,4 +1,4 @@
-//! A schema as a list of nodes that name each other by their places.
+//! Compiles a schema to a list of nodes that refer to each other by index.
 
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
@@ -6,23 +6,23 @@ use std::rc::Rc;
 use super::super::regex::Pattern;
 use super::super::{ITEM_COUNT_MAX, Number, Value};
 use super::canonical;
-use super::reference::{Documents, Pointed};
+use super::reference::{Documents, Resolution};
 
 const DEPTH_MAX: usize = 200;
 const TYPES: [&str; 7] = ["array", "boolean", "integer", "number", "null", "object", "string"];
 
-pub(super) enum Fault {
-    Wrong(String),
-    /// It refers to a document somewhere in the network.
+pub(super) enum CompileError {
+    Invalid(String),
+    /// The schema has a remote `$ref`, or exceeds the depth or size limit. The call is undefined.
     Remote,
 }
 
-fn wrong<T>(reason: impl Into<String>) -> Result<T, Fault> {
-    Err(Fault::Wrong(reason.into()))
+fn invalid<T>(reason: impl Into<String>) -> Result<T, CompileError> {
+    Err(CompileError::Invalid(reason.into()))
 }
 
-fn invalid<T>(expected: &str, given: &str) -> Result<T, Fault> {
-    wrong(format!("Invalid type. Expected: {expected}, given: {given}"))
+fn invalid_type<T>(expected: &str, given: &str) -> Result<T, CompileError> {
+    invalid(format!("Invalid type. Expected: {expected}, given: {given}"))
 }
 
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
@@ -30,38 +30,38 @@ pub(super) enum Draft {
     Four,
     Six,
     Seven,
-    /// The schema names none: what is in any of them counts.
+    /// The schema names no draft, so the keywords of all drafts apply.
     All,
 }
 
-pub(super) type Place = usize;
+pub(super) type NodeId = usize;
 
-pub(super) enum More {
+pub(super) enum Additional {
     Allowed(bool),
-    Schema(Place),
+    Schema(NodeId),
 }
 
 pub(super) enum Dependency {
     Names(Vec<String>),
-    Schema(Place),
+    Schema(NodeId),
 }
 
 #[derive(Default)]
 pub(super) struct Node {
-    /// `true` and `false` are schemas too.
+    /// Set for the boolean schemas `true` and `false`.
     pub(super) pass: Option<bool>,
-    /// Nothing else of a node with a reference counts.
-    pub(super) reference: Option<Place>,
+    /// If set, all other keywords are ignored.
+    pub(super) reference: Option<NodeId>,
     pub(super) types: Vec<&'static str>,
-    pub(super) properties: Vec<(String, Place)>,
-    pub(super) additional_properties: Option<More>,
-    pub(super) pattern_properties: Vec<(Rc<Pattern>, Place)>,
-    pub(super) property_names: Option<Place>,
+    pub(super) properties: Vec<(String, NodeId)>,
+    pub(super) additional_properties: Option<Additional>,
+    pub(super) pattern_properties: Vec<(Rc<Pattern>, NodeId)>,
+    pub(super) property_names: Option<NodeId>,
     pub(super) dependencies: BTreeMap<String, Dependency>,
-    pub(super) items: Vec<Place>,
-    /// The first of the items is for all of them.
-    pub(super) is_for_all: bool,
-    pub(super) additional_items: Option<More>,
+    pub(super) items: Vec<NodeId>,
+    /// Whether `items[0]` applies to every element.
+    pub(super) has_single_items_schema: bool,
+    pub(super) additional_items: Option<Additional>,
     pub(super) multiple_of: Option<Number>,
     pub(super) minimum: Option<Number>,
     pub(super) exclusive_minimum: Option<Number>,
@@ -74,46 +74,46 @@ pub(super) struct Node {
     pub(super) required: Vec<String>,
     pub(super) item_count: [Option<usize>; 2],
     pub(super) has_unique_items: bool,
-    pub(super) contains: Option<Place>,
+    pub(super) contains: Option<NodeId>,
     pub(super) constant: Option<String>,
-    pub(super) choices: Option<Vec<String>>,
-    pub(super) one_of: Vec<Place>,
-    pub(super) any_of: Vec<Place>,
-    pub(super) all_of: Vec<Place>,
-    pub(super) not: Option<Place>,
+    pub(super) enum_values: Option<Vec<String>>,
+    pub(super) one_of: Vec<NodeId>,
+    pub(super) any_of: Vec<NodeId>,
+    pub(super) all_of: Vec<NodeId>,
+    pub(super) not: Option<NodeId>,
     /// `if`, `then` and `else`.
-    pub(super) condition: [Option<Place>; 3],
+    pub(super) condition: [Option<NodeId>; 3],
 }
 
 pub(super) struct Schema {
-    /// The first is that of the whole document.
+    /// The first node is the root.
     pub(super) nodes: Vec<Node>,
 }
 
 struct Compiler {
     nodes: Vec<Node>,
     documents: Documents,
-    /// Nodes by the references that led to them.
-    references: HashMap<String, Place>,
+    /// The target of each `$ref` seen so far.
+    references: HashMap<String, NodeId>,
     draft: Draft,
 }
 
 impl Schema {
-    pub(super) fn compile(document: &Value) -> Result<Schema, Fault> {
+    pub(super) fn compile(document: &Value) -> Result<Schema, CompileError> {
         let draft = match document {
             Value::Bool(_) => Draft::All,
             Value::Object(_) => {
                 match document.member("$schema").map(|url| url.text().map(|url| url.trim_end_matches('#'))) {
-                    Some(None) => return wrong("$schema must be of type string"),
+                    Some(None) => return invalid("$schema must be of type string"),
                     Some(Some("http://json-schema.org/draft-04/schema")) => Draft::Four,
                     Some(Some("http://json-schema.org/draft-06/schema")) => Draft::Six,
                     Some(Some("http://json-schema.org/draft-07/schema")) => Draft::Seven,
                     _ => Draft::All,
                 }
             }
-            _ => return wrong("schema is invalid"),
+            _ => return invalid("schema is invalid"),
         };
-        let documents = Documents::new(document).map_err(Fault::Wrong)?;
+        let documents = Documents::new(document).map_err(CompileError::Invalid)?;
         let root = documents.root().clone();
         let mut compiler = Compiler { nodes: Vec::new(), documents, references: HashMap::new(), draft };
         compiler.schema(&root, 0)?;
@@ -121,19 +121,19 @@ impl Schema {
     }
 }
 
-fn text<'a>(schema: &'a Value, name: &str) -> Result<Option<&'a str>, Fault> {
+fn text<'a>(schema: &'a Value, name: &str) -> Result<Option<&'a str>, CompileError> {
     match schema.member(name) {
         None => Ok(None),
         Some(Value::String(text)) => Ok(Some(text)),
-        Some(_) => invalid("string", name),
+        Some(_) => invalid_type("string", name),
     }
 }
 
-fn list<'a>(schema: &'a Value, name: &str) -> Result<Option<&'a [Value]>, Fault> {
+fn list<'a>(schema: &'a Value, name: &str) -> Result<Option<&'a [Value]>, CompileError> {
     match schema.member(name) {
         None => Ok(None),
         Some(Value::Array(items)) => Ok(Some(items)),
-        Some(_) => wrong(format!("{name} must be of an array")),
+        Some(_) => invalid(format!("{name} must be of an array")),
     }
 }
 
@@ -142,24 +142,24 @@ fn is_schema(value: &Value) -> bool {
 }
 
 impl Compiler {
-    fn schema(&mut self, schema: &Value, depth: usize) -> Result<Place, Fault> {
-        let place = self.nodes.len();
+    fn schema(&mut self, schema: &Value, depth: usize) -> Result<NodeId, CompileError> {
+        let id = self.nodes.len();
         self.nodes.push(Node::default());
-        self.fill(place, schema, depth)?;
-        Ok(place)
+        self.fill(id, schema, depth)?;
+        Ok(id)
     }
 
-    fn fill(&mut self, place: Place, schema: &Value, depth: usize) -> Result<(), Fault> {
+    fn fill(&mut self, id: NodeId, schema: &Value, depth: usize) -> Result<(), CompileError> {
         if depth > DEPTH_MAX || self.nodes.len() > ITEM_COUNT_MAX {
-            return Err(Fault::Remote);
+            return Err(CompileError::Remote);
         }
         let mut node = Node::default();
         if let (Value::Bool(pass), true) = (schema, self.draft >= Draft::Six) {
-            self.nodes[place].pass = Some(*pass);
+            self.nodes[id].pass = Some(*pass);
             return Ok(());
         }
         if !matches!(schema, Value::Object(_)) {
-            return wrong("Expected: Valid Schema, given: Invalid JSON");
+            return invalid("Expected: Valid Schema, given: Invalid JSON");
         }
         let has_old_id = self.draft == Draft::Four || (self.draft == Draft::All && schema.member("id").is_some());
         text(schema, if has_old_id { "id" } else { "$id" })?;
@@ -167,102 +167,102 @@ impl Compiler {
             Some(Value::Object(definitions)) => {
                 for definition in definitions.values() {
                     if !is_schema(definition) {
-                        return invalid("Array Of Schemas", "definitions");
+                        return invalid_type("Array Of Schemas", "definitions");
                     }
                     self.schema(definition, depth + 1)?;
                 }
             }
-            Some(_) => return invalid("Array Of Schemas", "definitions"),
+            Some(_) => return invalid_type("Array Of Schemas", "definitions"),
             None => {}
         }
         text(schema, "title")?;
         text(schema, "description")?;
         if let Some(reference) = text(schema, "$ref")? {
             if let Some(known) = self.references.get(reference) {
-                self.nodes[place].reference = Some(*known);
+                self.nodes[id].reference = Some(*known);
             } else {
                 let target = self.nodes.len();
                 self.nodes.push(Node::default());
                 self.references.insert(reference.to_owned(), target);
-                self.nodes[place].reference = Some(target);
+                self.nodes[id].reference = Some(target);
                 return match self.documents.find(reference) {
-                    Pointed::Found(document) if is_schema(&document) => self.fill(target, &document, depth + 1),
-                    Pointed::Found(_) => wrong("Valid Schema must be of type object"),
-                    Pointed::Missing(reason) => wrong(reason),
-                    Pointed::Remote => Err(Fault::Remote),
+                    Resolution::Found(document) if is_schema(&document) => self.fill(target, &document, depth + 1),
+                    Resolution::Found(_) => invalid("Valid Schema must be of type object"),
+                    Resolution::Missing(reason) => invalid(reason),
+                    Resolution::Remote => Err(CompileError::Remote),
                 };
             }
         }
-        node.reference = self.nodes[place].reference;
+        node.reference = self.nodes[id].reference;
         self.types(&mut node, schema)?;
         self.objects(&mut node, schema, depth)?;
         self.arrays(&mut node, schema, depth)?;
         numbers(&mut node, schema, self.draft)?;
         strings(&mut node, schema)?;
         self.sizes(&mut node, schema, depth)?;
-        self.choices(&mut node, schema, depth)?;
-        self.nodes[place] = node;
+        self.enum_values(&mut node, schema, depth)?;
+        self.nodes[id] = node;
         Ok(())
     }
 
-    fn types(&self, node: &mut Node, schema: &Value) -> Result<(), Fault> {
+    fn types(&self, node: &mut Node, schema: &Value) -> Result<(), CompileError> {
         let names = match schema.member("type") {
             None => return Ok(()),
             Some(name @ Value::String(_)) => std::slice::from_ref(name),
             Some(Value::Array(names)) => names,
-            Some(_) => return invalid("type", "string/Array Of Strings"),
+            Some(_) => return invalid_type("type", "string/Array Of Strings"),
         };
         for name in names {
-            let Some(name) = name.text() else { return invalid("type", "string/Array Of Strings") };
+            let Some(name) = name.text() else { return invalid_type("type", "string/Array Of Strings") };
             let Some(known) = TYPES.into_iter().find(|known| *known == name) else {
                 let known = TYPES.join(" ");
                 let reason = "has a primitive type that is NOT VALID";
-                return wrong(format!("{reason} -- given: /{name}/ Expected valid values are:[{known}]"));
+                return invalid(format!("{reason} -- given: /{name}/ Expected valid values are:[{known}]"));
             };
             if node.types.contains(&known) {
-                return wrong(format!("{name} type is duplicated"));
+                return invalid(format!("{name} type is duplicated"));
             }
             node.types.push(known);
         }
         Ok(())
     }
 
-    fn objects(&mut self, node: &mut Node, schema: &Value, depth: usize) -> Result<(), Fault> {
+    fn objects(&mut self, node: &mut Node, schema: &Value, depth: usize) -> Result<(), CompileError> {
         match schema.member("properties") {
             Some(Value::Object(properties)) => {
                 for (name, property) in properties {
-                    let place = self.schema(property, depth + 1)?;
-                    node.properties.push((name.text().unwrap_or_default().to_owned(), place));
+                    let id = self.schema(property, depth + 1)?;
+                    node.properties.push((name.text().unwrap_or_default().to_owned(), id));
                 }
             }
-            Some(_) => return wrong("Properties must be of type object"),
+            Some(_) => return invalid("Properties must be of type object"),
             None => {}
         }
-        node.additional_properties = self.more(schema, "additionalProperties", depth)?;
+        node.additional_properties = self.additional(schema, "additionalProperties", depth)?;
         match schema.member("patternProperties") {
             Some(Value::Object(properties)) => {
                 for (name, property) in properties {
                     let name = name.text().unwrap_or_default();
                     let Some(pattern) = Pattern::compile(name) else {
-                        return wrong(format!("Invalid regex pattern '{name}'"));
+                        return invalid(format!("Invalid regex pattern '{name}'"));
                     };
-                    let place = self.schema(property, depth + 1)?;
-                    node.pattern_properties.push((pattern, place));
+                    let id = self.schema(property, depth + 1)?;
+                    node.pattern_properties.push((pattern, id));
                 }
             }
-            Some(_) => return invalid("Valid Schema", "patternProperties"),
+            Some(_) => return invalid_type("Valid Schema", "patternProperties"),
             None => {}
         }
         if let (Some(names), true) = (schema.member("propertyNames"), self.draft >= Draft::Six) {
             if !is_schema(names) {
-                return invalid("Valid Schema", "patternProperties");
+                return invalid_type("Valid Schema", "patternProperties");
             }
             node.property_names = Some(self.schema(names, depth + 1)?);
         }
         let dependencies = match schema.member("dependencies") {
             None => return Ok(()),
             Some(Value::Object(dependencies)) => dependencies,
-            Some(_) => return wrong("dependencies must be of type object"),
+            Some(_) => return invalid("dependencies must be of type object"),
         };
         for (name, dependency) in dependencies {
             let dependency = match dependency {
@@ -275,55 +275,55 @@ impl Compiler {
                 _ => None,
             };
             let Some(dependency) = dependency else {
-                return wrong("Dependency must be of type Schema Or Array Of Strings");
+                return invalid("Dependency must be of type Schema Or Array Of Strings");
             };
             node.dependencies.insert(name.text().unwrap_or_default().to_owned(), dependency);
         }
         Ok(())
     }
 
-    fn more(&mut self, schema: &Value, name: &str, depth: usize) -> Result<Option<More>, Fault> {
+    fn additional(&mut self, schema: &Value, name: &str, depth: usize) -> Result<Option<Additional>, CompileError> {
         Ok(match schema.member(name) {
             None => None,
-            Some(Value::Bool(allowed)) => Some(More::Allowed(*allowed)),
-            Some(schema @ Value::Object(_)) => Some(More::Schema(self.schema(schema, depth + 1)?)),
-            Some(_) => return invalid("boolean/Valid Schema", name),
+            Some(Value::Bool(allowed)) => Some(Additional::Allowed(*allowed)),
+            Some(schema @ Value::Object(_)) => Some(Additional::Schema(self.schema(schema, depth + 1)?)),
+            Some(_) => return invalid_type("boolean/Valid Schema", name),
         })
     }
 
-    fn arrays(&mut self, node: &mut Node, schema: &Value, depth: usize) -> Result<(), Fault> {
+    fn arrays(&mut self, node: &mut Node, schema: &Value, depth: usize) -> Result<(), CompileError> {
         match schema.member("items") {
             Some(Value::Array(items)) => {
                 for item in items {
                     if !is_schema(item) {
-                        return invalid("Valid Schema/Array Of Schemas", "items");
+                        return invalid_type("Valid Schema/Array Of Schemas", "items");
                     }
                     node.items.push(self.schema(item, depth + 1)?);
                 }
             }
             Some(item) if is_schema(item) => {
                 node.items.push(self.schema(item, depth + 1)?);
-                node.is_for_all = true;
+                node.has_single_items_schema = true;
             }
-            Some(_) => return invalid("Valid Schema/Array Of Schemas", "items"),
+            Some(_) => return invalid_type("Valid Schema/Array Of Schemas", "items"),
             None => {}
         }
-        node.additional_items = self.more(schema, "additionalItems", depth)?;
+        node.additional_items = self.additional(schema, "additionalItems", depth)?;
         Ok(())
     }
 
-    /// What there may be of members and items.
-    fn sizes(&mut self, node: &mut Node, schema: &Value, depth: usize) -> Result<(), Fault> {
+    /// Compiles the keywords for counts of properties and items, and `required`, `uniqueItems` and `contains`.
+    fn sizes(&mut self, node: &mut Node, schema: &Value, depth: usize) -> Result<(), CompileError> {
         node.property_count = [count(schema, "minProperties")?, count(schema, "maxProperties")?];
-        if let [Some(least), Some(most)] = node.property_count
-            && least > most
+        if let [Some(min), Some(max)] = node.property_count
+            && min > max
         {
-            return wrong("minProperties cannot be greater than maxProperties");
+            return invalid("minProperties cannot be greater than maxProperties");
         }
         for name in list(schema, "required")?.unwrap_or_default() {
-            let Some(name) = name.text() else { return invalid("string", "required") };
+            let Some(name) = name.text() else { return invalid_type("string", "required") };
             if node.required.iter().any(|known| known == name) {
-                return wrong("required items must be unique");
+                return invalid("required items must be unique");
             }
             node.required.push(name.to_owned());
         }
@@ -331,7 +331,7 @@ impl Compiler {
         node.has_unique_items = match schema.member("uniqueItems") {
             None => false,
             Some(Value::Bool(unique)) => *unique,
-            Some(_) => return wrong("uniqueItems must be of a boolean"),
+            Some(_) => return invalid("uniqueItems must be of a boolean"),
         };
         if let (Some(item), true) = (schema.member("contains"), self.draft >= Draft::Six) {
             node.contains = Some(self.schema(item, depth + 1)?);
@@ -339,33 +339,33 @@ impl Compiler {
         Ok(())
     }
 
-    fn choices(&mut self, node: &mut Node, schema: &Value, depth: usize) -> Result<(), Fault> {
+    fn enum_values(&mut self, node: &mut Node, schema: &Value, depth: usize) -> Result<(), CompileError> {
         node.constant = schema.member("const").filter(|_| self.draft >= Draft::Six).map(canonical);
-        if let Some(choices) = list(schema, "enum")? {
-            let known = node.choices.insert(Vec::new());
-            for choice in choices.iter().map(canonical) {
+        if let Some(enum_values) = list(schema, "enum")? {
+            let known = node.enum_values.insert(Vec::new());
+            for choice in enum_values.iter().map(canonical) {
                 if known.contains(&choice) {
-                    return wrong("enum items must be unique");
+                    return invalid("enum items must be unique");
                 }
                 known.push(choice);
             }
         }
-        for (name, places) in [("oneOf", &mut node.one_of), ("anyOf", &mut node.any_of), ("allOf", &mut node.all_of)] {
+        for (name, ids) in [("oneOf", &mut node.one_of), ("anyOf", &mut node.any_of), ("allOf", &mut node.all_of)] {
             for choice in list(schema, name)?.unwrap_or_default() {
-                places.push(self.schema(choice, depth + 1)?);
+                ids.push(self.schema(choice, depth + 1)?);
             }
         }
         let mut one = |name: &str| match schema.member(name) {
             None => Ok(None),
             Some(choice) if is_schema(choice) => self.schema(choice, depth + 1).map(Some),
-            Some(_) => wrong(format!("{name} must be of an object")),
+            Some(_) => invalid(format!("{name} must be of an object")),
         };
         node.not = one("not")?;
         if self.draft >= Draft::Seven {
             let mut one = |name: &str| match schema.member(name) {
                 None => Ok(None),
                 Some(choice) if is_schema(choice) => self.schema(choice, depth + 1).map(Some),
-                Some(_) => wrong(format!("{name} must be of an object")),
+                Some(_) => invalid(format!("{name} must be of an object")),
             };
             node.condition = [one("if")?, one("then")?, one("else")?];
         }
@@ -373,46 +373,46 @@ impl Compiler {
     }
 }
 
-fn count(schema: &Value, name: &str) -> Result<Option<usize>, Fault> {
+fn count(schema: &Value, name: &str) -> Result<Option<usize>, CompileError> {
     let Some(value) = schema.member(name) else { return Ok(None) };
-    // As Go does, 3.0 is no count.
-    let Some(Number::Int(count)) = value.number() else { return wrong(format!("{name} must be of an integer")) };
+    // As in Go, 3.0 is not an integer here.
+    let Some(Number::Int(count)) = value.number() else { return invalid(format!("{name} must be of an integer")) };
     match usize::try_from(*count) {
         Ok(count) => Ok(Some(count)),
-        Err(_) => wrong(format!("{name} must be greater than or equal to 0")),
+        Err(_) => invalid(format!("{name} must be greater than or equal to 0")),
     }
 }
 
-fn numbers(node: &mut Node, schema: &Value, draft: Draft) -> Result<(), Fault> {
+fn numbers(node: &mut Node, schema: &Value, draft: Draft) -> Result<(), CompileError> {
     if let Some(multiple) = schema.member("multipleOf") {
-        let Some(number) = multiple.number() else { return invalid("Number", "multipleOf") };
+        let Some(number) = multiple.number() else { return invalid_type("Number", "multipleOf") };
         if *number <= Number::Int(0) {
-            return wrong("multipleOf must be strictly greater than 0");
+            return invalid("multipleOf must be strictly greater than 0");
         }
         node.multiple_of = Some(number.clone());
     }
-    let bound = |name: &str, exclusive: &str| -> Result<[Option<Number>; 2], Fault> {
+    let bound = |name: &str, exclusive: &str| -> Result<[Option<Number>; 2], CompileError> {
         let limit = match schema.member(name) {
             None => None,
             Some(Value::Number(number)) => Some(number.clone()),
-            Some(_) => return wrong(format!("{name} must be of a Number")),
+            Some(_) => return invalid(format!("{name} must be of a Number")),
         };
-        // It was a flag once, and then a number.
+        // The exclusive bound is a boolean in draft 4, and a number in later drafts.
         match schema.member(exclusive) {
             None => Ok([limit, None]),
             Some(Value::Bool(_)) if draft <= Draft::Four || draft == Draft::All => {
                 let is_exclusive = schema.member(exclusive).and_then(Value::bool) == Some(true);
                 match limit {
-                    None => wrong(format!("{exclusive} cannot be used without {name}")),
+                    None => invalid(format!("{exclusive} cannot be used without {name}")),
                     limit if is_exclusive => Ok([None, limit]),
                     limit => Ok([limit, None]),
                 }
             }
             Some(Value::Number(number)) if draft != Draft::Four => Ok([limit, Some(number.clone())]),
             Some(_) => match draft {
-                Draft::Four => invalid("boolean", exclusive),
-                Draft::All => invalid("boolean/number", exclusive),
-                _ => invalid("number", exclusive),
+                Draft::Four => invalid_type("boolean", exclusive),
+                Draft::All => invalid_type("boolean/number", exclusive),
+                _ => invalid_type("number", exclusive),
             },
         }
     };
@@ -421,15 +421,15 @@ fn numbers(node: &mut Node, schema: &Value, draft: Draft) -> Result<(), Fault> {
     Ok(())
 }
 
-fn strings(node: &mut Node, schema: &Value) -> Result<(), Fault> {
+fn strings(node: &mut Node, schema: &Value) -> Result<(), CompileError> {
     node.length = [count(schema, "minLength")?, count(schema, "maxLength")?];
-    if let [Some(least), Some(most)] = node.length
-        && least > most
+    if let [Some(min), Some(max)] = node.length
+        && min > max
     {
-        return wrong("minLength cannot be greater than maxLength");
+        return invalid("minLength cannot be greater than maxLength");
     }
     if let Some(pattern) = text(schema, "pattern")? {
-        let Some(compiled) = Pattern::compile(pattern) else { return wrong("pattern must be a valid regex") };
+        let Some(compiled) = Pattern::compile(pattern) else { return invalid("pattern must be a valid regex") };
         node.pattern = Some((pattern.to_owned(), compiled));
     }
     node.format = text(schema, "format")?.unwrap_or_default().to_owned();

@@ -1,21 +1,21 @@
-//! The formats of strings. Those that OPA does not know fit anything.
+//! The `format` keyword. A format that OPA does not know matches any string.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::super::regex::Pattern;
-use super::super::time::fits_layout;
+use super::super::time::matches_layout;
 use super::super::url::Url;
 
 const HOST_SIZE_MAX: usize = 255;
 
-pub(super) fn fits(format: &str, text: &str) -> bool {
-    let is_time = |layouts: &[&str]| layouts.iter().any(|layout| fits_layout(layout, text));
+pub(super) fn matches(format: &str, text: &str) -> bool {
+    let is_time = |layouts: &[&str]| layouts.iter().any(|layout| matches_layout(layout, text));
     let matches = |pattern: &str| Pattern::compile(pattern).and_then(|it| it.is_match(text)).unwrap_or(false);
     match format {
         "date" => is_time(&["2006-01-02"]),
         "time" => is_time(&["15:04:05Z07:00", "15:04:05"]),
         "date-time" => is_time(&["15:04:05", "15:04:05Z07:00", "2006-01-02", "2006-01-02T15:04:05Z07:00"]),
-        "email" | "idn-email" => is_address(text),
+        "email" | "idn-email" => is_email(text),
         "hostname" => text.len() <= HOST_SIZE_MAX && text.split('.').all(is_label),
         "ipv4" => text.parse::<Ipv4Addr>().is_ok() || (text.contains('.') && text.parse::<Ipv6Addr>().is_ok()),
         "ipv6" => text.parse::<Ipv6Addr>().is_ok(),
@@ -35,8 +35,8 @@ fn is_label(label: &str) -> bool {
     (1..=63).contains(&label.len()) && label.bytes().all(is_part) && !label.starts_with('-') && !label.ends_with('-')
 }
 
-/// `name@host`, alone or in angle brackets behind words.
-fn is_address(text: &str) -> bool {
+/// Accepts `name@host` and `Display Name <name@host>`.
+fn is_email(text: &str) -> bool {
     let text = text.trim();
     let address = match text.strip_suffix('>').and_then(|text| text.split_once('<')) {
         Some((_, address)) => address,

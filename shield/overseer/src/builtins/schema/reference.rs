@@ -1,20 +1,20 @@
-//! What the references of a schema lead to: parts of it, by their place or their id.
+//! Resolves `$ref` within a schema, by JSON Pointer or by id.
 
 use std::collections::HashMap;
 
 use super::super::Value;
 
-pub(super) enum Pointed {
+pub(super) enum Resolution {
     Found(Value),
-    /// With the reason.
+    /// Holds the error message.
     Missing(String),
     Remote,
 }
 
-/// The schema, and the parts of it that have an id, by their addresses. References in them are complete.
+/// The schema and its subschemas that have an id, by URI. Their `$ref`s are resolved against the base URI.
 pub(super) struct Documents(HashMap<String, Value>);
 
-/// An address relative to another one. Those without a scheme are paths.
+/// Resolves `reference` against `base`. A reference without a scheme is a path.
 fn join(base: &str, reference: &str) -> String {
     let base = base.split('#').next().unwrap_or_default();
     let has_scheme = |address: &str| address.split('/').next().is_some_and(|first| first.contains(':'));
@@ -38,10 +38,10 @@ fn join(base: &str, reference: &str) -> String {
 
 impl Documents {
     /// # Errors
-    /// Two parts have the same id.
+    /// Two subschemas have the same id.
     pub(super) fn new(document: &Value) -> Result<Documents, String> {
         let mut documents = Documents(HashMap::new());
-        let root = documents.complete(document, "")?;
+        let root = documents.resolve(document, "")?;
         documents.0.insert(String::new(), root);
         Ok(documents)
     }
@@ -50,12 +50,12 @@ impl Documents {
         self.0.get("").unwrap_or(&Value::Null)
     }
 
-    fn complete(&mut self, value: &Value, base: &str) -> Result<Value, String> {
+    fn resolve(&mut self, value: &Value, base: &str) -> Result<Value, String> {
         let members = match value {
             Value::Array(items) => {
                 return items
                     .iter()
-                    .map(|item| self.complete(item, base))
+                    .map(|item| self.resolve(item, base))
                     .collect::<Result<Vec<_>, _>>()
                     .map(Value::Array);
             }
@@ -67,42 +67,42 @@ impl Documents {
         if id.is_some() && self.0.contains_key(&base) {
             return Err(format!("Reference already exists: \"{base}\""));
         }
-        let mut completed = members.clone();
-        for (key, member) in &mut completed {
+        let mut resolved = members.clone();
+        for (key, member) in &mut resolved {
             match (key.text().unwrap_or_default(), &*member) {
                 ("$ref", Value::String(reference)) => *member = join(&base, reference).into(),
-                // These are taken as they are written.
+                // These hold literal values, not schemas.
                 ("const" | "enum", _) => {}
                 ("properties" | "dependencies" | "patternProperties", Value::Object(children)) => {
                     let mut children = children.clone();
                     for child in children.values_mut() {
-                        *child = self.complete(child, &base)?;
+                        *child = self.resolve(child, &base)?;
                     }
                     *member = Value::Object(children);
                 }
-                _ => *member = self.complete(member, &base)?,
+                _ => *member = self.resolve(member, &base)?,
             }
         }
-        let completed = Value::Object(completed);
+        let resolved = Value::Object(resolved);
         if id.is_some() {
-            self.0.insert(base, completed.clone());
+            self.0.insert(base, resolved.clone());
         }
-        Ok(completed)
+        Ok(resolved)
     }
 
-    pub(super) fn find(&self, reference: &str) -> Pointed {
+    pub(super) fn find(&self, reference: &str) -> Resolution {
         if let Some(document) = self.0.get(reference) {
-            return Pointed::Found(document.clone());
+            return Resolution::Found(document.clone());
         }
         let (address, pointer) = reference.split_once('#').unwrap_or((reference, ""));
         let Some(mut value) = self.0.get(address) else {
-            let is_complete = address.contains("://");
+            let is_absolute = address.contains("://");
             let reason = format!("Reference {reference} must be canonical");
-            return if is_complete { Pointed::Remote } else { Pointed::Missing(reason) };
+            return if is_absolute { Resolution::Remote } else { Resolution::Missing(reason) };
         };
-        // What is no pointer leads to the whole document.
+        // A fragment that is not a JSON Pointer refers to the whole document.
         for key in pointer.strip_prefix('/').map(|keys| keys.split('/')).into_iter().flatten() {
-            let key = decoded(key).replace("~1", "/").replace("~0", "~");
+            let key = percent_decode(key).replace("~1", "/").replace("~0", "~");
             let found = match value {
                 Value::Object(_) => value.member(&key).ok_or_else(|| format!("Object has no key '{key}'")),
                 Value::Array(items) => match key.parse::<usize>() {
@@ -115,15 +115,15 @@ impl Documents {
             };
             match found {
                 Ok(found) => value = found,
-                Err(reason) => return Pointed::Missing(reason),
+                Err(reason) => return Resolution::Missing(reason),
             }
         }
-        Pointed::Found(value.clone())
+        Resolution::Found(value.clone())
     }
 }
 
-/// The part of an address without `%20` and the like.
-fn decoded(text: &str) -> String {
+/// Decodes percent escapes such as `%20`.
+fn percent_decode(text: &str) -> String {
     let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
     while let Some((first, tail)) = rest.split_first() {
         let byte = tail.get(..2).filter(|_| *first == b'%').and_then(super::super::encoding::unhex);

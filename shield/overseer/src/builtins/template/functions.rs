@@ -1,4 +1,4 @@
-//! The functions that templates call. `and` and `or` are not here: they look at no more arguments than they need.
+//! Template functions. `and` and `or` short-circuit, so the interpreter implements them.
 
 use std::cmp::Ordering;
 
@@ -17,8 +17,8 @@ pub(super) fn is_known(name: &str) -> bool {
 
 pub(super) fn call(name: &str, arguments: &[Item]) -> Option<Item> {
     let text = |text: String| Some(Item::Text(text.into()));
-    let ordered = |fits: fn(Ordering) -> bool| match arguments {
-        [left, right] => compare(left, right).map(|order| Item::Bool(fits(order))),
+    let ordered = |accepts: fn(Ordering) -> bool| match arguments {
+        [left, right] => compare(left, right).map(|order| Item::Bool(accepts(order))),
         _ => None,
     };
     match (name, arguments) {
@@ -39,16 +39,16 @@ pub(super) fn call(name: &str, arguments: &[Item]) -> Option<Item> {
         ("len", [Item::Text(text) | Item::Number(text)]) => Some(Item::Int(text.len() as i64)),
         ("len", [Item::List(items)]) => Some(Item::Int(items.len() as i64)),
         ("len", [Item::Map(members)]) => Some(Item::Int(members.len() as i64)),
-        ("index", [item, places @ ..]) => places.iter().try_fold(item.clone(), |item, place| index(&item, place)),
+        ("index", [item, keys @ ..]) => keys.iter().try_fold(item.clone(), |item, key| index(&item, key)),
         ("slice", [item, bounds @ ..]) => slice(item, bounds),
         ("print", _) => text(print(arguments)),
-        ("println", _) => text(arguments.iter().map(shown).collect::<Vec<_>>().join(" ") + "\n"),
+        ("println", _) => text(arguments.iter().map(format_operand).collect::<Vec<_>>().join(" ") + "\n"),
         ("printf", [Item::Text(format) | Item::Number(format), arguments @ ..]) => {
             let arguments: Vec<_> = arguments.iter().map(Argument::from).collect();
             sprintf::print(format, &arguments).and_then(text)
         }
         ("html", _) => text(html(&print(arguments))),
-        ("js", _) => text(script(&print(arguments))),
+        ("js", _) => text(escape_js(&print(arguments))),
         ("urlquery", _) => text(url::escape_query(&print(arguments))),
         _ => None,
     }
@@ -61,19 +61,19 @@ impl From<&Item> for Argument {
             Item::Float(float) => Argument::Float(*float),
             Item::Bool(bool) => Argument::Bool(*bool),
             Item::Number(text) => Argument::Number(text.to_string()),
-            other => Argument::Text(shown(other)),
+            other => Argument::Text(format_operand(other)),
         }
     }
 }
 
-fn shown(item: &Item) -> String {
+fn format_operand(item: &Item) -> String {
     match item {
         Item::Missing | Item::Nil => "<nil>".to_owned(),
         other => other.show(),
     }
 }
 
-/// With a space between two values of which neither is text.
+/// Go's `fmt.Sprint`: adds a space between two operands if neither is a string.
 fn print(arguments: &[Item]) -> String {
     let (mut out, mut after_text) = (String::new(), true);
     for argument in arguments {
@@ -81,7 +81,7 @@ fn print(arguments: &[Item]) -> String {
         if !is_text && !after_text {
             out.push(' ');
         }
-        out.push_str(&shown(argument));
+        out.push_str(&format_operand(argument));
         after_text = is_text;
     }
     out
@@ -106,12 +106,12 @@ fn compare(left: &Item, right: &Item) -> Option<Ordering> {
     }
 }
 
-fn index(item: &Item, place: &Item) -> Option<Item> {
-    match (item, place) {
-        (Item::List(items), Item::Int(place)) => items.get(usize::try_from(*place).ok()?).cloned(),
+fn index(item: &Item, key: &Item) -> Option<Item> {
+    match (item, key) {
+        (Item::List(items), Item::Int(key)) => items.get(usize::try_from(*key).ok()?).cloned(),
         (Item::Map(members), Item::Text(name)) => Some(members.get(&**name).cloned().unwrap_or(Item::Missing)),
-        (Item::Text(text) | Item::Number(text), Item::Int(place)) => {
-            text.as_bytes().get(usize::try_from(*place).ok()?).map(|byte| Item::Int(i64::from(*byte)))
+        (Item::Text(text) | Item::Number(text), Item::Int(key)) => {
+            text.as_bytes().get(usize::try_from(*key).ok()?).map(|byte| Item::Int(i64::from(*byte)))
         }
         _ => None,
     }
@@ -129,8 +129,8 @@ fn slice(item: &Item, bounds: &[Item]) -> Option<Item> {
         }
         Item::List(items) if bounds.len() <= 3 => {
             let end = bound(1, items.len())?;
-            let fits = (end..=items.len()).contains(&bound(2, items.len())?);
-            fits.then(|| Some(Item::List(items.get(bound(0, 0)?..end)?.to_vec().into())))?
+            let accepts = (end..=items.len()).contains(&bound(2, items.len())?);
+            accepts.then(|| Some(Item::List(items.get(bound(0, 0)?..end)?.to_vec().into())))?
         }
         _ => None,
     }
@@ -152,7 +152,7 @@ fn html(text: &str) -> String {
     out
 }
 
-fn script(text: &str) -> String {
+fn escape_js(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
         match character {

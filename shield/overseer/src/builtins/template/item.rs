@@ -1,4 +1,4 @@
-//! The values of a template. Numbers of the data are text to Go, but not strings: nobody can count with them.
+//! Template values. Numbers in the data are `json.Number`s, which Go treats as text rather than as numbers.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -9,7 +9,7 @@ use super::super::quote::is_printable;
 
 #[derive(Clone)]
 pub(super) enum Item {
-    /// What a member is that does not exist.
+    /// The value of a missing key.
     Missing,
     Nil,
     Bool(bool),
@@ -22,8 +22,8 @@ pub(super) enum Item {
 }
 
 impl Item {
-    /// OPA reads its own notation as JSON here, which fails for sets, for keys other than names, and for characters
-    /// that JSON escapes otherwise.
+    /// OPA parses the value's Rego notation as JSON. That fails for sets, non-string keys, and characters that JSON
+    /// escapes differently.
     pub(super) fn new(value: &Value) -> Option<Item> {
         let is_same =
             |it| is_printable(it) || matches!(it, '\u{8}' | '\u{c}' | '\n' | '\r' | '\t' | '\u{80}'..='\u{ffff}');
@@ -59,7 +59,7 @@ impl Item {
         }
     }
 
-    /// `None` where a value cannot have members.
+    /// `None` if this type has no members.
     pub(super) fn member(&self, name: &str) -> Option<Item> {
         match self {
             Item::Missing => Some(Item::Missing),
@@ -68,7 +68,7 @@ impl Item {
         }
     }
 
-    /// As Go prints it.
+    /// Formats the value as Go does.
     pub(super) fn show(&self) -> String {
         match self {
             Item::Missing | Item::Nil => "<no value>".to_owned(),

@@ -1,4 +1,4 @@
-//! Text with actions between braces, as a tree.
+//! Parses a template into an AST.
 
 use std::collections::HashMap;
 use std::iter::Peekable;
@@ -10,7 +10,7 @@ const DEPTH_MAX: usize = 100;
 
 pub(super) struct Template {
     pub(super) main: Vec<Node>,
-    /// Those that are called by their name.
+    /// Templates declared with `define` or `block`.
     pub(super) named: HashMap<String, Vec<Node>>,
 }
 
@@ -28,7 +28,7 @@ pub(super) enum Node {
 pub(super) struct Pipeline {
     /// Names without their `$`.
     pub(super) variables: Vec<String>,
-    /// They are new ones, and not those from further out.
+    /// Whether the variables are declared (`:=`) rather than assigned (`=`).
     pub(super) declares: bool,
     pub(super) commands: Vec<Command>,
 }
@@ -38,7 +38,7 @@ pub(super) struct Command(pub(super) Vec<Operand>);
 
 pub(super) enum Operand {
     Constant(Item),
-    /// The value that the dot stands for.
+    /// `.`, the current value.
     Dot,
     Variable(String),
     Function(String),
@@ -59,12 +59,12 @@ enum Token {
     Int(i64),
     Float(f64),
     /// `|`, `(`, `)`, `,`, `=`, or `:` for `:=`.
-    Sign(char),
+    Punctuator(char),
 }
 
 enum Piece {
     Text(String),
-    /// Tokens, each with whether a space comes before it.
+    /// Each token, and whether whitespace precedes it.
     Action(Vec<(Token, bool)>),
 }
 
@@ -130,12 +130,12 @@ impl Lexer<'_> {
         let second = self.0.chars().nth(1);
         if let Some(rest) = self.0.strip_prefix(":=") {
             self.0 = rest;
-            return Some(Token::Sign(':'));
+            return Some(Token::Punctuator(':'));
         }
         match first {
             '|' | '(' | ')' | ',' | '=' => {
                 self.0 = &self.0[1..];
-                Some(Token::Sign(first))
+                Some(Token::Punctuator(first))
             }
             '.' if !second.is_some_and(|it| it.is_ascii_digit()) => {
                 self.0 = &self.0[1..];
@@ -233,7 +233,7 @@ impl Lexer<'_> {
     }
 }
 
-/// What ended a list of nodes: `end`, or `else` with what follows it.
+/// The action that ended a list of nodes (`end` or `else`), with its remaining tokens.
 type End = Option<(String, Tokens)>;
 type Tokens = Peekable<IntoIter<(Token, bool)>>;
 
@@ -285,7 +285,7 @@ impl Parser {
                 }
                 "define" => {
                     let Some((Token::Text(name), _)) = tokens.next() else { return None };
-                    // Only whole templates have others beside them.
+                    // `define` is allowed only at the top level.
                     if depth > 0 || tokens.next().is_some() {
                         return None;
                     }
@@ -307,8 +307,8 @@ impl Parser {
 
     fn branch(&mut self, word: &str, mut tokens: Tokens, depth: usize, in_range: bool) -> Option<Node> {
         let value = pipeline(&mut tokens, depth)?;
-        let most = if word == "range" { 2 } else { 1 };
-        if tokens.next().is_some() || value.variables.len() > most {
+        let max = if word == "range" { 2 } else { 1 };
+        if tokens.next().is_some() || value.variables.len() > max {
             return None;
         }
         let (then, end) = self.nodes(depth + 1, in_range || word == "range")?;
@@ -322,7 +322,7 @@ impl Parser {
                 }
                 otherwise
             }
-            // `else if` has no end of its own.
+            // `else if` shares the `end` of the outer `if`.
             ("else", Some((Token::Word(next), _))) if next == word && word != "range" => {
                 vec![self.branch(word, tokens, depth + 1, in_range)?]
             }
@@ -336,7 +336,7 @@ impl Parser {
     }
 }
 
-/// Up to the end of the action, or to the bracket that closes it.
+/// Parses up to the end of the action, or to a closing parenthesis.
 fn pipeline(tokens: &mut Tokens, depth: usize) -> Option<Pipeline> {
     if depth > DEPTH_MAX {
         return None;
@@ -346,9 +346,9 @@ fn pipeline(tokens: &mut Tokens, depth: usize) -> Option<Pipeline> {
     while let Some((Token::Variable(name), _)) = ahead.next() {
         variables.push(name);
         match ahead.next() {
-            Some((Token::Sign(','), _)) => {}
-            Some((Token::Sign(sign @ (':' | '=')), _)) => {
-                declares = sign == ':';
+            Some((Token::Punctuator(','), _)) => {}
+            Some((Token::Punctuator(punctuator @ (':' | '=')), _)) => {
+                declares = punctuator == ':';
                 *tokens = ahead;
                 break;
             }
@@ -362,21 +362,21 @@ fn pipeline(tokens: &mut Tokens, depth: usize) -> Option<Pipeline> {
     loop {
         let mut operands = Vec::new();
         while let Some((token, _)) = tokens.peek()
-            && !matches!(token, Token::Sign('|' | ')'))
+            && !matches!(token, Token::Punctuator('|' | ')'))
         {
             operands.push(operand(tokens, depth, operands.is_empty())?);
         }
         if matches!(operands.first()?, Operand::Constant(Item::Nil)) {
             return None;
         }
-        // Only functions take arguments, and constants take nothing from the command before.
+        // Only functions take arguments, and nothing can be piped into a constant.
         let is_function = matches!(operands.first()?, Operand::Function(_));
         let is_constant = matches!(operands.first()?, Operand::Constant(_) | Operand::Dot);
         if (!is_function && operands.len() > 1) || (!commands.is_empty() && is_constant) {
             return None;
         }
         commands.push(Command(operands));
-        if !matches!(tokens.peek(), Some((Token::Sign('|'), _))) {
+        if !matches!(tokens.peek(), Some((Token::Punctuator('|'), _))) {
             return Some(Pipeline { variables, declares, commands });
         }
         tokens.next();
@@ -385,7 +385,7 @@ fn pipeline(tokens: &mut Tokens, depth: usize) -> Option<Pipeline> {
 
 fn operand(tokens: &mut Tokens, depth: usize, is_first: bool) -> Option<Operand> {
     let (token, spaced) = tokens.next()?;
-    if !spaced && !is_first && token != Token::Sign('(') {
+    if !spaced && !is_first && token != Token::Punctuator('(') {
         return None;
     }
     let mut operand = match token {
@@ -400,14 +400,14 @@ fn operand(tokens: &mut Tokens, depth: usize, is_first: bool) -> Option<Operand>
             "nil" => Operand::Constant(Item::Nil),
             _ => Operand::Function(super::functions::is_known(&word).then_some(word)?),
         },
-        Token::Sign('(') => {
+        Token::Punctuator('(') => {
             let inner = pipeline(tokens, depth + 1)?;
-            if tokens.next()?.0 != Token::Sign(')') {
+            if tokens.next()?.0 != Token::Punctuator(')') {
                 return None;
             }
             Operand::Pipeline(Box::new(inner))
         }
-        Token::Sign(_) => return None,
+        Token::Punctuator(_) => return None,
     };
     while let Some((Token::Field(_), false)) = tokens.peek() {
         let Some((Token::Field(name), _)) = tokens.next() else { return None };

@@ -1,4 +1,4 @@
-//! A template with its data, as text.
+//! Executes a parsed template.
 
 use super::super::TEXT_SIZE_MAX;
 use super::functions;
@@ -6,18 +6,18 @@ use super::item::Item;
 use super::parse::{Command, Node, Operand, Pipeline, Template};
 
 const STEP_COUNT_MAX: usize = 1_000_000;
-/// Templates that call each other, and themselves.
+/// Maximum depth of template calls, including recursion.
 const DEPTH_MAX: usize = 100;
 
-/// What a list of nodes ended with.
+/// How execution continues after a list of nodes.
 #[derive(PartialEq)]
 enum Flow {
-    On,
+    Normal,
     Break,
     Continue,
 }
 
-struct Run<'a> {
+struct Interpreter<'a> {
     template: &'a Template,
     out: String,
     step_count: usize,
@@ -26,19 +26,19 @@ struct Run<'a> {
 
 pub(super) fn run(template: &Template, data: Item) -> Option<String> {
     let variables = vec![(String::new(), data.clone())];
-    let mut run = Run { template, out: String::new(), step_count: 0, variables };
+    let mut run = Interpreter { template, out: String::new(), step_count: 0, variables };
     run.nodes(&template.main, &data, 0)?;
     Some(run.out)
 }
 
-impl Run<'_> {
-    /// Variables end with the nodes among which they were declared.
+impl Interpreter<'_> {
+    /// Runs `nodes` in a new variable scope.
     fn nodes(&mut self, nodes: &[Node], dot: &Item, depth: usize) -> Option<Flow> {
         let count = self.variables.len();
-        let mut flow = Flow::On;
+        let mut flow = Flow::Normal;
         for node in nodes {
             flow = self.node(node, dot, depth)?;
-            if flow != Flow::On {
+            if flow != Flow::Normal {
                 break;
             }
         }
@@ -89,7 +89,7 @@ impl Run<'_> {
             Node::Break => return Some(Flow::Break),
             Node::Continue => return Some(Flow::Continue),
         }
-        Some(Flow::On)
+        Some(Flow::Normal)
     }
 
     fn range(&mut self, items: &Pipeline, each: &[Node], otherwise: &[Node], dot: &Item, depth: usize) -> Option<Flow> {
@@ -105,21 +105,21 @@ impl Run<'_> {
                     members.iter().map(|(name, item)| (Item::Text(name.as_str().into()), item.clone())).collect();
                 Box::new(pairs.into_iter())
             }
-            // A number stands for all below it, which are both place and item.
-            Item::Int(most) if items.variables.len() < 2 => {
-                Box::new((0..most).map(|index| (Item::Int(index), Item::Int(index))))
+            // Ranging over an integer `n` yields `0..n` as both key and value.
+            Item::Int(max) if items.variables.len() < 2 => {
+                Box::new((0..max).map(|index| (Item::Int(index), Item::Int(index))))
             }
             _ => return None,
         };
         let mut is_empty = true;
-        for (place, item) in pairs {
+        for (key, item) in pairs {
             is_empty = false;
             self.step()?;
             match items.variables.as_slice() {
                 [] => {}
                 [one] => self.set(one, item.clone(), items.declares)?,
                 [first, second, ..] => {
-                    self.set(first, place, items.declares)?;
+                    self.set(first, key, items.declares)?;
                     self.set(second, item.clone(), items.declares)?;
                 }
             }
@@ -129,7 +129,7 @@ impl Run<'_> {
                 break;
             }
         }
-        if is_empty { self.nodes(otherwise, dot, depth) } else { Some(Flow::On) }
+        if is_empty { self.nodes(otherwise, dot, depth) } else { Some(Flow::Normal) }
     }
 
     fn set(&mut self, name: &str, item: Item, declares: bool) -> Option<()> {
@@ -157,12 +157,12 @@ impl Run<'_> {
         item
     }
 
-    /// The result of the command before it is the last argument.
-    fn command(&mut self, Command(operands): &Command, dot: &Item, before: Option<Item>) -> Option<Item> {
+    /// `piped`, the result of the previous command, becomes the last argument.
+    fn command(&mut self, Command(operands): &Command, dot: &Item, piped: Option<Item>) -> Option<Item> {
         self.step()?;
         let (first, rest) = operands.split_first()?;
         let Operand::Function(name) = first else {
-            return if before.is_none() { self.operand(first, dot) } else { None };
+            return if piped.is_none() { self.operand(first, dot) } else { None };
         };
         if matches!(name.as_str(), "and" | "or") {
             let mut item = None;
@@ -173,10 +173,10 @@ impl Run<'_> {
                 }
                 item = Some(next);
             }
-            return before.or(item);
+            return piped.or(item);
         }
         let mut arguments: Vec<Item> = rest.iter().map(|operand| self.operand(operand, dot)).collect::<Option<_>>()?;
-        arguments.extend(before);
+        arguments.extend(piped);
         functions::call(name, &arguments)
     }
 

@@ -2,7 +2,7 @@
 
 use super::super::number::format_float;
 
-/// Hours of the units that OPA knows beyond those of Go.
+/// The length in hours of the units that OPA adds to Go's.
 fn hours(unit: &str) -> Option<f64> {
     match unit {
         "d" => Some(24.0),
@@ -42,7 +42,7 @@ pub(super) fn parse(text: &str) -> Option<i64> {
                 let hours = amount.parse::<f64>().ok()? * hours;
                 count(&format_float(hours, 'f', None), "h")?
             }
-            // The grammar of long durations does not know the other letter that looks like this one.
+            // With `d`, `w` or `y`, OPA accepts the micro sign (U+00B5) but not the Greek mu (U+03BC).
             None if is_long && unit == "μs" => return None,
             None => count(amount, unit)?,
         };
@@ -65,7 +65,7 @@ fn count(amount: &str, unit: &str) -> Option<u64> {
         }
         (scale, digits) = (scale * 10.0, digits * 10 + digit);
     }
-    // As Go counts, so that both cut off the same.
+    // The same float arithmetic as in Go, so that truncation matches.
     let part = (digits as f64 * (unit as f64 / scale)) as u64;
     whole.checked_mul(unit)?.checked_add(part).filter(|sum| *sum <= 1 << 63)
 }

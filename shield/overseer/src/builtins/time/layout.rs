@@ -1,8 +1,8 @@
-//! Layouts of Go: they show how the second of January 2006, 15:04:05 at seven hours west, would be written.
+//! Go's time layouts, which describe a format by the reference time `Mon Jan 2 15:04:05 -0700 2006`.
 
 use std::fmt::Write as _;
 
-use super::moment::{Civil, Moment, Zone, day_count};
+use super::moment::{Civil, Moment, Zone, days_in_month};
 
 const MONTHS: [&str; 12] = [
     "January",
@@ -20,8 +20,8 @@ const MONTHS: [&str; 12] = [
 ];
 const WEEKDAYS: [&str; 7] = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 
-/// The parts of a time as layouts write them; of several that fit the first counts.
-const PARTS: [&str; 37] = [
+/// The elements of a layout. The first match wins.
+const ELEMENTS: [&str; 37] = [
     "January",
     "Jan",
     "Monday",
@@ -61,23 +61,23 @@ const PARTS: [&str; 37] = [
     ",9",
 ];
 
-/// The text before the next part, the part, and the rest. A fraction comes with all of its digits.
+/// Splits a layout into literal prefix, next element and rest. A fraction element includes all its digits.
 fn next(layout: &str) -> Option<(&str, &str, &str)> {
     layout.char_indices().find_map(|(at, _)| {
         let rest = &layout[at..];
-        let part = PARTS.into_iter().find(|part| rest.starts_with(part))?;
-        let after = &rest[part.len()..];
-        let size = match part {
+        let element = ELEMENTS.into_iter().find(|element| rest.starts_with(element))?;
+        let after = &rest[element.len()..];
+        let size = match element {
             "Jan" | "Mon" if after.starts_with(|it: char| it.is_ascii_lowercase()) => return None,
             "_2" if after.starts_with("006") => return None,
             ".0" | ",0" | ".9" | ",9" => {
-                let digits = after.trim_start_matches(&part[1..]);
+                let digits = after.trim_start_matches(&element[1..]);
                 if digits.starts_with(|it: char| it.is_ascii_digit()) {
                     return None;
                 }
                 rest.len() - digits.len()
             }
-            _ => part.len(),
+            _ => element.len(),
         };
         Some((&layout[..at], &rest[..size], &rest[size..]))
     })
@@ -86,20 +86,20 @@ fn next(layout: &str) -> Option<(&str, &str, &str)> {
 pub(super) fn format(moment: &Moment, layout: &str) -> String {
     let civil = moment.civil();
     let (mut out, mut rest) = (String::new(), layout);
-    while let Some((before, part, after)) = next(rest) {
+    while let Some((before, element, after)) = next(rest) {
         out.push_str(before);
-        write(&mut out, part, &civil).expect("a String takes what it is given");
+        write(&mut out, element, &civil).expect("writing to a String cannot fail");
         rest = after;
     }
     out.push_str(rest);
     out
 }
 
-fn write(out: &mut String, part: &str, civil: &Civil) -> std::fmt::Result {
+fn write(out: &mut String, element: &str, civil: &Civil) -> std::fmt::Result {
     let (hour, minute, second) = (civil.hour(), civil.minute(), civil.second());
-    let half_hour = (hour + 11) % 12 + 1;
+    let hour_12 = (hour + 11) % 12 + 1;
     let month = MONTHS[(civil.month - 1) as usize];
-    match part {
+    match element {
         "January" => out.write_str(month),
         "Jan" => out.write_str(&month[..3]),
         "Monday" => out.write_str(civil.weekday()),
@@ -107,7 +107,7 @@ fn write(out: &mut String, part: &str, civil: &Civil) -> std::fmt::Result {
         "MST" => out.write_str(&civil.zone),
         "01" => write!(out, "{:02}", civil.month),
         "02" => write!(out, "{:02}", civil.day),
-        "03" => write!(out, "{half_hour:02}"),
+        "03" => write!(out, "{hour_12:02}"),
         "04" => write!(out, "{minute:02}"),
         "05" => write!(out, "{second:02}"),
         "06" => write!(out, "{:02}", civil.year % 100),
@@ -118,31 +118,31 @@ fn write(out: &mut String, part: &str, civil: &Civil) -> std::fmt::Result {
         "2" => write!(out, "{}", civil.day),
         "_2" => write!(out, "{:2}", civil.day),
         "__2" => write!(out, "{:3}", civil.day_of_year()),
-        "3" => write!(out, "{half_hour}"),
+        "3" => write!(out, "{hour_12}"),
         "4" => write!(out, "{minute}"),
         "5" => write!(out, "{second}"),
         "PM" => out.write_str(if hour < 12 { "AM" } else { "PM" }),
         "pm" => out.write_str(if hour < 12 { "am" } else { "pm" }),
-        _ if part.starts_with(['.', ',']) => {
+        _ if element.starts_with(['.', ',']) => {
             let digits = format!("{:09}", civil.nanoseconds);
-            let digits = &digits[..(part.len() - 1).min(9)];
-            let digits = if part.ends_with('9') { digits.trim_end_matches('0') } else { digits };
-            if digits.is_empty() { Ok(()) } else { write!(out, "{}{digits}", &part[..1]) }
+            let digits = &digits[..(element.len() - 1).min(9)];
+            let digits = if element.ends_with('9') { digits.trim_end_matches('0') } else { digits };
+            if digits.is_empty() { Ok(()) } else { write!(out, "{}{digits}", &element[..1]) }
         }
-        _ if part.starts_with('Z') && civil.offset == 0 => out.write_str("Z"),
+        _ if element.starts_with('Z') && civil.offset == 0 => out.write_str("Z"),
         _ => {
-            let (amount, colon) = (civil.offset.abs(), if part.contains(':') { ":" } else { "" });
+            let (amount, colon) = (civil.offset.abs(), if element.contains(':') { ":" } else { "" });
             let sign = if civil.offset <= -60 { '-' } else { '+' };
             write!(out, "{sign}{:02}", amount / 3600)?;
-            if part.len() > 3 {
+            if element.len() > 3 {
                 write!(out, "{colon}{:02}", amount / 60 % 60)?;
             }
-            if part.len() > 6 { write!(out, "{colon}{:02}", amount % 60) } else { Ok(()) }
+            if element.len() > 6 { write!(out, "{colon}{:02}", amount % 60) } else { Ok(()) }
         }
     }
 }
 
-/// What a text has told of a time.
+/// The fields parsed so far.
 #[derive(Default)]
 struct Parsed {
     year: i64,
@@ -153,7 +153,7 @@ struct Parsed {
     minute: i64,
     second: i64,
     nanoseconds: i64,
-    afternoon: Option<bool>,
+    is_pm: Option<bool>,
     offset: i64,
 }
 
@@ -162,22 +162,22 @@ pub(super) fn parse(layout: &str, text: &str) -> Option<i64> {
     Zone(None).time(&read(layout, text)?)
 }
 
-/// Whether a text is a time of this layout, also of one without a year.
-pub(crate) fn fits(layout: &str, text: &str) -> bool {
+/// Whether `text` matches the layout, which need not have a year.
+pub(crate) fn matches(layout: &str, text: &str) -> bool {
     read(layout, text).is_some()
 }
 
 fn read(layout: &str, text: &str) -> Option<Civil> {
     let (mut parsed, mut layout, mut text) = (Parsed::default(), layout, text);
-    while let Some((before, part, after)) = next(layout) {
+    while let Some((before, element, after)) = next(layout) {
         text = skip(text, before)?;
-        text = parsed.read(part, after, text)?;
+        text = parsed.read(element, after, text)?;
         layout = after;
     }
     if skip(text, layout)?.is_empty() { parsed.civil() } else { None }
 }
 
-/// Spaces of a layout stand for any number of them.
+/// Consumes the literal `before`, in which a space matches any number of spaces.
 fn skip<'a>(mut text: &'a str, mut before: &str) -> Option<&'a str> {
     while let Some(first) = before.chars().next() {
         if first == ' ' {
@@ -192,7 +192,7 @@ fn skip<'a>(mut text: &'a str, mut before: &str) -> Option<&'a str> {
     Some(text)
 }
 
-/// A number of so many digits, or of one less where that is allowed.
+/// Parses `size` digits, or fewer unless `exact`.
 fn number(text: &str, size: usize, exact: bool) -> Option<(i64, &str)> {
     let count = text.bytes().take(size).take_while(u8::is_ascii_digit).count();
     let enough = count == size || (count > 0 && !exact);
@@ -208,10 +208,10 @@ fn name<'a>(names: &[&str], size: Option<usize>, text: &'a str) -> Option<(i64, 
 }
 
 impl Parsed {
-    fn read<'a>(&mut self, part: &str, layout: &str, text: &'a str) -> Option<&'a str> {
-        let (value, rest) = match part {
-            "January" | "Jan" => name(&MONTHS, (part.len() == 3).then_some(3), text)?,
-            "Monday" | "Mon" => name(&WEEKDAYS, (part.len() == 3).then_some(3), text)?,
+    fn read<'a>(&mut self, element: &str, layout: &str, text: &'a str) -> Option<&'a str> {
+        let (value, rest) = match element {
+            "January" | "Jan" => name(&MONTHS, (element.len() == 3).then_some(3), text)?,
+            "Monday" | "Mon" => name(&WEEKDAYS, (element.len() == 3).then_some(3), text)?,
             "2006" => number(text, 4, true)?,
             "002" => number(text, 3, true)?,
             "__2" => number(text.strip_prefix("  ").or(text.strip_prefix(' ')).unwrap_or(text), 3, false)?,
@@ -220,18 +220,18 @@ impl Parsed {
             "01" | "02" | "03" | "04" | "05" | "06" => number(text, 2, true)?,
             "PM" | "pm" => {
                 let half = text.get(..2)?;
-                let afternoon = half == part;
-                if !afternoon && half != part.replace(['P', 'p'], if part == "PM" { "A" } else { "a" }) {
+                let is_pm = half == element;
+                if !is_pm && half != element.replace(['P', 'p'], if element == "PM" { "A" } else { "a" }) {
                     return None;
                 }
-                self.afternoon = Some(afternoon);
+                self.is_pm = Some(is_pm);
                 return Some(&text[2..]);
             }
             "MST" => return Self::read_zone(text),
-            _ if part.starts_with(['.', ',']) => return self.read_fraction(part, text),
-            _ => return self.read_offset(part, text),
+            _ if element.starts_with(['.', ',']) => return self.read_fraction(element, text),
+            _ => return self.read_offset(element, text),
         };
-        let (place, most) = match part {
+        let (field, max) = match element {
             "January" | "Jan" | "01" | "1" => {
                 self.month = Some(value);
                 return (1..=12).contains(&value).then_some(rest);
@@ -255,20 +255,20 @@ impl Parsed {
             "05" | "5" => (&mut self.second, 59),
             _ => return Some(rest),
         };
-        *place = value;
-        if value > most {
+        *field = value;
+        if value > max {
             return None;
         }
         // A fraction may follow the seconds without being in the layout.
-        let has_fraction = next(layout).is_some_and(|(_, part, _)| part.starts_with(['.', ',']));
-        if matches!(part, "05" | "5") && !has_fraction { self.read_fraction(".9", rest) } else { Some(rest) }
+        let has_fraction = next(layout).is_some_and(|(_, element, _)| element.starts_with(['.', ',']));
+        if matches!(element, "05" | "5") && !has_fraction { self.read_fraction(".9", rest) } else { Some(rest) }
     }
 
-    fn read_fraction<'a>(&mut self, part: &str, text: &'a str) -> Option<&'a str> {
+    fn read_fraction<'a>(&mut self, element: &str, text: &'a str) -> Option<&'a str> {
         let digits = text.strip_prefix(['.', ',']).unwrap_or("");
         let mut count = digits.bytes().take_while(u8::is_ascii_digit).count();
-        if part.ends_with('0') {
-            count = (count >= part.len() - 1).then_some(part.len() - 1)?;
+        if element.ends_with('0') {
+            count = (count >= element.len() - 1).then_some(element.len() - 1)?;
         } else if count == 0 {
             return Some(text);
         }
@@ -276,8 +276,8 @@ impl Parsed {
         Some(&digits[count..])
     }
 
-    fn read_offset<'a>(&mut self, part: &str, text: &'a str) -> Option<&'a str> {
-        if part.starts_with('Z')
+    fn read_offset<'a>(&mut self, element: &str, text: &'a str) -> Option<&'a str> {
+        if element.starts_with('Z')
             && let Some(rest) = text.strip_prefix('Z')
         {
             self.offset = 0;
@@ -289,8 +289,8 @@ impl Parsed {
             _ => return None,
         };
         let (mut amount, mut rest, mut unit) = (0, &text[1..], 3600);
-        for (index, _) in part[1..].chars().filter(|it| *it != ':').enumerate().step_by(2) {
-            rest = if index > 0 && part.contains(':') { rest.strip_prefix(':')? } else { rest };
+        for (index, _) in element[1..].chars().filter(|it| *it != ':').enumerate().step_by(2) {
+            rest = if index > 0 && element.contains(':') { rest.strip_prefix(':')? } else { rest };
             let (value, after) = number(rest, 2, true)?;
             (amount, rest) = (amount + value * unit, after);
             if value > if index == 0 { 24 } else { 60 } {
@@ -302,7 +302,7 @@ impl Parsed {
         Some(rest)
     }
 
-    /// The short name of a zone tells no offset, since several have the same one. Go does not even use that of `GMT+3`.
+    /// Skips a zone abbreviation. Abbreviations are ambiguous, so they set no offset; Go ignores even that of `GMT+3`.
     fn read_zone(text: &str) -> Option<&str> {
         let offset_size = |text: &str| {
             let digits = text.strip_prefix(['+', '-'])?;
@@ -329,7 +329,7 @@ impl Parsed {
     }
 
     fn civil(mut self) -> Option<Civil> {
-        match self.afternoon {
+        match self.is_pm {
             Some(true) if self.hour < 12 => self.hour += 12,
             Some(false) if self.hour == 12 => self.hour = 0,
             _ => {}
@@ -337,16 +337,19 @@ impl Parsed {
         let (month, day) = match self.day_of_year {
             Some(day) => {
                 let (mut month, mut rest) = (1, day);
-                while month < 12 && rest > day_count(self.year, month) {
-                    rest -= day_count(self.year, month);
+                while month < 12 && rest > days_in_month(self.year, month) {
+                    rest -= days_in_month(self.year, month);
                     month += 1;
                 }
                 (month, rest)
             }
             None => (self.month.unwrap_or(1), self.day.unwrap_or(1)),
         };
-        let fits = |given: Option<i64>, found| given.is_none_or(|given| given == found);
-        if !fits(self.month, month) || !fits(self.day, day) || !(1..=day_count(self.year, month)).contains(&day) {
+        let matches = |given: Option<i64>, found| given.is_none_or(|given| given == found);
+        if !matches(self.month, month)
+            || !matches(self.day, day)
+            || !(1..=days_in_month(self.year, month)).contains(&day)
+        {
             return None;
         }
         let seconds = (self.hour * 60 + self.minute) * 60 + self.second - self.offset;

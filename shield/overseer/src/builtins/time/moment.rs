@@ -1,4 +1,4 @@
-//! Times with their zones, and what a calendar and a clock show there.
+//! Converts between timestamps and civil time in a time zone.
 
 use std::rc::Rc;
 
@@ -10,7 +10,7 @@ use super::super::Value;
 pub(super) const DAY_SECONDS: i64 = 86_400;
 const NANOSECONDS: i64 = 1_000_000_000;
 const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
-/// The Julian day on which 1970 began, a Thursday.
+/// The Julian day of 1970-01-01, a Thursday.
 const EPOCH_DAY: i64 = 2_440_588;
 
 pub(super) struct Moment {
@@ -20,7 +20,7 @@ pub(super) struct Moment {
 }
 
 impl Moment {
-    /// A number of nanoseconds, alone or in an array with the name of a zone.
+    /// Accepts `ns` or `[ns, zone]`.
     pub(super) fn new(value: &Value) -> Option<Self> {
         let (time, zone) = match value {
             Value::Array(parts) => (parts.first()?, parts.get(1)),
@@ -51,7 +51,7 @@ impl Moment {
     }
 }
 
-/// What a calendar and a clock show. Months and days may also lie beyond their year or month, and count on from there.
+/// A local date and time. Out-of-range months and days carry over into the year or month.
 pub(super) struct Civil {
     pub(super) year: i64,
     pub(super) month: i64,
@@ -59,9 +59,9 @@ pub(super) struct Civil {
     /// Since midnight.
     pub(super) seconds: i64,
     pub(super) nanoseconds: i64,
-    /// From UTC to here, in seconds.
+    /// UTC offset in seconds.
     pub(super) offset: i64,
-    /// The short name of the zone, such as `CEST`.
+    /// The zone abbreviation, such as `CEST`.
     pub(super) zone: String,
 }
 
@@ -83,7 +83,7 @@ impl Civil {
         WEEKDAYS[day.rem_euclid(7) as usize]
     }
 
-    /// From 1 on.
+    /// Starts at 1.
     pub(super) fn day_of_year(&self) -> i64 {
         let day = |month, day| julian_day(self.year, month, day).unwrap_or(0);
         day(self.month, self.day) - day(1, 1) + 1
@@ -97,20 +97,20 @@ fn julian_day(year: i64, month: i64, day: i64) -> Option<i64> {
     Some(i64::from(first.to_julian_day()) + day - 1)
 }
 
-pub(super) fn day_count(year: i64, month: i64) -> i64 {
+pub(super) fn days_in_month(year: i64, month: i64) -> i64 {
     match (julian_day(year, month, 1), julian_day(year, month + 1, 1)) {
         (Some(first), Some(next)) => next - first,
-        // The last month that there is.
+        // December of the last supported year.
         _ => 31,
     }
 }
 
-/// A zone by its name; `None` is UTC.
+/// A time zone; `None` is UTC.
 #[derive(Clone)]
 pub(super) struct Zone(pub(super) Option<Rc<TimeZone>>);
 
 impl Zone {
-    /// The zone of the machine is refused: it would judge the same event differently elsewhere.
+    /// `Local` is rejected, because results would differ between machines.
     fn find(name: &str) -> Option<Zone> {
         if matches!(name, "" | "UTC") {
             return Some(Zone(None));
@@ -119,13 +119,13 @@ impl Zone {
         (known == name).then(|| TimeZone::from_tz_data(data).ok())?.map(|zone| Zone(Some(Rc::new(zone))))
     }
 
-    /// Offset and short name at a time in seconds.
+    /// The UTC offset and abbreviation at a time in Unix seconds.
     fn at(&self, seconds: i64) -> (i64, String) {
         let zone = self.0.as_ref().and_then(|zone| zone.find_local_time_type(seconds).ok());
         zone.map_or((0, "UTC".to_owned()), |zone| (zone.ut_offset().into(), zone.time_zone_designation().to_owned()))
     }
 
-    /// Nanoseconds since 1970, if they fit. Of two times that a clock shows alike, it is the one that Go takes.
+    /// Unix nanoseconds; `None` on overflow. An ambiguous local time is resolved as in Go.
     pub(super) fn time(&self, civil: &Civil) -> Option<i64> {
         let days = julian_day(civil.year, civil.month, civil.day)? - EPOCH_DAY;
         let local = days * DAY_SECONDS + civil.seconds;

@@ -1,4 +1,4 @@
-//! The first document of a text as a value. Those behind it have to be well-formed too.
+//! Parses the first YAML document of a text. Any later documents must also be well-formed.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,7 +11,7 @@ use super::scalar::{Scalar, resolve};
 const DEPTH_MAX: usize = 200;
 
 pub(super) fn read(text: &str) -> Option<Value> {
-    if !super::is_readable(text.trim_start_matches('\u{feff}')) {
+    if !super::has_no_control_characters(text.trim_start_matches('\u{feff}')) {
         return None;
     }
     let options = granit_parser::options! {
@@ -30,7 +30,7 @@ pub(super) fn read(text: &str) -> Option<Value> {
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } if flow_depth > 0 => -1,
             _ => 0,
         };
-        // Tabs are no indentation, though this parser takes some.
+        // Go rejects tabs as indentation, but this parser accepts some.
         let start = span.byte_range().map_or(0, |range| range.start);
         let line = &text[text[..start].rfind('\n').map_or(0, |end| end + 1)..start];
         if flow_depth == 0 && line.contains('\t') && line.trim_matches([' ', '\t', '-', '?']).is_empty() {
@@ -52,14 +52,14 @@ pub(super) fn read(text: &str) -> Option<Value> {
 struct Reader<I> {
     events: I,
     anchors: HashMap<usize, Node>,
-    /// Items that came by aliases: each can double the value.
+    /// Values copied by aliases so far. Each alias can double the result.
     copied_count: usize,
 }
 
 #[derive(Clone)]
 struct Node {
     value: Value,
-    /// What it is called as a key, if it can be one.
+    /// The node's text as a mapping key, if it can be one.
     name: Option<String>,
     is_merge: bool,
 }
@@ -78,7 +78,7 @@ impl<'a, I: Iterator<Item = Event<'a>>> Reader<I> {
         let (node, anchor) = match event {
             Event::Alias { anchor_id, .. } => {
                 let node = self.anchors.get(&anchor_id)?.clone();
-                self.copied_count += node.value.part_count();
+                self.copied_count += node.value.cost();
                 return (self.copied_count <= ITEM_COUNT_MAX).then_some(node);
             }
             Event::Scalar { value, style, anchor_id, tag, .. } => {

@@ -1,7 +1,7 @@
-//! What a scalar without quotes is.
+//! Resolves the type of an unquoted YAML scalar.
 
 use super::super::number::format_float;
-use super::super::time::fits_layout;
+use super::super::time::matches_layout;
 use super::super::{Number, Value};
 
 pub(super) enum Scalar {
@@ -9,14 +9,14 @@ pub(super) enum Scalar {
     Bool(bool),
     Int(i128),
     Float(f64),
-    /// Only YAML 1.1 has times. They stay text here, but are written with quotes.
+    /// A YAML 1.1 timestamp. It is read as a string, and quoted when written.
     Time,
-    /// `<<`, which takes members from another mapping.
+    /// The merge key `<<`.
     Merge,
     Text,
 }
 
-/// Layouts of times, as Go writes them.
+/// The Go layouts of YAML timestamps.
 const TIMES: [&str; 4] =
     ["2006-1-2T15:4:5.999999999Z07:00", "2006-1-2t15:4:5.999999999Z07:00", "2006-1-2 15:4:5.999999999", "2006-1-2"];
 
@@ -34,7 +34,7 @@ pub(super) fn resolve(text: &str) -> Scalar {
     }
     if text.as_bytes().get(4) == Some(&b'-')
         && text.as_bytes()[..4].iter().all(u8::is_ascii_digit)
-        && TIMES.iter().any(|layout| fits_layout(layout, text))
+        && TIMES.iter().any(|layout| matches_layout(layout, text))
     {
         return Scalar::Time;
     }
@@ -46,7 +46,7 @@ pub(super) fn resolve(text: &str) -> Scalar {
     }
 }
 
-/// Decimal, or with the prefixes of other bases, among them the `0` of octal numbers.
+/// Parses a decimal, hex, octal or binary integer. A leading `0` means octal.
 fn int(text: &str) -> Option<i128> {
     let (sign, digits) = match text.strip_prefix(['+', '-']) {
         Some(digits) => (if text.starts_with('-') { -1 } else { 1 }, digits),
@@ -71,7 +71,7 @@ fn is_float(text: &str) -> bool {
 }
 
 impl Scalar {
-    /// As JSON has it; there is no infinite number.
+    /// The JSON value; `None` for infinity and NaN.
     pub(super) fn value(&self, text: &str) -> Option<Value> {
         Some(match self {
             Scalar::Null => Value::Null,
@@ -82,7 +82,7 @@ impl Scalar {
         })
     }
 
-    /// The name of a member with this key.
+    /// The scalar's text as a mapping key.
     pub(super) fn name(&self, text: &str) -> Option<String> {
         Some(match self {
             Scalar::Null => return None,
@@ -90,7 +90,7 @@ impl Scalar {
             Scalar::Int(int) => int.to_string(),
             Scalar::Float(float) if float.is_nan() => ".nan".to_owned(),
             Scalar::Float(float) if float.is_infinite() => (if *float < 0.0 { "-.inf" } else { ".inf" }).to_owned(),
-            // Go has the digits of a short float here.
+            // Go formats keys with `float32` precision.
             Scalar::Float(float) => format_float((*float as f32).to_string().parse().ok()?, 'g', None),
             Scalar::Time | Scalar::Merge | Scalar::Text => text.to_owned(),
         })

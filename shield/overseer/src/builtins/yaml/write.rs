@@ -1,4 +1,4 @@
-//! Values in the block style of Go's package, with its quotes and its order of keys.
+//! Writes block-style YAML with the quoting and key order of the Go library.
 
 use std::cmp::Ordering;
 use std::fmt::Write as _;
@@ -7,7 +7,7 @@ use super::super::Value;
 use super::super::number::format_float;
 use super::scalar::{Scalar, resolve};
 
-/// Longer keys stand on a line of their own, behind a question mark.
+/// Longer keys use the explicit `? key` syntax.
 const KEY_SIZE_MAX: usize = 128;
 
 pub(super) fn write(value: &Value) -> String {
@@ -29,14 +29,14 @@ fn is_block(value: &Value) -> bool {
     }
 }
 
-/// Blocks of lines bring their own end.
+/// Ends the line, unless a block scalar already has.
 fn end(out: &mut String) {
     if !out.ends_with('\n') {
         out.push('\n');
     }
 }
 
-/// Items or members, each from the column on, but for the first one of a block that begins within a line.
+/// Writes a sequence or mapping indented to `column`. With `within_line`, the first entry continues the current line.
 fn block(out: &mut String, value: &Value, column: usize, within_line: bool) {
     let mut within_line = within_line;
     let mut start = |out: &mut String| {
@@ -63,7 +63,7 @@ fn block(out: &mut String, value: &Value, column: usize, within_line: bool) {
             for (key, value) in members {
                 start(out);
                 if key.contains('\n') || key.len() > KEY_SIZE_MAX {
-                    write!(out, "? {}", text(key, column + 2, false)).expect("a String takes what it is given");
+                    write!(out, "? {}", text(key, column + 2, false)).expect("writing to a String cannot fail");
                     end(out);
                     out.extend(std::iter::repeat_n(' ', column));
                 } else {
@@ -74,7 +74,7 @@ fn block(out: &mut String, value: &Value, column: usize, within_line: bool) {
                     out.push('\n');
                     block(out, value, column + 2, false);
                 } else {
-                    write!(out, " {}", scalar(value, column + 2, false)).expect("a String takes what it is given");
+                    write!(out, " {}", scalar(value, column + 2, false)).expect("writing to a String cannot fail");
                     end(out);
                 }
             }
@@ -98,10 +98,10 @@ fn scalar(value: &Value, column: usize, is_key: bool) -> String {
 fn text(text: &str, column: usize, is_key: bool) -> String {
     let lines = text.contains('\n');
     let style = Style::of(text);
-    if lines && !is_key && style.as_lines {
-        return as_lines(text, column);
+    if lines && !is_key && style.literal_block {
+        return literal_block(text, column);
     }
-    if !lines && (!matches!(resolve(text), Scalar::Text) || is_old_bool(text) || is_base_60(text)) {
+    if !lines && (!matches!(resolve(text), Scalar::Text) || is_yaml_1_1_bool(text) || is_base_60(text)) {
         return quoted(text);
     }
     if lines || !style.single_quoted {
@@ -110,18 +110,18 @@ fn text(text: &str, column: usize, is_key: bool) -> String {
     if style.plain {
         return text.to_owned();
     }
-    // The package takes these two for line breaks, behind which it indents.
+    // The Go library treats U+2028 and U+2029 as line breaks, and indents after them.
     let indent = " ".repeat(column);
     let text = text.replace('\'', "''");
     let text = ['\u{2028}', '\u{2029}'].into_iter().fold(text, |text, it| text.replace(it, &format!("{it}{indent}")));
     format!("'{text}'")
 }
 
-/// In which ways a text can be written.
+/// The scalar styles that can represent a string.
 struct Style {
     plain: bool,
     single_quoted: bool,
-    as_lines: bool,
+    literal_block: bool,
 }
 
 impl Style {
@@ -155,24 +155,24 @@ impl Style {
             && !text.starts_with("---")
             && !text.starts_with("...")
             && !characters.iter().enumerate().any(is_indicator);
-        Style { plain, single_quoted, as_lines: !space_break && !special && !text.ends_with(' ') }
+        Style { plain, single_quoted, literal_block: !space_break && !special && !text.ends_with(' ') }
     }
 }
 
-/// What the package writes as it is: it knows no characters of four bytes.
+/// Characters that the Go library does not escape. It escapes everything above U+FFFF.
 fn is_printable(character: char) -> bool {
     matches!(character, '\n' | ' '..='~' | '\u{a0}'..='\u{d7ff}' | '\u{e000}'..='\u{fffd}') && character != '\u{feff}'
 }
 
-/// Text that YAML 1.1 takes for a bool.
-fn is_old_bool(text: &str) -> bool {
+/// Whether YAML 1.1 reads the text as a boolean.
+fn is_yaml_1_1_bool(text: &str) -> bool {
     matches!(
         text,
         "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" | "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF"
     )
 }
 
-/// `1:30`, which YAML 1.1 takes for a number.
+/// Whether YAML 1.1 reads the text as a base-60 number, such as `1:30`.
 fn is_base_60(text: &str) -> bool {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     let (digits, fraction) = digits.split_once('.').unwrap_or((digits, ""));
@@ -188,7 +188,7 @@ fn is_base_60(text: &str) -> bool {
     begins && digits.contains(':') && is_digits(first) && is_digits(fraction) && parts.all(is_part)
 }
 
-fn as_lines(text: &str, column: usize) -> String {
+fn literal_block(text: &str, column: usize) -> String {
     let mut out = "|".to_owned();
     if text.starts_with([' ', '\n']) {
         out.push('2');
@@ -237,7 +237,7 @@ fn quoted(text: &str) -> String {
                     0x100..0x1_0000 => write!(out, "\\u{code:04X}"),
                     _ => write!(out, "\\U{code:08X}"),
                 };
-                written.expect("a String takes what it is given");
+                written.expect("writing to a String cannot fail");
                 continue;
             }
         };
@@ -247,7 +247,7 @@ fn quoted(text: &str) -> String {
     out
 }
 
-/// The order of keys: numbers within them by value, and letters behind everything else.
+/// Natural key order: digit runs compare numerically, and letters sort after other characters.
 fn compare(left: &str, right: &str) -> Ordering {
     let (left, right): (Vec<char>, Vec<char>) = (left.chars().collect(), right.chars().collect());
     let Some(at) = left.iter().zip(&right).position(|(one, other)| one != other) else {
@@ -258,7 +258,7 @@ fn compare(left: &str, right: &str) -> Ordering {
     match (one.is_alphabetic(), other.is_alphabetic()) {
         (true, true) => return one.cmp(&other),
         (false, false) => {}
-        // A letter ends a number, and is then the lesser one.
+        // Directly after a digit, a letter ends the number and so sorts first.
         (is_letter, _) => return if is_letter == after_digit { Ordering::Less } else { Ordering::Greater },
     }
     let within_number = (one == '0' || other == '0')

@@ -20,43 +20,43 @@ use serde_json::value::RawValue;
 
 use crate::{Judgement, Verdict};
 
-/// Substrings that mark a rule name as deny-style.
-const DENYING: [&str; 5] = ["deny", "denied", "violation", "block", "reject"];
+/// Prefixes that mark a rule name as deny-style.
+const DENY_PREFIXES: [&str; 5] = ["deny", "denied", "violation", "block", "reject"];
 /// Object members that hold reasons.
-const REASONS: [&str; 7] = ["reason", "reasons", "msg", "message", "messages", "error", "errors"];
-const SHOWN_SIZE_MAX: usize = 200;
+const REASON_KEYS: [&str; 7] = ["reason", "reasons", "msg", "message", "messages", "error", "errors"];
+const EXCERPT_SIZE_MAX: usize = 200;
 
 type Object<'a> = BTreeMap<String, &'a RawValue>;
 
 #[derive(Deserialize)]
-struct Solution<'a> {
+struct ResultEntry<'a> {
     #[serde(borrow)]
     result: &'a RawValue,
 }
 
 /// The verdict in a result set of `rule`.
 pub(crate) fn read(results: &[u8], rule: &str) -> Judgement {
-    match serde_json::from_slice::<Vec<Solution<'_>>>(results) {
-        Ok(solutions) => match solutions.as_slice() {
+    match serde_json::from_slice::<Vec<ResultEntry<'_>>>(results) {
+        Ok(entries) => match entries.as_slice() {
             [] => Judgement::block(format!("{rule} is undefined for this event")),
-            [solution] => value(solution.result, denies(rule), rule),
-            _ => Judgement::block(format!("{rule} has several answers")),
+            [entry] => value(entry.result, denies(rule), rule),
+            _ => Judgement::block(format!("{rule} has more than one result")),
         },
-        Err(_) => Judgement::block(format!("{rule} has an answer that is no JSON")),
+        Err(_) => Judgement::block(format!("the result of {rule} is not valid JSON")),
     }
 }
 
 fn denies(rule: &str) -> bool {
     let name = rule.rsplit('/').next().unwrap_or_default();
-    DENYING.iter().any(|denying| name.get(..denying.len()).is_some_and(|start| start.eq_ignore_ascii_case(denying)))
+    DENY_PREFIXES.iter().any(|prefix| name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix)))
 }
 
 fn value(result: &RawValue, denies: bool, rule: &str) -> Judgement {
     let text = result.get();
-    if let Ok(said) = text.parse::<bool>() {
-        let verdict = if said == denies { Verdict::Block } else { Verdict::Allow };
-        let why = if verdict == Verdict::Block { vec![format!("{rule} is {said}")] } else { Vec::new() };
-        return Judgement::new(verdict, why);
+    if let Ok(flag) = text.parse::<bool>() {
+        let verdict = if flag == denies { Verdict::Block } else { Verdict::Allow };
+        let details = if verdict == Verdict::Block { vec![format!("{rule} is {flag}")] } else { Vec::new() };
+        return Judgement::new(verdict, details);
     }
     if let Ok(members) = serde_json::from_str::<Vec<&RawValue>>(text) {
         let verdict = if members.is_empty() { Verdict::Allow } else { Verdict::Block };
@@ -66,28 +66,29 @@ fn value(result: &RawValue, denies: bool, rule: &str) -> Judgement {
         return Judgement::new(verdict, reasons);
     }
     if let Ok(object) = serde_json::from_str::<Object<'_>>(text) {
-        return decision(&object).unwrap_or_else(|| unknown(text, rule));
+        return decision(&object).unwrap_or_else(|| unrecognized(text, rule));
     }
-    match serde_json::from_str::<String>(text).ok().and_then(|name| named(&name, None)) {
+    match serde_json::from_str::<String>(text).ok().and_then(|name| parse_verdict(&name, None)) {
         Some(verdict) => Judgement::new(verdict, Vec::new()),
-        None => unknown(text, rule),
+        None => unrecognized(text, rule),
     }
 }
 
-fn unknown(text: &str, rule: &str) -> Judgement {
-    let shown = &text[..text.floor_char_boundary(SHOWN_SIZE_MAX)];
-    Judgement::block(format!("{rule} answers {shown}, which is no verdict"))
+fn unrecognized(text: &str, rule: &str) -> Judgement {
+    let excerpt = &text[..text.floor_char_boundary(EXCERPT_SIZE_MAX)];
+    Judgement::block(format!("{rule} returned {excerpt}, which is not a verdict"))
 }
 
 /// Reads a decision object, or a package that contains decision rules.
 fn decision(object: &Object<'_>) -> Option<Judgement> {
-    let mut reasons: Vec<String> = REASONS.iter().filter_map(|name| object.get(*name)).flat_map(|it| all(it)).collect();
+    let mut reasons: Vec<String> =
+        REASON_KEYS.iter().filter_map(|name| object.get(*name)).flat_map(|it| all(it)).collect();
     let mut denied = false;
     for (name, value) in object.iter().filter(|(name, _)| denies(name)) {
-        let why = all(value);
+        let details = all(value);
         if value.get() != "false" && !matches!(value.get(), "null" | "[]" | "{}") {
             denied = true;
-            reasons.extend(if value.get() == "true" { vec![format!("{name} is true")] } else { why });
+            reasons.extend(if value.get() == "true" { vec![format!("{name} is true")] } else { details });
         }
     }
     if denied {
@@ -96,12 +97,15 @@ fn decision(object: &Object<'_>) -> Option<Judgement> {
     let payload = object.get("payload").copied();
     if let Some(verdict) = object.get("verdict") {
         let name: String = serde_json::from_str(verdict.get()).ok()?;
-        return Some(match named(&name, payload) {
+        return Some(match parse_verdict(&name, payload) {
             Some(Verdict::Redact(payload)) if payload.len() > PAYLOAD_SIZE_MAX => {
-                Judgement::block("the new payload is too large")
+                let size = payload.len();
+                Judgement::block(format!("the redacted payload is {size} bytes, the limit is {PAYLOAD_SIZE_MAX}"))
             }
             Some(verdict) => Judgement::new(verdict, reasons),
-            None if name.eq_ignore_ascii_case("ALLOW_WITH_REDACTION") => Judgement::block("the new payload is missing"),
+            None if name.eq_ignore_ascii_case("ALLOW_WITH_REDACTION") => {
+                Judgement::block("ALLOW_WITH_REDACTION requires a payload")
+            }
             None => return None,
         });
     }
@@ -119,7 +123,7 @@ fn decision(object: &Object<'_>) -> Option<Judgement> {
 }
 
 /// Parses a verdict name. An allow verdict with a payload is a redaction.
-fn named(name: &str, payload: Option<&RawValue>) -> Option<Verdict> {
+fn parse_verdict(name: &str, payload: Option<&RawValue>) -> Option<Verdict> {
     match (name.to_uppercase().as_str(), payload) {
         ("ALLOW" | "ALLOW_WITH_REDACTION", Some(payload)) => Some(Verdict::Redact(payload.get().as_bytes().to_vec())),
         ("ALLOW", None) => Some(Verdict::Allow),
@@ -143,23 +147,23 @@ fn reason(value: &RawValue) -> String {
         return text;
     }
     let object: Object<'_> = serde_json::from_str(value.get()).unwrap_or_default();
-    let said = REASONS.iter().find_map(|name| serde_json::from_str(object.get(*name)?.get()).ok());
-    said.unwrap_or_else(|| value.get().to_owned())
+    let flag = REASON_KEYS.iter().find_map(|name| serde_json::from_str(object.get(*name)?.get()).ok());
+    flag.unwrap_or_else(|| value.get().to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn judge(rule: &str, answer: &str) -> (Verdict, String) {
-        let Judgement { verdict, reasons, .. } = read(format!(r#"[{{"result":{answer}}}]"#).as_bytes(), rule);
+    fn evaluate(rule: &str, result: &str) -> (Verdict, String) {
+        let Judgement { verdict, reasons, .. } = read(format!(r#"[{{"result":{result}}}]"#).as_bytes(), rule);
         (verdict, reasons.join("; "))
     }
 
     #[test]
-    fn the_usual_answers_are_understood() {
+    fn common_result_forms_map_to_verdicts() {
         let redact = |payload: &str| Verdict::Redact(payload.into());
-        for (rule, answer, verdict, reasons) in [
+        for (rule, result, verdict, reasons) in [
             ("a/allow", "true", Verdict::Allow, ""),
             ("a/allow", "false", Verdict::Block, "a/allow is false"),
             ("a/deny", "true", Verdict::Block, "a/deny is true"),
@@ -174,15 +178,15 @@ mod tests {
             ("a", r#"{"allow":true,"deny":["late"]}"#, Verdict::Block, "late"),
             ("a", r#"{"allow":false}"#, Verdict::Block, "allow is false"),
         ] {
-            assert_eq!(judge(rule, answer), (verdict, reasons.to_owned()), "{rule} {answer}");
+            assert_eq!(evaluate(rule, result), (verdict, reasons.to_owned()), "{rule} {result}");
         }
     }
 
-    /// Each of these may come of a mistake in the policy.
+    /// Each of these may be a bug in the policy.
     #[test]
-    fn what_decides_nothing_blocks() {
+    fn undefined_or_unrecognized_results_block() {
         assert_eq!(read(b"[]", "a/allow").verdict, Verdict::Block);
-        for answer in [
+        for result in [
             "null",
             "1",
             "{}",
@@ -193,8 +197,8 @@ mod tests {
             r#"{"verdict":"ALLOW_WITH_REDACTION"}"#,
             r#"{"verdict":"ALLOW","deny":["late"]}"#,
         ] {
-            let (verdict, reasons) = judge("a", answer);
-            assert!(verdict == Verdict::Block && !reasons.is_empty(), "{answer}: {reasons}");
+            let (verdict, reasons) = evaluate("a", result);
+            assert!(verdict == Verdict::Block && !reasons.is_empty(), "{result}: {reasons}");
         }
     }
 }

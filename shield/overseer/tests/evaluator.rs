@@ -1,5 +1,5 @@
-//! Whole batches, judged by the policies of a cluster.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! Evaluation of whole batches.
+#![expect(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::{sync::Arc, time::Duration};
 
@@ -35,29 +35,29 @@ fn batch(payloads: &[&'static str]) -> Batch {
 }
 
 #[tokio::test]
-async fn a_batch_is_blocked_with_the_events_at_fault_and_why() {
+async fn blocked_batch_lists_the_offending_events_and_reasons() {
     let policy = policy("acme", PULSES, "", PolicyInput::Payload);
     let good = r#"{"device":"speaker","volts":1,"amperes":0.1,"seconds":1}"#;
-    let judged = Court::default().judge(policy, "nvm.jobs", batch(&[good, "{}", good, "no json"])).await;
-    let blocked: Vec<_> = judged.blocked.iter().map(|blocked| (blocked.record, &*blocked.reasons[0])).collect();
+    let outcome = Court::default().judge(policy, "nvm.jobs", batch(&[good, "{}", good, "no json"])).await;
+    let blocked: Vec<_> = outcome.blocked.iter().map(|blocked| (blocked.record, &*blocked.reasons[0])).collect();
     assert_eq!(blocked[0], (1, "a pulse names its device"));
     assert_eq!((blocked.len(), blocked[1].0), (2, 3));
-    let told: Vec<_> = judged.verdicts.iter().map(|said| (said.verdict(), said.count)).collect();
-    assert_eq!(told, [(Verdict::Block, 2)], "the others come again without them");
+    let summary: Vec<_> = outcome.verdicts.iter().map(|verdicts| (verdicts.verdict(), verdicts.count)).collect();
+    assert_eq!(summary, [(Verdict::Block, 2)], "allowed events are counted when they are resent");
 }
 
 #[tokio::test]
-async fn what_a_policy_rewrites_stays_the_same_event_of_its_producer() {
+async fn redaction_keeps_the_producer_and_sequence_numbers() {
     let policy = policy("acme", PROMPTS, "studio/prompts/verdict", PolicyInput::Event);
     let sent = batch(&[r#"{"prompt":"a cat"}"#, r#"{"prompt":"card 4111 1111 1111 1111","size":12345678901234567}"#]);
-    let judged = Court::default().judge(policy, "x", sent.clone()).await;
-    assert!(judged.blocked.is_empty(), "{judged:?}");
-    let written = judged.batch.unwrap();
-    let place = |batch: &Batch| {
+    let outcome = Court::default().judge(policy, "x", sent.clone()).await;
+    assert!(outcome.blocked.is_empty(), "{outcome:?}");
+    let written = outcome.batch.unwrap();
+    let identity = |batch: &Batch| {
         let header = &batch.header;
         (header.producer_id, header.producer_epoch, header.base_sequence, header.record_count, header.compression)
     };
-    assert_eq!(place(&written), place(&sent));
+    assert_eq!(identity(&written), identity(&sent));
     let mut payloads = Vec::new();
     records(&written, |_, record| {
         assert_eq!(record.key, b"a");
@@ -70,27 +70,27 @@ async fn what_a_policy_rewrites_stays_the_same_event_of_its_producer() {
 }
 
 #[tokio::test]
-async fn the_largest_payload_has_the_steps_that_it_needs() {
+async fn largest_payload_gets_enough_fuel() {
     let policy = policy("acme", PROMPTS, "studio/prompts/verdict", PolicyInput::Event);
     let large = format!(r#"{{"prompt":"{}"}}"#, "a cat ".repeat(170_000));
-    let judged = Court::default().judge(policy, "x", batch(&[large.leak()])).await;
-    assert_eq!(judged.refusal("prompts"), None);
+    let outcome = Court::default().judge(policy, "x", batch(&[large.leak()])).await;
+    assert_eq!(outcome.refusal("prompts"), None);
 }
 
-/// The story: a policy that never comes to an end is asked again and again, and others have their verdicts meanwhile.
+/// While many batches wait for a policy that loops forever, other policies still return verdicts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_endless_policy_blocks_its_own_events_and_holds_up_no_others() {
-    let court = Arc::new(Court::default());
+async fn looping_policy_blocks_its_events_without_starving_other_policies() {
+    let evaluator = Arc::new(Court::default());
     let endless = policy("busy", BUSY, "", PolicyInput::Payload);
-    let judge = |policy: &Arc<PolicyState>, payload| {
-        let (court, policy) = (court.clone(), policy.clone());
-        async move { court.judge(policy, "x", batch(&[payload])).await }
+    let evaluate = |policy: &Arc<PolicyState>, payload| {
+        let (evaluator, policy) = (evaluator.clone(), policy.clone());
+        async move { evaluator.judge(policy, "x", batch(&[payload])).await }
     };
-    let mut stuck: JoinSet<_> = (0..20).map(|_| judge(&endless, "{}")).collect();
+    let mut stuck: JoinSet<_> = (0..20).map(|_| evaluate(&endless, "{}")).collect();
     let good = ["acme", "busy"].map(|tenant| policy(tenant, PULSES, "", PolicyInput::Payload));
     for policy in good.iter().cycle().take(100) {
-        let judged = timeout(Duration::from_secs(10), judge(policy, "{}")).await.unwrap();
-        assert_eq!(judged.blocked.len(), 1);
+        let outcome = timeout(Duration::from_secs(10), evaluate(policy, "{}")).await.unwrap();
+        assert_eq!(outcome.blocked.len(), 1);
     }
     let first = stuck.join_next().await.unwrap().unwrap();
     assert!(first.refusal("busy").is_some());

@@ -1,14 +1,14 @@
-//! Whatever a module does, the event is blocked, the reason says why, and the host lives on.
+//! A misbehaving module blocks the event with a reason, and cannot crash the host.
 
 use arqon_overseer::{Event, Judgement, Policy, Settings, Verdict};
 
-/// Steps are few, so that loops end soon.
+/// Uses little fuel, so that infinite loops are stopped quickly.
 fn policy(module: &str) -> Result<Policy, String> {
     let settings = Settings { fuel: 1_000_000, memory_size: 4 << 20, ..Settings::default() };
-    Policy::new(&wat::parse_str(module).unwrap(), &settings).map_err(|unusable| unusable.to_string())
+    Policy::new(&wat::parse_str(module).unwrap(), &settings).map_err(|error| error.to_string())
 }
 
-/// A module with the interface of OPA's compiler, whose rule does `eval` and says `true`. `$size` is that of its input.
+/// A module with OPA's ABI, whose rule runs `eval` and returns `true`. `$size` is the size of its input.
 fn opa(memory: &str, imports: &str, builtins: &str, eval: &str) -> String {
     let listed = builtins.replace('"', "\\22");
     format!(
@@ -41,7 +41,7 @@ fn opa(memory: &str, imports: &str, builtins: &str, eval: &str) -> String {
     )
 }
 
-/// A module with the interface of a transform, which does `start`.
+/// A module with the transform ABI, which runs `start`.
 fn transform(start: &str) -> String {
     format!(
         r#"(module
@@ -59,43 +59,43 @@ fn transform(start: &str) -> String {
     )
 }
 
-fn judge(policy: &Policy, payload: &str) -> Judgement {
-    policy.judge("acme", &Event { topic: "jobs", payload: payload.as_bytes(), ..Event::default() })
+fn evaluate(policy: &Policy, payload: &str) -> Judgement {
+    policy.evaluate("acme", &Event { topic: "jobs", payload: payload.as_bytes(), ..Event::default() })
 }
 
 fn blocks(module: &str, reason: &str) {
-    let judgement = judge(&policy(module).unwrap(), "{}");
-    assert_eq!(judgement.verdict, Verdict::Block, "{reason}");
-    assert!(judgement.reasons[0].contains(reason), "{:?} for {reason}", judgement.reasons);
+    let evaluation = evaluate(&policy(module).unwrap(), "{}");
+    assert_eq!(evaluation.verdict, Verdict::Block, "{reason}");
+    assert!(evaluation.reasons[0].contains(reason), "{:?} for {reason}", evaluation.reasons);
 }
 
 #[test]
-fn an_opa_policy_that_misbehaves_blocks() {
-    let wild = "(i32.const 0xfffffff0)";
+fn misbehaving_opa_policy_blocks_the_event() {
+    let bad_address = "(i32.const 0xfffffff0)";
     for (eval, reason) in [
         ("(loop (br 0))", "steps"),
         ("(loop (drop (memory.grow (i32.const 1))) (br 0))", "4 MiB of memory"),
         ("unreachable", "unreachable"),
         ("(drop (call $eval (i32.const 0)))", "stack"),
-        (&format!("(drop (i32.load {wild}))"), "out of bounds"),
-        (&format!("(global.set $dumped {wild})"), "outside"),
-        (&format!("(call $abort {wild})"), "gave up"),
-        (&format!("(drop (call $builtin1 (i32.const 0) (i32.const 0) {wild}))"), "too much"),
-        ("(drop (call $builtin1 (i32.const 7) (i32.const 0) (i32.const 0)))", "not named"),
-        ("(global.set $dumped (i32.const 2048))", "no JSON"),
+        (&format!("(drop (i32.load {bad_address}))"), "out of bounds"),
+        (&format!("(global.set $dumped {bad_address})"), "outside"),
+        (&format!("(call $abort {bad_address})"), "aborted"),
+        (&format!("(drop (call $builtin1 (i32.const 0) (i32.const 0) {bad_address}))"), "builtin argument is outside"),
+        ("(drop (call $builtin1 (i32.const 7) (i32.const 0) (i32.const 0)))", "does not declare"),
+        ("(global.set $dumped (i32.const 2048))", "not valid JSON"),
     ] {
         blocks(&opa("1", "", r#"{"hex.encode":0}"#, eval), reason);
     }
-    assert_eq!(judge(&policy(&opa("1", "", "{}", "")).unwrap(), "{}").verdict, Verdict::Allow);
+    assert_eq!(evaluate(&policy(&opa("1", "", "{}", "")).unwrap(), "{}").verdict, Verdict::Allow);
 }
 
 #[test]
-fn an_event_that_hurts_a_policy_does_not_hurt_the_next_one() {
+fn aborted_evaluation_does_not_affect_the_next_event() {
     let policy = policy(&opa("1", "", "{}", "(if (i32.gt_u (global.get $size) (i32.const 500)) (then (loop (br 0))))"));
     let policy = policy.unwrap();
     for _ in 0..3 {
-        assert_eq!(judge(&policy, "{}").verdict, Verdict::Allow);
-        assert_eq!(judge(&policy, &format!("\"{}\"", "x".repeat(500))).verdict, Verdict::Block);
+        assert_eq!(evaluate(&policy, "{}").verdict, Verdict::Allow);
+        assert_eq!(evaluate(&policy, &format!("\"{}\"", "x".repeat(500))).verdict, Verdict::Block);
     }
 }
 
@@ -105,24 +105,24 @@ fn a_module_with_json_is_valid_gets_a_fresh_instance_for_each_event() {
     for (function, second) in [("$opa_json_is_valid", Verdict::Allow), ("$other", Verdict::Block)] {
         let parts = format!("(global $used (mut i32) (i32.const 0)) (func {function})");
         let policy = policy(&opa("1", &parts, "{}", once)).unwrap();
-        assert_eq!(judge(&policy, "{}").verdict, Verdict::Allow);
-        assert_eq!(judge(&policy, "{}").verdict, second, "{function}");
+        assert_eq!(evaluate(&policy, "{}").verdict, Verdict::Allow);
+        assert_eq!(evaluate(&policy, "{}").verdict, second, "{function}");
     }
 }
 
-/// Some steps take much longer than others, as one that fills the whole memory.
+/// Some instructions, such as `memory.fill`, can take much longer than others.
 #[test]
-fn time_is_bounded_where_steps_are_not() {
+fn time_limit_applies_when_fuel_is_unlimited() {
     let fill = "(loop (memory.fill (i32.const 0) (i32.const 0) (i32.const 4000000)) (br 0))";
     let settings = Settings { fuel: u64::MAX, time_ms: 50, ..Settings::default() };
     let policy = Policy::new(&wat::parse_str(opa("64", "", "{}", fill)).unwrap(), &settings).unwrap();
-    let judgement = judge(&policy, "{}");
-    assert_eq!(judgement.verdict, Verdict::Block);
-    assert!(judgement.reasons[0].contains("50 ms"), "{:?}", judgement.reasons);
+    let evaluation = evaluate(&policy, "{}");
+    assert_eq!(evaluation.verdict, Verdict::Block);
+    assert!(evaluation.reasons[0].contains("50 ms"), "{:?}", evaluation.reasons);
 }
 
 #[test]
-fn a_module_that_can_judge_nothing_is_refused_by_its_cause() {
+fn unusable_module_is_rejected_with_the_reason() {
     for (module, reason) in [
         (opa("1", r#"(import "env" "open" (func))"#, "{}", ""), "env.open"),
         (opa("1", "", r#"{"http.send":0}"#, ""), "http.send"),
@@ -131,40 +131,43 @@ fn a_module_that_can_judge_nothing_is_refused_by_its_cause() {
         (opa("1", "", "{", ""), "builtins"),
         (transform("(loop (br 0))"), "steps"),
         (transform("(call $exit (i32.const 3))"), "code 3"),
-        (transform(""), "ended"),
+        (transform(""), "exited"),
         ("(module)".to_owned(), "opa build"),
     ] {
-        let refusal = policy(&module).map(|_| ()).unwrap_err();
-        assert!(refusal.contains(reason), "{refusal} for {reason}");
+        let error = policy(&module).map(|_| ()).unwrap_err();
+        assert!(error.contains(reason), "{error} for {reason}");
     }
     for (bytes, reason) in [
         (&b""[..], "empty"),
-        (b"\0asm\x01\0\0\0\x01", "broken"),
+        (b"\0asm\x01\0\0\0\x01", "invalid"),
         (b"\x1f\x8b\x08", "bundle"),
         (b"package a\n", "Rego"),
-        (b"hello", "no WebAssembly"),
+        (b"hello", "not a WebAssembly"),
         (&vec![0; 5 << 20], "bytes"),
     ] {
-        let refusal = Policy::new(bytes, &Settings::default()).unwrap_err().to_string();
-        assert!(refusal.contains(reason), "{refusal} for {reason}");
+        let error = Policy::new(bytes, &Settings::default()).unwrap_err().to_string();
+        assert!(error.contains(reason), "{error} for {reason}");
     }
 }
 
 #[test]
-fn a_transform_that_misbehaves_blocks() {
-    let wild = "(i32.const 0xfffffff0)";
+fn misbehaving_transform_blocks_the_event() {
+    let bad_address = "(i32.const 0xfffffff0)";
     for (start, reason) in [
         ("(call $ask) (loop (br 0))", "steps"),
         ("(call $ask) unreachable", "unreachable"),
         ("(call $ask) (call $ask)", "no record"),
         ("(call $ask) (loop (drop (call $random (i32.const 0) (i32.const 60000))) (br 0))", "steps"),
-        (&format!("(call $ask) (drop (call $write {wild} (i32.const 9)))"), "outside"),
-        (&format!("(call $ask) (drop (call $print (i32.const 2) {wild} (i32.const 9) (i32.const 0)))"), "outside"),
-        (&format!("(call $ask) (drop (call $random {wild} (i32.const 99)))"), "outside"),
+        (&format!("(call $ask) (drop (call $write {bad_address} (i32.const 9)))"), "outside"),
+        (
+            &format!("(call $ask) (drop (call $print (i32.const 2) {bad_address} (i32.const 9) (i32.const 0)))"),
+            "outside",
+        ),
+        (&format!("(call $ask) (drop (call $random {bad_address} (i32.const 99)))"), "outside"),
         (
             &format!(
                 "(call $ask)
-                (drop (call $next (i32.const 0) (i32.const 0) (i32.const 0) {wild} (i32.const 99999)))"
+                (drop (call $next (i32.const 0) (i32.const 0) (i32.const 0) {bad_address} (i32.const 99999)))"
             ),
             "out of bounds",
         ),
