@@ -1,279 +1,155 @@
 //! The local replica of one partition, and the operations that it offers to clients.
 //!
 //! ```text
-//!   sessions --> Partition --submit--> submission task --propose--> Raft --apply--> state/
-//!                    |   \                   ^
-//!                  fetch  '--work, ack--> queue task (active on the leader only)
-//!                    |                       |--> dead letters --> Services (other partitions)
-//!                    v
-//!             the log, up to the readable offset
+//!   Partition --produce--> log/ --submit--> proposer task --propose--> Raft --apply--> state/
+//!       |  '---fetch-----> log/                   ^
+//!       |-----work, ack--> queue/ ----------------|   These run only on the leader. They reach other partitions,
+//!       |-----sync-------> consumers/ ------------|   for dead letters and circuit outputs, through `Services`.
+//!       '-----derive-----> circuits/ -------------'
 //!
-//!   produce.rs    batch and lease token validation        error.rs      wire errors
-//!   repeat.rs     duplicate detection for retried batches term.rs       leader-only tasks
-//!   submit.rs     the task that proposes, in order        queue/        job queues: leases, results, dead letters
-//!   fetch.rs      reads and long polls                    ahead.rs      read-ahead
-//!   retention.rs  retention and explicit trims            holders.rs    retention holds
-//!   full.rs       topic and disk size limits              settings.rs   settings from the cluster metadata
-//!   decided.rs    metadata changes recorded in the log    consumers/    consumer group coordinator
-//!   circuits/     circuit edges that read this partition  derive.rs     writes from circuit edges
-//!   jobs.rs       job options, describe and cancel        schedule.rs   scheduled jobs
-//!   letters.rs    retrying and dropping dead letters      replays.rs    replays of past jobs
-//!   leases.rs     records the broker writes about a job   artifacts.rs  artifact retention
-//!   judging.rs    policy evaluation on writes             tasks.rs      panic handling
+//!   log/        produce, fetch, policies, retention      replica.rs        the core that all parts share
+//!   queue/      leases, scheduled jobs, dead letters     services.rs       what a partition needs from its node
+//!   consumers/  the consumer group coordinator           settings.rs       settings from the cluster metadata
+//!   circuits/   edges that read or write this partition  metadata_sync.rs  records metadata changes in the log
+//!   term.rs     leader-only tasks                        replay.rs         a replay's share of this partition
 //! ```
+//!
+//! [`Partition`] only creates the parts and forwards calls to them. Each part documents its own errors.
 //!
 //! All waiting and clock reads happen in this module. The state machine in `state/` defines what each command does.
 
-mod ahead;
-mod artifacts;
 mod circuits;
 mod consumers;
-mod decided;
-mod derive;
 mod error;
-mod fetch;
-mod full;
-mod holders;
-mod jobs;
-mod judging;
-mod leases;
-mod letters;
+mod log;
+mod metadata_sync;
 mod metrics;
-mod produce;
-mod quarantine;
 mod queue;
-mod repeat;
-mod replays;
-mod retention;
-mod schedule;
+mod replay;
+mod replica;
+mod services;
 mod settings;
-mod submit;
-mod tasks;
 mod term;
 #[cfg(test)]
-#[expect(clippy::disallowed_types, reason = "they assert what clients hear")]
+#[expect(clippy::disallowed_types, reason = "the tests assert the error codes that clients receive")]
 mod tests;
 
-use std::sync::{
-    Arc, Mutex,
-    atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering},
-};
+use std::sync::{Arc, Mutex};
 
-use arqon_proto::{Batch, GroupId, Judged, LeaseKey, NodeId, Offset, PartitionId, Term, TopicClass, wire};
-use arqon_raft::{Group, GroupSpec, Host, OpenError, Status};
-use bytes::Bytes;
+use arqon_proto::{Batch, GroupId, Offset, PartitionId, TopicClass, wire};
+use arqon_raft::{Group, GroupSpec, Host, OpenError};
 use futures_util::{
     FutureExt,
-    future::{BoxFuture, join, join5},
+    future::{join, join5},
 };
-use tokio::{
-    sync::{mpsc, watch},
-    task::JoinHandle,
-};
+use tokio::{sync::watch, task::JoinHandle};
 
+pub(crate) use self::circuits::{JobOptions, LANGUAGE};
+pub use self::{
+    circuits::Derived,
+    log::{Ahead, Submitted, TrimBefore},
+    metrics::PartitionMetrics,
+    queue::{Operator, Receipt},
+    replay::Replays,
+    services::Services,
+    settings::{EdgeFacts, Edges, Facts},
+};
+use self::{
+    circuits::{Circuits, EdgeSink},
+    consumers::ConsumerGroups,
+    log::{ArtifactRetention, Author, Holds, PolicyGate, Proposer, Reader, Retention, SizeLimits, SubmitQueue, Writer},
+    metadata_sync::MetadataSync,
+    queue::{DeadLetterAdmin, QueueHandle, Scheduler, WorkReply, replay_progress},
+    replica::Replica,
+};
 use crate::{
     error::Error,
-    metadata::BoundPolicies,
+    operators::Gone,
     state::{Before, PartitionMachine},
 };
-
-pub use ahead::Ahead;
-pub(crate) use circuits::{JobOptions, LANGUAGE};
-pub use derive::Derived;
-pub use metrics::PartitionMetrics;
-pub use produce::Submitted;
-pub use queue::Receipt;
-pub use replays::Replays;
-pub use retention::TrimBefore;
-pub use settings::{EdgeFacts, Edges, Facts};
-
-use full::Fullness;
-use settings::Settings;
-
-/// Maximum number of batches and control entries queued for the submission task.
-const SUBMISSION_COUNT_MAX: usize = 4_096;
-/// Maximum number of worker requests queued for the queue task.
-const REQUEST_COUNT_MAX: usize = 4_096;
-/// Retry delay sent to clients with OVERLOADED, in milliseconds.
-const RETRY_AFTER_MS: u32 = 50;
-
-/// Node services that a partition depends on. Methods never block; those that have to wait return a future.
-pub trait Services: Send + Sync + 'static {
-    /// The cluster's lease keys, oldest first: the last one signs, all verify.
-    fn lease_keys(&self) -> Arc<[LeaseKey]>;
-
-    /// `host:port` at which clients reach `node`, when it is known.
-    fn node_client_address(&self, node: NodeId) -> Option<String>;
-
-    /// Partitions of a topic, when it exists.
-    fn partition_count(&self, tenant: &str, topic: &str) -> Option<u32>;
-
-    /// Checks that the job in a lease token can still get a result. Its topic may have been deleted or re-created.
-    ///
-    /// # Errors
-    /// LEASE_LOST; OVERLOADED while the node cannot determine the answer.
-    fn check_claims(&self, claims: &wire::LeaseClaims) -> Result<(), Error>;
-
-    /// Produces to a partition that may be led by any node. `request` names topic and
-    /// partition and carries the lease tokens.
-    fn produce_routed(
-        &self,
-        tenant: String,
-        request: wire::Produce,
-        batch: Batch,
-    ) -> BoxFuture<'static, Result<wire::Produced, Error>>;
-
-    /// Whether a circuit edge may still write.
-    ///
-    /// # Errors
-    /// OVERLOADED while the node cannot determine the answer.
-    fn is_edge_open(&self, edge: u64) -> Result<bool, Error>;
-
-    /// Writes outputs of an edge to a partition that any node may lead.
-    fn derive(
-        &self,
-        tenant: String,
-        target: wire::EdgeTarget,
-        partition: u32,
-        before: Before,
-        batch: Batch,
-    ) -> BoxFuture<'static, Result<Derived, Error>>;
-
-    /// The wall clock in ms since 1970.
-    fn now_ms(&self) -> u64;
-
-    /// Lower and upper bounds on the current time. They are equal unless clocks disagree and it is unknown which is
-    /// right.
-    fn times_ms(&self) -> (u64, u64);
-
-    /// The node's read-ahead cache for consumers of old data.
-    fn ahead(&self) -> &Ahead;
-
-    /// A one-line reason to reject new records if the disks of the replicas on `nodes` are nearly full.
-    fn storage_refusal(&self, nodes: &[NodeId]) -> Option<String>;
-
-    /// Whether a topic is known to be deleted, so that its remaining state can be removed.
-    fn is_topic_gone(&self, tenant: &str, topic: &str, topic_id: &[u8]) -> bool;
-
-    /// Reports a replay's progress on a partition to the cluster metadata.
-    fn tell_replay(
-        &self,
-        replay: Arc<wire::ReplayState>,
-        part: wire::ReplayPart,
-    ) -> BoxFuture<'static, Result<(), Error>>;
-
-    /// Whether `topic` stores the artifacts referenced by records in `named_in`.
-    fn keeps_artifacts(&self, tenant: &str, topic: &str, named_in: &str) -> bool;
-
-    /// Upload time of the oldest artifact referenced by a topic's jobs or their results, if there is one.
-    fn artifacts_needed_ms(&self, tenant: String, jobs: String) -> BoxFuture<'static, Result<Option<u64>, Error>>;
-
-    /// The policies attached to a topic, if any.
-    fn policies(&self, tenant: &str, topic: &str) -> Option<BoundPolicies>;
-
-    /// Evaluates a policy on a batch. The batch must not be written unless the evaluation completes.
-    fn judge(
-        &self,
-        policy: Arc<wire::PolicyState>,
-        topic: Arc<wire::TopicConfig>,
-        batch: Batch,
-    ) -> BoxFuture<'static, Judged>;
-
-    /// Evaluates a policy on a batch only to report the verdicts, without enforcing them.
-    fn watch(
-        &self,
-        policy: Arc<wire::PolicyState>,
-        topic: Arc<wire::TopicConfig>,
-        partition: PartitionId,
-        batch: Batch,
-    );
-
-    /// Publishes policy verdicts to a tenant.
-    fn tell_verdicts(&self, tenant: &str, verdicts: Vec<wire::Verdicts>);
-
-    /// Whether the wall clock can be trusted to compute the age of records.
-    fn clock_is_sound(&self) -> bool;
-}
-
-/// An operator (a worker service), as registered.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Operator {
-    /// Its id.
-    pub id: String,
-    /// Its version, stamped into the results.
-    pub version: String,
-    /// Its type: the kind of work it does.
-    pub operator_type: String,
-}
-
-/// What the handle and the tasks of one replica share.
-pub(crate) struct Replica {
-    group: Group,
-    status: watch::Receiver<Status>,
-    machine: PartitionMachine,
-    /// Topic configuration when the replica was opened. Name and class never change; for the rest use `settings`.
-    topic: Arc<wire::TopicConfig>,
-    /// See [`Facts::topic_id`].
-    topic_id: Bytes,
-    settings: watch::Sender<Settings>,
-    /// The circuit edges configured to read this partition.
-    edges: watch::Sender<Arc<Edges>>,
-    /// Replays of this partition's jobs, and the operator versions that receive live jobs.
-    replays: watch::Sender<Arc<Replays>>,
-    /// Progress of the running edges, while this replica leads.
-    edge_progress: Mutex<Vec<wire::EdgeProgress>>,
-    /// Counts the edge batches proposed so far. Batches that arrived out of order wait for it to change.
-    placed_outputs: watch::Sender<u64>,
-    /// Channel to the current consumer group coordinator task, if any.
-    consumers: watch::Sender<Option<mpsc::Sender<consumers::Request>>>,
-    /// The highest partition count that this replica has proposed.
-    layout: AtomicU32,
-    fullness: Fullness,
-    /// Artifacts below this offset are no longer needed. Used only in artifact topics.
-    artifacts_floor: AtomicU64,
-    /// Jobs dropped by age or size retention before any group had seen a job, while this replica led.
-    dropped_unworked: AtomicU64,
-    class: TopicClass,
-    partition: PartitionId,
-    services: Arc<dyn Services>,
-    metrics: Arc<PartitionMetrics>,
-    queued_size: AtomicUsize,
-    quarantined: Mutex<quarantine::Quarantined>,
-    /// Serializes retrying and dropping dead letters, so that each is handled by only one request.
-    handling_letters: tokio::sync::Mutex<()>,
-    /// Serializes log searches for retried batches.
-    searching: tokio::sync::Mutex<()>,
-}
-
-impl Replica {
-    /// The current term, if this replica is the leader and accepts writes.
-    fn leading_term(&self) -> Option<Term> {
-        term::led_in(&self.status.borrow())
-    }
-
-    /// The term in which this replica leads, or an error that redirects the client to the leader.
-    fn require_leader(&self) -> Result<Term, Error> {
-        self.leading_term().ok_or_else(|| self.not_leader())
-    }
-
-    /// Confirms leadership with a quorum, then waits until all writes acknowledged by then are applied locally.
-    async fn confirm_leader(&self) -> Result<(), Error> {
-        self.require_leader()?;
-        let confirmed = Box::pin(self.group.confirm_leader()).await;
-        confirmed.map_err(|_| self.not_leader())
-    }
-}
 
 /// Handle to a local replica. Clones refer to the same replica.
 #[derive(Clone)]
 pub struct Partition {
-    replica: Arc<Replica>,
-    submissions: mpsc::Sender<submit::Submission>,
-    requests: mpsc::Sender<queue::Request>,
-    closing: Arc<watch::Sender<bool>>,
-    tasks: Arc<Mutex<Vec<JoinHandle<()>>>>,
+    parts: Arc<Parts>,
 }
 
+/// No task holds this struct, so the tasks stop when the last [`Partition`] is dropped.
+struct Parts {
+    replica: Arc<Replica>,
+    submissions: SubmitQueue,
+    writer: Writer,
+    reader: Reader,
+    retention: Arc<Retention>,
+    holds: Arc<Holds>,
+    size_limits: Arc<SizeLimits>,
+    queue: QueueHandle,
+    dead_letters: DeadLetterAdmin,
+    consumer_groups: Arc<ConsumerGroups>,
+    circuits: Circuits,
+    edge_sink: EdgeSink,
+    closing: watch::Sender<bool>,
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl Parts {
+    /// Creates the parts and starts their tasks.
+    fn start(replica: Arc<Replica>) -> Self {
+        let artifacts = Arc::new(ArtifactRetention::new(replica.clone()));
+        let holds = Arc::new(Holds::new(replica.clone(), artifacts.clone()));
+        let size_limits = Arc::new(SizeLimits::new(replica.clone(), holds.clone()));
+        let retention = Arc::new(Retention::new(replica.clone(), holds.clone()));
+        let policies = Arc::new(PolicyGate::new(replica.clone()));
+        let consumer_groups = Arc::new(ConsumerGroups::new(replica.clone()));
+        let circuits = Circuits::new(replica.clone());
+        let (submissions, submitted) = SubmitQueue::new(replica.clone());
+        let (queue, requests) = QueueHandle::new(replica.clone());
+        let (closing, closed) = watch::channel(false);
+
+        let proposer = Proposer::new(replica.clone(), &submissions, size_limits.clone(), policies.clone());
+        let leader_tasks = term::in_each_term(replica.clone(), submissions.downgrade(), closed.clone(), {
+            let (replica, size_limits) = (replica.clone(), size_limits.clone());
+            let (circuits, consumer_groups) = (circuits.clone(), consumer_groups.clone());
+            move |leading| {
+                let circuits = circuits.clone().run(leading.clone());
+                let consumers = consumer_groups.clone().run(leading.clone());
+                let scheduler = Scheduler::new(replica.clone(), leading.clone(), size_limits.clone()).run();
+                let replays = replay_progress::report(replica.clone());
+                let artifacts = artifacts.clone().run();
+                let metadata = MetadataSync::new(replica.clone(), leading).run();
+                Box::pin(join5(join(metadata, artifacts), circuits, consumers, scheduler, replays).map(drop))
+            }
+        });
+        let mut tasks = vec![
+            replica.spawn("proposing entries", proposer.run(submitted, closed.clone())),
+            replica.spawn("running retention", retention.clone().run(submissions.downgrade(), closed.clone())),
+            replica.spawn("running circuits, consumer groups, schedules or replays", leader_tasks),
+        ];
+        if replica.class == TopicClass::Jobs {
+            let leader = queue::run(replica.clone(), submissions.downgrade(), requests, closed);
+            tasks.push(replica.spawn("running the queue leader", leader));
+        }
+
+        Self {
+            writer: Writer::new(replica.clone(), submissions.clone(), policies.clone()),
+            reader: Reader::new(replica.clone()),
+            dead_letters: DeadLetterAdmin::new(replica.clone(), submissions.clone()),
+            edge_sink: EdgeSink::new(replica.clone(), submissions.clone(), policies),
+            replica,
+            submissions,
+            retention,
+            holds,
+            size_limits,
+            queue,
+            consumer_groups,
+            circuits,
+            closing,
+            tasks: Mutex::new(tasks),
+        }
+    }
+}
+
+// Lifecycle and status.
 impl Partition {
     /// Opens the replica in `host`, creating it if needed, and starts its tasks.
     ///
@@ -289,161 +165,213 @@ impl Partition {
     ) -> Result<Self, OpenError> {
         let machine = PartitionMachine::default();
         let group = host.open(spec, Box::new(machine.clone())).await?;
-        let settings = watch::Sender::new(Settings::from(&facts));
-        let Facts { topic, topic_id, edges, replays, .. } = facts;
-        let class = class_of(&topic);
-        let (status, queued_size) = (group.watch(), AtomicUsize::new(0));
-        let fullness = Fullness::default();
-        let replica = Arc::new(Replica {
-            group,
-            status,
-            machine,
-            topic,
-            topic_id,
-            settings,
-            edges: watch::Sender::new(edges),
-            replays: watch::Sender::new(replays),
-            edge_progress: Mutex::default(),
-            placed_outputs: watch::Sender::new(0),
-            consumers: watch::Sender::new(None),
-            layout: AtomicU32::new(0),
-            fullness,
-            artifacts_floor: AtomicU64::new(0),
-            dropped_unworked: AtomicU64::new(0),
-            class,
-            partition,
-            services,
-            metrics,
-            queued_size,
-            quarantined: Mutex::default(),
-            handling_letters: tokio::sync::Mutex::default(),
-            searching: tokio::sync::Mutex::default(),
-        });
-        let (submissions, submitted) = mpsc::channel(SUBMISSION_COUNT_MAX);
-        let (requests, requested) = mpsc::channel(REQUEST_COUNT_MAX);
-        let (closing, closed) = watch::channel(false);
-        let mut tasks = vec![
-            replica.spawn("proposing entries", submit::run(replica.clone(), submitted, closed.clone())),
-            replica
-                .spawn("running retention", retention::run(replica.clone(), submissions.downgrade(), closed.clone())),
-            replica.spawn(
-                "running circuits, consumer groups, schedules or replays",
-                term::in_each_term(replica.clone(), submissions.downgrade(), closed.clone(), {
-                    let replica = replica.clone();
-                    move |leading| {
-                        let circuits = circuits::run(replica.clone(), leading.clone());
-                        let consumers = consumers::run(replica.clone(), leading.clone());
-                        let schedule = schedule::run(replica.clone(), leading.clone());
-                        let replays = replays::run(replica.clone());
-                        let artifacts = artifacts::run(replica.clone());
-                        let decided = decided::decide(replica.clone(), leading);
-                        Box::pin(join5(join(decided, artifacts), circuits, consumers, schedule, replays).map(drop))
-                    }
-                }),
-            ),
-        ];
-        if class == TopicClass::Jobs {
-            // The task holds a weak handle of the channel, or it would keep itself alive.
-            let queue = queue::run(replica.clone(), submissions.downgrade(), requested, closed);
-            tasks.push(replica.spawn("running the queue leader", queue));
+        let replica = Replica::new(group, machine, facts, partition, services, metrics);
+        Ok(Self { parts: Arc::new(Parts::start(Arc::new(replica))) })
+    }
+
+    /// Applies changed metadata. Retention runs immediately; a new attempt limit applies from each job's next failure.
+    pub fn configure(&self, facts: &Facts) {
+        self.replica().configure(facts);
+    }
+
+    /// Stops the replica's tasks. Pending requests fail with NOT_LEADER or UNKNOWN_OUTCOME. The Raft group keeps
+    /// running until the host closes it.
+    pub async fn shutdown(&self) {
+        self.parts.closing.send_replace(true);
+        let tasks = std::mem::take(&mut *self.parts.tasks.lock().expect("nothing panics while holding the list"));
+        for task in tasks {
+            // A task that panicked has already reported it.
+            let _ = task.await;
         }
-        let tasks = Arc::new(Mutex::new(tasks));
-        Ok(Self { replica, submissions, requests, closing: Arc::new(closing), tasks })
+    }
+
+    fn replica(&self) -> &Replica {
+        &self.parts.replica
     }
 
     /// The Raft group of the replica.
     #[must_use]
     pub fn group(&self) -> &Group {
-        &self.replica.group
+        &self.replica().group
     }
 
     /// The Raft group's id.
     #[must_use]
     pub fn group_id(&self) -> GroupId {
-        self.replica.group.id()
+        self.replica().group.id()
     }
 
     /// Topic as configured when the replica was opened.
     #[must_use]
     pub fn topic(&self) -> &Arc<wire::TopicConfig> {
-        &self.replica.topic
+        &self.replica().topic
     }
 
     /// The partition's number within its topic.
     #[must_use]
     pub fn partition(&self) -> PartitionId {
-        self.replica.partition
+        self.replica().partition
     }
 
     /// Positions and queues of this replica, whether it leads or not.
     #[must_use]
     pub fn status(&self) -> wire::PartitionStatus {
-        let replica = &self.replica;
-        let status = replica.group.status();
-        let committed = replica.group.readable().borrow().next_offset;
-        let (log, log_start) = (replica.group.log(), replica.log_start());
-        let shared = replica.machine.lock();
-        let queues = shared.state.queues().map(|(group, queue)| wire::QueueStatus {
-            group: group.to_owned(),
-            floor: queue.floor(),
-            next: queue.next(),
-            leased: queue.leases().len() as u64,
-            pending: queue.pending().len() as u64,
-            held: queue.order().held().len() as u64,
-            jobs: queue.job_count(),
-            paused: shared.state.jobs().is_paused(group),
-        });
-        wire::PartitionStatus {
-            partition: replica.partition.0,
-            log_start: log_start.0,
-            log_end: log.next_offset().0,
-            committed: committed.0,
-            term: status.term.0,
-            leader: status.is_leader,
-            queues: queues.collect(),
-            size: log.size_from(Offset(0)),
-            holders: Vec::new(),
-            refuses: String::new(),
-            scheduled: shared.state.jobs().scheduled_count() as u64,
-            due_ms: shared.state.jobs().first_due_ms().unwrap_or(0),
-            paused: shared.state.jobs().paused().cloned().collect(),
-            artifacts_ms: shared.state.artifacts().first_ms().unwrap_or(0),
-            ..Default::default()
-        }
+        self.replica().status()
     }
 
     /// Like [`Self::status`], plus retention holds and whether new records are rejected.
     #[must_use]
     pub fn full_status(&self) -> wire::PartitionStatus {
         let status = self.status();
-        let refuses = self.replica.refusal().map(|refused| refused.message).unwrap_or_default();
-        let dropped_unworked = self.replica.dropped_unworked.load(Ordering::Relaxed);
-        let holders = self.replica.holder_statuses(status.committed);
-        let edges = self.replica.edge_statuses();
+        let refuses = self.parts.size_limits.check_now().map(|error| error.message).unwrap_or_default();
+        let dropped_unworked = self.parts.retention.dropped_unworked();
+        let holders = self.parts.holds.statuses(status.committed);
+        let edges = self.parts.circuits.statuses();
         wire::PartitionStatus { holders, refuses, dropped_unworked, edges, ..status }
     }
+}
 
-    /// Stops the replica's tasks. Pending requests fail with NOT_LEADER or UNKNOWN_OUTCOME. The Raft group keeps
-    /// running until the host closes it.
-    pub async fn shutdown(&self) {
-        self.closing.send_replace(true);
-        let tasks = std::mem::take(&mut *self.tasks.lock().expect("nothing panics while holding the list"));
-        for task in tasks {
-            // A task that panicked has already reported it.
-            let _ = task.await;
-        }
+// The log.
+impl Partition {
+    /// Writes a batch on behalf of the broker itself and waits for the outcome.
+    pub async fn produce(&self, request: wire::Produce, batch: Batch) -> Result<wire::Produced, Error> {
+        self.parts.writer.submit(Author::Broker, request, batch)?.outcome().await
+    }
+
+    /// Validates a client's batch and queues it. The caller must have authorized the client and checked that it is
+    /// trusted to set `judged_by`.
+    pub fn submit(&self, request: wire::Produce, batch: Batch) -> Result<Submitted, Error> {
+        self.parts.writer.submit(Author::Client, request, batch)
+    }
+
+    /// Assigns an epoch to a starting or restarting producer. The caller must have checked write permission.
+    pub fn open_producer(&self, request: &wire::Produce) -> Result<wire::Produced, Error> {
+        self.parts.writer.open_producer(request)
+    }
+
+    /// Reads data batches from an offset on, with long polling.
+    pub fn fetch(&self, request: wire::Fetch) -> impl Future<Output = Result<(wire::Fetched, Vec<Batch>), Error>> {
+        self.parts.reader.fetch(request)
+    }
+
+    /// Looks up an offset by name or by time.
+    pub async fn list_offsets(&self, request: wire::ListOffsets) -> Result<wire::OffsetsListed, Error> {
+        self.parts.reader.list_offsets(request).await
+    }
+
+    /// Like [`Self::list_offsets`], for a request from another node.
+    pub async fn find_offset(&self, request: &wire::FindOffsetRequest) -> Result<u64, Error> {
+        Ok(self.list_offsets(request.list.clone().unwrap_or_default()).await?.offset)
+    }
+
+    /// Deletes the segments before an offset or a time, and returns the new log start.
+    pub async fn trim(&self, before: TrimBefore, only_check: bool) -> Result<Offset, Error> {
+        self.parts.retention.trim(&self.parts.submissions, before, only_check).await
+    }
+}
+
+// Job queues.
+impl Partition {
+    /// Leases jobs to a worker, with long polling.
+    pub fn hand_out(&self, request: wire::Work, operator: Option<Operator>) -> impl Future<Output = WorkReply> {
+        self.parts.queue.lease(request, operator)
+    }
+
+    /// Settles jobs.
+    pub async fn ack(&self, request: wire::Ack) -> Result<wire::Settled, Error> {
+        self.parts.queue.ack(request).await
+    }
+
+    /// Returns jobs to the queue for redelivery.
+    pub async fn nack(&self, request: wire::Nack) -> Result<wire::Settled, Error> {
+        self.parts.queue.nack(request).await
+    }
+
+    /// Renews leases, records which jobs have started, or long-polls for cancellations.
+    pub async fn renew(&self, request: wire::Renew, connection: u64) -> Result<wire::Settled, Error> {
+        self.parts.queue.renew(request, connection).await
+    }
+
+    /// Returns the status of a job.
+    pub async fn describe_job(&self, request: &wire::DescribeJob) -> Result<wire::JobDescription, Error> {
+        self.parts.queue.describe_job(request).await
+    }
+
+    /// Cancels a job.
+    pub async fn cancel_job(&self, request: &wire::CancelJob) -> Result<wire::JobDescription, Error> {
+        self.parts.queue.cancel_job(request).await
+    }
+
+    /// Deletes a queue group, and returns whether it existed.
+    pub async fn delete_group(&self, group: &str, force: bool, only_check: bool) -> Result<bool, Error> {
+        self.parts.queue.delete_group(group, force, only_check).await
+    }
+
+    /// Pauses or resumes job delivery to a group.
+    pub(crate) async fn pause(&self, pause: &wire::QueuePause) -> Result<(), Error> {
+        self.parts.queue.pause(pause).await
+    }
+
+    /// Revokes all leases of an expired operator instance.
+    pub(crate) async fn expire_operator(&self, gone: &Gone) {
+        self.parts.queue.expire_operator(gone).await;
+    }
+
+    /// Requeues the jobs that were prefetched over a connection that has closed.
+    pub(crate) fn disconnected(&self, connection: u64) {
+        self.parts.queue.disconnected(connection);
+    }
+
+    /// Stops granting jobs because the node is shutting down.
+    pub(crate) async fn withhold_jobs(&self) {
+        self.parts.queue.drain().await;
+    }
+
+    /// Lists the dead letters in this partition.
+    pub(crate) fn dead_letters(&self) -> Result<wire::DeadLetters, Error> {
+        self.parts.dead_letters.list()
+    }
+
+    /// Retries dead letters as new jobs in `jobs_topic`, or drops them if it is `None`.
+    pub(crate) async fn handle_letters(
+        &self,
+        offsets: &[u64],
+        jobs_topic: Option<&str>,
+    ) -> Result<wire::HandleDeadLettersResponse, Error> {
+        self.parts.dead_letters.retry_or_drop(offsets, jobs_topic).await
+    }
+
+    /// The number of jobs in a replay's range of this partition.
+    pub(crate) fn replay_job_count(&self, spec: &wire::ReplaySpec) -> u64 {
+        replay_progress::job_count(self.replica(), spec)
+    }
+}
+
+// Consumer groups and circuits.
+impl Partition {
+    /// Handles a member's heartbeat and returns its assignment.
+    pub async fn sync_consumer(&self, request: &wire::SyncConsumerRequest) -> Result<wire::ConsumerAssignment, Error> {
+        self.parts.consumer_groups.sync(request).await
+    }
+
+    /// Resets a consumer group's offsets or deletes the group.
+    pub async fn change_consumers(&self, request: &wire::ChangeConsumersRequest) -> Result<u32, Error> {
+        self.parts.consumer_groups.change(request).await
+    }
+
+    /// Lists the consumer groups of a topic.
+    pub async fn list_consumers(&self, request: &wire::ListConsumersRequest) -> Result<wire::ConsumerGroups, Error> {
+        self.parts.consumer_groups.list(request).await
+    }
+
+    /// Writes the outputs of a circuit edge, if they directly follow those already stored.
+    pub async fn derive(&self, before: Before, batch: Batch) -> Result<Derived, Error> {
+        self.parts.edge_sink.write(before, batch).await
     }
 }
 
 impl std::fmt::Debug for Partition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Partition({} {})", self.replica.topic.name, self.replica.partition)
+        write!(f, "Partition({} {})", self.replica().topic.name, self.replica().partition)
     }
-}
-
-/// The class that the topic was created with, or else the one implied by its name.
-fn class_of(topic: &wire::TopicConfig) -> TopicClass {
-    use TopicClass::{Dead, Events, Jobs, Results, Streams, System};
-    let named = [Events, Jobs, Results, Streams, Dead, System].into_iter().find(|class| class.name() == topic.class);
-    named.unwrap_or_else(|| TopicClass::of(&topic.name))
 }

@@ -2,7 +2,7 @@
 //! See docs/internals/adr/0017-consumer-groups.md.
 //!
 //! ```text
-//!   members --ConsumerSync--> live.rs   sessions, polls, pending changes     requests.rs  request API
+//!   members --ConsumerSync--> coordinator.rs --> live_group.rs   sessions, polls, pending changes
 //!      ^                         |
 //!      |                         v  one entry in flight; later changes are batched
 //!      '-- assignments -- state/consumers.rs
@@ -11,197 +11,146 @@
 //! Session timers are local to the leader and restart with each term. Only this task changes groups during its term, so
 //! the state that it reads between two entries is up to date. Each entry includes the resulting partition assignment.
 
-mod live;
-mod requests;
+mod coordinator;
+mod live_group;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use arqon_proto::{CONSUMER_TOPIC, FORMAT_CIRCUITS, SYSTEM_TENANT, limits, wire};
-use arqon_raft::{Applied, ProposeError};
-use futures_util::future::{BoxFuture, OptionFuture};
-use prost::Message;
+use arqon_proto::{CONSUMER_TOPIC, FORMAT_CIRCUITS, SYSTEM_TENANT, check_tenant, limits, wire};
 use tokio::{
-    sync::mpsc,
-    time::{Instant, MissedTickBehavior, interval, sleep},
+    sync::{mpsc, oneshot, watch},
+    time::sleep,
 };
 
-use self::live::{Live, Waiter};
+use self::{
+    coordinator::{Coordinator, Request},
+    live_group::Reply,
+};
 use super::{Replica, term::Leading};
-use crate::state::{GroupKey, QueueOutcome};
-
-pub(super) use requests::Request;
+use crate::{
+    error::{Error, invalid},
+    state::MemberId,
+};
 
 /// Maximum number of requests queued for the task.
 const REQUEST_COUNT_MAX: usize = 4_096;
 /// Maximum size of the changes batched into one entry, in bytes.
 const ENTRY_SIZE_MAX: usize = 1 << 20;
-/// Resolution of session and poll timeouts.
-const TICK_INTERVAL: Duration = Duration::from_millis(250);
-/// A tick this late means that the node itself stalled, not the members.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// How often to check for unused groups.
-const TIDY_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Coordinates consumer groups while this replica leads.
-pub(super) async fn run(replica: Arc<Replica>, leading: Leading) {
-    if replica.topic.tenant != SYSTEM_TENANT || replica.topic.name != CONSUMER_TOPIC {
-        return;
+/// Validates consumer group requests and passes them to the coordinator of the current term.
+pub(super) struct ConsumerGroups {
+    replica: Arc<Replica>,
+    /// Channel to the current consumer group coordinator task, if any.
+    coordinator: watch::Sender<Option<mpsc::Sender<Request>>>,
+}
+
+impl ConsumerGroups {
+    pub(super) fn new(replica: Arc<Replica>) -> Self {
+        Self { replica, coordinator: watch::Sender::new(None) }
     }
-    let mut readable = replica.group.readable();
-    // Not a `wait_for` predicate: that would lock the state under the `readable` lock, the reverse of the usual order.
-    let knows_groups = || replica.machine.lock().state.format() >= FORMAT_CIRCUITS;
-    while !knows_groups() {
-        if readable.changed().await.is_err() {
+
+    /// Coordinates consumer groups while this replica leads.
+    pub(super) async fn run(self: Arc<Self>, leading: Leading) {
+        let replica = &self.replica;
+        if replica.topic.tenant != SYSTEM_TENANT || replica.topic.name != CONSUMER_TOPIC {
             return;
         }
-    }
-    // A leader has applied all entries from earlier terms.
-    let mut is_sure = true;
-    loop {
-        // An entry with an unknown outcome may still be applied.
-        if std::mem::take(&mut is_sure) || leading.see_past().await.is_ok() {
-            let (sender, requests) = mpsc::channel(REQUEST_COUNT_MAX);
-            replica.consumers.send_replace(Some(sender));
-            let failure = Lead::new(&replica, &leading).run(requests).await;
-            // Clients with pending requests will retry.
-            tracing::debug!(partition = replica.name(), %failure, "consumer groups begin anew");
+        let mut readable = replica.group.readable();
+        // Not a `wait_for` predicate: that would lock the state under the `readable` lock, the reverse of the usual order.
+        let knows_groups = || replica.machine.lock().state.format() >= FORMAT_CIRCUITS;
+        while !knows_groups() {
+            if readable.changed().await.is_err() {
+                return;
+            }
         }
-        sleep(RETRY_DELAY).await;
-    }
-}
-
-/// The in-flight entry and the requests waiting for it.
-struct Flight {
-    outcome: BoxFuture<'static, Result<Applied, ProposeError>>,
-    waiters: Vec<(GroupKey, Vec<Waiter>)>,
-}
-
-/// The coordinator's state for all groups. Discarded when an entry fails.
-struct Lead<'a> {
-    replica: &'a Replica,
-    leading: &'a Leading,
-    /// Groups that have members or pending changes.
-    groups: BTreeMap<GroupKey, Live>,
-    /// Groups with changes to write.
-    changing: BTreeSet<GroupKey>,
-    flight: Option<Flight>,
-}
-
-impl<'a> Lead<'a> {
-    fn new(replica: &'a Replica, leading: &'a Leading) -> Self {
-        let now = Instant::now();
-        let shared = replica.machine.lock();
-        let known = shared.state.consumers().iter().filter(|(_, group)| group.members().len() > 0);
-        let groups = known.map(|(key, group)| (key.clone(), Live::new(group, now))).collect();
-        drop(shared);
-        Self { replica, leading, groups, changing: BTreeSet::new(), flight: None }
-    }
-
-    async fn run(mut self, mut requests: mpsc::Receiver<Request>) -> ProposeError {
-        let mut ticks = interval(TICK_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut last_tick, mut tidy_at) = (Instant::now(), Instant::now() + TIDY_INTERVAL);
+        // A leader has applied all entries from earlier terms.
+        let mut is_sure = true;
         loop {
-            self.write_down();
-            let was_idle = self.groups.is_empty();
-            tokio::select! {
-                Some(outcome) = OptionFuture::from(self.flight.as_mut().map(|flight| &mut flight.outcome)) => {
-                    let waiters = self.flight.take().map(|flight| flight.waiters).unwrap_or_default();
-                    match outcome {
-                        Ok(applied) => self.written_down(applied, waiters),
-                        Err(failure) => return failure,
-                    }
-                }
-                request = requests.recv() => match request {
-                    Some(request) => {
-                        self.take(request);
-                        while let Ok(more) = requests.try_recv() {
-                            self.take(more);
-                        }
-                    }
-                    None => return ProposeError::Stopped("another task took over".into()),
-                },
-                _ = ticks.tick(), if !self.groups.is_empty() => {
-                    let now = Instant::now();
-                    let pause = now.saturating_duration_since(last_tick);
-                    last_tick = now;
-                    self.tick(now, if pause > PAUSE_MIN { pause } else { Duration::ZERO });
-                }
-                () = tokio::time::sleep_until(tidy_at) => {
-                    self.forget_the_old();
-                    tidy_at = Instant::now() + TIDY_INTERVAL;
-                }
+            // An entry with an unknown outcome may still be applied.
+            if std::mem::take(&mut is_sure) || leading.see_past().await.is_ok() {
+                let (sender, requests) = mpsc::channel(REQUEST_COUNT_MAX);
+                self.coordinator.send_replace(Some(sender));
+                let failure = Coordinator::new(replica, &leading).run(requests).await;
+                // Clients with pending requests will retry.
+                tracing::debug!(partition = replica.name(), %failure, "consumer groups begin anew");
             }
-            if was_idle {
-                // No ticks ran in the meantime, so this gap is not a stall.
-                last_tick = Instant::now();
-                ticks.reset();
-            }
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Proposes the pending changes, unless an entry is in flight.
-    fn write_down(&mut self) {
-        if self.flight.is_some() || self.changing.is_empty() {
-            return;
-        }
-        let (mut size, mut consumers, mut waiters) = (0, Vec::new(), Vec::new());
-        let shared = self.replica.machine.lock();
-        while size < ENTRY_SIZE_MAX
-            && let Some(key) = self.changing.pop_first()
-        {
-            let Some(live) = self.groups.get_mut(&key) else { continue };
-            let change = live.take_change(&key, shared.state.consumers().get(&key));
-            size += change.encoded_len();
-            consumers.push(change);
-            waiters.push((key, std::mem::take(&mut live.waiters)));
-        }
-        drop(shared);
-        let record = wire::ControlRecord { consumers, ..Default::default() };
-        self.flight = Some(Flight { outcome: Box::pin(self.leading.propose(record)), waiters });
+    /// Handles a member's heartbeat and returns its assignment: immediately if that has changed, else after a long
+    /// poll.
+    ///
+    /// # Errors
+    /// NOT_LEADER: the outcome is unknown and the request is safe to retry; VALIDATION_ERROR naming the invalid field
+    /// or the limit; OVERLOADED.
+    pub(super) async fn sync(&self, request: &wire::SyncConsumerRequest) -> Result<wire::ConsumerAssignment, Error> {
+        check(request)?;
+        self.call(|reply| Request::Sync { request: Box::new(request.clone()), reply }).await
     }
 
-    fn written_down(&mut self, applied: Applied, waiters: Vec<(GroupKey, Vec<Waiter>)>) {
-        let outcome = QueueOutcome::decode(applied.outcome).expect("the state machine of this process encoded it");
-        let mut refused = outcome.refused_commits.into_iter();
-        let now = Instant::now();
-        let shared = self.replica.machine.lock();
-        for (key, waiters) in waiters {
-            let live = self.groups.entry(key.clone()).or_default();
-            let group = shared.state.consumers().get(&key);
-            waiters.into_iter().for_each(|waiter| live.settle(waiter, group, &mut refused, now));
-            live.answer_polls(group, now);
-            if live.is_idle() {
-                self.groups.remove(&key);
-            }
-        }
+    /// Resets a group's offsets or deletes the group. Returns the number of offsets affected.
+    ///
+    /// # Errors
+    /// NOT_LEADER; TARGET_NOT_FOUND; VALIDATION_ERROR while the group has members.
+    pub(super) async fn change(&self, request: &wire::ChangeConsumersRequest) -> Result<u32, Error> {
+        self.call(|reply| Request::Change { request: request.clone(), reply }).await
     }
 
-    fn tick(&mut self, now: Instant, pause: Duration) {
+    /// The groups of a topic.
+    ///
+    /// # Errors
+    /// NOT_LEADER.
+    pub(super) async fn list(&self, request: &wire::ListConsumersRequest) -> Result<wire::ConsumerGroups, Error> {
+        self.replica.confirm_leader().await?;
         let shared = self.replica.machine.lock();
-        for (key, live) in &mut self.groups {
-            if live.tick(shared.state.consumers().get(key), now, pause) {
-                self.changing.insert(key.clone());
-            }
-        }
+        Ok(wire::ConsumerGroups { groups: shared.state.consumers().of_topic(&request.tenant, &request.topic_id) })
     }
 
-    /// Deletes groups that have had no members for a week or whose topic was deleted.
-    fn forget_the_old(&mut self) {
-        let services = &self.replica.services;
-        let now_ms = if services.clock_is_sound() { services.now_ms() } else { 0 };
-        let shared = self.replica.machine.lock();
-        for (key, group) in shared.state.consumers().iter().filter(|(_, group)| group.members().len() == 0) {
-            let is_old = group.empty_since_ms.saturating_add(limits::CONSUMER_GROUP_EXPIRY_MS) < now_ms;
-            if is_old || services.is_topic_gone(&key.tenant, &group.topic, &key.topic_id) {
-                self.groups.entry(key.clone()).or_default().forget(key, &group.topic);
-                self.changing.insert(key.clone());
-            }
-        }
+    async fn call<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<T, Error> {
+        self.replica.require_leader()?;
+        let requests = self.coordinator.borrow().clone();
+        let requests = requests.ok_or_else(|| self.replica.not_leader())?;
+        let (reply, answer) = oneshot::channel();
+        // The coordinator ended with its term, so redirect the client to the next leader.
+        requests.send(request(reply)).await.map_err(|_| self.replica.not_leader())?;
+        // A request sent just as the receiver closes stays in the channel, neither answered nor dropped.
+        let answer = tokio::select! {
+            biased;
+            answer = answer => answer.ok(),
+            () = requests.closed() => None,
+        };
+        answer.unwrap_or_else(|| Err(self.replica.not_leader()))
     }
+}
+
+fn check(request: &wire::SyncConsumerRequest) -> Result<(), Error> {
+    let (Some(key), Some(sync)) = (&request.key, &request.sync) else { return Err(invalid("group", "is missing")) };
+    check_tenant("group", &key.name).map_err(|cause| invalid("group", cause))?;
+    if MemberId::new(&sync.member).is_none() {
+        return Err(invalid("member", "the id of a member has 16 bytes"));
+    }
+    if sync.client.len() > limits::NAME_SIZE_MAX {
+        return Err(invalid(
+            "client",
+            format_args!("client has {} bytes, the limit is {}", sync.client.len(), limits::NAME_SIZE_MAX),
+        ));
+    }
+    if !sync.protocol.is_empty() {
+        return Err(invalid("protocol", "members cannot share the partitions by themselves yet"));
+    }
+    let positions = sync.commits.iter().filter_map(|commit| commit.position.as_ref());
+    let mut metadata = positions.map(|position| &position.metadata).chain([&sync.metadata]);
+    if let Some(large) = metadata.find(|metadata| metadata.len() > limits::CONSUMER_METADATA_SIZE_MAX) {
+        let message =
+            format!("metadata has {} bytes, the limit is {}", large.len(), limits::CONSUMER_METADATA_SIZE_MAX);
+        return Err(invalid("metadata", message));
+    }
+    let partitions = sync.commits.iter().map(|commit| commit.partition);
+    let mut partitions = partitions.chain(sync.returned.iter().map(|returned| returned.partition));
+    if partitions.any(|partition| partition >= request.partition_count) {
+        return Err(invalid("partition", format_args!("the topic has {} from 0", request.partition_count)));
+    }
+    Ok(())
 }

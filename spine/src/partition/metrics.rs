@@ -2,7 +2,9 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
+use arqon_proto::Batch;
 use arqon_storage::Histogram;
+use tokio::time::Instant;
 
 /// Counters and histograms of partitions.
 #[derive(Debug, Default)]
@@ -33,6 +35,16 @@ pub struct PartitionMetrics {
     pub dropped_unworked_count: AtomicU64,
     /// Latency of work requests that returned jobs.
     pub work_latency: Histogram,
+}
+
+impl PartitionMetrics {
+    /// Counts a written batch that was received at `started`.
+    pub(super) fn count_produced(&self, batch: &Batch, started: Instant) {
+        self.produce_latency.record(started.elapsed());
+        add(&self.batch_count, 1);
+        add(&self.record_count, batch.header.record_count as usize);
+        add(&self.batch_size, batch.header.batch_size());
+    }
 }
 
 pub(super) fn add(counter: &AtomicU64, count: usize) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arqon_proto::{limits, wire};
 use bytes::Bytes;
 
-use super::{Partition, Replays, Replica};
+use super::Replays;
 
 /// The current metadata of one partition.
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ pub struct EdgeFacts {
 
 /// The settings that can change at runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Settings {
+pub(crate) struct Settings {
     pub retention_ms: u64,
     pub retention_bytes: u64,
     pub attempts_max: u32,
@@ -84,37 +84,5 @@ impl From<&Facts> for Settings {
             keeps_unworked: facts.keeps_unworked,
             format: facts.format,
         }
-    }
-}
-
-impl Partition {
-    /// Applies changed metadata. Retention runs immediately; a new attempt limit applies from each job's next failure.
-    pub fn configure(&self, facts: &Facts) {
-        let settings = Settings::from(facts);
-        self.replica.settings.send_if_modified(|known| std::mem::replace(known, settings) != settings);
-        self.replica.edges.send_if_modified(|known| {
-            let has_changed = *known != facts.edges;
-            known.clone_from(&facts.edges);
-            has_changed
-        });
-        self.replica.replays.send_if_modified(|known| {
-            let has_changed = *known != facts.replays;
-            // Readers detect changes by comparing pointers.
-            if has_changed {
-                known.clone_from(&facts.replays);
-            }
-            has_changed
-        });
-    }
-}
-
-impl Replica {
-    pub(super) fn settings(&self) -> Settings {
-        *self.settings.borrow()
-    }
-
-    /// Attempts before a job is dead-lettered.
-    pub(super) fn attempts_max(&self) -> u32 {
-        self.settings().attempts_max
     }
 }

@@ -7,28 +7,27 @@
 use std::sync::Arc;
 
 use arqon_proto::{Term, wire};
-use arqon_raft::{Applied, ProposeError, Status};
+use arqon_raft::{Applied, ProposeError};
 use futures_util::future::BoxFuture;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::watch;
 
-use super::{Replica, submit::Submission};
-
-/// The term in which a replica of that status leads and takes writes, if it does.
-pub(super) fn led_in(status: &Status) -> Option<Term> {
-    (status.is_leader && status.ready && status.stopped.is_none()).then_some(status.term)
-}
+use super::{
+    Replica,
+    log::{SubmitQueue, WeakSubmitQueue},
+    replica::led_in,
+};
 
 /// A term in which this replica leads and takes writes.
 #[derive(Clone)]
-pub(super) struct Leading {
+pub(crate) struct Leading {
     replica: Arc<Replica>,
-    submissions: mpsc::Sender<Submission>,
+    submissions: SubmitQueue,
     term: Term,
 }
 
 impl Leading {
     /// The current term, if this replica leads and the partition is not closing.
-    pub(super) fn now(replica: &Arc<Replica>, submissions: &mpsc::WeakSender<Submission>) -> Option<Self> {
+    pub(super) fn now(replica: &Arc<Replica>, submissions: &WeakSubmitQueue) -> Option<Self> {
         let (term, submissions) = (replica.leading_term()?, submissions.upgrade()?);
         Some(Self { replica: replica.clone(), submissions, term })
     }
@@ -37,7 +36,7 @@ impl Leading {
         self.term
     }
 
-    pub(super) fn submissions(&self) -> &mpsc::Sender<Submission> {
+    pub(super) fn submissions(&self) -> &SubmitQueue {
         &self.submissions
     }
 
@@ -61,14 +60,7 @@ impl Leading {
         &self,
         record: wire::ControlRecord,
     ) -> impl Future<Output = Result<Applied, ProposeError>> + Send + use<> {
-        let (submissions, term) = (self.submissions.clone(), self.term);
-        async move {
-            let stopped = || ProposeError::Stopped("the partition is shutting down".into());
-            let (reply, placed) = oneshot::channel();
-            let submission = Submission::Control { term, record, reply };
-            submissions.send(submission).await.map_err(|_| stopped())?;
-            placed.await.map_err(|_| stopped())??.await
-        }
+        self.submissions.propose_control(self.term, record)
     }
 
     /// Barrier: commits an empty entry. After that, every earlier proposal is either applied or never will be.
@@ -84,7 +76,7 @@ impl Leading {
 /// Restarts `work` if it returns.
 pub(super) async fn in_each_term(
     replica: Arc<Replica>,
-    submissions: mpsc::WeakSender<Submission>,
+    submissions: WeakSubmitQueue,
     mut closing: watch::Receiver<bool>,
     mut work: impl FnMut(Leading) -> BoxFuture<'static, ()> + Send,
 ) {

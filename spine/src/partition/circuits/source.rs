@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::partition::Replica;
 
 /// What the events of one partition share.
-pub(in crate::partition) struct Source {
+pub(crate) struct Source {
     stamp: StampSource,
     /// Input for derived event ids: the topic, the partition and its count of quorum losses.
     identity: Vec<u8>,
@@ -18,7 +18,7 @@ pub(in crate::partition) struct Source {
 }
 
 impl Source {
-    pub(in crate::partition) fn new(replica: &Replica) -> Self {
+    pub(crate) fn new(replica: &Replica) -> Self {
         let recoveries = replica.settings().recoveries;
         let stamp = StampSource {
             topic: replica.topic.name.clone(),
@@ -35,12 +35,12 @@ impl Source {
     }
 
     /// The provenance stamp for derived events.
-    pub(in crate::partition) fn stamp(&self) -> &StampSource {
+    pub(crate) fn stamp(&self) -> &StampSource {
         &self.stamp
     }
 
     /// The event at `offset`, whose record is stored in `section`.
-    pub(in crate::partition) fn event<'a>(
+    pub(crate) fn event<'a>(
         &'a self,
         offset: u64,
         time_ms: u64,
@@ -75,7 +75,7 @@ impl Source {
 }
 
 /// An event with its broker metadata.
-pub(in crate::partition) struct SourceEvent<'a> {
+pub(crate) struct SourceEvent<'a> {
     pub identity: &'a [u8],
     pub offset: u64,
     /// Number of derivations and results that led to this event.

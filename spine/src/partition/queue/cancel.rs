@@ -12,49 +12,30 @@
 
 use std::collections::BTreeSet;
 
-use arqon_proto::{FORMAT_JOBS, FORMAT_OUTCOMES, limits, wire, wire::queue_command::Command};
-use tokio::{sync::oneshot, time::Instant};
+use arqon_proto::{FORMAT_OUTCOMES, limits, wire, wire::queue_command::Command};
+use tokio::time::Instant;
 
 use super::{
-    Lead,
-    clock::millis,
-    dead::{Away, DeadJob},
+    dead_letter_writer::{Away, DeadJob},
     entry::{Entry, Part},
+    finalizer::Burials,
     notices::{Notice, Recipient},
-    requests::{Cancel, Request},
+    requests::Cancel,
+    timers::{Timers, millis},
 };
 use crate::{
     error::{Error, Why, error},
-    partition::{
-        Partition,
-        error::{overloaded, unknown_outcome},
-    },
-    state::{REASON_SIZE_MAX, ranges_of, shortened},
+    partition::{Replica, error::overloaded, log::records::read_job_stamp},
+    state::ranges_of,
 };
 
 /// Cancellation requests in progress.
-#[derive(Default)]
-pub(super) struct Cancelling {
-    pub(super) asked: Vec<Cancel>,
+pub(super) struct Cancelling<'a> {
+    replica: &'a Replica,
+    /// Requests that wait for the next entry.
+    asked: Vec<Cancel>,
     /// Requests whose entry is in flight or committed, with group (empty if none has received the job) and offset.
     ending: Vec<(String, u64, Cancel)>,
-}
-
-impl Partition {
-    /// Cancels a job: stops its delivery, revokes its lease and writes a cancelled result. Returns `true` if this or an
-    /// earlier request cancelled it, and `false` if it has another result or finished without one.
-    ///
-    /// # Errors
-    /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic; OFFSET_OUT_OF_RANGE if the job was trimmed or does not
-    /// exist yet; OVERLOADED; UNKNOWN_OUTCOME.
-    pub(in crate::partition) async fn end_job(&self, first: u64, reason: &str) -> Result<bool, Error> {
-        self.require_queue()?;
-        self.replica.require_format(FORMAT_JOBS)?;
-        let (reply, answer) = oneshot::channel();
-        let reason = shortened(reason, REASON_SIZE_MAX).to_owned();
-        self.ask(Request::Cancel(Cancel { first, reason, reply }))?;
-        answer.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
-    }
 }
 
 /// What is to be done about a job.
@@ -69,11 +50,20 @@ enum Plan {
     Withdraw(u64),
 }
 
-impl Lead<'_> {
-    pub(super) fn put_cancelled(&mut self, now: Instant, entry: &mut Entry) {
-        for cancel in std::mem::take(&mut self.cancelling.asked) {
+impl<'a> Cancelling<'a> {
+    pub(super) fn new(replica: &'a Replica) -> Self {
+        Self { replica, asked: Vec::new(), ending: Vec::new() }
+    }
+
+    pub(super) fn push(&mut self, cancel: Cancel) {
+        self.asked.push(cancel);
+    }
+
+    /// Adds commands for the queued requests, or responds to those that need none.
+    pub(super) fn add_to(&mut self, entry: &mut Entry, timers: &Timers<'_>, burials: &Burials, now: Instant) {
+        for cancel in std::mem::take(&mut self.asked) {
             let end = wire::JobEnd { kind: wire::JobEndKind::Cancelled.into(), reason: cancel.reason.clone() };
-            let (offset, plan) = self.plan(cancel.first);
+            let (offset, plan) = self.plan(cancel.first, burials);
             let group = match plan {
                 Plan::Refuse(refused) => {
                     let _ = cancel.reply.send(Err(refused));
@@ -88,7 +78,7 @@ impl Lead<'_> {
                     // Groups that have not reached the job will skip it.
                     entry.jobs().handled.push(wire::OffsetRange { first: offset, count: 1, attempt: 0 });
                     for (group, attempt) in &groups {
-                        self.put_end(group, wire::LeaseRef { offset, attempt: *attempt }, &end, now, entry);
+                        self.put_end(group, wire::LeaseRef { offset, attempt: *attempt }, &end, timers, now, entry);
                     }
                     groups.into_iter().next().map(|(group, _)| group).unwrap_or_default()
                 }
@@ -97,18 +87,26 @@ impl Lead<'_> {
                     String::new()
                 }
             };
-            self.cancelling.ending.push((group, offset, cancel));
+            self.ending.push((group, offset, cancel));
         }
     }
 
     /// Ends a job that `group` has leased or pending.
-    fn put_end(&self, group: &str, job: wire::LeaseRef, end: &wire::JobEnd, now: Instant, entry: &mut Entry) {
+    fn put_end(
+        &self,
+        group: &str,
+        job: wire::LeaseRef,
+        end: &wire::JobEnd,
+        timers: &Timers<'_>,
+        now: Instant,
+        entry: &mut Entry,
+    ) {
         let ranges = ranges_of([(job.offset, job.attempt)]);
         let mut command = wire::QueueEnd { ranges, end: Some(end.clone()), hold_ms: 0 };
         let shared = self.replica.machine.lock();
         let leased = shared.state.queue(group).and_then(|queue| Some((queue, &queue.leases().get(job.offset)?.holder)));
         let Some((queue, holder)) = leased else { return entry.put_own(group, Command::End(command)) };
-        let is_unstarted = self.clocks.get(group).is_some_and(|clock| clock.begun.is_unstarted(job.offset));
+        let is_unstarted = timers.by_group.get(group).is_some_and(|clock| clock.begun.is_unstarted(job.offset));
         if shared.state.format() >= FORMAT_OUTCOMES && queue.order().is_ordered(job.offset) && !is_unstarted {
             command.hold_ms = holder.lease_ms;
         }
@@ -118,11 +116,11 @@ impl Lead<'_> {
     }
 
     /// The current offset of the job published at `first`, and how to cancel it.
-    fn plan(&self, first: u64) -> (u64, Plan) {
+    fn plan(&self, first: u64, burials: &Burials) -> (u64, Plan) {
         let place = || self.replica.machine.lock().state.jobs().place_of(first);
         let mut offset = place();
         loop {
-            let plan = self.plan_at(first, offset);
+            let plan = self.plan_at(first, offset, burials);
             // The job may have become due and moved meanwhile. A plan based on its old, now parked offset is invalid.
             match place() {
                 same if same == offset => return (offset, plan),
@@ -131,14 +129,14 @@ impl Lead<'_> {
         }
     }
 
-    fn plan_at(&self, first: u64, offset: u64) -> Plan {
+    fn plan_at(&self, first: u64, offset: u64, burials: &Burials) -> Plan {
         let (log_start, end) = (self.replica.log_start().0, self.replica.group.readable().borrow().next_offset.0);
         if offset < log_start || first >= end {
             let message = format_args!("{} has jobs from offset {log_start} to {end}", self.replica.name());
             return Plan::Refuse(error(Why::OutOfRange { log_start }, message));
         }
         // Read this before taking the state lock, because the log has its own lock.
-        let due_ms = self.replica.job_stamp(offset).map_or(0, |stamp| stamp.due_ms);
+        let due_ms = read_job_stamp(self.replica, offset).map_or(0, |stamp| stamp.due_ms);
         let shared = self.replica.machine.lock();
         let jobs = shared.state.jobs();
         if jobs.is_scheduled(offset) {
@@ -147,7 +145,7 @@ impl Lead<'_> {
         // Its result is stored and this entry removes it from the queue, so there will be no later notification.
         let buried = |group: &str| {
             let is_it = |(job, _): &&(DeadJob, bool)| job.offset == offset && job.group == group;
-            self.burials.buried.iter().find(is_it).map(|(_, is_cancelled)| Plan::Done(*is_cancelled))
+            burials.buried.iter().find(is_it).map(|(_, is_cancelled)| Plan::Done(*is_cancelled))
         };
         let (mut held, mut is_ending, mut is_done) = (Vec::new(), None, jobs.is_parked(offset));
         let (mut group_count, mut done_count) = (0, 0);
@@ -178,38 +176,37 @@ impl Lead<'_> {
     }
 
     /// Retries the cancellation of jobs that ended or moved to another attempt before the cancelling entry was applied.
-    pub(super) fn not_ended(&mut self, group: &str, lost: &BTreeSet<(u64, u32)>) {
+    pub(super) fn retry_lost(&mut self, group: &str, lost: &BTreeSet<(u64, u32)>) {
         let is_lost = |ending: &mut (String, u64, Cancel)| {
             ending.0 == group && lost.iter().any(|(offset, _)| *offset == ending.1)
         };
-        let again = self.cancelling.ending.extract_if(.., is_lost).map(|(_, _, cancel)| cancel);
-        self.cancelling.asked.extend(again);
+        let again = self.ending.extract_if(.., is_lost).map(|(_, _, cancel)| cancel);
+        self.asked.extend(again);
     }
 
     /// Handles an entry that tried to withdraw `wanted` and succeeded for `withdrawn`.
-    pub(super) fn withdrawn(&mut self, wanted: &[wire::Withdrawal], withdrawn: &[u64]) {
+    pub(super) fn on_withdrawn(&mut self, wanted: &[wire::Withdrawal], withdrawn: &[u64]) {
         for lost in wanted.iter().filter(|wanted| !withdrawn.contains(&wanted.offset)) {
             let is_lost = |ending: &mut (String, u64, Cancel)| ending.0.is_empty() && ending.1 == lost.offset;
             // The job has moved to another offset.
-            let again = self.cancelling.ending.extract_if(.., is_lost).map(|(_, _, cancel)| cancel);
-            self.cancelling.asked.extend(again);
+            let again = self.ending.extract_if(.., is_lost).map(|(_, _, cancel)| cancel);
+            self.asked.extend(again);
         }
     }
 
     /// Responds to the cancellations of jobs whose results are now stored.
-    pub(super) fn have_ended(&mut self, results: &[(DeadJob, Away)]) {
+    pub(super) fn on_finalized(&mut self, results: &[(DeadJob, Away)]) {
         for (job, away) in results.iter().filter(|(_, away)| *away != Away::NotYet) {
             let is_this = |ending: &mut (String, u64, Cancel)| ending.0 == job.group && ending.1 == job.offset;
-            for (_, _, cancel) in self.cancelling.ending.extract_if(.., is_this) {
+            for (_, _, cancel) in self.ending.extract_if(.., is_this) {
                 let _ = cancel.reply.send(Ok(*away == Away::Cancelled));
             }
         }
     }
 
     /// Fails all cancellation requests. The outcome is unknown for those whose entry was in flight.
-    pub(super) fn give_up_cancelling(&mut self, cause: &Error) {
-        let Cancelling { asked, ending } = std::mem::take(&mut self.cancelling);
-        for cancel in asked.into_iter().chain(ending.into_iter().map(|(_, _, cancel)| cancel)) {
+    pub(super) fn fail_all(&mut self, cause: &Error) {
+        for cancel in self.asked.drain(..).chain(self.ending.drain(..).map(|(_, _, cancel)| cancel)) {
             let _ = cancel.reply.send(Err(cause.clone()));
         }
     }

@@ -14,23 +14,24 @@ use bytes::BytesMut;
 use tokio::time::Instant;
 
 use super::{
-    clock::Clock,
-    known::{Known, Stamped},
-    lines::Line,
-    look::Look,
-    replaying::{Found, PASSED_COUNT_MIN},
+    candidates::{self, Next, Stock},
+    claims::claims,
+    job_batch::{Known, Stamped},
+    replay_jobs::Found,
     requests::Waiting,
-    rows,
+    scan_budget::Look,
+    timers::Clock,
+    waiting::Line,
 };
 use crate::{
     error::{Error, Why, error, invalid},
     partition::{
         Replica,
-        ahead::{self, Place},
         error::overloaded,
-        replays::Replay,
+        log::read_ahead::{self, Place},
+        replay::Replay,
     },
-    state::{Holder, Jobs, Queue, ranges_of},
+    state::{Holder, Jobs, ranges_of},
 };
 
 /// Bytes of batches that one entry's grants hold in memory until it is committed.
@@ -50,6 +51,8 @@ const AHEAD_SIZE_MAX: usize = limits::FETCH_SIZE_MAX;
 const EXPIRED_COUNT_MAX: usize = 1_000;
 /// Maximum number of jobs per group that one entry holds back behind earlier jobs with the same key.
 const HELD_COUNT_MAX: usize = 10_000;
+/// After a replay has skipped this many jobs, its position is committed even without a grant.
+const PASSED_COUNT_MIN: u64 = 10_000;
 
 /// Jobs for one worker.
 pub(super) struct Granted {
@@ -97,7 +100,7 @@ pub(super) struct PassedOver {
 
 /// The grants of one control entry.
 pub(super) struct Grants<'a> {
-    replica: &'a Arc<Replica>,
+    replica: &'a Replica,
     readable: Readable,
     key: Option<LeaseKey>,
     now_ms: u64,
@@ -119,33 +122,6 @@ pub(super) struct Grants<'a> {
     pub(super) look: Look,
 }
 
-/// A job to be handed out.
-#[derive(Clone, Copy)]
-struct Next {
-    offset: u64,
-    /// Number of deliveries, including this one.
-    attempt: u32,
-    /// Number of started attempts, including this one.
-    begun: u32,
-    /// It was held back for its key, and is now unblocked.
-    is_free: bool,
-    /// Its latest attempt ended with the death of its worker.
-    is_suspect: bool,
-}
-
-impl Next {
-    fn first_attempt(offset: u64, is_free: bool) -> Self {
-        Self { offset, attempt: 1, begun: 1, is_free, is_suspect: false }
-    }
-
-    /// The next attempt of a pending job.
-    fn retry(queue: &Queue, offset: u64) -> Option<Self> {
-        let pending = queue.pending().get(&offset)?;
-        let (attempt, begun) = (pending.attempt + 1, pending.begun() + 1);
-        Some(Self { offset, attempt, begun, is_free: false, is_suspect: pending.past.crashes() > 0 })
-    }
-}
-
 /// What to do with the next job.
 enum Turn {
     Now,
@@ -154,54 +130,10 @@ enum Turn {
     Expired,
 }
 
-/// A group's jobs that are still available for this entry.
-struct Stock {
-    queue_id: u64,
-    start: Option<u64>,
-    floor: u64,
-    // Jobs that were delivered or held back before.
-    again: VecDeque<Next>,
-    // Ranges of jobs never delivered, in delivery order.
-    fresh: VecDeque<(u64, u64)>,
-    free_count: usize,
-    // For a replay: the end offset of its loaded jobs.
-    end: u64,
-}
-
-impl Stock {
-    /// The next job. Redeliveries come first.
-    fn first(&self) -> Option<Next> {
-        let fresh = |(offset, _): &(u64, u64)| Next::first_attempt(*offset, false);
-        let fresh = self.fresh.front().filter(|_| self.free_count > 0).map(fresh);
-        // A redelivered job is already outstanding, so it needs no free slot.
-        self.again.front().copied().or(fresh)
-    }
-
-    fn take_first(&mut self) {
-        if self.again.pop_front().is_none() {
-            self.pass_first();
-            self.free_count -= 1;
-        }
-    }
-
-    /// Like `take_first`, for a job that is skipped.
-    fn pass_first(&mut self) {
-        if self.again.pop_front().is_some() {
-            return;
-        }
-        if let Some((first, end)) = self.fresh.front_mut() {
-            *first += 1;
-            if first == end {
-                self.fresh.pop_front();
-            }
-        }
-    }
-}
-
 impl<'a> Grants<'a> {
     /// With batches that were read before.
     pub(super) fn new(
-        replica: &'a Arc<Replica>,
+        replica: &'a Replica,
         at_hand: Vec<Batch>,
         withdrawn: BTreeSet<u64>,
         commands: &'a [wire::QueueCommand],
@@ -361,7 +293,7 @@ impl<'a> Grants<'a> {
         // Use only loaded batches; do not wait for the disk.
         let end = self.found.end().clamp(from, replay.end.max(from));
         // Take the whole range, since it is not known how many of the jobs the replay selects.
-        let (fresh, _) = rows::fresh(jobs, Jobs::default().rows(), queue, (from, end), usize::MAX);
+        let (fresh, _) = candidates::fresh(jobs, Jobs::default().rows(), queue, (from, end), usize::MAX);
         let Some(queue) = queue else {
             let (queue_id, start) = (self.new_queue_id(), Some(replay.first));
             let free_count = limits::OUTSTANDING_COUNT_MAX.min(new_count_max);
@@ -394,7 +326,7 @@ impl<'a> Grants<'a> {
             }
             let more = (*size_max).clamp(READ_SIZE, AHEAD_SIZE_MAX).saturating_sub(size);
             let kept = self.replica.services.ahead();
-            let reading = ahead::read_on(rest, log, Offset(end), through, more);
+            let reading = read_ahead::read_on(rest, log, Offset(end), through, more);
             kept.keep(Place { group: self.replica.group.id(), offset }, size + more, reading);
         }
     }
@@ -412,11 +344,11 @@ impl<'a> Grants<'a> {
         let jobs = shared.state.jobs();
         if let Some(queue) = shared.state.queue(group) {
             let next = |offset: &u64| Next::retry(queue, *offset);
-            let free = queue.order().free().chain(rows::freed(queue, group, self.commands));
+            let free = queue.order().free().chain(candidates::freed(queue, group, self.commands));
             let free = free.map(|offset| Next::first_attempt(offset, true));
             let again = clock.ready.iter().filter_map(next).chain(free).take(wanted_count).collect();
             let from = log_start.max(clock.scanned);
-            let (fresh, scanned) = rows::fresh(jobs, jobs.rows(), Some(queue), (from, end), wanted_count);
+            let (fresh, scanned) = candidates::fresh(jobs, jobs.rows(), Some(queue), (from, end), wanted_count);
             clock.scanned = scanned;
             let free_count = limits::OUTSTANDING_COUNT_MAX.saturating_sub(queue.outstanding_count());
             let floor = queue.floor();
@@ -428,7 +360,7 @@ impl<'a> Grants<'a> {
         self.new_group_count += 1;
         let queue_id = self.new_queue_id();
         let format = shared.state.format();
-        let (fresh, _) = rows::fresh(jobs, jobs.rows(), None, (log_start, end), wanted_count);
+        let (fresh, _) = candidates::fresh(jobs, jobs.rows(), None, (log_start, end), wanted_count);
         Some(Stock {
             queue_id: if format >= FORMAT_IDENTITY { queue_id } else { 0 },
             start: (format >= FORMAT_JOBS).then_some(log_start),
@@ -607,7 +539,7 @@ impl<'a> Grants<'a> {
         LeaseClaims {
             operator_id: holder.operator_id.clone(),
             operator_version: holder.operator_version.clone(),
-            ..self.replica.claims(group, floor, 0, 0, results_topic)
+            ..claims(self.replica, group, floor, 0, 0, results_topic)
         }
     }
 
@@ -618,7 +550,7 @@ impl<'a> Grants<'a> {
             self.read.insert(batch.header.base_offset.0, Known::new(batch));
         }
         if self.at_hand(offset).is_none() {
-            for batch in self.replica.read_jobs(Offset(offset), self.readable, READ_SIZE)? {
+            for batch in read_committed(self.replica, Offset(offset), self.readable, READ_SIZE)? {
                 self.read.entry(batch.header.base_offset.0).or_insert_with(|| Known::new(batch));
             }
         }
@@ -639,25 +571,23 @@ pub(super) fn expired() -> wire::JobEnd {
     wire::JobEnd { kind: wire::JobEndKind::Expired.into(), reason }
 }
 
-impl Replica {
-    /// The read-ahead batches for a group that continues at `offset`, or a new read if that needs the disk. Empty on
-    /// failure: the code that needs the jobs retries the read and reports the error.
-    pub(super) async fn jobs_ahead(&self, offset: Offset) -> Vec<Batch> {
-        let (log, readable) = (self.group.log(), *self.group.readable().borrow());
-        let kept = self.services.ahead().take(Place { group: self.group.id(), offset });
-        let reading = match (kept, readable.index) {
-            (Some(reading), _) => reading,
-            (None, Some(through)) if offset < readable.next_offset && !log.is_recent(offset) => {
-                ahead::read_jobs(log, offset, through, READ_SIZE)
-            }
-            _ => return Vec::new(),
-        };
-        reading.await.ok().and_then(Result::ok).unwrap_or_default()
-    }
+/// The read-ahead batches for a group that continues at `offset`, or a new read if that needs the disk. Empty on
+/// failure: the code that needs the jobs retries the read and reports the error.
+pub(super) async fn preload(replica: &Replica, offset: Offset) -> Vec<Batch> {
+    let (log, readable) = (replica.group.log(), *replica.group.readable().borrow());
+    let kept = replica.services.ahead().take(Place { group: replica.group.id(), offset });
+    let reading = match (kept, readable.index) {
+        (Some(reading), _) => reading,
+        (None, Some(through)) if offset < readable.next_offset && !log.is_recent(offset) => {
+            read_ahead::read_jobs(log, offset, through, READ_SIZE)
+        }
+        _ => return Vec::new(),
+    };
+    reading.await.ok().and_then(Result::ok).unwrap_or_default()
+}
 
-    /// Committed batches from the one that holds `offset` on.
-    fn read_jobs(&self, offset: Offset, readable: Readable, size_max: usize) -> Result<Vec<Batch>, Error> {
-        let Some(through) = readable.index else { return Ok(Vec::new()) };
-        self.group.log().read_data(offset, through, size_max).map_err(|cause| self.read_error(cause))
-    }
+/// Committed batches from the one that holds `offset` on.
+fn read_committed(replica: &Replica, offset: Offset, readable: Readable, size_max: usize) -> Result<Vec<Batch>, Error> {
+    let Some(through) = readable.index else { return Ok(Vec::new()) };
+    replica.group.log().read_data(offset, through, size_max).map_err(|cause| replica.read_error(cause))
 }

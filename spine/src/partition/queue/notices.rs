@@ -13,7 +13,7 @@ const SWEEP_COUNT_MIN: usize = 64;
 
 /// One worker of one queue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::partition) struct Recipient {
+pub(crate) struct Recipient {
     pub(super) queue_id: u64,
     pub(super) group: String,
     pub(super) worker: String,

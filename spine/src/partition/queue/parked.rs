@@ -7,17 +7,35 @@ use std::time::Duration;
 use arqon_proto::wire::{QueuePass, queue_command::Command};
 use tokio::time::Instant;
 
-use super::{Lead, entry::Entry};
-use crate::state::{Jobs, Queue, from_on, ranges_of};
+use super::entry::Entry;
+use crate::{
+    partition::Replica,
+    state::{Jobs, Queue, from_on, ranges_of},
+};
 
 /// Minimum interval between entries written only for this purpose.
 const OWN_ENTRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of offsets scanned per group and entry.
 const LOOK_COUNT_MAX: usize = 10_000;
 
-impl Lead<'_> {
+pub(super) struct ParkedSkipper<'a> {
+    replica: &'a Replica,
+    /// Earliest time for an entry whose only purpose is to skip parked offsets.
+    pass_at: Option<Instant>,
+}
+
+impl<'a> ParkedSkipper<'a> {
+    pub(super) fn new(replica: &'a Replica) -> Self {
+        Self { replica, pass_at: None }
+    }
+
+    /// When the next entry for this purpose alone is allowed, if that is after `now`.
+    pub(super) fn next_wake(&self, now: Instant) -> Option<Instant> {
+        self.pass_at.filter(|at| *at > now)
+    }
+
     /// Must be called before grants are added to the entry.
-    pub(super) fn put_parked(&mut self, now: Instant, entry: &mut Entry) {
+    pub(super) fn add_to(&mut self, entry: &mut Entry, now: Instant) {
         let is_alone = entry.is_empty();
         if is_alone && self.pass_at.is_some_and(|at| now < at) {
             return;

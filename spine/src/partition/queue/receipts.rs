@@ -2,9 +2,7 @@
 //! immediately.
 
 use arqon_proto::wire;
-use tokio::{sync::mpsc, time::Instant};
-
-use super::Lead;
+use tokio::sync::mpsc;
 
 /// Leases of one answer.
 pub(super) struct Handed {
@@ -53,18 +51,5 @@ impl Default for Returns {
 impl Returns {
     pub(super) fn receipt(&self, handed: Handed) -> Receipt {
         Receipt(Some((self.back.clone(), handed)))
-    }
-}
-
-impl Lead<'_> {
-    pub(super) fn take_returned(&mut self, handed: &Handed, now: Instant) {
-        let shared = self.replica.machine.lock();
-        let Some(queue) = shared.state.queue(&handed.group).filter(|queue| queue.id() == handed.queue_id) else {
-            return;
-        };
-        let clock = self.clocks.entry(handed.group.clone()).or_default();
-        for (first, end, _) in handed.ranges.iter().flat_map(|range| queue.leased_of(range)) {
-            clock.take_back(first, end, now);
-        }
     }
 }

@@ -1,35 +1,25 @@
-//! Worker requests to a queue, validated before they are passed to the queue task.
+//! The requests that the queue task receives.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use arqon_proto::{
-    Batch, FORMAT_JOBS, RequestName, check_tenant, limits,
+    Batch,
     wire::{self, WorkReplays},
 };
-use tokio::{
-    sync::oneshot,
-    time::{Instant, timeout},
-};
+use tokio::{sync::oneshot, time::Instant};
 
 use super::{notices::Recipient, receipts::Receipt};
 use crate::{
-    error::{Error, invalid},
+    error::Error,
     operators::Gone,
-    partition::{
-        Operator, Partition, Replays, Replica,
-        error::{overloaded, unknown_outcome},
-        metrics::add,
-    },
-    state::{Holder, PartitionState, Queue, REASON_SIZE_MAX, ranges_of, shortened},
+    partition::{Replays, Replica},
+    state::{Holder, PartitionState, Queue, ranges_of},
 };
 
-/// Leases that one ack, nack or renewal may name.
-const SETTLE_COUNT_MAX: usize = 10_000;
-
-pub(in crate::partition) type WorkReply = Result<(wire::Leased, Vec<Batch>, Receipt), Error>;
+pub(crate) type WorkReply = Result<(wire::Leased, Vec<Batch>, Receipt), Error>;
 
 /// A worker that wants jobs.
-pub(in crate::partition) struct Waiting {
+pub(crate) struct Waiting {
     pub(super) holder: Arc<Holder>,
     pub(super) job_count_max: usize,
     pub(super) since: Instant,
@@ -66,13 +56,24 @@ impl Waiting {
 
     /// Responds with no jobs.
     pub(super) fn give_none(self, replica: &Replica) {
-        let leased = wire::Leased { other_groups: self.other_groups, ..replica.leased(Vec::new(), 0) };
+        let leased = wire::Leased { other_groups: self.other_groups, ..leased(replica, Vec::new(), 0) };
         let _ = self.reply.send(Ok((leased, Vec::new(), Receipt::empty())));
     }
 
     pub(super) fn refuse(self, cause: Error) {
         // The caller may have stopped waiting.
         let _ = self.reply.send(Err(cause));
+    }
+}
+
+/// The response to a work request.
+pub(super) fn leased(replica: &Replica, leases: Vec<wire::Lease>, queue_id: u64) -> wire::Leased {
+    wire::Leased {
+        leases,
+        topic: replica.topic.name.clone(),
+        partition: replica.partition.0,
+        queue_id,
+        ..Default::default()
     }
 }
 
@@ -94,7 +95,7 @@ pub(super) enum SettleKind {
 }
 
 /// What workers ask of the queue task.
-pub(in crate::partition) enum Request {
+pub(crate) enum Request {
     Work {
         group: String,
         waiting: Waiting,
@@ -113,13 +114,13 @@ pub(in crate::partition) enum Request {
 }
 
 /// A request to pause or resume a queue.
-pub(in crate::partition) struct Pause {
+pub(crate) struct Pause {
     pub(super) pause: wire::QueuePause,
     pub(super) reply: oneshot::Sender<Result<(), Error>>,
 }
 
 /// A request to cancel a job.
-pub(in crate::partition) struct Cancel {
+pub(crate) struct Cancel {
     /// The offset at which the job was published.
     pub(super) first: u64,
     pub(super) reason: String,
@@ -127,7 +128,7 @@ pub(in crate::partition) struct Cancel {
     pub(super) reply: oneshot::Sender<Result<bool, Error>>,
 }
 
-pub(in crate::partition) struct DeleteGroup {
+pub(crate) struct DeleteGroup {
     pub(super) group: String,
     pub(super) force: bool,
     pub(super) only_check: bool,
@@ -135,7 +136,7 @@ pub(in crate::partition) struct DeleteGroup {
     pub(super) reply: oneshot::Sender<Result<bool, Error>>,
 }
 
-pub(in crate::partition) struct Settle {
+pub(crate) struct Settle {
     pub(super) kind: SettleKind,
     pub(super) group: String,
     pub(super) leases: Vec<wire::LeaseRef>,
@@ -176,187 +177,5 @@ impl Request {
             Self::Cancel(cancel) => drop(cancel.reply.send(Err(cause))),
             Self::PollNotices(..) | Self::ExpireOperator(_) | Self::Disconnected(_) | Self::Withhold(_) => {}
         }
-    }
-}
-
-impl Partition {
-    /// Leases jobs to a worker, waiting up to `wait_ms` for some. The returned batches may also contain other jobs.
-    /// Dropping the receipt without confirming it revokes the leases immediately.
-    ///
-    /// # Errors
-    /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic or a name is invalid; OVERLOADED; DAMAGED if the next
-    /// job cannot be read.
-    pub async fn hand_out(&self, request: wire::Work, operator: Option<Operator>) -> WorkReply {
-        self.require_queue()?;
-        check_tenant("group", &request.group).map_err(|cause| invalid("group", cause))?;
-        check_tenant("worker", &request.worker).map_err(|cause| invalid("worker", cause))?;
-        let name = RequestName(request.request);
-        if request.jobs_max == 0 && !name.is_again() {
-            return Err(invalid("jobs_max", "ask for one job at least"));
-        }
-        let lease_ms = match request.lease_ms {
-            0 => limits::LEASE_MS_DEFAULT,
-            lease_ms => lease_ms.clamp(limits::LEASE_MS_MIN, limits::LEASE_MS_MAX),
-        };
-        let replays = WorkReplays::try_from(request.replays)
-            .map_err(|_| invalid("replays", "it is no choice that this broker knows"))?;
-        let kind = operator.as_ref().map(|operator| (operator.operator_type.clone(), operator.version.clone()));
-        let (operator_id, operator_version) =
-            operator.map(|operator| (operator.id, operator.version)).unwrap_or_default();
-        let holder =
-            Arc::new(Holder { worker: request.worker, operator_id, operator_version, lease_ms, request: name });
-        let since = Instant::now();
-        let wait_ms = request.wait_ms.min(limits::POLL_WAIT_MS_MAX);
-        let (reply, answer) = oneshot::channel();
-        let job_count_max = request.jobs_max.min(limits::WORK_JOB_COUNT_MAX) as usize;
-        let deadline = since + Duration::from_millis(u64::from(wait_ms));
-        let waiting = Waiting {
-            other_groups: Vec::new(),
-            holder,
-            job_count_max,
-            since,
-            deadline,
-            operator: kind,
-            replays,
-            isolates: request.isolates,
-            reply,
-        };
-        self.ask(Request::Work { group: request.group, waiting })?;
-        answer.await.unwrap_or_else(|_| Err(self.replica.not_leader()))
-    }
-
-    /// Settles jobs; the answer names the leases that were lost.
-    ///
-    /// # Errors
-    /// NOT_LEADER; VALIDATION_ERROR; OVERLOADED; UNKNOWN_OUTCOME.
-    pub async fn ack(&self, request: wire::Ack) -> Result<wire::Settled, Error> {
-        self.settle(SettleKind::Ack, request.group, request.leases, request.queue_id, 0).await
-    }
-
-    /// Returns jobs to the queue for redelivery after `delay_ms`. Uses up an attempt unless the jobs were not started.
-    ///
-    /// # Errors
-    /// As [`Partition::ack`].
-    pub async fn nack(&self, request: wire::Nack) -> Result<wire::Settled, Error> {
-        if request.delay_ms > limits::NACK_DELAY_MS_MAX {
-            let message = format_args!("{} ms is over the limit of {} ms", request.delay_ms, limits::NACK_DELAY_MS_MAX);
-            return Err(invalid("delay_ms", message));
-        }
-        let wire::Nack { group, leases, queue_id, delay_ms, unstarted, reason, .. } = request;
-        let reason = shortened(&reason, REASON_SIZE_MAX).to_owned();
-        self.settle(SettleKind::Nack { delay_ms, unstarted, reason }, group, leases, queue_id, 0).await
-    }
-
-    /// Renews leases for their full length and records which jobs are unstarted. A request that only reports this, as
-    /// workers do before starting each prefetched job, is answered immediately. Unstarted jobs are requeued when
-    /// `connection` closes; 0 means no connection. With `wait_ms` and no leases, this long-polls for cancellations.
-    ///
-    /// # Errors
-    /// As [`Partition::ack`].
-    pub async fn renew(&self, request: wire::Renew, connection: u64) -> Result<wire::Settled, Error> {
-        if request.wait_ms > 0 && request.leases.is_empty() {
-            return self.poll_cancellations(request).await;
-        }
-        if request.unstarted.len() > request.leases.len() {
-            return Err(invalid("unstarted", "name some of the leases"));
-        }
-        let kind = SettleKind::Renew { unstarted: request.unstarted, only_tells: request.only_tells };
-        self.settle(kind, request.group, request.leases, request.queue_id, connection).await
-    }
-
-    async fn poll_cancellations(&self, request: wire::Renew) -> Result<wire::Settled, Error> {
-        self.require_queue()?;
-        let wire::Renew { queue_id, group, worker, wait_ms, .. } = request;
-        check_tenant("group", &group).map_err(|cause| invalid("group", cause))?;
-        check_tenant("worker", &worker).map_err(|cause| invalid("worker", cause))?;
-        let (reply, answer) = oneshot::channel();
-        self.ask(Request::PollNotices(Recipient { queue_id, group, worker }, reply))?;
-        let wait = Duration::from_millis(u64::from(wait_ms.min(limits::POLL_WAIT_MS_MAX)));
-        let lost = timeout(wait, answer).await.unwrap_or(Ok(Vec::new())).map_err(|_| self.replica.not_leader())?;
-        Ok(wire::Settled { lost })
-    }
-
-    /// Deletes a group's settled, leased and pending state, and returns whether the group existed. Without `force`, it
-    /// fails while a worker holds a lease or waits for jobs. `only_check` makes this a dry run.
-    ///
-    /// # Errors
-    /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic, or naming `group` if it is in use; OVERLOADED;
-    /// UNKNOWN_OUTCOME.
-    pub async fn delete_group(&self, group: &str, force: bool, only_check: bool) -> Result<bool, Error> {
-        self.require_queue()?;
-        let (reply, answer) = oneshot::channel();
-        let delete = DeleteGroup { group: group.to_owned(), force, only_check, reply };
-        self.ask(Request::DeleteGroup(delete))?;
-        answer.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
-    }
-
-    /// Pauses or resumes job delivery to a group.
-    ///
-    /// # Errors
-    /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic; OVERLOADED; UNKNOWN_OUTCOME.
-    pub(crate) async fn pause(&self, pause: &wire::QueuePause) -> Result<(), Error> {
-        self.require_queue()?;
-        self.replica.require_format(FORMAT_JOBS)?;
-        let (reply, answer) = oneshot::channel();
-        self.ask(Request::Pause(Pause { pause: pause.clone(), reply }))?;
-        answer.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
-    }
-
-    /// Revokes all leases of an expired operator instance. Does nothing on a follower, because the leader's node sees
-    /// the expiry itself.
-    pub(crate) async fn expire_operator(&self, gone: &Gone) {
-        if self.replica.leading_term().is_some() {
-            let request = Request::ExpireOperator(gone.clone());
-            // The task is gone only when the partition shuts down; the next leader knows the operator too.
-            let _ = self.requests.send(request).await;
-        }
-    }
-
-    /// Reports that a connection with prefetched jobs has closed. See [`Self::renew`].
-    pub(crate) fn disconnected(&self, connection: u64) {
-        // If the request queue is full or there is no leader, the leases expire normally.
-        let _ = self.ask(Request::Disconnected(connection));
-    }
-
-    /// Stops granting jobs because the node is shutting down. Returns once in-flight grants are delivered or revoked.
-    pub(crate) async fn withhold_jobs(&self) {
-        let (reply, quiet) = oneshot::channel();
-        if self.replica.class == arqon_proto::TopicClass::Jobs
-            && self.requests.send(Request::Withhold(reply)).await.is_ok()
-        {
-            // An error says that another node leads.
-            let _ = quiet.await;
-        }
-    }
-
-    async fn settle(
-        &self,
-        kind: SettleKind,
-        group: String,
-        leases: Vec<wire::LeaseRef>,
-        queue_id: u64,
-        connection: u64,
-    ) -> Result<wire::Settled, Error> {
-        self.require_queue()?;
-        if leases.is_empty() || leases.len() > SETTLE_COUNT_MAX {
-            return Err(invalid("leases", format_args!("name between 1 and {SETTLE_COUNT_MAX} of them")));
-        }
-        let (reply, answer) = oneshot::channel();
-        self.ask(Request::Settle(Settle { kind, group, leases, queue_id, connection, reply }))?;
-        answer.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
-    }
-
-    pub(in crate::partition) fn require_queue(&self) -> Result<(), Error> {
-        if self.replica.class != arqon_proto::TopicClass::Jobs {
-            return Err(invalid("topic", format_args!("{} is no topic of jobs", self.replica.topic.name)));
-        }
-        self.replica.require_leader().map(|_| ())
-    }
-
-    pub(super) fn ask(&self, request: Request) -> Result<(), Error> {
-        self.requests.try_send(request).map_err(|_| {
-            add(&self.replica.metrics.overloaded_count, 1);
-            overloaded(format_args!("{} has too many requests of workers in line", self.replica.name()))
-        })
     }
 }

@@ -43,9 +43,12 @@ async fn drop_unneeded(cluster: &Cluster, artifacts: &Partition) {
     for asked in [JOBS, RESULTS, DEAD] {
         cluster.leader(asked).await;
     }
-    let needed = [artifacts.replica.artifacts_needed_ms().await, artifacts.replica.artifacts_needed_ms().await];
-    artifacts.replica.keep_artifacts_from(needed.into_iter().flatten().min().expect("all leaders answer"));
-    artifacts.replica.propose_log_start(&artifacts.submissions.downgrade()).await;
+    let needed = [
+        artifacts.parts.holds.artifacts.needed_from_ms().await,
+        artifacts.parts.holds.artifacts.needed_from_ms().await,
+    ];
+    artifacts.parts.holds.artifacts.keep_from(needed.into_iter().flatten().min().expect("all leaders answer"));
+    artifacts.parts.retention.propose_log_start(&artifacts.parts.submissions.downgrade()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -70,7 +70,8 @@ fn events(range: std::ops::Range<u64>) -> Vec<(u64, String)> {
 
 async fn cursor(source: &Partition, offset: u64) {
     let mut readable = source.group().readable();
-    let reaches = || source.replica.machine.lock().state.edges().get(EDGE).is_some_and(|edge| edge.cursor() == offset);
+    let reaches =
+        || source.replica().machine.lock().state.edges().get(EDGE).is_some_and(|edge| edge.cursor() == offset);
     timeout(PATIENCE, readable.wait_for(|_| reaches())).await.expect("in time").unwrap();
 }
 
@@ -107,8 +108,8 @@ async fn the_last_of_several_changes_holds_though_no_event_came_between_them() {
         let mut edge = edge();
         (edge.definition.revision, edge.definition.when) = (revision, when.to_owned());
         configure(&cluster, vec![edge]);
-        let knows = || source.replica.edge_statuses().iter().any(|edge| edge.revision == revision);
-        let mut changes = source.replica.machine.edges();
+        let knows = || source.parts.circuits.statuses().iter().any(|edge| edge.revision == revision);
+        let mut changes = source.replica().machine.edges();
         timeout(PATIENCE, changes.wait_for(|_| knows())).await.expect("in time").unwrap();
     }
     send(&cluster.shared, 0).await;
@@ -140,8 +141,8 @@ async fn an_edge_that_is_gone_writes_nothing_more_and_holds_nothing() {
     send(&cluster.shared, 1).await;
     configure(&cluster, Vec::new());
     let source = cluster.leader(EVENTS).await;
-    let mut changes = source.replica.machine.edges();
-    let is_gone = || source.replica.machine.lock().state.edges().get(EDGE).is_none();
+    let mut changes = source.replica().machine.edges();
+    let is_gone = || source.replica().machine.lock().state.edges().get(EDGE).is_none();
     timeout(Duration::from_secs(20), changes.wait_for(|_| is_gone())).await.expect("in time").unwrap();
     assert_eq!(derived(&cluster, 2).await, events(0..2));
     assert!(source.status().holders.is_empty());

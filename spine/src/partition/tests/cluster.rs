@@ -61,7 +61,7 @@ impl Shared {
                 let mut status = partition.group().watch();
                 loop {
                     status.borrow_and_update();
-                    if partition.replica.leading_term().is_some() {
+                    if partition.replica().leading_term().is_some() {
                         return partition;
                     }
                     // A stopped replica never leads.
@@ -105,7 +105,7 @@ impl Services for Shared {
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1))
             .is_ok();
         Box::pin(async move {
-            let leader = replicas.iter().find(|(_, partition)| partition.replica.leading_term().is_some());
+            let leader = replicas.iter().find(|(_, partition)| partition.replica().leading_term().is_some());
             let Some((_, leader)) = leader else {
                 return Err(error(Why::NotLeader(None), ""));
             };
@@ -132,7 +132,7 @@ impl Services for Shared {
         assert_eq!((&tenant[..], partition), (TENANT, 0));
         let replicas = self.partitions.lock().unwrap()[&target.topic].clone();
         Box::pin(async move {
-            let leader = replicas.iter().find(|(_, partition)| partition.replica.leading_term().is_some());
+            let leader = replicas.iter().find(|(_, partition)| partition.replica().leading_term().is_some());
             let not_leader = || error(Why::NotLeader(None), "");
             leader.ok_or_else(not_leader)?.1.derive(before, batch).await
         })
@@ -178,7 +178,7 @@ impl Services for Shared {
         let first_ms = |topic: &str| {
             // There are none while the cluster restarts.
             let replicas = self.partitions.lock().unwrap().get(topic)?.clone();
-            let leader = replicas.into_iter().find(|(_, partition)| partition.replica.leading_term().is_some());
+            let leader = replicas.into_iter().find(|(_, partition)| partition.replica().leading_term().is_some());
             leader.map(|(_, leader)| leader.full_status().artifacts_ms)
         };
         let told: Option<Vec<u64>> = [JOBS, RESULTS, DEAD].into_iter().map(first_ms).collect();

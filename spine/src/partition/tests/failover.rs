@@ -220,6 +220,6 @@ async fn a_partition_that_shuts_down_answers_those_who_wait() {
 
 impl Partition {
     fn machine_checkpoint(&self) -> bytes::Bytes {
-        self.replica.machine.lock().state.checkpoint()
+        self.replica().machine.lock().state.checkpoint()
     }
 }

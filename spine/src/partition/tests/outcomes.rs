@@ -31,7 +31,7 @@ async fn answer(cluster: &Cluster, payload: &str, outcomes: &[i32]) -> Result<wi
 async fn start() -> Cluster {
     let cluster = Cluster::start(1).await;
     let results = cluster.leader(RESULTS).await;
-    let is_raised = || results.replica.machine.lock().state.format() >= FORMAT_OUTCOMES;
+    let is_raised = || results.replica().machine.lock().state.format() >= FORMAT_OUTCOMES;
     timeout(PATIENCE, results.group().readable().wait_for(|_| is_raised())).await.expect("in time").unwrap();
     cluster
 }

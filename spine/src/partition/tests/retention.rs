@@ -202,11 +202,11 @@ async fn nothing_goes_by_age_while_the_clock_is_wrong() {
     fill(&events, EVENTS, 30).await;
     cluster.shared.is_clock_off.store(true, Ordering::Relaxed);
     cluster.shared.now_ms.fetch_add(3_600_000, Ordering::Relaxed);
-    let submissions = events.submissions.downgrade();
-    events.replica.propose_log_start(&submissions).await;
+    let submissions = events.parts.submissions.downgrade();
+    events.parts.retention.propose_log_start(&submissions).await;
     assert_eq!(events.status().log_start, 0);
     cluster.shared.is_clock_off.store(false, Ordering::Relaxed);
-    events.replica.propose_log_start(&submissions).await;
+    events.parts.retention.propose_log_start(&submissions).await;
     assert!(trimmed(&events).await > 0);
 }
 

@@ -1,0 +1,116 @@
+//! Writes the outputs of circuit edges to this partition, on the leader.
+
+use std::sync::Arc;
+
+use arqon_proto::{Batch, FORMAT_CIRCUITS, Offset, TopicClass, decode_stamps, wire, wire::Stamps};
+use tokio::{
+    sync::oneshot,
+    time::{Duration, Instant, timeout_at},
+};
+
+use crate::{
+    error::{Error, bad_batch, invalid},
+    partition::{
+        Replica,
+        error::{overloaded, unknown_outcome},
+        log::{PolicyGate, Submission, SubmitQueue, Unplaced, job_stamps},
+    },
+    state::{Before, Misplaced, Refused},
+};
+
+/// How long an out-of-order batch waits for its predecessor.
+const OVERTAKEN_PATIENCE: Duration = Duration::from_millis(100);
+
+/// The result of writing an edge's outputs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Derived {
+    /// The outputs were written, starting at this offset.
+    Written(Offset),
+    /// The outputs are out of sequence and were not written.
+    Not(Misplaced),
+}
+
+/// Accepts the outputs of the edges that target this partition.
+pub(crate) struct EdgeSink {
+    replica: Arc<Replica>,
+    submissions: SubmitQueue,
+    policies: Arc<PolicyGate>,
+}
+
+impl EdgeSink {
+    pub(crate) fn new(replica: Arc<Replica>, submissions: SubmitQueue, policies: Arc<PolicyGate>) -> Self {
+        Self { replica, submissions, policies }
+    }
+
+    /// Writes one edge's outputs from one source partition, if they directly follow those already stored.
+    ///
+    /// # Errors
+    /// As for any other write. An error does not say whether the outputs were in sequence.
+    pub(crate) async fn write(&self, before: Before, mut batch: Batch) -> Result<Derived, Error> {
+        let replica = &self.replica;
+        let started = Instant::now();
+        replica.require_leader()?;
+        let mut stamps = self.check_outputs(&batch)?;
+        job_stamps::stamp_artifacts(replica, &mut batch, &mut stamps)?;
+        job_stamps::stamp_job_options(replica, &mut batch, &mut stamps)?;
+        let stamps = Arc::new(stamps);
+        if !replica.services.is_edge_open(stamps.sources[0].edge_id)? {
+            return Ok(Derived::Not(Misplaced::Closed));
+        }
+        let batch = self.policies.judge_outputs(batch).await?;
+        let (mut readable, mut placed_outputs) = (replica.group.readable(), self.submissions.watch_edge_batches());
+        loop {
+            readable.borrow_and_update();
+            placed_outputs.borrow_and_update();
+            let size = batch.header.batch_size();
+            self.submissions.reserve(size)?;
+            let (reply, placed) = oneshot::channel();
+            let (stamps, derived) = (Some(stamps.clone()), Some(before));
+            let submission =
+                Submission::Data { batch: batch.clone(), stamps, partition_count: 0, judging: None, derived, reply };
+            self.submissions.try_push(size, submission)?;
+            match placed.await.map_err(|_| unknown_outcome("the partition is shutting down"))? {
+                Ok(placed) => {
+                    let applied = placed.applied().await.map_err(|cause| replica.propose_error(&cause, true))?;
+                    replica.metrics.count_produced(&batch, started);
+                    return Ok(Derived::Written(applied.base_offset));
+                }
+                // This batch may have overtaken its predecessor.
+                Err(Unplaced::Refused(Refused::Misplaced(Misplaced::Lost(_))))
+                    if !before.is_first && Instant::now() < started + OVERTAKEN_PATIENCE =>
+                {
+                    // Either way it is tried again.
+                    let _ = timeout_at(started + OVERTAKEN_PATIENCE, placed_outputs.changed()).await;
+                }
+                Err(Unplaced::Refused(Refused::Misplaced(misplaced))) => return Ok(Derived::Not(misplaced)),
+                // The in-flight entry that they depend on is either applied soon or lost when this term ends.
+                Err(Unplaced::Refused(Refused::InFlight)) => {
+                    replica.require_leader()?;
+                    readable.changed().await.map_err(|_| replica.not_leader())?;
+                }
+                Err(Unplaced::Refused(refused)) => return Err(replica.refused(refused)),
+                Err(Unplaced::Failed(refused)) => return Err(refused),
+            }
+        }
+    }
+
+    /// Checks that a batch holds one edge's outputs from one partition, in order, and returns its stamps.
+    fn check_outputs(&self, batch: &Batch) -> Result<Stamps, Error> {
+        if !matches!(self.replica.class, TopicClass::Events | TopicClass::Streams | TopicClass::Jobs) {
+            return Err(invalid("topic", format_args!("{} takes nothing from circuits", self.replica.topic.name)));
+        }
+        let stamps = decode_stamps(&batch.stamps, batch.header.record_count).map_err(|cause| bad_batch(&cause))?;
+        let is_of_one = |stamps: &Stamps| {
+            let origin = |source: &wire::StampSource| (source.edge_id, source.partition, source.recoveries);
+            let first = stamps.sources.first().map(origin);
+            first.is_some_and(|(edge, ..)| edge > 0)
+                && stamps.sources.iter().all(|source| Some(origin(source)) == first)
+                && stamps.stamps.is_sorted_by(|one, next| one.offset < next.offset)
+        };
+        let stamps = stamps.filter(is_of_one).ok_or_else(|| invalid("stamps", "they are not those of one edge"))?;
+        if self.replica.machine.lock().state.format() < FORMAT_CIRCUITS {
+            return Err(overloaded(format_args!("{} has not heard of the upgrade yet", self.replica.name())));
+        }
+        Ok(stamps)
+    }
+}

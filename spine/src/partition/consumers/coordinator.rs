@@ -1,0 +1,232 @@
+//! The coordinator task: batches the changes of all groups into control entries, with at most one entry in flight.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use arqon_proto::{limits, wire};
+use arqon_raft::{Applied, ProposeError};
+use futures_util::future::{BoxFuture, OptionFuture};
+use prost::Message;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, MissedTickBehavior, interval},
+};
+
+use super::{
+    ENTRY_SIZE_MAX,
+    live_group::{Live, Poll, Reply, Waiter, in_use},
+};
+use crate::{
+    error::{Why, error, invalid},
+    partition::{Replica, error::overloaded, term::Leading},
+    state::{GroupKey, MemberId, QueueOutcome},
+};
+
+/// Resolution of session and poll timeouts.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// A tick this late means that the node itself stalled, not the members.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// How often to check for unused groups.
+const TIDY_INTERVAL: Duration = Duration::from_secs(60);
+/// Longest poll. Shorter than the timeout of requests between nodes.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+pub(super) enum Request {
+    Sync { request: Box<wire::SyncConsumerRequest>, reply: Reply<wire::ConsumerAssignment> },
+    Change { request: wire::ChangeConsumersRequest, reply: Reply<u32> },
+}
+
+/// The in-flight entry and the requests waiting for it.
+struct Flight {
+    outcome: BoxFuture<'static, Result<Applied, ProposeError>>,
+    waiters: Vec<(GroupKey, Vec<Waiter>)>,
+}
+
+/// The coordinator's state for all groups. Discarded when an entry fails.
+pub(super) struct Coordinator<'a> {
+    replica: &'a Replica,
+    leading: &'a Leading,
+    /// Groups that have members or pending changes.
+    groups: BTreeMap<GroupKey, Live>,
+    /// Groups with changes to write.
+    changing: BTreeSet<GroupKey>,
+    flight: Option<Flight>,
+}
+
+impl<'a> Coordinator<'a> {
+    pub(super) fn new(replica: &'a Replica, leading: &'a Leading) -> Self {
+        let now = Instant::now();
+        let shared = replica.machine.lock();
+        let known = shared.state.consumers().iter().filter(|(_, group)| group.members().len() > 0);
+        let groups = known.map(|(key, group)| (key.clone(), Live::new(group, now))).collect();
+        drop(shared);
+        Self { replica, leading, groups, changing: BTreeSet::new(), flight: None }
+    }
+
+    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>) -> ProposeError {
+        let mut ticks = interval(TICK_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut last_tick, mut tidy_at) = (Instant::now(), Instant::now() + TIDY_INTERVAL);
+        loop {
+            self.write_down();
+            let was_idle = self.groups.is_empty();
+            tokio::select! {
+                Some(outcome) = OptionFuture::from(self.flight.as_mut().map(|flight| &mut flight.outcome)) => {
+                    let waiters = self.flight.take().map(|flight| flight.waiters).unwrap_or_default();
+                    match outcome {
+                        Ok(applied) => self.written_down(applied, waiters),
+                        Err(failure) => return failure,
+                    }
+                }
+                request = requests.recv() => match request {
+                    Some(request) => {
+                        self.take(request);
+                        while let Ok(more) = requests.try_recv() {
+                            self.take(more);
+                        }
+                    }
+                    None => return ProposeError::Stopped("another task took over".into()),
+                },
+                _ = ticks.tick(), if !self.groups.is_empty() => {
+                    let now = Instant::now();
+                    let pause = now.saturating_duration_since(last_tick);
+                    last_tick = now;
+                    self.tick(now, if pause > PAUSE_MIN { pause } else { Duration::ZERO });
+                }
+                () = tokio::time::sleep_until(tidy_at) => {
+                    self.forget_the_old();
+                    tidy_at = Instant::now() + TIDY_INTERVAL;
+                }
+            }
+            if was_idle {
+                // No ticks ran in the meantime, so this gap is not a stall.
+                last_tick = Instant::now();
+                ticks.reset();
+            }
+        }
+    }
+
+    fn take(&mut self, request: Request) {
+        match request {
+            Request::Sync { request, reply } => self.sync(&request, reply),
+            Request::Change { request, reply } => self.change(&request, reply),
+        }
+    }
+
+    fn sync(&mut self, request: &wire::SyncConsumerRequest, reply: Reply<wire::ConsumerAssignment>) {
+        let (Some(key), Some(sync)) = (&request.key, &request.sync) else { return };
+        let Some(member) = MemberId::new(&sync.member) else { return };
+        let (key, now) = (GroupKey::new(key), Instant::now());
+        let shared = self.replica.machine.lock();
+        let all = shared.state.consumers();
+        let group = all.get(&key);
+        if group.is_none() && sync.joining {
+            let positions: usize = all.iter().map(|(_, group)| group.shares().len()).sum();
+            let is_full = all.iter().len() + self.changing.len() >= limits::CONSUMER_GROUP_COUNT_MAX
+                || positions + request.partition_count as usize > limits::CONSUMER_POSITION_COUNT_MAX;
+            if is_full {
+                let (groups, positions) = (limits::CONSUMER_GROUP_COUNT_MAX, limits::CONSUMER_POSITION_COUNT_MAX);
+                let message = format_args!(
+                    "there are too many groups: {} holds {groups}, with {positions} positions; delete some",
+                    self.replica.name()
+                );
+                let _ = reply.send(Err(invalid("group", message)));
+                return;
+            }
+        }
+        let wait = Duration::from_millis(u64::from(sync.wait_ms)).min(WAIT_MAX);
+        let poll = Poll { member, known: sync.known, due: now + wait, reply };
+        let live = self.groups.entry(key.clone()).or_default();
+        if live.sync(request, poll, group, now) {
+            self.changing.insert(key);
+        } else if live.is_idle() {
+            self.groups.remove(&key);
+        }
+    }
+
+    fn change(&mut self, request: &wire::ChangeConsumersRequest, reply: Reply<u32>) {
+        let Some(named) = &request.key else { return };
+        let key = GroupKey::new(named);
+        let shared = self.replica.machine.lock();
+        let group = shared.state.consumers().get(&key);
+        let refusal = match group {
+            None => {
+                let message = format!("group {:?} of {} does not exist", named.name, named.topic);
+                Some(error(Why::NotFound, message).about(named.name.clone()))
+            }
+            Some(_) if request.force => None,
+            group => in_use(group),
+        };
+        let is_busy = || self.changing.contains(&key).then(|| overloaded("the group changes just now"));
+        if let Some(refused) = refusal.or_else(is_busy) {
+            let _ = reply.send(Err(refused));
+            return;
+        }
+        let known = group.map_or(0, |group| group.shares().filter(|(_, share)| share.position.is_some()).count());
+        let count = if request.resets.is_empty() { known } else { request.resets.len() } as u32;
+        self.groups.entry(key.clone()).or_default().change(request, Waiter::Change { count, reply });
+        self.changing.insert(key);
+    }
+
+    /// Proposes the pending changes, unless an entry is in flight.
+    fn write_down(&mut self) {
+        if self.flight.is_some() || self.changing.is_empty() {
+            return;
+        }
+        let (mut size, mut consumers, mut waiters) = (0, Vec::new(), Vec::new());
+        let shared = self.replica.machine.lock();
+        while size < ENTRY_SIZE_MAX
+            && let Some(key) = self.changing.pop_first()
+        {
+            let Some(live) = self.groups.get_mut(&key) else { continue };
+            let change = live.take_change(&key, shared.state.consumers().get(&key));
+            size += change.encoded_len();
+            consumers.push(change);
+            waiters.push((key, std::mem::take(&mut live.waiters)));
+        }
+        drop(shared);
+        let record = wire::ControlRecord { consumers, ..Default::default() };
+        self.flight = Some(Flight { outcome: Box::pin(self.leading.propose(record)), waiters });
+    }
+
+    fn written_down(&mut self, applied: Applied, waiters: Vec<(GroupKey, Vec<Waiter>)>) {
+        let outcome = QueueOutcome::decode(applied.outcome).expect("the state machine of this process encoded it");
+        let mut refused = outcome.refused_commits.into_iter();
+        let now = Instant::now();
+        let shared = self.replica.machine.lock();
+        for (key, waiters) in waiters {
+            let live = self.groups.entry(key.clone()).or_default();
+            let group = shared.state.consumers().get(&key);
+            waiters.into_iter().for_each(|waiter| live.settle(waiter, group, &mut refused, now));
+            live.answer_polls(group, now);
+            if live.is_idle() {
+                self.groups.remove(&key);
+            }
+        }
+    }
+
+    fn tick(&mut self, now: Instant, pause: Duration) {
+        let shared = self.replica.machine.lock();
+        for (key, live) in &mut self.groups {
+            if live.tick(shared.state.consumers().get(key), now, pause) {
+                self.changing.insert(key.clone());
+            }
+        }
+    }
+
+    /// Deletes groups that have had no members for a week or whose topic was deleted.
+    fn forget_the_old(&mut self) {
+        let services = &self.replica.services;
+        let now_ms = if services.clock_is_sound() { services.now_ms() } else { 0 };
+        let shared = self.replica.machine.lock();
+        for (key, group) in shared.state.consumers().iter().filter(|(_, group)| group.members().len() == 0) {
+            let is_old = group.empty_since_ms.saturating_add(limits::CONSUMER_GROUP_EXPIRY_MS) < now_ms;
+            if is_old || services.is_topic_gone(&key.tenant, &group.topic, &key.topic_id) {
+                self.groups.entry(key.clone()).or_default().forget(key, &group.topic);
+                self.changing.insert(key.clone());
+            }
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! The partition as a log: writing, reading and deleting records.
+//!
+//! ```text
+//!   produce.rs ---validated, stamped---> submit.rs ---in order---> proposer.rs ---> Raft ---> submitted.rs
+//!
+//!   produce.rs       validates a batch and queues it       fetch.rs        reads and long polls
+//!   job_stamps.rs    job options and artifact references   records.rs      reads of single records
+//!   lease_stamps.rs  lease tokens and outcomes of results  read_ahead.rs   reads of old data
+//!   policies.rs      policy evaluation                     retention.rs    retention and explicit trims
+//!   quarantine.rs    events that a policy quarantines      holds.rs        retention holds
+//!   submit.rs        the queue of entries to propose       artifacts.rs    artifact retention
+//!   proposer.rs      the task that admits and proposes     size_limits.rs  topic and disk size limits
+//!   submitted.rs     waits for the outcome of a batch      duplicates.rs   compares a retried batch with the log
+//! ```
+
+mod artifacts;
+mod duplicates;
+mod fetch;
+mod holds;
+pub(super) mod job_stamps;
+mod lease_stamps;
+mod policies;
+mod produce;
+mod proposer;
+mod quarantine;
+pub(super) mod read_ahead;
+pub(super) mod records;
+mod retention;
+mod size_limits;
+pub(super) mod stamps;
+mod submit;
+mod submitted;
+
+pub(super) use self::{
+    artifacts::ArtifactRetention,
+    fetch::Reader,
+    holds::Holds,
+    policies::{Author, PolicyGate},
+    produce::Writer,
+    proposer::Proposer,
+    retention::Retention,
+    size_limits::SizeLimits,
+    submit::{Submission, SubmitQueue, Unplaced, WeakSubmitQueue},
+};
+pub use self::{read_ahead::Ahead, retention::TrimBefore, submitted::Submitted};

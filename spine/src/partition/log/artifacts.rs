@@ -1,0 +1,93 @@
+//! Artifact retention: tracks the artifacts that jobs and results reference, and how long they must be kept.
+//!
+//! ```text
+//!   jobs, results, dead letters: each state tracks its oldest referenced artifact
+//!              '--- polled by the leaders of artifact partitions --------.
+//!   artifacts  | unused | needed, or uploaded in the last 25 hours       v
+//! ```
+//!
+//! A record may only reference artifacts uploaded in the 24 hours before it is written. A deleted artifact is
+//! therefore never needed again, and a stale floor is safe because it can only be too low.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use arqon_proto::{Offset, limits};
+use tokio::time::sleep;
+
+use crate::partition::Replica;
+
+/// Interval between polls. Each poll queries every partition of the jobs topic and its results.
+const LOOK_INTERVAL: Duration = Duration::from_secs(60);
+/// Poll interval until the floor is first known.
+const FIRST_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The retention hold of an artifact topic. It does nothing in other topics.
+pub(crate) struct ArtifactRetention {
+    replica: Arc<Replica>,
+    /// Artifacts below this offset are no longer needed.
+    floor: AtomicU64,
+}
+
+impl ArtifactRetention {
+    pub(crate) fn new(replica: Arc<Replica>) -> Self {
+        Self { replica, floor: AtomicU64::new(0) }
+    }
+
+    /// Polls for the oldest needed artifact while this replica leads.
+    pub(crate) async fn run(self: Arc<Self>) {
+        if self.replica.topic.artifacts_of.is_empty() {
+            return;
+        }
+        let mut before_ms = None;
+        loop {
+            let mut pause = FIRST_INTERVAL;
+            if let Some(needed_ms) = self.needed_from_ms().await {
+                // One poll can miss a job that is being dead-lettered in both topics, but two polls cannot.
+                if let Some(before_ms) = before_ms.replace(needed_ms) {
+                    self.keep_from(needed_ms.min(before_ms));
+                    pause = LOOK_INTERVAL;
+                }
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// Artifacts uploaded before this time are no longer needed. `None` while that is unknown.
+    pub(crate) async fn needed_from_ms(&self) -> Option<u64> {
+        let (tenant, jobs) = (self.replica.topic.tenant.clone(), self.replica.topic.artifacts_of.clone());
+        let named_ms = match self.replica.services.artifacts_needed_ms(tenant, jobs).await {
+            Ok(named_ms) => named_ms.unwrap_or(u64::MAX),
+            Err(refused) => {
+                tracing::debug!(partition = self.replica.name(), refused = refused.message, "artifacts are kept");
+                return None;
+            }
+        };
+        // With a wrong clock, everything could look old.
+        let (now_ms, _) = self.replica.services.times_ms();
+        let recent_ms = now_ms.saturating_sub(limits::ARTIFACT_KEPT_MS_MIN);
+        self.replica.services.clock_is_sound().then_some(named_ms.min(recent_ms))
+    }
+
+    /// Raises the floor to the first artifact uploaded at or after `time_ms`.
+    pub(crate) fn keep_from(&self, time_ms: u64) {
+        let Some(through) = self.replica.group.readable().borrow().index else { return };
+        match self.replica.group.log().offset_at_time(time_ms, through) {
+            Ok(floor) => _ = self.floor.fetch_max(floor.0, Relaxed),
+            Err(error) => {
+                tracing::warn!(partition = self.replica.name(), %error, "artifacts are kept: their log cannot be read")
+            }
+        }
+    }
+
+    /// Offset of the first artifact that may still be needed. `None` if this is not an artifact topic.
+    pub(super) fn floor(&self) -> Option<Offset> {
+        let floor = Offset(self.floor.load(Relaxed)).max(self.replica.log_start());
+        (!self.replica.topic.artifacts_of.is_empty()).then_some(floor)
+    }
+}

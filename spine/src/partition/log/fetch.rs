@@ -1,0 +1,177 @@
+//! Fetches of committed records, with long polling.
+
+use std::{sync::Arc, time::Duration};
+
+use arqon_proto::{Batch, Offset, RaftIndex, decode_stamps, limits, wire, wire::list_offsets::At};
+use arqon_raft::Readable;
+use arqon_storage::ReadError;
+use tokio::time::Instant;
+
+use super::read_ahead::{self, Place};
+use crate::{
+    error::{Error, Why, error, invalid},
+    partition::Replica,
+};
+
+/// Serves the reads of consumers.
+pub(crate) struct Reader {
+    replica: Arc<Replica>,
+}
+
+impl Reader {
+    pub(crate) fn new(replica: Arc<Replica>) -> Self {
+        Self { replica }
+    }
+
+    /// Reads data batches from an offset on, waiting at the tail for up to `wait_ms`.
+    ///
+    /// # Errors
+    /// NOT_LEADER unless any replica may answer; OFFSET_OUT_OF_RANGE with the log start when
+    /// the offset is trimmed or beyond the end; DAMAGED naming the offsets.
+    pub(crate) async fn fetch(&self, mut request: wire::Fetch) -> Result<(wire::Fetched, Vec<Batch>), Error> {
+        let replica = &self.replica;
+        let term = if request.any_replica { None } else { Some(replica.require_leader()?) };
+        let mut is_confirmed = false;
+        if request.linearizable {
+            replica.confirm_leader().await?;
+            is_confirmed = true;
+        }
+        let wait_ms = request.wait_ms.min(limits::POLL_WAIT_MS_MAX);
+        let deadline = Instant::now() + Duration::from_millis(u64::from(wait_ms));
+        let mut readable = replica.group.readable();
+        let mut status = replica.group.watch();
+        loop {
+            let now = *readable.borrow_and_update();
+            status.borrow_and_update();
+            // A deposed leader must not reject an offset that exists on the new leader.
+            if !request.any_replica && !is_confirmed && Offset(request.offset) > now.next_offset {
+                replica.confirm_leader().await?;
+                is_confirmed = true;
+                continue;
+            }
+            match self.read(&request, now).await? {
+                Some((fetched, batches)) if !request.jobs.is_empty() => {
+                    let next = batches.last().map_or(request.offset, |batch| batch.header.next_offset().0);
+                    let wanted: Vec<_> =
+                        batches.into_iter().filter(|batch| answers_any(batch, &request.jobs)).collect();
+                    if !wanted.is_empty() || Instant::now() >= deadline {
+                        return Ok((wire::Fetched { next, ..fetched }, wanted));
+                    }
+                    request.offset = next;
+                    continue;
+                }
+                Some(reply) => return Ok(reply),
+                None => {}
+            }
+            // A client must not wait here while the records arrive at another leader.
+            if term.is_some() && replica.leading_term() != term {
+                return Err(replica.not_leader());
+            }
+            tokio::select! {
+                changed = readable.changed() => if changed.is_err() { return Err(replica.not_leader()) },
+                changed = status.changed() => if changed.is_err() { return Err(replica.not_leader()) },
+                () = tokio::time::sleep_until(deadline) => {
+                    let next = if request.jobs.is_empty() { 0 } else { request.offset };
+                    return Ok((wire::Fetched { next, ..self.fetched(now) }, Vec::new()));
+                }
+            }
+        }
+    }
+
+    /// Looks up an offset by name or by time. A time resolves to the first record of the first batch at or after it, or
+    /// to the end of the log. The leader confirms its leadership with a quorum, so the start and end that it returns
+    /// are never older than those in an earlier response.
+    ///
+    /// # Errors
+    /// NOT_LEADER unless any replica may answer; VALIDATION_ERROR if the request names no position; DAMAGED.
+    pub(crate) async fn list_offsets(&self, request: wire::ListOffsets) -> Result<wire::OffsetsListed, Error> {
+        let replica = &self.replica;
+        if !request.any_replica {
+            replica.confirm_leader().await?;
+        }
+        let readable = *replica.group.readable().borrow();
+        let log = replica.group.log();
+        let offset = match request.at {
+            Some(At::Earliest(_)) => replica.log_start(),
+            Some(At::Latest(_)) => readable.next_offset,
+            Some(At::TimeMs(time_ms)) => match readable.index {
+                Some(through) => log.offset_at_time(time_ms, through).map_err(|cause| replica.read_error(cause))?,
+                None => readable.next_offset,
+            },
+            None => return Err(invalid("at", "ask for earliest, latest or a time")),
+        };
+        Ok(wire::OffsetsListed { offset: offset.0 })
+    }
+
+    /// Returns the response if one is available without waiting for more commits.
+    async fn read(
+        &self,
+        request: &wire::Fetch,
+        readable: Readable,
+    ) -> Result<Option<(wire::Fetched, Vec<Batch>)>, Error> {
+        let offset = Offset(request.offset);
+        let log_start = self.replica.log_start();
+        if offset < log_start {
+            return Err(self.replica.read_error(ReadError::OutOfRange { log_start }));
+        }
+        // A lagging replica must not reject an offset that exists on the leader.
+        if offset > readable.next_offset && !request.any_replica {
+            return Err(error(
+                Why::OutOfRange { log_start: log_start.0 },
+                format_args!("{} ends at offset {}, not at {offset}", self.replica.name(), readable.next_offset),
+            ));
+        }
+        let Some(through) = readable.index.filter(|_| offset < readable.next_offset) else { return Ok(None) };
+        let size_max = match request.bytes_max as usize {
+            0 => limits::FETCH_SIZE_MAX,
+            size => size.min(limits::FETCH_SIZE_MAX),
+        };
+        let log = self.replica.group.log();
+        let batches = if log.is_recent(offset) {
+            log.read_data(offset, through, size_max)
+        } else {
+            self.read_from_disk(offset, size_max, through, readable.next_offset).await?
+        };
+        Ok(Some((self.fetched(readable), batches.map_err(|cause| self.replica.read_error(cause))?)))
+    }
+
+    /// The outer error: the node is stopping.
+    async fn read_from_disk(
+        &self,
+        offset: Offset,
+        size_max: usize,
+        through: RaftIndex,
+        end: Offset,
+    ) -> Result<Result<Vec<Batch>, ReadError>, Error> {
+        let (log, kept, group) = (self.replica.group.log(), self.replica.services.ahead(), self.replica.group.id());
+        let place = Place { group, offset };
+        let reading = kept.take(place).unwrap_or_else(|| kept.read(log, offset, through, size_max));
+        let mut batches = match reading.await.map_err(|_| self.replica.not_leader())? {
+            Ok(batches) => batches,
+            Err(cause) => return Ok(Err(cause)),
+        };
+        read_ahead::cut(&mut batches, size_max);
+        let next = batches.last().map(|batch| batch.header.next_offset());
+        if let Some(offset) = next.filter(|next| *next < end && !log.is_recent(*next)) {
+            kept.keep(Place { group, offset }, size_max, kept.read(log, offset, through, size_max));
+        }
+        Ok(Ok(batches))
+    }
+
+    fn fetched(&self, readable: Readable) -> wire::Fetched {
+        wire::Fetched {
+            committed: readable.next_offset.0,
+            log_start: self.replica.log_start().0,
+            topic: self.replica.topic.name.clone(),
+            partition: self.replica.partition.0,
+            layouts: self.replica.machine.lock().state.layouts().to_vec(),
+            next: 0,
+        }
+    }
+}
+
+/// Whether a batch contains the result of a job published at one of the offsets in `jobs`.
+fn answers_any(batch: &Batch, jobs: &[u64]) -> bool {
+    let stamps = decode_stamps(&batch.stamps, batch.header.record_count).ok().flatten();
+    stamps.is_some_and(|stamps| stamps.iter().any(|stamp| jobs.contains(&stamp.first.unwrap_or(stamp.offset))))
+}

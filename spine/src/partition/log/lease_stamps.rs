@@ -1,0 +1,158 @@
+//! Stamps for records that are written under a lease: results, dead letters and retried dead letters.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use arqon_proto::{
+    Batch, FORMAT_IDENTITY, FORMAT_OUTCOMES, LeaseKey, TopicClass, decode_stamps, encode_stamps,
+    wire::{self, JobStamp, LeaseClaims, Outcome, StampSource, Stamps},
+};
+use bytes::Bytes;
+use prost::Message;
+
+use super::{Author, stamps::put_stamps};
+use crate::{
+    error::{Error, bad_batch, invalid},
+    partition::{Replica, error::overloaded},
+};
+
+/// Validates the outcomes that a request states. Returns one per lease token, or none if there is nothing to store.
+pub(super) fn outcomes_to_stamp<'a>(
+    replica: &Replica,
+    author: Author,
+    request: &'a wire::Produce,
+) -> Result<&'a [i32], Error> {
+    let (outcomes, token_count) = (&request.outcomes, request.lease_tokens.len());
+    if outcomes.iter().all(|outcome| *outcome == i32::from(Outcome::Unspecified)) {
+        return Ok(&[]);
+    }
+    if replica.class != TopicClass::Results {
+        return Err(invalid("outcomes", format_args!("{} is not a results topic", replica.topic.name)));
+    }
+    if outcomes.len() != token_count {
+        let count = outcomes.len();
+        return Err(invalid(
+            "outcomes",
+            format_args!("got {count} for {token_count} lease tokens; send one per token"),
+        ));
+    }
+    let is_allowed = |outcome: i32| match Outcome::try_from(outcome) {
+        Ok(Outcome::Unspecified | Outcome::Succeeded | Outcome::Failed) => true,
+        known => known.is_ok() && author == Author::Broker,
+    };
+    if let Some(refused) = outcomes.iter().find(|outcome| !is_allowed(**outcome)) {
+        let message = format_args!("got {refused}; a client can state only 1 (succeeded) or 2 (failed)");
+        return Err(invalid("outcomes", message));
+    }
+    // During a rolling upgrade old nodes would not see the outcome, so the payload decides for every reader.
+    if replica.settings().format < FORMAT_OUTCOMES {
+        return Ok(&[]);
+    }
+    replica.require_format(FORMAT_OUTCOMES)?;
+    Ok(outcomes)
+}
+
+/// Verifies the lease tokens and writes their claims into the batch's stamps.
+pub(super) fn stamp(
+    replica: &Replica,
+    batch: &mut Batch,
+    tokens: &[Bytes],
+    outcomes: &[i32],
+    jobs: Vec<Option<JobStamp>>,
+) -> Result<Option<Arc<Stamps>>, Error> {
+    let count = batch.header.record_count as usize;
+    // Only the broker has tokens for a jobs topic. It uses them to retry dead letters.
+    let is_again = replica.class == TopicClass::Jobs && !tokens.is_empty();
+    if !is_again && !matches!(replica.class, TopicClass::Results | TopicClass::Dead) {
+        let is_plain = tokens.is_empty();
+        let refusal = || invalid("lease_tokens", format_args!("{} is no topic for results", replica.topic.name));
+        return if is_plain { Ok(None) } else { Err(refusal()) };
+    }
+    if tokens.len() != count {
+        let message = format_args!(
+            "{} takes results of granted jobs only: {count} records came with {} lease tokens",
+            replica.topic.name,
+            tokens.len()
+        );
+        return Err(invalid("lease_tokens", message));
+    }
+    if batch.header.has_producer() {
+        return Err(invalid("producer_id", "results are de-duplicated by their job, not by producer"));
+    }
+    let keys = replica.services.lease_keys();
+    let claims: Vec<_> = tokens.iter().map(|token| verify(replica, &keys, token)).collect::<Result<_, _>>()?;
+    let mut encoded = encode_stamps(sources_of(&claims)?);
+    if !jobs.is_empty() || !outcomes.is_empty() || claims.iter().any(|claims| claims.first.is_some()) {
+        let stamps = decode_stamps(&encoded, batch.header.record_count).map_err(|cause| bad_batch(&cause))?;
+        let mut stamps = stamps.unwrap_or_default();
+        let (mut jobs, mut outcomes) = (jobs.into_iter(), outcomes.iter().copied());
+        for (stamp, claims) in stamps.stamps.iter_mut().zip(&claims) {
+            (stamp.first, stamp.job) = (claims.first, jobs.next().flatten());
+            stamp.outcome = outcomes.next().unwrap_or_default();
+        }
+        encoded = stamps.encode_to_vec().into();
+    }
+    put_stamps(batch, encoded)
+}
+
+fn verify(replica: &Replica, keys: &[LeaseKey], token: &Bytes) -> Result<LeaseClaims, Error> {
+    let claims = LeaseKey::verify(keys, token).map_err(|cause| invalid("lease_tokens", cause))?;
+    // A dead-letter topic may have fewer partitions than its jobs; results never.
+    let is_partition = claims.partition == replica.partition.0 || replica.class != TopicClass::Results;
+    if claims.tenant != replica.topic.tenant || claims.results_topic != replica.topic.name || !is_partition {
+        let message = format_args!(
+            "the lease of job {} of {}/{} gives no right to write to {}",
+            claims.offset,
+            claims.topic,
+            claims.partition,
+            replica.name()
+        );
+        return Err(invalid("lease_tokens", message));
+    }
+    replica.services.check_claims(&claims)?;
+    if !claims.topic_id.is_empty() && replica.machine.lock().state.format() < FORMAT_IDENTITY {
+        return Err(overloaded(format_args!("{} has not heard of the upgrade yet", replica.name())));
+    }
+    Ok(claims)
+}
+
+/// One stamp per claim. Claims of one queue share the highest floor that any of them proves,
+/// so that records of one worker share one source.
+fn sources_of(claims: &[LeaseClaims]) -> Result<Vec<(StampSource, u64, u32)>, Error> {
+    let mut floors = BTreeMap::new();
+    let mut offsets = BTreeSet::new();
+    let scope = |claims: &LeaseClaims| {
+        let queue = (claims.topic.clone(), claims.partition, claims.group.clone(), claims.replay_id.clone());
+        (queue, claims.topic_id.clone(), claims.recoveries)
+    };
+    for claims in claims {
+        // A DUPLICATE response lists job offsets, so each must identify one record.
+        if !offsets.insert(claims.offset) {
+            return Err(invalid("lease_tokens", format_args!("two records of the batch answer job {}", claims.offset)));
+        }
+        let floor = floors.entry(scope(claims)).or_insert(claims.acked_floor);
+        *floor = claims.acked_floor.max(*floor);
+    }
+    let stamps = claims.iter().map(|claims| {
+        let source = StampSource {
+            topic: claims.topic.clone(),
+            partition: claims.partition,
+            group: claims.group.clone(),
+            operator_id: claims.operator_id.clone(),
+            operator_version: claims.operator_version.clone(),
+            circuit_revision: claims.circuit_revision,
+            replay_id: claims.replay_id.clone(),
+            acked_floor: floors.get(&scope(claims)).copied().unwrap_or(claims.acked_floor),
+            topic_id: claims.topic_id.clone(),
+            recoveries: claims.recoveries,
+            // A result is one more hop away from the originally published event.
+            hops: claims.hops + 1,
+            cancelled: claims.cancelled,
+            ..Default::default()
+        };
+        (source, claims.offset, claims.attempt)
+    });
+    Ok(stamps.collect())
+}

@@ -1,0 +1,112 @@
+//! Policy evaluation for writes to this partition.
+//!
+//! Batches are evaluated concurrently while they wait in the submission queue, and are still proposed in order.
+//! Records that the broker writes about jobs and policies are exempt, except for retried jobs.
+
+use std::sync::Arc;
+
+use arqon_proto::{
+    Batch, Judged, TopicClass, limits, policy_mark,
+    wire::{PolicyState, Verdicts},
+};
+use tokio::task::JoinHandle;
+
+use super::quarantine::Quarantine;
+use crate::{
+    error::{Error, invalid},
+    metadata::BoundPolicies,
+    partition::Replica,
+};
+
+/// Who writes a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Author {
+    Client,
+    /// The bus itself, about a job or a policy.
+    Broker,
+    /// A circuit.
+    Edge,
+}
+
+/// A policy evaluation in progress.
+pub(crate) struct Judging {
+    policy: Arc<PolicyState>,
+    judged: JoinHandle<Judged>,
+}
+
+/// Applies the topic's policies to the batches that are written to this partition.
+pub(crate) struct PolicyGate {
+    replica: Arc<Replica>,
+    pub(super) quarantine: Quarantine,
+}
+
+impl PolicyGate {
+    pub(crate) fn new(replica: Arc<Replica>) -> Self {
+        Self { quarantine: Quarantine::new(replica.clone()), replica }
+    }
+
+    /// Starts evaluating the topic's policies on a batch, unless there are none or a Shield has already done so.
+    /// `judged_by` identifies the policy that the Shield evaluated.
+    pub(super) fn start(&self, batch: &Batch, author: Author, judged_by: &str) -> Option<Judging> {
+        if author == Author::Broker && self.replica.class != TopicClass::Jobs {
+            return None;
+        }
+        let BoundPolicies { deciding, watching } =
+            self.replica.services.policies(&self.replica.topic.tenant, &self.replica.topic.name)?;
+        if let Some(policy) = watching {
+            self.replica.services.watch(policy, self.replica.topic.clone(), self.replica.partition, batch.clone());
+        }
+        let policy = deciding?;
+        if !judged_by.is_empty() && judged_by == policy_mark(&policy) {
+            return None;
+        }
+        let judging = self.replica.services.judge(policy.clone(), self.replica.topic.clone(), batch.clone());
+        Some(Judging { policy, judged: tokio::spawn(judging) })
+    }
+
+    /// Waits for the evaluation and returns the batch to write.
+    ///
+    /// # Errors
+    /// POLICY_BLOCKED with the offending events; OVERLOADED if the policy engine is busy or failed.
+    pub(super) async fn finish(&self, judging: Judging, batch: Batch) -> Result<(Batch, Vec<Verdicts>), Error> {
+        let Judging { policy, judged } = judging;
+        let judged = judged.await.unwrap_or_else(|error| {
+            tracing::error!(tenant = policy.tenant, policy = policy.name, %error, "the policy engine failed");
+            Judged::engine_failed("the evaluation ended unexpectedly")
+        });
+        let refusal = judged.refusal(&policy.name);
+        let verdicts = judged.verdicts.into_iter();
+        let verdicts: Vec<_> = verdicts.map(|said| self.located(said)).collect();
+        if let Some(refusal) = refusal {
+            self.replica.services.tell_verdicts(&self.replica.topic.tenant, verdicts);
+            return Err(refusal.into());
+        }
+        let Some(mut changed) = judged.batch else { return Ok((batch, verdicts)) };
+        changed.set_stamps(batch.stamps);
+        if changed.header.batch_size() > limits::BATCH_SIZE_MAX {
+            let message = format!("with what policy {:?} puts into it, the batch is over its size limit", policy.name);
+            return Err(invalid("batch", message));
+        }
+        Ok((changed, verdicts))
+    }
+
+    /// Evaluates the topic's policies on an edge's outputs.
+    ///
+    /// # Errors
+    /// POLICY_BLOCKED with the offending events.
+    pub(crate) async fn judge_outputs(&self, batch: Batch) -> Result<Batch, Error> {
+        let replica = &self.replica;
+        let Some(judging) = self.start(&batch, Author::Edge, "") else { return Ok(batch) };
+        match self.finish(judging, batch.clone()).await {
+            Ok((judged, verdicts)) => {
+                replica.services.tell_verdicts(&replica.topic.tenant, verdicts);
+                Ok(judged)
+            }
+            Err(refusal) => Err(self.quarantine.store(&batch, refusal).await),
+        }
+    }
+
+    fn located(&self, said: Verdicts) -> Verdicts {
+        Verdicts { topic: self.replica.topic.name.clone(), partition: self.replica.partition.0, ..said }
+    }
+}

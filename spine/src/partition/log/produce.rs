@@ -1,0 +1,97 @@
+//! The produce path: validates a batch, adds broker metadata (stamps) and submits it.
+
+use std::sync::Arc;
+
+use arqon_proto::{
+    Batch, TopicClass, encode_job_stamps,
+    wire::{self, Durability},
+};
+use tokio::{sync::oneshot, time::Instant};
+
+use super::{
+    Author, PolicyGate, Submission, SubmitQueue, Submitted, duplicates::DuplicateCheck, job_stamps, lease_stamps,
+    stamps::add_stamps, submitted::OutcomeContext,
+};
+use crate::{
+    error::{Error, invalid},
+    partition::Replica,
+};
+
+/// Accepts the batches of producers, workers and the broker itself.
+pub(crate) struct Writer {
+    context: Arc<OutcomeContext>,
+    submissions: SubmitQueue,
+}
+
+impl Writer {
+    pub(crate) fn new(replica: Arc<Replica>, submissions: SubmitQueue, policies: Arc<PolicyGate>) -> Self {
+        let duplicates = DuplicateCheck::new(replica.clone());
+        Self { context: Arc::new(OutcomeContext { replica, duplicates, policies }), submissions }
+    }
+
+    /// Validates a batch and queues it. Batches are proposed in call order, and the outcome need not be awaited before
+    /// the next call.
+    ///
+    /// # Errors
+    /// NOT_LEADER; VALIDATION_ERROR for an invalid batch or lease token; OVERLOADED when the submission queue is full.
+    /// Nothing was written in any of these cases.
+    pub(crate) fn submit(&self, author: Author, request: wire::Produce, mut batch: Batch) -> Result<Submitted, Error> {
+        let replica = &self.context.replica;
+        let term = replica.require_leader()?;
+        let durability = Durability::try_from(request.durability)
+            .map_err(|_| invalid("durability", "it is not a level that this broker knows"))?;
+        if !batch.stamps.is_empty() {
+            return Err(invalid("stamps", "only the bus stamps records"));
+        }
+        let has_leases = !request.lease_tokens.is_empty();
+        let jobs = job_stamps::check_batch(replica, &batch, has_leases)?;
+        let outcomes = lease_stamps::outcomes_to_stamp(replica, author, &request)?;
+        let stamps = match jobs {
+            Some(jobs) if !has_leases && replica.class == TopicClass::Jobs => {
+                // These stamps have no sources, and nothing else in a client's stamps affects admission.
+                add_stamps(&mut batch, encode_job_stamps(jobs))?;
+                None
+            }
+            jobs => {
+                lease_stamps::stamp(replica, &mut batch, &request.lease_tokens, outcomes, jobs.unwrap_or_default())?
+            }
+        };
+        let size = batch.header.batch_size();
+        let (reply, placed) = oneshot::channel();
+        let submitted = Submitted {
+            context: self.context.clone(),
+            term,
+            started: Instant::now(),
+            durability,
+            batch: batch.clone(),
+            stamps: stamps.clone(),
+            placed,
+        };
+        self.submissions.reserve(size)?;
+        let partition_count = request.partition_count;
+        let judging = self.context.policies.start(&batch, author, &request.judged_by);
+        self.submissions
+            .try_push(size, Submission::Data { batch, stamps, partition_count, judging, derived: None, reply })?;
+        Ok(submitted)
+    }
+
+    /// Assigns an unused epoch to a starting or restarting producer.
+    ///
+    /// # Errors
+    /// NOT_LEADER; VALIDATION_ERROR for an invalid producer id, or a topic that producers cannot write to.
+    pub(crate) fn open_producer(&self, request: &wire::Produce) -> Result<wire::Produced, Error> {
+        let replica = &self.context.replica;
+        let term = replica.require_leader()?;
+        let id = <[u8; 16]>::try_from(&request.producer_id[..]).ok().filter(|id| *id != [0; 16]);
+        let Some(id) = id else { return Err(invalid("producer_id", "it is not a UUID of 16 bytes")) };
+        if matches!(replica.class, TopicClass::Results | TopicClass::Dead) {
+            return Err(invalid("producer_id", "results are de-duplicated by their job, not by producer"));
+        }
+        let now_ms = replica.services.now_ms();
+        let epoch = replica.with_in_flight(term, |state, in_flight| in_flight.open(state, id, now_ms));
+        let Some(producer_epoch) = epoch else {
+            return Err(invalid("producer_id", "it has used up its epochs: take another id"));
+        };
+        Ok(wire::Produced { producer_epoch, ..Default::default() })
+    }
+}

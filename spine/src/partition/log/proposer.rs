@@ -1,0 +1,177 @@
+//! The proposer task: the only one that proposes to the partition's Raft group. It checks, admits and proposes entries
+//! in order.
+
+use std::sync::Arc;
+
+use arqon_proto::{Batch, BatchKind, FORMAT_IDENTITY, Offset, Term, wire, wire::Stamps};
+use arqon_raft::{Proposal, ProposeError};
+use prost::Message;
+use tokio::sync::{mpsc, watch};
+
+use super::{
+    PolicyGate, SizeLimits, Submission, SubmitQueue, Unplaced,
+    policies::Judging,
+    submit::{Counters, Placed},
+};
+use crate::{
+    error::{Error, Why, error},
+    partition::{Replica, error::overloaded},
+    state::{Admission, Before, InFlight, PartitionState, Refused},
+};
+
+pub(crate) struct Proposer {
+    replica: Arc<Replica>,
+    counters: Arc<Counters>,
+    size_limits: Arc<SizeLimits>,
+    policies: Arc<PolicyGate>,
+    /// The highest partition count that this replica has proposed.
+    proposed_partition_count: u32,
+}
+
+impl Proposer {
+    pub(crate) fn new(
+        replica: Arc<Replica>,
+        queue: &SubmitQueue,
+        size_limits: Arc<SizeLimits>,
+        policies: Arc<PolicyGate>,
+    ) -> Self {
+        Self { replica, counters: queue.counters.clone(), size_limits, policies, proposed_partition_count: 0 }
+    }
+
+    /// Runs until `closing` turns true or all senders are gone.
+    pub(crate) async fn run(mut self, mut submissions: mpsc::Receiver<Submission>, mut closing: watch::Receiver<bool>) {
+        loop {
+            let submission = tokio::select! {
+                biased;
+                _ = closing.wait_for(|is_closing| *is_closing) => return,
+                submission = submissions.recv() => submission,
+            };
+            match submission {
+                None => return,
+                Some(Submission::Data { batch, stamps, partition_count, judging, derived, reply }) => {
+                    let size = batch.header.batch_size();
+                    let placed = match judging {
+                        Some(judging) => self.place_judged(judging, batch, stamps.as_deref(), partition_count).await,
+                        None => self.place(batch, stamps.as_deref(), partition_count, derived, None).await,
+                    };
+                    self.counters.release(size);
+                    // The caller may have stopped waiting.
+                    let _ = reply.send(placed);
+                }
+                Some(Submission::Control { term, record, reply }) => {
+                    let _ = reply.send(self.propose_control(term, &record).await);
+                }
+            }
+        }
+    }
+
+    /// Waits for the policy verdict on a client's batch, then proposes or rejects the batch.
+    async fn place_judged(
+        &self,
+        judging: Judging,
+        batch: Batch,
+        stamps: Option<&Stamps>,
+        partition_count: u32,
+    ) -> Result<Placed, Unplaced> {
+        let (batch, verdicts, blocked) = match self.policies.finish(judging, batch.clone()).await {
+            Ok((judged, verdicts)) => (judged, verdicts, None),
+            Err(blocked) => (batch, Vec::new(), Some(blocked)),
+        };
+        let placed = self.place(batch, stamps, partition_count, None, blocked).await?;
+        let first_offset = Some(placed.base_offset.0);
+        let verdicts = verdicts.into_iter().map(|said| wire::Verdicts { first_offset, ..said }).collect();
+        self.replica.services.tell_verdicts(&self.replica.topic.tenant, verdicts);
+        Ok(placed)
+    }
+
+    /// Proposes a batch, unless it is `blocked` or fails admission.
+    async fn place(
+        &self,
+        mut batch: Batch,
+        stamps: Option<&Stamps>,
+        partition_count: u32,
+        derived: Option<Before>,
+        blocked: Option<Error>,
+    ) -> Result<Placed, Unplaced> {
+        let term = self.replica.require_leader().map_err(Unplaced::Failed)?;
+        let derived = derived.zip(stamps);
+        // A rewritten job either frees space or was already accepted.
+        let is_moved =
+            stamps.is_some_and(|stamps| stamps.iter().any(|stamp| stamp.job.is_some_and(|job| job.origin.is_some())));
+        let refuses = || match is_moved {
+            true => self.size_limits.check_disks(),
+            false => self.size_limits.check_write(batch.header.batch_size()),
+        };
+        let refusal = self.check_layout(partition_count).err().or_else(refuses).or(blocked);
+        if let Some(refusal) = refusal {
+            // A producer that retries a stored batch must still learn that it is a duplicate.
+            let check = |state: &PartitionState, in_flight: &mut InFlight| match derived {
+                Some((before, stamps)) => in_flight.check_derived(state, stamps, before),
+                None => in_flight.check(state, &batch.header, stamps),
+            };
+            let known = |refused: &Refused| {
+                matches!(
+                    refused,
+                    Refused::Duplicate(_) | Refused::InFlight | Refused::Fenced { .. } | Refused::Misplaced(_)
+                )
+            };
+            return Err(match self.replica.with_in_flight(term, check) {
+                Err(refused) if known(&refused) => Unplaced::Refused(refused),
+                _ => Unplaced::Failed(refusal),
+            });
+        }
+        let admit = |state: &PartitionState, in_flight: &mut InFlight| {
+            let now_ms = self.replica.services.now_ms();
+            match derived {
+                Some((before, stamps)) => in_flight.admit_derived(state, &batch.header, stamps, before, now_ms),
+                None => in_flight.admit(state, &batch.header, stamps, now_ms),
+            }
+        };
+        let admission = self.replica.with_in_flight(term, admit).map_err(Unplaced::Refused)?;
+        if derived.is_some() {
+            self.counters.edge_batch_count.send_modify(|count| *count += 1);
+        }
+        batch.header.time_ms = admission.time_ms;
+        batch.header.base_offset = Offset(0);
+        let header = batch.header.clone();
+        let Admission { time_ms, base_offset, .. } = admission;
+        match self.replica.group.propose(term, batch).await {
+            Ok(proposal) => Ok(Placed { proposal: Some(proposal), base_offset, time_ms }),
+            Err(cause) => {
+                // After an unknown outcome it may still be applied: it stays in flight.
+                if !matches!(cause, ProposeError::UnknownOutcome(_)) {
+                    self.replica.machine.lock().in_flight.withdraw(&header, stamps, admission);
+                }
+                Err(Unplaced::Failed(self.replica.propose_error(&cause, false)))
+            }
+        }
+    }
+
+    /// Checks that a producer that partitioned by `partition_count` may write now. Events before the entry that records
+    /// a new count are all partitioned by the old count, and events after it by the new one.
+    fn check_layout(&self, partition_count: u32) -> Result<(), Error> {
+        if partition_count == 0 || self.replica.settings().format < FORMAT_IDENTITY {
+            return Ok(());
+        }
+        let applied = self.replica.machine.lock().state.partition_count();
+        let known = self.proposed_partition_count.max(applied);
+        if partition_count < known {
+            let message = format_args!("topic {} has {known} partitions by now", self.replica.topic.name);
+            return Err(error(Why::PartitionsAdded, message).about("partition_count"));
+        }
+        if partition_count > known {
+            return Err(overloaded(format_args!("{} has not heard of new partitions yet", self.replica.name())));
+        }
+        Ok(())
+    }
+
+    async fn propose_control(&mut self, term: Term, record: &wire::ControlRecord) -> Result<Proposal, ProposeError> {
+        // From now on, reject producers that use a lower partition count: their batches would follow this entry.
+        self.proposed_partition_count = self.proposed_partition_count.max(record.partition_count);
+        let mut batch = Batch::internal(BatchKind::Control, record.encode_to_vec().into());
+        batch.header.time_ms = self
+            .replica
+            .with_in_flight(term, |state, in_flight| in_flight.time_ms(state, self.replica.services.now_ms()));
+        self.replica.group.propose(term, batch).await
+    }
+}

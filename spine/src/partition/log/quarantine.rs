@@ -1,0 +1,96 @@
+//! Stores events that a policy quarantines. Their batch is rejected, so the producer may send the same events again.
+
+use std::{
+    collections::BTreeSet,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use arqon_proto::{
+    Batch, DecodeError, QUARANTINE_TOPIC, quarantined, records,
+    wire::{self, BlockedRecord},
+};
+
+use crate::{
+    error::{Error, bad_batch},
+    partition::{Replica, error::overloaded},
+};
+
+/// Minimum number of quarantined events that a replica remembers.
+const REMEMBERED_COUNT: usize = 4_096;
+
+/// Hashes of the events that this replica quarantined recently.
+#[derive(Default)]
+struct Quarantined {
+    newer: BTreeSet<u64>,
+    older: BTreeSet<u64>,
+}
+
+impl Quarantined {
+    /// The events in `blocked` that are not quarantined yet, and their hashes.
+    fn new_among(
+        &self,
+        batch: &Batch,
+        blocked: &[BlockedRecord],
+    ) -> Result<(Vec<BlockedRecord>, Vec<u64>), DecodeError> {
+        let mut meant = blocked.iter().filter(|blocked| blocked.quarantined).peekable();
+        let (mut new, mut hashes) = (Vec::new(), Vec::new());
+        records(batch, |index, record| {
+            if let Some(blocked) = meant.next_if(|blocked| blocked.record == index) {
+                let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((record.id, record.payload));
+                // Without an id, an identical event is not necessarily a retry.
+                if record.id == [0; 16] || !(self.newer.contains(&hash) || self.older.contains(&hash)) {
+                    new.push(blocked.clone());
+                    hashes.push(hash);
+                }
+            }
+            Ok::<_, DecodeError>(())
+        })?;
+        Ok((new, hashes))
+    }
+
+    fn add(&mut self, events: Vec<u64>) {
+        if self.newer.len() >= REMEMBERED_COUNT {
+            self.older = std::mem::take(&mut self.newer);
+        }
+        self.newer.extend(events);
+    }
+}
+
+/// Writes quarantined events to the tenant's quarantine topic.
+pub(super) struct Quarantine {
+    replica: Arc<Replica>,
+    recent: Mutex<Quarantined>,
+}
+
+impl Quarantine {
+    pub(super) fn new(replica: Arc<Replica>) -> Self {
+        Self { replica, recent: Mutex::default() }
+    }
+
+    /// Stores the events that `refusal` marks as quarantined, and returns the error for the producer.
+    pub(super) async fn store(&self, batch: &Batch, refusal: Error) -> Error {
+        if !refusal.blocked().iter().any(|blocked| blocked.quarantined) {
+            return refusal;
+        }
+        let (new, hashes) = match self.recent().new_among(batch, refusal.blocked()) {
+            Ok(new) => new,
+            Err(cause) => return bad_batch(&cause),
+        };
+        let place = format!("{}/{}", self.replica.topic.name, self.replica.partition);
+        let Some(aside) = quarantined(&place, batch, &new) else { return refusal };
+        let request = wire::Produce { topic: QUARANTINE_TOPIC.to_owned(), ..Default::default() };
+        if let Err(cause) =
+            self.replica.services.produce_routed(self.replica.topic.tenant.clone(), request, aside).await
+        {
+            // None of the batch was written, so it can be retried unchanged.
+            return overloaded(format_args!("{QUARANTINE_TOPIC} takes nothing: {}", cause.message));
+        }
+        self.recent().add(hashes);
+        refusal
+    }
+
+    fn recent(&self) -> MutexGuard<'_, Quarantined> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,229 @@
+//! Log retention by age and size, and explicit trims.
+//!
+//! The leader finds whole segments that have expired, or receives a trim request, and proposes a new log start. Each
+//! replica trims its own log when it applies that entry. The log start is therefore the same on all replicas and never
+//! moves backwards, even after a leader change.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use arqon_proto::{Offset, RaftIndex, Term, TopicClass, planted, wire};
+use arqon_storage::LogPosition;
+use tokio::{
+    sync::watch,
+    time::{MissedTickBehavior, interval, timeout},
+};
+
+use super::{Holds, SubmitQueue, WeakSubmitQueue};
+use crate::{
+    error::{Error, Why, error, invalid},
+    partition::Replica,
+};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a trim response waits for the leader's own segments to be deleted.
+const TRIM_PATIENCE: Duration = Duration::from_secs(5);
+
+/// What a trim is to drop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TrimBefore {
+    /// Records before this offset.
+    Offset(Offset),
+    /// Records before the first one with this time or a later one, in ms since 1970.
+    TimeMs(u64),
+}
+
+pub(crate) struct Retention {
+    replica: Arc<Replica>,
+    holds: Arc<Holds>,
+    dropped_unworked: AtomicU64,
+}
+
+impl Retention {
+    pub(crate) fn new(replica: Arc<Replica>, holds: Arc<Holds>) -> Self {
+        Self { replica, holds, dropped_unworked: AtomicU64::new(0) }
+    }
+
+    /// Jobs dropped by age or size retention before any group had seen a job, while this replica led.
+    pub(crate) fn dropped_unworked(&self) -> u64 {
+        self.dropped_unworked.load(Relaxed)
+    }
+
+    /// Runs until `closing` turns true or the replica halts.
+    pub(crate) async fn run(self: Arc<Self>, submissions: WeakSubmitQueue, mut closing: watch::Receiver<bool>) {
+        let replica = &self.replica;
+        let mut log_start = replica.machine.log_start();
+        let mut settings = replica.settings.subscribe();
+        let mut ticks = interval(CHECK_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let is_tick = tokio::select! {
+                biased;
+                _ = closing.wait_for(|is_closing| *is_closing) => return,
+                _ = log_start.changed() => false,
+                _ = settings.changed() => true,
+                _ = ticks.tick() => true,
+            };
+            if replica.group.halted().is_some() {
+                return;
+            }
+            let target = *log_start.borrow_and_update();
+            let round = async {
+                if is_tick {
+                    self.propose_log_start(&submissions).await;
+                }
+                self.trim_log(target).await;
+            };
+            tokio::select! {
+                _ = closing.wait_for(|is_closing| *is_closing) => return,
+                () = round => {}
+            }
+        }
+    }
+
+    /// Moves the log start to the last segment boundary at or before `before`, which may be the current start. Returns
+    /// the first retained offset. `only_check` makes this a dry run.
+    ///
+    /// # Errors
+    /// NOT_LEADER; VALIDATION_ERROR naming the retention hold that still needs records before `before`;
+    /// OFFSET_OUT_OF_RANGE if `before` is beyond the committed end; OVERLOADED and UNKNOWN_OUTCOME.
+    pub(crate) async fn trim(
+        &self,
+        submissions: &SubmitQueue,
+        before: TrimBefore,
+        only_check: bool,
+    ) -> Result<Offset, Error> {
+        let replica = &self.replica;
+        let term = replica.require_leader()?;
+        let before = self.trim_offset(before)?;
+        let log = replica.group.log();
+        let log_start = replica.log_start();
+        // A size limit of 0 selects all segments that end at or before the offset.
+        let point = log.retention_point(0, None, Some(0), before).filter(|(_, offset)| *offset > log_start);
+        let Some((position, offset)) = point.filter(|_| !only_check) else { return Ok(log_start) };
+        let start = wire::LogStart { term: position.term.0, index: position.index.0, offset: offset.0 };
+        self.propose_start(submissions, term, start).await?;
+        // The next read on the leader sees the new start. Followers trim when they apply the entry.
+        timeout(TRIM_PATIENCE, replica.group.trimmed(position)).await.ok();
+        Ok(offset)
+    }
+
+    fn trim_offset(&self, before: TrimBefore) -> Result<Offset, Error> {
+        let readable = *self.replica.group.readable().borrow();
+        let before = match (before, readable.index) {
+            (TrimBefore::Offset(offset), _) => offset,
+            (TrimBefore::TimeMs(_), None) => Offset(0),
+            (TrimBefore::TimeMs(time_ms), Some(through)) => {
+                let found = self.replica.group.log().offset_at_time(time_ms, through);
+                found.map_err(|cause| self.replica.read_error(cause))?
+            }
+        };
+        if before > readable.next_offset {
+            let message =
+                format_args!("{} ends at offset {}, before {before}", self.replica.name(), readable.next_offset);
+            return Err(error(Why::OutOfRange { log_start: self.replica.log_start().0 }, message).about("before"));
+        }
+        match self.holds.lowest_strict() {
+            Some(holder) if holder.floor < before => {
+                let (name, remedy) = (self.replica.name(), holder.remedy(&self.replica.topic.name));
+                let message = format!("{name} cannot be trimmed to {before}: it is held by {holder}; {remedy}");
+                Err(invalid("before", message))
+            }
+            _ => Ok(before),
+        }
+    }
+
+    /// On the leader, proposes a new log start if segments are past the age or size limit.
+    pub(crate) async fn propose_log_start(&self, submissions: &WeakSubmitQueue) {
+        let (Some(term), Some(submissions)) = (self.replica.leading_term(), submissions.upgrade()) else { return };
+        let limit = |value: u64| (value > 0).then_some(value);
+        let settings = self.replica.settings();
+        // With a wrong clock, everything could look old.
+        let age_ms = limit(settings.retention_ms).filter(|_| self.replica.services.clock_is_sound());
+        let size = limit(settings.retention_bytes).filter(|_| self.holds.allow_size_retention());
+        let floor = self.holds.lowest_strict().map_or(Offset(u64::MAX), |holder| holder.floor);
+        let point = self.replica.group.log().retention_point(self.replica.services.now_ms(), age_ms, size, floor);
+        let Some((position, offset)) = point.and_then(|point| self.before_replays(point)) else { return };
+        let start = wire::LogStart { term: position.term.0, index: position.index.0, offset: offset.0 };
+        let known = *self.replica.machine.log_start().borrow();
+        if known.is_some_and(|known| known.index >= start.index) {
+            return;
+        }
+        let (log_start, is_unworked) = (self.replica.log_start(), self.is_unworked());
+        match self.propose_start(&submissions, term, start).await {
+            Ok(()) if is_unworked => self.count_dropped(offset.0.saturating_sub(log_start.0)),
+            Ok(()) => {}
+            // The next round looks again.
+            Err(refused) => {
+                tracing::debug!(partition = self.replica.name(), refused = refused.message, "log start not moved");
+            }
+        }
+    }
+
+    /// Moves the trim position `point` back to keep what replays need, up to the limit on what they may retain.
+    fn before_replays(&self, point: (LogPosition, Offset)) -> Option<(LogPosition, Offset)> {
+        let holds = self.holds.of_replays();
+        let Some(floor) = holds.iter().map(|(_, floor)| *floor).min().filter(|floor| *floor < point.1) else {
+            return Some(point);
+        };
+        let (log, size_max) =
+            (self.replica.group.log(), holds.iter().map(|(replay, _)| replay.spec().hold_bytes).max().unwrap_or(0));
+        let kept = log.size_from(point.1);
+        if log.size_from(floor) - kept <= size_max {
+            return log.retention_point(0, None, Some(0), floor);
+        }
+        log.retention_point(0, None, Some(kept + size_max), point.1)
+    }
+
+    /// Whether this is a jobs partition from which no group has seen a job.
+    fn is_unworked(&self) -> bool {
+        self.replica.class == TopicClass::Jobs && self.replica.machine.lock().state.queues().next().is_none()
+    }
+
+    fn count_dropped(&self, count: u64) {
+        self.dropped_unworked.fetch_add(count, Relaxed);
+        self.replica.metrics.dropped_unworked_count.fetch_add(count, Relaxed);
+        tracing::warn!(
+            topic = self.replica.topic.name,
+            partition = self.replica.partition.0,
+            jobs = count,
+            "jobs that nobody has worked on were dropped by the topic's limits"
+        );
+    }
+
+    /// Returns when the new start is applied here.
+    async fn propose_start(&self, submissions: &SubmitQueue, term: Term, start: wire::LogStart) -> Result<(), Error> {
+        let record = wire::ControlRecord { log_start: Some(start), ..Default::default() };
+        let proposal = submissions.try_push_control(term, record).await?;
+        planted::crash_point("retention-proposed");
+        proposal.await.map(drop).map_err(|cause| self.replica.propose_error(&cause, true))
+    }
+
+    async fn trim_log(&self, start: Option<wire::LogStart>) {
+        let Some(start) = start else { return };
+        let through = LogPosition { term: Term(start.term), index: RaftIndex(start.index) };
+        if self.replica.group.log().purged() >= Some(through) {
+            return;
+        }
+        match self.replica.group.trim(through).await {
+            Ok(()) => tracing::info!(
+                topic = self.replica.topic.name,
+                partition = self.replica.partition.0,
+                log_start = start.offset,
+                "log trimmed"
+            ),
+            // Tried again with the next round.
+            Err(error) => tracing::warn!(
+                topic = self.replica.topic.name,
+                partition = self.replica.partition.0,
+                %error,
+                "log not trimmed"
+            ),
+        }
+    }
+}

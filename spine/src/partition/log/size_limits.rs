@@ -1,0 +1,103 @@
+//! Rejects new records when a retention hold keeps the topic at its size limit, or when the replicas' disks are
+//! nearly full.
+//!
+//! ```text
+//!         floor of a retention hold
+//!                    v
+//!   | first segment kept | later segments: at or over the limit |      -> TOPIC_FULL
+//!   | first segment kept | later segments: under the limit      |      -> accepted
+//! ```
+//!
+//! Retention deletes whole segments, and the active segment counts toward the limit. A topic without holds never
+//! fills up, because its first segment is deleted in time. Control entries are always accepted, because they advance
+//! holds and retention.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
+
+use arqon_proto::{Offset, TopicClass};
+use tokio::sync::Notify;
+
+use super::Holds;
+use crate::{
+    error::{Error, Why, error},
+    partition::Replica,
+};
+
+/// The limits are checked again after this many bytes of new records.
+const JUDGED_SIZE: u64 = 1 << 20;
+/// Retry delay sent with TOPIC_FULL and STORAGE_FULL, in milliseconds. Nothing changes until a worker settles jobs
+/// or space is freed.
+const RETRY_AFTER_MS: u32 = 500;
+
+pub(crate) struct SizeLimits {
+    replica: Arc<Replica>,
+    holds: Arc<Holds>,
+    /// Result of the last check of the topic's size.
+    is_full: AtomicBool,
+    /// Bytes offered since that check.
+    size_since: AtomicU64,
+    judged: Notify,
+}
+
+impl SizeLimits {
+    pub(crate) fn new(replica: Arc<Replica>, holds: Arc<Holds>) -> Self {
+        Self { replica, holds, is_full: AtomicBool::new(false), size_since: AtomicU64::new(0), judged: Notify::new() }
+    }
+
+    /// Waits until more data has been written or rejected. Used by the one task that can free space ahead of time.
+    pub(crate) async fn grown(&self) {
+        self.judged.notified().await;
+    }
+
+    /// The error to return if `size` more bytes cannot be written now. Cheap except for one call per MiB.
+    pub(super) fn check_write(&self, size: usize) -> Option<Error> {
+        let since = self.size_since.fetch_add(size as u64, Relaxed) + size as u64;
+        if since < JUDGED_SIZE && !self.is_full.load(Relaxed) {
+            return self.check_disks();
+        }
+        self.judged.notify_one();
+        self.check_now()
+    }
+
+    /// Inspects the log and returns the error for new writes if it is full.
+    pub(crate) fn check_now(&self) -> Option<Error> {
+        self.size_since.store(0, Relaxed);
+        let full = self.check_topic();
+        self.is_full.store(full.is_some(), Relaxed);
+        full.or_else(|| self.check_disks())
+    }
+
+    fn check_topic(&self) -> Option<Error> {
+        let limit = self.replica.settings().retention_bytes;
+        if limit == 0 {
+            return None;
+        }
+        let holder = self.holds.lowest()?;
+        // What size retention would delete if there were no holds.
+        let (_, end) = self.replica.group.log().retention_point(0, None, Some(limit), Offset(u64::MAX))?;
+        if end <= holder.floor {
+            return None;
+        }
+        let message = format_args!(
+            "{} holds its limit of {limit} bytes and keeps more for {holder}; it takes records again when that moves on; {}",
+            self.replica.name(),
+            holder.remedy(&self.replica.topic.name)
+        );
+        Some(error(Why::TopicFull, message).about(self.replica.topic.name.clone()).retry_after(RETRY_AFTER_MS))
+    }
+
+    /// The error for new writes if the disks of the replicas are nearly full.
+    pub(super) fn check_disks(&self) -> Option<Error> {
+        // System topics stay writable as long as control entries do. Without heartbeats, all operators would lose
+        // their leases.
+        if self.replica.class == TopicClass::System {
+            return None;
+        }
+        let reason = self.replica.services.storage_refusal(&self.replica.status.borrow().voters)?;
+        let message = format_args!("{} takes no records: {reason}", self.replica.name());
+        Some(error(Why::StorageFull, message).retry_after(RETRY_AFTER_MS))
+    }
+}

@@ -1,0 +1,191 @@
+//! The submission queue: batches and control entries that wait for the proposer, bounded in count and in bytes.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
+
+use arqon_proto::{Batch, Offset, Term, limits, wire, wire::Stamps};
+use arqon_raft::{Applied, Proposal, ProposeError};
+use tokio::{
+    runtime::Handle,
+    sync::{mpsc, oneshot, watch},
+};
+
+use super::policies::Judging;
+use crate::{
+    error::Error,
+    partition::{Replica, error::overloaded, metrics::add},
+    state::{Before, Refused},
+};
+
+/// Maximum number of batches and control entries queued for the submission task.
+const SUBMISSION_COUNT_MAX: usize = 4_096;
+
+/// Something to propose.
+pub(crate) enum Submission {
+    /// A checked data batch.
+    Data {
+        batch: Batch,
+        stamps: Option<Arc<Stamps>>,
+        /// The partition count that the client used to choose the partition; 0 if not given.
+        partition_count: u32,
+        /// The policy evaluation in progress, if any.
+        judging: Option<Judging>,
+        /// For a batch from a circuit edge: what the edge expects to precede it.
+        derived: Option<Before>,
+        reply: oneshot::Sender<Result<Placed, Unplaced>>,
+    },
+    /// Queue commands that are valid only in `term`.
+    Control { term: Term, record: wire::ControlRecord, reply: oneshot::Sender<Result<Proposal, ProposeError>> },
+}
+
+/// A batch that was proposed.
+pub(crate) struct Placed {
+    pub(super) proposal: Option<Proposal>,
+    /// Offset and time that it gets if this node stays leader.
+    pub base_offset: Offset,
+    pub time_ms: u64,
+}
+
+impl Placed {
+    /// Waits until the batch is applied.
+    pub(crate) async fn applied(mut self) -> Result<Applied, ProposeError> {
+        let outcome = self.proposal.as_mut().expect("only the end of a `Placed` takes it").await;
+        self.proposal = None;
+        outcome
+    }
+}
+
+impl Drop for Placed {
+    /// A proposal counts toward the in-flight bytes until it is dropped. The batch stays in flight even if the caller
+    /// stops waiting for the outcome.
+    fn drop(&mut self) {
+        if let (Some(proposal), Ok(runtime)) = (self.proposal.take(), Handle::try_current()) {
+            runtime.spawn(proposal);
+        }
+    }
+}
+
+/// Why a batch was not proposed.
+#[derive(Debug)]
+pub(crate) enum Unplaced {
+    Refused(Refused),
+    Failed(Error),
+}
+
+/// Counters that the queue's senders share with the proposer.
+#[derive(Default)]
+pub(super) struct Counters {
+    /// Bytes of the queued batches.
+    queued_size: AtomicUsize,
+    /// Counts the edge batches proposed so far. Batches that arrived out of order wait for it to change.
+    pub edge_batch_count: watch::Sender<u64>,
+}
+
+impl Counters {
+    /// Frees the bytes that were reserved for a batch.
+    pub(super) fn release(&self, size: usize) {
+        self.queued_size.fetch_sub(size, Relaxed);
+    }
+}
+
+/// The sending end of the submission queue.
+#[derive(Clone)]
+pub(crate) struct SubmitQueue {
+    replica: Arc<Replica>,
+    sender: mpsc::Sender<Submission>,
+    pub(super) counters: Arc<Counters>,
+}
+
+/// A [`SubmitQueue`] that does not keep the proposer running. The replica's own tasks hold this form.
+pub(crate) struct WeakSubmitQueue {
+    replica: Arc<Replica>,
+    sender: mpsc::WeakSender<Submission>,
+    counters: Arc<Counters>,
+}
+
+impl WeakSubmitQueue {
+    /// Returns `None` once the partition has been dropped.
+    pub(crate) fn upgrade(&self) -> Option<SubmitQueue> {
+        let sender = self.sender.upgrade()?;
+        Some(SubmitQueue { replica: self.replica.clone(), sender, counters: self.counters.clone() })
+    }
+}
+
+impl SubmitQueue {
+    /// Creates the queue, and the receiver for the proposer.
+    pub(crate) fn new(replica: Arc<Replica>) -> (Self, mpsc::Receiver<Submission>) {
+        let (sender, receiver) = mpsc::channel(SUBMISSION_COUNT_MAX);
+        (Self { replica, sender, counters: Arc::default() }, receiver)
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakSubmitQueue {
+        let sender = self.sender.downgrade();
+        WeakSubmitQueue { replica: self.replica.clone(), sender, counters: self.counters.clone() }
+    }
+
+    /// Watches the number of edge batches proposed so far.
+    pub(crate) fn watch_edge_batches(&self) -> watch::Receiver<u64> {
+        self.counters.edge_batch_count.subscribe()
+    }
+
+    /// Reserves `size` bytes in the submission queue.
+    pub(crate) fn reserve(&self, size: usize) -> Result<(), Error> {
+        let before = self.counters.queued_size.fetch_add(size, Relaxed);
+        if before > 0 && before + size > limits::UNCOMMITTED_SIZE_MAX {
+            self.counters.release(size);
+            add(&self.replica.metrics.overloaded_count, 1);
+            return Err(overloaded(format_args!("{} has too many bytes in line", self.replica.name())));
+        }
+        Ok(())
+    }
+
+    /// Queues a batch whose `size` was already reserved. Fails with OVERLOADED if the queue is full.
+    pub(crate) fn try_push(&self, size: usize, submission: Submission) -> Result<(), Error> {
+        self.sender.try_send(submission).map_err(|_| {
+            let replica = &self.replica;
+            self.counters.release(size);
+            add(&replica.metrics.overloaded_count, 1);
+            overloaded(format_args!("{} has too many batches in line", replica.name()))
+        })
+    }
+
+    /// Like [`Self::try_push`], but waits while the queue is full.
+    pub(crate) async fn push(&self, size: usize, submission: Submission) -> Result<(), Error> {
+        self.sender.send(submission).await.map_err(|_| {
+            self.counters.release(size);
+            self.replica.not_leader()
+        })
+    }
+
+    /// Queues a control entry. The returned proposal reports whether it was written.
+    ///
+    /// # Errors
+    /// OVERLOADED and NOT_LEADER: nothing was written.
+    pub(crate) async fn try_push_control(&self, term: Term, record: wire::ControlRecord) -> Result<Proposal, Error> {
+        let (reply, placed) = oneshot::channel();
+        self.sender
+            .try_send(Submission::Control { term, record, reply })
+            .map_err(|_| overloaded(format_args!("{} has too many batches in line", self.replica.name())))?;
+        // The submission task drops what it has not proposed when it ends.
+        let proposal = placed.await.map_err(|_| self.replica.not_leader())?;
+        proposal.map_err(|cause| self.replica.propose_error(&cause, false))
+    }
+
+    /// Queues a control entry, waiting while the queue is full. Resolves when the entry is applied locally.
+    pub(crate) fn propose_control(
+        &self,
+        term: Term,
+        record: wire::ControlRecord,
+    ) -> impl Future<Output = Result<Applied, ProposeError>> + Send + use<> {
+        let sender = self.sender.clone();
+        async move {
+            let stopped = || ProposeError::Stopped("the partition is shutting down".into());
+            let (reply, placed) = oneshot::channel();
+            let submission = Submission::Control { term, record, reply };
+            sender.send(submission).await.map_err(|_| stopped())?;
+            placed.await.map_err(|_| stopped())??.await
+        }
+    }
+}

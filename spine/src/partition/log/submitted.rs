@@ -1,0 +1,133 @@
+//! Waits for the outcome of a submitted batch and turns it into the producer's response.
+
+use std::{sync::Arc, time::Duration};
+
+use arqon_proto::{
+    Batch, Offset, Term,
+    wire::{self, Durability, Stamps},
+};
+use prost::Message;
+use tokio::{sync::oneshot, time::Instant};
+
+use super::{PolicyGate, Unplaced, duplicates::DuplicateCheck, submit::Placed};
+use crate::{
+    error::{Error, Why},
+    partition::{
+        Replica,
+        error::{overloaded, unknown_outcome},
+        metrics::add,
+    },
+    state::{JobsOutcome, Refused},
+};
+
+/// How long a duplicate waits for the original batch that is still in flight.
+const DUPLICATE_WAIT: Duration = Duration::from_secs(30);
+
+/// What all submitted batches of a partition need to determine their outcome. It does not keep the proposer running.
+pub(super) struct OutcomeContext {
+    pub replica: Arc<Replica>,
+    pub duplicates: DuplicateCheck,
+    pub policies: Arc<PolicyGate>,
+}
+
+/// A queued batch. Its outcome can be awaited at any time. Dropping this does not cancel the write.
+pub struct Submitted {
+    pub(super) context: Arc<OutcomeContext>,
+    pub(super) term: Term,
+    pub(super) started: Instant,
+    pub(super) durability: Durability,
+    pub(super) batch: Batch,
+    pub(super) stamps: Option<Arc<Stamps>>,
+    pub(super) placed: oneshot::Receiver<Result<Placed, Unplaced>>,
+}
+
+impl Submitted {
+    /// Waits until the batch is as durable as its request asks.
+    ///
+    /// # Errors
+    /// NOT_LEADER and OVERLOADED: nothing was written. UNKNOWN_OUTCOME: send the same batch
+    /// again. DUPLICATE, OUT_OF_ORDER, UNKNOWN_PRODUCER, PRODUCER_FENCED: the sequences do not
+    /// fit what is in the log.
+    pub async fn outcome(self) -> Result<wire::Produced, Error> {
+        let replica = self.context.replica.clone();
+        let result = self.wait().await;
+        if let Err(cause) = &result {
+            match cause.why {
+                Why::Duplicate(_) => add(&replica.metrics.duplicate_count, 1),
+                Why::Overloaded => add(&replica.metrics.overloaded_count, 1),
+                _ => {}
+            }
+        }
+        result.map(|produced| wire::Produced { topic_id: replica.topic_id.clone(), ..produced })
+    }
+
+    async fn wait(mut self) -> Result<wire::Produced, Error> {
+        let replica = self.context.replica.clone();
+        let placed = match (&mut self.placed).await {
+            Ok(Ok(placed)) => placed,
+            Ok(Err(Unplaced::Refused(Refused::InFlight))) => return Err(self.wait_for_first().await),
+            Ok(Err(Unplaced::Refused(cause))) => return Err(self.refused(cause).await),
+            Ok(Err(Unplaced::Failed(cause))) if !cause.blocked().is_empty() => {
+                return Err(Box::pin(self.context.policies.quarantine.store(&self.batch, cause)).await);
+            }
+            Ok(Err(Unplaced::Failed(cause))) => return Err(cause),
+            // The submission task drops what it has not proposed when it ends.
+            Err(_) => return Err(replica.not_leader()),
+        };
+        if self.durability == Durability::LeaderReceived {
+            replica.metrics.count_produced(&self.batch, self.started);
+            return Ok(produced(placed.base_offset, placed.time_ms, self.durability));
+        }
+        let applied = placed.applied().await.map_err(|cause| replica.propose_error(&cause, true))?;
+        replica.metrics.count_produced(&self.batch, self.started);
+        let produced = produced(applied.base_offset, applied.time_ms, self.durability);
+        if applied.outcome.is_empty() {
+            return Ok(produced);
+        }
+        let outcome = JobsOutcome::decode(applied.outcome).expect("the state machine of this process encoded it");
+        Ok(wire::Produced { known: outcome.known, ..produced })
+    }
+
+    async fn refused(&self, cause: Refused) -> Error {
+        if !self.batch.header.has_producer() {
+            return self.context.replica.refused(cause);
+        }
+        // Boxed to keep this future small: the path is rare, and many batches wait at once.
+        Box::pin(self.context.duplicates.rejection_error(&self.batch, self.term, cause)).await
+    }
+
+    /// Handles a retry of an in-flight batch: reports it as a duplicate once the original is committed.
+    async fn wait_for_first(&self) -> Error {
+        let replica = &self.context.replica;
+        let mut readable = replica.group.readable();
+        let mut status = replica.group.watch();
+        let give_up = tokio::time::sleep(DUPLICATE_WAIT);
+        tokio::pin!(give_up);
+        loop {
+            readable.borrow_and_update();
+            status.borrow_and_update();
+            if replica.leading_term() != Some(self.term) {
+                return replica.not_leader();
+            }
+            let checked = {
+                let shared = replica.machine.lock();
+                shared.in_flight.check(&shared.state, &self.batch.header, self.stamps.as_deref())
+            };
+            match checked {
+                Err(Refused::InFlight) => {}
+                Err(cause) => return self.refused(cause).await,
+                // The first one was not written after all.
+                Ok(()) => return overloaded("the first attempt to write this batch failed"),
+            }
+            tokio::select! {
+                _ = readable.changed() => {}
+                changed = status.changed() => if changed.is_err() { return replica.not_leader() },
+                () = &mut give_up => return unknown_outcome("the same batch, sent before, is still not committed"),
+            }
+        }
+    }
+}
+
+fn produced(base_offset: Offset, time_ms: u64, durability: Durability) -> wire::Produced {
+    wire::Produced { base_offset: base_offset.0, time_ms, durability: durability.into(), ..Default::default() }
+}

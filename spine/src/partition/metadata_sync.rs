@@ -1,0 +1,138 @@
+//! Records metadata changes in the partition's own log, so that readers and state rebuilds know the position from
+//! which each change applies. Covers the format version, the partition count, the circuits that read this partition,
+//! and the deletion of sources that have written to it.
+
+use std::sync::Arc;
+
+use arqon_proto::{
+    FORMAT_IDENTITY, FORMAT_OUTCOMES,
+    wire::{self, edge_command::Command as EdgeCommand, queue_command::Command},
+};
+use tokio::time::{Duration, sleep};
+
+use super::{Replica, term::Leading};
+use crate::{
+    error::Why,
+    state::{PartitionState, is_newer},
+};
+
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Once a partition has results from more queues than this, it forgets those of deleted topics and replays.
+const QUEUE_COUNT_TIDY: usize = 1_024;
+const TIDY_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum number of edge definitions per entry. Each has up to three expressions.
+const EDGE_COUNT_MAX: usize = 32;
+
+/// Compares the cluster metadata with the log for one term.
+pub(super) struct MetadataSync {
+    replica: Arc<Replica>,
+    leading: Leading,
+}
+
+impl MetadataSync {
+    pub(super) fn new(replica: Arc<Replica>, leading: Leading) -> Self {
+        Self { replica, leading }
+    }
+
+    /// Proposes metadata changes that the log lacks, while this replica leads.
+    pub(super) async fn run(self) {
+        let (mut settings, mut edges) = (self.replica.settings.subscribe(), self.replica.edges.subscribe());
+        loop {
+            settings.borrow_and_update();
+            edges.borrow_and_update();
+            if let Some(record) = self.undecided() {
+                if self.leading.propose(record).await.is_err() {
+                    sleep(RETRY_DELAY).await;
+                }
+                continue;
+            }
+            tokio::select! {
+                changed = settings.changed() => if changed.is_err() { return },
+                changed = edges.changed() => if changed.is_err() { return },
+                () = sleep(TIDY_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// The metadata changes that are not in the log yet.
+    fn undecided(&self) -> Option<wire::ControlRecord> {
+        let settings = self.replica.settings();
+        let shared = self.replica.machine.lock();
+        if settings.format > shared.state.format() {
+            let command = Command::RaiseFormat(wire::RaiseFormatCommand { format: settings.format });
+            let queue = vec![wire::QueueCommand { group: String::new(), command: Some(command) }];
+            return Some(wire::ControlRecord { queue, ..Default::default() });
+        }
+        if settings.format < FORMAT_IDENTITY {
+            return None;
+        }
+        if shared.state.partition_count() < settings.partition_count {
+            return Some(wire::ControlRecord { partition_count: settings.partition_count, ..Default::default() });
+        }
+        let queues = shared.state.job_queues_over(QUEUE_COUNT_TIDY);
+        let edges = self.undecided_edges(&shared.state);
+        let writers: Vec<u64> = shared.state.derived().edges().collect();
+        drop(shared);
+        let forgotten: Vec<_> = queues.into_iter().filter(|queue| self.is_gone(queue)).collect();
+        let is_closed = |edge: &u64| matches!(self.replica.services.is_edge_open(*edge), Ok(false));
+        let closed_edges: Vec<u64> = writers.into_iter().filter(is_closed).collect();
+        let is_any = !forgotten.is_empty() || !edges.is_empty() || !closed_edges.is_empty();
+        is_any.then(|| wire::ControlRecord { forgotten, edges, closed_edges, ..Default::default() })
+    }
+
+    /// The edge changes that are not in the log yet, or as many as fit in one entry.
+    fn undecided_edges(&self, state: &PartitionState) -> Vec<wire::EdgeCommand> {
+        let wanted = self.replica.edges.borrow().clone();
+        let mut commands = Vec::new();
+        for facts in &wanted.edges {
+            if facts.definition.language > 1 && state.format() < FORMAT_OUTCOMES {
+                // The entry that raises the format comes first.
+                continue;
+            }
+            let known = state.edges().get(facts.id);
+            let command = match known {
+                Some(known) if facts.resumes > known.resumes() => EdgeCommand::Resume(wire::EdgeResume {
+                    resumes: facts.resumes,
+                    // An edge that was only paused, or is running, must not skip its backlog.
+                    from: match known.stopped().is_some() || facts.losses > known.losses() {
+                        true => facts.resume_from.into(),
+                        false => wire::EdgeStart::Cursor.into(),
+                    },
+                    losses: facts.losses,
+                }),
+                Some(known) if !is_newer(&facts.definition, known.definition()) => continue,
+                _ => EdgeCommand::Apply(wire::EdgeApply {
+                    definition: Some(facts.definition.clone()),
+                    earliest: facts.is_earliest || self.replica.partition.0 >= facts.first_partition_count,
+                    losses: facts.losses,
+                    resumes: facts.resumes,
+                }),
+            };
+            commands.push(wire::EdgeCommand { edge_id: facts.id, command: Some(command) });
+            if commands.len() >= EDGE_COUNT_MAX {
+                return commands;
+            }
+        }
+        let is_gone = |id: &u64| *id < wanted.next_id && wanted.edges.iter().all(|facts| facts.id != *id);
+        let gone = state.edges().iter().map(|(id, _)| id).filter(is_gone);
+        commands.extend(gone.take(EDGE_COUNT_MAX).map(|edge_id| {
+            let command = Some(EdgeCommand::End(wire::EdgeEnd {}));
+            wire::EdgeCommand { edge_id, command }
+        }));
+        commands
+    }
+
+    /// Whether no job of that queue can get a result any more, as its topic or its replay was deleted.
+    fn is_gone(&self, queue: &wire::StampSource) -> bool {
+        let claims = wire::LeaseClaims {
+            tenant: self.replica.topic.tenant.clone(),
+            topic: queue.topic.clone(),
+            partition: queue.partition,
+            topic_id: queue.topic_id.clone(),
+            recoveries: queue.recoveries,
+            replay_id: queue.replay_id.clone(),
+            ..Default::default()
+        };
+        self.replica.services.check_claims(&claims).is_err_and(|refused| refused.why == Why::LeaseLost)
+    }
+}

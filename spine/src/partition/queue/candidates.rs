@@ -1,0 +1,154 @@
+//! The jobs that a group can be granted next, in delivery order: redeliveries first, then undelivered jobs by priority.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use arqon_proto::wire::{QueueCommand, queue_command::Command};
+use roaring::RoaringTreemap;
+
+use crate::state::{Jobs, Queue, from_on};
+
+/// A job to be handed out.
+#[derive(Clone, Copy)]
+pub(super) struct Next {
+    pub offset: u64,
+    /// Number of deliveries, including this one.
+    pub attempt: u32,
+    /// Number of started attempts, including this one.
+    pub begun: u32,
+    /// It was held back for its key, and is now unblocked.
+    pub is_free: bool,
+    /// Its latest attempt ended with the death of its worker.
+    pub is_suspect: bool,
+}
+
+impl Next {
+    pub(super) fn first_attempt(offset: u64, is_free: bool) -> Self {
+        Self { offset, attempt: 1, begun: 1, is_free, is_suspect: false }
+    }
+
+    /// The next attempt of a pending job.
+    pub(super) fn retry(queue: &Queue, offset: u64) -> Option<Self> {
+        let pending = queue.pending().get(&offset)?;
+        let (attempt, begun) = (pending.attempt + 1, pending.begun() + 1);
+        Some(Self { offset, attempt, begun, is_free: false, is_suspect: pending.past.crashes() > 0 })
+    }
+}
+
+/// A group's jobs that are still available for this entry.
+pub(super) struct Stock {
+    pub queue_id: u64,
+    /// Start offset of the queue, if it does not exist yet.
+    pub start: Option<u64>,
+    pub floor: u64,
+    /// Jobs that were delivered or held back before.
+    pub again: VecDeque<Next>,
+    /// Ranges of jobs never delivered, in delivery order.
+    pub fresh: VecDeque<(u64, u64)>,
+    /// How many more first deliveries are allowed.
+    pub free_count: usize,
+    /// For a replay: the end offset of its loaded jobs.
+    pub end: u64,
+}
+
+impl Stock {
+    /// The next job. Redeliveries come first.
+    pub(super) fn first(&self) -> Option<Next> {
+        let fresh = |(offset, _): &(u64, u64)| Next::first_attempt(*offset, false);
+        let fresh = self.fresh.front().filter(|_| self.free_count > 0).map(fresh);
+        // A redelivered job is already outstanding, so it needs no free slot.
+        self.again.front().copied().or(fresh)
+    }
+
+    pub(super) fn take_first(&mut self) {
+        if self.again.pop_front().is_none() {
+            self.pass_first();
+            self.free_count -= 1;
+        }
+    }
+
+    /// Like `take_first`, for a job that is skipped.
+    pub(super) fn pass_first(&mut self) {
+        if self.again.pop_front().is_some() {
+            return;
+        }
+        if let Some((first, end)) = self.fresh.front_mut() {
+            *first += 1;
+            if first == end {
+                self.fresh.pop_front();
+            }
+        }
+    }
+}
+
+/// Returns ranges of undelivered jobs in `from..end`, covering at least `wanted_count` jobs if available, and the
+/// offset before which there is no undelivered default-priority job.
+pub(super) fn fresh(
+    jobs: &Jobs,
+    rows: &BTreeMap<i32, RoaringTreemap>,
+    queue: Option<&Queue>,
+    (from, end): (u64, u64),
+    wanted_count: usize,
+) -> (VecDeque<(u64, u64)>, u64) {
+    let next = queue.map_or(from, |queue| queue.next().max(from));
+    let is_held = |offset: &u64| queue.is_some_and(|queue| queue.order().is_held(*offset));
+    let mut left = wanted_count;
+    let mut out = VecDeque::new();
+    let take = |out: &mut VecDeque<(u64, u64)>, left: &mut usize, is_before: bool| {
+        for (priority, row) in rows.iter().rev().filter(|(priority, _)| (**priority > 0) == is_before) {
+            let first = queue.map_or(0, |queue| queue.next_of(*priority));
+            let waiting = from_on(row, first).take_while(|offset| *offset < end);
+            // A job cancelled while a group holds it stays in its priority queue.
+            let waiting = waiting.filter(|offset| !is_held(offset) && !jobs.is_parked(*offset));
+            for offset in waiting.take(*left) {
+                out.push_back((offset, offset + 1));
+                *left -= 1;
+            }
+        }
+    };
+    take(&mut out, &mut left, true);
+    let mut first = None;
+    // Default-priority jobs are all offsets from `next` to the end, except these.
+    let held = queue.map(|queue| queue.order().held().each_within(next, end).map(|(offset, ())| offset));
+    let mut others: Vec<Others<'_>> =
+        rows.values().chain([jobs.parked()]).map(|set| boxed(from_on(set, next))).collect();
+    others.extend(held.map(boxed));
+    let mut at = next;
+    while at < end && left > 0 {
+        let other = others.iter_mut().filter_map(|others| {
+            while others.next_if(|other| *other < at).is_some() {}
+            others.peek().copied()
+        });
+        let other = other.min().unwrap_or(end).min(end);
+        if at < other {
+            first.get_or_insert(at);
+            out.push_back((at, other));
+            left = left.saturating_sub((other - at) as usize);
+        }
+        at = other + 1;
+    }
+    take(&mut out, &mut left, false);
+    (out, first.unwrap_or(at.min(end)))
+}
+
+/// Held-back jobs that are unblocked by the acks in `commands`, which refer to leases of `queue`. The same entry can
+/// grant them, so an ordered job takes one commit instead of two.
+pub(super) fn freed(queue: &Queue, group: &str, commands: &[QueueCommand]) -> BTreeSet<u64> {
+    if queue.order().held().is_empty() {
+        return BTreeSet::new();
+    }
+    let own = commands.iter().filter(|command| command.group == group);
+    let acknowledged = own.map_while(|command| match &command.command {
+        Some(Command::Ack(ack)) => Some(&ack.ranges[..]),
+        Some(Command::Renew(_)) => Some(&[]),
+        // This command may end a lease, which would make its ack a no-op.
+        _ => None,
+    });
+    let ranges = acknowledged.flatten();
+    ranges.flat_map(|range| queue.order().behind(range.first, range.first + u64::from(range.count))).collect()
+}
+
+type Others<'a> = std::iter::Peekable<Box<dyn Iterator<Item = u64> + 'a>>;
+
+fn boxed<'a>(offsets: impl Iterator<Item = u64> + 'a) -> Others<'a> {
+    (Box::new(offsets) as Box<dyn Iterator<Item = u64>>).peekable()
+}

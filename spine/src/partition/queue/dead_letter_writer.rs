@@ -1,0 +1,242 @@
+//! Dead-lettering. A job with no attempts left goes to `<topic>.dead` and gets a result that says so. Cancelled and
+//! expired jobs get only the result.
+//!
+//! Both records are written under a lease on the job, so the dead-letter and results topics reject duplicates. A new
+//! leader that does not know its predecessor's progress can safely write them again. The job is settled only
+//! afterwards.
+
+use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
+
+use arqon_proto::{
+    DEAD_SCHEMA, EventType, Record,
+    wire::{self, JobEndKind, Outcome},
+};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use ring::digest::{Context, SHA256};
+use serde_json::value::RawValue;
+
+use super::claims::{claims, write_leased};
+use crate::{
+    error::{Error, Why},
+    partition::{Replica, log::records::read_record, replay::Replay},
+    state::REPLAY_GROUP,
+};
+
+/// Header that says why a job was dead-lettered.
+pub(super) const REASON_HEADER: &str = "arqonbus-dead-reason";
+/// Longest `job_id` that is repeated in a result, in bytes.
+const JOB_ID_SIZE_MAX: usize = 1_024;
+/// Maximum number of jobs written concurrently.
+const CONCURRENT_COUNT: usize = 16;
+
+/// A job that has had its last attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct DeadJob {
+    pub group: String,
+    pub offset: u64,
+    /// How often it was handed out.
+    pub attempt: u32,
+}
+
+/// Whether a job's final records are committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Away {
+    /// Its result says that it was cancelled.
+    Cancelled,
+    /// It has another result: from a worker that finished first, or with another end reason.
+    Ended,
+    NotYet,
+}
+
+/// Writes the jobs to the dead-letter topic and their results.
+pub(super) async fn write_all(replica: Arc<Replica>, jobs: Vec<DeadJob>) -> Vec<(DeadJob, Away)> {
+    let one = |job: DeadJob| {
+        let replica = replica.clone();
+        async move {
+            let result = DeadLetterWriter { replica: &replica }.write_job(&job).await;
+            if let Err(cause) = &result {
+                tracing::warn!(
+                    partition = replica.name(),
+                    group = job.group,
+                    offset = job.offset,
+                    cause = cause.message,
+                    "a job that has ended has no result yet"
+                );
+            }
+            (job, result.unwrap_or(Away::NotYet))
+        }
+    };
+    stream::iter(jobs).map(one).buffer_unordered(CONCURRENT_COUNT).collect().await
+}
+
+/// The payload of a result that the Spine writes. It repeats the job's own `job_id` exactly, if that is a short string
+/// or number.
+fn result_payload(job: &[u8], reason: &str) -> String {
+    let members = serde_json::from_slice::<BTreeMap<String, &RawValue>>(job).unwrap_or_default();
+    let is_short = |id: &&str| match serde_json::from_str::<String>(id) {
+        Ok(text) => text.len() <= JOB_ID_SIZE_MAX,
+        Err(_) => id.len() <= JOB_ID_SIZE_MAX && id.starts_with(|first: char| first == '-' || first.is_ascii_digit()),
+    };
+    let error = serde_json::Value::from(reason);
+    match members.get("job_id").map(|id| id.get()).filter(is_short) {
+        Some(id) => format!(r#"{{"error":{error},"job_id":{id}}}"#),
+        None => format!(r#"{{"error":{error}}}"#),
+    }
+}
+
+/// Writes the final records of a job that no worker completed.
+struct DeadLetterWriter<'a> {
+    replica: &'a Replica,
+}
+
+impl DeadLetterWriter<'_> {
+    async fn write_job(&self, job: &DeadJob) -> Result<Away, Error> {
+        let replay = self.replay_of(&job.group);
+        if replay.is_none() && job.group.starts_with(REPLAY_GROUP) {
+            // The replay has ended, so its results are no longer needed.
+            return Ok(Away::Ended);
+        }
+        let record = read_record(self.replica, job.offset)?;
+        let end = self.end_of(job);
+        let (outcome, reason) = match end {
+            Some(end) => match end.kind() {
+                JobEndKind::Expired => (Outcome::Expired, format!("EXPIRED: {}", end.reason)),
+                _ if end.reason.is_empty() => (Outcome::Cancelled, "CANCELLED".to_owned()),
+                _ => (Outcome::Cancelled, format!("CANCELLED: {}", end.reason)),
+            },
+            None => {
+                let reason = self.reason(job);
+                if replay.is_none() {
+                    let dead_topic = format!("{}.dead", self.replica.topic.name);
+                    let letter = self.dead_record(job, &record, &reason);
+                    self.write(job, (&dead_topic, ""), &letter, Outcome::Unspecified).await?;
+                }
+                (Outcome::DeadLettered, format!("DEAD_LETTERED: {reason}"))
+            }
+        };
+        let (results_topic, replay_id) = match &replay {
+            Some(replay) => (&replay.spec().results, &*replay.id),
+            None => (&self.replica.topic.results_topic, ""),
+        };
+        let is_cancelled = if results_topic.is_empty() {
+            outcome == Outcome::Cancelled
+        } else {
+            self.write(job, (results_topic, replay_id), &self.result_record(job, &record, &reason), outcome).await?
+        };
+        Ok(if is_cancelled { Away::Cancelled } else { Away::Ended })
+    }
+
+    /// The running replay that owns this queue group, if any.
+    fn replay_of(&self, group: &str) -> Option<Replay> {
+        if !group.starts_with(REPLAY_GROUP) {
+            return None;
+        }
+        let replays = self.replica.replays.borrow().clone();
+        let mut running = replays.running.iter().filter_map(|state| Replay::new(state, self.replica.partition.0));
+        running.find(|replay| replay.group == group)
+    }
+
+    /// The recorded reason why the job was ended, if any.
+    fn end_of(&self, job: &DeadJob) -> Option<wire::JobEnd> {
+        let shared = self.replica.machine.lock();
+        if job.group.is_empty() {
+            return shared.state.jobs().withdrawn().get(&job.offset)?.end.clone();
+        }
+        shared.state.queue(&job.group)?.pending().get(&job.offset)?.end.as_deref().cloned()
+    }
+
+    /// A human-readable failure reason that covers all attempts still on record.
+    fn reason(&self, job: &DeadJob) -> String {
+        let shared = self.replica.machine.lock();
+        let pending = shared.state.queue(&job.group).and_then(|queue| queue.pending().get(&job.offset));
+        let Some(pending) = pending else { return format!("{} attempts without an ack", job.attempt) };
+        let (begun, reasons) = (pending.begun(), pending.past.reasons());
+        let mut out = format!("{begun} attempts without an ack");
+        for (before, reason) in (0..reasons.len() as u32).rev().zip(reasons) {
+            let _ = write!(out, "; attempt {}: {reason}", begun.saturating_sub(before));
+        }
+        out
+    }
+
+    /// The original job, with the reason added as a header if it fits.
+    fn dead_record(&self, job: &DeadJob, record: &Record, reason: &str) -> Record {
+        let plain = Record { id: self.derived_id(job, "dead"), ..record.clone() };
+        let mut marked = plain.clone();
+        marked.headers.push((REASON_HEADER.to_owned(), reason.to_owned()));
+        if marked.check().is_ok() { marked } else { plain }
+    }
+
+    fn result_record(&self, job: &DeadJob, record: &Record, reason: &str) -> Record {
+        let headers = record.headers.iter().filter(|(name, _)| name == "traceparent").cloned().collect();
+        Record {
+            id: self.derived_id(job, "result"),
+            event_type: EventType::JobResult as u8,
+            schema: DEAD_SCHEMA.to_owned(),
+            key: record.key.clone(),
+            headers,
+            extension: Bytes::new(),
+            payload: result_payload(&record.payload, reason).into(),
+        }
+    }
+
+    /// A UUIDv8 derived from the job, so that a retry produces the same event.
+    fn derived_id(&self, job: &DeadJob, kind: &str) -> [u8; 16] {
+        let mut hash = Context::new(&SHA256);
+        for text in [&self.replica.topic.tenant, &self.replica.topic.name, &job.group, kind] {
+            hash.update(&(text.len() as u64).to_le_bytes());
+            hash.update(text.as_bytes());
+        }
+        hash.update(&self.replica.partition.0.to_le_bytes());
+        hash.update(&job.offset.to_le_bytes());
+        // Empty for topics that are identified by name only.
+        hash.update(&self.replica.topic_id);
+        let mut id = [0; 16];
+        id.copy_from_slice(&hash.finish().as_ref()[..16]);
+        uuid::Uuid::new_v8(id).into_bytes()
+    }
+
+    /// Writes the result or the dead letter of a job. Returns whether the stored record, which may be an earlier one,
+    /// cancels it.
+    async fn write(
+        &self,
+        job: &DeadJob,
+        (topic, replay_id): (&str, &str),
+        record: &Record,
+        outcome: Outcome,
+    ) -> Result<bool, Error> {
+        let cancels = outcome == Outcome::Cancelled;
+        let (floor, begun, first) = {
+            let shared = self.replica.machine.lock();
+            let queue = shared.state.queue(&job.group);
+            let begun = queue.and_then(|queue| queue.pending().get(&job.offset)).map(|pending| pending.begun());
+            let first = shared.state.jobs().first_of(job.offset);
+            (queue.map_or(0, |queue| queue.floor()), begun.unwrap_or(job.attempt), first)
+        };
+        let claims = claims(self.replica, &job.group, floor, job.offset, begun, topic.to_owned());
+        let claims = wire::LeaseClaims { first, replay_id: replay_id.to_owned(), cancelled: cancels, ..claims };
+        match write_leased(self.replica, &claims, self.replica.partition.0, record, outcome).await {
+            // An earlier attempt, or for a result the worker itself, wrote it first.
+            Err(Error { why: Why::Duplicate(known), .. }) => Ok(known.iter().any(|known| known.cancelled)),
+            Err(cause) => Err(cause),
+            Ok(_) => Ok(cancels),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_result_repeats_the_job_id_exactly() {
+        for id in ["123456789012345678901234567890", "10.0", "-7", r#""order-17""#] {
+            let payload = result_payload(format!(r#"{{"a": 1, "job_id": {id}}}"#).as_bytes(), "EXPIRED");
+            assert_eq!(payload, format!(r#"{{"error":"EXPIRED","job_id":{id}}}"#));
+        }
+        let long = format!(r#"{{"job_id":"{}"}}"#, "x".repeat(JOB_ID_SIZE_MAX + 1));
+        for job in ["no json", r#"{"job_id":[1]}"#, r#"{"job_id":null}"#, &long] {
+            assert_eq!(result_payload(job.as_bytes(), "a \"b\""), r#"{"error":"a \"b\""}"#);
+        }
+    }
+}

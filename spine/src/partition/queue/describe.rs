@@ -1,0 +1,95 @@
+//! Builds the status of a job from the log and the applied state.
+
+use arqon_proto::{
+    JOB_ID_HEADER,
+    wire::{JobDescription, JobProgress, JobState},
+};
+
+use crate::{
+    error::{Error, Why, error},
+    partition::{
+        Replica,
+        log::records::{read_job_stamp, read_record},
+    },
+    state::{PartitionState, Queue},
+};
+
+/// Describes the job that was published at `first`.
+pub(super) fn describe(replica: &Replica, first: u64) -> Result<JobDescription, Error> {
+    let end = replica.group.readable().borrow().next_offset.0;
+    if first >= end {
+        let message = format_args!("{} ends at offset {end}", replica.name());
+        return Err(error(Why::OutOfRange { log_start: replica.log_start().0 }, message));
+    }
+    // A scheduled job that was rewritten when it became due is still the same job.
+    let origin = read_job_stamp(replica, first).and_then(|stamp| stamp.origin);
+    let first = origin.map_or(first, |origin| origin.first);
+    let place = replica.machine.lock().state.jobs().place_of(first);
+    let mut out = JobDescription {
+        topic: replica.topic.name.clone(),
+        partition: replica.partition.0,
+        offset: first,
+        ..Default::default()
+    };
+    if place < replica.log_start().0 {
+        return Ok(out);
+    }
+    let stamp = read_job_stamp(replica, place).unwrap_or_default();
+    if !stamp.id.is_empty() {
+        let other = replica.machine.lock().state.jobs().with_id(&stamp.id).filter(|other| *other != first);
+        // Only the first submission of a job id counts as a job.
+        if let Some(other) = other.filter(|_| stamp.origin.is_none()) {
+            return describe(replica, other);
+        }
+        let record = read_record(replica, place)?;
+        let id = record.headers.into_iter().find(|(name, _)| name == JOB_ID_HEADER);
+        out.job_id = id.map(|(_, id)| id).unwrap_or_default();
+    }
+    let shared = replica.machine.lock();
+    let jobs = shared.state.jobs();
+    let is_parked = jobs.is_parked(place);
+    // A scheduled job is never delivered from the offset where it waits.
+    let seen = shared.state.live_queues().filter(|_| !jobs.is_scheduled(place));
+    out.groups = seen.map(|(group, queue)| progress(group, queue, place, is_parked)).collect();
+    out.state = state_of(&shared.state, place, &out.groups).into();
+    (out.due_ms, out.expires_ms, out.priority) = (stamp.due_ms, stamp.expires_ms, stamp.priority);
+    Ok(out)
+}
+
+/// A group's progress on the job at `offset`. `is_parked`: groups that have not received the job never will.
+fn progress(group: &str, queue: &Queue, offset: u64, is_parked: bool) -> JobProgress {
+    let out = JobProgress { group: group.to_owned(), ..Default::default() };
+    if let Some(lease) = queue.leases().get(offset) {
+        let reasons = lease.past.reasons().iter().map(ToString::to_string).collect();
+        let (attempt, worker) = (lease.attempt.saturating_sub(lease.past.unstarted()), lease.holder.worker.clone());
+        return JobProgress { state: JobState::Running.into(), attempt, worker, reasons, ..out };
+    }
+    if let Some(pending) = queue.pending().get(&offset) {
+        let state = if pending.end.is_some() { JobState::Ending } else { JobState::Retrying };
+        let reasons = pending.past.reasons().iter().map(ToString::to_string).collect();
+        return JobProgress {
+            state: state.into(),
+            attempt: pending.begun(),
+            reasons,
+            awaits_release: pending.hold_ms > 0,
+            ..out
+        };
+    }
+    let state = if is_parked || queue.is_settled(offset) { JobState::Done } else { JobState::Waiting };
+    JobProgress { state: state.into(), awaits_key: state == JobState::Waiting && queue.order().is_held(offset), ..out }
+}
+
+/// The job's overall state. If groups differ, active states take precedence, and it is done only if all are.
+fn state_of(state: &PartitionState, offset: u64, groups: &[JobProgress]) -> JobState {
+    let jobs = state.jobs();
+    if jobs.is_scheduled(offset) {
+        return JobState::Scheduled;
+    }
+    if jobs.withdrawn().contains_key(&offset) {
+        return JobState::Ending;
+    }
+    let order = [JobState::Running, JobState::Ending, JobState::Retrying, JobState::Waiting, JobState::Done];
+    let is_any = |state: &JobState| groups.iter().any(|group| group.state() == *state);
+    let untouched = if jobs.is_parked(offset) { JobState::Done } else { JobState::Waiting };
+    order.into_iter().find(is_any).unwrap_or(untouched)
+}

@@ -1,0 +1,281 @@
+//! The entry point for queue requests: validates them and passes them to the queue task.
+
+use std::{sync::Arc, time::Duration};
+
+use arqon_proto::{
+    FORMAT_JOBS, RequestName, TopicClass, check_tenant, limits,
+    wire::{self, JobDescription, JobState, WorkReplays},
+};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, timeout},
+};
+
+use super::{
+    describe::describe,
+    notices::Recipient,
+    requests::{Cancel, DeleteGroup, Pause, Request, Settle, SettleKind, Waiting, WorkReply},
+};
+use crate::{
+    error::{Error, invalid},
+    operators::Gone,
+    partition::{
+        Replica,
+        error::{overloaded, unknown_outcome},
+        metrics::add,
+    },
+    state::{Holder, REASON_SIZE_MAX, from_on, shortened},
+};
+
+/// Maximum number of worker requests queued for the queue task.
+const REQUEST_COUNT_MAX: usize = 4_096;
+/// Leases that one ack, nack or renewal may name.
+const SETTLE_COUNT_MAX: usize = 10_000;
+/// Cancelled jobs listed in one response.
+const CANCELLED_PAGE_COUNT: usize = 4_096;
+
+/// An operator (a worker service), as registered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Operator {
+    /// Its id.
+    pub id: String,
+    /// Its version, stamped into the results.
+    pub version: String,
+    /// Its type: the kind of work it does.
+    pub operator_type: String,
+}
+
+pub(crate) struct QueueHandle {
+    replica: Arc<Replica>,
+    requests: mpsc::Sender<Request>,
+}
+
+impl QueueHandle {
+    /// Creates the handle, and the receiver for the queue task.
+    pub(crate) fn new(replica: Arc<Replica>) -> (Self, mpsc::Receiver<Request>) {
+        let (requests, receiver) = mpsc::channel(REQUEST_COUNT_MAX);
+        (Self { replica, requests }, receiver)
+    }
+
+    /// Leases jobs to a worker, waiting up to `wait_ms` for some. The returned batches may also contain other jobs.
+    /// Dropping the receipt without confirming it revokes the leases immediately.
+    ///
+    /// # Errors
+    /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic or a name is invalid; OVERLOADED; DAMAGED if the next
+    /// job cannot be read.
+    pub(crate) async fn lease(&self, request: wire::Work, operator: Option<Operator>) -> WorkReply {
+        self.require_queue()?;
+        check_tenant("group", &request.group).map_err(|cause| invalid("group", cause))?;
+        check_tenant("worker", &request.worker).map_err(|cause| invalid("worker", cause))?;
+        let name = RequestName(request.request);
+        if request.jobs_max == 0 && !name.is_again() {
+            return Err(invalid("jobs_max", "ask for one job at least"));
+        }
+        let lease_ms = match request.lease_ms {
+            0 => limits::LEASE_MS_DEFAULT,
+            lease_ms => lease_ms.clamp(limits::LEASE_MS_MIN, limits::LEASE_MS_MAX),
+        };
+        let replays = WorkReplays::try_from(request.replays)
+            .map_err(|_| invalid("replays", "it is no choice that this broker knows"))?;
+        let kind = operator.as_ref().map(|operator| (operator.operator_type.clone(), operator.version.clone()));
+        let (operator_id, operator_version) =
+            operator.map(|operator| (operator.id, operator.version)).unwrap_or_default();
+        let holder =
+            Arc::new(Holder { worker: request.worker, operator_id, operator_version, lease_ms, request: name });
+        let since = Instant::now();
+        let wait_ms = request.wait_ms.min(limits::POLL_WAIT_MS_MAX);
+        let (reply, answer) = oneshot::channel();
+        let job_count_max = request.jobs_max.min(limits::WORK_JOB_COUNT_MAX) as usize;
+        let deadline = since + Duration::from_millis(u64::from(wait_ms));
+        let waiting = Waiting {
+            other_groups: Vec::new(),
+            holder,
+            job_count_max,
+            since,
+            deadline,
+            operator: kind,
+            replays,
+            isolates: request.isolates,
+            reply,
+        };
+        self.ask(Request::Work { group: request.group, waiting })?;
+        answer.await.unwrap_or_else(|_| Err(self.replica.not_leader()))
+    }
+
+    /// Settles jobs; the answer names the leases that were lost.
+    ///
+    /// # Errors
+    /// NOT_LEADER; VALIDATION_ERROR; OVERLOADED; UNKNOWN_OUTCOME.
+    pub(crate) async fn ack(&self, request: wire::Ack) -> Result<wire::Settled, Error> {
+        self.settle(SettleKind::Ack, request.group, request.leases, request.queue_id, 0).await
+    }
+
+    /// Returns jobs to the queue for redelivery after `delay_ms`. Uses up an attempt unless the jobs were not started.
+    ///
+    /// # Errors
+    /// As [`Self::ack`].
+    pub(crate) async fn nack(&self, request: wire::Nack) -> Result<wire::Settled, Error> {
+        if request.delay_ms > limits::NACK_DELAY_MS_MAX {
+            let message = format_args!("{} ms is over the limit of {} ms", request.delay_ms, limits::NACK_DELAY_MS_MAX);
+            return Err(invalid("delay_ms", message));
+        }
+        let wire::Nack { group, leases, queue_id, delay_ms, unstarted, reason, .. } = request;
+        let reason = shortened(&reason, REASON_SIZE_MAX).to_owned();
+        self.settle(SettleKind::Nack { delay_ms, unstarted, reason }, group, leases, queue_id, 0).await
+    }
+
+    /// Renews leases for their full length and records which jobs are unstarted. A request that only reports this, as
+    /// workers do before starting each prefetched job, is answered immediately. Unstarted jobs are requeued when
+    /// `connection` closes; 0 means no connection. With `wait_ms` and no leases, this long-polls for cancellations.
+    ///
+    /// # Errors
+    /// As [`Self::ack`].
+    pub(crate) async fn renew(&self, request: wire::Renew, connection: u64) -> Result<wire::Settled, Error> {
+        if request.wait_ms > 0 && request.leases.is_empty() {
+            return self.poll_cancellations(request).await;
+        }
+        if request.unstarted.len() > request.leases.len() {
+            return Err(invalid("unstarted", "name some of the leases"));
+        }
+        let kind = SettleKind::Renew { unstarted: request.unstarted, only_tells: request.only_tells };
+        self.settle(kind, request.group, request.leases, request.queue_id, connection).await
+    }
+
+    async fn poll_cancellations(&self, request: wire::Renew) -> Result<wire::Settled, Error> {
+        self.require_queue()?;
+        let wire::Renew { queue_id, group, worker, wait_ms, .. } = request;
+        check_tenant("group", &group).map_err(|cause| invalid("group", cause))?;
+        check_tenant("worker", &worker).map_err(|cause| invalid("worker", cause))?;
+        let (reply, answer) = oneshot::channel();
+        self.ask(Request::PollNotices(Recipient { queue_id, group, worker }, reply))?;
+        let wait = Duration::from_millis(u64::from(wait_ms.min(limits::POLL_WAIT_MS_MAX)));
+        let lost = timeout(wait, answer).await.unwrap_or(Ok(Vec::new())).map_err(|_| self.replica.not_leader())?;
+        Ok(wire::Settled { lost })
+    }
+
+    /// Returns the status of the job published at an offset.
+    ///
+    /// # Errors
+    /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic; OFFSET_OUT_OF_RANGE beyond the last job.
+    pub(crate) async fn describe_job(&self, request: &wire::DescribeJob) -> Result<JobDescription, Error> {
+        self.require_queue()?;
+        if request.list_cancelled {
+            self.replica.confirm_leader().await?;
+            let shared = self.replica.machine.lock();
+            let offsets = from_on(shared.state.jobs().cancelled(), request.offset).take(CANCELLED_PAGE_COUNT).collect();
+            return Ok(JobDescription { cancelled_jobs: Some(wire::CancelledJobs { offsets }), ..Default::default() });
+        }
+        describe(&self.replica, request.offset)
+    }
+
+    /// Cancels a job. See [`wire::CancelJob`].
+    ///
+    /// # Errors
+    /// As [`Self::describe_job`]; OVERLOADED and UNKNOWN_OUTCOME.
+    pub(crate) async fn cancel_job(&self, request: &wire::CancelJob) -> Result<JobDescription, Error> {
+        // A duplicate submission of a job id refers to the original job.
+        let first =
+            self.describe_job(&wire::DescribeJob { offset: request.offset, ..Default::default() }).await?.offset;
+        let cancelled = self.end_job(first, &request.reason).await?;
+        let known = describe(&self.replica, first)?;
+        // The entry that settles the job may still be in flight.
+        Ok(JobDescription { cancelled, state: JobState::Done.into(), ..known })
+    }
+
+    /// Cancels a job: stops its delivery, revokes its lease and writes a cancelled result. Returns `true` if this or an
+    /// earlier request cancelled it, and `false` if it has another result or finished without one.
+    ///
+    /// # Errors
+    /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic; OFFSET_OUT_OF_RANGE if the job was trimmed or does not
+    /// exist yet; OVERLOADED; UNKNOWN_OUTCOME.
+    async fn end_job(&self, first: u64, reason: &str) -> Result<bool, Error> {
+        self.require_queue()?;
+        self.replica.require_format(FORMAT_JOBS)?;
+        let (reply, answer) = oneshot::channel();
+        let reason = shortened(reason, REASON_SIZE_MAX).to_owned();
+        self.ask(Request::Cancel(Cancel { first, reason, reply }))?;
+        answer.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
+    }
+
+    /// Deletes a group's settled, leased and pending state, and returns whether the group existed. Without `force`, it
+    /// fails while a worker holds a lease or waits for jobs. `only_check` makes this a dry run.
+    ///
+    /// # Errors
+    /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic, or naming `group` if it is in use; OVERLOADED;
+    /// UNKNOWN_OUTCOME.
+    pub(crate) async fn delete_group(&self, group: &str, force: bool, only_check: bool) -> Result<bool, Error> {
+        self.require_queue()?;
+        let (reply, answer) = oneshot::channel();
+        let delete = DeleteGroup { group: group.to_owned(), force, only_check, reply };
+        self.ask(Request::DeleteGroup(delete))?;
+        answer.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
+    }
+
+    /// Pauses or resumes job delivery to a group.
+    ///
+    /// # Errors
+    /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic; OVERLOADED; UNKNOWN_OUTCOME.
+    pub(crate) async fn pause(&self, pause: &wire::QueuePause) -> Result<(), Error> {
+        self.require_queue()?;
+        self.replica.require_format(FORMAT_JOBS)?;
+        let (reply, answer) = oneshot::channel();
+        self.ask(Request::Pause(Pause { pause: pause.clone(), reply }))?;
+        answer.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
+    }
+
+    /// Revokes all leases of an expired operator instance. Does nothing on a follower, because the leader's node sees
+    /// the expiry itself.
+    pub(crate) async fn expire_operator(&self, gone: &Gone) {
+        if self.replica.leading_term().is_some() {
+            let request = Request::ExpireOperator(gone.clone());
+            // The task is gone only when the partition shuts down; the next leader knows the operator too.
+            let _ = self.requests.send(request).await;
+        }
+    }
+
+    /// Reports that a connection with prefetched jobs has closed. See [`Self::renew`].
+    pub(crate) fn disconnected(&self, connection: u64) {
+        // If the request queue is full or there is no leader, the leases expire normally.
+        let _ = self.ask(Request::Disconnected(connection));
+    }
+
+    /// Stops granting jobs because the node is shutting down. Returns once in-flight grants are delivered or revoked.
+    pub(crate) async fn drain(&self) {
+        let (reply, quiet) = oneshot::channel();
+        if self.replica.class == TopicClass::Jobs && self.requests.send(Request::Withhold(reply)).await.is_ok() {
+            // An error says that another node leads.
+            let _ = quiet.await;
+        }
+    }
+
+    async fn settle(
+        &self,
+        kind: SettleKind,
+        group: String,
+        leases: Vec<wire::LeaseRef>,
+        queue_id: u64,
+        connection: u64,
+    ) -> Result<wire::Settled, Error> {
+        self.require_queue()?;
+        if leases.is_empty() || leases.len() > SETTLE_COUNT_MAX {
+            return Err(invalid("leases", format_args!("name between 1 and {SETTLE_COUNT_MAX} of them")));
+        }
+        let (reply, answer) = oneshot::channel();
+        self.ask(Request::Settle(Settle { kind, group, leases, queue_id, connection, reply }))?;
+        answer.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
+    }
+
+    fn require_queue(&self) -> Result<(), Error> {
+        if self.replica.class != TopicClass::Jobs {
+            return Err(invalid("topic", format_args!("{} is no topic of jobs", self.replica.topic.name)));
+        }
+        self.replica.require_leader().map(|_| ())
+    }
+
+    fn ask(&self, request: Request) -> Result<(), Error> {
+        self.requests.try_send(request).map_err(|_| {
+            add(&self.replica.metrics.overloaded_count, 1);
+            overloaded(format_args!("{} has too many requests of workers in line", self.replica.name()))
+        })
+    }
+}

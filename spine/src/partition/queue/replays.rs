@@ -1,0 +1,279 @@
+//! Delivers replay jobs with the queue's spare capacity: after all live jobs, and only to workers that accept them.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use arqon_proto::{Batch, Offset, wire, wire::queue_command::Command};
+use arqon_storage::ReadError;
+use tokio::{sync::oneshot, time::Instant};
+
+use super::{
+    entry::{Entry, Served},
+    grants::Grants,
+    replay_jobs::Found,
+    timers::Timers,
+    waiting::Line,
+};
+use crate::{
+    partition::{
+        Replays, Replica,
+        log::read_ahead::Reading,
+        replay::{Replay, number_of},
+    },
+    state::{REPLAY_GROUP, ranges_of},
+};
+
+/// Maximum number of jobs that one entry grants for a replay.
+const JOB_COUNT_MAX: usize = 1_000;
+/// Pause between scans, to yield the CPU.
+const LOOK_PAUSE: Duration = Duration::from_millis(1);
+/// The rate limit is enforced over `RATE_WINDOW`, in steps of `RATE_STEP`.
+const RATE_WINDOW: Duration = Duration::from_secs(1);
+const RATE_STEP: Duration = Duration::from_millis(250);
+/// Without live work for so long, a replay has the queue to itself.
+const ALONE_AFTER: Duration = Duration::from_secs(1);
+/// Read at a time for a replay, in bytes.
+const READ_SIZE: usize = 256 << 10;
+/// Pause after the log could not be read.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The replays of this partition, in one term of its leader.
+pub(super) struct Replaying<'a> {
+    replica: &'a Replica,
+    known: Arc<Replays>,
+    running: Vec<Running>,
+    /// Set while a replay is still scanning for its next jobs.
+    looks_on: bool,
+    /// The read in progress and its replay number. Reads of old data have lower priority than appends.
+    reading: Option<(u64, Reading)>,
+    retry_at: Option<Instant>,
+    /// When live work was last seen, and the end offset of the jobs at that time.
+    live_at: Option<Instant>,
+    jobs_end: u64,
+}
+
+struct Running {
+    replay: Replay,
+    /// Token bucket: the jobs that the rate limit allows, and since when more have been accruing.
+    allowed: f64,
+    since: Instant,
+    /// Jobs per second; 0 means unlimited.
+    rate: f64,
+    found: Found,
+}
+
+impl Running {
+    fn new(replay: Replay, now: Instant) -> Option<Self> {
+        let found = Found::new(&replay).inspect_err(|cause| {
+            tracing::warn!(replay = replay.id, %cause, "this program does not understand the filter of a replay");
+        });
+        Some(Self { found: found.ok()?, replay, allowed: 0.0, since: now, rate: 0.0 })
+    }
+
+    /// How many jobs may be granted now, and how many of them as first attempts. The job limit does not count retries.
+    fn allowance(&mut self, job_count: u64, is_alone: bool, now: Instant) -> (usize, usize) {
+        let rate = self.replay.rate(is_alone);
+        if self.rate == 0.0 {
+            (self.allowed, self.since) = (0.0, now);
+        }
+        self.rate = rate;
+        let left = self.replay.job_count_max.map_or(u64::MAX, |limit| limit.saturating_sub(job_count));
+        let mut count = JOB_COUNT_MAX;
+        if rate > 0.0 {
+            let gathered = self.allowed + now.duration_since(self.since).as_secs_f64() * rate;
+            self.allowed = gathered.min((rate * RATE_WINDOW.as_secs_f64()).max(1.0));
+            self.since = now;
+            // Grant in batches: a single job costs the worker and this node nearly as much as several.
+            count = if self.allowed < step(rate) { 0 } else { count.min(self.allowed as usize) };
+        }
+        (count, left.min(count as u64) as usize)
+    }
+
+    /// When a rate-limited replay may grant its next job.
+    fn next_at(&self) -> Option<Instant> {
+        let missing = step(self.rate) - self.allowed;
+        (self.rate > 0.0 && missing > 0.0).then(|| self.since + Duration::from_secs_f64(missing / self.rate))
+    }
+}
+
+fn step(rate: f64) -> f64 {
+    (rate * RATE_STEP.as_secs_f64()).max(1.0)
+}
+
+impl<'a> Replaying<'a> {
+    pub(super) fn new(replica: &'a Replica) -> Self {
+        Self {
+            replica,
+            known: Arc::default(),
+            running: Vec::new(),
+            looks_on: false,
+            reading: None,
+            retry_at: None,
+            live_at: None,
+            jobs_end: 0,
+        }
+    }
+
+    /// Syncs the running replays with the metadata, and deletes the queues of those that have ended.
+    pub(super) fn sync_with_metadata(&mut self, entry: &mut Entry, now: Instant) {
+        let known = self.replica.replays.borrow().clone();
+        if Arc::ptr_eq(&known, &self.known) {
+            return;
+        }
+        let partition = self.replica.partition.0;
+        let mut before = std::mem::take(&mut self.running);
+        let follow = |state| {
+            let replay = Replay::new(state, partition)?;
+            match before.iter().position(|running| running.replay.state.number == state.number) {
+                Some(at) => Some(Running { replay, ..before.swap_remove(at) }),
+                None => Running::new(replay, now),
+            }
+        };
+        self.running = known.running.iter().filter_map(follow).collect();
+        // A replay that this node does not know yet may have been started by another leader.
+        let is_over = |number| number < known.next_number && known.running.iter().all(|state| state.number != number);
+        let shared = self.replica.machine.lock();
+        let groups = shared.state.queues().map(|(group, _)| group).filter(|group| group.starts_with(REPLAY_GROUP));
+        for group in groups.filter(|group| number_of(group).is_none_or(is_over)) {
+            entry.put_own(group, Command::Delete(wire::QueueDelete {}));
+        }
+        drop(shared);
+        self.known = known;
+    }
+
+    /// For replays cut short by retention, drops the deleted jobs that were waiting for a retry or for their key.
+    pub(super) fn drop_trimmed(&self, entry: &mut Entry) {
+        let replays = self.running.iter().map(|running| &running.replay);
+        for replay in replays.filter(|replay| replay.is_cut_short) {
+            let log_start = self.replica.log_start().0;
+            let shared = self.replica.machine.lock();
+            let Some(queue) = shared.state.queue(&replay.group) else { continue };
+            let pending = queue.pending().range(..log_start).map(|(offset, pending)| (*offset, pending.attempt));
+            let ranges = ranges_of(pending.take(JOB_COUNT_MAX));
+            if !ranges.is_empty() {
+                entry.put_own(&replay.group, Command::Bury(wire::QueueBury { ranges }));
+            }
+            let held = queue.order().held().each_within(0, log_start).map(|(offset, ())| (offset, 0));
+            ranges_of(held.take(JOB_COUNT_MAX)).into_iter().for_each(|range| entry.jobs().handled.push(range));
+        }
+    }
+
+    /// Resets replays to their committed positions after an entry was not written.
+    pub(super) fn rewind(&mut self, timers: &mut Timers<'_>) {
+        self.reading = None;
+        // Queues that the entry was to delete may still exist.
+        self.known = Arc::default();
+        for running in &mut self.running {
+            running.found.replace(Vec::new());
+            if let Some(clock) = timers.by_group.get_mut(&running.replay.group) {
+                clock.scanned = 0;
+            }
+        }
+    }
+
+    /// When the next paused or rate-limited replay may continue.
+    pub(super) fn next_wake(&self, now: Instant) -> Option<Instant> {
+        if self.looks_on {
+            return Some(now + LOOK_PAUSE);
+        }
+        let is_running = |running: &&Running| !running.replay.is_paused();
+        let paced = self.running.iter().filter(is_running).filter_map(Running::next_at);
+        // Do not miss a deadline that has just passed.
+        paced.chain(self.retry_at).min().map(|at| at.max(now + LOOK_PAUSE))
+    }
+
+    /// Whether there has been no live work for a while.
+    fn is_alone(&mut self, serves_live: bool, jobs_end: u64, now: Instant) -> bool {
+        let has_grown = self.jobs_end > 0 && jobs_end > self.jobs_end;
+        self.jobs_end = jobs_end;
+        if serves_live || has_grown {
+            self.live_at = Some(now);
+        }
+        self.live_at.is_none_or(|at| now.duration_since(at) >= ALONE_AFTER)
+    }
+
+    /// Waits for what is being read.
+    pub(super) async fn read(&mut self) {
+        let Some((number, reading)) = &mut self.reading else { return std::future::pending().await };
+        let (number, read) = (*number, reading.await);
+        self.reading = None;
+        self.take(number, read, Instant::now());
+    }
+
+    fn take(
+        &mut self,
+        number: u64,
+        read: Result<Result<Vec<Batch>, ReadError>, oneshot::error::RecvError>,
+        now: Instant,
+    ) {
+        let running = self.running.iter_mut().find(|running| running.replay.state.number == number);
+        match (read, running) {
+            (Ok(Ok(batches)), Some(running)) if !batches.is_empty() => {
+                running.found.replace(batches);
+            }
+            (read, Some(running)) => {
+                tracing::debug!(replay = running.replay.id, ?read, "the next jobs of a replay cannot be read");
+                self.retry_at = Some(now + RETRY_PAUSE);
+            }
+            (_, None) => {}
+        }
+    }
+
+    /// Grants replay jobs to waiting workers. Removes the served workers and returns each with its ticket.
+    pub(super) fn serve(
+        &mut self,
+        grants: &mut Grants<'_>,
+        lines: &mut BTreeMap<String, Line>,
+        timers: &mut Timers<'_>,
+        serves_live: bool,
+    ) -> Vec<(u64, Served)> {
+        let replica = self.replica;
+        let (now, mut out) = (Instant::now(), Vec::new());
+        let is_alone = self.is_alone(serves_live, replica.group.readable().borrow().next_offset.0, now);
+        let Self { running, reading, retry_at, .. } = self;
+        retry_at.take_if(|at| *at <= now);
+        let mut had_turn = None;
+        for (at, running) in running.iter_mut().enumerate().filter(|(_, running)| !running.replay.is_paused()) {
+            let (group, first) = (running.replay.group.clone(), running.replay.first);
+            let (job_count, floor, next) = {
+                let shared = replica.machine.lock();
+                let queue = shared.state.queue(&group);
+                queue.map_or((0, first, first), |queue| (queue.job_count(), queue.floor(), queue.next()))
+            };
+            let (mut left, mut new_left) = running.allowance(job_count, is_alone, now);
+            // Wait until the loss of trimmed jobs is recorded. Advancing now would hide it.
+            if floor < replica.log_start().0 && !running.replay.is_cut_short {
+                continue;
+            }
+            let clock = timers.by_group.entry(group.clone()).or_default();
+            clock.scanned = clock.scanned.max(next).max(replica.log_start().0);
+            grants.found = std::mem::take(&mut running.found);
+            for (name, line) in lines.iter_mut() {
+                for (ticket, waiting, granted) in grants.of_replay(&running.replay, line, clock, left, new_left) {
+                    match granted {
+                        Ok(granted) => {
+                            left -= granted.leases.len().min(left);
+                            new_left -= granted.leases.iter().filter(|lease| lease.attempt == 1).count().min(new_left);
+                            running.allowed -= granted.leases.len() as f64;
+                            out.push((ticket, Served { group: group.clone(), line: name.clone(), waiting, granted }));
+                        }
+                        Err(refused) => waiting.refuse(refused),
+                    }
+                }
+            }
+            running.found = std::mem::take(&mut grants.found);
+            had_turn = had_turn.or((grants.look.job_count > 0).then_some(at));
+            let is_used_up = running.found.end() <= clock.scanned && clock.scanned < running.replay.end;
+            if is_used_up && reading.is_none() && retry_at.is_none() {
+                let (log, through) = (replica.group.log(), replica.group.readable().borrow().index);
+                let read = |through| replica.services.ahead().read(log, Offset(clock.scanned), through, READ_SIZE);
+                *reading = through.map(|through| (running.replay.state.number, read(through)));
+            }
+        }
+        // Rotate for fairness: the first replay may have used up all workers and the whole scan budget.
+        if let Some(at) = had_turn {
+            running[at..].rotate_left(1);
+        }
+        self.looks_on = grants.look.is_cut_off;
+        out
+    }
+}

@@ -1,0 +1,111 @@
+//! Acks, nacks and renewals that wait for the next entry.
+
+use std::collections::VecDeque;
+
+use arqon_proto::{FORMAT_IDENTITY, wire, wire::queue_command::Command};
+use tokio::time::Instant;
+
+use super::{
+    entry::{Entry, Part},
+    requests::{Settle, SettleKind},
+    timers::{Timers, millis},
+};
+use crate::{
+    error::Error,
+    partition::{Replica, term::Leading},
+};
+
+pub(super) struct Settlements<'a> {
+    replica: &'a Replica,
+    queued: VecDeque<Settle>,
+}
+
+impl<'a> Settlements<'a> {
+    pub(super) fn new(replica: &'a Replica) -> Self {
+        Self { replica, queued: VecDeque::new() }
+    }
+
+    /// Queues a request for the next entry. Responds immediately to one that only reports started jobs.
+    pub(super) fn push(
+        &mut self,
+        settle: Settle,
+        in_flight: Option<&wire::ControlRecord>,
+        leading: &Leading,
+        timers: &mut Timers<'_>,
+    ) {
+        let SettleKind::Renew { unstarted, only_tells: true } = &settle.kind else {
+            return self.queued.push_back(settle);
+        };
+        // The in-flight entry may end leases that are still in the state.
+        let ends_leases = |command: &wire::QueueCommand| {
+            matches!(command.command, Some(Command::Expire(_) | Command::End(_) | Command::Delete(_)))
+        };
+        let mut commands = in_flight.into_iter().flat_map(|record| &record.queue);
+        if commands.any(ends_leases) || leading.is_over() {
+            return self.queued.push_back(settle);
+        }
+        let shared = self.replica.machine.lock();
+        let queue = settle.queue(&shared.state);
+        let (held, lost) = settle.divide(queue);
+        if let Some(queue) = queue {
+            timers.by_group.entry(settle.group.clone()).or_default().tell(queue, &held, unstarted, settle.connection);
+        }
+        let _ = settle.reply.send(Ok(wire::Settled { lost }));
+    }
+
+    /// Adds queued requests to the entry until it is full.
+    pub(super) fn add_to(&mut self, entry: &mut Entry, timers: &mut Timers<'_>, now: Instant) {
+        while entry.has_room()
+            && let Some(settle) = self.queued.pop_front()
+        {
+            self.add_one(settle, entry, timers, now);
+        }
+    }
+
+    /// Adds the leases that are still held to the entry, or responds immediately if there are none. Renewed leases
+    /// restart at `now`. Otherwise a renewal that waited long for the previous commit could expire in this same entry.
+    fn add_one(&self, settle: Settle, entry: &mut Entry, timers: &mut Timers<'_>, now: Instant) {
+        let (keeps_reasons, ranges, lost);
+        {
+            let shared = self.replica.machine.lock();
+            keeps_reasons = shared.state.format() >= FORMAT_IDENTITY;
+            let queue = settle.queue(&shared.state);
+            (ranges, lost) = settle.divide(queue);
+            if let (Some(queue), Some(clock)) = (queue, timers.by_group.get_mut(&settle.group)) {
+                clock.update_holds(queue, &lost, matches!(settle.kind, SettleKind::Renew { .. }), now);
+            }
+            if let (SettleKind::Renew { unstarted, .. }, Some(queue)) = (&settle.kind, queue) {
+                let clock = timers.by_group.entry(settle.group.clone()).or_default();
+                for (first, end, lease) in ranges.iter().flat_map(|range| queue.leased_of(range)) {
+                    clock.leases.set(first, end, now + millis(lease.holder.lease_ms));
+                }
+                clock.tell(queue, &ranges, unstarted, settle.connection);
+            }
+        }
+        if ranges.is_empty() {
+            let _ = settle.reply.send(Ok(wire::Settled { lost }));
+            return;
+        }
+        let command = match settle.kind {
+            SettleKind::Ack => Command::Ack(wire::QueueAck { ranges }),
+            SettleKind::Nack { delay_ms, .. } if !keeps_reasons => {
+                Command::Nack(wire::QueueNack { ranges, delay_ms, ..Default::default() })
+            }
+            SettleKind::Nack { delay_ms, unstarted, ref reason } => {
+                // From this format on, every failed attempt has a reason, so that attempts can be distinguished.
+                let reason = if reason.is_empty() { "given back without a reason" } else { reason };
+                let reason = if unstarted { String::new() } else { reason.to_owned() };
+                Command::Nack(wire::QueueNack { ranges, delay_ms, unstarted, reason })
+            }
+            SettleKind::Renew { .. } => Command::Renew(wire::QueueRenew { ranges }),
+        };
+        let group = settle.group.clone();
+        entry.put(&group, command, Part::Settle { settle, lost });
+    }
+
+    pub(super) fn fail_all(&mut self, error: &Error) {
+        for settle in self.queued.drain(..) {
+            let _ = settle.reply.send(Err(error.clone()));
+        }
+    }
+}

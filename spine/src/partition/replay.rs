@@ -1,0 +1,88 @@
+//! Replays of this partition's jobs, as the cluster metadata describes them.
+//!
+//! A replay is a separate queue group (`replay/ID`) over a range of offsets. Its jobs go to the workers of one operator
+//! version, at lower priority than live jobs. `queue/` delivers them, and `log/` retains them.
+
+use std::sync::Arc;
+
+use arqon_proto::wire;
+
+use crate::state::REPLAY_GROUP;
+
+/// Default replay rate in jobs per second while live jobs are being published or delivered. It barely affects live
+/// jobs (`arqon-bench queue`).
+const RATE_BESIDE_LIVE: u32 = 500;
+
+/// Metadata of a jobs topic's replays and of the operator versions that serve it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Replays {
+    /// All replays with a lower number have existed.
+    pub next_number: u64,
+    /// Those that have not ended.
+    pub running: Vec<Arc<wire::ReplayState>>,
+    /// Promoted operator versions, oldest first.
+    pub promotions: Vec<wire::Promotion>,
+}
+
+impl Replays {
+    /// Whether workers of a version of an operator get live jobs; `waits`: they wait until their version is promoted.
+    pub(super) fn takes_live(&self, operator_type: &str, operator_id: &str, version: &str, waits: bool) -> bool {
+        wire::Promotion::admit(&self.promotions, operator_type, operator_id, version, !waits)
+    }
+}
+
+/// The replay number in a replay's queue group name.
+pub(super) fn number_of(group: &str) -> Option<u64> {
+    group.strip_prefix(REPLAY_GROUP)?.rsplit_once('@')?.1.parse().ok()
+}
+
+/// A replay on this partition.
+#[derive(Clone, Debug)]
+pub(crate) struct Replay {
+    pub state: Arc<wire::ReplayState>,
+    pub id: String,
+    /// Name of the replay's queue group.
+    pub group: String,
+    pub first: u64,
+    pub end: u64,
+    /// Maximum number of jobs that this partition may deliver, if the replay has a limit.
+    pub job_count_max: Option<u64>,
+    /// The metadata records that retention has deleted some of the replay's jobs in this partition.
+    pub is_cut_short: bool,
+}
+
+impl Replay {
+    /// `None` where the replay has no part of this partition.
+    pub(super) fn new(state: &Arc<wire::ReplayState>, partition: u32) -> Option<Self> {
+        let spec = state.spec.as_ref()?;
+        let range = spec.ranges.iter().find(|range| range.partition == partition)?;
+        let id = crate::metadata::replay_id(state);
+        let group = format!("{REPLAY_GROUP}{id}");
+        let is_cut_short = state.parts.iter().any(|part| part.partition == partition && part.cut_short);
+        Some(Self {
+            state: state.clone(),
+            id,
+            group,
+            first: range.first,
+            end: range.end,
+            job_count_max: spec.job_count_max_of(partition),
+            is_cut_short,
+        })
+    }
+
+    pub(super) fn spec(&self) -> &wire::ReplaySpec {
+        crate::metadata::replay_spec(&self.state)
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.state.phase() != wire::ReplayPhase::Running
+    }
+
+    /// This partition's rate limit in jobs per second; 0 means unlimited. `is_alone`: there is no live work.
+    pub(super) fn rate(&self, is_alone: bool) -> f64 {
+        let spec = self.spec();
+        let partitions = spec.ranges.iter().filter(|range| range.first < range.end).count().max(1) as u64;
+        let rate = if spec.rate == 0 && !is_alone { RATE_BESIDE_LIVE } else { spec.rate };
+        f64::from(rate) / partitions as f64
+    }
+}

@@ -1,0 +1,285 @@
+//! The core that all parts of a partition share: the Raft group, the state machine, the settings and the node's
+//! services.
+
+use std::{panic::AssertUnwindSafe, sync::Arc};
+
+use arqon_proto::{Offset, PartitionId, Term, TopicClass, wire};
+use arqon_raft::{Group, ProposeError, Status};
+use arqon_storage::ReadError;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use tokio::{sync::watch, task::JoinHandle};
+
+use super::{
+    Edges, Facts, PartitionMetrics, Replays, Services,
+    error::{RETRY_AFTER_MS, overloaded, unknown_outcome},
+    settings::Settings,
+};
+use crate::{
+    error::{Error, Why, error, invalid},
+    state::{InFlight, PartitionMachine, PartitionState, Refused},
+};
+
+/// State that only one part uses belongs to that part, not here.
+pub(crate) struct Replica {
+    pub group: Group,
+    pub status: watch::Receiver<Status>,
+    pub machine: PartitionMachine,
+    /// Topic configuration when the replica was opened. Name and class never change; for the rest use `settings`.
+    pub topic: Arc<wire::TopicConfig>,
+    /// See [`Facts::topic_id`].
+    pub topic_id: Bytes,
+    pub class: TopicClass,
+    pub partition: PartitionId,
+    pub settings: watch::Sender<Settings>,
+    /// The circuit edges configured to read this partition.
+    pub edges: watch::Sender<Arc<Edges>>,
+    /// Replays of this partition's jobs, and the operator versions that receive live jobs.
+    pub replays: watch::Sender<Arc<Replays>>,
+    pub services: Arc<dyn Services>,
+    pub metrics: Arc<PartitionMetrics>,
+}
+
+impl Replica {
+    pub(super) fn new(
+        group: Group,
+        machine: PartitionMachine,
+        facts: Facts,
+        partition: PartitionId,
+        services: Arc<dyn Services>,
+        metrics: Arc<PartitionMetrics>,
+    ) -> Self {
+        let settings = watch::Sender::new(Settings::from(&facts));
+        let Facts { topic, topic_id, edges, replays, .. } = facts;
+        let class = class_of(&topic);
+        let (status, edges, replays) = (group.watch(), watch::Sender::new(edges), watch::Sender::new(replays));
+        Self { group, status, machine, topic, topic_id, class, partition, settings, edges, replays, services, metrics }
+    }
+
+    /// Spawns a task of this replica. A panic in it halts this replica and nothing else. `activity` completes the
+    /// phrase "panic while ...".
+    pub(super) fn spawn(
+        self: &Arc<Self>,
+        activity: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> JoinHandle<()> {
+        let (replica, task) = (self.clone(), Box::pin(task));
+        tokio::spawn(async move {
+            if let Err(payload) = AssertUnwindSafe(task).catch_unwind().await {
+                replica.group.halt(activity, &*payload);
+            }
+        })
+    }
+
+    /// `topic/partition`, as error messages name it.
+    pub(super) fn name(&self) -> String {
+        format!("{}/{}", self.topic.name, self.partition)
+    }
+
+    /// The current term, if this replica is the leader and accepts writes.
+    pub(super) fn leading_term(&self) -> Option<Term> {
+        led_in(&self.status.borrow())
+    }
+
+    /// The term in which this replica leads, or an error that redirects the client to the leader.
+    pub(super) fn require_leader(&self) -> Result<Term, Error> {
+        self.leading_term().ok_or_else(|| self.not_leader())
+    }
+
+    /// Confirms leadership with a quorum, then waits until all writes acknowledged by then are applied locally.
+    pub(super) async fn confirm_leader(&self) -> Result<(), Error> {
+        self.require_leader()?;
+        let confirmed = Box::pin(self.group.confirm_leader()).await;
+        confirmed.map_err(|_| self.not_leader())
+    }
+
+    /// First retained offset. Segments are deleted shortly after the trim entry is applied, at different times on each
+    /// replica, but this value never decreases across leader changes.
+    pub(super) fn log_start(&self) -> Offset {
+        let told = (*self.machine.log_start().borrow()).map_or(Offset(0), |start| Offset(start.offset));
+        self.group.log().log_start().max(told)
+    }
+
+    /// Calls `visit` with the applied state and with the entries that the leader of `term` has in flight.
+    pub(super) fn with_in_flight<T>(&self, term: Term, visit: impl FnOnce(&PartitionState, &mut InFlight) -> T) -> T {
+        // Read this before taking the state lock, because the log has its own lock.
+        let next_offset = self.group.log().next_offset();
+        let mut shared = self.machine.lock();
+        let shared = &mut *shared;
+        shared.in_flight.begin(term, next_offset);
+        visit(&shared.state, &mut shared.in_flight)
+    }
+
+    /// Publishes changed metadata to the parts that watch it.
+    pub(super) fn configure(&self, facts: &Facts) {
+        let settings = Settings::from(facts);
+        self.settings.send_if_modified(|known| std::mem::replace(known, settings) != settings);
+        self.edges.send_if_modified(|known| {
+            let has_changed = *known != facts.edges;
+            known.clone_from(&facts.edges);
+            has_changed
+        });
+        self.replays.send_if_modified(|known| {
+            let has_changed = *known != facts.replays;
+            // Readers detect changes by comparing pointers.
+            if has_changed {
+                known.clone_from(&facts.replays);
+            }
+            has_changed
+        });
+    }
+
+    pub(super) fn settings(&self) -> Settings {
+        *self.settings.borrow()
+    }
+
+    /// Attempts before a job is dead-lettered.
+    pub(super) fn attempts_max(&self) -> u32 {
+        self.settings().attempts_max
+    }
+
+    /// Checks that this partition may use the features of a format version.
+    ///
+    /// # Errors
+    /// UPGRADE_UNFINISHED if some nodes may not support `format`. OVERLOADED if this log has not recorded the upgrade
+    /// yet.
+    pub(super) fn require_format(&self, format: u32) -> Result<(), Error> {
+        if self.settings().format < format {
+            let message = "not every node may know this yet; `arqon cluster finish-upgrade` allows it";
+            return Err(error(Why::UpgradeUnfinished, message));
+        }
+        if self.machine.lock().state.format() < format {
+            return Err(overloaded(format_args!("{} has not heard of the upgrade yet", self.name())));
+        }
+        Ok(())
+    }
+
+    /// Offsets and queues of this replica, whether it leads or not.
+    pub(super) fn status(&self) -> wire::PartitionStatus {
+        let status = self.group.status();
+        let committed = self.group.readable().borrow().next_offset;
+        let (log, log_start) = (self.group.log(), self.log_start());
+        let shared = self.machine.lock();
+        let queues = shared.state.queues().map(|(group, queue)| wire::QueueStatus {
+            group: group.to_owned(),
+            floor: queue.floor(),
+            next: queue.next(),
+            leased: queue.leases().len() as u64,
+            pending: queue.pending().len() as u64,
+            held: queue.order().held().len() as u64,
+            jobs: queue.job_count(),
+            paused: shared.state.jobs().is_paused(group),
+        });
+        wire::PartitionStatus {
+            partition: self.partition.0,
+            log_start: log_start.0,
+            log_end: log.next_offset().0,
+            committed: committed.0,
+            term: status.term.0,
+            leader: status.is_leader,
+            queues: queues.collect(),
+            size: log.size_from(Offset(0)),
+            holders: Vec::new(),
+            refuses: String::new(),
+            scheduled: shared.state.jobs().scheduled_count() as u64,
+            due_ms: shared.state.jobs().first_due_ms().unwrap_or(0),
+            paused: shared.state.jobs().paused().cloned().collect(),
+            artifacts_ms: shared.state.artifacts().first_ms().unwrap_or(0),
+            ..Default::default()
+        }
+    }
+}
+
+// Errors that name the partition.
+impl Replica {
+    pub(super) fn not_leader(&self) -> Error {
+        let status = self.status.borrow();
+        let address = status.leader.and_then(|node| self.services.node_client_address(node));
+        let message = match (&status.stopped, status.is_leader, &address) {
+            (Some(reason), ..) => format!("the replica of {} on this node has stopped: {reason}", self.name()),
+            (None, true, _) => format!("the leader of {} is not ready yet", self.name()),
+            (None, false, Some(address)) => format!("the leader of {} is at {address}", self.name()),
+            (None, false, None) => format!("{} has no known leader", self.name()),
+        };
+        // There is no other node to redirect to, so the client retries later.
+        let retry_after_ms = if address.is_none() || status.is_leader { RETRY_AFTER_MS } else { 0 };
+        error(Why::NotLeader(address), message).retry_after(retry_after_ms)
+    }
+
+    /// The error for a node that is shutting down. The next leader is not known yet.
+    pub(super) fn is_stopping(&self) -> Error {
+        let message = format_args!("the node that leads {} stops", self.name());
+        error(Why::NotLeader(None), message).retry_after(RETRY_AFTER_MS)
+    }
+
+    /// The error for a failed proposal. `is_submitted`: the entry may already be in some replica's log.
+    pub(super) fn propose_error(&self, cause: &ProposeError, is_submitted: bool) -> Error {
+        match cause {
+            ProposeError::NotLeader { .. } => self.not_leader(),
+            ProposeError::Overloaded => {
+                overloaded(format_args!("{} has too many bytes waiting to be committed", self.name()))
+            }
+            ProposeError::UnknownOutcome(why) => unknown_outcome(why),
+            ProposeError::Stopped(why) if is_submitted => unknown_outcome(why),
+            ProposeError::Stopped(_) => self.not_leader(),
+        }
+    }
+
+    pub(super) fn read_error(&self, cause: ReadError) -> Error {
+        match cause {
+            ReadError::OutOfRange { log_start } => error(
+                Why::OutOfRange { log_start: log_start.0 },
+                format_args!("{} starts at offset {log_start}, what came before has been trimmed", self.name()),
+            ),
+            ReadError::Damaged { first, last, .. } => error(
+                Why::Damaged,
+                format_args!("offsets {first} to {last} of {} do not match their checksum on this node", self.name()),
+            )
+            .about(self.name()),
+            other => error(Why::Internal, format_args!("reading {} failed: {other}", self.name())),
+        }
+    }
+
+    /// The answer to a refused batch; `Refused::InFlight` has to be waited for instead.
+    pub(super) fn refused(&self, cause: Refused) -> Error {
+        match cause {
+            Refused::Duplicate(duplicates) => {
+                let message = format!("{} of the batch's records are in {} already", duplicates.len(), self.name());
+                error(Why::Duplicate(duplicates), message)
+            }
+            Refused::InFlight => overloaded("the same records are being written"),
+            Refused::UnknownProducer => error(
+                Why::UnknownProducer,
+                format_args!("the producer is not known to {} (any more) and its sequence is above 0", self.name()),
+            ),
+            Refused::Fenced { epoch } => error(
+                Why::ProducerFenced,
+                format_args!("the producer has written to {} with the newer epoch {epoch}", self.name()),
+            ),
+            Refused::OutOfOrder { expected } => {
+                error(Why::OutOfOrder, format_args!("the next sequence for {} is {expected}", self.name()))
+            }
+            Refused::SequenceOverflow => invalid("base_sequence", "the batch's sequences run over the largest number"),
+            Refused::Misplaced(_) => overloaded("the circuit's events do not come next"),
+            Refused::TooManyScopes => overloaded(format_args!("{} takes results of no more queue groups", self.name())),
+        }
+    }
+}
+
+impl std::fmt::Debug for Replica {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.name())
+    }
+}
+
+/// The term in which a replica of that status leads and takes writes, if it does.
+pub(super) fn led_in(status: &Status) -> Option<Term> {
+    (status.is_leader && status.ready && status.stopped.is_none()).then_some(status.term)
+}
+
+/// The class that the topic was created with, or else the one implied by its name.
+fn class_of(topic: &wire::TopicConfig) -> TopicClass {
+    use TopicClass::{Dead, Events, Jobs, Results, Streams, System};
+    let named = [Events, Jobs, Results, Streams, Dead, System].into_iter().find(|class| class.name() == topic.class);
+    named.unwrap_or_else(|| TopicClass::of(&topic.name))
+}

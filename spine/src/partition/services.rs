@@ -1,0 +1,107 @@
+//! What a partition needs from the node that hosts it.
+
+use std::sync::Arc;
+
+use arqon_proto::{Batch, Judged, LeaseKey, NodeId, PartitionId, wire};
+use futures_util::future::BoxFuture;
+
+use super::{Ahead, Derived};
+use crate::{error::Error, metadata::BoundPolicies, state::Before};
+
+/// Node services that a partition depends on. Methods never block; those that have to wait return a future.
+pub trait Services: Send + Sync + 'static {
+    /// The cluster's lease keys, oldest first: the last one signs, all verify.
+    fn lease_keys(&self) -> Arc<[LeaseKey]>;
+
+    /// `host:port` at which clients reach `node`, when it is known.
+    fn node_client_address(&self, node: NodeId) -> Option<String>;
+
+    /// Partitions of a topic, when it exists.
+    fn partition_count(&self, tenant: &str, topic: &str) -> Option<u32>;
+
+    /// Checks that the job in a lease token can still get a result. Its topic may have been deleted or re-created.
+    ///
+    /// # Errors
+    /// LEASE_LOST; OVERLOADED while the node cannot determine the answer.
+    fn check_claims(&self, claims: &wire::LeaseClaims) -> Result<(), Error>;
+
+    /// Produces to a partition that may be led by any node. `request` names topic and
+    /// partition and carries the lease tokens.
+    fn produce_routed(
+        &self,
+        tenant: String,
+        request: wire::Produce,
+        batch: Batch,
+    ) -> BoxFuture<'static, Result<wire::Produced, Error>>;
+
+    /// Whether a circuit edge may still write.
+    ///
+    /// # Errors
+    /// OVERLOADED while the node cannot determine the answer.
+    fn is_edge_open(&self, edge: u64) -> Result<bool, Error>;
+
+    /// Writes outputs of an edge to a partition that any node may lead.
+    fn derive(
+        &self,
+        tenant: String,
+        target: wire::EdgeTarget,
+        partition: u32,
+        before: Before,
+        batch: Batch,
+    ) -> BoxFuture<'static, Result<Derived, Error>>;
+
+    /// The wall clock in ms since 1970.
+    fn now_ms(&self) -> u64;
+
+    /// Lower and upper bounds on the current time. They are equal unless clocks disagree and it is unknown which is
+    /// right.
+    fn times_ms(&self) -> (u64, u64);
+
+    /// The node's read-ahead cache for consumers of old data.
+    fn ahead(&self) -> &Ahead;
+
+    /// A one-line reason to reject new records if the disks of the replicas on `nodes` are nearly full.
+    fn storage_refusal(&self, nodes: &[NodeId]) -> Option<String>;
+
+    /// Whether a topic is known to be deleted, so that its remaining state can be removed.
+    fn is_topic_gone(&self, tenant: &str, topic: &str, topic_id: &[u8]) -> bool;
+
+    /// Reports a replay's progress on a partition to the cluster metadata.
+    fn tell_replay(
+        &self,
+        replay: Arc<wire::ReplayState>,
+        part: wire::ReplayPart,
+    ) -> BoxFuture<'static, Result<(), Error>>;
+
+    /// Whether `topic` stores the artifacts referenced by records in `named_in`.
+    fn keeps_artifacts(&self, tenant: &str, topic: &str, named_in: &str) -> bool;
+
+    /// Upload time of the oldest artifact referenced by a topic's jobs or their results, if there is one.
+    fn artifacts_needed_ms(&self, tenant: String, jobs: String) -> BoxFuture<'static, Result<Option<u64>, Error>>;
+
+    /// The policies attached to a topic, if any.
+    fn policies(&self, tenant: &str, topic: &str) -> Option<BoundPolicies>;
+
+    /// Evaluates a policy on a batch. The batch must not be written unless the evaluation completes.
+    fn judge(
+        &self,
+        policy: Arc<wire::PolicyState>,
+        topic: Arc<wire::TopicConfig>,
+        batch: Batch,
+    ) -> BoxFuture<'static, Judged>;
+
+    /// Evaluates a policy on a batch only to report the verdicts, without enforcing them.
+    fn watch(
+        &self,
+        policy: Arc<wire::PolicyState>,
+        topic: Arc<wire::TopicConfig>,
+        partition: PartitionId,
+        batch: Batch,
+    );
+
+    /// Publishes policy verdicts to a tenant.
+    fn tell_verdicts(&self, tenant: &str, verdicts: Vec<wire::Verdicts>);
+
+    /// Whether the wall clock can be trusted to compute the age of records.
+    fn clock_is_sound(&self) -> bool;
+}
