@@ -46,7 +46,7 @@ pub struct ArtifactName {
 pub struct BadArtifactName(&'static str);
 
 impl ArtifactName {
-    /// The digest as programs print it.
+    /// The digest in hexadecimal.
     #[must_use]
     pub fn sha256(&self) -> String {
         digest_text(&self.digest)
@@ -72,18 +72,18 @@ impl FromStr for ArtifactName {
     fn from_str(text: &str) -> Result<Self, BadArtifactName> {
         let Some(rest) = text.strip_prefix(PREFIX) else {
             let is_newer = text.starts_with("artifact:v");
-            let problem = ["does not begin with artifact:v1:", "is of a version that this program does not know"];
+            let problem = ["does not begin with artifact:v1:", "has a version that this binary does not support"];
             return Err(BadArtifactName(problem[usize::from(is_newer)]));
         };
         let parts: Vec<&str> = rest.split(':').collect();
         let [topic, partition, offset, time_ms, digest] = parts[..] else {
-            return Err(BadArtifactName("is not whole: it has seven parts divided by colons"));
+            return Err(BadArtifactName("is incomplete: expected seven colon-separated parts"));
         };
-        check_topic(topic).map_err(|_| BadArtifactName("has a topic that is none"))?;
+        check_topic(topic).map_err(|_| BadArtifactName("has an invalid topic"))?;
         let number = |text: &str| text.parse::<u64>().ok().filter(|number| *number <= i64::MAX as u64);
-        let partition = partition.parse().map_err(|_| BadArtifactName("has a partition that is none"))?;
+        let partition = partition.parse().map_err(|_| BadArtifactName("has an invalid partition"))?;
         let (Some(offset), Some(time_ms)) = (number(offset), number(time_ms)) else {
-            return Err(BadArtifactName("has an offset or a time that is none"));
+            return Err(BadArtifactName("has an invalid offset or time"));
         };
         let digest = digest_of(digest).ok_or(BadArtifactName("does not end in a SHA-256 of 64 hexadecimal digits"))?;
         Ok(Self { topic: topic.to_owned(), partition, offset, time_ms, digest })
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_read_as_it_was_written() {
+    fn name_round_trips() {
         let text = format!("artifact:v1:a.artifacts:2:17:1766461987000:{}", "0a".repeat(32));
         let name: ArtifactName = text.parse().unwrap();
         assert_eq!((name.partition, name.offset, name.time_ms, name.digest), (2, 17, 1_766_461_987_000, [10; 32]));
@@ -143,20 +143,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_is_refused_with_the_reason() {
+    fn invalid_name_is_rejected_with_the_reason() {
         let digest = "0a".repeat(32);
         for (text, part) in [
             ("report.pdf".to_owned(), "does not begin with"),
             (format!("artifact:v2:a:0:1:2:{digest}"), "version"),
-            ("artifact:v1:a:0:1".to_owned(), "not whole"),
+            ("artifact:v1:a:0:1".to_owned(), "incomplete"),
             (format!("artifact:v1:a/b:0:1:2:{digest}"), "topic"),
             (format!("artifact:v1:a:-1:1:2:{digest}"), "partition"),
             (format!("artifact:v1:a:0:1:x:{digest}"), "time"),
             (format!("artifact:v1:a:0:1:2:{}", &digest[2..]), "SHA-256"),
             (format!("artifact:v1:a:0:1:2:+{}", &digest[1..]), "SHA-256"),
         ] {
-            let refused = named_artifacts([(ARTIFACTS_HEADER, &*text)].into_iter()).unwrap_err().to_string();
-            assert!(refused.contains(part) && refused.contains(ARTIFACTS_HEADER), "{text}: {refused}");
+            let error = named_artifacts([(ARTIFACTS_HEADER, &*text)].into_iter()).unwrap_err().to_string();
+            assert!(error.contains(part) && error.contains(ARTIFACTS_HEADER), "{text}: {error}");
         }
         let many = format!("artifact:v1:a:0:1:2:{digest} ").repeat(limits::ARTIFACT_COUNT_MAX + 1);
         assert!(named_artifacts([(ARTIFACTS_HEADER, &*many)].into_iter()).is_err());

@@ -39,7 +39,7 @@ use crate::{DecodeError, GroupId, Offset, RaftIndex, Term, limits};
 
 /// Size of the header in bytes.
 pub const BATCH_HEADER_SIZE: usize = 128;
-/// The one version that this program reads and writes.
+/// The only format version that this binary reads and writes.
 pub const FORMAT_VERSION: u8 = 1;
 
 const MAGIC: [u8; 4] = *b"ARQB";
@@ -60,7 +60,7 @@ pub enum BatchKind {
 /// How the records section is stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Compression {
-    /// As they are.
+    /// Uncompressed.
     #[default]
     None,
     /// One LZ4 block. The header holds its decompressed size.
@@ -281,7 +281,7 @@ pub struct Batch {
 
 impl std::fmt::Debug for Batch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Never the payload: batches end up in log lines of libraries.
+        // Never print the payload: libraries include batches in log lines.
         let h = &self.header;
         write!(
             f,
@@ -318,7 +318,7 @@ impl Batch {
     /// Puts `stamps` between header and records.
     ///
     /// # Panics
-    /// When the batch would pass its size limit; callers check `batch_size` first.
+    /// If the batch would exceed its size limit; callers check `batch_size` first.
     pub fn set_stamps(&mut self, stamps: Bytes) {
         self.header.stamps_size = stamps.len() as u32;
         self.header.stamps_crc = if stamps.is_empty() { 0 } else { crc32fast::hash(&stamps) };
@@ -329,7 +329,7 @@ impl Batch {
     /// Splits one batch off the front of `bytes`, sharing them, and checks its CRCs.
     ///
     /// # Errors
-    /// What [`Header::decode`] refuses, too few bytes, or a wrong CRC of stamps or records.
+    /// An error of [`Header::decode`], too few bytes, or a wrong CRC of stamps or records.
     /// `bytes` is left as it was.
     pub fn split_from(bytes: &mut Bytes) -> Result<Self, DecodeError> {
         let header = Header::decode(bytes)?;

@@ -8,13 +8,13 @@ const SCHEMA_RULE: &str = ", or does not end in a version, as in arqonbus.nvm.jo
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The bytes end too early.
-    #[error("{what} is cut short: {have} of {need} bytes")]
+    #[error("{what} is truncated: {have} of {need} bytes")]
     Truncated {
         /// Which part.
         what: &'static str,
         /// Bytes needed.
         need: usize,
-        /// Bytes there.
+        /// Bytes available.
         have: usize,
     },
     /// The magic number is wrong.
@@ -24,7 +24,7 @@ pub enum DecodeError {
         what: &'static str,
     },
     /// The format version is newer than this binary supports.
-    #[error("{what} has format version {version}, this program reads version 1")]
+    #[error("{what} has format version {version}, but this binary reads only version 1")]
     Version {
         /// Which part.
         what: &'static str,
@@ -32,7 +32,7 @@ pub enum DecodeError {
         version: u32,
     },
     /// Written by a newer binary, in a format that is versioned separately.
-    #[error("{what} is newer than this program")]
+    #[error("{what} was written by a newer version")]
     Unknown {
         /// Which part.
         what: &'static str,
@@ -68,9 +68,9 @@ pub enum DecodeError {
         field: &'static str,
     },
     /// The records could not be decompressed within their limits.
-    #[error("records do not decompress to the {plain} bytes that the header names")]
+    #[error("records do not decompress to the {plain} bytes declared in the header")]
     Compression {
-        /// Size that the header names.
+        /// Size declared in the header.
         plain: usize,
     },
     /// A protobuf message is malformed.

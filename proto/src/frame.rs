@@ -41,7 +41,7 @@ pub fn encode_frame(header: &impl Message, body_size: usize) -> Result<Bytes, De
     encode_frame_of(0, header, body_size)
 }
 
-/// As [`encode_frame`], of a client that shares the connection with others; 0 is the connection's own.
+/// Like [`encode_frame`], for a client on a multiplexed connection. 0 means the connection's own client.
 ///
 /// # Errors
 /// As [`encode_frame`].
@@ -67,10 +67,10 @@ pub fn encode_frame_of(client: u64, header: &impl Message, body_size: usize) -> 
     Ok(out.freeze())
 }
 
-/// The client that one whole frame names; 0 where it names none.
+/// The client id in a complete frame; 0 if it has none.
 ///
 /// # Errors
-/// A header that is not protobuf, or not all there.
+/// The header is truncated or is not valid protobuf.
 pub fn frame_client(frame: &[u8]) -> Result<u64, DecodeError> {
     let header = frame.get(4..).and_then(|rest| rest.split_first_chunk::<4>());
     let header = header.and_then(|(size, rest)| rest.get(..u32::from_le_bytes(*size) as usize));
@@ -110,7 +110,7 @@ mod tests {
     use crate::wire::{Frame, Ping, frame::Body};
 
     #[test]
-    fn a_frame_survives_the_trip_and_a_cut_one_is_refused() {
+    fn frame_round_trips_and_a_truncated_one_is_rejected() {
         let frame = Frame { request_id: 7, body: Some(Body::Ping(Ping {})) };
         let mut bytes = encode_frame(&frame, 3).unwrap().to_vec();
         bytes.extend_from_slice(b"abc");
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_may_name_its_client_and_is_the_same_otherwise() {
+    fn client_id_does_not_change_the_rest_of_a_frame() {
         let frame = Frame { request_id: 7, body: Some(Body::Ping(Ping {})) };
         for client in [0, 1, u64::MAX] {
             let bytes = encode_frame_of(client, &frame, 0).unwrap();

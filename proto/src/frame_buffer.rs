@@ -80,7 +80,7 @@ impl FrameBuffer {
         Ok(None)
     }
 
-    /// Where received bytes go; has room after [`Self::next`] gave `None`.
+    /// The buffer to receive into. It has free space whenever [`Self::next`] has returned `None`.
     pub fn room(&mut self) -> Limit<&mut BytesMut> {
         if let Some(large) = &mut self.large {
             let missing = large.size - large.bytes.len();
@@ -117,8 +117,8 @@ mod tests {
         bytes
     }
 
-    /// Feeds `bytes` as a socket would, at most `step` at a time, and gives the frames.
-    fn cut(bytes: &[u8], step: usize) -> Vec<Bytes> {
+    /// Feeds `bytes` as a socket would, at most `step` at a time, and returns the frames.
+    fn split_frames(bytes: &[u8], step: usize) -> Vec<Bytes> {
         let (mut buffer, mut rest, mut frames) = (FrameBuffer::default(), bytes, Vec::new());
         loop {
             match buffer.next(limits::FRAME_SIZE_MAX).unwrap() {
@@ -138,20 +138,20 @@ mod tests {
     }
 
     #[test]
-    fn frames_of_all_sizes_come_out_whole_however_they_arrive() {
+    fn frames_are_reassembled_from_reads_of_any_size() {
         let sizes = [0, 1, 4_000, 5_000, 70_000, 3, 65_530, 65_536, 300_000, 0, 200];
         let frames: Vec<_> = sizes.iter().zip(1..).map(|(size, id)| frame(id, *size)).collect();
         let stream = frames.concat();
         for step in [1, 7, 4_096, 100_000, usize::MAX] {
-            assert_eq!(cut(&stream, step), frames, "{step} bytes at a time");
+            assert_eq!(split_frames(&stream, step), frames, "{step} bytes at a time");
         }
     }
 
     /// A small batch that stays in memory must not keep the bytes of its neighbours.
     #[test]
-    fn a_frame_owns_its_bytes_alone() {
+    fn frame_does_not_share_its_allocation() {
         let stream = [frame(1, 100), frame(2, 100)].concat();
-        for frame in cut(&stream, usize::MAX) {
+        for frame in split_frames(&stream, usize::MAX) {
             let size = frame.len();
             let owned = frame.try_into_mut().expect("nothing else shares its memory");
             assert!(owned.capacity() <= size + 64, "{} bytes for a frame of {size}", owned.capacity());
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_over_the_limit_is_refused_by_its_first_bytes() {
+    fn oversized_frame_is_rejected_from_its_prefix() {
         let mut buffer = FrameBuffer::default();
         assert_eq!(buffer.next(1_000), Ok(None));
         buffer.room().put_slice(&frame(1, 1_000)[..8]);

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_keep_their_order_and_large_ones_their_place() {
+    fn order_is_kept_and_large_pieces_are_not_copied() {
         let (small, large) = (Bytes::from(vec![1; 100]), Bytes::from(vec![2; 10_000]));
         let mut gather = Gather::default();
         for _ in 0..2 {

@@ -34,8 +34,8 @@ pub const RESTORED_ID_PREFIX: &str = "arqonbus:restored-";
 /// See the table above.
 pub const IN_ORDER_HEADER: &str = "arqonbus-in-order";
 
-/// Schema of the result that the bus writes for a job that is dead, cancelled or expired: JSON with `error` and, where the job
-/// had one, `job_id`.
+/// Schema of the result that the bus writes for a job that is dead, cancelled or expired: JSON with `error` and, where
+/// the job had one, `job_id`.
 pub const DEAD_SCHEMA: &str = "arqonbus.dead.v1";
 
 const HEADERS: [&str; 7] =
@@ -85,7 +85,8 @@ pub fn job_stamp_of<'a>(
         let Some(header) = HEADERS.into_iter().find(|known| *known == name) else { continue };
         let bad = |problem: String| BadJobHeader { header, problem };
         let ms = || {
-            let ms = value.parse::<u64>().map_err(|_| bad(format!("is {value:?}, no number of milliseconds")))?;
+            let ms =
+                value.parse::<u64>().map_err(|_| bad(format!("is {value:?}; expected a number of milliseconds")))?;
             let from_now = if matches!(header, DELAY_HEADER | TTL_HEADER) { ms } else { ms.saturating_sub(now_ms) };
             let max = limits::JOB_DELAY_MS_MAX;
             if from_now > max {
@@ -103,21 +104,21 @@ pub fn job_stamp_of<'a>(
                 let priority = value.parse::<i32>().ok().filter(|priority| range.contains(priority));
                 stamp.priority = priority.ok_or_else(|| {
                     let max = limits::PRIORITY_MAX;
-                    bad(format!("is {value:?}, no number from -{max} to {max}"))
+                    bad(format!("is {value:?}; expected a number from -{max} to {max}"))
                 })?;
             }
             JOB_ID_HEADER => {
                 if value.is_empty() || value.len() > limits::JOB_ID_SIZE_MAX {
-                    return Err(bad(format!("has {} bytes, not 1 to {}", value.len(), limits::JOB_ID_SIZE_MAX)));
+                    return Err(bad(format!("has {} bytes; expected 1 to {}", value.len(), limits::JOB_ID_SIZE_MAX)));
                 }
                 stamp.id = job_id_stamp(value).to_vec().into();
             }
             _ => {
                 if value != "key" {
-                    return Err(bad(format!("is {value:?}; the one order that there is is \"key\"")));
+                    return Err(bad(format!("is {value:?}; the only supported value is \"key\"")));
                 }
                 if key.is_empty() {
-                    return Err(bad("asks for the order of its key, and it has none".to_owned()));
+                    return Err(bad("requests ordering by key, but the job has no key".to_owned()));
                 }
                 // 0 is reserved for unordered jobs.
                 stamp.order = xxhash_rust::xxh3::xxh3_64(key).max(1);
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_say_what_a_job_wants() {
+    fn headers_are_parsed_into_job_options() {
         assert_eq!(stamp_of("k", &[("lang", "en"), ("arqonbus-dead-reason", "x")]), Ok(None));
         assert_eq!(stamp_of("k", &[(DELAY_HEADER, "0"), (PRIORITY_HEADER, "0")]), Ok(None));
         let all = [
@@ -172,12 +173,16 @@ mod tests {
         assert_eq!((stamp.due_ms, stamp.expires_ms, stamp.priority), (NOW + 5_000, NOW + 7_000, -3));
         assert_eq!(stamp.id.as_ref(), job_id_stamp("order-17"));
         assert_ne!(stamp.order, 0);
-        assert_eq!(stamp_of("k", &[(DUE_HEADER, "7")]), Ok(None), "its time has come long ago");
-        assert_eq!(stamp_of("k", &[(EXPIRES_HEADER, "0")]).unwrap().unwrap().expires_ms, 1, "and so has its end");
+        assert_eq!(stamp_of("k", &[(DUE_HEADER, "7")]), Ok(None), "a due time in the past has no effect");
+        assert_eq!(
+            stamp_of("k", &[(EXPIRES_HEADER, "0")]).unwrap().unwrap().expires_ms,
+            1,
+            "an expiry time in the past is kept"
+        );
     }
 
     #[test]
-    fn what_no_queue_can_do_is_refused_by_name() {
+    fn invalid_options_are_rejected_by_header_name() {
         let long = "x".repeat(limits::JOB_ID_SIZE_MAX + 1);
         for (header, value) in [
             (DELAY_HEADER, "5s"),
@@ -189,9 +194,9 @@ mod tests {
             (JOB_ID_HEADER, &long),
             (IN_ORDER_HEADER, "yes"),
         ] {
-            let refused = stamp_of("k", &[(header, value)]).unwrap_err();
-            assert_eq!(refused.header, header);
-            assert!(refused.to_string().starts_with(&format!("header {header} of a job ")), "{refused}");
+            let error = stamp_of("k", &[(header, value)]).unwrap_err();
+            assert_eq!(error.header, header);
+            assert!(error.to_string().starts_with(&format!("header {header} of a job ")), "{error}");
         }
         assert_eq!(stamp_of("", &[(IN_ORDER_HEADER, "key")]).unwrap_err().header, IN_ORDER_HEADER);
     }

@@ -24,7 +24,7 @@ pub struct LeaseKey {
     key: hmac::Key,
 }
 
-/// Why a token is refused. Says nothing about the secret.
+/// Why a lease token is rejected. Reveals nothing about the secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeaseRejected {
     /// Not a token at all.
@@ -45,7 +45,7 @@ impl LeaseKey {
         Self { id, key: hmac::Key::new(hmac::HMAC_SHA256, secret) }
     }
 
-    /// The id that tokens name.
+    /// The key id that tokens carry.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.id
@@ -87,7 +87,7 @@ impl LeaseKey {
         let key = keys.iter().find(|key| key.id == id).ok_or(LeaseRejected::UnknownKey(id))?;
         let (mac, claims) = (&token[4..CLAIMS_AT], &token[CLAIMS_AT..]);
         let expected = hmac::sign(&key.key, claims);
-        // Constant time: the position of the first wrong byte must not show.
+        // Compare in constant time, so that timing does not reveal the first wrong byte.
         let difference = expected.as_ref().iter().zip(mac).fold(0u8, |acc, (a, b)| acc | (a ^ b));
         if std::hint::black_box(difference) != 0 {
             return Err(LeaseRejected::Signature);

@@ -2,7 +2,7 @@
 
 use crate::limits;
 
-/// Why a name is refused.
+/// Why a name is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field} {name:?} is not valid: {rule}")]
 pub struct NameError {
@@ -21,7 +21,7 @@ pub enum TopicClass {
     Events,
     /// `*.jobs`: a queue kept as a log.
     Jobs,
-    /// `*.results`, `*.features`: one result a job.
+    /// `*.results`, `*.features`: one result per job.
     Results,
     /// `*.streams`: continuous data.
     Streams,
@@ -67,7 +67,7 @@ pub fn results_topic_of(jobs_topic: &str) -> String {
     format!("{}.results", jobs_topic.strip_suffix(".jobs").unwrap_or(jobs_topic))
 }
 
-fn refuse(field: &'static str, name: &str, rule: &'static str) -> Result<(), NameError> {
+fn reject(field: &'static str, name: &str, rule: &'static str) -> Result<(), NameError> {
     let shown: String = name.chars().take(80).collect();
     let name = if shown.len() < name.len() { format!("{shown}... ({} bytes)", name.len()) } else { shown };
     Err(NameError { field, name, rule })
@@ -75,20 +75,20 @@ fn refuse(field: &'static str, name: &str, rule: &'static str) -> Result<(), Nam
 
 fn check_parts(field: &'static str, name: &str) -> Result<(), NameError> {
     if name.is_empty() {
-        return refuse(field, name, "it is empty");
+        return reject(field, name, "it is empty");
     }
     if name.len() > limits::NAME_SIZE_MAX {
-        return refuse(field, name, "it is longer than 200 bytes");
+        return reject(field, name, "it is longer than 200 bytes");
     }
     check_characters(field, name)
 }
 
 fn check_characters(field: &'static str, name: &str) -> Result<(), NameError> {
     if !name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_')) {
-        return refuse(field, name, "use letters, digits, '.', '-' and '_'");
+        return reject(field, name, "use letters, digits, '.', '-' and '_'");
     }
     if name.split('.').any(str::is_empty) {
-        return refuse(field, name, "the parts between dots must not be empty");
+        return reject(field, name, "the parts between dots must not be empty");
     }
     Ok(())
 }
@@ -119,13 +119,13 @@ pub fn check_schema(name: &str) -> Result<(), NameError> {
         return Ok(());
     }
     if name.len() > limits::SCHEMA_SIZE_MAX {
-        return refuse("schema", name, "it is longer than 256 bytes");
+        return reject("schema", name, "it is longer than 256 bytes");
     }
     check_characters("schema", name)?;
     let version = name.rsplit('.').next().unwrap_or_default();
     let digits = version.strip_prefix('v').unwrap_or_default();
     if !name.contains('.') || digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-        return refuse("schema", name, "it must end in a version, as in arqonbus.nvm.job.v1");
+        return reject("schema", name, "it must end in a version, as in arqonbus.nvm.job.v1");
     }
     Ok(())
 }

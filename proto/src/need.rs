@@ -12,7 +12,7 @@ pub enum Need<'a> {
     Topic(Verb, &'a str),
     /// `read` on this topic, or `subscribe`, which includes it.
     Read(&'a str),
-    /// This verb on this topic, for this group at least. The empty group stands for all.
+    /// This verb on this topic, for at least this group. The empty group means all groups.
     Group(Verb, &'a str, &'a str),
     /// `read` or `admin` on this name: a circuit, or `policies`.
     Inspect(&'a str),
@@ -22,11 +22,11 @@ pub enum Need<'a> {
     /// Any verb on this topic, or being an operator. An operator must be able to look up its results topic, on which it
     /// has no other permission.
     AnyOfTopic(&'a str),
-    /// To change the cluster itself.
+    /// Permission to change the cluster itself.
     Cluster,
-    /// To be an operator, or to read or administer `operators`.
+    /// Being an operator, or `read` or `admin` on `operators`.
     Operators,
-    /// To be a Shield.
+    /// Being a Shield.
     Shield,
 }
 
@@ -214,7 +214,7 @@ impl<'a> Need<'a> {
         }
     }
 
-    /// The topic that it is about; empty when it is about none.
+    /// The topic that the permission concerns; empty if there is none.
     #[must_use]
     pub fn topic(self) -> &'a str {
         match self {
@@ -264,7 +264,7 @@ mod tests {
     const FRAME: &str = include_str!("../proto/arqonbus/v1/frame.proto");
     const CONTROL: &str = include_str!("../proto/arqonbus/v1/control.proto");
 
-    /// What a client sends and no token is asked for, and what servers answer.
+    /// Connection-level frames, which need no permission, and responses.
     const OTHERS: [&str; 22] = [
         "Detach",
         "Hello",
@@ -290,7 +290,7 @@ mod tests {
         "Identity",
     ];
 
-    /// Message and number of each field that the body of a frame may be.
+    /// The message type and field number of each variant of a frame's body.
     fn bodies() -> Vec<(&'static str, u8)> {
         let (_, rest) = FRAME.split_once("oneof body {").unwrap();
         let (fields, _) = rest.split_once('}').unwrap();

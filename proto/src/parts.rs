@@ -49,7 +49,7 @@ impl Batch {
         Some(runs.into_iter().map(part).collect())
     }
 
-    /// The records at `offsets`, with what lies between them where that is less than `gap_size_min` bytes.
+    /// The runs that cover the records at `offsets`. Gaps of less than `gap_size_min` bytes are included.
     fn runs(&self, offsets: impl IntoIterator<Item = Offset>, gap_size_min: usize) -> Option<Vec<Run>> {
         let mut cursor = RecordCursor::new(self).ok()?;
         let (mut runs, mut next) = (Vec::<Run>::new(), 0);
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
     use crate::{BatchBuilder, ProducerStamp, Record, decode_stamps, encode_stamps, wire::StampSource};
 
-    /// Of offsets 100 to 119, whose payloads and causes count from 0.
+    /// Slices a batch with offsets 100 to 119, whose payloads and causes count from 0.
     fn parts(offsets: &[u64]) -> Option<Vec<Batch>> {
         let mut builder = BatchBuilder::new();
         for number in 0..20 {
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_none_of_what_the_batch_lacks_or_of_most_of_it() {
+    fn no_parts_for_invalid_offsets_or_for_most_of_the_batch() {
         let most: Vec<_> = (100..115).collect();
         for offsets in [&[99][..], &[103, 120], &[105, 103], &most] {
             assert!(parts(offsets).is_none(), "{offsets:?}");

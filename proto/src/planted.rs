@@ -11,7 +11,7 @@ pub const BUG_VARIABLE: &str = "ARQON_PLANTED";
 pub const SEGMENT_VARIABLE: &str = "ARQON_SEGMENT_SIZE";
 /// Selects a crash point and how many times to pass it before crashing, as in `segment-named:3`.
 pub const CRASH_VARIABLE: &str = "ARQON_CRASH_AT";
-/// Sets off [`Bug::ApplyPanics`] and [`Bug::TaskPanics`].
+/// Triggers [`Bug::ApplyPanics`] and [`Bug::TaskPanics`].
 pub const PANIC_TRIGGER: &str = "planted-panic";
 
 /// A deliberately broken guarantee.
@@ -27,7 +27,7 @@ pub enum Bug {
     ReadWithoutChecksum,
     /// Directories are never fsynced, so new file names may not be durable.
     NoDirectorySync,
-    /// A leader that restarts inside its lease goes on without an election.
+    /// A leader that restarts inside its lease keeps leading without an election.
     LeaderRestore,
     /// Checkpoints forget the producers' sequences.
     SequencesNotInCheckpoint,
@@ -96,12 +96,12 @@ impl Bug {
     }
 }
 
-/// Whether this program can have planted bugs.
+/// Whether this binary was built with injected bugs.
 pub const IS_PLANTED: bool = cfg!(feature = "planted");
 
 /// Every crash point, by the name that [`crash_point`] is given.
 pub const CRASH_POINTS: &[&str] = &[
-    // A group on its way to the disk.
+    // Flushing a group of entries.
     "group-written",
     "group-flushed",
     "mark-written",
@@ -110,10 +110,10 @@ pub const CRASH_POINTS: &[&str] = &[
     "segment-named",
     "segment-begun",
     "segment-in-manifest",
-    // A new segment in the file of an old one.
+    // A new segment in a recycled file.
     "recycle-written",
     "recycle-named",
-    // The list of a log's files, which each of these changes.
+    // Replacing the manifest, which each of these operations does.
     "manifest-written",
     "manifest-named",
     // A truncation.
@@ -125,16 +125,16 @@ pub const CRASH_POINTS: &[&str] = &[
     "retention-checkpoint",
     "purge-in-manifest",
     "purge-removed",
-    // Files of purged segments on their way into the pool.
+    // Moving purged segment files into the pool.
     "retire-renamed",
     "retire-removed",
     "retire-pooled",
-    // A snapshot that is installed.
+    // Installing a snapshot.
     "snapshot-received",
     "install-checkpoint",
     "install-in-manifest",
     "install-removed",
-    // Small files that are replaced.
+    // Replacing small files.
     "vote-written",
     "vote-named",
     "checkpoint-written",
@@ -144,7 +144,7 @@ pub const CRASH_POINTS: &[&str] = &[
     // Repair of damage.
     "repair-written",
     "repair-named",
-    // The files of a data directory itself.
+    // Top-level files of the data directory.
     "node-file-written",
     "node-file-named",
     // A circuit's outputs, and the entry that records its offset.
@@ -197,7 +197,7 @@ mod chosen {
 
     struct Crash {
         name: String,
-        /// Times that the point is passed before.
+        /// How many more times the point is passed before the crash.
         left: AtomicU64,
     }
 
@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_told_apart() {
+    fn names_are_unique() {
         let names = Bug::ALL.map(Bug::name);
         for names in [&names[..], CRASH_POINTS] {
             let different: std::collections::BTreeSet<_> = names.iter().collect();

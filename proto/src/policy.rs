@@ -46,8 +46,8 @@ pub fn fits(pattern: &str, topic: &str) -> bool {
 /// The binding that applies to a topic: the one with the most specific matching pattern.
 #[must_use]
 pub fn closest<'a>(bindings: impl IntoIterator<Item = &'a PolicyBinding>, topic: &str) -> Option<&'a PolicyBinding> {
-    let fitting = bindings.into_iter().filter(|binding| fits(&binding.pattern, topic));
-    fitting.max_by_key(|binding| (!binding.pattern.ends_with('*'), binding.pattern.len()))
+    let matching = bindings.into_iter().filter(|binding| fits(&binding.pattern, topic));
+    matching.max_by_key(|binding| (!binding.pattern.ends_with('*'), binding.pattern.len()))
 }
 
 /// Why a policy could not be loaded or evaluated.
@@ -56,7 +56,8 @@ pub enum PolicyError {
     /// The module is at fault, and would fail the same way on any host.
     #[error("{0}")]
     Module(String),
-    /// The policy engine or its host is at fault. This says nothing about the module or the event, and a retry may succeed.
+    /// The policy engine or its host is at fault. This says nothing about the module or the event, and a retry may
+    /// succeed.
     #[error("the policy engine failed: {0}")]
     Engine(String),
 }
@@ -85,17 +86,17 @@ pub struct Judged {
 impl Judged {
     /// The result for a batch of `count` events that cannot be evaluated.
     #[must_use]
-    pub fn unjudged(policy: &PolicyState, count: u32, why: impl Into<String>) -> Self {
-        let why = why.into();
+    pub fn unjudged(policy: &PolicyState, count: u32, reason: impl Into<String>) -> Self {
+        let reason = reason.into();
         let verdicts = wire::Verdicts {
             policy: policy.name.clone(),
             hash: policy.hash.clone(),
             verdict: Verdict::Block.into(),
             count,
-            reasons: vec![why.clone()],
+            reasons: vec![reason.clone()],
             ..Default::default()
         };
-        Self { unjudged: Some(why), verdicts: vec![verdicts], ..Self::default() }
+        Self { unjudged: Some(reason), verdicts: vec![verdicts], ..Self::default() }
     }
 
     /// The result for a batch that was not evaluated for a transient reason.
@@ -104,7 +105,7 @@ impl Judged {
         Self { is_put_off: true, ..Self::default() }
     }
 
-    /// A batch that was not evaluated because the policy engine failed. It has no verdict, and its author retries it.
+    /// A batch that was not evaluated because the policy engine failed. It has no verdict, and the producer retries it.
     #[must_use]
     pub fn engine_failed(reason: impl Into<String>) -> Self {
         Self { unjudged: Some(reason.into()), ..Self::put_off() }
@@ -121,22 +122,24 @@ impl Judged {
     pub fn refusal(&self, policy: &str) -> Option<wire::Error> {
         if self.is_put_off {
             let message = match &self.unjudged {
-                Some(why) => format!("the policy engine failed to evaluate policy {policy:?}: {why}; retry later"),
-                None => format!("policy {policy:?} has no time for the batch now"),
+                Some(reason) => {
+                    format!("the policy engine failed to evaluate policy {policy:?}: {reason}; retry later")
+                }
+                None => format!("the evaluator of policy {policy:?} is overloaded; retry later"),
             };
             let retry_after_ms = if self.is_engine_failure() { ENGINE_RETRY_MS } else { 0 };
             let code = ErrorCode::Overloaded.into();
             return Some(wire::Error { code, message, retry_after_ms, ..Default::default() });
         }
         let message = match (&self.unjudged, self.blocked.as_slice()) {
-            (Some(why), _) => format!("policy {policy:?} blocks the batch: {why}"),
+            (Some(reason), _) => format!("policy {policy:?} blocks the batch: {reason}"),
             (None, []) => return None,
             (None, [first, rest @ ..]) => {
-                let did = if first.quarantined { "puts aside" } else { "blocks" };
+                let action = if first.quarantined { "quarantines" } else { "blocks" };
                 let reasons =
-                    if first.reasons.is_empty() { "it gives no reason".to_owned() } else { first.reasons.join("; ") };
+                    if first.reasons.is_empty() { "no reason given".to_owned() } else { first.reasons.join("; ") };
                 let rest = if rest.is_empty() { String::new() } else { format!("; and {} more", rest.len()) };
-                format!("policy {policy:?} {did} event {} of the batch: {reasons}{rest}", first.record)
+                format!("policy {policy:?} {action} event {} of the batch: {reasons}{rest}", first.record)
             }
         };
         Some(wire::Error {
@@ -174,10 +177,10 @@ const QUARANTINE_HEADERS: [&str; 2] = ["arqonbus-quarantine-from", "arqonbus-qua
 /// they were sent to.
 #[must_use]
 pub fn quarantined(from: &str, batch: &Batch, blocked: &[wire::BlockedRecord]) -> Option<Batch> {
-    let mut aside = blocked.iter().filter(|blocked| blocked.quarantined).peekable();
+    let mut selected = blocked.iter().filter(|blocked| blocked.quarantined).peekable();
     let mut builder = BatchBuilder::new();
     let read = records(batch, |index, record| {
-        if let Some(blocked) = aside.next_if(|blocked| blocked.record == index) {
+        if let Some(blocked) = selected.next_if(|blocked| blocked.record == index) {
             let plain = record.to_record();
             let mut marked = plain.clone();
             let values = [from.to_owned(), blocked.reasons.join("; ")];
@@ -194,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_policy_with_other_settings_is_another_one() {
+    fn fingerprint_depends_on_the_settings() {
         let policy = |entrypoint: &str, input: PolicyInput| {
             let hash = vec![0, 255].into();
             policy_mark(&PolicyState { hash, entrypoint: entrypoint.into(), input: input.into(), ..Default::default() })
@@ -204,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_the_rest_of_a_name() {
+    fn trailing_star_matches_a_prefix() {
         let cases = [
             ("a.jobs", "a.jobs", true),
             ("a.*", "a.jobs", true),
@@ -212,8 +215,8 @@ mod tests {
             ("a", "a.jobs", false),
             ("a.*", "b.a", false),
         ];
-        for (pattern, topic, is_so) in cases {
-            assert_eq!(fits(pattern, topic), is_so, "{pattern} {topic}");
+        for (pattern, topic, matches) in cases {
+            assert_eq!(fits(pattern, topic), matches, "{pattern} {topic}");
         }
     }
 
@@ -222,9 +225,9 @@ mod tests {
         let blocked =
             |record: u32, quarantined| wire::BlockedRecord { record, reasons: vec!["6 V".into()], quarantined };
         let judged = Judged { blocked: vec![blocked(2, false), blocked(5, true)], ..Default::default() };
-        let refused = judged.refusal("pulse").unwrap();
-        assert_eq!(refused.message, r#"policy "pulse" blocks event 2 of the batch: 6 V; and 1 more"#);
-        assert_eq!((refused.code(), refused.blocked.len()), (ErrorCode::PolicyBlocked, 2));
+        let error = judged.refusal("pulse").unwrap();
+        assert_eq!(error.message, r#"policy "pulse" blocks event 2 of the batch: 6 V; and 1 more"#);
+        assert_eq!((error.code(), error.blocked.len()), (ErrorCode::PolicyBlocked, 2));
         let unjudged = Judged::unjudged(&PolicyState::default(), 3, "it takes too long").refusal("pulse").unwrap();
         assert!(unjudged.message.ends_with("blocks the batch: it takes too long") && unjudged.blocked.is_empty());
         assert!(Judged::default().refusal("pulse").is_none());

@@ -30,12 +30,13 @@ const UNITS: [(&str, u64); 14] = [
     ("tb", 1_000_000_000_000),
 ];
 
-/// Reads a span of time such as `90s`, `1h 30m` or `7d`.
+/// Parses a duration such as `90s`, `1h 30m` or `7d`.
 ///
 /// # Errors
-/// What is wrong with it, and an example.
+/// The problem, with an example.
 pub fn parse_span(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text.trim()).map_err(|error| format!("{error}, as in 90s, 36h or 7d"))
+    humantime::parse_duration(text.trim())
+        .map_err(|error| format!("{error}; expected a duration such as 90s, 36h or 7d"))
 }
 
 /// Parses a size in bytes such as `1048576`, `64MiB` or `1.5GB`.
@@ -55,7 +56,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
             (size.fract() == 0.0 && factor > 1 && size < u64::MAX as f64).then_some(size as u64)
         }
     });
-    size.ok_or_else(|| format!("{text:?} is no size as in 1048576, 64MiB or 10GB"))
+    size.ok_or_else(|| format!("{text:?} is not a size; expected a value such as 1048576, 64MiB or 10GB"))
 }
 
 /// Deserialises a duration for a configuration key in milliseconds; use with `deserialize_with`.
@@ -64,7 +65,12 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
 /// The value is not a duration, or does not fit `T`.
 pub fn millis<'de, D: Deserializer<'de>, T: TryFrom<u64>>(from: D) -> Result<T, D::Error> {
     let parse = |text: &str| parse_span(text).map(|span| u64::try_from(span.as_millis()).unwrap_or(u64::MAX));
-    fitting(from.deserialize_any(Written { form: "a number of milliseconds, or a span as in \"90s\"", parse })?)
+    narrow(
+        from.deserialize_any(QuantityVisitor {
+            form: "a number of milliseconds, or a duration such as \"90s\"",
+            parse,
+        })?,
+    )
 }
 
 /// Deserialises a size for a configuration key in bytes; use with `deserialize_with`.
@@ -72,20 +78,23 @@ pub fn millis<'de, D: Deserializer<'de>, T: TryFrom<u64>>(from: D) -> Result<T, 
 /// # Errors
 /// The value is not a size, or does not fit `T`.
 pub fn bytes<'de, D: Deserializer<'de>, T: TryFrom<u64>>(from: D) -> Result<T, D::Error> {
-    fitting(from.deserialize_any(Written { form: "a number of bytes, or a size as in \"64MiB\"", parse: parse_size })?)
+    narrow(from.deserialize_any(QuantityVisitor {
+        form: "a number of bytes, or a size such as \"64MiB\"",
+        parse: parse_size,
+    })?)
 }
 
-fn fitting<T: TryFrom<u64>, E: de::Error>(number: u64) -> Result<T, E> {
-    T::try_from(number).map_err(|_| E::custom(format!("{number} is too much")))
+fn narrow<T: TryFrom<u64>, E: de::Error>(number: u64) -> Result<T, E> {
+    T::try_from(number).map_err(|_| E::custom(format!("{number} is too large")))
 }
 
-/// A number, or text that stands for one.
-struct Written<F> {
+/// Accepts a number, or text that `parse` converts to one.
+struct QuantityVisitor<F> {
     form: &'static str,
     parse: F,
 }
 
-impl<F: Fn(&str) -> Result<u64, String>> Visitor<'_> for Written<F> {
+impl<F: Fn(&str) -> Result<u64, String>> Visitor<'_> for QuantityVisitor<F> {
     type Value = u64;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -112,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_as_people_write_them() {
+    fn sizes_with_units_are_parsed() {
         let cases = [
             ("0", 0),
             ("1048576", 1 << 20),
@@ -132,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_configurations_take_numbers_and_text() {
+    fn config_keys_accept_numbers_and_text() {
         #[derive(Debug, Deserialize, PartialEq)]
         struct Keys {
             #[serde(deserialize_with = "millis")]
@@ -146,7 +155,7 @@ mod tests {
         for (wrong, part) in [
             (r#"{"wait_ms": -1, "size": 1}"#, "milliseconds"),
             (r#"{"wait_ms": "90", "size": 1}"#, "90s"),
-            (r#"{"wait_ms": "1year", "size": 1}"#, "too much"),
+            (r#"{"wait_ms": "1year", "size": 1}"#, "too large"),
             (r#"{"wait_ms": 1, "size": true}"#, "64MiB"),
         ] {
             assert!(read(wrong).unwrap_err().contains(part), "{wrong}");

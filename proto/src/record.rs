@@ -210,16 +210,16 @@ fn encode_record(record: &RecordParts<'_>, size: usize, out: &mut BytesMut) {
     out.extend_from_slice(record.payload);
 }
 
-/// Reads the record at the front of `bytes` and gives the rest.
+/// Decodes the record at the front of `bytes` and returns the rest.
 fn decode_record(bytes: &[u8]) -> Result<(RecordRef<'_>, &[u8]), DecodeError> {
-    let cut = |need| DecodeError::Truncated { what: "record", need, have: bytes.len() };
-    let fixed = bytes.first_chunk::<FIXED_SIZE>().ok_or(cut(FIXED_SIZE))?;
+    let truncated = |need| DecodeError::Truncated { what: "record", need, have: bytes.len() };
+    let fixed = bytes.first_chunk::<FIXED_SIZE>().ok_or(truncated(FIXED_SIZE))?;
     let u16_at = |at: usize| usize::from(u16::from_le_bytes([fixed[at], fixed[at + 1]]));
     let u32_at = |at: usize| u32::from_le_bytes([fixed[at], fixed[at + 1], fixed[at + 2], fixed[at + 3]]) as usize;
     let size = u32_at(0).saturating_add(4);
     at_most("event", size, limits::RECORD_SIZE_MAX)?;
     if size < FIXED_SIZE || size > bytes.len() {
-        return Err(cut(size));
+        return Err(truncated(size));
     }
     if fixed[4] > EventType::Control as u8 {
         return Err(DecodeError::Value { field: "event type", value: u64::from(fixed[4]) });
@@ -229,7 +229,7 @@ fn decode_record(bytes: &[u8]) -> Result<(RecordRef<'_>, &[u8]), DecodeError> {
     }
     let (schema_size, key_size, header_count, extension_size) = (u16_at(6), u16_at(8), u16_at(10), u32_at(12));
     let take = |from: &mut &'_ [u8], n: usize| -> Result<usize, DecodeError> {
-        if from.len() < n { Err(cut(FIXED_SIZE + n)) } else { Ok(n) }
+        if from.len() < n { Err(truncated(FIXED_SIZE + n)) } else { Ok(n) }
     };
     let mut rest = &bytes[FIXED_SIZE..size];
     let (schema, tail) = rest.split_at(take(&mut rest, schema_size)?);
@@ -349,8 +349,8 @@ impl RecordCursor {
     /// As [`Self::read`].
     pub fn read_encoded(&mut self) -> Result<Option<EncodedRecord>, DecodeError> {
         let begin = self.position;
-        let is_there = self.read()?.is_some();
-        Ok(is_there.then(|| EncodedRecord(self.plain[begin..self.position].into())))
+        let has_record = self.read()?.is_some();
+        Ok(has_record.then(|| EncodedRecord(self.plain[begin..self.position].into())))
     }
 
     /// Where the next record begins in the records section.
@@ -364,9 +364,9 @@ impl RecordCursor {
     /// The size is invalid.
     pub fn skip(&mut self) -> Result<(), DecodeError> {
         let rest = &self.plain[self.position..];
-        let cut = DecodeError::Truncated { what: "record", need: FIXED_SIZE, have: rest.len() };
+        let truncated = DecodeError::Truncated { what: "record", need: FIXED_SIZE, have: rest.len() };
         let size = rest.first_chunk::<4>().map(|size| (u32::from_le_bytes(*size) as usize).saturating_add(4));
-        let size = size.filter(|size| (FIXED_SIZE..=rest.len()).contains(size)).ok_or(cut)?;
+        let size = size.filter(|size| (FIXED_SIZE..=rest.len()).contains(size)).ok_or(truncated)?;
         self.position += size;
         self.left = self.left.saturating_sub(1);
         Ok(())
@@ -500,7 +500,7 @@ impl BatchBuilder {
         true
     }
 
-    /// As [`Self::append`], of a record from another batch.
+    /// Like [`Self::append`], for a record from another batch.
     pub fn append_encoded(&mut self, record: &EncodedRecord) -> bool {
         let fits = self.count == 0 || self.has_room(record.size());
         if fits {
@@ -517,13 +517,13 @@ impl BatchBuilder {
         let packed = match compression {
             Compression::None => None,
             Compression::Lz4 => Some(lz4_flex::block::compress(&plain)),
-            // Where it fails the batch is sent as it is.
+            // If compression fails, the batch is sent uncompressed.
             Compression::Zstd => zstandard::compress(&plain),
         };
-        let worth = |packed: &Vec<u8>| {
+        let saves_space = |packed: &Vec<u8>| {
             packed.len() < plain.len() && plain.len() <= packed.len() * limits::COMPRESSION_RATIO_MAX
         };
-        let (compression, records) = match packed.filter(worth) {
+        let (compression, records) = match packed.filter(saves_space) {
             Some(packed) => (compression, Bytes::from(packed)),
             None => (Compression::None, plain.clone()),
         };
@@ -580,7 +580,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_pushed_is_read_back(
+        fn records_round_trip(
             wanted in prop::collection::vec(any_record(), 1..20),
             compression in prop::sample::select(vec![Compression::None, Compression::Lz4, Compression::Zstd]),
         ) {
@@ -624,7 +624,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_gives_the_same_records_and_notices_the_same_lies() {
+    fn cursor_reads_the_same_records_and_detects_a_wrong_count() {
         for compression in [Compression::None, Compression::Lz4] {
             let mut builder = BatchBuilder::new();
             for number in 0..5u8 {
@@ -649,7 +649,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lying_header_is_refused() {
+    fn header_with_a_false_size_or_count_is_rejected() {
         let mut builder = BatchBuilder::new();
         builder.push(&Record { payload: vec![0; 100_000].into(), ..Default::default() }).unwrap();
         let honest = builder.build(Compression::Zstd, None);

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_sends_a_request_again_gives_it_a_higher_name() {
+    fn every_retry_has_a_higher_id() {
         let first = RequestName::new(u64::MAX);
         let to_node = first.again(Resender::ToNode).again(Resender::ToNode);
         let to_shield = first.again(Resender::ToShield);
@@ -88,7 +88,7 @@ mod tests {
         assert!(names.is_sorted_by(|one, next| one.0 < next.0), "{names:x?}");
         assert!(names.iter().all(|name| name.common() == first.common() && name.is_again() == (*name != first)));
         assert_eq!(first.last(Resender::ToNode).again(Resender::ToNode), first.last(Resender::ToNode));
-        assert_eq!(RequestName(0).again(Resender::ToNode), RequestName(0), "one without a name gets none");
+        assert_eq!(RequestName(0).again(Resender::ToNode), RequestName(0), "a request without an id does not get one");
         assert_ne!(RequestName::new(0).common(), 0);
     }
 }

@@ -33,7 +33,7 @@ pub struct StampView<'a> {
     pub first: Option<u64>,
     /// For a job: its options, if any.
     pub job: Option<&'a JobStamp>,
-    /// Of a result: the stated outcome. [`crate::Outcome::of`] also covers results without one.
+    /// For a result: the stated outcome. [`crate::Outcome::of`] also covers results without one.
     pub outcome: wire::Outcome,
 }
 
@@ -80,7 +80,7 @@ impl TopicDescription {
 pub fn encode_stamps(stamps: impl IntoIterator<Item = (StampSource, u64, u32)>) -> Bytes {
     let mut out = Stamps::default();
     for (source, offset, attempt) in stamps {
-        // Records of one batch come from few leases' groups: the last source nearly always fits.
+        // A batch's records come from few queue groups, so the last source nearly always matches.
         let index = match out.sources.iter().rposition(|known| *known == source) {
             Some(index) => index,
             None => {
@@ -144,7 +144,7 @@ enum Field<'a> {
 }
 
 impl<'a> Field<'a> {
-    /// Takes the first one of `bytes`; `None` when it is malformed.
+    /// Takes the first field of `bytes`; `None` if it is malformed.
     #[inline]
     fn take(bytes: &mut &'a [u8]) -> Option<Self> {
         match **bytes {
@@ -204,7 +204,7 @@ pub struct StampIndex {
 }
 
 impl StampIndex {
-    /// Of a batch with `record_count` records; `None` when it has no stamps.
+    /// Indexes the stamps of a batch with `record_count` records; `None` if it has none.
     ///
     /// # Errors
     /// Malformed protobuf, or a number of stamps other than `record_count`.
@@ -251,7 +251,7 @@ impl StampIndex {
         self.fields[records].iter().for_each(|field| out.extend_from_slice(self.bytes_of(field)));
     }
 
-    /// What each part has besides the stamps of its records, in bytes.
+    /// Size in bytes of the fields that every part repeats.
     pub(crate) fn shared_size(&self) -> usize {
         self.shared_bytes.len()
     }
@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_of_jobs_are_the_protobuf_that_any_reader_knows() {
+    fn job_stamps_match_the_standard_protobuf_encoding() {
         let long = JobStamp { id: vec![7; 200].into(), ..Default::default() };
         let jobs = [None, Some(JobStamp { priority: -3, ..Default::default() }), None, Some(long), None];
         let stamps = jobs.iter().cloned().map(|job| Stamp { job, ..Default::default() }).collect();
@@ -304,7 +304,7 @@ mod tests {
         let encoded = encode_job_stamps(jobs);
         assert_eq!(encoded, whole.encode_to_vec());
 
-        // A newer program may add a field, and fields may come in any order.
+        // A newer version may add a field, and fields may come in any order.
         let mut newer = [&[9 << 3, 1], &encoded[..]].concat();
         assert_eq!(decode_job_stamps(&newer), Ok(whole.jobs()));
         assert!(!may_have_causes(&newer));
@@ -312,6 +312,6 @@ mod tests {
         assert!(may_have_causes(&newer));
 
         assert_eq!(decode_job_stamps(&encoded[..100]), Err(MALFORMED));
-        assert!(may_have_causes(&encoded[..100]), "whoever decodes them then tells what is wrong");
+        assert!(may_have_causes(&encoded[..100]), "malformed stamps are left to the full decoder to report");
     }
 }

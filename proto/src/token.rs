@@ -76,10 +76,10 @@ pub struct Claims {
 
 /// Validates the tenant `name` taken from the claim `claim`.
 fn tenant_of(claim: &str, name: String) -> Result<String, TokenError> {
-    let refuse = |rule: &str| Err(TokenError::Claim { claim: claim.to_owned(), rule: rule.to_owned() });
+    let reject = |rule: &str| Err(TokenError::Claim { claim: claim.to_owned(), rule: rule.to_owned() });
     match check_tenant("tenant", &name) {
-        Err(error) => refuse(error.rule),
-        Ok(()) if name == SYSTEM_TENANT => refuse("this tenant is the bus itself"),
+        Err(error) => reject(error.rule),
+        Ok(()) if name == SYSTEM_TENANT => reject("this tenant is reserved for the bus itself"),
         Ok(()) => Ok(name),
     }
 }

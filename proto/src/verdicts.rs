@@ -12,7 +12,7 @@ const REASON_SIZE_MAX: usize = 300;
 
 /// Aggregation key: location, policy and verdict.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Kind {
+struct Key {
     topic: String,
     partition: u32,
     policy: String,
@@ -26,32 +26,32 @@ struct Kind {
 
 /// Verdicts of one tenant's policies.
 #[derive(Debug, Default)]
-pub struct VerdictSums(BTreeMap<Kind, Verdicts>);
+pub struct VerdictSums(BTreeMap<Key, Verdicts>);
 
 impl VerdictSums {
     /// Adds the verdicts of one or more batches.
-    pub fn add(&mut self, mut said: Verdicts) {
-        said.reasons.truncate(REASON_COUNT_MAX);
-        for reason in &mut said.reasons {
+    pub fn add(&mut self, mut verdicts: Verdicts) {
+        verdicts.reasons.truncate(REASON_COUNT_MAX);
+        for reason in &mut verdicts.reasons {
             reason.truncate(reason.floor_char_boundary(REASON_SIZE_MAX));
         }
-        said.batch_count = said.batch_count.max(1);
-        said.first_offset = said.first_offset.filter(|_| self.0.len() < ENTRY_COUNT_MAX);
-        let kind = Kind {
-            topic: said.topic.clone(),
-            partition: said.partition,
-            policy: said.policy.clone(),
-            hash: said.hash.to_vec(),
-            verdict: said.verdict,
-            reasons: said.reasons.clone(),
-            shadow: said.shadow,
-            offset: said.first_offset,
+        verdicts.batch_count = verdicts.batch_count.max(1);
+        verdicts.first_offset = verdicts.first_offset.filter(|_| self.0.len() < ENTRY_COUNT_MAX);
+        let key = Key {
+            topic: verdicts.topic.clone(),
+            partition: verdicts.partition,
+            policy: verdicts.policy.clone(),
+            hash: verdicts.hash.to_vec(),
+            verdict: verdicts.verdict,
+            reasons: verdicts.reasons.clone(),
+            shadow: verdicts.shadow,
+            offset: verdicts.first_offset,
         };
         let known =
-            self.0.entry(kind).or_insert_with(|| Verdicts { count: 0, fuel: 0, batch_count: 0, ..said.clone() });
-        known.count = known.count.saturating_add(said.count);
-        known.fuel = known.fuel.saturating_add(said.fuel);
-        known.batch_count = known.batch_count.saturating_add(said.batch_count);
+            self.0.entry(key).or_insert_with(|| Verdicts { count: 0, fuel: 0, batch_count: 0, ..verdicts.clone() });
+        known.count = known.count.saturating_add(verdicts.count);
+        known.fuel = known.fuel.saturating_add(verdicts.fuel);
+        known.batch_count = known.batch_count.saturating_add(verdicts.batch_count);
     }
 
     /// All of them, by topic.
@@ -66,8 +66,8 @@ mod tests {
     use crate::wire::Verdict;
 
     #[test]
-    fn floods_of_the_same_refusal_are_one_entry_and_batches_let_through_stand_for_themselves() {
-        let said = |verdict: Verdict, count, first_offset| Verdicts {
+    fn repeated_blocks_are_aggregated_and_allowed_batches_are_reported_individually() {
+        let verdicts = |verdict: Verdict, count, first_offset| Verdicts {
             verdict: verdict.into(),
             count,
             first_offset,
@@ -75,12 +75,13 @@ mod tests {
         };
         let mut sums = VerdictSums::default();
         for offset in 0..1_000 {
-            sums.add(said(Verdict::Block, 2, None));
+            sums.add(verdicts(Verdict::Block, 2, None));
             if offset % 500 == 0 {
-                sums.add(said(Verdict::Allow, 3, Some(offset)));
+                sums.add(verdicts(Verdict::Allow, 3, Some(offset)));
             }
         }
-        let told: Vec<_> = sums.into_verdicts().map(|said| (said.verdict(), said.count, said.batch_count)).collect();
-        assert_eq!(told, [(Verdict::Allow, 3, 1), (Verdict::Allow, 3, 1), (Verdict::Block, 2_000, 1_000)]);
+        let sums_by_verdict: Vec<_> =
+            sums.into_verdicts().map(|verdicts| (verdicts.verdict(), verdicts.count, verdicts.batch_count)).collect();
+        assert_eq!(sums_by_verdict, [(Verdict::Allow, 3, 1), (Verdict::Allow, 3, 1), (Verdict::Block, 2_000, 1_000)]);
     }
 }

@@ -38,7 +38,7 @@ impl VersionRange {
     /// When there are none, or one of them is 0.
     #[must_use]
     pub const fn new(min: u32, max: u32) -> Self {
-        assert!(0 < min && min <= max, "a range has a lowest version, from 1, and none below it");
+        assert!(0 < min && min <= max, "a version range needs 1 <= min <= max");
         Self { min, max }
     }
 
@@ -120,11 +120,11 @@ mod tests {
     }
 
     #[test]
-    fn an_end_that_tells_no_range_speaks_one_version() {
+    fn side_without_a_range_supports_one_version() {
         assert_eq!(VersionRange::told(1, 0), VersionRange::new(1, 1));
         assert_eq!(VersionRange::told(0, 0), VersionRange::new(1, 1));
         assert_eq!(VersionRange::told(3, 0), VersionRange::new(3, 3));
-        assert_eq!(VersionRange::told(3, 2), VersionRange::new(3, 3), "what cannot be is the lowest alone");
+        assert_eq!(VersionRange::told(3, 2), VersionRange::new(3, 3), "an inverted range means only its minimum");
         assert_eq!(VersionRange::told(1, 2).to_string(), "versions 1 to 2");
     }
 }

@@ -12,7 +12,7 @@ pub(crate) use in_rust::{compress, decompress};
 mod in_c {
     const LEVEL: i32 = 1;
 
-    // Compressing into memory fails only when memory does.
+    // In-memory compression fails only if allocation does.
     pub(crate) fn compress(plain: &[u8]) -> Option<Vec<u8>> {
         zstd::bulk::compress(plain, LEVEL).ok()
     }
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_one_library_packs_the_other_one_reads() {
+    fn libraries_decompress_each_others_output() {
         let mut state = 7_u32;
         let noise = std::iter::repeat_with(|| {
             state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_damaged_or_too_large_is_refused_by_both() {
+    fn both_libraries_reject_corrupt_or_oversized_input() {
         let packed = in_c::compress(&b"order 17 ".repeat(1_000)).unwrap();
         for decompress in [in_c::decompress, in_rust::decompress] {
             assert!(decompress(&packed, 9_000).is_some());

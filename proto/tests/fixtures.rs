@@ -1,8 +1,7 @@
-//! Batches written by earlier versions of this program must open for ever.
+//! Compatibility tests: batches written by earlier versions must stay readable.
 //!
-//! A new layout gets new files; `ARQON_WRITE_FIXTURES=1` writes those that do not exist yet and
-//! never changes one that does.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! A new layout gets new fixture files. `ARQON_WRITE_FIXTURES=1` writes missing files and never changes existing ones.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::{fs, path::PathBuf};
 
@@ -59,17 +58,17 @@ fn encoded(batch: &Batch) -> Vec<u8> {
     out.to_vec()
 }
 
-/// The bytes of the fixture `name`; `made` is what this program writes for it.
-fn fixture(name: &str, made: &[u8]) -> Vec<u8> {
+/// Reads the fixture `name`. `current` is what the current version writes for it.
+fn fixture(name: &str, current: &[u8]) -> Vec<u8> {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name);
     if !path.exists() && std::env::var_os("ARQON_WRITE_FIXTURES").is_some() {
-        fs::write(&path, made).unwrap();
+        fs::write(&path, current).unwrap();
     }
     fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
 #[test]
-fn plain_and_stamped_batches_are_written_as_ever() {
+fn plain_and_stamped_batch_formats_are_unchanged() {
     let plain = batch(Compression::None);
     assert_eq!(fixture("batch-v1-plain.bin", &encoded(&plain)), encoded(&plain));
     let mut stamped = plain;
@@ -99,7 +98,7 @@ fn compressed_batches_open() {
 }
 
 #[test]
-fn control_batches_chain_values_frames_and_tokens_are_written_as_ever() {
+fn control_batch_chain_frame_and_token_formats_are_unchanged() {
     let ranges = vec![wire::OffsetRange { first: 7, count: 2, attempt: 1 }];
     let command = wire::QueueCommand {
         group: "nvm".into(),
@@ -119,9 +118,9 @@ fn control_batches_chain_values_frames_and_tokens_are_written_as_ever() {
 
     let fetch = wire::Fetch { topic: "nvm.results".into(), partition: 1, offset: 5, ..Default::default() };
     let frame = wire::Frame { request_id: 9, body: Some(wire::frame::Body::Fetch(fetch)) };
-    let made = encode_frame(&frame, 0).unwrap();
-    let bytes = fixture("frame-v1-fetch.bin", &made);
-    assert_eq!(bytes, made);
+    let current = encode_frame(&frame, 0).unwrap();
+    let bytes = fixture("frame-v1-fetch.bin", &current);
+    assert_eq!(bytes, current);
     assert_eq!(decode_frame::<wire::Frame>(bytes.into()).unwrap().0, frame);
 
     let key = LeaseKey::new(3, &[9; 32]);
@@ -138,7 +137,7 @@ fn control_batches_chain_values_frames_and_tokens_are_written_as_ever() {
 }
 
 #[test]
-fn a_batch_of_a_newer_version_is_named_not_guessed_at() {
+fn batch_of_a_newer_version_is_rejected_with_its_version() {
     let mut bytes = encoded(&batch(Compression::None));
     bytes[4] = 2;
     let crc = crc32fast::hash(&bytes[..124]);

@@ -21,7 +21,7 @@ pub(crate) fn raft_config(cluster: &str) -> Arc<Config> {
         heartbeat_min_interval: Some(HEARTBEAT_MS),
         election_timeout_min: ELECTION_MS_MIN,
         election_timeout_max: ELECTION_MS_MAX,
-        // Switched on by `pulse.rs` for groups that need an election.
+        // Switched on by `heartbeat.rs` for groups that need an election.
         enable_tick: false,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(planted::has(Bug::LeaderRestore)),
@@ -46,8 +46,8 @@ pub(crate) fn raft_config(cluster: &str) -> Arc<Config> {
 fn assert_safe(config: &Config) {
     // A leader that replicated before its own fsync, crashed and came back inside its lease would
     // reissue the same log ids with other payloads.
-    let restores = config.enable_leader_restore != Some(planted::has(Bug::LeaderRestore));
-    assert!(!restores, "a restarted leader must win an election again");
+    let is_restore_enabled = config.enable_leader_restore != Some(planted::has(Bug::LeaderRestore));
+    assert!(!is_restore_enabled, "a restarted leader must win an election again");
     // A replica whose log went backwards must be removed and re-added under a new id.
     assert_eq!(config.allow_log_reversion, Some(false), "a shorter log must never be accepted");
     assert_eq!(config.enable_pre_vote, Some(true), "an isolated node must not raise terms");
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "a restarted leader must win an election again")]
-    fn leader_restore_is_refused() {
+    fn enabling_leader_restore_panics() {
         let mut config = (*raft_config("lab")).clone();
         config.enable_leader_restore = Some(true);
         assert_safe(&config);

@@ -26,11 +26,11 @@ use crate::{
     types::{CommittedLeaderId, Entry, LogId, Membership, ReplicaAt, Vote, into_batch, into_entry, wire_membership},
 };
 
-/// A state machine whose state is the bytes that it was given.
+/// A state machine whose state is the bytes it was last restored from.
 #[derive(Clone, Default)]
-struct Kept(Arc<Mutex<Vec<u8>>>);
+struct OpaqueState(Arc<Mutex<Vec<u8>>>);
 
-impl StateMachine for Kept {
+impl StateMachine for OpaqueState {
     fn apply(&mut self, _batch: &Batch) -> Result<Bytes, DecodeError> {
         Ok(Bytes::new())
     }
@@ -49,12 +49,12 @@ impl StateMachine for Kept {
     }
 }
 
-/// The bytes of the fixture `name`; `made` is what this program writes for it.
-fn fixture(name: &str, made: &[u8]) -> Bytes {
+/// Reads the fixture `name`. `encoded` is what the current version writes for it.
+fn fixture(name: &str, encoded: &[u8]) -> Bytes {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name);
     if !path.exists() && std::env::var_os("ARQON_WRITE_FIXTURES").is_some() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(&path, made).unwrap();
+        fs::write(&path, encoded).unwrap();
     }
     fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display())).into()
 }
@@ -66,14 +66,14 @@ fn open() -> (Store, Log) {
     (store, log)
 }
 
-/// Voters that are being changed, and a learner.
+/// A joint configuration with one learner.
 fn membership() -> Membership {
     let nodes: BTreeMap<u64, ReplicaAt> = (1..=5).map(|replica| (replica, ReplicaAt { node: replica + 10 })).collect();
     Membership::new(vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([2, 3, 4])], nodes).unwrap()
 }
 
 #[tokio::test]
-async fn a_vote_is_written_and_read_as_ever() {
+async fn vote_format_is_unchanged() {
     let (_store, log) = open();
     let mut store = LogStore::new(log.clone(), InstalledSlot::default(), true, Arc::default());
     let vote = Vote { leader_id: leader_id_std::LeaderId { term: 3, voted_for: 8 }, committed: true };
@@ -86,9 +86,9 @@ async fn a_vote_is_written_and_read_as_ever() {
 }
 
 #[tokio::test]
-async fn a_checkpoint_is_written_and_read_as_ever() {
+async fn checkpoint_format_is_unchanged() {
     let state = Bytes::from_static(b"what the state machine said");
-    let made = wire::Checkpoint {
+    let encoded = wire::Checkpoint {
         version: 1,
         applied: Some(wire::LogId { term: 4, index: 90 }),
         membership_id: Some(wire::LogId { term: 2, index: 40 }),
@@ -96,15 +96,15 @@ async fn a_checkpoint_is_written_and_read_as_ever() {
         state: state.clone(),
         next_offset: 77,
     };
-    let bytes = fixture("checkpoint-v1.bin", &made.encode_to_vec());
+    let bytes = fixture("checkpoint-v1.bin", &encoded.encode_to_vec());
     let (_store, log) = open();
     let checkpoints = vec![(CheckpointKind::Retention, bytes.clone())];
     log.install(LogPosition::new(4, 90), Offset(77), checkpoints).await.unwrap();
-    let kept = Kept::default();
+    let opaque = OpaqueState::default();
     let (readable, published) = watch::channel(Readable::default());
-    let halt = crate::halt::Halt::new(log.group());
-    let mut machine = Machine::open(Box::new(kept.clone()), log, InstalledSlot::default(), readable, halt).unwrap();
-    assert_eq!(kept.checkpoint(), state);
+    let halt = crate::panic_guard::HaltState::new(log.group());
+    let mut machine = Machine::open(Box::new(opaque.clone()), log, InstalledSlot::default(), readable, halt).unwrap();
+    assert_eq!(opaque.checkpoint(), state);
     assert_eq!((machine.next_index(), machine.members()), (91, &membership()));
     let expected = Readable { index: Some(RaftIndex(90)), term: Term(4), next_offset: Offset(77) };
     assert_eq!(*published.borrow(), expected);
@@ -112,14 +112,14 @@ async fn a_checkpoint_is_written_and_read_as_ever() {
 }
 
 #[test]
-fn raft_entries_are_written_and_read_as_ever() {
+fn raft_entry_format_is_unchanged() {
     let membership = EntryPayload::Membership(membership());
     for (name, payload) in [("entry-v1-blank.bin", EntryPayload::Blank), ("entry-v1-membership.bin", membership)] {
         let log_id = LogId::new(CommittedLeaderId::new(7), 9);
-        let mut made = BytesMut::new();
-        into_batch(Entry { log_id, payload: payload.clone() }).encode_into(&mut made);
-        let mut bytes = fixture(name, &made);
-        assert_eq!(bytes, made, "{name}");
+        let mut encoded = BytesMut::new();
+        into_batch(Entry { log_id, payload: payload.clone() }).encode_into(&mut encoded);
+        let mut bytes = fixture(name, &encoded);
+        assert_eq!(bytes, encoded, "{name}");
         let read = into_entry(Batch::split_from(&mut bytes).unwrap()).unwrap();
         assert_eq!((read.log_id, read.payload), (log_id, payload), "{name}");
     }

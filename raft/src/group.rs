@@ -24,14 +24,13 @@ use openraft::{
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::{
-    aside::aside,
-    halt::Halt,
-    host::Raft,
-    machine::{Machine, Readable, Replay, StateMachine},
-    pulse::Pulse,
-    repair::{self, REPAIR_PATIENCE, Repairs},
+    blocking::run_blocking,
+    damage::{REPAIR_TIMEOUT, Repairs},
+    liveness::Liveness,
+    machine::{Machine, Raft, Readable, Replay, StateMachine},
+    panic_guard::HaltState,
     store::Appended,
-    types::{Applied, CommittedLeaderId, Reply, TypeConfig},
+    types::{Applied, CommittedLeaderId, Reply, TypeConfig, voter_nodes},
 };
 
 /// Maximum lag, in entries, at which a replica counts as caught up.
@@ -47,10 +46,10 @@ pub enum ProposeError {
         leader: Option<NodeId>,
     },
     /// The batch may have been written, or may still be. Retry with the same sequence number.
-    #[error("the outcome is not known: {0}")]
+    #[error("the write may or may not have been committed: {0}")]
     UnknownOutcome(String),
     /// Backpressure: too many uncommitted bytes. The batch was not written.
-    #[error("too many bytes wait to be committed")]
+    #[error("backpressure: too many uncommitted bytes; retry later")]
     Overloaded,
     /// The replica has stopped. The batch was not written.
     #[error("the replica has stopped: {0}")]
@@ -93,7 +92,7 @@ impl Checkpoint {
     }
 }
 
-/// A cheap handle of one local replica.
+/// A cheaply cloneable handle to one local replica.
 #[derive(Clone)]
 pub struct Group {
     inner: Arc<Inner>,
@@ -103,8 +102,8 @@ struct Inner {
     id: GroupId,
     replica: ReplicaId,
     raft: Raft,
-    pulse: Arc<Pulse>,
-    halt: Halt,
+    liveness: Arc<Liveness>,
+    halt: HaltState,
     log: Log,
     repairs: Arc<Repairs>,
     readable: watch::Receiver<Readable>,
@@ -136,9 +135,9 @@ impl Future for Proposal {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let Poll::Ready(reply) = Pin::new(&mut self.reply).poll(cx) else { return Poll::Pending };
         Poll::Ready(match reply {
-            Ok(Ok(response)) => response.data.ok_or_else(|| unknown("the entry was applied without an answer")),
+            Ok(Ok(response)) => response.data.ok_or_else(|| unknown("the entry was applied but returned no result")),
             Ok(Err(ClientWriteError::ForwardToLeader(to))) => Err(not_leader(&to)),
-            Ok(Err(ClientWriteError::LogEntryDiscarded(_))) => Err(unknown("another leader took over")),
+            Ok(Err(ClientWriteError::LogEntryDiscarded(_))) => Err(unknown("the leader changed")),
             Ok(Err(other)) => Err(unknown(&other.to_string())),
             Err(_) => Err(unknown(&stopped(&self.raft).unwrap_or_else(|| "the replica stopped".into()))),
         })
@@ -161,17 +160,17 @@ impl Group {
     pub(crate) fn new(
         id: GroupId,
         replica: ReplicaId,
-        (raft, pulse, appended, repairs): (Raft, Arc<Pulse>, Arc<Appended>, Arc<Repairs>),
+        (raft, liveness, appended, repairs): (Raft, Arc<Liveness>, Arc<Appended>, Arc<Repairs>),
         log: Log,
         readable: watch::Receiver<Readable>,
         blank: Box<dyn StateMachine>,
-        halt: Halt,
+        halt: HaltState,
     ) -> Self {
-        let first = read_status(&raft, &pulse, &halt, &log, *readable.borrow());
+        let first = read_status(&raft, &liveness, &halt, &log, *readable.borrow());
         let (status_tx, status) = watch::channel(first);
-        tokio::spawn(follow_status(
+        tokio::spawn(publish_status(
             raft.clone(),
-            pulse.clone(),
+            liveness.clone(),
             halt.clone(),
             log.clone(),
             readable.clone(),
@@ -184,7 +183,7 @@ impl Group {
                 id,
                 replica,
                 raft,
-                pulse,
+                liveness,
                 halt,
                 log,
                 repairs,
@@ -219,17 +218,24 @@ impl Group {
         &self.inner.raft
     }
 
-    pub(crate) fn pulse(&self) -> &Pulse {
-        &self.inner.pulse
+    pub(crate) fn liveness(&self) -> &Liveness {
+        &self.inner.liveness
+    }
+
+    /// Shuts down Raft on this replica.
+    pub(crate) async fn stop(&self) {
+        if let Err(error) = self.raft().shutdown().await {
+            tracing::warn!(group = self.id().0, %error, "group did not stop cleanly");
+        }
     }
 
     /// Saves a checkpoint, so that applied entries are not re-applied at the next open.
     pub(crate) async fn save_state(&self) -> io::Result<()> {
-        let taken = self.inner.raft.with_state_machine(|machine: &mut Machine| {
+        let checkpoint_result = self.inner.raft.with_state_machine(|machine: &mut Machine| {
             let checkpoint = machine.take_checkpoint();
             Box::pin(std::future::ready(checkpoint))
         });
-        match taken.await.map_err(io::Error::other)? {
+        match checkpoint_result.await.map_err(io::Error::other)? {
             Some((at, bytes)) => self.inner.log.save_checkpoint(CheckpointKind::Newest, at, bytes).await,
             None => Ok(()),
         }
@@ -251,8 +257,8 @@ impl Group {
             Err(to) if to.reason == ForwardReason::LeaseExpired => {
                 // Either the group was idle or the quorum is lost. Check which.
                 self.confirm_leader().await?;
-                let again = self.try_propose(&proposing, term, batch).await?;
-                again.map_err(|to| not_leader(&to))
+                let retried = self.try_propose(&proposing, term, batch).await?;
+                retried.map_err(|to| not_leader(&to))
             }
             Err(to) => Err(not_leader(&to)),
         }
@@ -266,20 +272,20 @@ impl Group {
         batch: Batch,
     ) -> Result<Result<Proposal, ForwardToLeader<TypeConfig>>, ProposeError> {
         let size = batch.header.batch_size() as u32;
-        let share =
+        let permit =
             self.inner.uncommitted.clone().try_acquire_many_owned(size).map_err(|_| ProposeError::Overloaded)?;
         let (outcome, mut reply) = oneshot::channel();
         let appended = appended.expect(term.0);
         let raft = &self.inner.raft;
         raft.write(batch)
             .with_leader(CommittedLeaderId::new(term.0))
-            .responder(Reply { outcome, share })
+            .responder(Reply { outcome, permit })
             .await
             .map_err(|fatal| ProposeError::Stopped(fatal.to_string()))?;
         tokio::select! {
             biased;
             Ok(()) = appended => Ok(Ok(Proposal { reply, raft: raft.clone() })),
-            refused = &mut reply => match refused {
+            rejection = &mut reply => match rejection {
                 Ok(Err(ClientWriteError::ForwardToLeader(to))) => Ok(Err(to)),
                 Ok(Err(other)) => Err(unknown(&other.to_string())),
                 Ok(Ok(_)) | Err(_) => Err(unknown(&stopped(raft).unwrap_or_else(|| "the replica stopped".into()))),
@@ -287,12 +293,12 @@ impl Group {
         }
     }
 
-    /// The state of the replica now.
+    /// The replica's current status.
     #[must_use]
     pub fn status(&self) -> Status {
         read_status(
             &self.inner.raft,
-            &self.inner.pulse,
+            &self.inner.liveness,
             &self.inner.halt,
             &self.inner.log,
             *self.inner.readable.borrow(),
@@ -324,8 +330,8 @@ impl Group {
         self.inner.halt.reason()
     }
 
-    /// Stops the replica until the process restarts, after a panic during `activity` ("running retention"). The other replicas
-    /// elect a leader without it.
+    /// Stops the replica until the process restarts, after a panic during `activity` ("running retention"). The other
+    /// replicas elect a leader without it.
     pub fn halt(&self, activity: &str, payload: &(dyn Any + Send)) {
         self.inner.halt.set(activity, payload);
     }
@@ -343,8 +349,8 @@ impl Group {
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let mut voters = membership.voter_ids();
-        let is_there = |id: &u64| membership.get_node(id).is_some_and(|at| at.node == node.0);
-        let Some(target) = voters.find(is_there) else { return false };
+        let is_on_node = |id: &u64| membership.get_node(id).is_some_and(|at| at.node == node.0);
+        let Some(target) = voters.find(is_on_node) else { return false };
         let matching = metrics.replication.as_ref().and_then(|targets| targets.get(&target)?.as_ref());
         let last_index = metrics.last_log_index.unwrap_or_default();
         matching.is_some_and(|matching| last_index.saturating_sub(matching.index()) <= CAUGHT_UP_LAG_MAX)
@@ -352,7 +358,7 @@ impl Group {
 
     /// The voters' nodes; two sets during joint consensus.
     pub(crate) fn voter_nodes(&self) -> Vec<BTreeSet<NodeId>> {
-        repair::voter_nodes(self.inner.raft.server_metrics().borrow_watched().membership_config.membership())
+        voter_nodes(self.inner.raft.server_metrics().borrow_watched().membership_config.membership())
     }
 
     /// Watches leadership, term and readiness. Log positions in the status are as of the last such change.
@@ -385,17 +391,17 @@ impl Group {
         }
     }
 
-    /// The state of this replica as it is now, for [`Group::trim_to`]; `None` when nothing is applied yet.
+    /// The replica's current state, for [`Group::trim_to`]. `None` if nothing is applied yet.
     ///
     /// # Errors
     /// The replica has stopped.
     pub async fn checkpoint(&self) -> io::Result<Option<Checkpoint>> {
-        let taken = self.inner.raft.with_state_machine(|machine: &mut Machine| {
+        let checkpoint_result = self.inner.raft.with_state_machine(|machine: &mut Machine| {
             let checkpoint =
                 machine.applied().map(|at| machine.encode_checkpoint().map(|bytes| Checkpoint { at, bytes }));
             Box::pin(std::future::ready(checkpoint.transpose()))
         });
-        taken.await.map_err(io::Error::other)?
+        checkpoint_result.await.map_err(io::Error::other)?
     }
 
     /// Like [`Group::trim`], through the entry at which `checkpoint` was taken. Does not read the log, so damaged
@@ -404,14 +410,14 @@ impl Group {
     /// # Errors
     /// The disk failed, or the replica has stopped.
     pub async fn trim_to(&self, checkpoint: Checkpoint) -> io::Result<()> {
-        let _one_at_a_time = self.inner.blank.lock().await;
+        let _trim_lock = self.inner.blank.lock().await;
         if self.inner.log.purged() >= Some(checkpoint.at) {
             return Ok(());
         }
-        self.drop_through(checkpoint).await
+        self.purge_through(checkpoint).await
     }
 
-    async fn drop_through(&self, Checkpoint { at, bytes }: Checkpoint) -> io::Result<()> {
+    async fn purge_through(&self, Checkpoint { at, bytes }: Checkpoint) -> io::Result<()> {
         self.inner.log.save_checkpoint(CheckpointKind::Retention, at, bytes).await?;
         planted::crash_point("retention-checkpoint");
         self.inner.raft.trigger().snapshot().await.map_err(io::Error::other)
@@ -436,31 +442,31 @@ impl Group {
                     through.index
                 )));
             }
-            let bytes = self.make_checkpoint(blank.fresh(), through).await?;
-            self.drop_through(Checkpoint { at: through, bytes }).await
+            let bytes = self.compute_checkpoint(blank.fresh(), through).await?;
+            self.purge_through(Checkpoint { at: through, bytes }).await
         })
     }
 
     /// The checkpoint of the state right after the entry `through`.
-    async fn make_checkpoint(&self, blank: Box<dyn StateMachine>, through: LogPosition) -> io::Result<Bytes> {
+    async fn compute_checkpoint(&self, blank: Box<dyn StateMachine>, through: LogPosition) -> io::Result<Bytes> {
         let (log, repairs) = (&self.inner.log, &self.inner.repairs);
-        let (has_threads, own) = (log.store_has_threads(), log.clone());
-        let mut replay = aside(has_threads, move || Replay::begin(blank, own, through)).await??;
+        let (has_threads, replay_log) = (log.store_has_threads(), log.clone());
+        let mut replay = run_blocking(has_threads, move || Replay::begin(blank, replay_log, through)).await??;
         let mut unrepaired = None;
         loop {
-            let made;
-            (replay, made) = aside(has_threads, move || {
-                let made = replay.run();
-                (replay, made)
+            let result;
+            (replay, result) = run_blocking(has_threads, move || {
+                let result = replay.run();
+                (replay, result)
             })
             .await?;
-            match made {
+            match result {
                 // The entry may have been repaired before the wait began; the next read will show that.
                 Err(ReadError::Damaged { index, .. }) if unrepaired != Some(index) => {
-                    let is_repaired = repairs.repaired(log, index, Some(REPAIR_PATIENCE)).await;
+                    let is_repaired = repairs.repaired(log, index, Some(REPAIR_TIMEOUT)).await;
                     unrepaired = (!is_repaired).then_some(index);
                 }
-                made => return made.map_err(io::Error::other),
+                result => return result.map_err(io::Error::other),
             }
         }
     }
@@ -494,8 +500,8 @@ impl Group {
                 let mut nodes = metrics.membership_config.membership().nodes();
                 nodes.find(|(id, at)| at.node == to.0 && voters.contains(id)).map(|(id, _)| *id)
             };
-            let refused = || ProposeError::NotLeader { leader: self.status().leader };
-            self.transfer_to(target.ok_or_else(refused)?).await
+            let not_leader = || ProposeError::NotLeader { leader: self.status().leader };
+            self.transfer_to(target.ok_or_else(not_leader)?).await
         })
     }
 
@@ -505,13 +511,13 @@ impl Group {
         if !status.is_leader {
             return Err(ProposeError::NotLeader { leader: status.leader });
         }
-        self.inner.pulse.resign(status.term.0);
+        self.inner.liveness.resign(status.term.0);
         let raft = &self.inner.raft;
         raft.trigger().transfer_leader(target).await.map_err(|fatal| ProposeError::Stopped(fatal.to_string()))
     }
 }
 
-fn read_status(raft: &Raft, pulse: &Pulse, halt: &Halt, log: &Log, readable: Readable) -> Status {
+fn read_status(raft: &Raft, liveness: &Liveness, halt: &HaltState, log: &Log, readable: Readable) -> Status {
     let metrics = raft.server_metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
@@ -525,7 +531,7 @@ fn read_status(raft: &Raft, pulse: &Pulse, halt: &Halt, log: &Log, readable: Rea
         // A stopped replica never learns of a new leader, so callers would retry a stale one forever.
         leader: metrics.current_leader.and_then(node_of).filter(|_| stopped.is_none()),
         is_leader,
-        ready: is_leader && readable.term == term && !pulse.has_resigned(term.0),
+        ready: is_leader && readable.term == term && !liveness.has_resigned(term.0),
         applied: readable.index,
         last: log.last().map(|last| last.index),
         voters: membership.voter_ids().filter_map(node_of).collect(),
@@ -534,18 +540,18 @@ fn read_status(raft: &Raft, pulse: &Pulse, halt: &Halt, log: &Log, readable: Rea
 }
 
 /// Publishes a status whenever leadership, term, readiness or membership change.
-async fn follow_status(
+async fn publish_status(
     raft: Raft,
-    pulse: Arc<Pulse>,
-    halt: Halt,
+    liveness: Arc<Liveness>,
+    halt: HaltState,
     log: Log,
     mut readable: watch::Receiver<Readable>,
     out: watch::Sender<Status>,
 ) {
     let mut server = raft.server_metrics();
     loop {
-        let status = read_status(&raft, &pulse, &halt, &log, *readable.borrow_and_update());
-        let waits_for_noop = status.is_leader && !status.ready && !pulse.has_resigned(status.term.0);
+        let status = read_status(&raft, &liveness, &halt, &log, *readable.borrow_and_update());
+        let waits_for_noop = status.is_leader && !status.ready && !liveness.has_resigned(status.term.0);
         out.send_if_modified(|old| {
             let changed = (old.term, old.leader, old.is_leader, old.ready, &old.voters, &old.stopped)
                 != (status.term, status.leader, status.is_leader, status.ready, &status.voters, &status.stopped);
@@ -555,7 +561,7 @@ async fn follow_status(
         let ended = tokio::select! {
             changed = server.changed() => changed.is_err(),
             // Publish before openraft processes the transfer, which is slow on a slow disk.
-            () = pulse.resigned() => false,
+            () = liveness.resigned() => false,
             // Every commit changes this: watched only until the leader's first entry is applied.
             changed = readable.changed(), if waits_for_noop => changed.is_err(),
             () = halt.halted() => true,
@@ -566,7 +572,7 @@ async fn follow_status(
                 // openraft reports every end of its core task except a panic.
                 halt.set("running Raft", &"see the panic reported before this line");
             }
-            let status = read_status(&raft, &pulse, &halt, &log, *readable.borrow());
+            let status = read_status(&raft, &liveness, &halt, &log, *readable.borrow());
             out.send_replace(Status { is_leader: false, ready: false, ..status });
             if halt.reason().is_some() {
                 // After a panic outside the state machine, Raft still runs.

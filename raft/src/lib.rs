@@ -3,31 +3,46 @@
 //! ```text
 //!     Spine ── propose ──► Group ──► openraft ──► store.rs ──► arqon_storage::Log
 //!       ▲                              │  ▲
-//!       │ StateMachine::apply          │  └── incoming.rs ◄── peers
+//!       │ StateMachine::apply          │  └── server.rs ◄── peers
 //!       └── machine.rs ◄───────────────┤
-//!                                      ├── network.rs ──► outgoing.rs ──► peers
-//!                                      ├── pulse.rs: heartbeats and election timers of all groups
+//!                                      ├── network.rs ──► peer/ ──► peers
+//!                                      ├── heartbeat.rs: heartbeats and election timers of all groups
 //!                                      └── repair.rs: fetches damaged entries from peers
 //! ```
 //!
+//! Imports point down this list, and form no cycle:
+//!
+//! | layer | modules |
+//! |---|---|
+//! | the node's entry point | `host`, `open_failures` |
+//! | node-wide tasks | `server`, `network`, `heartbeat`, `repair` |
+//! | node-wide state | `shared`, `group_table`, `peer` (with the peer table) |
+//! | one replica | `membership`, `group`, `offline`, `catch_up`, `machine`, `store`, `damage`, `liveness` |
+//! | basics | `types`, `config`, `clock`, `commit_delay`, `blocking`, `supervisor`, `panic_guard` |
+//!
 //! No other crate uses openraft. Its version is pinned, and `config.rs` asserts the safety-critical settings.
 
-mod aside;
+mod blocking;
 mod catch_up;
-mod closed;
+mod clock;
+mod commit_delay;
 mod config;
+mod damage;
 mod group;
-mod halt;
-mod hold;
+mod group_table;
+mod heartbeat;
 mod host;
+mod liveness;
 mod machine;
-mod members;
+mod membership;
 mod network;
 mod offline;
+mod open_failures;
+mod panic_guard;
 mod peer;
-mod pulse;
 mod repair;
-mod rpc;
+mod server;
+mod shared;
 mod store;
 mod supervisor;
 mod types;
@@ -35,15 +50,16 @@ mod types;
 #[cfg(test)]
 mod fixtures;
 #[cfg(test)]
-mod suite;
+mod openraft_suite;
 
+pub use damage::DamageSummary;
 pub use group::{Checkpoint, Group, Proposal, ProposeError, Status};
-pub use halt::{panic_message, unwind_poisoned};
-pub use host::{ForwardError, ForwardHandler, GroupSpec, Host, HostOptions, OpenError};
+pub use host::{ForwardError, GroupSpec, Host, HostOptions, OpenError};
 pub use machine::{Readable, StateMachine};
-pub use members::{MembersStep, WantedMembers};
+pub use membership::{MembersStep, WantedMembers};
 pub use offline::OfflineReplica;
+pub use panic_guard::{panic_message, unwind_poisoned};
 pub use peer::PeerTls;
-pub use repair::DamageSummary;
+pub use shared::ForwardHandler;
 pub use supervisor::Supervisor;
 pub use types::Applied;

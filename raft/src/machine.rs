@@ -23,13 +23,16 @@ use prost::Message;
 use tokio::sync::watch;
 
 use crate::{
-    halt::Halt,
+    panic_guard::HaltState,
     store::{Installed, InstalledSlot},
     types::{
         Applied, Entry, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, from_wire_log_id,
         from_wire_membership, into_entry, log_id, position, wire_log_id, wire_membership,
     },
 };
+
+/// openraft's handle to one replica.
+pub(crate) type Raft = openraft::Raft<TypeConfig, Machine>;
 
 /// A checkpoint carries the format version of its state, so an older binary never loads one it only partly understands.
 const CHECKPOINT_VERSIONS: std::ops::RangeInclusive<u32> = 1..=arqon_proto::FORMAT_NEWEST;
@@ -93,7 +96,7 @@ pub(crate) struct Machine {
     membership: StoredMembership,
     next_offset: Offset,
     unsaved_bytes: usize,
-    halt: Halt,
+    halt: HaltState,
 }
 
 impl Machine {
@@ -106,7 +109,7 @@ impl Machine {
         log: Log,
         installed: InstalledSlot,
         readable: watch::Sender<Readable>,
-        halt: Halt,
+        halt: HaltState,
     ) -> io::Result<Self> {
         let mut machine = Self { installed, readable, halt, ..Self::blank(inner, log) };
         machine.restore_newest(None)?;
@@ -118,7 +121,7 @@ impl Machine {
         Self {
             inner: Mutex::new(inner),
             next_offset: Offset(0),
-            halt: Halt::new(log.group()),
+            halt: HaltState::new(log.group()),
             log,
             installed: InstalledSlot::default(),
             readable: watch::Sender::default(),
@@ -145,18 +148,18 @@ impl Machine {
                 }
                 // Derived data: an older one, or the log itself, gives the same state.
                 Err(error) => {
-                    tracing::warn!(%error, group = self.log.group().0, index = at.index.0, "checkpoint does not open, taking an older one")
+                    tracing::warn!(%error, group = self.log.group().0, index = at.index.0, "checkpoint does not open, falling back to an older one")
                 }
             }
         }
         if self.log.purged().is_some() {
-            let reason = "the log's start is gone and no checkpoint of it opens";
+            let reason = "the start of the log was purged and no checkpoint that covers it is readable";
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         self.with_inner("creating the empty state", |inner| inner.restore(&[]))?.map_err(io::Error::other)
     }
 
-    /// The only way to the state, so that nothing reads or changes it after a panic.
+    /// The only access to the state, so that nothing reads or changes it after a panic.
     fn with_inner<T>(
         &mut self,
         activity: impl Display,
@@ -229,7 +232,7 @@ impl Machine {
     }
 
     /// # Errors
-    /// The entry is newer than this program, or the replica has halted. The entry does not count as applied.
+    /// The entry was written by a newer version, or the replica has halted. The entry does not count as applied.
     pub(crate) fn apply_entry(&mut self, entry: &Entry) -> io::Result<Applied> {
         let (at, next_index, next_offset) = (position(&entry.log_id), self.next_index(), self.next_offset);
         let outcome = self.with_inner(format_args!("applying entry {}-{}", at.term, at.index), |inner| {
@@ -241,14 +244,14 @@ impl Machine {
             inner.apply(batch)
         })?;
         let outcome = outcome.map_err(|error| unknown_entry(at, &error))?;
-        let mut answer = Applied { position: at, base_offset: next_offset, time_ms: 0, outcome };
+        let mut applied_entry = Applied { position: at, base_offset: next_offset, time_ms: 0, outcome };
         match &entry.payload {
             EntryPayload::Normal(batch) => {
                 if batch.header.kind == BatchKind::Data {
                     self.next_offset = batch.header.next_offset();
                 }
-                answer.base_offset = batch.header.base_offset;
-                answer.time_ms = batch.header.time_ms;
+                applied_entry.base_offset = batch.header.base_offset;
+                applied_entry.time_ms = batch.header.time_ms;
                 self.unsaved_bytes += batch.header.batch_size();
             }
             EntryPayload::Membership(membership) => {
@@ -257,7 +260,7 @@ impl Machine {
             EntryPayload::Blank => {}
         }
         self.applied = Some(entry.log_id);
-        Ok(answer)
+        Ok(applied_entry)
     }
 }
 
@@ -271,7 +274,7 @@ impl Replay {
     /// Reads the checkpoint.
     ///
     /// # Errors
-    /// `InvalidData` when no checkpoint of what was purged opens; or the disk failed.
+    /// `InvalidData` if no checkpoint that covers the purged entries is readable; or the disk failed.
     pub(crate) fn begin(blank: Box<dyn StateMachine>, log: Log, through: LogPosition) -> io::Result<Self> {
         let mut machine = Machine::blank(blank, log);
         machine.restore_newest(Some(through))?;
@@ -304,7 +307,9 @@ impl Replay {
 
 fn unknown_entry(at: LogPosition, error: &DecodeError) -> io::Error {
     let (term, index) = (at.term, at.index);
-    let text = format!("entry {term}-{index} cannot be applied: {error}; this node needs the program of the others");
+    let text = format!(
+        "entry {term}-{index} cannot be applied: {error}; upgrade this node to the version that the other nodes run"
+    );
     io::Error::new(io::ErrorKind::Unsupported, text)
 }
 
@@ -335,13 +340,13 @@ impl RaftStateMachine<TypeConfig> for Machine {
     {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            let answer = self.apply_entry(&entry).inspect_err(|error| {
-                tracing::error!(group = self.log.group().0, %error, "the replica stops");
+            let applied_entry = self.apply_entry(&entry).inspect_err(|error| {
+                tracing::error!(group = self.log.group().0, %error, "stopping the replica");
             })?;
             // Publish before replying, so a client can read its acknowledged write.
             self.publish();
             if let Some(responder) = responder {
-                responder.send(Some(answer));
+                responder.send(Some(applied_entry));
             }
         }
         if self.unsaved_bytes >= CHECKPOINT_INTERVAL_BYTES
@@ -370,7 +375,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         }
         let checkpoint = decode_checkpoint(&snapshot)?;
         if checkpoint.applied.map(from_wire_log_id) != meta.last_log_id {
-            return Err(io::Error::other("snapshot does not belong to its announced position"));
+            return Err(io::Error::other("snapshot position does not match its metadata"));
         }
         planted::crash_point("snapshot-received");
         self.restore(&snapshot)?;
@@ -385,7 +390,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         // openraft stops the group if a snapshot that it expects is missing.
         let snapshot = current_snapshot(&self.log)?;
-        // A machine behind the log start would be told to install it.
+        // openraft would tell a machine that is behind the log start to install the placeholder.
         let is_covered = self.applied.as_ref().map(position) >= self.log.purged();
         Ok(snapshot.or_else(|| lost_snapshot(&self.log, &self.membership).filter(|_| is_covered)))
     }
@@ -408,7 +413,7 @@ impl RaftSnapshotBuilder<TypeConfig> for RetentionSnapshot {
             return Ok(snapshot);
         }
         let lost = lost_snapshot(&self.log, &self.membership);
-        lost.ok_or_else(|| io::Error::other("nothing was purged, there is nothing to snapshot"))
+        lost.ok_or_else(|| io::Error::other("cannot build a snapshot: nothing was purged"))
     }
 }
 
@@ -418,7 +423,7 @@ fn lost_snapshot(log: &Log, membership: &StoredMembership) -> Option<Snapshot> {
     tracing::error!(
         group = log.group().0,
         index = purged.index.0,
-        "the checkpoint at the log's start is lost: replicas that lag need another leader"
+        "retention checkpoint is lost: lagging replicas need a snapshot from another leader"
     );
     let meta = SnapshotMeta { last_log_id: Some(log_id(purged)), last_membership: membership.clone() };
     Some(Snapshot { meta, snapshot: Bytes::new() })
@@ -431,10 +436,10 @@ fn current_snapshot(log: &Log) -> io::Result<Option<Snapshot>> {
     };
     match log.load_checkpoint(kind, at).and_then(decode_snapshot) {
         Ok(snapshot) => Ok(Some(snapshot)),
-        // As good as lost: see `RetentionSnapshot`.
+        // Treated as lost: see `RetentionSnapshot`.
         Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotFound) => {
             let group = log.group().0;
-            tracing::warn!(%error, group, index = at.index.0, "the checkpoint of the retention point does not open");
+            tracing::warn!(%error, group, index = at.index.0, "retention checkpoint does not open");
             Ok(None)
         }
         Err(error) => Err(error),

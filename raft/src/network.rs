@@ -3,7 +3,7 @@
 use std::{
     future::Future,
     io,
-    sync::{Arc, LazyLock, atomic::AtomicU64, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::AtomicU64, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -30,11 +30,11 @@ use openraft::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    hold::Held,
-    host::HostInner,
-    peer::{Failure, framed::Body, outgoing::Outgoing},
-    pulse::Pulse,
+    commit_delay::CommitDelay,
+    liveness::Liveness,
+    peer::{Failure, framed::Body, table::Peer},
     repair,
+    shared::Shared,
     types::{
         ReplicaAt, Snapshot, TypeConfig, Vote, from_wire_log_id, from_wire_vote, into_batch, wire_log_id,
         wire_membership, wire_vote,
@@ -46,29 +46,29 @@ type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 /// Maximum in-flight appends per group and follower.
 const PIPELINE_DEPTH: usize = 32;
 /// Append timeout. It fails the session and the connection.
-const APPEND_PATIENCE: Duration = Duration::from_secs(5);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retry delay for a vote request whose target is not open yet, since the replicas of a new group open at about the
 /// same time. openraft cancels the retries when the election ends.
 const VOTE_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Timeout of votes and heartbeats.
-const CONTROL_PATIENCE: Duration = Duration::from_secs(1);
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(1);
 
 static NEXT_SESSION: AtomicU64 = AtomicU64::new(1);
 
 /// Creates clients for one group's replicas.
 pub(crate) struct Network {
-    pub host: Arc<HostInner>,
+    pub shared: Arc<Shared>,
     pub group: u64,
-    pub pulse: Arc<Pulse>,
+    pub liveness: Arc<Liveness>,
     /// Maximum delay before followers are notified of a commit.
-    pub commit_patience: Duration,
+    pub commit_delay_max: Duration,
 }
 
 impl Network {
-    fn client(&self, target: u64, at: ReplicaAt, heartbeats: Option<Arc<Pulse>>) -> Client {
-        let peer = self.host.peer(NodeId(at.node));
-        let commit_patience = self.commit_patience;
-        Client { host: self.host.clone(), group: self.group, target, peer, heartbeats, commit_patience }
+    fn client(&self, target: u64, at: ReplicaAt, heartbeats: Option<Arc<Liveness>>) -> Client {
+        let peer = self.shared.peers.get(NodeId(at.node));
+        let commit_delay_max = self.commit_delay_max;
+        Client { shared: self.shared.clone(), group: self.group, target, peer, heartbeats, commit_delay_max }
     }
 }
 
@@ -81,29 +81,19 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     /// Uses the control connection, so heartbeats are not queued behind bulk data or part of an append session.
     async fn new_heartbeat_client(&mut self, target: u64, node: &ReplicaAt) -> Client {
-        self.client(target, *node, Some(self.pulse.clone()))
+        self.client(target, *node, Some(self.liveness.clone()))
     }
 }
 
-/// The connections to one node.
-pub(crate) struct Peer {
-    pub control: Outgoing,
-    pub bulk: Outgoing,
-    /// Carries large forwarded requests. Created on first use.
-    pub aside: LazyLock<Outgoing, Box<dyn FnOnce() -> Outgoing + Send>>,
-    /// Send time of the last heartbeats that the node acknowledged, on the host's clock.
-    pub answered_ms: AtomicU64,
-}
-
-/// Talks to one replica of one group.
+/// Client for one replica of one group.
 pub(crate) struct Client {
-    host: Arc<HostInner>,
+    shared: Arc<Shared>,
     group: u64,
     target: u64,
     peer: Arc<Peer>,
-    /// Set where this client carries heartbeats.
-    heartbeats: Option<Arc<Pulse>>,
-    commit_patience: Duration,
+    /// Set if this client sends heartbeats.
+    heartbeats: Option<Arc<Liveness>>,
+    commit_delay_max: Duration,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -115,13 +105,13 @@ impl Client {
         PeerFrame { request_id: 0, group: self.group, target_replica: self.target, session, body: Some(message) }
     }
 
-    fn failed(&self, failure: &Failure, what: RPCTypes, patience: Duration) -> RPCError<TypeConfig> {
+    fn rpc_error(&self, failure: &Failure, what: RPCTypes, rpc_timeout: Duration) -> RPCError<TypeConfig> {
         match failure {
             Failure::TimedOut => RPCError::Timeout(Timeout {
                 action: what,
-                id: self.host.node.0,
+                id: self.shared.node.0,
                 target: self.target,
-                timeout: patience,
+                timeout: rpc_timeout,
             }),
             // Back off: the node is down or the replica is not open (yet).
             Failure::Unreachable(_) | Failure::Refused { .. } => {
@@ -132,24 +122,24 @@ impl Client {
     }
 
     async fn control(&self, message: Message, what: RPCTypes) -> Rpc<Message> {
-        self.call(message).await.map_err(|failure| self.failed(&failure, what, CONTROL_PATIENCE))
+        self.call(message).await.map_err(|failure| self.rpc_error(&failure, what, CONTROL_TIMEOUT))
     }
 
     async fn call(&self, message: Message) -> Result<Message, Failure> {
-        let answer = self.peer.control.call(self.frame(message, 0), Body::EMPTY, CONTROL_PATIENCE).await;
+        let answer = self.peer.control.call(self.frame(message, 0), Body::EMPTY, CONTROL_TIMEOUT).await;
         if matches!(answer, Err(Failure::TimedOut)) {
             self.peer.control.reset();
         }
         answer.map(|(message, _)| message)
     }
 
-    /// Sends a snapshot, in chunks if it exceeds a frame, and returns the reply to the last chunk. `patience` is the
+    /// Sends a snapshot, in chunks if it exceeds a frame, and returns the reply to the last chunk. `rpc_timeout` is the
     /// timeout per chunk.
     async fn send_snapshot(
         &self,
         mut request: wire::SnapshotRequest,
         mut state: Bytes,
-        patience: Duration,
+        rpc_timeout: Duration,
     ) -> Result<(Message, Bytes), Failure> {
         if state.len() > limits::SNAPSHOT_PART_SIZE {
             request.size = state.len() as u64;
@@ -158,7 +148,7 @@ impl Client {
             let part = state.split_to(state.len().min(limits::SNAPSHOT_PART_SIZE));
             let part_size = part.len() as u64;
             let frame = self.frame(Message::Snapshot(request.clone()), 0);
-            let answer = self.peer.bulk.call(frame, Body::Bytes(part), patience).await?;
+            let answer = self.peer.bulk.call(frame, Body::Bytes(part), rpc_timeout).await?;
             if state.is_empty() || !matches!(&answer.0, Message::SnapshotReply(_)) {
                 return Ok(answer);
             }
@@ -166,14 +156,14 @@ impl Client {
         }
     }
 
-    async fn ask_vote(&self, rpc: &VoteRequest<TypeConfig>, pre: bool) -> Rpc<VoteResponse<TypeConfig>> {
+    async fn request_vote(&self, rpc: &VoteRequest<TypeConfig>, is_pre_vote: bool) -> Rpc<VoteResponse<TypeConfig>> {
         let request = wire::VoteRequest {
             vote: Some(wire_vote(&rpc.vote)),
             last: rpc.last_log_id.as_ref().map(wire_log_id),
             leader_transfer: rpc.leadership_transfer,
         };
-        let message = if pre { Message::PreVote(request) } else { Message::Vote(request) };
-        let deadline = Instant::now() + CONTROL_PATIENCE;
+        let message = if is_pre_vote { Message::PreVote(request) } else { Message::Vote(request) };
+        let deadline = Instant::now() + CONTROL_TIMEOUT;
         let mut answer = self.call(message.clone()).await;
         while let Err(Failure::Refused { code: wire::peer_error::Code::NoReplica, .. }) = &answer
             && Instant::now() < deadline
@@ -182,9 +172,9 @@ impl Client {
             answer = self.call(message.clone()).await;
         }
         let Message::VoteReply(reply) =
-            answer.map_err(|failure| self.failed(&failure, RPCTypes::Vote, CONTROL_PATIENCE))?
+            answer.map_err(|failure| self.rpc_error(&failure, RPCTypes::Vote, CONTROL_TIMEOUT))?
         else {
-            return Err(unexpected("something other than a vote"));
+            return Err(unexpected("an unexpected message instead of a vote reply"));
         };
         let vote = reply.vote.as_ref().and_then(from_wire_vote).ok_or_else(|| unexpected("a malformed vote"))?;
         Ok(VoteResponse::new(vote, reply.last.map(from_wire_log_id), reply.granted))
@@ -192,11 +182,11 @@ impl Client {
 
     async fn heartbeat(
         &self,
-        pulse: &Pulse,
+        liveness: &Liveness,
         mut input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
     ) -> Rpc<StreamAppendResult<TypeConfig>> {
         let rpc = input.next().await.ok_or_else(|| unexpected("a stream without a heartbeat"))?;
-        pulse.prove();
+        liveness.record_own_heartbeat();
         let (message, _) = append_frame(rpc);
         stream_result(self.control(message, RPCTypes::AppendEntries).await?)
     }
@@ -217,7 +207,9 @@ fn append_frame(rpc: AppendEntriesRequest<TypeConfig>) -> (Message, Body) {
 }
 
 fn stream_result(message: Message) -> Rpc<StreamAppendResult<TypeConfig>> {
-    let Message::AppendReply(reply) = message else { return Err(unexpected("something other than an append reply")) };
+    let Message::AppendReply(reply) = message else {
+        return Err(unexpected("an unexpected message instead of an append reply"));
+    };
     match reply.result {
         Some(append_reply::Result::Matching(id)) => Ok(Ok(Some(from_wire_log_id(id)))),
         Some(append_reply::Result::MatchingNone(_)) => Ok(Ok(None)),
@@ -242,14 +234,14 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
         let (message, body) = append_frame(rpc);
         let frame = self.frame(message, 0);
-        let answer = self.peer.control.call(frame, body, CONTROL_PATIENCE).await;
+        let answer = self.peer.control.call(frame, body, CONTROL_TIMEOUT).await;
         let message = match answer {
             Ok((message, _)) => message,
             Err(failure) => {
                 if matches!(failure, Failure::TimedOut) {
                     self.peer.control.reset();
                 }
-                return Err(self.failed(&failure, RPCTypes::AppendEntries, CONTROL_PATIENCE));
+                return Err(self.rpc_error(&failure, RPCTypes::AppendEntries, CONTROL_TIMEOUT));
             }
         };
         Ok(match stream_result(message)? {
@@ -271,19 +263,19 @@ impl RaftNetworkV2<TypeConfig> for Client {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let this = &*self;
-        if let Some(pulse) = &self.heartbeats {
-            let answer: BoxStream<'s, _> = Box::pin(stream::once(this.heartbeat(pulse, input)));
+        if let Some(liveness) = &self.heartbeats {
+            let answer: BoxStream<'s, _> = Box::pin(stream::once(this.heartbeat(liveness, input)));
             return Box::pin(std::future::ready(Ok(answer)));
         }
         let session = NEXT_SESSION.fetch_add(1, Relaxed);
-        let answers = Held::new(input, this.commit_patience)
+        let responses = CommitDelay::new(input, this.commit_delay_max)
             .then(move |rpc| async move {
                 let (message, body) = append_frame(rpc);
                 this.peer.bulk.submit(this.frame(message, session), body).await
             })
             .map(move |submitted| async move {
                 let answer = match submitted {
-                    Ok(pending) => pending.answer(APPEND_PATIENCE).await,
+                    Ok(pending) => pending.answer(APPEND_TIMEOUT).await,
                     Err(failure) => Err(failure),
                 };
                 match answer {
@@ -292,26 +284,26 @@ impl RaftNetworkV2<TypeConfig> for Client {
                         if matches!(failure, Failure::TimedOut) {
                             this.peer.bulk.reset();
                         }
-                        Err(this.failed(&failure, RPCTypes::AppendEntries, APPEND_PATIENCE))
+                        Err(this.rpc_error(&failure, RPCTypes::AppendEntries, APPEND_TIMEOUT))
                     }
                 }
             })
             .buffered(PIPELINE_DEPTH)
-            .scan(false, |over, result| {
-                let item = (!*over).then_some(result);
-                *over = matches!(&item, Some(Err(_) | Ok(Err(_))));
+            .scan(false, |has_failed, result| {
+                let item = (!*has_failed).then_some(result);
+                *has_failed = matches!(&item, Some(Err(_) | Ok(Err(_))));
                 std::future::ready(item)
             });
-        let answers: BoxStream<'s, _> = Box::pin(answers);
-        Box::pin(std::future::ready(Ok(answers)))
+        let responses: BoxStream<'s, _> = Box::pin(responses);
+        Box::pin(std::future::ready(Ok(responses)))
     }
 
     async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, _option: RPCOption) -> Rpc<VoteResponse<TypeConfig>> {
-        self.ask_vote(&rpc, false).await
+        self.request_vote(&rpc, false).await
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest<TypeConfig>, _option: RPCOption) -> Rpc<VoteResponse<TypeConfig>> {
-        self.ask_vote(&rpc, true).await
+        self.request_vote(&rpc, true).await
     }
 
     async fn full_snapshot(
@@ -323,8 +315,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         if snapshot.snapshot.is_empty() {
             // Only another leader can help this follower.
-            repair::resign(&self.host, GroupId(self.group)).await;
-            let reason = Reason("the checkpoint at the log's start is lost on this node".to_owned());
+            repair::resign(&self.shared, GroupId(self.group)).await;
+            let reason = Reason("the retention checkpoint is lost on this node".to_owned());
             return Err(RPCError::Unreachable(Unreachable::new(&reason)).into());
         }
         let membership = &snapshot.meta.last_membership;
@@ -335,15 +327,15 @@ impl RaftNetworkV2<TypeConfig> for Client {
             membership: Some(wire_membership(membership.membership())),
             ..Default::default()
         };
-        let patience = option.hard_ttl();
+        let rpc_timeout = option.hard_ttl();
         let answer = tokio::select! {
-            answer = self.send_snapshot(request, snapshot.snapshot, patience) => answer,
+            answer = self.send_snapshot(request, snapshot.snapshot, rpc_timeout) => answer,
             closed = cancel => return Err(StreamingError::Closed(closed)),
         };
         let reply = match answer {
             Ok((Message::SnapshotReply(reply), _)) => reply,
-            Ok(_) => return Err(unexpected("something other than a snapshot reply").into()),
-            Err(failure) => return Err(self.failed(&failure, RPCTypes::InstallSnapshot, patience).into()),
+            Ok(_) => return Err(unexpected("an unexpected message instead of a snapshot reply").into()),
+            Err(failure) => return Err(self.rpc_error(&failure, RPCTypes::InstallSnapshot, rpc_timeout).into()),
         };
         let vote = reply.vote.as_ref().and_then(from_wire_vote);
         Ok(SnapshotResponse::new(vote.ok_or_else(|| StreamingError::from(unexpected("a malformed vote")))?))
@@ -362,7 +354,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         // A rejection can be ignored: the leader keeps or loses its lease as usual.
         match self.control(Message::TransferLeader(request), RPCTypes::TransferLeader).await? {
             Message::TransferReply(_) => Ok(Ok(())),
-            _ => Err(unexpected("something other than a transfer reply")),
+            _ => Err(unexpected("an unexpected message instead of a transfer reply")),
         }
     }
 }

@@ -17,8 +17,8 @@ use prost::Message;
 use tokio::sync::{oneshot, watch};
 
 use crate::{
-    halt::Halt,
     machine::{Machine, StateMachine},
+    panic_guard::HaltState,
     store::InstalledSlot,
     types::{
         CommittedLeaderId, Entry, LogId, Membership, ReplicaAt, Vote, from_wire_vote, into_batch, into_entry, wire_vote,
@@ -49,7 +49,8 @@ impl OfflineReplica {
         let (log, _) = store.open_log(group, replica)?;
         let (readable, _) = watch::channel(crate::machine::Readable::default());
         let mut machine =
-            Machine::open(machine, log.clone(), InstalledSlot::default(), readable, Halt::new(group)).map_err(io)?;
+            Machine::open(machine, log.clone(), InstalledSlot::default(), readable, HaltState::new(group))
+                .map_err(io)?;
         let end = log.last().map_or(0, |last| last.index.0 + 1);
         let mut damage = None;
         loop {
@@ -60,8 +61,9 @@ impl OfflineReplica {
             let batches = match log.entries(RaftIndex(next)..RaftIndex(end), limits::APPEND_SIZE_MAX) {
                 Ok(batches) => batches,
                 Err(error) => {
-                    let met = |damage: &Damage| (damage.first.0..=damage.last.0).contains(&next);
-                    damage = log.damaged().into_iter().find(met).filter(|_| matches!(error, ReadError::Damaged { .. }));
+                    let covers = |damage: &Damage| (damage.first.0..=damage.last.0).contains(&next);
+                    damage =
+                        log.damaged().into_iter().find(covers).filter(|_| matches!(error, ReadError::Damaged { .. }));
                     match &damage {
                         None => return Err(io(io::Error::other(error))),
                         // The damage starts before the log start or checkpoint; truncating inside it is impossible.
@@ -141,8 +143,8 @@ impl OfflineReplica {
     pub fn become_only_member(&self, node: NodeId, entries: Vec<Batch>) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             let vote = self.log.vote().and_then(|bytes| from_wire_vote(&wire::Vote::decode(bytes).ok()?));
-            let known = self.log.last().map_or(0, |last| last.term.0);
-            let term = vote.map_or(0, |vote| vote.leader_id.term).max(known) + 1;
+            let last_term = self.log.last().map_or(0, |last| last.term.0);
+            let term = vote.map_or(0, |vote| vote.leader_id.term).max(last_term) + 1;
             let id = self.replica.0;
             self.log.save_vote(wire_vote(&Vote::new_committed(term, id)).encode_to_vec().into()).await?;
             if let Some(damage) = &self.damage {

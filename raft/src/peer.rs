@@ -5,40 +5,40 @@
 //!        │ submit(frame, body) ──► reply, by request id
 //!   outgoing.rs   control connection: votes, heartbeats, forwarded requests
 //!                 bulk connection:    appends (pipelined, per session), snapshots
-//!                 aside (on demand):  forwarded requests with large bodies
+//!                 large (on demand):  forwarded requests with large bodies
 //!        │ TCP, after mutual authentication in handshake.rs
-//!   incoming.rs ──► the group's Raft
+//!   server.rs ──► the group's Raft
 //! ```
 
 pub(crate) mod framed;
 mod handshake;
-pub(crate) mod incoming;
 pub(crate) mod outgoing;
-mod secure;
+pub(crate) mod table;
+pub(crate) mod tls;
 
 use arqon_proto::wire;
 
-pub(crate) use handshake::Secret;
-pub use secure::PeerTls;
+pub(crate) use handshake::{Dialler, Secret};
+pub use tls::PeerTls;
 
-/// Why a request to a peer has no answer.
+/// Why a request to a peer failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// No connection, or it broke; the request may have been carried out.
     #[error("node is unreachable: {0}")]
     Unreachable(String),
     /// The peer rejected the request.
-    #[error("peer refused: {message}")]
+    #[error("peer rejected the request: {message}")]
     Refused {
         /// Error code.
         code: wire::peer_error::Code,
         /// Human-readable message.
         message: String,
     },
-    /// No answer in time.
-    #[error("no answer in time")]
+    /// No response before the timeout.
+    #[error("request timed out")]
     TimedOut,
-    /// The answer makes no sense.
-    #[error("peer answered with {0}")]
+    /// The response violates the protocol.
+    #[error("peer responded with {0}")]
     Protocol(&'static str),
 }

@@ -19,8 +19,8 @@
 //!                                   | wait, then fail to open. A sole replica assumes the later term began there
 //! ```
 //!
-//! "Wait" means waiting up to [`REPAIR_PATIENCE`] for a repair from peers. A failed open is retried, and the replica is
-//! abandoned once the group has had a quorum without it for a minute (closed.rs).
+//! "Wait" means waiting up to [`REPAIR_TIMEOUT`] for a repair from peers. A failed open is retried, and the replica is
+//! abandoned once the group has had a quorum without it for a minute (open_failures.rs).
 
 use std::{
     fmt::Debug,
@@ -39,7 +39,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use prost::Message;
 use tokio::sync::oneshot;
 
-use crate::repair::{REPAIR_PATIENCE, Repairs};
+use crate::damage::{REPAIR_TIMEOUT, Repairs};
 use crate::types::{
     Entry, LogId, TypeConfig, Vote, from_wire_vote, into_batch, into_entry, log_id, position, wire_vote,
 };
@@ -59,8 +59,8 @@ pub(crate) type InstalledSlot = Arc<Mutex<Option<Installed>>>;
 pub(crate) struct Appended(Mutex<Option<(u64, oneshot::Sender<()>)>>);
 
 impl Appended {
-    /// Resolves when the next proposal in `term` is appended. Nobody else appends data or control
-    /// entries in the term in which this replica leads.
+    /// Resolves when the next proposal in `term` is appended. Only the proposer appends data or control entries in a
+    /// term in which this replica leads.
     pub(crate) fn expect(&self, term: u64) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         *self.lock() = Some((term, sender));
@@ -71,7 +71,7 @@ impl Appended {
         self.lock().as_ref().is_some_and(|(expected, _)| *expected == term)
     }
 
-    fn tell(&self, term: u64) {
+    fn notify(&self, term: u64) {
         if let Some((_, sender)) = self.lock().take_if(|(expected, _)| *expected == term) {
             // The proposer may be gone; the entry is appended regardless.
             let _ = sender.send(());
@@ -90,7 +90,7 @@ pub(crate) struct LogStore {
     installed: InstalledSlot,
     appended: Arc<Appended>,
     /// Whether the group began with this replica alone.
-    alone: bool,
+    started_alone: bool,
     repairs: Arc<Repairs>,
     start: Option<Start>,
     missing: Missing,
@@ -109,9 +109,9 @@ pub(crate) struct Start {
 }
 
 impl LogStore {
-    pub(crate) fn new(log: Log, installed: InstalledSlot, alone: bool, repairs: Arc<Repairs>) -> Self {
+    pub(crate) fn new(log: Log, installed: InstalledSlot, started_alone: bool, repairs: Arc<Repairs>) -> Self {
         let (appended, missing) = Default::default();
-        Self { log, installed, appended, alone, repairs, start: None, missing }
+        Self { log, installed, appended, started_alone, repairs, start: None, missing }
     }
 
     /// Records how far the state machine got before openraft starts.
@@ -127,20 +127,20 @@ impl LogStore {
     /// repaired in time.
     pub(crate) async fn committed_from(&self, next: u64) -> io::Result<Vec<Entry>> {
         let end = self.log.committed().min(self.log.last()).map_or(0, |committed| committed.index.0 + 1);
-        match self.read_repaired(RaftIndex(next)..RaftIndex(end.max(next)), Some(self.patience())).await {
+        match self.read_repaired(RaftIndex(next)..RaftIndex(end.max(next)), Some(self.repair_timeout())).await {
             Err(ReadError::Damaged { .. }) => Ok(Vec::new()),
             entries => entries.map_err(io::Error::other),
         }
     }
 
     /// How long to wait for a repair from peers.
-    fn patience(&self) -> Duration {
-        if self.start.is_some_and(|start| start.is_sole_voter) { Duration::ZERO } else { REPAIR_PATIENCE }
+    fn repair_timeout(&self) -> Duration {
+        if self.start.is_some_and(|start| start.is_sole_voter) { Duration::ZERO } else { REPAIR_TIMEOUT }
     }
 
     /// A placeholder for a damaged entry, with all that openraft needs at startup: its position, and that it is not a
     /// membership change. An entry not known to be committed was acknowledged to a leader and is never skipped.
-    fn outline(&self, index: RaftIndex) -> Option<Entry> {
+    fn placeholder(&self, index: RaftIndex) -> Option<Entry> {
         let is_applied = index.0 < self.start?.next_index;
         self.log.committed().filter(|committed| committed.index >= index)?;
         let term = match self.log.header(index) {
@@ -161,7 +161,7 @@ impl LogStore {
     }
 
     /// Converts the error for openraft, which then fails to start.
-    fn fails(&self, error: ReadError) -> io::Error {
+    fn startup_error(&self, error: ReadError) -> io::Error {
         if let ReadError::Damaged { .. } = &error {
             self.missing.get_or_init(|| error.to_string());
         }
@@ -173,7 +173,7 @@ impl LogStore {
         self.appended.clone()
     }
 
-    /// The index range that `range` asks for, cut to what the log holds.
+    /// `range`, clamped to the entries in the log.
     fn clamp(&self, range: &impl RangeBounds<u64>) -> std::ops::Range<RaftIndex> {
         let start = start_of(range).unwrap_or(0);
         let end = match range.end_bound() {
@@ -190,7 +190,7 @@ impl LogStore {
     /// Whether the log contains the committed entry at `position`.
     async fn holds(&self, position: LogPosition) -> io::Result<bool> {
         let read = || self.log.entries(position.index..position.index.next(), 0);
-        match self.repaired(read(), Some(REPAIR_PATIENCE), read).await {
+        match self.repaired(read(), Some(REPAIR_TIMEOUT), read).await {
             Ok(found) => Ok(found.first().is_some_and(|batch| batch.header.term == position.term)),
             Err(ReadError::Purged { .. }) => Ok(false),
             // If it is committed locally too, it must be the same entry.
@@ -200,11 +200,11 @@ impl LogStore {
     }
 
     /// Runs `change`, and retries it after any damage that blocks it is repaired.
-    async fn cut<F: Future<Output = io::Result<()>>>(&self, change: impl Fn() -> F) -> io::Result<()> {
+    async fn retry_after_repair<F: Future<Output = io::Result<()>>>(&self, change: impl Fn() -> F) -> io::Result<()> {
         let mut result = change().await;
         while let Err(error) = &result
             && let Some(ReadError::Damaged { index, .. }) = error.get_ref().and_then(|error| error.downcast_ref())
-            && self.repairs.repaired(&self.log, *index, Some(REPAIR_PATIENCE)).await
+            && self.repairs.repaired(&self.log, *index, Some(REPAIR_TIMEOUT)).await
         {
             result = change().await;
         }
@@ -221,29 +221,29 @@ impl LogStore {
         Ok(entries.collect::<io::Result<_>>()?)
     }
 
-    /// Like `read`, but waits up to `patience` for damaged entries to be repaired.
+    /// Like `read`, but waits up to `wait_max` for damaged entries to be repaired.
     async fn read_repaired(
         &self,
         range: std::ops::Range<RaftIndex>,
-        patience: Option<Duration>,
+        wait_max: Option<Duration>,
     ) -> Result<Vec<Entry>, ReadError> {
         let read = self.read(range.clone(), limits::APPEND_SIZE_MAX);
-        self.repaired(read, patience, || self.read(range.clone(), limits::APPEND_SIZE_MAX)).await
+        self.repaired(read, wait_max, || self.read(range.clone(), limits::APPEND_SIZE_MAX)).await
     }
 
     /// Returns `read`, or reads again after the damage it hit is repaired.
     async fn repaired<T>(
         &self,
         mut read: Result<T, ReadError>,
-        patience: Option<Duration>,
-        again: impl Fn() -> Result<T, ReadError>,
+        wait_max: Option<Duration>,
+        reread: impl Fn() -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         while let Err(ReadError::Damaged { index, .. }) = &read {
             let index = *index;
-            let repaired = self.repairs.repaired(&self.log, index, patience).await;
+            let repaired = self.repairs.repaired(&self.log, index, wait_max).await;
             // It may also have been repaired between the read and the wait.
-            let next = again();
-            if !repaired && matches!(next, Err(ReadError::Damaged { index: met, .. }) if met == index) {
+            let next = reread();
+            if !repaired && matches!(next, Err(ReadError::Damaged { index: failed_at, .. }) if failed_at == index) {
                 return next;
             }
             read = next;
@@ -252,7 +252,7 @@ impl LogStore {
     }
 }
 
-/// The first index that `range` names.
+/// The first index of `range`.
 fn start_of(range: &impl RangeBounds<u64>) -> Option<u64> {
     match range.start_bound() {
         Bound::Included(start) => Some(*start),
@@ -266,7 +266,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> Result<Vec<LogId>, io::Error> {
         let (first, last) = range.into_inner();
         let read = || self.term_ends(RaftIndex(first.index())..=RaftIndex(last.index()));
-        let ends = self.repaired(read(), Some(REPAIR_PATIENCE), read).await.map_err(|error| self.fails(error))?;
+        let ends =
+            self.repaired(read(), Some(REPAIR_TIMEOUT), read).await.map_err(|error| self.startup_error(error))?;
         Ok(ends.into_iter().map(log_id).collect())
     }
 
@@ -282,12 +283,12 @@ impl RaftLogReader<TypeConfig> for LogStore {
             let read = || self.read(range.clone(), limits::APPEND_SIZE_MAX);
             let mut found = read();
             if matches!(found, Err(ReadError::Damaged { .. })) {
-                found = match self.outline(range.start) {
+                found = match self.placeholder(range.start) {
                     Some(entry) => Ok(vec![entry]),
-                    None => self.repaired(found, Some(self.patience()), read).await,
+                    None => self.repaired(found, Some(self.repair_timeout()), read).await,
                 };
             }
-            let part = found.map_err(|error| self.fails(error))?;
+            let part = found.map_err(|error| self.startup_error(error))?;
             if part.is_empty() {
                 return Err(io::Error::other(format!("log has a hole at index {}", range.start)));
             }
@@ -300,11 +301,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         let Some(bytes) = self.log.vote() else { return Ok(None) };
         let vote = wire::Vote::decode(bytes).map_err(|_| io::Error::other("stored vote is malformed"))?;
-        Ok(Some(from_wire_vote(&vote).ok_or_else(|| io::Error::other("stored vote names nobody"))?))
+        Ok(Some(from_wire_vote(&vote).ok_or_else(|| io::Error::other("stored vote has no candidate"))?))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        match self.read_repaired(self.clamp(&(start..end)), Some(REPAIR_PATIENCE)).await {
+        match self.read_repaired(self.clamp(&(start..end)), Some(REPAIR_TIMEOUT)).await {
             Ok(entries) => Ok(entries),
             // An error would stop the group. openraft treats an empty result as a heartbeat and retries. The
             // follower waits, and this replica transfers leadership if it can.
@@ -381,9 +382,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             // openraft treats applied entries as committed, and must not try to apply the rest.
             return Ok(None);
         }
-        // Past the end, openraft would refuse to start: the log may have lost an unflushed tail
-        // that a majority had committed.
-        // What is purged says nothing new: the state machine's checkpoint covers it.
+        // openraft refuses to start if this is past the log end, which is possible: the log may have lost an unflushed
+        // tail that a quorum had committed. A purged position adds nothing, because the state machine's checkpoint
+        // covers it.
         let committed = self.log.committed().min(self.log.last());
         Ok(committed.filter(|committed| Some(*committed) > self.log.purged()).map(log_id))
     }
@@ -398,23 +399,23 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let proposed_term = proposed.map(|batch| batch.header.term.0);
         let flushed = Box::new(move |result: io::Result<()>| callback.io_completed(result));
         // The leader still has to replicate the entries, which takes longer than the disk write.
-        let sends_next = !self.alone && proposed_term.is_some_and(|term| self.appended.is_expected(term));
-        let turn = if sends_next {
+        let sends_next = !self.started_alone && proposed_term.is_some_and(|term| self.appended.is_expected(term));
+        let inline_flush = if sends_next {
             self.log.append(batches, flushed).map(|()| None)
         } else {
-            self.log.append_or_turn(batches, flushed)
+            self.log.append_with_inline_flush(batches, flushed)
         };
-        let turn = turn.map_err(io::Error::other)?;
-        proposed_term.into_iter().for_each(|term| self.appended.tell(term));
-        if let Some(turn) = turn {
-            turn.run();
+        let inline_flush = inline_flush.map_err(io::Error::other)?;
+        proposed_term.into_iter().for_each(|term| self.appended.notify(term));
+        if let Some(inline_flush) = inline_flush {
+            inline_flush.run();
         }
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let last = last.as_ref().map(position);
-        self.cut(|| self.log.truncate_after(last)).await
+        self.retry_after_repair(|| self.log.truncate_after(last)).await
     }
 
     async fn purge(&mut self, through: LogId) -> Result<(), io::Error> {
@@ -424,13 +425,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             // Keep the entries after the snapshot: a quorum may depend on this copy.
             Some(snapshot) if snapshot.position == through && self.holds(through).await? => {
                 self.log.save_checkpoint(CheckpointKind::Retention, through, snapshot.checkpoint).await?;
-                self.cut(|| self.log.purge_through(through)).await
+                self.retry_after_repair(|| self.log.purge_through(through)).await
             }
             Some(snapshot) if snapshot.position == through => {
                 let checkpoints = vec![(CheckpointKind::Retention, snapshot.checkpoint)];
                 self.log.install(through, snapshot.next_offset, checkpoints).await
             }
-            _ => self.cut(|| self.log.purge_through(through)).await,
+            _ => self.retry_after_repair(|| self.log.purge_through(through)).await,
         }
     }
 }
@@ -460,18 +461,17 @@ mod tests {
         Entry { log_id: LogId::new(CommittedLeaderId::new(1), index), payload: EntryPayload::Normal(batch) }
     }
 
-    /// Appends and gives the answer that openraft waits for.
+    /// Appends and returns the flush notification that openraft waits for.
     async fn append(store: &mut LogStore, entries: Vec<Entry>) -> impl Future<Output = io::Result<()>> + use<> {
         type Channel = <TokioRuntime as openraft::AsyncRuntime>::Oneshot;
-        let (flushed, answer) = <Channel as Oneshot>::channel();
+        let (flushed, notification) = <Channel as Oneshot>::channel();
         RaftLogStorage::append(store, entries, IOFlushed::signal(flushed)).await.unwrap();
-        async { answer.await.unwrap() }
+        async { notification.await.unwrap() }
     }
 
-    /// Returning before would let openraft's watermark of flushed entries pass over appends that
-    /// are still on their way.
+    /// If `save_vote` returned earlier, openraft's flush watermark would move past appends that are still in flight.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_vote_is_a_barrier_behind_everything_appended_before() {
+    async fn save_vote_waits_for_all_earlier_appends() {
         let (_guard, mut store) = open(&MemoryDisk::new());
         let flushed = Arc::new(AtomicUsize::new(0));
         for round in 0..50 {
@@ -494,14 +494,14 @@ mod tests {
     #[tokio::test]
     async fn entries_are_readable_before_they_are_flushed_and_flushes_are_reported_in_order() {
         let (_guard, mut store) = open(&MemoryDisk::new());
-        let mut answers = Vec::new();
+        let mut notifications = Vec::new();
         for index in 0..20 {
-            answers.push(append(&mut store, vec![entry(index, 100)]).await);
+            notifications.push(append(&mut store, vec![entry(index, 100)]).await);
             let read = store.try_get_log_entries(index..=index).await.unwrap();
             assert_eq!(read[0].log_id.index(), index);
         }
-        // The last one durable means that all are.
-        answers.pop().unwrap().await.unwrap();
+        // Once the last entry is durable, all are.
+        notifications.pop().unwrap().await.unwrap();
         assert_eq!(store.log.flushed().unwrap().index, RaftIndex(19));
     }
 
@@ -522,7 +522,7 @@ mod tests {
             counts
         };
         assert_eq!(counts(&mut store).await, [3, 1, 1, 1]);
-        // Whoever asks for all gets all.
+        // An unlimited read returns everything.
         assert_eq!(store.try_get_log_entries(..).await.unwrap().len(), 6);
     }
 
@@ -542,10 +542,10 @@ mod tests {
         assert_eq!(store.read_committed().await.unwrap().unwrap().index(), 2);
     }
 
-    /// openraft installs a snapshot also where entries behind it stand in the log already, and goes
-    /// on to count on them: they may be what made a majority.
+    /// openraft may install a snapshot when the log already has later entries, and keeps relying on them: they may have
+    /// been counted towards a quorum.
     #[tokio::test]
-    async fn a_snapshot_drops_what_follows_it_only_where_the_log_disagrees() {
+    async fn snapshot_drops_later_entries_only_if_the_log_conflicts() {
         let (_guard, mut store) = open(&MemoryDisk::new());
         append(&mut store, (0..6).map(|index| entry(index, 10)).collect()).await.await.unwrap();
         for (term, index, kept) in [(1, 2, 3), (2, 4, 0)] {

@@ -5,7 +5,7 @@ use std::{fmt::Display, panic::AssertUnwindSafe};
 use futures_util::FutureExt;
 use tokio::{sync::watch, task::JoinHandle};
 
-use crate::halt::panic_message;
+use crate::panic_guard::panic_message;
 
 /// Records the first failure of a node-wide task. It does not end the process itself, since tests and the simulation run
 /// several nodes in one. Clones share the record.

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use arqon_proto::{Batch, BatchKind, Offset, RaftIndex, Term, wire};
+use arqon_proto::{Batch, BatchKind, NodeId, Offset, RaftIndex, Term, wire};
 use arqon_storage::LogPosition;
 use bytes::Bytes;
 use openraft::{EntryPayload, impls::leader_id_std};
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-/// Where a replica lives. Addresses come from the host's directory, so that a node may move
-/// without a membership change.
+/// The node that hosts a replica. Addresses come from the peer table, so a node can change its address without a
+/// membership change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReplicaAt {
     pub node: u64,
@@ -25,7 +25,7 @@ pub struct Applied {
     pub base_offset: Offset,
     /// Time of the batch in ms since 1970.
     pub time_ms: u64,
-    /// The state machine's own answer.
+    /// The result returned by the state machine.
     pub outcome: Bytes,
 }
 
@@ -59,13 +59,13 @@ impl openraft::RaftTypeConfig for TypeConfig {
 /// openraft sends the outcome, even if the proposer is gone.
 pub(crate) struct Reply<T> {
     pub outcome: oneshot::Sender<T>,
-    pub share: OwnedSemaphorePermit,
+    pub permit: OwnedSemaphorePermit,
 }
 
 impl<T: Send + 'static> openraft::raft::responder::Responder<TypeConfig, T> for Reply<T> {
     fn on_complete(self, result: T) {
-        drop(self.share);
-        // Whoever proposed may have gone.
+        drop(self.permit);
+        // The proposer may be gone.
         drop(self.outcome.send(result));
     }
 }
@@ -99,10 +99,16 @@ pub(crate) fn wire_vote(vote: &Vote) -> wire::Vote {
     wire::Vote { term: vote.leader_id.term, voted_for: Some(vote.leader_id.voted_for), committed: vote.committed }
 }
 
-/// A vote from the wire or the disk; `None` when it names nobody.
+/// Decodes a vote from the wire or the disk. `None` if it has no candidate.
 pub(crate) fn from_wire_vote(vote: &wire::Vote) -> Option<Vote> {
     let leader_id = leader_id_std::LeaderId { term: vote.term, voted_for: vote.voted_for? };
     Some(Vote { leader_id, committed: vote.committed })
+}
+
+/// The voters' nodes; two sets during joint consensus.
+pub(crate) fn voter_nodes(membership: &Membership) -> Vec<BTreeSet<NodeId>> {
+    let node_of = |voter: &u64| membership.get_node(voter).map(|at| NodeId(at.node));
+    membership.get_joint_config().iter().map(|config| config.iter().filter_map(node_of).collect()).collect()
 }
 
 pub(crate) fn wire_membership(membership: &Membership) -> wire::Membership {
@@ -116,7 +122,7 @@ pub(crate) fn wire_membership(membership: &Membership) -> wire::Membership {
     }
 }
 
-/// A membership from the wire or the disk; `None` when its sets and nodes contradict.
+/// Decodes a membership from the wire or the disk. `None` if its voter sets and nodes are inconsistent.
 pub(crate) fn from_wire_membership(membership: wire::Membership) -> Option<Membership> {
     let configs: Vec<BTreeSet<u64>> =
         membership.configs.into_iter().map(|set| set.replicas.into_iter().collect()).collect();
@@ -145,7 +151,7 @@ pub(crate) fn into_batch(entry: Entry) -> Batch {
     batch
 }
 
-/// The entry that a batch of the log stands for.
+/// Converts a batch in the log to its entry.
 ///
 /// # Errors
 /// A Raft batch whose message is malformed; the text says which.
@@ -171,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_survive_the_log_format() {
+    fn entries_round_trip_through_batches() {
         let nodes: std::collections::BTreeMap<u64, ReplicaAt> =
             (1..=4).map(|n| (n, ReplicaAt { node: n + 10 })).collect();
         let joint = vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([2, 3, 4])];
@@ -185,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_survive_the_wire() {
+    fn votes_round_trip_through_the_wire_format() {
         for committed in [false, true] {
             let vote = Vote { leader_id: leader_id_std::LeaderId { term: 3, voted_for: 8 }, committed };
             assert_eq!(from_wire_vote(&wire_vote(&vote)), Some(vote));

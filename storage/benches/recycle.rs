@@ -1,14 +1,14 @@
-//! What retention by size costs the disk, with files of purged segments used again and without.
+//! Measures the disk cost of size-based retention, with and without segment file recycling.
 //!
 //! ```text
 //!   cargo bench -p arqon-storage --bench recycle -- DIR [ROUNDS]
 //! ```
 //!
-//! Each round runs every case both ways, one after the other, in a directory of its own below DIR; printed are
-//! medians over the rounds. Own bytes are those of this process; bytes of the device are those of the whole disk
-//! meanwhile, journal and other programs included.
+//! Each round runs every case both ways, one after the other, in its own directory below DIR. The output is the median
+//! over the rounds. "Own" bytes are written by this process. "Device" bytes are all writes to the disk in the same
+//! time, including the journal and other processes.
 
-#![expect(clippy::unwrap_used, reason = "a measurement ends at the first thing that fails")]
+#![expect(clippy::unwrap_used, reason = "the benchmark fails by panicking")]
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -20,15 +20,15 @@ use arqon_proto::{BATCH_HEADER_SIZE, Batch, BatchKind, GroupId, Header, NodeId, 
 use arqon_storage::{Identity, Log, Options, Store};
 use bytes::Bytes;
 
-/// One way to load the store.
+/// A workload.
 struct Case {
     name: &'static str,
     log_count: usize,
     entry_size: usize,
-    /// Entries of each log that wait for the disk.
+    /// Entries in flight per log.
     depth: usize,
     segment_size: u64,
-    /// Bytes of each log that are measured, after twice its retention.
+    /// Bytes measured per log, after a warm-up of twice its retention size.
     size: u64,
 }
 
@@ -42,7 +42,7 @@ const CASES: [Case; 3] = [
         size: 16 << 20,
     },
     Case {
-        name: "1 log, 65,000 B, 16 wait",
+        name: "1 log, 65,000 B, depth 16",
         log_count: 1,
         entry_size: 65_000,
         depth: 16,
@@ -50,7 +50,7 @@ const CASES: [Case; 3] = [
         size: 256 << 20,
     },
     Case {
-        name: "16 logs, 4,000 B, 4 wait",
+        name: "16 logs, 4,000 B, depth 4",
         log_count: 16,
         entry_size: 4_000,
         depth: 4,
@@ -61,15 +61,15 @@ const CASES: [Case; 3] = [
 /// Full segments that retention keeps.
 const KEPT_COUNT: u64 = 2;
 
-/// What one run gave.
+/// The result of one run.
 #[derive(Clone, Copy, Default)]
 struct Sample {
     mb_per_s: f64,
     p50_us: f64,
     p99_us: f64,
-    /// Bytes written by this process for a byte appended; without the journal of the file system.
+    /// Bytes written by this process per byte appended, excluding the file system's journal.
     own: f64,
-    /// Bytes written to the device for a byte appended, by whomever.
+    /// Bytes written to the device by any process, per byte appended.
     device: f64,
     recycled: f64,
 }
@@ -82,7 +82,7 @@ fn device_written(dir: &Path) -> u64 {
     stat.split_whitespace().nth(6).unwrap().parse::<u64>().unwrap() * 512
 }
 
-/// Bytes that this process has given to a disk so far.
+/// Bytes that this process has written to disk so far.
 fn own_written() -> u64 {
     let io = std::fs::read_to_string("/proc/self/io").unwrap();
     let line = io.lines().find_map(|line| line.strip_prefix("write_bytes: ")).unwrap();
@@ -108,16 +108,16 @@ impl Load {
         let batch = Batch { header, stamps: Bytes::new(), records: self.records.clone() };
         let (sender, durable) = channel();
         let begin = Instant::now();
-        let told = Box::new(move |result: std::io::Result<()>| {
+        let on_flushed = Box::new(move |result: std::io::Result<()>| {
             result.unwrap();
             let _ = sender.send(begin.elapsed());
         });
-        self.log.append(vec![batch], told).unwrap();
+        self.log.append(vec![batch], on_flushed).unwrap();
         self.waiting.push_back((begin, durable));
         self.written += (self.records.len() + BATCH_HEADER_SIZE) as u64;
     }
 
-    /// Drops what is beyond the retention, about once a segment.
+    /// Applies retention, about once per segment.
     fn retain(&mut self, segment_size: u64) {
         if self.written - self.purged_at < segment_size {
             return;
@@ -144,7 +144,7 @@ fn run(dir: &Path, case: &Case, recycles: bool) -> Sample {
     };
     let identity = Identity { cluster: "bench".to_owned(), node: NodeId(1) };
     let store = Store::open(dir.path(), identity, options).unwrap();
-    // Bytes that no device makes smaller.
+    // Incompressible bytes.
     let noise = (0_u64..).map(|number| number.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29) as u8);
     let records: Bytes = noise.take(case.entry_size - BATCH_HEADER_SIZE).collect();
     let open = |number: usize| {
@@ -202,20 +202,20 @@ fn median(samples: &[Sample], figure: impl Fn(&Sample) -> f64) -> f64 {
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| !argument.starts_with("--")).collect();
     let Some(dir) = arguments.first() else {
-        println!("nothing measured: name a directory on the disk to measure");
+        println!("nothing measured: pass a directory on the disk to measure");
         return;
     };
     let rounds: usize = arguments.get(1).map_or(5, |rounds| rounds.parse().unwrap());
     for case in &CASES {
         let mut samples = [Vec::new(), Vec::new()];
         for round in 0..rounds {
-            for way in [round % 2, 1 - round % 2] {
-                samples[way].push(run(Path::new(dir), case, way == 1));
+            for mode in [round % 2, 1 - round % 2] {
+                samples[mode].push(run(Path::new(dir), case, mode == 1));
             }
         }
-        for (samples, way) in samples.iter().zip(["new files", "used again"]) {
+        for (samples, mode) in samples.iter().zip(["new files", "recycled"]) {
             println!(
-                "{:28} {way:10} {:7.1} MB/s  p50 {:6.0} us  p99 {:7.0} us  bytes a byte: own {:.2}, device {:.2}  {} recycled",
+                "{:28} {mode:10} {:7.1} MB/s  p50 {:6.0} us  p99 {:7.0} us  write amplification: own {:.2}, device {:.2}  {} recycled",
                 case.name,
                 median(samples, |sample| sample.mb_per_s),
                 median(samples, |sample| sample.p50_us),

@@ -1,12 +1,12 @@
-//! Bytes per second and latency of a log alone, beside plain writes to the same disk in the same run.
+//! Measures the throughput and latency of the log alone, and of plain writes to the same disk for comparison.
 //!
 //! ```text
 //! cargo run --release -p arqon-storage --example append -- [DIR] [--size MIB] [--plain] [--cached]
 //! ```
 //!
-//! For each row: one writer keeps `depth` entries in flight until the bytes are written; the raw
-//! rows write and sync the same bytes to one file, in groups, past the page cache and through it.
-//! The rows of many logs append one entry to each, and wait for all.
+//! In each row, one writer keeps `depth` entries in flight until all bytes are written. The raw rows write and sync the
+//! same bytes to one file, in groups, with and without direct I/O. The multi-log rows append one entry to each log and
+//! wait for all of them.
 
 use std::fs;
 use std::io;
@@ -44,13 +44,13 @@ fn args() -> Result<Args, String> {
 
 /// User and system time of this process and its threads.
 fn cpu() -> Duration {
-    // Fields 14 and 15 of proc_pid_stat(5), in hundredths of a second; the name in field 2 has no blank.
+    // Fields 14 and 15 of proc_pid_stat(5), in hundredths of a second. The name in field 2 contains no space.
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let ticks: u64 = stat.split(' ').skip(13).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
     Duration::from_millis(ticks * 10)
 }
 
-/// Prints one row: what was done, and the latencies of its steps.
+/// Prints one row: throughput, latencies and CPU cost.
 fn row(name: &str, bytes: usize, begin: (Instant, Duration), mut latencies: Vec<Duration>) {
     let (time, cpu) = (begin.0.elapsed(), cpu() - begin.1);
     latencies.sort_unstable();
@@ -149,19 +149,19 @@ fn read(log: &Log) -> io::Result<()> {
         let Some(last) = batches.last() else { break };
         from = last.header.next_offset().0;
         for batch in &batches {
-            // What a consumer does at least: look at every byte.
+            // A consumer reads every byte at least once.
             assert_eq!(crc32fast::hash(&batch.records), batch.header.records_crc, "the records are what was written");
             size += batch.header.batch_size();
         }
         latencies.push(start.elapsed());
     }
-    row("read from the start, 1 MiB a time", size, begin, latencies);
+    row("read from the start, 1 MiB at a time", size, begin, latencies);
     Ok(())
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let args = args()?;
-    #[expect(clippy::disallowed_methods, reason = "a directory that no other run has")]
+    #[expect(clippy::disallowed_methods, reason = "gives each run a unique directory")]
     let dir = args.dir.join(format!("arqon-append-{}", std::process::id()));
     fs::create_dir_all(&dir)?;
     raw(&dir, 4 << 10, 16 << 20, true)?;

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use crate::disk::{self, Disk, join};
 use crate::index;
-use crate::layout::{PREFIX_SIZE, What, claims_newer, seal, unseal};
+use crate::layout::{BlockType, PREFIX_SIZE, claims_newer, seal, unseal};
 use crate::log::{Log, wait};
 use crate::position::{LogPosition, index_after};
 use crate::state::queue::Done;
@@ -76,7 +76,7 @@ pub(crate) fn check_version(disk: &dyn Disk, path: &str) -> Result<(), DecodeErr
         return Ok(());
     }
     let Ok(bytes) = disk::read_all(disk, path, FILE_SIZE_MAX) else { return Ok(()) };
-    match unseal(What::Checkpoint, &bytes) {
+    match unseal(BlockType::Checkpoint, &bytes) {
         Err(error @ DecodeError::Version { .. }) => Err(error),
         _ => Ok(()),
     }
@@ -127,7 +127,7 @@ impl Checkpoints {
     }
 }
 
-/// Gives the checkpoints whose position is flushed to the housekeeper.
+/// Passes the checkpoints whose position is flushed to the housekeeper.
 pub(crate) fn start_ready(core: &Arc<LogCore>, state: &mut State) {
     while let Some(write) = state.checkpoints.take_ready(state.flushed.last()) {
         core.engine.request_checkpoint(core, write);
@@ -140,7 +140,7 @@ pub(crate) fn write(core: &LogCore, kind: CheckpointKind, position: LogPosition,
     payload.extend_from_slice(&position.term.0.to_le_bytes());
     payload.extend_from_slice(&position.index.0.to_le_bytes());
     payload.extend_from_slice(bytes);
-    let sealed = seal(What::Checkpoint, &payload);
+    let sealed = seal(BlockType::Checkpoint, &payload);
     let (disk, name) = (core.engine.disk.as_ref(), file_name(kind, position));
     disk::replace(disk, &core.dir, &name, sealed, disk::CHECKPOINT_POINTS)?;
     core.lock().checkpoints.add(kind, position);
@@ -164,7 +164,7 @@ pub(crate) fn perform(core: &LogCore, request: CheckpointWrite) {
         // The checkpoint is durable and supersedes the earlier ones, even if removing their files fails.
         Ok(()) => {
             if let Err(error) = prune(core) {
-                tracing::warn!(group = core.group.0, "a file of an earlier checkpoint stays: {error}");
+                tracing::warn!(group = core.group.0, "cannot remove a superseded checkpoint: {error}");
             }
         }
         Err(error) => {
@@ -224,12 +224,13 @@ impl Log {
             Err(error) if disk::is_unreadable(&error) => return Err(damaged(error.to_string())),
             bytes => Bytes::from(bytes?),
         };
-        let payload = bytes.slice_ref(unseal(What::Checkpoint, &bytes).map_err(|error| damaged(error.to_string()))?);
+        let payload =
+            bytes.slice_ref(unseal(BlockType::Checkpoint, &bytes).map_err(|error| damaged(error.to_string()))?);
         if payload.len() < POSITION_SIZE
             || payload[..8] != position.term.0.to_le_bytes()
             || payload[8..POSITION_SIZE] != position.index.0.to_le_bytes()
         {
-            return Err(damaged("it is of another position than its name says".to_owned()));
+            return Err(damaged("the position in the file does not match its name".to_owned()));
         }
         Ok(payload.slice(POSITION_SIZE..))
     }

@@ -3,13 +3,13 @@
 //! ```text
 //!   entry 6     entry 7      8      9        entry 10
 //!   ──┬──────┬────────────┬──────┬───────┬───────────────
-//!     │ good │ header bad │  ?   │   ?   │ header good, and the chain leads from it to the goal
+//!     │ good │ header bad │  ?   │   ?   │ header good, and the chain leads from it to the anchor
 //!   ──┴──────┴────────────┴──────┴───────┴───────────────
 //!            ▲ chain before              ▲ chain after
 //! ```
 //!
-//! The *goal* is a position after the break whose chain value is known independently: an index point, the next
-//! segment's header or the durable mark. A header whose chain leads to the goal belongs to the log, and its chain
+//! The *anchor* is a position after the break whose chain value is known independently: an index point, the next
+//! segment's header or the durable mark. A header whose chain leads to the anchor belongs to the log, and its chain
 //! value covers every earlier entry. Replacements for the lost entries can therefore be verified exactly.
 
 use std::io;
@@ -23,7 +23,7 @@ use crate::index::IndexPoint;
 use crate::layout::SEGMENT_DATA_AT;
 use crate::log::Log;
 use crate::metrics::{self, Metrics};
-use crate::search::resync;
+use crate::resync::resync;
 use crate::segment::{BatchError, Segment, Walk};
 use crate::state::segments::SegmentState;
 use crate::state::{LogCore, State};
@@ -72,7 +72,7 @@ impl Damage {
         }
     }
 
-    /// Where it begins and ends in its segment, when it lies inside of one.
+    /// The byte range, if the damage is inside one segment.
     pub(crate) fn bytes(&self) -> Option<(u64, u64)> {
         match self.hole {
             Hole::Inside { at, end, .. } => Some((at, end)),
@@ -104,7 +104,7 @@ impl Damage {
         }
     }
 
-    /// Where it begins in the segment, when it lies inside of one.
+    /// The first damaged byte, if the damage is inside `segment`.
     pub(crate) fn inside(&self, segment: &SegmentState) -> Option<u64> {
         match self.hole {
             Hole::Inside { base, at, .. } if base == segment.base_index() => Some(at),
@@ -113,8 +113,7 @@ impl Damage {
     }
 }
 
-/// The damage that a log knows of, in order, without overlap.
-/// `damage_count` of the metrics counts that of all logs.
+/// A log's known damage, sorted and non-overlapping. The `damage_count` metric is the total over all logs.
 #[derive(Default)]
 pub(crate) struct DamageList {
     list: Vec<Damage>,
@@ -137,13 +136,13 @@ impl DamageList {
     pub fn insert(&mut self, mut damage: Damage) -> bool {
         let begin = self.list.partition_point(|known| known.last.next() < damage.first);
         let count = self.list[begin..].partition_point(|known| known.first <= damage.last.next());
-        let beside = &self.list[begin..begin + count];
-        if beside.iter().any(|known| known.first <= damage.first && known.last >= damage.last) {
+        let neighbours = &self.list[begin..begin + count];
+        if neighbours.iter().any(|known| known.first <= damage.first && known.last >= damage.last) {
             return false;
         }
-        let joined: Vec<_> = beside.iter().filter(|known| damage.is_in_segment_of(known)).cloned().collect();
+        let joined: Vec<_> = neighbours.iter().filter(|known| damage.is_in_segment_of(known)).cloned().collect();
         let overlaps = |known: &Damage| known.first <= damage.last && known.last >= damage.first;
-        if beside.iter().any(|known| overlaps(known) && !joined.contains(known))
+        if neighbours.iter().any(|known| overlaps(known) && !joined.contains(known))
             || self.list.len() - joined.len() >= limits::DAMAGE_COUNT_MAX
         {
             return false;
@@ -166,7 +165,7 @@ impl DamageList {
         self.list.iter().find(|damage| (damage.first_offset.0..damage.next_offset.0).contains(&offset))
     }
 
-    /// The first damage inside `segment` at or behind byte `at`.
+    /// The first damage inside `segment` at or after byte `at`.
     pub fn inside_from(&self, segment: &SegmentState, at: u64) -> Option<(u64, &Damage)> {
         if self.list.is_empty() {
             return None;
@@ -175,12 +174,12 @@ impl DamageList {
         inside.filter(|(damaged_at, _)| *damaged_at >= at).min_by_key(|(damaged_at, _)| *damaged_at)
     }
 
-    /// The hole that ends where entry `base` begins a segment.
+    /// The gap directly before the segment that starts with entry `base`.
     pub fn before_segment(&self, base: u64) -> Option<&Damage> {
         self.list.iter().find(|damage| matches!(damage.hole, Hole::Between { .. }) && damage.last.0 + 1 == base)
     }
 
-    /// Whether it was there.
+    /// Returns whether the range was listed.
     pub fn remove(&mut self, damage: &Damage) -> bool {
         self.retain(|known| known != damage) > 0
     }
@@ -203,9 +202,9 @@ impl DamageList {
     fn retain(&mut self, keep: impl FnMut(&Damage) -> bool) -> usize {
         let before = self.list.len();
         self.list.retain(keep);
-        let gone = before - self.list.len();
-        metrics::subtract(&self.metrics.damage_count, gone);
-        gone
+        let removed = before - self.list.len();
+        metrics::subtract(&self.metrics.damage_count, removed);
+        removed
     }
 }
 
@@ -227,15 +226,15 @@ pub(crate) struct Cursor {
 
 /// A position with a known chain value, and its byte position and offset if those are known.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Goal {
+pub(crate) struct Anchor {
     pub at: Option<u64>,
     pub index: u64,
     pub offset: Option<u64>,
     pub chain: u64,
 }
 
-impl Goal {
-    pub fn is_met_by(&self, cursor: &Cursor) -> bool {
+impl Anchor {
+    pub fn matches(&self, cursor: &Cursor) -> bool {
         self.index == cursor.index
             && self.chain == cursor.chain
             && self.at.is_none_or(|at| at == cursor.at)
@@ -244,11 +243,11 @@ impl Goal {
 }
 
 impl Cursor {
-    /// Where the batch of `header`, whose bytes stand at the cursor, ends; `None` when it does not
-    /// continue the chain.
+    /// The cursor after the batch with `header`, which is at this cursor. `None` if the batch does not continue the
+    /// chain.
     pub fn after(&self, bytes: &[u8; BATCH_HEADER_SIZE], header: &Header) -> Option<Self> {
-        let place = (header.index.0, header.base_offset.0, header.chain);
-        if place != (self.index, self.offset, self.chain) || header.term.0 < self.term {
+        let actual = (header.index.0, header.base_offset.0, header.chain);
+        if actual != (self.index, self.offset, self.chain) || header.term.0 < self.term {
             return None;
         }
         let (index, offset) = (header.index.0 + 1, header.next_offset().0);
@@ -260,19 +259,19 @@ impl Cursor {
 /// A break of the chain, or a batch whose payload fails its checks.
 pub(crate) struct Break {
     pub at: Cursor,
-    /// Where the batch ends, when its header is whole and continues the chain.
+    /// The end of the batch, if its header is intact and continues the chain.
     pub batch_end: Option<Cursor>,
     pub reason: String,
 }
 
-/// Checks every batch from `from`, where `walk` is, to byte `end`. `pass` is told of the size of each batch
-/// and says whether to go on.
+/// Checks every batch from `from`, the position of `walk`, to byte `end`. `on_batch` receives the size of each batch
+/// and returns whether to continue.
 pub(crate) fn first_break(
     walk: &mut Walk<'_>,
     segment: &Segment,
     from: Cursor,
     end: u64,
-    mut pass: impl FnMut(usize) -> bool,
+    mut on_batch: impl FnMut(usize) -> bool,
 ) -> io::Result<(Cursor, Option<Break>)> {
     let mut cursor = from;
     let broken = |at: Cursor, batch_end: Option<Cursor>, reason: &str| {
@@ -281,7 +280,7 @@ pub(crate) fn first_break(
     while cursor.at < end {
         let bytes = match walk.bytes() {
             Ok(Some(bytes)) => bytes,
-            Ok(None) => return broken(cursor, None, "the file ends too early"),
+            Ok(None) => return broken(cursor, None, "unexpected end of file"),
             Err(error) if is_unreadable(&error) => return broken(cursor, None, &error.to_string()),
             Err(error) => return Err(error),
         };
@@ -293,7 +292,7 @@ pub(crate) fn first_break(
             return broken(cursor, None, "the batch does not continue the chain");
         };
         if next.at > end {
-            return broken(cursor, None, "the batch passes the end of the batches");
+            return broken(cursor, None, "the batch extends past the end of the segment's data");
         }
         match walk.batch(segment, cursor.at, &header) {
             Ok(_) => {}
@@ -302,7 +301,7 @@ pub(crate) fn first_break(
         }
         walk.at = next.at;
         cursor = next;
-        if !pass(header.batch_size()) {
+        if !on_batch(header.batch_size()) {
             break;
         }
     }
@@ -310,17 +309,17 @@ pub(crate) fn first_break(
 }
 
 /// A verifiable part of a segment: from a known position, through further known positions, to its end.
-pub(crate) struct Stretch {
+pub(crate) struct CheckRange {
     pub segment: Arc<Segment>,
     pub from: Cursor,
     /// In order; the last one is the end.
-    goals: Vec<Goal>,
+    anchors: Vec<Anchor>,
     pub end: u64,
     /// Term of the entry that follows in the same segment, if one does.
-    term_behind: Option<u64>,
+    next_term: Option<u64>,
 }
 
-impl Stretch {
+impl CheckRange {
     /// Starts at the last index point at or before byte `at`, and ends at the end of the segment or at the first
     /// entry that may be unwritten. `None` if that range is empty.
     pub fn of(state: &State, number: usize, at: u64) -> Option<Self> {
@@ -333,16 +332,16 @@ impl Stretch {
             chain: header.chain,
             term: header.term_before.0,
         };
-        let entered = known.points().iter().rfind(|point| point.at <= at);
-        let from = entered.map_or(begin, |point| Cursor {
+        let start_point = known.points().iter().rfind(|point| point.at <= at);
+        let from = start_point.map_or(begin, |point| Cursor {
             at: point.at,
             index: point.index,
             offset: point.offset,
             chain: point.chain,
-            // The term of the entry before is not known here, and never above.
+            // The previous entry's term is unknown here. 0 is a safe lower bound.
             term: 0,
         });
-        let goal = |at, index, offset, chain| Goal { at: Some(at), index, offset: Some(offset), chain };
+        let anchor = |at, index, offset, chain| Anchor { at: Some(at), index, offset: Some(offset), chain };
         let flushed_end = state.flushed.end_index();
         let unflushed = if known.next_index > flushed_end {
             let first = state.recent.at_index(flushed_end);
@@ -353,25 +352,26 @@ impl Stretch {
         let last = match (unflushed, state.segments.get(number + 1)) {
             (Some(first), _) => {
                 let header = &first.batch.header;
-                goal(first.at, header.index.0, header.base_offset.0, header.chain)
+                anchor(first.at, header.index.0, header.base_offset.0, header.chain)
             }
             // A hole follows: only the bytes before it are known.
             (None, Some(next)) if next.base_index() != known.next_index => {
                 let damage = state.damage.before_segment(next.base_index())?;
-                goal(known.end, known.next_index, known.next_offset, damage.chain_before)
+                anchor(known.end, known.next_index, known.next_offset, damage.chain_before)
             }
-            (None, Some(next)) => goal(known.end, known.next_index, known.next_offset, next.segment.header.chain),
-            (None, None) => goal(known.end, known.next_index, known.next_offset, state.extent.chain()),
+            (None, Some(next)) => anchor(known.end, known.next_index, known.next_offset, next.segment.header.chain),
+            (None, None) => anchor(known.end, known.next_index, known.next_offset, state.extent.chain()),
         };
         let end = last.at?;
         let points = known.points().iter().filter(|point| point.at > from.at && point.at < end);
-        let mut goals: Vec<_> = points.map(|point| goal(point.at, point.index, point.offset, point.chain)).collect();
-        goals.push(last);
-        let term_behind = unflushed.map(|first| first.batch.header.term.0);
-        (from.at < end).then(|| Self { segment: Arc::clone(&known.segment), from, goals, end, term_behind })
+        let mut anchors: Vec<_> =
+            points.map(|point| anchor(point.at, point.index, point.offset, point.chain)).collect();
+        anchors.push(last);
+        let next_term = unflushed.map(|first| first.batch.header.term.0);
+        (from.at < end).then(|| Self { segment: Arc::clone(&known.segment), from, anchors, end, next_term })
     }
 
-    /// The rest of it, when everything before `from` was checked.
+    /// The remainder, after everything before `from` was checked.
     pub fn starting_at(self, from: Cursor) -> Self {
         Self { from, ..self }
     }
@@ -382,21 +382,21 @@ impl Stretch {
         let Break { at: from, batch_end, reason } = broken;
         // The batch header gives the start of the next batch. If that one is lost too, both are one range,
         // because readers could not start between them.
-        let end = match batch_end.filter(|end| self.goes_on_at(file.as_ref(), end)) {
+        let end = match batch_end.filter(|end| self.continues_at(file.as_ref(), end)) {
             Some(end) => Some(end),
             None => self.resync(file.as_ref(), &from)?,
         };
         let Some(end) = end.filter(|end| end.index > from.index && end.at > from.at) else { return Ok(None) };
         let term = if end.at == self.end {
-            self.term_behind
+            self.next_term
         } else {
             Walk::new(file.as_ref(), end.at, self.end).next().ok().flatten().map(|(_, header)| header.term.0)
         };
-        let behind = term.map(|term| IndexPoint {
+        let resume_point = term.map(|term| IndexPoint {
             at: end.at,
             index: end.index,
             offset: end.offset,
-            // The times of what is lost are not known; see `SegmentState::fill_in`.
+            // The timestamps of the lost entries are unknown; see `SegmentState::fill_in`.
             time_before_ms: 0,
             chain: end.chain,
             term,
@@ -412,11 +412,11 @@ impl Stretch {
             chain_after: end.chain,
             hole: Hole::Inside { base: self.segment.header.base_index.0, at: from.at, end: end.at },
         };
-        Ok(Some((damage, behind)))
+        Ok(Some((damage, resume_point)))
     }
 
-    /// Whether the stretch ends at the cursor, or a header stands there that continues the chain.
-    fn goes_on_at(&self, file: &dyn File, cursor: &Cursor) -> bool {
+    /// Whether the range ends at the cursor, or a header there continues the chain.
+    fn continues_at(&self, file: &dyn File, cursor: &Cursor) -> bool {
         let found = || Walk::growing(file, cursor.at, self.end).bytes().ok().flatten();
         cursor.at == self.end
             || found()
@@ -424,16 +424,17 @@ impl Stretch {
     }
 
     fn resync(&self, file: &dyn File, from: &Cursor) -> io::Result<Option<Cursor>> {
-        for goal in self.goals.iter().filter(|goal| goal.at.is_some_and(|at| at > from.at)) {
-            let (Some(at), Some(offset)) = (goal.at, goal.offset) else { continue };
-            let reached = Cursor { at, index: goal.index, offset, chain: goal.chain, term: from.term };
-            let stands = at == self.end || {
-                let found = Walk::new(file, at, self.end).next();
-                let place = (goal.index, offset, goal.chain);
-                matches!(found, Ok(Some((_, header))) if (header.index.0, header.base_offset.0, header.chain) == place)
-            };
-            if stands {
-                return Ok(Some(resync(file, from, at, goal)?.unwrap_or(reached)));
+        for anchor in self.anchors.iter().filter(|anchor| anchor.at.is_some_and(|at| at > from.at)) {
+            let (Some(at), Some(offset)) = (anchor.at, anchor.offset) else { continue };
+            let reached = Cursor { at, index: anchor.index, offset, chain: anchor.chain, term: from.term };
+            let is_anchor_intact = at == self.end
+                || {
+                    let found = Walk::new(file, at, self.end).next();
+                    let expected = (anchor.index, offset, anchor.chain);
+                    matches!(found, Ok(Some((_, header))) if (header.index.0, header.base_offset.0, header.chain) == expected)
+                };
+            if is_anchor_intact {
+                return Ok(Some(resync(file, from, at, anchor)?.unwrap_or(reached)));
             }
         }
         Ok(None)
@@ -444,44 +445,44 @@ impl LogCore {
     /// Finds and records the damaged range that a reader hit at byte `at`, and any others since the preceding index
     /// point. `None` if the data now passes its checks or the range's boundaries cannot be found.
     pub fn examine(&self, segment: &Arc<Segment>, at: u64) -> Option<Damage> {
-        let mut entered_at = 0;
+        let mut last_start_at = 0;
         loop {
-            let stretch = {
+            let range = {
                 let state = self.lock();
                 let number = state.segments.position(segment)?;
-                Stretch::of(&state, number, at)?
+                CheckRange::of(&state, number, at)?
             };
             // The next iteration skips recorded damage, unless the list was full.
-            if stretch.from.at <= entered_at {
+            if range.from.at <= last_start_at {
                 return None;
             }
-            entered_at = stretch.from.at;
-            let found = self.first_damage(&stretch, at)?;
+            last_start_at = range.from.at;
+            let found = self.first_damage(&range, at)?;
             if found.bytes().is_some_and(|(_, end)| end > at) {
                 return Some(found);
             }
         }
     }
 
-    /// The first damage of `stretch` up to the batch at byte `at`, which is noted.
-    fn first_damage(&self, stretch: &Stretch, at: u64) -> Option<Damage> {
-        let segment = &stretch.segment;
-        let limit = at.max(stretch.from.at) + 1;
-        let mut passed = stretch.from.at;
+    /// Finds and records the first damage in `range`, up to the batch at byte `at`.
+    fn first_damage(&self, range: &CheckRange, at: u64) -> Option<Damage> {
+        let segment = &range.segment;
+        let limit = at.max(range.from.at) + 1;
+        let mut checked_end = range.from.at;
         let mut read_from = None;
         let found = segment.file().and_then(|file| {
             let file = read_from.insert(file);
-            let mut walk = Walk::of_batches(file.as_ref(), stretch.from.at, stretch.end, usize::MAX >> 1);
-            first_break(&mut walk, segment, stretch.from, stretch.end, |size| {
-                passed += size as u64;
-                passed < limit
+            let mut walk = Walk::of_batches(file.as_ref(), range.from.at, range.end, usize::MAX >> 1);
+            first_break(&mut walk, segment, range.from, range.end, |size| {
+                checked_end += size as u64;
+                checked_end < limit
             })
         });
-        let damage = found.and_then(|(_, broken)| broken.map_or(Ok(None), |broken| stretch.damage(broken)));
+        let damage = found.and_then(|(_, broken)| broken.map_or(Ok(None), |broken| range.damage(broken)));
         match damage {
-            Ok(found) => found.map(|(damage, behind)| {
+            Ok(found) => found.map(|(damage, resume_point)| {
                 if let Some(file) = &read_from {
-                    self.note_damage((segment, file), &damage, behind);
+                    self.record_damage((segment, file), &damage, resume_point);
                 }
                 damage
             }),
@@ -493,16 +494,16 @@ impl LogCore {
     }
 
     /// Records `damage`, found in the given segment file, so that it is repaired and not read. Reads of later entries
-    /// resume at `behind`.
-    pub fn note_damage(
+    /// resume at `resume_point`.
+    pub fn record_damage(
         &self,
         (segment, file): (&Arc<Segment>, &Arc<dyn File>),
         damage: &Damage,
-        behind: Option<IndexPoint>,
+        resume_point: Option<IndexPoint>,
     ) {
         let mut state = self.lock();
         let Some(next_index) = state.segments.known(segment).map(|known| known.next_index) else { return };
-        // A repair has put another file in its place meanwhile.
+        // A repair has replaced the file in the meantime.
         if !segment.file().is_ok_and(|now| Arc::ptr_eq(&now, file)) {
             return;
         }
@@ -514,12 +515,13 @@ impl LogCore {
         // Purged entries are not needed and no replica can supply them, so readers only have to skip them.
         let is_purged = damage.last.0 < state.extent.first_index();
         if is_purged || state.damage.insert(damage.clone()) {
-            // Appended since it was looked at, or not yet.
+            // The next entry may have been appended since the check.
             let appended = state.recent.at_index(damage.last.0 + 1).filter(|next| Arc::ptr_eq(&next.segment, segment));
-            let behind = behind.or_else(|| appended.map(|next| IndexPoint::of(next.at, 0, &next.batch.header)));
-            match (behind, state.segments.known_mut(segment)) {
+            let resume_point =
+                resume_point.or_else(|| appended.map(|next| IndexPoint::of(next.at, 0, &next.batch.header)));
+            match (resume_point, state.segments.known_mut(segment)) {
                 (Some(point), Some(known)) => known.add_point(point),
-                (None, Some(known)) if damage.last.0 + 1 == next_index => known.enter_at_end(),
+                (None, Some(known)) if damage.last.0 + 1 == next_index => known.index_next_entry(),
                 _ => {}
             }
             drop(state);

@@ -225,7 +225,7 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| ERRORS.iter().any(|errno| errno.raw_os_error() == code))
 }
 
-/// Like [`File::read_at`], but returns zeroes for unreadable ranges for which `is_needless` is true.
+/// Like [`File::read_at`], but returns zeroes for unreadable ranges for which `is_unneeded` is true.
 ///
 /// # Errors
 /// A failure of the disk, or a needed range is unreadable.
@@ -233,25 +233,25 @@ pub(crate) fn read_around(
     file: &dyn File,
     buffer: &mut [u8],
     at: u64,
-    mut is_needless: impl FnMut(Range<u64>) -> bool,
+    mut is_unneeded: impl FnMut(Range<u64>) -> bool,
 ) -> io::Result<usize> {
     match file.read_at(buffer, at) {
         Err(error) if is_unreadable(&error) => {}
         read => return read,
     }
-    let whole = usize::try_from(file.size()?.saturating_sub(at)).unwrap_or(usize::MAX).min(buffer.len());
+    let readable_size = usize::try_from(file.size()?.saturating_sub(at)).unwrap_or(usize::MAX).min(buffer.len());
     let mut from = 0;
-    while from < whole {
+    while from < readable_size {
         let begin = at + from as u64;
         let block_end = blocks::round_down(begin) + BLOCK_SIZE as u64;
-        let to = usize::try_from(block_end - at).unwrap_or(usize::MAX).min(whole);
+        let to = usize::try_from(block_end - at).unwrap_or(usize::MAX).min(readable_size);
         match file.read_at(&mut buffer[from..to], begin) {
-            Err(error) if is_unreadable(&error) && is_needless(begin..at + to as u64) => buffer[from..to].fill(0),
+            Err(error) if is_unreadable(&error) && is_unneeded(begin..at + to as u64) => buffer[from..to].fill(0),
             read => drop(read?),
         }
         from = to;
     }
-    Ok(whole)
+    Ok(readable_size)
 }
 
 /// Joins a directory and a name.
@@ -261,33 +261,33 @@ pub(crate) fn join(dir: &str, name: &str) -> String {
 
 /// Atomically replaces a small file. Durable on return. `points` names two crash points: after the temporary file is
 /// synced, and after the rename but before the directory is synced.
-pub(crate) fn replace(disk: &dyn Disk, dir: &str, name: &str, bytes: Vec<u8>, points: Points) -> io::Result<()> {
-    let (path, fresh) = (join(dir, name), join(dir, &format!("{name}.tmp")));
-    let file = disk.create(&fresh)?;
+pub(crate) fn replace(disk: &dyn Disk, dir: &str, name: &str, bytes: Vec<u8>, points: CrashPoints) -> io::Result<()> {
+    let (path, temporary) = (join(dir, name), join(dir, &format!("{name}.tmp")));
+    let file = disk.create(&temporary)?;
     file.write_at(&[Bytes::from(bytes)], 0)?;
     file.sync()?;
     planted::crash_point(points[0]);
-    disk.rename(&fresh, &path)?;
+    disk.rename(&temporary, &path)?;
     planted::crash_point(points[1]);
     disk.sync_dir(dir)
 }
 
 /// Crash points of [`replace`].
-pub(crate) type Points = [&'static str; 2];
-pub(crate) const MANIFEST_POINTS: Points = ["manifest-written", "manifest-named"];
-pub(crate) const VOTE_POINTS: Points = ["vote-written", "vote-named"];
-pub(crate) const CHECKPOINT_POINTS: Points = ["checkpoint-written", "checkpoint-named"];
+pub(crate) type CrashPoints = [&'static str; 2];
+pub(crate) const MANIFEST_POINTS: CrashPoints = ["manifest-written", "manifest-named"];
+pub(crate) const VOTE_POINTS: CrashPoints = ["vote-written", "vote-named"];
+pub(crate) const CHECKPOINT_POINTS: CrashPoints = ["checkpoint-written", "checkpoint-named"];
 /// Crash points for top-level files of the data directory.
-pub(crate) const STORE_POINTS: Points = ["node-file-written", "node-file-named"];
+pub(crate) const STORE_POINTS: CrashPoints = ["node-file-written", "node-file-named"];
 
-/// The whole of a small file, at most `size_max` bytes.
+/// Reads a small file, of at most `size_max` bytes.
 pub(crate) fn read_all(disk: &dyn Disk, path: &str, size_max: usize) -> io::Result<Vec<u8>> {
     let file = disk.open(path)?;
     let size = usize::try_from(file.size()?).unwrap_or(usize::MAX);
     if size > size_max {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("{path} has {size} bytes, at most {size_max} make sense"),
+            format!("{path} is {size} bytes, the limit is {size_max}"),
         ));
     }
     let mut bytes = vec![0; size];

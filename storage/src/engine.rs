@@ -9,13 +9,13 @@
 //!
 //! Only one thread works on a log at a time, which keeps its operations and callbacks in order. While one group of
 //! entries is being flushed, the next one accumulates (group commit). One thread runs a round from start to finish,
-//! so a group costs one wakeup, and a single entry may cost none (see `turn.rs`). While a round waits for the disk,
-//! another thread may write the next one.
+//! so a group costs one wakeup, and a single entry may cost none (see `inline_flush.rs`). While a round waits for the
+//! disk, another thread may write the next one.
 
-mod chores;
-mod line;
+mod housekeeper;
 mod logs;
 mod round;
+mod run_queue;
 mod steps;
 
 use std::io;
@@ -25,10 +25,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use self::chores::Chores;
-use self::line::Line;
+use self::housekeeper::Tasks;
 use self::logs::OpenLogs;
 pub(crate) use self::round::Writer;
+use self::run_queue::RunQueue;
 use self::steps::Steps;
 use crate::disk::ring::Ring;
 use crate::disk::{Disk, blocks};
@@ -57,13 +57,13 @@ pub(crate) struct Engine {
     pub panicked_thread: OnceLock<&'static str>,
     space: SpaceWatch,
     uring: bool,
-    line: Mutex<Line>,
-    line_ready: Condvar,
-    chores: Mutex<Chores>,
-    chores_ready: Condvar,
+    run_queue: Mutex<RunQueue>,
+    run_queue_ready: Condvar,
+    tasks: Mutex<Tasks>,
+    tasks_ready: Condvar,
     /// For the scrubber's pauses.
-    resting: Mutex<()>,
-    rested: Condvar,
+    sleep_lock: Mutex<()>,
+    sleep_interrupted: Condvar,
     /// Scheduled logs plus running background tasks. Threads exit only at zero, because any of these can create work
     /// for another thread.
     active_count: AtomicUsize,
@@ -81,12 +81,14 @@ fn rings() -> io::Result<Vec<Ring>> {
 }
 
 impl Engine {
-    /// Starts the threads. Files without a descriptor go through the pool in any case.
+    /// Starts the threads. Files without a descriptor use plain writes with any backend.
     pub fn start(disk: Arc<dyn Disk>, options: Options) -> Result<(Arc<Self>, Vec<JoinHandle<()>>), OpenError> {
         let name = disk.name();
         let rings = match options.backend {
             Backend::Plain => None,
-            Backend::Auto => rings().inspect_err(|error| tracing::info!("io_uring is refused: {error}")).ok(),
+            Backend::Auto => {
+                rings().inspect_err(|error| tracing::info!("io_uring is unavailable, using plain writes: {error}")).ok()
+            }
             Backend::Uring => Some(rings().map_err(|error| OpenError::NoUring { reason: error.to_string() })?),
         };
         let failed = |source| OpenError::Io { what: format!("starting the threads of {name}"), source };
@@ -96,7 +98,7 @@ impl Engine {
             Some(rings) => rings.into_iter().map(|ring| Writer::new(Some(ring))).collect(),
             None => (0..thread_count.max(1)).map(|_| Writer::new(None)).collect(),
         };
-        let line = Line::new(writers.map_err(failed)?.into_iter());
+        let run_queue = RunQueue::new(writers.map_err(failed)?.into_iter());
         let metrics = Arc::<Metrics>::default();
         let recent = RecentTotal::new(Arc::clone(&metrics), options.recent_size_max, options.recent_total_max);
         let space = SpaceWatch::new(Arc::clone(&metrics));
@@ -113,12 +115,12 @@ impl Engine {
             logs: OpenLogs::default(),
             panicked_thread: OnceLock::new(),
             uring,
-            line: Mutex::new(line),
-            line_ready: Condvar::new(),
-            chores: Mutex::default(),
-            chores_ready: Condvar::new(),
-            resting: Mutex::default(),
-            rested: Condvar::new(),
+            run_queue: Mutex::new(run_queue),
+            run_queue_ready: Condvar::new(),
+            tasks: Mutex::default(),
+            tasks_ready: Condvar::new(),
+            sleep_lock: Mutex::default(),
+            sleep_interrupted: Condvar::new(),
             active_count: AtomicUsize::new(0),
             stopped: AtomicBool::new(false),
             steps: (thread_count == 0).then(Steps::new),
@@ -127,7 +129,7 @@ impl Engine {
             return Ok((engine, Vec::new()));
         }
         let mut threads = Vec::new();
-        #[expect(clippy::disallowed_methods, reason = "a simulated store has no threads: it returned above")]
+        #[expect(clippy::disallowed_methods, reason = "a simulated store has no threads, and returned above")]
         let mut spawn = |name: &'static str, run: Box<dyn FnOnce() + Send>| {
             let engine = Arc::clone(&engine);
             let run = move || {
@@ -140,10 +142,10 @@ impl Engine {
         };
         for _ in 0..thread_count {
             let engine = Arc::clone(&engine);
-            spawn("log-pool", Box::new(move || engine.run_line())).map_err(failed)?;
+            spawn("log-pool", Box::new(move || engine.run_io_thread())).map_err(failed)?;
         }
         let housekeeper = Arc::clone(&engine);
-        spawn("log-chores", Box::new(move || housekeeper.run_chores())).map_err(failed)?;
+        spawn("log-chores", Box::new(move || housekeeper.run_housekeeper())).map_err(failed)?;
         if engine.options.scrub_rate_max > 0 {
             let scrubber = Arc::clone(&engine);
             spawn("log-scrub", Box::new(move || scrubber.run_scrubber())).map_err(failed)?;
@@ -160,7 +162,7 @@ impl Engine {
     pub fn refresh_space(&self) {
         let before = self.space().state;
         self.space.refresh(self.disk.as_ref());
-        if !self.space().takes_spares() && self.files.clear(self.disk.as_ref(), None) {
+        if !self.space().allows_spares() && self.files.clear(self.disk.as_ref(), None) {
             self.space.refresh(self.disk.as_ref());
         }
         let now = self.space();
@@ -178,7 +180,7 @@ impl Engine {
     pub fn stop(&self) {
         {
             // Under this lock, so that a background task is either already counted or never starts.
-            let _chores = lock(&self.chores);
+            let _chores = lock(&self.tasks);
             self.stopped.store(true, Ordering::SeqCst);
         }
         self.wake_all();
@@ -186,12 +188,12 @@ impl Engine {
 
     fn wake_all(&self) {
         // Take the locks so that a thread between its check and its wait does not miss the wakeup.
-        drop(lock(&self.line));
-        self.line_ready.notify_all();
-        drop(lock(&self.chores));
-        self.chores_ready.notify_all();
-        drop(lock(&self.resting));
-        self.rested.notify_all();
+        drop(lock(&self.run_queue));
+        self.run_queue_ready.notify_all();
+        drop(lock(&self.tasks));
+        self.tasks_ready.notify_all();
+        drop(lock(&self.sleep_lock));
+        self.sleep_interrupted.notify_all();
     }
 
     pub fn stopped(&self) -> bool {
@@ -199,13 +201,13 @@ impl Engine {
     }
 
     /// Sleeps for `pause`, or until the store stops.
-    pub fn rest(&self, pause: Duration) {
-        let resting = lock(&self.resting);
-        let waited = self.rested.wait_timeout_while(resting, pause, |()| !self.stopped());
+    pub fn sleep(&self, pause: Duration) {
+        let sleep_lock = lock(&self.sleep_lock);
+        let waited = self.sleep_interrupted.wait_timeout_while(sleep_lock, pause, |()| !self.stopped());
         drop(waited.unwrap_or_else(PoisonError::into_inner));
     }
 
-    fn may_end(&self) -> bool {
+    fn may_exit(&self) -> bool {
         self.stopped.load(Ordering::SeqCst) && self.active_count.load(Ordering::SeqCst) == 0
     }
 
@@ -225,7 +227,7 @@ impl Engine {
             return;
         }
         let logs = self.logs.all();
-        // One at a time: a log that is held here counts as open.
+        // Upgrade one at a time, because a log counts as open while it is held here.
         let sizes = logs.iter().filter_map(|core| Some(core.upgrade()?.lock().recent.size()));
         self.recent.share_among(sizes.collect());
         logs.iter().filter_map(Weak::upgrade).for_each(|core| core.lock().evict());

@@ -16,7 +16,7 @@ pub enum OpenError {
         dir: String,
     },
     /// The directory holds files and none of them is an ArqonBus identity.
-    #[error("{dir} is not empty and not an ArqonBus data directory: it holds {found}")]
+    #[error("{dir} is not empty and is not an ArqonBus data directory: it contains {found}")]
     NotOurs {
         /// The directory.
         dir: String,
@@ -28,9 +28,9 @@ pub enum OpenError {
     OtherCluster {
         /// The directory.
         dir: String,
-        /// Cluster that it belongs to.
+        /// The cluster it belongs to.
         found: String,
-        /// Cluster that was asked for.
+        /// The expected cluster.
         expected: String,
     },
     /// The directory belongs to another broker.
@@ -38,13 +38,16 @@ pub enum OpenError {
     OtherNode {
         /// The directory.
         dir: String,
-        /// Node that it belongs to.
+        /// The node it belongs to.
         found: NodeId,
-        /// Node that was asked for.
+        /// The expected node.
         expected: NodeId,
     },
     /// A newer version wrote this file. Nothing was modified.
-    #[error("{what} has format version {version}, this program reads up to 1: a newer program wrote it")]
+    #[error(
+        "{what} has format version {version}, but this binary reads only version 1; use the newer binary that \
+     wrote it"
+    )]
     NewerFormat {
         /// The file.
         what: String,
@@ -69,8 +72,8 @@ pub enum OpenError {
         /// What was found, and where.
         reason: String,
     },
-    /// This log is open already.
-    #[error("log of group {group} replica {replica} is open already")]
+    /// This log is already open.
+    #[error("log of group {group} replica {replica} is already open")]
     LogOpen {
         /// Group of the log.
         group: GroupId,
@@ -78,7 +81,7 @@ pub enum OpenError {
         replica: ReplicaId,
     },
     /// The requested io_uring backend is unavailable.
-    #[error("io_uring is refused here: {reason}; use the backend \"plain\" or \"auto\"")]
+    #[error("io_uring is unavailable: {reason}; use the backend \"plain\" or \"auto\"")]
     NoUring {
         /// The kernel's error.
         reason: String,
@@ -108,7 +111,7 @@ pub enum Error {
     #[error("log is closed for writing: {0}")]
     Poisoned(String),
     /// Backpressure: too many bytes are waiting to be flushed.
-    #[error("{pending_size} bytes wait to be flushed, the limit is {limit}")]
+    #[error("backpressure: {pending_size} bytes are waiting to be flushed, the limit is {limit}")]
     Overloaded {
         /// Bytes waiting.
         pending_size: usize,

@@ -13,7 +13,7 @@ use crate::checkpoint::{self, CheckpointKind};
 use crate::disk::{self, Disk};
 use crate::engine::Engine;
 use crate::index;
-use crate::layout::{MANIFEST_FILE, Manifest, Mark, REWRITE_FILE, VOTE_FILE, What, seal};
+use crate::layout::{BlockType, MANIFEST_FILE, Manifest, Mark, REWRITE_FILE, VOTE_FILE, seal};
 use crate::log::OnFlushed;
 use crate::metrics;
 use crate::pool;
@@ -78,7 +78,7 @@ impl LogIo {
 fn call(callback: OnFlushed, result: io::Result<()>) {
     // A panicking callback must not stop writes to the other logs.
     if catch_unwind(AssertUnwindSafe(|| callback(result))).is_err() {
-        tracing::error!("a callback of an append panicked");
+        tracing::error!("an append callback panicked");
     }
 }
 
@@ -136,11 +136,11 @@ impl LogCore {
             }
             Op::Restart { generation, purged, start_chain, start_offset, removed, checkpoints, done } => {
                 let result = self.restart_on_disk(generation, purged, start_chain, start_offset, &removed, checkpoints);
-                self.finish("restart of the log", done, result);
+                self.finish("log restart", done, result);
             }
             Op::Vote { vote, done } => {
                 let result = self.write_vote(vote);
-                self.finish("write of the vote", done, result);
+                self.finish("saving the vote", done, result);
             }
             Op::Mark(done) => {
                 let result = self.sync_mark();
@@ -177,7 +177,7 @@ impl LogCore {
         metrics::subtract(&engine.metrics.queue_depth, group.entry_count);
         metrics::subtract(&engine.metrics.queue_size, group.size);
         if let Err(error) = result {
-            self.lock().queue.count_off(&group);
+            self.lock().queue.subtract_pending(&group);
             let reason = format!("writing {} failed: {error}", group.segment.path());
             self.close_for_writing(&reason);
             for callback in group.callbacks {
@@ -191,18 +191,18 @@ impl LogCore {
         engine.metrics.append_latency.record(now - group.queued_at);
         metrics::add(&engine.metrics.flush_count, 1);
         metrics::add(&engine.metrics.written_size, group.size);
-        let fills;
+        let wants_fill;
         {
             let mut state = self.lock();
-            state.queue.count_off(&group);
+            state.queue.subtract_pending(&group);
             state.flush_through(group.last);
             state.mark.note_written();
             state.history.push(now, group.entry_count, group.size);
-            fills = state.history.wants_fill();
+            wants_fill = state.history.wants_fill();
             engine.watch_mark(self, &mut state);
             checkpoint::start_ready(self, &mut state);
         }
-        if fills && group.segment.wants_fill(group.end(), engine.options.fill_size) {
+        if wants_fill && group.segment.wants_fill(group.end(), engine.options.fill_size) {
             engine.request_fill(self, &group.segment);
         }
         for callback in group.callbacks {
@@ -280,13 +280,13 @@ impl LogCore {
             remove_segments(disk, &self.dir, removed, &[])?;
             planted::crash_point("truncate-removed");
         }
-        self.cut_done(keep);
+        self.finish_truncation(keep);
         Ok(())
     }
 
-    fn cut_done(&self, last: Option<LogPosition>) {
+    fn finish_truncation(&self, last: Option<LogPosition>) {
         let mut state = self.lock();
-        state.flushed.end_cut(last);
+        state.flushed.end_truncation(last);
     }
 
     fn purge(
@@ -311,7 +311,7 @@ impl LogCore {
     fn retire(&self, segments: Vec<Arc<Segment>>, lost: &[String]) -> io::Result<()> {
         let Engine { disk, files, .. } = self.engine.as_ref();
         let disk = disk.as_ref();
-        let has_space = self.engine.space().takes_spares();
+        let has_space = self.engine.space().allows_spares();
         let mut spares = Vec::new();
         let mut removed: Vec<String> = lost.iter().map(|name| disk::join(&self.dir, name)).collect();
         for segment in segments {
@@ -369,7 +369,7 @@ impl LogCore {
         remove_segments(disk, &self.dir, removed, lost)?;
         planted::crash_point("install-removed");
         drop(io);
-        self.cut_done(purged);
+        self.finish_truncation(purged);
         checkpoint::prune(self)
     }
 
@@ -434,7 +434,7 @@ impl LogCore {
         let disk = self.engine.disk.as_ref();
         let marker = disk.create(&disk::join(&self.dir, REWRITE_FILE)).and_then(|file| file.sync());
         if let Err(error) = marker.and_then(|()| disk.sync_dir(&self.dir)) {
-            tracing::warn!("no marker of the failure could be left in {}: {error}", self.dir);
+            tracing::warn!("cannot write the failure marker in {}: {error}", self.dir);
         }
     }
 
@@ -448,7 +448,7 @@ impl LogCore {
         for op in queue {
             match op {
                 Op::Append(group) => {
-                    self.lock().queue.count_off(&group);
+                    self.lock().queue.subtract_pending(&group);
                     metrics::subtract(&self.engine.metrics.queue_depth, group.entry_count);
                     metrics::subtract(&self.engine.metrics.queue_size, group.size);
                     group.callbacks.into_iter().for_each(|callback| call(callback, Err(error())));
@@ -473,5 +473,5 @@ impl LogCore {
 pub(crate) fn encode_vote(vote: Option<&Bytes>) -> Vec<u8> {
     let mut payload = vec![u8::from(vote.is_some())];
     payload.extend_from_slice(vote.map_or(&[], |vote| vote));
-    seal(What::Vote, &payload)
+    seal(BlockType::Vote, &payload)
 }

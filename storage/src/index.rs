@@ -17,7 +17,7 @@ use arqon_proto::{DecodeError, Header};
 use bytes::Bytes;
 
 use crate::disk::{Disk, join};
-use crate::layout::{COUNT_MAX, SegmentHeader, What, seal, unseal};
+use crate::layout::{BlockType, COUNT_MAX, SegmentHeader, seal, unseal};
 use crate::segment::Segment;
 use crate::state::LogCore;
 
@@ -43,13 +43,13 @@ pub(crate) struct IndexPoint {
 }
 
 impl IndexPoint {
-    /// At the entry of `header`, which stands at byte `at`.
+    /// The point for the entry with `header`, at byte `at`.
     pub fn of(at: u64, time_before_ms: u64, header: &Header) -> Self {
         let (index, offset) = (header.index.0, header.base_offset.0);
         Self { at, index, offset, time_before_ms, chain: header.chain, term: header.term.0 }
     }
 
-    /// Whether the entry of `other` can come after that of this point.
+    /// Whether `other` can follow this point.
     fn is_before(&self, other: &Self) -> bool {
         self.at < other.at && self.index < other.index && self.offset <= other.offset && self.term <= other.term
     }
@@ -71,11 +71,11 @@ fn encode(points: &[IndexPoint]) -> Vec<u8> {
         [at, index, offset, time_before_ms, chain, term]
     });
     let payload: Vec<u8> = numbers.flat_map(u64::to_le_bytes).collect();
-    seal(What::Index, &payload)
+    seal(BlockType::Index, &payload)
 }
 
 pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<IndexPoint>, DecodeError> {
-    let payload = unseal(What::Index, bytes)?;
+    let payload = unseal(BlockType::Index, bytes)?;
     let (points, []) = payload.as_chunks::<POINT_SIZE>() else {
         return Err(DecodeError::Value { field: "index size", value: payload.len() as u64 });
     };
@@ -111,10 +111,10 @@ pub(crate) fn save(core: &LogCore, segment: &Arc<Segment>) {
 }
 
 fn write(disk: &dyn Disk, dir: &str, name: &str, bytes: Vec<u8>) -> io::Result<()> {
-    let (path, fresh) = (join(dir, name), join(dir, &format!("{name}.tmp")));
-    disk.create(&fresh)?.write_at(&[Bytes::from(bytes)], 0)?;
+    let (path, temporary) = (join(dir, name), join(dir, &format!("{name}.tmp")));
+    disk.create(&temporary)?.write_at(&[Bytes::from(bytes)], 0)?;
     planted::crash_point("index-written");
-    disk.rename(&fresh, &path)
+    disk.rename(&temporary, &path)
 }
 
 #[cfg(test)]
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn points_survive_the_file() {
+    fn points_round_trip_through_the_file() {
         let point = |number: u64| IndexPoint {
             at: number,
             index: number + 1,
@@ -134,8 +134,8 @@ mod tests {
         let points: Vec<_> = (0..20).map(point).collect();
         let bytes = encode(&points);
         assert_eq!(decode(&bytes).unwrap(), points);
-        assert!(decode(&seal(What::Index, &[0; POINT_SIZE + 1])).is_err());
+        assert!(decode(&seal(BlockType::Index, &[0; POINT_SIZE + 1])).is_err());
         assert!(decode(&bytes[..bytes.len() - 1]).is_err());
-        assert!(decode(&encode(&[point(2), point(1)])).is_err(), "points stand in order");
+        assert!(decode(&encode(&[point(2), point(1)])).is_err(), "points must be in order");
     }
 }

@@ -12,8 +12,8 @@ use crate::checkpoint::{self, CheckpointKind};
 use crate::disk::real::RealDisk;
 use crate::disk::{self, Disk, File, join};
 use crate::layout::{
-    IDENTITY_FILE, LOGS_DIR, MANIFEST_FILE, Manifest, REWRITE_FILE, SEGMENT_DATA_AT, VOTE_FILE, What, decode_identity,
-    log_dir, parse_log_dir, unseal,
+    BlockType, IDENTITY_FILE, LOGS_DIR, MANIFEST_FILE, Manifest, REWRITE_FILE, SEGMENT_DATA_AT, VOTE_FILE,
+    decode_identity, log_dir, parse_log_dir, unseal,
 };
 use crate::position::LogPosition;
 use crate::segment::{Front, Walk, read_front};
@@ -50,7 +50,7 @@ pub struct LogInspection {
     pub segments: Vec<SegmentInspection>,
     /// The checkpoints by name; their bytes were checked.
     pub checkpoints: Vec<(CheckpointKind, LogPosition)>,
-    /// Whether a sync failed in the run before.
+    /// Whether a sync failed in the previous run.
     pub sync_failed: bool,
     /// Files that are damaged, with the reason.
     pub damage: Vec<String>,
@@ -68,7 +68,7 @@ pub struct SegmentInspection {
     pub is_stale: bool,
     /// First index, first offset, and chain value of the first entry.
     pub base: (u64, u64, u64),
-    /// Byte at which it was sealed by a cut.
+    /// The byte at which a truncation sealed it.
     pub sealed_at: Option<u64>,
     file: Arc<dyn File>,
 }
@@ -121,10 +121,10 @@ pub fn inspect_on(disk: &dyn Disk) -> io::Result<Inspection> {
         Err(error) if error.kind() == io::ErrorKind::NotFound && identity.is_ok() => Vec::new(),
         names => names?,
     };
-    let mut places: Vec<_> = names.iter().filter_map(|name| parse_log_dir(name)).collect();
-    places.sort_unstable();
+    let mut replicas: Vec<_> = names.iter().filter_map(|name| parse_log_dir(name)).collect();
+    replicas.sort_unstable();
     let logs =
-        places.into_iter().map(|(group, replica)| inspect_log(disk, group, replica)).collect::<io::Result<_>>()?;
+        replicas.into_iter().map(|(group, replica)| inspect_log(disk, group, replica)).collect::<io::Result<_>>()?;
     Ok(Inspection { identity, logs })
 }
 
@@ -152,13 +152,14 @@ fn inspect_log(disk: &dyn Disk, group: GroupId, replica: ReplicaId) -> io::Resul
             (generation, incarnation) = (manifest.generation, Some(manifest.incarnation));
             if (manifest.group, manifest.replica) != (group, replica) {
                 let owner = format!("group {} replica {}", manifest.group, manifest.replica);
-                log.damage.push(format!("{MANIFEST_FILE}: it is of {owner}"));
+                log.damage.push(format!("{MANIFEST_FILE}: it belongs to {owner}"));
             }
         }
         Err(reason) => log.damage.push(format!("{MANIFEST_FILE}: {reason}")),
     }
     let vote = read_small(disk, &dir, VOTE_FILE);
-    if let Err(reason) = vote.and_then(|bytes| unseal(What::Vote, &bytes).map(drop).map_err(|error| error.to_string()))
+    if let Err(reason) =
+        vote.and_then(|bytes| unseal(BlockType::Vote, &bytes).map(drop).map_err(|error| error.to_string()))
     {
         log.damage.push(format!("{VOTE_FILE}: {reason}"));
     }
@@ -167,7 +168,7 @@ fn inspect_log(disk: &dyn Disk, group: GroupId, replica: ReplicaId) -> io::Resul
         log.sync_failed |= name == REWRITE_FILE;
         if let Some(found) = checkpoint::parse_file_name(&name) {
             let bytes = disk::read_all(disk, &join(&dir, &name), usize::MAX)?;
-            match unseal(What::Checkpoint, &bytes) {
+            match unseal(BlockType::Checkpoint, &bytes) {
                 Ok(_) => log.checkpoints.push(found),
                 Err(error) => log.damage.push(format!("{name}: {error}")),
             }
@@ -192,11 +193,11 @@ fn inspect_log(disk: &dyn Disk, group: GroupId, replica: ReplicaId) -> io::Resul
         };
         let owner = (header.group, header.replica, header.incarnation);
         if owner != (group, replica, incarnation.unwrap_or(header.incarnation)) || header.file_name() != name {
-            log.damage.push(format!("{name}: it belongs to another log or place"));
+            log.damage.push(format!("{name}: it belongs to another log or position"));
             continue;
         }
         if file.size()? < SEGMENT_DATA_AT {
-            log.damage.push(format!("{name}: it is cut short at byte {}", file.size()?));
+            log.damage.push(format!("{name}: it is truncated at byte {}", file.size()?));
         }
         if let Some(mark) = &mark
             && mark.sequence >= sequence
@@ -225,7 +226,7 @@ fn read_small(disk: &dyn Disk, dir: &str, name: &str) -> Result<Vec<u8>, String>
 }
 
 impl SegmentInspection {
-    /// The batches in order, payloads checked; a bad byte ends them.
+    /// The batches in order, with payloads checked, up to the first bad byte.
     pub fn batches(&self) -> impl Iterator<Item = BatchInspection> + '_ {
         let end = self.size.min(self.capacity).min(self.sealed_at.unwrap_or(u64::MAX));
         let mut walk = Walk::new(self.file.as_ref(), SEGMENT_DATA_AT, end);
@@ -256,7 +257,7 @@ impl SegmentInspection {
                 return bad("the batch does not continue the chain".to_owned());
             }
             if at + header.batch_size() as u64 > end {
-                return bad("the batch is cut short".to_owned());
+                return bad("the batch is truncated".to_owned());
             }
             walk.at += header.batch_size() as u64;
             index += 1;

@@ -51,7 +51,7 @@ pub(crate) const REWRITE_FILE: &str = "rewrite";
 
 /// The type of a sealed block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum What {
+pub(crate) enum BlockType {
     Identity,
     Manifest,
     Vote,
@@ -62,7 +62,7 @@ pub(crate) enum What {
     Placed,
 }
 
-impl What {
+impl BlockType {
     const fn tag(self) -> [u8; 4] {
         match self {
             Self::Identity => *b"IDEN",
@@ -91,7 +91,7 @@ impl What {
 }
 
 /// Wraps `payload` with magic, version, size and CRC.
-pub(crate) fn seal(what: What, payload: &[u8]) -> Vec<u8> {
+pub(crate) fn seal(what: BlockType, payload: &[u8]) -> Vec<u8> {
     let size = u32::try_from(payload.len()).expect("callers bound their payloads far below 4 GiB");
     let mut out = Vec::with_capacity(PREFIX_SIZE + payload.len() + 4);
     out.extend_from_slice(&MAGIC);
@@ -105,16 +105,16 @@ pub(crate) fn seal(what: What, payload: &[u8]) -> Vec<u8> {
 }
 
 /// The payload of a sealed block at the front of `bytes`.
-pub(crate) fn unseal(what: What, bytes: &[u8]) -> Result<&[u8], DecodeError> {
+pub(crate) fn unseal(what: BlockType, bytes: &[u8]) -> Result<&[u8], DecodeError> {
     let name = what.name();
-    let cut_short = |need| DecodeError::Truncated { what: name, need, have: bytes.len() };
-    let prefix = bytes.first_chunk::<PREFIX_SIZE>().ok_or_else(|| cut_short(PREFIX_SIZE))?;
+    let truncated = |need| DecodeError::Truncated { what: name, need, have: bytes.len() };
+    let prefix = bytes.first_chunk::<PREFIX_SIZE>().ok_or_else(|| truncated(PREFIX_SIZE))?;
     if prefix[..4] != MAGIC || prefix[4..8] != what.tag() {
         return Err(DecodeError::Magic { what: name });
     }
     let number = |at: usize| u32::from_le_bytes([prefix[at], prefix[at + 1], prefix[at + 2], prefix[at + 3]]);
     let end = PREFIX_SIZE + number(12) as usize;
-    let crc = bytes.get(end..end + 4).ok_or_else(|| cut_short(end + 4))?;
+    let crc = bytes.get(end..end + 4).ok_or_else(|| truncated(end + 4))?;
     // Check the CRC first, so that corruption is not mistaken for a newer version.
     if crc32fast::hash(&bytes[..end]).to_le_bytes() != crc {
         return Err(DecodeError::Crc { what: name });
@@ -140,8 +140,8 @@ impl Writer {
     }
 
     fn position(self, position: Option<LogPosition>) -> Self {
-        let (there, at) = (u64::from(position.is_some()), position.unwrap_or_default());
-        self.number(there).number(at.term.0).number(at.index.0)
+        let (is_present, at) = (u64::from(position.is_some()), position.unwrap_or_default());
+        self.number(is_present).number(at.term.0).number(at.index.0)
     }
 }
 
@@ -152,7 +152,7 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn new(what: What, payload: &'a [u8]) -> Self {
+    fn new(what: BlockType, payload: &'a [u8]) -> Self {
         Self { what: what.name(), size: payload.len(), rest: payload }
     }
 
@@ -171,8 +171,8 @@ impl<'a> Reader<'a> {
     }
 
     fn position(&mut self) -> Result<Option<LogPosition>, DecodeError> {
-        let (there, term, index) = (self.number()?, self.count()?, self.count()?);
-        Ok((there != 0).then_some(LogPosition { term: Term(term), index: RaftIndex(index) }))
+        let (is_present, term, index) = (self.number()?, self.count()?, self.count()?);
+        Ok((is_present != 0).then_some(LogPosition { term: Term(term), index: RaftIndex(index) }))
     }
 
     fn end(self) -> Result<(), DecodeError> {
@@ -187,11 +187,11 @@ impl<'a> Reader<'a> {
 pub(crate) fn encode_identity(cluster: &str, node: NodeId) -> Vec<u8> {
     let mut payload = Writer::default().number(node.0).0;
     payload.extend_from_slice(cluster.as_bytes());
-    seal(What::Identity, &payload)
+    seal(BlockType::Identity, &payload)
 }
 
 pub(crate) fn decode_identity(bytes: &[u8]) -> Result<(String, NodeId), DecodeError> {
-    let mut reader = Reader::new(What::Identity, unseal(What::Identity, bytes)?);
+    let mut reader = Reader::new(BlockType::Identity, unseal(BlockType::Identity, bytes)?);
     let node = NodeId(reader.number()?);
     let cluster = std::str::from_utf8(reader.rest).map_err(|_| DecodeError::Text { field: "cluster" })?;
     Ok((cluster.to_owned(), node))
@@ -228,11 +228,11 @@ impl Manifest {
             .number(self.start_offset.0)
             .number(u64::from(self.tail.is_some()))
             .number(self.tail.unwrap_or_default().0);
-        seal(What::Manifest, &payload.0)
+        seal(BlockType::Manifest, &payload.0)
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(What::Manifest, unseal(What::Manifest, bytes)?);
+        let mut reader = Reader::new(BlockType::Manifest, unseal(BlockType::Manifest, bytes)?);
         let group = GroupId(reader.number()?);
         let replica = ReplicaId(reader.number()?);
         let incarnation = reader.number()?;
@@ -240,8 +240,8 @@ impl Manifest {
         let purged = reader.position()?;
         let start_chain = reader.number()?;
         let start_offset = Offset(reader.count()?);
-        let (there, base) = (reader.number()?, reader.count()?);
-        let tail = (there != 0).then_some(RaftIndex(base));
+        let (is_present, base) = (reader.number()?, reader.count()?);
+        let tail = (is_present != 0).then_some(RaftIndex(base));
         reader.end()?;
         Ok(Self { group, replica, incarnation, generation, purged, start_chain, start_offset, tail })
     }
@@ -279,11 +279,11 @@ impl SegmentHeader {
             .number(self.term_before.0)
             .number(self.time_before_ms)
             .number(self.capacity);
-        seal(What::Segment, &payload.0)
+        seal(BlockType::Segment, &payload.0)
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(What::Segment, unseal(What::Segment, bytes)?);
+        let mut reader = Reader::new(BlockType::Segment, unseal(BlockType::Segment, bytes)?);
         let header = Self {
             group: GroupId(reader.number()?),
             replica: ReplicaId(reader.number()?),
@@ -297,14 +297,14 @@ impl SegmentHeader {
             capacity: reader.number()?,
         };
         reader.end()?;
-        // The capacity becomes the size of a map.
+        // The capacity is used as the size of a memory mapping.
         if header.capacity < SEGMENT_DATA_AT || header.capacity > 1 << 40 {
             return Err(DecodeError::Value { field: "segment capacity", value: header.capacity });
         }
         Ok(header)
     }
 
-    /// Sorts by index and, as a name, by base offset.
+    /// File names sort by base offset, and therefore by index.
     pub fn file_name(&self) -> String {
         format!("{:020}-{:020}.seg", self.base_offset.0, self.base_index.0)
     }
@@ -339,11 +339,11 @@ impl Mark {
             .number(self.chain)
             .number(self.sealed_at.unwrap_or(0))
             .position(self.committed);
-        seal(What::Mark, &payload.0)
+        seal(BlockType::Mark, &payload.0)
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(What::Mark, unseal(What::Mark, bytes)?);
+        let mut reader = Reader::new(BlockType::Mark, unseal(BlockType::Mark, bytes)?);
         let (sequence, next_index, chain) = (reader.count()?, reader.count()?, reader.number()?);
         let sealed_at = Some(reader.number()?).filter(|at| *at != 0);
         // No version writes such a value, and accepting it would make the log's end differ between opens.
@@ -394,20 +394,20 @@ mod tests {
     }
 
     #[test]
-    fn any_flipped_bit_is_refused() {
-        let whole = manifest().encode();
-        for bit in 0..whole.len() * 8 {
-            let mut bytes = whole.clone();
+    fn any_flipped_bit_is_rejected() {
+        let intact = manifest().encode();
+        for bit in 0..intact.len() * 8 {
+            let mut bytes = intact.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             assert!(Manifest::decode(&bytes).is_err(), "bit {bit}");
         }
-        for size in 0..whole.len() {
-            assert!(Manifest::decode(&whole[..size]).is_err(), "size {size}");
+        for size in 0..intact.len() {
+            assert!(Manifest::decode(&intact[..size]).is_err(), "size {size}");
         }
     }
 
     #[test]
-    fn numbers_that_cannot_be_are_refused() {
+    fn out_of_range_counters_are_rejected() {
         let at_the_limit = Manifest { purged: Some(LogPosition::new(4, COUNT_MAX)), ..manifest() };
         assert!(Manifest::decode(&at_the_limit.encode()).is_ok());
         let above = Manifest { purged: Some(LogPosition::new(4, COUNT_MAX + 1)), ..manifest() };
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_is_told_apart_from_damage() {
+    fn newer_version_is_distinguished_from_damage() {
         let mut bytes = manifest().encode();
         bytes[8] = 2;
         let end = bytes.len() - 4;

@@ -18,14 +18,14 @@
 //!                         /checkpoint-KIND-INDEX-TERM
 //!   DIR/pool/N.spare                    purged segment files, kept for reuse
 //!
-//!   store.rs     opens a directory          recovery.rs  crash recovery
-//!   log.rs       write API                  flush.rs     disk side of each write
-//!   read.rs      read API                   engine.rs    I/O threads, group commit
-//!   segment.rs   one segment file           turn.rs      inline flush
-//!   layout.rs    on-disk formats            index.rs     sparse segment index
-//!   space.rs     free-space tracking        pool.rs      segment file recycling
-//!   damage.rs    corrupt ranges             repair.rs    repair from another replica
-//!   scrub.rs     background verification    state.rs     in-memory state of a log
+//!   store.rs     opens a directory          recovery.rs      crash recovery
+//!   log.rs       write API                  flush.rs         disk side of each write
+//!   read.rs      read API                   engine.rs        I/O threads, group commit
+//!   segment.rs   one segment file           inline_flush.rs  inline flush
+//!   layout.rs    on-disk formats            index.rs         sparse segment index
+//!   space.rs     free-space tracking        pool.rs          segment file recycling
+//!   damage.rs    corrupt ranges             repair.rs        repair from another replica
+//!   scrub.rs     background verification    state.rs         in-memory state of a log
 //!   disk.rs      disk abstraction: real, in-memory, fault-injecting
 //! ```
 //!
@@ -46,25 +46,25 @@ mod engine;
 mod error;
 mod flush;
 mod index;
+mod inline_flush;
 mod inspect;
 mod layout;
+mod locate;
 mod log;
 mod metrics;
 mod options;
-mod place;
 mod pool;
 mod position;
 mod read;
 mod recent;
 mod recovery;
 mod repair;
+mod resync;
 mod scrub;
-mod search;
 mod segment;
 mod space;
 mod state;
 mod store;
-mod turn;
 
 pub use checkpoint::CheckpointKind;
 pub use damage::Damage;
@@ -75,6 +75,7 @@ pub use disk::memory::{MemoryDisk, Unsynced};
 pub use disk::real::RealDisk;
 pub use disk::{BLOCK_SIZE, BlockFile, Disk, DiskSpace, File};
 pub use error::{Error, OpenError, ReadError};
+pub use inline_flush::InlineFlush;
 pub use inspect::{
     BatchInspection, Fault, Inspection, LogCheck, LogInspection, SegmentInspection, TermSpan, inspect, inspect_on,
 };
@@ -85,4 +86,3 @@ pub use position::LogPosition;
 pub use recovery::{Cut, Recovery};
 pub use space::{Space, SpaceState};
 pub use store::Store;
-pub use turn::Turn;

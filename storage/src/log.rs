@@ -9,13 +9,13 @@ use tokio::sync::oneshot;
 
 use crate::checkpoint::CheckpointKind;
 use crate::error::Error;
+use crate::inline_flush::InlineFlush;
 use crate::metrics;
 use crate::position::{LogPosition, index_after};
 use crate::space::Space;
 use crate::state::queue::{Done, Op};
 use crate::state::{LogCore, State};
-use crate::store::StoreHold;
-use crate::turn::Turn;
+use crate::store::StoreHandle;
 
 /// Called once, when this append and all earlier ones are durable or have failed permanently.
 pub type OnFlushed = Box<dyn FnOnce(io::Result<()>) + Send>;
@@ -30,7 +30,7 @@ const VOTE_SIZE_MAX: usize = 64 << 10;
 pub struct Log {
     pub(crate) core: Arc<LogCore>,
     /// Keeps the store's threads running and its directory locked.
-    pub(crate) _store: Arc<StoreHold>,
+    pub(crate) _store: Arc<StoreHandle>,
 }
 
 /// Waits for the result of an operation queued on the engine.
@@ -111,24 +111,28 @@ impl Log {
         self.core.lock().gate.poisoned().map(str::to_owned)
     }
 
-    /// Like [`Log::append`], but may return a [`Turn`], a permit to flush inline. That requires that no other write
+    /// Like [`Log::append`], but may return an [`InlineFlush`], a permit to flush inline. That requires that no other write
     /// is in progress and that this log's previous flush was also a single entry. `on_flushed`, and the callbacks of
-    /// appends that arrive in the meantime, may then run on the thread that runs the turn.
+    /// appends that arrive in the meantime, may then run on the thread that runs the flush.
     ///
     /// # Errors
     /// As [`Log::append`].
     ///
     /// # Panics
     /// As [`Log::append`].
-    pub fn append_or_turn(&self, batches: Vec<Batch>, on_flushed: OnFlushed) -> Result<Option<Turn>, Error> {
-        self.append_on(batches, on_flushed, true)
+    pub fn append_with_inline_flush(
+        &self,
+        batches: Vec<Batch>,
+        on_flushed: OnFlushed,
+    ) -> Result<Option<InlineFlush>, Error> {
+        self.append_inner(batches, on_flushed, true)
     }
 
     /// Appends entries without waiting for the disk. They are readable on return.
     ///
     /// The caller sets term and index in the headers; this method assigns offset and chain value. `on_flushed` runs
     /// once all the entries are durable, or with an error if the log fails or closes. Callbacks run in append order,
-    /// on a store thread or on the thread of a [`Turn`], and must be quick.
+    /// on a store thread or on the thread of an [`InlineFlush`], and must be quick.
     ///
     /// # Errors
     /// The log is closed for writing, or too many bytes are unflushed (backpressure). Nothing is appended, and
@@ -137,10 +141,15 @@ impl Log {
     /// # Panics
     /// If an index does not directly follow [`Log::last`], or a term is lower than that entry's term.
     pub fn append(&self, batches: Vec<Batch>, on_flushed: OnFlushed) -> Result<(), Error> {
-        self.append_on(batches, on_flushed, false).map(drop)
+        self.append_inner(batches, on_flushed, false).map(drop)
     }
 
-    fn append_on(&self, batches: Vec<Batch>, on_flushed: OnFlushed, here: bool) -> Result<Option<Turn>, Error> {
+    fn append_inner(
+        &self,
+        batches: Vec<Batch>,
+        on_flushed: OnFlushed,
+        may_flush_inline: bool,
+    ) -> Result<Option<InlineFlush>, Error> {
         let core = &self.core;
         let count = batches.len();
         let size: usize = batches.iter().map(|batch| batch.header.batch_size()).sum();
@@ -157,16 +166,16 @@ impl Log {
         metrics::add(&metrics.queue_depth, count);
         metrics::add(&metrics.queue_size, size);
         for batch in batches {
-            core.place(&mut state, batch);
+            core.append_entry(&mut state, batch);
         }
         state.queue.push_callback(on_flushed, count > 0);
-        let writer = if here { core.take_turn(&mut state) } else { None };
-        let turn = writer.map(|writer| Turn::new(self.clone(), writer));
-        if turn.is_none() {
+        let writer = if may_flush_inline { core.try_inline_flush(&mut state) } else { None };
+        let inline_flush = writer.map(|writer| InlineFlush::new(self.clone(), writer));
+        if inline_flush.is_none() {
             core.schedule(&mut state);
         }
         drop(state);
-        Ok(turn)
+        Ok(inline_flush)
     }
 
     /// Removes the entries from `index` on and rewinds the offsets. The truncation is durable on return, and before
@@ -205,7 +214,7 @@ impl Log {
             core.enqueue(&mut state, Op::Barrier(Box::new(move |result| drop(done.send(result)))));
             return Ok(receiver);
         }
-        let begin = core.place_of(&state, index).map_err(io::Error::from)?;
+        let begin = core.start_of(&state, index).map_err(io::Error::from)?;
         let last = match index.checked_sub(1) {
             Some(before) if before >= state.extent.first_index() => match last {
                 Some(last) => Some(last),
@@ -222,7 +231,7 @@ impl Log {
         // Lost files held committed entries, which are not truncated.
         state.damage.keep(0, index);
         state.extent.truncate(last, &begin);
-        state.flushed.begin_cut(index, last);
+        state.flushed.begin_truncation(index, last);
         let done = Done::new(done);
         let op = match survivor {
             Some((segment, sealed_at)) => {
@@ -268,7 +277,7 @@ impl Log {
         done: oneshot::Sender<io::Result<()>>,
     ) -> io::Result<()> {
         let start = position.index.0 + 1;
-        let begin = self.core.place_of(state, start).map_err(io::Error::from)?;
+        let begin = self.core.start_of(state, start).map_err(io::Error::from)?;
         let (start_chain, start_offset) = (begin.chain, Offset(begin.offset));
         let removed = state.segments.purge(start);
         state.recent.keep_from(start);
@@ -333,7 +342,7 @@ impl Log {
     /// # Panics
     /// If the vote exceeds 64 KiB.
     pub async fn save_vote(&self, vote: Bytes) -> io::Result<()> {
-        assert!(vote.len() <= VOTE_SIZE_MAX, "a vote has a few bytes");
+        assert!(vote.len() <= VOTE_SIZE_MAX, "a vote is at most 64 KiB");
         let (done, receiver) = oneshot::channel();
         {
             let mut state = self.core.lock();

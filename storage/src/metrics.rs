@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_value_lies_below_its_bucket_limit_and_not_below_the_one_before() {
+    fn every_value_is_within_its_bucket_bounds() {
         for us in (0..5_000).chain([1 << 20, 12_345_678]) {
             let bucket = bucket_of(us);
             assert!(us < bucket_limit_us(bucket), "{us}");

@@ -70,7 +70,7 @@ impl FilePool {
         self.metrics.pool_size.store(files.size, Ordering::Relaxed);
     }
 
-    /// Whether a file of a segment of `capacity` bytes is of use here.
+    /// Whether the pool accepts the file of a segment of `capacity` bytes.
     pub fn takes(&self, capacity: u64) -> bool {
         capacity == self.capacity && capacity <= self.size_max
     }
@@ -88,15 +88,15 @@ impl FilePool {
         let mut files = self.lock();
         files.size += durable_end;
         files.spares.push_back(Spare { path, durable_end, owner });
-        let mut gone = Vec::new();
+        let mut evicted = Vec::new();
         while files.size > self.size_max
             && let Some(oldest) = files.spares.pop_front()
         {
             files.size -= oldest.durable_end;
-            gone.push(oldest);
+            evicted.push(oldest);
         }
         self.note_size(&files);
-        gone
+        evicted
     }
 
     /// A file for a segment of `capacity` bytes of `owner`.
@@ -112,20 +112,20 @@ impl FilePool {
         Some(spare)
     }
 
-    /// Removes the files of `owner`, or all.
+    /// Removes the files of `owner`, or all files. Returns whether there were any.
     pub fn clear(&self, disk: &dyn Disk, owner: Option<&Owner>) -> bool {
-        let gone: Vec<Spare> = {
+        let evicted: Vec<Spare> = {
             let mut files = self.lock();
-            let (gone, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut files.spares)
+            let (evicted, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut files.spares)
                 .into_iter()
                 .partition(|spare| owner.is_none_or(|owner| spare.owner == *owner));
             files.spares = kept.into();
             files.size = files.spares.iter().map(|spare| spare.durable_end).sum();
             self.note_size(&files);
-            gone
+            evicted
         };
-        remove(disk, &gone);
-        !gone.is_empty()
+        remove(disk, &evicted);
+        !evicted.is_empty()
     }
 }
 
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_goes_to_its_owner_only_and_the_oldest_make_room() {
+    fn files_are_reused_only_by_their_owner_and_the_oldest_are_evicted() {
         let metrics = Arc::<Metrics>::default();
         let pool = FilePool::new(Arc::clone(&metrics), 2 * SIZE, SIZE);
         let [first, second, third] = [0; 3].map(|_| pool.next_path());
@@ -168,8 +168,8 @@ mod tests {
         let log = Owner::Log(GroupId(1), ReplicaId(1));
         assert!(pool.take(&log, SIZE).is_none() && pool.take(&named("gamma"), SIZE).is_none());
         assert!(pool.take(&named("alpha"), SIZE / 2).is_none(), "a smaller segment would waste it");
-        let gone = pool.put(third.clone(), SIZE, named("beta"));
-        assert_eq!(gone.iter().map(|spare| &spare.path).collect::<Vec<_>>(), [&first]);
+        let evicted = pool.put(third.clone(), SIZE, named("beta"));
+        assert_eq!(evicted.iter().map(|spare| &spare.path).collect::<Vec<_>>(), [&first]);
         assert_eq!(metrics.pool_size.load(Ordering::Relaxed), 2 * SIZE);
         assert_eq!(pool.take(&named("beta"), SIZE).map(|spare| spare.path), Some(third));
         assert_eq!(pool.take(&named("beta"), SIZE).map(|spare| spare.path), Some(second));
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_of_no_size_takes_nothing() {
+    fn zero_size_pool_accepts_nothing() {
         assert!(!FilePool::new(Arc::default(), 0, SIZE).takes(SIZE));
     }
 }

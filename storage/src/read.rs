@@ -38,8 +38,7 @@ enum Step {
 }
 
 impl Span {
-    /// From `from` to the end of `segment`, or to where the entries in memory begin: those may
-    /// not have been written yet.
+    /// From `from` to the end of `segment`, or to the first cached entry, since cached entries may not be written yet.
     fn of(state: &State, segment: &SegmentState, from: IndexPoint) -> Self {
         let (mut end, mut next_offset) = (segment.end, segment.next_offset);
         if let Some(oldest) = state.recent.front()
@@ -52,7 +51,7 @@ impl Span {
     }
 
     /// Like `of`, but stops at the first known damage.
-    fn sound(state: &State, segment: &SegmentState, from: IndexPoint) -> Self {
+    fn until_damage(state: &State, segment: &SegmentState, from: IndexPoint) -> Self {
         let mut span = Self::of(state, segment, from);
         if let Some((at, damage)) = state.damage.inside_from(segment, from.at)
             && at < span.end
@@ -65,11 +64,11 @@ impl Span {
 
 /// A run of entries through `until`. All have its term, unless `span` or `recent` supplies the earlier ones.
 struct TermChange {
-    /// Term of the first one.
+    /// Term of the first entry.
     term: Term,
-    /// Those on disk,
+    /// The entries on disk.
     span: Option<Span>,
-    /// and those in memory, which may not have been written yet.
+    /// The cached entries, which may not be written yet.
     recent: Vec<LogPosition>,
     until: LogPosition,
 }
@@ -90,7 +89,7 @@ impl LogCore {
                 }
                 changes.push(TermChange { term, span: None, recent: Vec::new(), until });
             }
-            // Damage at its beginning has no point of the index.
+            // Damage at the start of a segment has no index point.
             if !presumes
                 && let Some(first) = segment.points().first()
                 && first.index > segment.base_index()
@@ -136,11 +135,9 @@ impl LogCore {
         loop {
             let found = match walk.next() {
                 Ok(Some((_, header))) if header.index.0 == span.index => Ok(header),
-                Ok(Some((_, header))) => {
-                    Err(format!("entry {} stands in the place of entry {}", header.index, span.index))
-                }
+                Ok(Some((_, header))) => Err(format!("found entry {} instead of entry {}", header.index, span.index)),
                 Ok(None) if walk.at >= span.end => return Ok(true),
-                Ok(None) => Err("the file ends too early".to_owned()),
+                Ok(None) => Err("unexpected end of file".to_owned()),
                 Err(BatchError::Disk(error)) if !is_unreadable(&error) => return Err(error.into()),
                 Err(error) => Err(error.to_string()),
             };
@@ -188,7 +185,7 @@ impl LogCore {
     }
 
     /// Counts a read of known damage and returns its error.
-    fn refuse(&self, damage: &Damage) -> ReadError {
+    fn damaged_read(&self, damage: &Damage) -> ReadError {
         self.engine.metrics.damaged_read_count.fetch_add(1, Ordering::Relaxed);
         damage.read_error()
     }
@@ -201,7 +198,7 @@ impl LogCore {
         }
         let (index, first, next) = match header {
             Some(header) => (header.index.0, header.base_offset.0, header.next_offset().0),
-            // Without a header nothing is known up to the next point of the index.
+            // Without a header, assume that everything up to the next index point is lost.
             None => {
                 let state = self.lock();
                 let known = state.segments.known(&span.segment);
@@ -274,10 +271,10 @@ impl Log {
                     return Ok(gathered.batches);
                 }
                 if let Some(damage) = state.damage.at_index(next) {
-                    return gathered.or(|| self.core.refuse(damage));
+                    return gathered.or(|| self.core.damaged_read(damage));
                 }
                 let Some(segment) = state.segments.of_index(next) else { return Ok(gathered.batches) };
-                Span::sound(&state, segment, segment.enter_index(next))
+                Span::until_damage(&state, segment, segment.point_for_index(next))
             };
             let Gathered { batches, size, size_max } = &mut gathered;
             let wanted = size_max.saturating_sub(*size);
@@ -286,11 +283,11 @@ impl Log {
                 if header.index.0 < start {
                     return Step::Skip;
                 }
-                let with = *size + header.batch_size();
-                if header.index >= range.end || *size > 0 && with > *size_max {
+                let new_size = *size + header.batch_size();
+                if header.index >= range.end || *size > 0 && new_size > *size_max {
                     return Step::Stop;
                 }
-                *size = with;
+                *size = new_size;
                 Step::Take
             };
             let is_before = |damage: &Damage| damage.last.0 < start;
@@ -301,7 +298,7 @@ impl Log {
             match result {
                 Ok(true) if next > start => {}
                 Ok(true) if gathered.batches.is_empty() => {
-                    return Err(io::Error::other(format!("entry {next} is not where the index says")).into());
+                    return Err(io::Error::other(format!("entry {next} is not at its indexed position")).into());
                 }
                 Ok(_) => return Ok(gathered.batches),
                 Err(_) if !gathered.batches.is_empty() => return Ok(gathered.batches),
@@ -336,11 +333,11 @@ impl Log {
                     return if damage.first > through {
                         Ok(gathered.batches)
                     } else {
-                        gathered.or(|| self.core.refuse(damage))
+                        gathered.or(|| self.core.damaged_read(damage))
                     };
                 }
                 let Some(segment) = state.segments.of_offset(next) else { return Ok(gathered.batches) };
-                Span::sound(&state, segment, segment.enter_offset(next))
+                Span::until_damage(&state, segment, segment.point_for_offset(next))
             };
             let span_next = span.next_offset;
             let Gathered { batches, size, size_max } = &mut gathered;
@@ -353,11 +350,11 @@ impl Log {
                 if header.kind != BatchKind::Data || header.next_offset().0 <= start {
                     return Step::Skip;
                 }
-                let with = *size + header.batch_size();
-                if *size > 0 && with > *size_max {
+                let new_size = *size + header.batch_size();
+                if *size > 0 && new_size > *size_max {
                     return Step::Stop;
                 }
-                *size = with;
+                *size = new_size;
                 Step::Take
             };
             let is_before = |damage: &Damage| damage.next_offset.0 <= start;
@@ -365,7 +362,7 @@ impl Log {
                 Ok(true) if span_next > next => next = span_next,
                 // Damage was recorded after the index lookup. The next read repeats the lookup.
                 Ok(true) if gathered.batches.is_empty() => {
-                    return Err(io::Error::other(format!("offset {next} is not where the index says")).into());
+                    return Err(io::Error::other(format!("offset {next} is not at its indexed position")).into());
                 }
                 Ok(true) => return Ok(gathered.batches),
                 Ok(false) => return Ok(gathered.batches),
@@ -375,8 +372,7 @@ impl Log {
         }
     }
 
-    /// Whether reading from `offset` on needs no disk: it is among the recent entries or beyond
-    /// the end.
+    /// Whether a read from `offset` needs no disk access: the offset is cached or past the end.
     #[must_use]
     pub fn is_recent(&self, offset: Offset) -> bool {
         let state = self.core.lock();
@@ -384,11 +380,11 @@ impl Log {
         offset >= state.extent.next_offset() || oldest.is_some_and(|oldest| oldest <= offset)
     }
 
-    /// Offset of the first record whose batch time is at or after `time_ms` (ms since 1970), not
-    /// looking past index `through`; the offset after the last record there when none is.
+    /// Offset of the first record whose batch time is at or after `time_ms` (ms since 1970), searching through index
+    /// `through`. If there is none, the offset after the last record searched.
     ///
     /// # Errors
-    /// Headers on the way are damaged, or the disk failed.
+    /// A scanned header is damaged, or the disk failed.
     pub fn offset_at_time(&self, time_ms: u64, through: RaftIndex) -> Result<Offset, ReadError> {
         let mut next_index = 0;
         loop {
@@ -404,14 +400,14 @@ impl Log {
                     Some(segment) if segment.base_index() <= through.0 => {
                         let hole = state.damage.before_segment(segment.base_index());
                         if let Some(damage) = hole.filter(|_| segment.segment.header.time_before_ms >= time_ms) {
-                            return Err(self.core.refuse(damage));
+                            return Err(self.core.damaged_read(damage));
                         }
                         next_index = segment.next_index;
-                        let from = segment.enter_time(time_ms);
+                        let from = segment.point_for_time(time_ms);
                         // The timestamps of the damaged entries are unknown.
                         if let Some(damage) = from.index.checked_sub(1).and_then(|before| state.damage.at_index(before))
                         {
-                            return Err(self.core.refuse(damage));
+                            return Err(self.core.damaged_read(damage));
                         }
                         Span::of(&state, segment, from)
                     }
@@ -447,11 +443,11 @@ impl Log {
     /// # Errors
     /// Headers at a term change are damaged, or the disk failed.
     pub fn term_ends(&self, range: RangeInclusive<RaftIndex>) -> Result<Vec<LogPosition>, ReadError> {
-        let mut met = None;
+        let mut failed_at = None;
         loop {
             match self.find_term_ends(&range, false) {
                 // Retry: now that the damage is recorded, the entries after it may determine the term.
-                Err(ReadError::Damaged { index, .. }) if met < Some(index) => met = Some(index),
+                Err(ReadError::Damaged { index, .. }) if failed_at < Some(index) => failed_at = Some(index),
                 found => return found,
             }
         }
@@ -477,7 +473,7 @@ impl Log {
 
     fn find_term_ends(&self, range: &RangeInclusive<RaftIndex>, presumes: bool) -> Result<Vec<LogPosition>, ReadError> {
         let mut ends: Vec<LogPosition> = Vec::new();
-        let mut meet = |found: LogPosition| {
+        let mut visit = |found: LogPosition| {
             if found.index < *range.start() || ends.last().is_some_and(|last| last.index == *range.end()) {
                 return;
             }
@@ -490,22 +486,22 @@ impl Log {
         for change in self.core.term_changes(presumes)? {
             let mut term = change.term;
             if let Some(span) = change.span {
-                let look = |header: &Header| {
+                let inspect_header = |header: &Header| {
                     if header.index >= change.until.index {
                         return Step::Stop;
                     }
                     term = header.term;
-                    meet(LogPosition { term, index: header.index });
+                    visit(LogPosition { term, index: header.index });
                     Step::Skip
                 };
-                match self.core.walk(span, 0, self.core.is_purged(), look, drop) {
+                match self.core.walk(span, 0, self.core.is_purged(), inspect_header, drop) {
                     // Terms never decrease, so if both neighbors have the same term, the lost entries do too.
                     Err(ReadError::Damaged { .. }) if presumes || term == change.until.term => {}
                     walked => drop(walked?),
                 }
             }
-            change.recent.into_iter().for_each(&mut meet);
-            meet(change.until);
+            change.recent.into_iter().for_each(&mut visit);
+            visit(change.until);
         }
         Ok(ends)
     }

@@ -17,9 +17,9 @@ use crate::segment::Segment;
 /// Minimum share per log in bytes, unless the per-log limit is lower.
 const SHARE_MIN: usize = 64 << 10;
 /// Shares are recomputed each time the total limit divided by this has been appended.
-const TRIM_PART: u64 = 8;
+const TRIM_DIVISOR: u64 = 8;
 /// The deque never shrinks below this many slots.
-const PLACE_COUNT_MIN: usize = 64;
+const SLOT_COUNT_MIN: usize = 64;
 
 /// A cached entry and its location on disk.
 pub(crate) struct Recent {
@@ -41,11 +41,11 @@ pub(crate) struct RecentTotal {
     metrics: Arc<Metrics>,
     log_size_max: usize,
     size_max: usize,
-    /// What one log may keep while the sum is over its bound.
+    /// Per-log limit while the total is over its limit.
     share: AtomicUsize,
-    /// Bytes kept since the store was opened, dropped or not.
+    /// Total bytes cached since the store was opened, including evicted ones.
     kept_size: AtomicU64,
-    /// When `kept_size` is here, shares may be found anew.
+    /// Shares may be recomputed once `kept_size` reaches this.
     trim_at: AtomicU64,
 }
 
@@ -54,31 +54,31 @@ impl RecentTotal {
         Self { metrics, log_size_max, size_max, share: AtomicUsize::new(usize::MAX), ..Self::default() }
     }
 
-    fn over(&self) -> bool {
+    fn is_over_limit(&self) -> bool {
         self.metrics.recent_size.load(Ordering::Relaxed) > self.size_max as u64
     }
 
-    /// What one log may keep now.
+    /// The current per-log limit.
     fn limit(&self) -> usize {
-        if self.over() { self.log_size_max.min(self.share.load(Ordering::Relaxed)) } else { self.log_size_max }
+        if self.is_over_limit() { self.log_size_max.min(self.share.load(Ordering::Relaxed)) } else { self.log_size_max }
     }
 
     /// Whether the caller should trim all logs to a new share. True for only one thread at a time.
     pub fn begin_trim(&self) -> bool {
         let (kept, at) = (self.kept_size.load(Ordering::Relaxed), self.trim_at.load(Ordering::Relaxed));
-        let next = kept + self.size_max as u64 / TRIM_PART;
-        self.over()
+        let next = kept + self.size_max as u64 / TRIM_DIVISOR;
+        self.is_over_limit()
             && kept >= at
             && self.trim_at.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed).is_ok()
     }
 
-    /// Finds the share for logs that keep `sizes`.
+    /// Recomputes the share from the logs' cache `sizes`.
     pub fn share_among(&self, sizes: Vec<usize>) {
         self.share.store(share_of(sizes, self.size_max).max(SHARE_MIN), Ordering::Relaxed);
     }
 }
 
-/// The largest share with which `sizes`, each cut to it, are no more than `total`.
+/// The largest share such that `sizes`, each capped at it, sum to at most `total`.
 fn share_of(mut sizes: Vec<usize>, total: usize) -> usize {
     sizes.sort_unstable();
     let (mut left, mut count) = (total, sizes.len());
@@ -106,7 +106,7 @@ impl RecentEntries {
         Self { entries: VecDeque::new(), size: 0, total }
     }
 
-    /// About what they take in memory, in bytes.
+    /// Approximate memory use, in bytes.
     pub fn size(&self) -> usize {
         self.size
     }
@@ -145,7 +145,7 @@ impl RecentEntries {
             let oldest = self.entries.pop_front();
             self.dropped(oldest);
         }
-        if self.entries.capacity() / 4 > self.entries.len().max(PLACE_COUNT_MIN) {
+        if self.entries.capacity() / 4 > self.entries.len().max(SLOT_COUNT_MIN) {
             self.entries.shrink_to(2 * self.entries.len());
         }
     }

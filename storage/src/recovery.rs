@@ -31,7 +31,7 @@
 //! mark. The mark must show that every skipped entry is committed, and therefore stored on a quorum. The log opens
 //! with the range recorded as damaged and unreadable, and the range is repaired online (see `repair.rs`).
 
-mod settle;
+mod apply;
 mod walk;
 
 use std::collections::VecDeque;
@@ -43,14 +43,14 @@ use arqon_proto::{DecodeError, GroupId, RaftIndex, ReplicaId};
 use bytes::Bytes;
 
 use crate::checkpoint::{self, Checkpoints};
-use crate::damage::{Cursor, Damage, DamageList, Goal, Hole};
+use crate::damage::{Anchor, Cursor, Damage, DamageList, Hole};
 use crate::disk::{self, Disk, File, is_unreadable, join};
 use crate::engine::Engine;
 use crate::error::OpenError;
 use crate::flush::LogIo;
 use crate::index;
 use crate::layout::{
-    MANIFEST_FILE, Manifest, Mark, REWRITE_FILE, SEGMENT_DATA_AT, SegmentHeader, VOTE_FILE, What, log_dir,
+    BlockType, MANIFEST_FILE, Manifest, Mark, REWRITE_FILE, SEGMENT_DATA_AT, SegmentHeader, VOTE_FILE, log_dir,
     parse_file_name, unseal,
 };
 use crate::position::{LogPosition, index_after};
@@ -106,7 +106,7 @@ enum Stop {
 }
 
 /// One segment file as found.
-struct Found {
+struct SegmentFile {
     name: String,
     header: SegmentHeader,
     mark: Mark,
@@ -117,14 +117,14 @@ struct Found {
 /// The segment files of a directory.
 struct SegmentFiles {
     /// Those of this generation, by index.
-    found: Vec<Found>,
-    lost: Vec<Lost>,
+    found: Vec<SegmentFile>,
+    lost: Vec<LostSegment>,
     /// Names of those of older generations.
     stale: Vec<String>,
 }
 
-/// A segment file that holds nothing of use.
-struct Lost {
+/// An unusable segment file.
+struct LostSegment {
     name: String,
     base_index: u64,
     reason: String,
@@ -148,12 +148,12 @@ impl Bounds<'_> {
     }
 
     /// The nearest point with a known chain value after a segment. `next` is the following segment, if any.
-    fn goal(&self, next: Option<&SegmentHeader>) -> Goal {
+    fn anchor(&self, next: Option<&SegmentHeader>) -> Anchor {
         match next.filter(|next| next.base_index.0 <= self.mark.next_index) {
             Some(next) => {
-                Goal { at: None, index: next.base_index.0, offset: Some(next.base_offset.0), chain: next.chain }
+                Anchor { at: None, index: next.base_index.0, offset: Some(next.base_offset.0), chain: next.chain }
             }
-            None => Goal { at: None, index: self.mark.next_index, offset: None, chain: self.mark.chain },
+            None => Anchor { at: None, index: self.mark.next_index, offset: None, chain: self.mark.chain },
         }
     }
 }
@@ -171,7 +171,7 @@ struct Walked {
     segments: VecDeque<SegmentState>,
     /// Why the last segment ended, and the byte.
     stop: Stop,
-    stop_place: String,
+    stop_location: String,
     end: Cursor,
     damaged: Vec<Damage>,
     /// Segment and byte at which the entries above the mark begin.
@@ -202,18 +202,18 @@ pub(crate) fn recover(
         sealed_at: None,
         committed: None,
     });
-    let tail_is_there = manifest.tail.is_none_or(|tail| found.iter().any(|found| found.header.base_index == tail));
+    let tail_exists = manifest.tail.is_none_or(|tail| found.iter().any(|found| found.header.base_index == tail));
     // A truncation may have left segment files behind. They can even continue the chain, if the cut is on a segment
     // boundary. A segment created after the cut has a newer mark.
     if mark.sealed_at.is_some() {
         let is_dropped =
-            |found: &Found| found.header.base_index.0 >= mark.next_index && found.mark.sequence < mark.sequence;
+            |found: &SegmentFile| found.header.base_index.0 >= mark.next_index && found.mark.sequence < mark.sequence;
         leftover.extend(found.extract_if(.., |found| is_dropped(found)).map(|found| found.name));
     }
     let committed_end = mark.committed.map_or(0, |committed| committed.index.0 + 1);
     let mut walked = opener.walk(&Bounds { manifest: &manifest, mark: &mark, committed_end }, found)?;
-    opener.place_lost(lost, index_after(manifest.purged), &mut walked)?;
-    let cut = opener.judge(&mark, &walked, manifest.tail.filter(|_| !tail_is_there))?;
+    opener.assign_lost(lost, index_after(manifest.purged), &mut walked)?;
+    let cut = opener.decide(&mark, &walked, manifest.tail.filter(|_| !tail_exists))?;
 
     let mut recovery = Recovery {
         last: walked.last,
@@ -234,7 +234,7 @@ pub(crate) fn recover(
         tracing::warn!(
             group = group.0,
             replica = replica.0,
-            "torn tail cut from entry {} on, at {}: {}",
+            "truncated a torn tail from entry {}, at {}: {}",
             cut.index,
             cut.place,
             cut.reason
@@ -253,7 +253,7 @@ pub(crate) fn recover(
     }
     recovery.cut = cut;
     let (mark, sealed) = opener
-        .settle(&mut manifest, mark, &mut walked, &recovery, &leftover, &vote)
+        .apply(&mut manifest, mark, &mut walked, &recovery, &leftover, &vote)
         .map_err(|error| opener.io(&opener.dir, error))?;
     let marked = walked.segments.back().map(|tail| Arc::clone(&tail.segment));
     let tail_open = !sealed && !walked.segments.is_empty();
@@ -274,7 +274,7 @@ pub(crate) fn recover(
     Ok((state, LogIo::new(manifest, mark, marked), recovery))
 }
 
-/// A committed position beyond the end becomes the end.
+/// Clamps a committed position to the end of the log.
 fn clamp(committed: LogPosition, last: Option<LogPosition>) -> Option<LogPosition> {
     if committed.index.0 < index_after(last) { Some(committed) } else { last }
 }
@@ -289,7 +289,7 @@ impl Opener<'_> {
     }
 
     /// The error for a file that does not decode: a newer format, or corruption.
-    fn refuse(&self, name: &str, error: &DecodeError) -> OpenError {
+    fn decode_error(&self, name: &str, error: &DecodeError) -> OpenError {
         match error {
             DecodeError::Version { version, .. } => {
                 OpenError::NewerFormat { what: join(&self.disk.name(), &join(&self.dir, name)), version: *version }
@@ -298,32 +298,32 @@ impl Opener<'_> {
         }
     }
 
-    fn small(&self, name: &str) -> Result<Vec<u8>, OpenError> {
+    fn read_small_file(&self, name: &str) -> Result<Vec<u8>, OpenError> {
         let path = join(&self.dir, name);
         disk::read_all(self.disk, &path, SMALL_SIZE_MAX).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => self.quarantine(format!("{name} is not there")),
+            io::ErrorKind::NotFound => self.quarantine(format!("{name} is missing")),
             io::ErrorKind::InvalidData => self.quarantine(error.to_string()),
             _ => self.io(&path, error),
         })
     }
 
     fn manifest(&self) -> Result<Manifest, OpenError> {
-        let bytes = self.small(MANIFEST_FILE)?;
-        let manifest = Manifest::decode(&bytes).map_err(|error| self.refuse(MANIFEST_FILE, &error))?;
+        let bytes = self.read_small_file(MANIFEST_FILE)?;
+        let manifest = Manifest::decode(&bytes).map_err(|error| self.decode_error(MANIFEST_FILE, &error))?;
         if (manifest.group, manifest.replica) != (self.group, self.replica) {
-            let reason = format!("its manifest is of group {} replica {}", manifest.group, manifest.replica);
+            let reason = format!("its manifest belongs to group {} replica {}", manifest.group, manifest.replica);
             return Err(self.quarantine(reason));
         }
         Ok(manifest)
     }
 
     fn vote(&self) -> Result<Option<Bytes>, OpenError> {
-        let bytes = Bytes::from(self.small(VOTE_FILE)?);
-        let payload = unseal(What::Vote, &bytes).map_err(|error| self.refuse(VOTE_FILE, &error))?;
+        let bytes = Bytes::from(self.read_small_file(VOTE_FILE)?);
+        let payload = unseal(BlockType::Vote, &bytes).map_err(|error| self.decode_error(VOTE_FILE, &error))?;
         match payload.split_first() {
             Some((0, [])) => Ok(None),
             Some((1, vote)) => Ok(Some(bytes.slice_ref(vote))),
-            _ => Err(self.quarantine(format!("{VOTE_FILE}: it does not say whether there is a vote"))),
+            _ => Err(self.quarantine(format!("{VOTE_FILE}: invalid presence flag"))),
         }
     }
 
@@ -336,7 +336,7 @@ impl Opener<'_> {
             let front = read_front(file.as_ref());
             let mut lose = |reason: String| match parse_file_name(name) {
                 Some((_, base_index)) => {
-                    lost.push(Lost { name: name.clone(), base_index: base_index.0, reason });
+                    lost.push(LostSegment { name: name.clone(), base_index: base_index.0, reason });
                     Ok(())
                 }
                 None => Err(self.quarantine(format!("{name}: {reason}"))),
@@ -353,7 +353,7 @@ impl Opener<'_> {
             };
             let header = match front.header {
                 Ok(header) => header,
-                Err(error @ DecodeError::Version { .. }) => return Err(self.refuse(name, &error)),
+                Err(error @ DecodeError::Version { .. }) => return Err(self.decode_error(name, &error)),
                 Err(error) => {
                     lose(error.to_string())?;
                     continue;
@@ -362,12 +362,12 @@ impl Opener<'_> {
             // Header and marks are written before the file is named. If they are missing, so may be the newest mark.
             let size = file.size().map_err(|error| self.io(&path, error))?;
             if size < SEGMENT_DATA_AT {
-                lose(format!("it is cut short at byte {size}"))?;
+                lose(format!("it is truncated at byte {size}"))?;
                 continue;
             }
             let owner = (header.group, header.replica, header.incarnation);
             if owner != (manifest.group, manifest.replica, manifest.incarnation) || header.file_name() != *name {
-                lose("it belongs to another log or place".to_owned())?;
+                lose("it belongs to another log or position".to_owned())?;
                 continue;
             }
             if header.generation < manifest.generation {
@@ -377,13 +377,13 @@ impl Opener<'_> {
             if header.generation > manifest.generation {
                 return Err(self.quarantine(format!("{name}: it is newer than the manifest")));
             }
-            // One slot may be torn; one that is whole and newer was written after the other.
+            // One slot may be torn. But an intact slot of a newer format was written after the other.
             let slot_error = front.slot_error.unwrap_or(DecodeError::Magic { what: "durable mark" });
             if matches!(slot_error, DecodeError::Version { .. }) {
-                return Err(self.refuse(name, &slot_error));
+                return Err(self.decode_error(name, &slot_error));
             }
             match front.mark {
-                Some(mark) => found.push(Found { name: name.clone(), header, mark, slot: front.slot, file }),
+                Some(mark) => found.push(SegmentFile { name: name.clone(), header, mark, slot: front.slot, file }),
                 None => lose(slot_error.to_string())?,
             }
         }
@@ -393,8 +393,8 @@ impl Opener<'_> {
 
     /// Assigns each lost segment to the gap it left. One whose entries exist elsewhere was replaced and not yet
     /// removed.
-    fn place_lost(&self, lost: Vec<Lost>, start: u64, walked: &mut Walked) -> Result<(), OpenError> {
-        for Lost { name, base_index, reason } in lost {
+    fn assign_lost(&self, lost: Vec<LostSegment>, start: u64, walked: &mut Walked) -> Result<(), OpenError> {
+        for LostSegment { name, base_index, reason } in lost {
             let (is_empty, was_purged) = (walked.end.index == start, base_index < start);
             // It may begin with entries that were purged.
             let base_index = base_index.max(start);
@@ -402,12 +402,12 @@ impl Opener<'_> {
                 Hole::Between { lost } if (damage.first.0..=damage.last.0).contains(&base_index) => Some(lost),
                 _ => None,
             });
-            let stands = |segment: &SegmentState| (segment.base_index()..segment.next_index).contains(&base_index);
+            let covers = |segment: &SegmentState| (segment.base_index()..segment.next_index).contains(&base_index);
             match hole {
                 Some(files) => files.push(name),
                 // If the log is empty (the mark is checked next), all of this segment's entries were purged.
                 None if is_empty && was_purged => walked.leftover.push(name),
-                None if walked.segments.iter().any(stands) => walked.leftover.push(name),
+                None if walked.segments.iter().any(covers) => walked.leftover.push(name),
                 None => return Err(self.quarantine(format!("{name}: {reason}"))),
             }
         }
@@ -415,10 +415,10 @@ impl Opener<'_> {
     }
 
     /// Applies the table in the module documentation.
-    fn judge(&self, mark: &Mark, walked: &Walked, missing: Option<RaftIndex>) -> Result<Option<Cut>, OpenError> {
+    fn decide(&self, mark: &Mark, walked: &Walked, missing: Option<RaftIndex>) -> Result<Option<Cut>, OpenError> {
         let index = walked.end.index;
         if let Stop::Newer(version) = walked.stop {
-            let what = format!("{}/{}/{}", self.disk.name(), self.dir, walked.stop_place);
+            let what = format!("{}/{}/{}", self.disk.name(), self.dir, walked.stop_location);
             return Err(OpenError::NewerFormat { what, version });
         }
         let reason = match &walked.stop {
@@ -429,16 +429,16 @@ impl Opener<'_> {
             return Err(self.quarantine(format!(
                 "entries {index} to {} were durable and are lost or damaged, at {}: {}",
                 mark.next_index - 1,
-                walked.stop_place,
+                walked.stop_location,
                 reason.unwrap_or("the log ends there")
             )));
         }
         if let Some(base) = missing {
-            return Err(self.quarantine(format!("the segment that begins with entry {base} is not there")));
+            return Err(self.quarantine(format!("the segment that starts at entry {base} is missing")));
         }
         Ok(reason.map(|reason| Cut {
             index: RaftIndex(index),
-            place: walked.stop_place.clone(),
+            place: walked.stop_location.clone(),
             reason: reason.to_owned(),
         }))
     }
@@ -452,7 +452,8 @@ impl Opener<'_> {
         let mut kept = Vec::new();
         for name in names {
             let Some(found) = checkpoint::parse_file_name(name) else { continue };
-            checkpoint::check_version(self.disk, &join(&self.dir, name)).map_err(|error| self.refuse(name, &error))?;
+            checkpoint::check_version(self.disk, &join(&self.dir, name))
+                .map_err(|error| self.decode_error(name, &error))?;
             if found.1.index.0 < index_after(last) {
                 kept.push(found);
             } else {

@@ -32,23 +32,23 @@ const COPY_SIZE: usize = 1 << 20;
 pub(crate) struct Repair {
     damage: Damage,
     headers: Vec<Header>,
-    /// What stands in the file: header, stamps and records of each entry.
+    /// The bytes to write: header, stamps and records of each entry.
     pieces: Vec<Bytes>,
     size: u64,
 }
 
 impl Repair {
     /// Recomputes the replica-specific fields of `batches` and verifies them against the chain.
-    fn prove(damage: &Damage, batches: Vec<Batch>) -> io::Result<Self> {
-        let refuse = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    fn verify(damage: &Damage, batches: Vec<Batch>) -> io::Result<Self> {
+        let reject = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         let (mut index, mut offset, mut chain) = (damage.first, damage.first_offset, damage.chain_before);
         let (mut headers, mut pieces, mut size) = (Vec::new(), Vec::new(), 0);
         for mut batch in batches {
             if batch.header.index != index {
-                return refuse(format!("entry {} came in the place of entry {index}", batch.header.index));
+                return reject(format!("received entry {} instead of entry {index}", batch.header.index));
             }
             if let Err(error) = batch.check_crcs() {
-                return refuse(format!("entry {index}: {error}"));
+                return reject(format!("entry {index}: {error}"));
             }
             (batch.header.base_offset, batch.header.chain) = (offset, chain);
             let encoded = batch.header.encode();
@@ -59,12 +59,12 @@ impl Repair {
         }
         let reached = (RaftIndex(index.0.wrapping_sub(1)), offset, chain);
         if reached != (damage.last, damage.next_offset, damage.chain_after) {
-            return refuse(format!("entries {} to {} are not those that were lost", damage.first, damage.last));
+            return reject(format!("received entries {} to {} do not match the lost ones", damage.first, damage.last));
         }
         if let Hole::Inside { at, end, .. } = damage.hole
             && size != end - at
         {
-            return refuse(format!("{size} bytes came for the {} that were lost", end - at));
+            return reject(format!("received {size} bytes to replace {} lost bytes", end - at));
         }
         Ok(Self { damage: damage.clone(), headers, pieces, size })
     }
@@ -79,7 +79,7 @@ impl Repair {
     fn points(&self, mut at: u64, step: u64) -> Vec<IndexPoint> {
         let (mut points, mut last_at, mut time_before_ms) = (Vec::new(), at, 0);
         for header in &self.headers {
-            // Before the first batch with a time nothing is known of the times before.
+            // Earlier timestamps are unknown until the first batch that has one.
             if at - last_at >= step && time_before_ms > 0 {
                 last_at = at;
                 let (index, offset) = (header.index.0, header.base_offset.0);
@@ -94,29 +94,29 @@ impl Repair {
     }
 }
 
-/// A segment file that is written anew without some of its bytes.
+/// Copies a segment file, skipping some of its bytes.
 struct Copy<'a> {
     old: &'a dyn File,
     new: &'a dyn File,
-    /// Ranges of bytes, in order, that nobody needs: other damage, and what follows the entries.
-    needless: Vec<(u64, u64)>,
-    /// Where the device could not read what is needed.
+    /// Sorted byte ranges that are not needed: other damage, and everything after the entries.
+    unneeded: Vec<(u64, u64)>,
+    /// The position of a needed range that the device could not read.
     unread_at: Cell<Option<u64>>,
 }
 
 impl Copy<'_> {
-    /// Copies bytes `from..end` to the same place. What is needless is zero where the device cannot read it.
+    /// Copies bytes `from..end` to the same position. Unneeded ranges that are unreadable become zeroes.
     fn run(&self, from: u64, end: u64) -> io::Result<()> {
         let mut at = from;
         while at < end {
             let size = usize::try_from(end - at).unwrap_or(usize::MAX).min(COPY_SIZE);
             let mut bytes = vec![0; size];
             let read = read_around(self.old, &mut bytes, at, |part| {
-                let is_needless = self.is_needless(part.start, part.end);
-                if !is_needless {
+                let is_unneeded = self.is_unneeded(part.start, part.end);
+                if !is_unneeded {
                     self.unread_at.set(Some(part.start));
                 }
-                is_needless
+                is_unneeded
             })?;
             if read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
@@ -128,8 +128,8 @@ impl Copy<'_> {
         Ok(())
     }
 
-    fn is_needless(&self, from: u64, to: u64) -> bool {
-        let ranges = self.needless.iter();
+    fn is_unneeded(&self, from: u64, to: u64) -> bool {
+        let ranges = self.unneeded.iter();
         ranges.fold(from, |at, (begin, end)| if *begin <= at { at.max(*end) } else { at }) >= to
     }
 }
@@ -175,10 +175,10 @@ impl LogCore {
     }
 
     fn repair_inside(self: &Arc<Self>, repair: &Repair, base: u64, at: u64, end: u64) -> io::Result<()> {
-        let gone = || io::Error::other(format!("segment {base} is gone"));
-        let (segment, needless) = {
+        let missing = || io::Error::other(format!("segment {base} no longer exists"));
+        let (segment, unneeded) = {
             let state = self.lock();
-            let known = state.segments.iter().find(|segment| segment.base_index() == base).ok_or_else(gone)?;
+            let known = state.segments.iter().find(|segment| segment.base_index() == base).ok_or_else(missing)?;
             let inside = state.damage.iter().filter(|damage| damage.inside(known).is_some());
             let ranges = inside.filter_map(Damage::bytes).chain([(known.end, u64::MAX)]);
             (Arc::clone(&known.segment), ranges.collect())
@@ -186,9 +186,9 @@ impl LogCore {
         let old = segment.file()?;
         let size = old.size()?;
         let mut unread_at = None;
-        let written = self.write_fresh(&segment.path(), |file| {
-            let copy = Copy { old: old.as_ref(), new: file, needless, unread_at: Cell::default() };
-            // The bytes of the hole are not even looked at: the disk may fail to read them.
+        let written = self.write_atomically(&segment.path(), |file| {
+            let copy = Copy { old: old.as_ref(), new: file, unneeded, unread_at: Cell::default() };
+            // Never read the damaged range: the read may fail.
             let copied = copy
                 .run(0, at)
                 .and_then(|()| file.write_at(&repair.pieces, at))
@@ -217,12 +217,12 @@ impl LogCore {
             state.damage.remove(&repair.damage);
         }
         self.engine.request_index(self, &segment);
-        self.sync_names()
+        self.sync_rename()
     }
 
     /// Makes the rename durable. Later appends go to the new file, so none may be acknowledged if a power failure
     /// could undo the rename.
-    fn sync_names(self: &Arc<Self>) -> io::Result<()> {
+    fn sync_rename(self: &Arc<Self>) -> io::Result<()> {
         let synced = self.engine.disk.sync_dir(&self.dir);
         if let Err(error) = &synced {
             self.poison(&format!("syncing the directory after a repair failed: {error}"));
@@ -233,7 +233,7 @@ impl LogCore {
     fn repair_between(self: &Arc<Self>, repair: &Repair, lost: &[String]) -> io::Result<()> {
         let disk = self.engine.disk.as_ref();
         let header = segment_header(self, &self.lock(), repair);
-        // Older than every mark that counts.
+        // Sequence 0, so that this mark is never the current one.
         let mark = Mark {
             sequence: 0,
             next_index: header.base_index.0,
@@ -242,7 +242,7 @@ impl LogCore {
             committed: None,
         };
         let (path, name) = (join(&self.dir, &header.file_name()), header.file_name());
-        let file = self.write_fresh(&path, |file| {
+        let file = self.write_atomically(&path, |file| {
             file.write_at(&[Bytes::from(header.encode())], 0)?;
             file.write_at(&[Bytes::from(mark.encode())], MARK_AT[0])?;
             file.write_at(&repair.pieces, SEGMENT_DATA_AT)
@@ -256,13 +256,13 @@ impl LogCore {
                 // Purged or dropped while the file was written.
                 drop(state);
                 disk.remove(&path)?;
-                return self.sync_names();
+                return self.sync_rename();
             }
-            state.segments.put_back(fresh);
+            state.segments.reinsert(fresh);
             state.damage.remove(&repair.damage);
         }
         self.engine.request_index(self, &segment);
-        self.sync_names()?;
+        self.sync_rename()?;
         for other in lost.iter().filter(|other| **other != name) {
             match disk.remove(&join(&self.dir, other)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -272,8 +272,12 @@ impl LogCore {
         disk.sync_dir(&self.dir)
     }
 
-    /// Writes a file beside `path`, makes it durable and gives it that name.
-    fn write_fresh(&self, path: &str, fill: impl FnOnce(&dyn File) -> io::Result<()>) -> io::Result<Arc<dyn File>> {
+    /// Writes a temporary file, syncs it and renames it to `path`.
+    fn write_atomically(
+        &self,
+        path: &str,
+        fill: impl FnOnce(&dyn File) -> io::Result<()>,
+    ) -> io::Result<Arc<dyn File>> {
         let disk = self.engine.disk.as_ref();
         let fresh = format!("{path}.tmp");
         let written = disk.create(&fresh).and_then(|file| {
@@ -301,12 +305,13 @@ impl Log {
     /// space for a copy of a segment. Also fails if the log is closed for writing or the disk failed; the range then
     /// stays listed, unless the new file is already in place.
     pub async fn repair(&self, damage: &Damage, batches: Vec<Batch>) -> io::Result<()> {
-        let repair = Box::new(Repair::prove(damage, batches)?);
+        let repair = Box::new(Repair::verify(damage, batches)?);
         // The repair needs space for a copy of the segment, without using the reserve for votes and marks.
         let space = self.store_space();
         let size = repair.size.max(self.core.engine.options.segment_size_max);
         if space.state == SpaceState::Full || space.free_size < size.saturating_add(space.reserve_size / 4) {
-            let text = format!("{} bytes are free, too few to write a segment anew", space.free_size);
+            let text =
+                format!("only {} bytes are free, not enough to rewrite a segment; free disk space", space.free_size);
             return Err(io::Error::new(io::ErrorKind::StorageFull, text));
         }
         let (done, receiver) = oneshot::channel();

@@ -17,20 +17,20 @@ use std::time::{Duration, Instant};
 
 use arqon_proto::{GroupId, ReplicaId};
 
-use crate::damage::{Cursor, Hole, Stretch, first_break};
+use crate::damage::{CheckRange, Cursor, Hole, first_break};
 use crate::engine::Engine;
 use crate::metrics;
 use crate::segment::{Segment, Walk};
 use crate::state::LogCore;
 
-/// Bytes checked between two pauses, about.
+/// Approximate bytes checked between two pauses.
 const STEP_SIZE: usize = 1 << 20;
 /// Minimum interval between rounds.
 const ROUND_TIME_MIN: Duration = Duration::from_secs(60);
 /// Delay before checking again when there was nothing to read.
 const EMPTY_PAUSE: Duration = Duration::from_secs(1);
 
-/// What is left of a round.
+/// Progress of the current round.
 #[derive(Default)]
 struct Progress {
     /// Logs to read; the first one is being read.
@@ -38,7 +38,7 @@ struct Progress {
     /// Segments starting at or after this index wait for the next round. Fixed when the log's scan starts, so that a
     /// fast-growing log cannot starve the others.
     end: Option<u64>,
-    /// Segments of that log before the one with this first index were read.
+    /// Segments of the current log that start before this index are done.
     base: u64,
     /// Resume position in a partly read segment. Holds the segment itself, since another may take its name.
     cursor: Option<(Weak<Segment>, Cursor)>,
@@ -51,27 +51,27 @@ enum Step {
     RoundEnds,
 }
 
-/// The rounds of a store.
+/// The scrubber's state between steps.
 pub(crate) struct Scrubber {
     progress: Progress,
     /// The next step begins a round.
-    begins: bool,
+    starts_round: bool,
     round_at: Instant,
     round_size: usize,
 }
 
 impl Scrubber {
     pub fn new(now: Instant) -> Self {
-        Self { progress: Progress::default(), begins: true, round_at: now, round_size: 0 }
+        Self { progress: Progress::default(), starts_round: true, round_at: now, round_size: 0 }
     }
 
-    /// Reads some bytes; returns how long to rest then, so that no more is read than the rate allows.
+    /// Checks some data, and returns how long to pause to stay within the rate limit.
     pub fn step(&mut self, engine: &Engine, now: impl Fn() -> Instant) -> Duration {
         let begin = now();
-        if self.begins {
+        if self.starts_round {
             self.progress.logs = engine.logs.keys();
         }
-        self.begins = false;
+        self.starts_round = false;
         match engine.scrub_step(&mut self.progress) {
             Step::Read(size) => {
                 self.round_size += size;
@@ -80,10 +80,10 @@ impl Scrubber {
             }
             Step::RoundEnds => {
                 let is_empty = std::mem::take(&mut self.round_size) == 0;
-                let rest = if is_empty { EMPTY_PAUSE } else { ROUND_TIME_MIN.saturating_sub(begin - self.round_at) };
+                let pause = if is_empty { EMPTY_PAUSE } else { ROUND_TIME_MIN.saturating_sub(begin - self.round_at) };
                 metrics::add(&engine.metrics.scrub_round_count, usize::from(!is_empty));
-                (self.round_at, self.begins) = (begin + rest, true);
-                rest
+                (self.round_at, self.starts_round) = (begin + pause, true);
+                pause
             }
         }
     }
@@ -95,7 +95,7 @@ impl Engine {
         let mut scrubber = Scrubber::new(Instant::now());
         while !self.stopped() {
             let pause = scrubber.step(self, Instant::now);
-            self.rest(pause);
+            self.sleep(pause);
         }
     }
 
@@ -103,9 +103,9 @@ impl Engine {
     fn scrub_step(&self, progress: &mut Progress) -> Step {
         while let Some(key) = progress.logs.front().copied() {
             let core = self.logs.get(key);
-            let stretch = core.upgrade().and_then(|core| core.stretch_from(progress));
-            if let Some(stretch) = stretch {
-                return Step::Read(self.scrub(&core, &stretch, progress));
+            let range = core.upgrade().and_then(|core| core.next_range(progress));
+            if let Some(range) = range {
+                return Step::Read(self.scrub(&core, &range, progress));
             }
             let logs = progress.logs.split_off(1);
             *progress = Progress { logs, ..Progress::default() };
@@ -113,14 +113,14 @@ impl Engine {
         Step::RoundEnds
     }
 
-    /// Checks the beginning of a stretch; says how many bytes were read for that.
-    fn scrub(&self, core: &Weak<LogCore>, stretch: &Stretch, progress: &mut Progress) -> usize {
+    /// Checks the start of `range`, and returns the number of bytes read.
+    fn scrub(&self, core: &Weak<LogCore>, range: &CheckRange, progress: &mut Progress) -> usize {
         let (mut checked_size, mut read_size) = (0, 0);
         let mut read_from = None;
-        let result = stretch.segment.file().and_then(|file| {
+        let result = range.segment.file().and_then(|file| {
             let file = read_from.insert(file);
-            let mut walk = Walk::of_batches(file.as_ref(), stretch.from.at, stretch.end, STEP_SIZE);
-            let found = first_break(&mut walk, &stretch.segment, stretch.from, stretch.end, |batch_size| {
+            let mut walk = Walk::of_batches(file.as_ref(), range.from.at, range.end, STEP_SIZE);
+            let found = first_break(&mut walk, &range.segment, range.from, range.end, |batch_size| {
                 checked_size += batch_size;
                 checked_size < STEP_SIZE
             });
@@ -130,10 +130,10 @@ impl Engine {
         metrics::add(&self.metrics.scrubbed_size, checked_size);
         let next = match result {
             Ok((cursor, None)) => Some(cursor),
-            Ok((_, Some(broken))) => match stretch.damage(broken) {
-                Ok(Some((damage, behind))) => {
+            Ok((_, Some(broken))) => match range.damage(broken) {
+                Ok(Some((damage, resume_point))) => {
                     if let (Some(core), Some(file)) = (core.upgrade(), &read_from) {
-                        core.note_damage((&stretch.segment, file), &damage, behind);
+                        core.record_damage((&range.segment, file), &damage, resume_point);
                     }
                     let (index, offset, chain) = (damage.last.0 + 1, damage.next_offset.0, damage.chain_after);
                     match damage.hole {
@@ -144,13 +144,13 @@ impl Engine {
                 _ => None,
             },
             Err(error) => {
-                tracing::warn!("{} cannot be read: {error}", stretch.segment.path());
+                tracing::warn!("{} cannot be read: {error}", range.segment.path());
                 None
             }
         };
-        let base = stretch.segment.header.base_index.0;
-        match next.filter(|next| next.at < stretch.end) {
-            Some(next) => (progress.base, progress.cursor) = (base, Some((Arc::downgrade(&stretch.segment), next))),
+        let base = range.segment.header.base_index.0;
+        match next.filter(|next| next.at < range.end) {
+            Some(next) => (progress.base, progress.cursor) = (base, Some((Arc::downgrade(&range.segment), next))),
             None => (progress.base, progress.cursor) = (base + 1, None),
         }
         read_size
@@ -158,8 +158,8 @@ impl Engine {
 }
 
 impl LogCore {
-    /// What comes next in this log.
-    fn stretch_from(&self, progress: &mut Progress) -> Option<Stretch> {
+    /// The next range to check in this log.
+    fn next_range(&self, progress: &mut Progress) -> Option<CheckRange> {
         let state = self.lock();
         let end = *progress.end.get_or_insert(state.flushed.end_index());
         let retained = state.extent.first_index();
@@ -167,12 +167,12 @@ impl LogCore {
             if segment.base_index() < progress.base || segment.base_index() >= end {
                 return None;
             }
-            let begun = progress.cursor.as_ref().filter(|(of, _)| of.as_ptr() == Arc::as_ptr(&segment.segment));
-            let Some((_, cursor)) = begun else {
-                return Stretch::of(&state, number, segment.enter_index(retained).at);
+            let resumed = progress.cursor.as_ref().filter(|(of, _)| of.as_ptr() == Arc::as_ptr(&segment.segment));
+            let Some((_, cursor)) = resumed else {
+                return CheckRange::of(&state, number, segment.point_for_index(retained).at);
             };
-            let stretch = Stretch::of(&state, number, cursor.at)?;
-            (cursor.at < stretch.end).then(|| stretch.starting_at(*cursor))
+            let range = CheckRange::of(&state, number, cursor.at)?;
+            (cursor.at < range.end).then(|| range.starting_at(*cursor))
         })
     }
 }
@@ -199,7 +199,7 @@ mod tests {
     const REPLICA: ReplicaId = ReplicaId(3);
     const SIZE: usize = 700;
 
-    /// A store whose work is done by whoever calls [`flush`].
+    /// A store without threads, driven by [`flush`].
     fn open(disk: &MemoryDisk, segment_size: u64) -> Store {
         let identity = Identity { cluster: "test".to_owned(), node: NodeId(1) };
         let options = Options {
@@ -227,7 +227,7 @@ mod tests {
         assert_eq!(log.flushed(), log.last());
     }
 
-    /// Runs a change of a log to its end.
+    /// Drives a log operation to completion.
     fn drive<T>(store: &Store, change: impl Future<Output = T>) -> T {
         let mut change = std::pin::pin!(change);
         let mut context = Context::from_waker(Waker::noop());
@@ -239,7 +239,7 @@ mod tests {
         }
     }
 
-    /// Spoils the records of an entry of [`SIZE`] bytes in the first segment.
+    /// Corrupts the records of an entry of [`SIZE`] bytes in the first segment.
     fn rot(disk: &MemoryDisk, index: u64) {
         let dir = log_dir(GROUP, REPLICA);
         let name = disk.list(&dir).unwrap().into_iter().find(|name| name.ends_with(".seg")).unwrap();
@@ -247,12 +247,12 @@ mod tests {
         disk.rot(&format!("{dir}/{name}"), at, 0xff).unwrap();
     }
 
-    /// A whole round of a scrubber whose pauses take no time.
+    /// Runs a full scrub round without pauses.
     fn round(log: &Log) {
         let now = Instant::now();
         let mut scrubber = Scrubber::new(now);
         scrubber.step(&log.core.engine, || now);
-        while !scrubber.begins {
+        while !scrubber.starts_round {
             scrubber.step(&log.core.engine, || now);
         }
     }
@@ -261,8 +261,8 @@ mod tests {
         log.damaged().iter().map(|damage| (damage.first.0, damage.last.0)).collect()
     }
 
-    /// The story: a log is so quiet that it never fills its first segment, and all of it is kept in memory, so that
-    /// no reader sees the disk either. What is still on its way to the disk is no damage.
+    /// A quiet log never fills its first segment and is entirely cached, so no reader touches the disk either.
+    /// Unflushed entries do not count as damage.
     #[test]
     fn the_newest_segment_is_checked_up_to_what_is_flushed() {
         let disk = MemoryDisk::new();
@@ -290,10 +290,10 @@ mod tests {
         assert_eq!(damaged(&log), []);
     }
 
-    /// The story: the front of the newest segment is purged, as that of a log with checkpoints is. No replica has those
-    /// entries to give, and nobody misses them.
+    /// The start of the newest segment is purged, as happens in a log with checkpoints. No replica can supply those
+    /// entries, and nothing needs them.
     #[test]
-    fn what_was_purged_is_no_damage() {
+    fn purged_entries_are_not_damage() {
         let disk = MemoryDisk::new();
         let store = open(&disk, 1 << 20);
         let (log, _) = store.open_log(GROUP, REPLICA).unwrap();
@@ -306,8 +306,8 @@ mod tests {
         assert_eq!(damaged(&log), [(14, 14)]);
     }
 
-    /// The story: the scrubber rests amid the newest segment, and the log is cut there meanwhile. Other entries stand in
-    /// its place then, under the same name where the cut was at its beginning.
+    /// The scrubber pauses inside the newest segment, and the log is truncated meanwhile. Other entries then take their
+    /// place, under the same file name if the truncation was at the segment's start.
     #[test]
     fn a_segment_that_was_replaced_is_read_from_its_beginning() {
         for cut in [0, 5] {
@@ -319,18 +319,18 @@ mod tests {
             let now = Instant::now();
             let mut scrubber = Scrubber::new(now);
             scrubber.step(&log.core.engine, || now);
-            assert!(scrubber.progress.cursor.is_some(), "it rests amid the segment");
+            assert!(scrubber.progress.cursor.is_some(), "the scrubber paused inside the segment");
             drive(&store, log.truncate_from(RaftIndex(cut))).unwrap();
             append(&log, 2, cut..30, 90_000);
             flush(&store, &log);
-            while !scrubber.begins {
+            while !scrubber.starts_round {
                 scrubber.step(&log.core.engine, || now);
             }
             assert_eq!(damaged(&log), [], "cut at {cut}");
         }
     }
 
-    /// A log that grows faster than it is read keeps no other one waiting.
+    /// A log that grows faster than it is scrubbed does not starve the others.
     #[test]
     fn a_round_ends_while_a_log_grows() {
         let disk = MemoryDisk::new();
@@ -343,17 +343,17 @@ mod tests {
             append(&log, 1, part * 100..(part + 1) * 100, SIZE);
             flush(&store, &log);
             scrubber.step(&log.core.engine, || now);
-            if scrubber.begins {
+            if scrubber.starts_round {
                 return;
             }
         }
-        panic!("the round goes on for ever");
+        panic!("the round never ends");
     }
 
-    /// By a clock of its own, and with the bytes that the disk has given away: large and small batches, full segments and
-    /// many newest ones of a few bytes.
+    /// Uses a fake clock and the disk's read counter. Covers large and small batches, full segments, and many tiny
+    /// newest segments.
     #[test]
-    fn no_more_is_read_than_the_rate_allows() {
+    fn scrubbing_respects_the_rate_limit() {
         let disk = MemoryDisk::new();
         let store = open(&disk, 2 << 20);
         let open_with = |group: u64, count: u64, size: usize| {
@@ -371,7 +371,7 @@ mod tests {
 
         let begin = Instant::now();
         let clock = Cell::new(begin);
-        // Looking at the clock takes time, which counts.
+        // Reading the clock advances it, and that time counts.
         let now = || {
             clock.set(clock.get() + Duration::from_millis(1));
             clock.get()
@@ -386,12 +386,12 @@ mod tests {
                 assert!(disk.read_size() - step_before <= 3 * STEP_SIZE as u64, "a step is small");
                 let (size, took) = (disk.read_size() - size_before, clock.get() - begin);
                 assert!(size as f64 <= rate as f64 * took.as_secs_f64() + 1.0, "{size} bytes in {took:?}");
-                if scrubber.begins {
+                if scrubber.starts_round {
                     break;
                 }
             }
             assert!(disk.read_size() - size_before >= round * content_size, "not all of it was read");
-            assert!(clock.get() - begin >= ROUND_TIME_MIN * round as u32, "rounds follow one another too soon");
+            assert!(clock.get() - begin >= ROUND_TIME_MIN * round as u32, "the rounds are too close together");
         }
     }
 }

@@ -56,7 +56,7 @@ struct Tail {
     blocks: Option<Arc<dyn BlockFile>>,
     /// End of the last written batch, and the contents of its partial block, with which the next write starts.
     end: u64,
-    begun: Vec<u8>,
+    partial_block: Vec<u8>,
 }
 
 /// State of zero-filling ahead of the batches.
@@ -77,7 +77,7 @@ struct Fill {
     /// Zeroes are being written right now.
     writing: bool,
     /// A batch write is waiting for the zeroes to finish.
-    hurry: bool,
+    has_waiter: bool,
     step: u64,
     stepped_at: Option<Instant>,
 }
@@ -239,23 +239,23 @@ impl Segment {
     }
 
     /// The part of the current block before `at`, which the next write has to include.
-    pub fn take_begun(&self, at: u64) -> io::Result<Vec<u8>> {
+    pub fn take_partial_block(&self, at: u64) -> io::Result<Vec<u8>> {
         let mut tail = self.lock_tail();
         if tail.end == at {
-            return Ok(std::mem::take(&mut tail.begun));
+            return Ok(std::mem::take(&mut tail.partial_block));
         }
         let from = blocks::round_down(at);
-        let mut begun = vec![0; usize::try_from(at - from).map_err(io::Error::other)?];
-        if self.file()?.read_at(&mut begun, from)? < begun.len() {
+        let mut partial_block = vec![0; usize::try_from(at - from).map_err(io::Error::other)?];
+        if self.file()?.read_at(&mut partial_block, from)? < partial_block.len() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        Ok(begun)
+        Ok(partial_block)
     }
 
     /// Saves the partial last block, which ends at byte `end`.
-    pub fn put_begun(&self, end: u64, begun: Vec<u8>) {
+    pub fn put_partial_block(&self, end: u64, partial_block: Vec<u8>) {
         let mut tail = self.lock_tail();
-        (tail.end, tail.begun) = (end, begun);
+        (tail.end, tail.partial_block) = (end, partial_block);
     }
 
     /// The block-aligned end of a write whose batches end at `end`. It leaves room for trailing zeroes, which mark the
@@ -273,7 +273,7 @@ impl Segment {
         let end = blocks::round_up(end);
         let mut fill = self.lock_fill();
         while fill.writing && end > fill.durable_end {
-            fill.hurry = true;
+            fill.has_waiter = true;
             fill = self.filled.wait(fill).unwrap_or_else(PoisonError::into_inner);
         }
         fill.reserved_end = fill.reserved_end.max(end);
@@ -320,7 +320,7 @@ impl Segment {
             }
             let Some(blocks) = fill.blocks.clone() else { return Ok(0) };
             fill.grow_step(size_min);
-            (fill.running, fill.hurry) = (true, false);
+            (fill.running, fill.has_waiter) = (true, false);
             (blocks, from, blocks::round_up(from + fill.step).min(end))
         };
         let result = self.write_zeroes(blocks.as_ref(), from, to);
@@ -338,8 +338,8 @@ impl Segment {
         while at < to && result.is_ok() {
             {
                 let mut fill = self.lock_fill();
-                // A write of batches that took these blocks meanwhile will sync the file itself.
-                if std::mem::take(&mut fill.hurry) || fill.reserved_end > at {
+                // A batch write that has reserved these blocks in the meantime will sync the file itself.
+                if std::mem::take(&mut fill.has_waiter) || fill.reserved_end > at {
                     break;
                 }
                 fill.writing = true;
@@ -400,7 +400,7 @@ pub(crate) struct Walk<'a> {
     chunk_at: u64,
     /// Approximate end of the range to read in bulk; 0 disables bulk reads.
     chunk_end: u64,
-    /// Bytes read next time.
+    /// Size of the next read, in bytes.
     window_size: usize,
     /// Byte of the next header.
     pub at: u64,
@@ -417,7 +417,7 @@ impl<'a> Walk<'a> {
         Self { file, window, window_at, chunk, chunk_at, chunk_end, window_size, at, end, read_size }
     }
 
-    /// For a walk that is likely to end soon: reads little at first.
+    /// For a scan that is likely to be short: starts with small reads.
     pub fn growing(file: &'a dyn File, at: u64, end: u64) -> Self {
         Self { window_size: WINDOW_SIZE_MIN, ..Self::new(file, at, end) }
     }

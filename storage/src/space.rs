@@ -25,12 +25,12 @@ pub(crate) const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The hard reserve is the soft reserve divided by this.
-const HARD_PART: u64 = 4;
+const HARD_DIVISOR: u64 = 4;
 /// Spare files are kept only while free space is at least this multiple of the soft reserve.
-const POOL_PART: u64 = 2;
+const POOL_FACTOR: u64 = 2;
 /// Below the hard reserve divided by this, a follower accepts no entries at all: the rest is for its own votes, marks
 /// and manifests.
-const BOTTOM_PART: u64 = 2;
+const FLOOR_DIVISOR: u64 = 2;
 
 /// Which writes the free disk space allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,28 +57,29 @@ pub struct Space {
 }
 
 impl Space {
-    fn of(disk: DiskSpace, gone_size: u64, options: &Options) -> Self {
+    fn of(disk: DiskSpace, consumed_size: u64, options: &Options) -> Self {
         let share = disk.total_size / 100 * options.reserve_percent_max.min(100);
-        let (free_size, reserve_size) = (disk.free_size.saturating_sub(gone_size), options.reserve_size_max.min(share));
+        let (free_size, reserve_size) =
+            (disk.free_size.saturating_sub(consumed_size), options.reserve_size_max.min(share));
         let state = match free_size {
             free if free >= reserve_size => SpaceState::Enough,
-            free if free >= reserve_size / HARD_PART => SpaceState::Low,
+            free if free >= reserve_size / HARD_DIVISOR => SpaceState::Low,
             _ => SpaceState::Full,
         };
         Self { free_size, total_size: disk.total_size, reserve_size, state }
     }
 
     /// Whether there is enough free space to keep spare files.
-    pub(crate) fn takes_spares(&self) -> bool {
-        self.free_size >= self.reserve_size.saturating_mul(POOL_PART)
+    pub(crate) fn allows_spares(&self) -> bool {
+        self.free_size >= self.reserve_size.saturating_mul(POOL_FACTOR)
     }
 
     /// Whether a follower should accept entries from the leader. On a full disk it accepts only entries without data,
     /// which are small and may free space.
     #[must_use]
     pub fn takes_entries(&self, have_data: bool) -> bool {
-        let bottom = self.reserve_size / HARD_PART / BOTTOM_PART;
-        self.state != SpaceState::Full || !have_data && self.free_size >= bottom
+        let floor = self.reserve_size / HARD_DIVISOR / FLOOR_DIVISOR;
+        self.state != SpaceState::Full || !have_data && self.free_size >= floor
     }
 }
 
@@ -96,13 +97,13 @@ impl SpaceWatch {
         Self { metrics, free_size: unlimited(), total_size: unlimited(), used_before: AtomicU64::new(0) }
     }
 
-    /// Bytes that the store has taken from the disk, or will.
+    /// Bytes that the store has written or queued.
     fn used_size(&self) -> u64 {
         let Metrics { written_size, queue_size, filled_size, .. } = self.metrics.as_ref();
         [written_size, queue_size, filled_size].into_iter().map(|size| size.load(Ordering::Relaxed)).sum()
     }
 
-    /// Whether something was written since the system was asked.
+    /// Whether anything was written since the last reading.
     pub fn is_stale(&self) -> bool {
         self.used_size() != self.used_before.load(Ordering::Relaxed)
     }
@@ -118,15 +119,15 @@ impl SpaceWatch {
                 self.total_size.store(space.total_size, Ordering::Relaxed);
                 self.used_before.store(used, Ordering::Relaxed);
             }
-            Err(error) => tracing::debug!("{} does not say what is free: {error}", disk.name()),
+            Err(error) => tracing::debug!("cannot query the free space of {}: {error}", disk.name()),
         }
     }
 
     pub fn now(&self, options: &Options) -> Space {
-        let gone_size = self.used_size().saturating_sub(self.used_before.load(Ordering::Relaxed));
+        let consumed_size = self.used_size().saturating_sub(self.used_before.load(Ordering::Relaxed));
         let free_size = self.free_size.load(Ordering::Relaxed);
         let total_size = self.total_size.load(Ordering::Relaxed);
-        Space::of(DiskSpace { free_size, total_size }, gone_size, options)
+        Space::of(DiskSpace { free_size, total_size }, consumed_size, options)
     }
 }
 
@@ -134,8 +135,8 @@ impl SpaceWatch {
 mod tests {
     use super::*;
 
-    fn space(free_size: u64, total_size: u64, gone_size: u64) -> Space {
-        Space::of(DiskSpace { free_size, total_size }, gone_size, &Options::default())
+    fn space(free_size: u64, total_size: u64, consumed_size: u64) -> Space {
+        Space::of(DiskSpace { free_size, total_size }, consumed_size, &Options::default())
     }
 
     #[test]
@@ -146,16 +147,16 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_to_be_written_counts_as_gone() {
+    fn queued_bytes_count_as_used() {
         let states =
             [(0, SpaceState::Enough), (1, SpaceState::Low), (75_000, SpaceState::Low), (75_001, SpaceState::Full)];
-        for (gone_size, state) in states {
-            assert_eq!(space(100_000, 2_000_000, gone_size).state, state, "{gone_size}");
+        for (consumed_size, state) in states {
+            assert_eq!(space(100_000, 2_000_000, consumed_size).state, state, "{consumed_size}");
         }
     }
 
     #[test]
-    fn a_full_disk_takes_small_entries_to_the_last_part_of_the_reserve() {
+    fn full_disk_accepts_entries_without_data_down_to_the_floor() {
         let takes = |free_size| {
             let space = space(free_size, 2_000_000, 0);
             (space.takes_entries(true), space.takes_entries(false))

@@ -31,12 +31,12 @@ use crate::checkpoint::{CheckpointKind, Checkpoints};
 use crate::damage::DamageList;
 use crate::engine::{Engine, Writer};
 use crate::flush::LogIo;
+use crate::inline_flush::{INLINE_IDLE_MIN, INLINE_SIZE_MAX};
 use crate::layout::SegmentHeader;
 use crate::pool::Owner;
 use crate::position::{LogPosition, index_after};
 use crate::recent::{Recent, RecentEntries};
 use crate::segment::Segment;
-use crate::turn::{TURN_REST_MIN, TURN_SIZE_MAX};
 
 /// The shared state of a log. Lives as long as any handle or pending operation.
 pub(crate) struct LogCore {
@@ -57,14 +57,14 @@ pub(crate) struct State {
     pub extent: Extent,
     pub segments: Segments,
     pub flushed: Flushed,
-    /// What waits for the disk.
+    /// Pending disk operations.
     pub queue: Queue,
     pub history: FlushHistory,
     pub mark: MarkDue,
     pub gate: WriteGate,
     /// The newest entries, in memory.
     pub recent: RecentEntries,
-    /// What cannot be read from the segments.
+    /// Known damaged ranges.
     pub damage: DamageList,
     pub checkpoints: Checkpoints,
     /// The last durable vote.
@@ -74,7 +74,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// Bookkeeping of entries flushed up to and with `last`.
+    /// Records that the entries through `last` are flushed.
     pub fn flush_through(&mut self, last: LogPosition) {
         self.flushed.advance(last);
         self.evict();
@@ -99,7 +99,7 @@ impl LogCore {
             Ok(state) => state,
             Err(error) => {
                 let mut state = error.into_inner();
-                state.gate.poison("a thread panicked while it changed the log");
+                state.gate.poison("a thread panicked while changing the log");
                 state
             }
         }
@@ -109,7 +109,7 @@ impl LogCore {
         self.io.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whose files this log may take.
+    /// The owner whose recycled files this log may use.
     pub fn owner(&self) -> Owner {
         self.lock().owner.clone().map_or(Owner::Log(self.group, self.replica), Owner::Named)
     }
@@ -123,12 +123,12 @@ impl LogCore {
 
     /// Takes a writer for an inline flush, if the queue holds a single small entry, the previous flush was also a
     /// single entry, and no log is writing. Under higher load, the store's threads do group commit instead.
-    pub fn take_turn(&self, state: &mut State) -> Option<Box<Writer>> {
-        let rested = state.history.is_idle(TURN_REST_MIN);
-        if !state.queue.is_lone_entry(TURN_SIZE_MAX) || state.history.had_company() || !rested {
+    pub fn try_inline_flush(&self, state: &mut State) -> Option<Box<Writer>> {
+        let is_idle = state.history.is_idle(INLINE_IDLE_MIN);
+        if !state.queue.is_lone_entry(INLINE_SIZE_MAX) || state.history.last_was_batched() || !is_idle {
             return None;
         }
-        let writer = self.engine.begin_turn()?;
+        let writer = self.engine.begin_inline_flush()?;
         state.queue.schedule();
         Some(writer)
     }
@@ -139,11 +139,11 @@ impl LogCore {
     }
 
     /// Assigns `batch` its offset, chain value and segment.
-    pub fn place(&self, state: &mut State, mut batch: Batch) {
-        state.extent.place(&mut batch.header);
+    pub fn append_entry(&self, state: &mut State, mut batch: Batch) {
+        state.extent.assign(&mut batch.header);
         let encoded = batch.header.encode();
         let size = batch.header.batch_size();
-        self.make_room(state, size, &batch.header);
+        self.roll_if_full(state, size, &batch.header);
 
         let (segment, at) = state.segments.push(&batch.header);
         state.extent.push(&batch.header, &encoded);
@@ -153,7 +153,7 @@ impl LogCore {
     }
 
     /// Starts a new segment when the last one is closed or has no room for `size` bytes.
-    fn make_room(&self, state: &mut State, size: usize, header: &Header) {
+    fn roll_if_full(&self, state: &mut State, size: usize, header: &Header) {
         let size = size as u64;
         if state.segments.has_room(size) {
             return;

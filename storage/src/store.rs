@@ -20,7 +20,7 @@ use crate::engine::Engine;
 use crate::error::OpenError;
 use crate::flush::encode_vote;
 use crate::layout::{
-    IDENTITY_FILE, LOCK_FILE, LOGS_DIR, MANIFEST_FILE, Manifest, PLACED_FILE, POOL_DIR, VOTE_FILE, What,
+    BlockType, IDENTITY_FILE, LOCK_FILE, LOGS_DIR, MANIFEST_FILE, Manifest, PLACED_FILE, POOL_DIR, VOTE_FILE,
     decode_identity, encode_identity, log_dir, parse_log_dir, seal, unseal,
 };
 use crate::log::{Log, wait};
@@ -40,25 +40,25 @@ const PLACED_SIZE_MAX: usize = 4 << 10;
 /// [`Log`] of it, or with [`Store::close`].
 #[derive(Clone)]
 pub struct Store {
-    hold: Arc<StoreHold>,
+    handle: Arc<StoreHandle>,
 }
 
 /// Keeps the threads running. Dropping it stops them once the queued work is done.
-pub(crate) struct StoreHold {
+pub(crate) struct StoreHandle {
     engine: Arc<Engine>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     /// Read-locked while a caller's thread modifies the directory, so that closing waits for it.
     is_closed: RwLock<bool>,
 }
 
-impl Drop for StoreHold {
+impl Drop for StoreHandle {
     fn drop(&mut self) {
         self.engine.stop();
         self.join();
     }
 }
 
-impl StoreHold {
+impl StoreHandle {
     fn join(&self) {
         let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
         for thread in threads {
@@ -71,7 +71,7 @@ impl StoreHold {
 }
 
 /// A random number, used to distinguish this run from earlier ones.
-#[expect(clippy::disallowed_methods, reason = "the one place where the store draws a number")]
+#[expect(clippy::disallowed_methods, reason = "the store's only source of randomness")]
 pub(crate) fn random_number() -> u64 {
     // Keyed from the system's randomness once per thread and different for each state.
     RandomState::new().build_hasher().finish()
@@ -123,55 +123,55 @@ impl Store {
         pool::prepare(disk.as_ref()).map_err(failed(POOL_DIR))?;
         prepare_logs_dir(disk.as_ref()).map_err(failed(LOGS_DIR))?;
         let (engine, threads) = Engine::start(disk, options)?;
-        let hold = StoreHold { engine, threads: Mutex::new(threads), is_closed: RwLock::default() };
-        Ok(Self { hold: Arc::new(hold) })
+        let handle = StoreHandle { engine, threads: Mutex::new(threads), is_closed: RwLock::default() };
+        Ok(Self { handle: Arc::new(handle) })
     }
 
     /// How segments are written: `io_uring` or `plain`.
     #[must_use]
     pub fn backend_name(&self) -> &'static str {
-        self.hold.engine.backend_name()
+        self.handle.engine.backend_name()
     }
 
     /// Free disk space. Costs only a few atomic loads.
     #[must_use]
     pub fn space(&self) -> Space {
-        self.hold.engine.space()
+        self.handle.engine.space()
     }
 
     /// Whether this store runs its own threads. False if [`Options::thread_count`] is 0; see [`Store::step`].
     #[must_use]
     pub fn has_threads(&self) -> bool {
-        self.hold.engine.has_threads()
+        self.handle.engine.has_threads()
     }
 
     /// Drives a store without threads: performs one unit of pending I/O on this thread and runs its callbacks.
     /// Returns false if nothing is pending. Some work is timer-driven, so call this at least every 100 ms.
     pub fn step(&self) -> bool {
-        self.hold.engine.step()
+        self.handle.engine.step()
     }
 
     /// Waits until [`Store::step`] has work to do. Never completes in a store with threads.
     pub async fn step_announced(&self) {
-        self.hold.engine.step_announced().await;
+        self.handle.engine.step_announced().await;
     }
 
     /// File descriptor accounting; `None` if the disk uses no descriptors.
     #[must_use]
     pub fn descriptors(&self) -> Option<Arc<Descriptors>> {
-        self.hold.engine.disk.descriptors()
+        self.handle.engine.disk.descriptors()
     }
 
     /// The name of a storage thread that has panicked. Its writes will never complete, so the process must exit.
     #[must_use]
     pub fn panicked_thread(&self) -> Option<&'static str> {
-        self.hold.engine.panicked_thread.get().copied()
+        self.handle.engine.panicked_thread.get().copied()
     }
 
     /// Counters of all logs together.
     #[must_use]
     pub fn metrics(&self) -> Arc<Metrics> {
-        Arc::clone(&self.hold.engine.metrics)
+        Arc::clone(&self.handle.engine.metrics)
     }
 
     /// The logs in the directory, open or not.
@@ -180,7 +180,7 @@ impl Store {
     /// The directory cannot be read.
     pub fn logs(&self) -> io::Result<Vec<(GroupId, ReplicaId)>> {
         let mut logs: Vec<_> =
-            self.hold.engine.disk.list(LOGS_DIR)?.iter().filter_map(|name| parse_log_dir(name)).collect();
+            self.handle.engine.disk.list(LOGS_DIR)?.iter().filter_map(|name| parse_log_dir(name)).collect();
         logs.sort_unstable();
         Ok(logs)
     }
@@ -190,7 +190,7 @@ impl Store {
     /// # Errors
     /// The directory cannot be read.
     pub fn has_log(&self, group: GroupId, replica: ReplicaId) -> io::Result<bool> {
-        match self.hold.engine.disk.list(&log_dir(group, replica)) {
+        match self.handle.engine.disk.list(&log_dir(group, replica)) {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
@@ -202,7 +202,7 @@ impl Store {
     /// # Errors
     /// `InvalidData` if the file is damaged, or the disk failed.
     pub fn placed(&self) -> io::Result<ReplicaId> {
-        let disk = self.hold.engine.disk.as_ref();
+        let disk = self.handle.engine.disk.as_ref();
         match read_placed(disk)? {
             None => Ok(ReplicaId(0)),
             Some(Ok(bound)) => Ok(bound),
@@ -220,8 +220,8 @@ impl Store {
     /// The disk failed.
     pub fn set_placed(&self, bound: ReplicaId) -> io::Result<()> {
         let _change = self.begin_change()?;
-        let bytes = seal(What::Placed, &bound.0.to_le_bytes());
-        disk::replace(self.hold.engine.disk.as_ref(), ".", PLACED_FILE, bytes, disk::STORE_POINTS)
+        let bytes = seal(BlockType::Placed, &bound.0.to_le_bytes());
+        disk::replace(self.handle.engine.disk.as_ref(), ".", PLACED_FILE, bytes, disk::STORE_POINTS)
     }
 
     /// Opens a replica's log, creating it if necessary. Data left unsynced by a crash is synced before this returns.
@@ -230,7 +230,7 @@ impl Store {
     /// # Errors
     /// The log is already open or being opened, is quarantined or has a newer format, or the disk failed.
     pub fn open_log(&self, group: GroupId, replica: ReplicaId) -> Result<(Log, Recovery), OpenError> {
-        let engine = &self.hold.engine;
+        let engine = &self.handle.engine;
         let closed = |source| OpenError::Io { what: engine.disk.name(), source };
         let _change = self.begin_change().map_err(closed)?;
         let opening = engine.logs.begin_opening((group, replica)).ok_or(OpenError::LogOpen { group, replica })?;
@@ -240,7 +240,7 @@ impl Store {
         let (state, io, recovery) = recover(engine, group, replica)?;
         let core = Arc::new(LogCore::new(group, replica, dir, Arc::clone(engine), state, io));
         opening.finish(&core);
-        Ok((Log { core, _store: Arc::clone(&self.hold) }, Recovery { created, ..recovery }))
+        Ok((Log { core, _store: Arc::clone(&self.handle) }, Recovery { created, ..recovery }))
     }
 
     /// Deletes a log, even if it is open; its handles fail from then on. Blocks on disk I/O. Its files are removed,
@@ -250,16 +250,16 @@ impl Store {
     /// The disk failed.
     pub fn delete_log(&self, group: GroupId, replica: ReplicaId) -> io::Result<()> {
         let _change = self.begin_change()?;
-        let engine = &self.hold.engine;
+        let engine = &self.handle.engine;
         let result = self.delete_files(group, replica);
         engine.files.clear(engine.disk.as_ref(), Some(&Owner::Log(group, replica)));
         result
     }
 
     fn delete_files(&self, group: GroupId, replica: ReplicaId) -> io::Result<()> {
-        let open = self.hold.engine.logs.take((group, replica));
+        let open = self.handle.engine.logs.take((group, replica));
         let Some(core) = open.filter(|core| !core.lock().gate.is_closed()) else {
-            return delete_dir(self.hold.engine.disk.as_ref(), group, replica);
+            return delete_dir(self.handle.engine.disk.as_ref(), group, replica);
         };
         let (done, receiver) = std::sync::mpsc::channel();
         {
@@ -276,8 +276,8 @@ impl Store {
     /// reject writes, and no log can be opened or deleted.
     pub async fn close(self) {
         // Wait for directory changes in progress, and reject new ones, before unlocking.
-        *self.hold.is_closed.write().unwrap_or_else(PoisonError::into_inner) = true;
-        let open = self.hold.engine.logs.take_all();
+        *self.handle.is_closed.write().unwrap_or_else(PoisonError::into_inner) = true;
+        let open = self.handle.engine.logs.take_all();
         for core in &open {
             let (done, receiver) = oneshot::channel();
             {
@@ -292,15 +292,15 @@ impl Store {
                 tracing::error!(group = core.group.0, "closing the log failed: {error}");
             }
         }
-        self.hold.engine.stop();
-        self.hold.join();
+        self.handle.engine.stop();
+        self.handle.join();
         // Tasks that are shutting down may still hold log handles, but can no longer write.
-        self.hold.engine.disk.unlock();
+        self.handle.engine.disk.unlock();
     }
 
     /// Returns a guard to hold while modifying the directory on the caller's thread.
     fn begin_change(&self) -> io::Result<RwLockReadGuard<'_, bool>> {
-        let is_closed = self.hold.is_closed.read().unwrap_or_else(PoisonError::into_inner);
+        let is_closed = self.handle.is_closed.read().unwrap_or_else(PoisonError::into_inner);
         if *is_closed { Err(io::Error::other("the store was closed")) } else { Ok(is_closed) }
     }
 }
@@ -333,7 +333,7 @@ fn read_placed(disk: &dyn Disk) -> io::Result<Option<Result<ReplicaId, DecodeErr
         let short = DecodeError::Truncated { what: "placed replicas", need: 8, have: payload.len() };
         payload.try_into().map(|bound| ReplicaId(u64::from_le_bytes(bound))).map_err(|_| short)
     };
-    Ok(Some(unseal(What::Placed, &bytes).and_then(decode)))
+    Ok(Some(unseal(BlockType::Placed, &bytes).and_then(decode)))
 }
 
 fn check_placed(disk: &dyn Disk) -> Result<(), OpenError> {
@@ -389,15 +389,15 @@ fn create_log(disk: &dyn Disk, group: GroupId, replica: ReplicaId) -> io::Result
         start_offset: Offset(0),
         tail: None,
     };
-    let fresh = format!("{LOGS_DIR}/{CREATING}{}-{}", group.0, replica.0);
-    disk.create_dir(&fresh)?;
+    let temporary = format!("{LOGS_DIR}/{CREATING}{}-{}", group.0, replica.0);
+    disk.create_dir(&temporary)?;
     for (name, bytes) in [(MANIFEST_FILE, manifest.encode()), (VOTE_FILE, encode_vote(None))] {
-        let file = disk.create(&join(&fresh, name))?;
+        let file = disk.create(&join(&temporary, name))?;
         file.write_at(&[Bytes::from(bytes)], 0)?;
         file.sync()?;
     }
-    disk.sync_dir(&fresh)?;
-    disk.rename(&fresh, &dir)?;
+    disk.sync_dir(&temporary)?;
+    disk.rename(&temporary, &dir)?;
     planted::crash_point("log-created");
     disk.sync_dir(LOGS_DIR)?;
     Ok(true)
@@ -405,13 +405,13 @@ fn create_log(disk: &dyn Disk, group: GroupId, replica: ReplicaId) -> io::Result
 
 /// Removes a log's directory, if it exists. Durable on return.
 pub(crate) fn delete_dir(disk: &dyn Disk, group: GroupId, replica: ReplicaId) -> io::Result<()> {
-    let gone = format!("{LOGS_DIR}/{DELETED}{}-{}", group.0, replica.0);
-    match disk.rename(&log_dir(group, replica), &gone) {
+    let deleted_dir = format!("{LOGS_DIR}/{DELETED}{}-{}", group.0, replica.0);
+    match disk.rename(&log_dir(group, replica), &deleted_dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         result => result?,
     }
     disk.sync_dir(LOGS_DIR)?;
     planted::crash_point("log-deleted");
-    remove_tree(disk, &gone)?;
+    remove_tree(disk, &deleted_dir)?;
     disk.sync_dir(LOGS_DIR)
 }

@@ -1,11 +1,11 @@
-//! Writes `proto/src/generated` from the .proto files: `cargo run -p arqon-generate` after each change of them. Compiled with
-//! protox, so that no system `protoc` is needed.
+//! Generates `proto/src/generated` from the .proto files. Run `cargo run -p arqon-generate` after changing them. Uses
+//! protox, so no system `protoc` is needed.
 //!
-//! | file | has | for |
+//! | file | contents | used by |
 //! |---|---|---|
-//! | `client.rs` | what [`CLIENT_MESSAGES`] need | every program |
-//! | `control.rs` | all other messages and the gRPC control plane | programs with the feature `control` |
-//! | `descriptors.bin` | the messages as data | gRPC reflection |
+//! | `client.rs` | [`CLIENT_MESSAGES`] and their dependencies | every binary |
+//! | `control.rs` | all other messages and the gRPC control plane | binaries with the feature `control` |
+//! | `descriptors.bin` | the encoded descriptors | gRPC reflection |
 //! | `operator.rs` | the gRPC service of operators | the gRPC shim, and services in Rust |
 
 use std::{
@@ -19,7 +19,7 @@ use prost_types::{DescriptorProto, FileDescriptorSet};
 
 const FILES: [&str; 7] = ["event", "identity", "policy", "log", "frame", "peer", "control"];
 const OUTPUTS: [&str; 4] = ["client.rs", "control.rs", "descriptors.bin", "operator.rs"];
-/// With all that they are made of.
+/// The messages that clients need. Their dependencies are included too.
 const CLIENT_MESSAGES: [&str; 7] =
     ["Frame", "FrameClient", "Event", "Stamps", "LeaseClaims", "OperatorRegistration", "OperatorHeartbeat"];
 const PACKAGE: &str = ".arqonbus.v1.";
@@ -32,7 +32,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What the .proto files of `proto` say, in the order of [`OUTPUTS`].
+/// Generates the files in [`OUTPUTS`], in that order, from the .proto files under `proto`.
 fn generate(proto: &Path) -> Result<[Vec<u8>; 4], Box<dyn Error>> {
     let files = FILES.map(|name| format!("arqonbus/v1/{name}.proto"));
     let mut all = protox::compile(files, [proto.join("proto")])?;
@@ -45,21 +45,21 @@ fn generate(proto: &Path) -> Result<[Vec<u8>; 4], Box<dyn Error>> {
     let known: BTreeSet<_> = items(&client).into_iter().collect();
     let all = code(all)?;
     let others = items(&all).into_iter().filter(|item| !known.contains(item)).collect::<Vec<_>>();
-    // No node has this service: reflection must not name it.
+    // Nodes do not implement this service, so reflection must not list it.
     let operator = code(protox::compile(["arqonbus/v1/operator.proto"], [proto.join("proto")])?)?;
     Ok([client.into_bytes(), others.concat().into_bytes(), descriptors, operator.into_bytes()])
 }
 
-/// The Rust of `messages`.
+/// The Rust code for `messages`.
 fn code(messages: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let out = tempfile::tempdir()?;
-    // Thousands of the others may wait, and are smaller.
+    // Box the largest variant: thousands of the smaller frames may be queued.
     let large = ".arqonbus.v1.Frame.body.consumer_sync";
     tonic_prost_build::configure().out_dir(out.path()).bytes(".").boxed(large).compile_fds(messages)?;
     Ok(fs::read_to_string(out.path().join("arqonbus.v1.rs"))?)
 }
 
-/// `code` cut behind each item.
+/// Splits `code` into top-level items.
 fn items(code: &str) -> Vec<&str> {
     let mut items = Vec::new();
     let (mut start, mut end) = (0, 0);
@@ -73,15 +73,15 @@ fn items(code: &str) -> Vec<&str> {
     items
 }
 
-/// Those of [`CLIENT_MESSAGES`], and what they are made of.
+/// [`CLIENT_MESSAGES`] and their transitive dependencies.
 fn for_clients(all: &FileDescriptorSet) -> FileDescriptorSet {
     let messages: HashMap<_, _> =
         all.file.iter().flat_map(|file| &file.message_type).map(|message| (message.name(), message)).collect();
     let mut wanted = BTreeSet::new();
-    let mut unseen = CLIENT_MESSAGES.to_vec();
-    while let Some(name) = unseen.pop() {
+    let mut pending = CLIENT_MESSAGES.to_vec();
+    while let Some(name) = pending.pop() {
         if wanted.insert(name) {
-            unseen.extend(messages.get(name).into_iter().flat_map(|message| types_in(message)));
+            pending.extend(messages.get(name).into_iter().flat_map(|message| types_in(message)));
         }
     }
     let mut client = all.clone();
@@ -93,7 +93,7 @@ fn for_clients(all: &FileDescriptorSet) -> FileDescriptorSet {
     client
 }
 
-/// Top-level types that the fields of `message` have.
+/// The top-level types used by the fields of `message`.
 fn types_in(message: &DescriptorProto) -> Vec<&str> {
     let own = message.field.iter().filter_map(|field| field.type_name().strip_prefix(PACKAGE)?.split('.').next());
     own.chain(message.nested_type.iter().flat_map(types_in)).collect()
@@ -104,11 +104,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shipped_code_is_that_of_the_proto_files() {
+    fn generated_code_is_up_to_date() {
         let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         for (name, fresh) in OUTPUTS.iter().zip(generate(&proto).unwrap()) {
             let is_fresh = fs::read(proto.join("src/generated").join(name)).is_ok_and(|shipped| shipped == fresh);
-            assert!(is_fresh, "{name} is not that of the .proto files: cargo run -p arqon-generate writes it anew");
+            assert!(is_fresh, "{name} is out of date with the .proto files; run cargo run -p arqon-generate");
         }
     }
 }

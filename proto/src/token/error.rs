@@ -2,7 +2,7 @@
 
 use crate::wire::{self, ErrorCode};
 
-/// Why a token is refused. Never repeats the token.
+/// Why a token is rejected. Never includes the token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// No token was given.
@@ -30,13 +30,13 @@ pub enum TokenError {
     #[error("the token was revoked")]
     Revoked,
     /// Not an access token: it has another type, or conditions that are not supported.
-    #[error("the token is none for access: {0}")]
+    #[error("the token is not an access token: {0}")]
     Kind(&'static str),
     /// The keys of its identity provider have not been fetched for too long.
     #[error("the token cannot be verified: no keys of its issuer {0} were fetched in the last 24 hours")]
     KeysAway(String),
     /// The Shield has not yet received its authentication settings from a node. This is transient.
-    #[error("no node has said yet who may connect")]
+    #[error("authentication settings have not been received from a node yet; retry shortly")]
     Unheard,
     /// `aud` is not that of this cluster.
     #[error("the token is for another audience")]
@@ -80,11 +80,11 @@ impl TokenError {
 }
 
 impl From<TokenError> for wire::Error {
-    fn from(refused: TokenError) -> Self {
+    fn from(error: TokenError) -> Self {
         Self {
             code: ErrorCode::AuthenticationFailed.into(),
-            exact: refused.exact_code().into(),
-            message: refused.to_string(),
+            exact: error.exact_code().into(),
+            message: error.to_string(),
             ..Self::default()
         }
     }

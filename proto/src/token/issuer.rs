@@ -89,7 +89,7 @@ impl Issuer {
         match &self.jwks_url {
             Some(url) => check_provider_url(url).map_err(named("jwks_url"))?,
             None => check_provider_url(&self.issuer)
-                .map_err(|problem| ("issuer", format!("{problem}; or give jwks_url as well")))?,
+                .map_err(|problem| ("issuer", format!("{problem}; or set jwks_url as well")))?,
         }
         if self.audience.as_deref() == Some("") {
             return Err(("audience", "it is empty".to_owned()));
@@ -101,7 +101,10 @@ impl Issuer {
         let tenant = |key, name: &str| check_tenant(key, name).map_err(|error| (key, error.rule.to_owned()));
         if let Some(name) = &self.tenant {
             if self.tenant_claim.is_some() || !self.tenant_prefix.is_empty() {
-                return Err(("tenant", "it is fixed: leave tenant_claim and tenant_prefix out".to_owned()));
+                return Err((
+                    "tenant",
+                    "a fixed tenant cannot be combined with tenant_claim or tenant_prefix".to_owned(),
+                ));
             }
             tenant("tenant", name)?;
             tenant_of("tenant", name.clone()).map_err(|error| ("tenant", error.to_string()))?;
@@ -109,7 +112,7 @@ impl Issuer {
         tenant("tenant_prefix", &format!("{}x", self.tenant_prefix))?;
         for (value, grants) in &self.grants {
             if let Some(wrong) = grants.iter().find(|text| *text != ADMIN_ROLE && Permission::parse(text).is_none()) {
-                let problem = format!("{value:?} gives {wrong:?}, which is neither \"admin\" nor VERB:NAME");
+                let problem = format!("{value:?} grants {wrong:?}, which is neither \"admin\" nor VERB:NAME");
                 return Err(("grants", problem));
             }
         }
@@ -166,12 +169,12 @@ fn values(claim: &Value) -> Vec<&str> {
 /// # Errors
 /// Why the URL is rejected.
 pub fn check_provider_url(url: &str) -> Result<(), String> {
-    let Ok(read) = url.parse::<Uri>() else { return Err(format!("{url:?} is no URL")) };
+    let Ok(read) = url.parse::<Uri>() else { return Err(format!("{url:?} is not a URL")) };
     let host = read.host().unwrap_or_default().trim_matches(['[', ']']);
     let is_local = host == "localhost" || host.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback());
     let has_user = read.authority().is_some_and(|authority| authority.as_str().contains('@'));
     match read.scheme_str() {
-        _ if has_user => Err(format!("{url:?} has a user in it")),
+        _ if has_user => Err(format!("{url:?} must not contain a user name")),
         Some("https") => Ok(()),
         Some("http") if is_local => Ok(()),
         _ => Err(format!("{url:?} is not an https:// URL")),

@@ -35,7 +35,7 @@ pub enum TokenAlgorithm {
     ES384,
 }
 
-/// What kind of key an algorithm has.
+/// The key type of an algorithm.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Family {
     Edwards,
@@ -110,11 +110,11 @@ pub(super) struct CheckingKey {
 
 impl CheckingKey {
     /// # Errors
-    /// What is wrong with the key, to follow its name.
+    /// The problem with the key, phrased to follow its name.
     pub(super) fn from_pem(key: &TokenKey, audience: &str) -> Result<Self, String> {
-        // A private key would verify nothing and must not lie on a server by mistake.
+        // A private key would verify nothing, and must not end up on a server by mistake.
         if key.public_key_pem.windows(11).any(|text| text == b"PRIVATE KEY") {
-            return Err("is a private key; give the public one".into());
+            return Err("is a private key; configure the public key instead".into());
         }
         let read = match key.algorithm.family() {
             Family::Edwards => DecodingKey::from_ed_pem(&key.public_key_pem),
@@ -177,15 +177,15 @@ const FIELDS: [&str; 8] = ["kty", "kid", "alg", "crv", "x", "y", "n", "e"];
 /// # Errors
 /// The input is not a key set, or has no usable key, or too many.
 pub fn usable_keys(set: &[u8]) -> Result<Vec<u8>, String> {
-    let KeySet { keys } = serde_json::from_slice(set).map_err(|_| "it is no JSON Web Key Set".to_owned())?;
+    let KeySet { keys } = serde_json::from_slice(set).map_err(|_| "it is not a JSON Web Key Set".to_owned())?;
     let keys = keys.into_iter().filter_map(normalized).filter(|key| CheckingKey::from_set(key).is_some());
     let mut keys: Vec<_> = keys.map(Value::Object).collect();
     // The same keys give the same bytes, in whichever order the provider lists them.
     keys.sort_by_cached_key(Value::to_string);
     match keys.len() {
-        0 => Err("it has no key that can check tokens".to_owned()),
+        0 => Err("it has no key that can verify tokens".to_owned()),
         1..=ISSUER_KEY_COUNT_MAX => serde_json::to_vec(&KeySet { keys }).map_err(|error| error.to_string()),
-        count => Err(format!("it has {count} keys, more than {ISSUER_KEY_COUNT_MAX}")),
+        count => Err(format!("it has {count} keys, the limit is {ISSUER_KEY_COUNT_MAX}")),
     }
 }
 

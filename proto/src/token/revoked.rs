@@ -5,13 +5,13 @@ use std::collections::HashMap;
 use super::Session;
 use crate::wire;
 
-/// By tenant.
+/// The revocations, by tenant.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Revoked(HashMap<String, OfTenant>);
+pub(super) struct Revoked(HashMap<String, TenantRevocations>);
 
 /// Each entry has an expiry time, in seconds since 1970.
 #[derive(Clone, Debug, Default)]
-struct OfTenant {
+struct TenantRevocations {
     ids: HashMap<String, u64>,
     /// Also holds the cutoff: tokens issued up to that time are revoked.
     subjects: HashMap<String, (u64, u64)>,
@@ -19,7 +19,7 @@ struct OfTenant {
 
 impl Revoked {
     pub(super) fn new(revocations: &[wire::Revocation]) -> Self {
-        let mut all = HashMap::<String, OfTenant>::new();
+        let mut all = HashMap::<String, TenantRevocations>::new();
         for revocation in revocations {
             let tenant = all.entry(revocation.tenant.clone()).or_default();
             if revocation.id.is_empty() {

@@ -114,7 +114,8 @@ pub struct Session {
     pub issued_at: u64,
     /// The token's own id; empty where it has none.
     pub id: String,
-    /// Other names that the token gives its subject, such as an email address. A revocation by subject matches them too.
+    /// Other names that the token gives its subject, such as an email address. A revocation by subject matches them
+    /// too.
     pub aliases: Vec<String>,
     /// Whether the role is `admin`.
     pub admin: bool,
@@ -174,7 +175,7 @@ impl Session {
         };
         Err(wire::Error {
             code: ErrorCode::AuthenticationFailed.into(),
-            message: format!("the token is of another {other} than the one that the connection was opened with"),
+            message: format!("the new token has a different {other} than the one that the connection was opened with"),
             field: "token".to_owned(),
             ..wire::Error::default()
         })

@@ -74,10 +74,10 @@ pub struct TokenKeyPair {
 }
 
 impl TokenKeyPair {
-    /// Makes a key pair from the system's randomness.
+    /// Generates a key pair from the system's random source.
     ///
     /// # Errors
-    /// [`TokenError::Key`] when the system gives no randomness.
+    /// [`TokenError::Key`] if the random source fails.
     pub fn generate() -> Result<Self, TokenError> {
         // RFC 8410: SubjectPublicKeyInfo of Ed25519 is this prefix and the 32 bytes of the key.
         const PUBLIC_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];

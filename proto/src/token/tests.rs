@@ -71,7 +71,7 @@ fn a_good_token_gives_its_tenant_and_exactly_its_permissions() {
 }
 
 #[test]
-fn system_topics_are_out_of_reach_but_for_registration() {
+fn system_topics_allow_only_operator_registration() {
     let issuer = Issuer::new();
     let admin = Claims { role: "admin".into(), permissions: vec![], ..claims() };
     let admin = issuer.verifier.verify(&issuer.mint(&admin), NOW).unwrap();
@@ -88,7 +88,7 @@ fn system_topics_are_out_of_reach_but_for_registration() {
 }
 
 #[test]
-fn what_is_no_permission_grants_nothing() {
+fn malformed_permission_grants_nothing() {
     for text in [
         "publish",
         "publish:",
@@ -115,7 +115,7 @@ fn times_and_audience_are_checked() {
     assert_eq!(verify(&Claims { exp: NOW - 1, ..claims() }, NOW), Err(TokenError::Expired));
     assert_eq!(verify(&Claims { aud: "other".into(), ..claims() }, NOW), Err(TokenError::Audience));
     assert!(verify(&claims(), NOW + 59).is_ok());
-    // Its issuer's clock may be a little ahead.
+    // The issuer's clock may be slightly ahead.
     assert!(verify(&claims(), NOW - 60).is_ok());
     assert_eq!(verify(&claims(), NOW - 61), Err(TokenError::NotYetValid));
 }
@@ -124,25 +124,25 @@ fn times_and_audience_are_checked() {
 fn expired_malformed_and_missing_tokens_have_codes_of_their_own() {
     let issuer = Issuer::new();
     let code = |token: &str, now| {
-        let refused = wire::Error::from(issuer.verifier.verify(token, now).unwrap_err());
-        assert_eq!(refused.code(), ErrorCode::AuthenticationFailed, "what every client knows");
-        refused.exact()
+        let error = wire::Error::from(issuer.verifier.verify(token, now).unwrap_err());
+        assert_eq!(error.code(), ErrorCode::AuthenticationFailed, "the general code, which every client knows");
+        error.exact()
     };
     let good = issuer.mint(&claims());
     assert_eq!(code(&good, NOW + 60), ErrorCode::TokenExpired);
     assert_eq!(code("", NOW), ErrorCode::TokenMissing);
     assert_eq!(code("a.b.c", NOW), ErrorCode::TokenMalformed);
     assert_eq!(code(&issuer.mint(&Claims { sub: String::new(), ..claims() }), NOW), ErrorCode::TokenMalformed);
-    assert_eq!(code(&Issuer::new().mint(&claims()), NOW), ErrorCode::Unspecified, "it is not ours");
+    assert_eq!(code(&Issuer::new().mint(&claims()), NOW), ErrorCode::Unspecified, "a token signed with another key");
 }
 
 #[test]
-fn claims_that_are_missing_or_cannot_be_are_named() {
+fn missing_or_invalid_claims_are_named() {
     let issuer = Issuer::new();
-    let refused = |claims: &Claims| issuer.verifier.verify(&issuer.mint(claims), NOW).unwrap_err().to_string();
-    assert!(refused(&Claims { tenant_id: "system".into(), ..claims() }).contains("tenant_id"));
-    assert!(refused(&Claims { tenant_id: "a/b".into(), ..claims() }).contains("tenant_id"));
-    assert!(refused(&Claims { sub: String::new(), ..claims() }).contains("sub"));
+    let error = |claims: &Claims| issuer.verifier.verify(&issuer.mint(claims), NOW).unwrap_err().to_string();
+    assert!(error(&Claims { tenant_id: "system".into(), ..claims() }).contains("tenant_id"));
+    assert!(error(&Claims { tenant_id: "a/b".into(), ..claims() }).contains("tenant_id"));
+    assert!(error(&Claims { sub: String::new(), ..claims() }).contains("sub"));
     for claim in ["sub", "tenant_id", "aud", "exp", "iat"] {
         let mut json = serde_json::to_value(claims()).unwrap();
         json.as_object_mut().unwrap().remove(claim);
@@ -159,8 +159,8 @@ fn alg_none_and_a_mac_made_with_the_public_key_are_refused() {
     for alg in ["none", "None", "NONE"] {
         let header = base64url(format!(r#"{{"alg":"{alg}","typ":"JWT"}}"#).as_bytes());
         for signature in ["", "AAAA"] {
-            let refused = issuer.verifier.verify(&format!("{header}.{body}.{signature}"), NOW);
-            assert_eq!(refused, Err(TokenError::Algorithm), "{alg} {signature:?}");
+            let error = issuer.verifier.verify(&format!("{header}.{body}.{signature}"), NOW);
+            assert_eq!(error, Err(TokenError::Algorithm), "{alg} {signature:?}");
         }
     }
     let secret = EncodingKey::from_secret(issuer.pair.public_key_pem.as_bytes());

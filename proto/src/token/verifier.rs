@@ -28,16 +28,16 @@ pub struct Verifier {
     configured: Arc<[TokenKey]>,
     keys: Arc<[CheckingKey]>,
     marks: Arc<[u64]>,
-    issuers: Arc<[Known]>,
+    issuers: Arc<[KnownIssuer]>,
     revocations: Arc<[wire::Revocation]>,
     revoked: Revoked,
 }
 
 /// An identity provider and the keys fetched from it so far.
-struct Known {
+struct KnownIssuer {
     issuer: Arc<Issuer>,
     audience: String,
-    told: Option<wire::IssuerKeys>,
+    fetched: Option<wire::IssuerKeys>,
     keys: Vec<CheckingKey>,
 }
 
@@ -78,13 +78,13 @@ impl Verifier {
             let read = CheckingKey::from_pem(key, audience);
             checking.push(read.map_err(|rule| TokenError::Key(format!("token key {index} {rule}")))?);
         }
-        let marks = keys.iter().map(|key| mark_of_key(key, audience));
+        let marks = keys.iter().map(|key| key_fingerprint(key, audience));
         Ok(Self {
             audience: audience.to_owned(),
             configured: keys.into(),
             keys: checking.into(),
-            marks: marks.chain(issuers.iter().map(|issuer| mark_of_issuer(issuer, audience))).collect(),
-            issuers: issuers.into_iter().map(|issuer| Known::new(Arc::new(issuer), None, audience)).collect(),
+            marks: marks.chain(issuers.iter().map(|issuer| issuer_fingerprint(issuer, audience))).collect(),
+            issuers: issuers.into_iter().map(|issuer| KnownIssuer::new(Arc::new(issuer), None, audience)).collect(),
             revocations: Arc::default(),
             revoked: Revoked::default(),
         })
@@ -93,10 +93,10 @@ impl Verifier {
     /// This verifier, extended with the cluster's runtime state.
     #[must_use]
     pub fn learn(&self, keys: &[wire::IssuerKeys], revocations: &[wire::Revocation]) -> Self {
-        let told = |issuer: &Issuer| keys.iter().find(|keys| keys.issuer == issuer.issuer).cloned();
+        let fetched = |issuer: &Issuer| keys.iter().find(|keys| keys.issuer == issuer.issuer).cloned();
         let issuers = self.issuers.iter().map(|known| &known.issuer);
         Self {
-            issuers: issuers.map(|issuer| Known::new(issuer.clone(), told(issuer), &self.audience)).collect(),
+            issuers: issuers.map(|issuer| KnownIssuer::new(issuer.clone(), fetched(issuer), &self.audience)).collect(),
             revocations: revocations.into(),
             revoked: Revoked::new(revocations),
             ..self.clone()
@@ -125,18 +125,19 @@ impl Verifier {
         if token.len() > TOKEN_SIZE_MAX {
             return Err(TokenError::Malformed(format!("it is longer than {TOKEN_SIZE_MAX} bytes")));
         }
-        let header = jsonwebtoken::decode_header(token).map_err(refused)?;
+        let header = jsonwebtoken::decode_header(token).map_err(token_error)?;
         if part::<Map<String, Value>>(token, 0).is_none_or(|header| header.contains_key("crit")) {
-            return Err(TokenError::Kind("its header has conditions that are not known here"));
+            return Err(TokenError::Kind("its header has unsupported critical extensions"));
         }
-        if !header.typ.as_deref().is_none_or(gives_access) {
+        if !header.typ.as_deref().is_none_or(is_access_type) {
             return Err(TokenError::Kind("its header names another type"));
         }
         let session = match self.issuer_of(token) {
             Some(known) => known.verify(token, header.kid.as_deref(), now)?,
             None => {
-                let is_meant = |key: &&CheckingKey| header.kid.is_none() || key.kid.is_none() || key.kid == header.kid;
-                session(decode(token, self.keys.iter().filter(is_meant))?, now)?
+                let is_candidate =
+                    |key: &&CheckingKey| header.kid.is_none() || key.kid.is_none() || key.kid == header.kid;
+                session(decode(token, self.keys.iter().filter(is_candidate))?, now)?
             }
         };
         self.check(&session, now)?;
@@ -154,27 +155,27 @@ impl Verifier {
         if self.revoked.has(session, now) { Err(TokenError::Revoked) } else { Ok(()) }
     }
 
-    /// The issuer whose keys should be refetched, given that `token` was rejected with `why`.
+    /// The issuer whose keys should be refetched, given that `token` was rejected with `failure`.
     #[must_use]
-    pub fn to_ask_again(&self, token: &str, why: &TokenError) -> Option<&str> {
+    pub fn to_ask_again(&self, token: &str, failure: &TokenError) -> Option<&str> {
         // A token without a key id fails the signature check of the old keys instead.
         let has_no_key_id = || jsonwebtoken::decode_header(token).is_ok_and(|header| header.kid.is_none());
-        let is_of_keys = match why {
+        let is_key_error = match failure {
             TokenError::UnknownKey | TokenError::KeysAway(_) => true,
             TokenError::Signature => has_no_key_id(),
             _ => false,
         };
-        Some(&*self.issuer_of(token).filter(|_| is_of_keys)?.issuer.issuer)
+        Some(&*self.issuer_of(token).filter(|_| is_key_error)?.issuer.issuer)
     }
 
     /// Whether `token` is rejected only for a missing key that its issuer may have published since.
     #[must_use]
     pub fn lacks_key(&self, token: &str, now: u64) -> bool {
-        self.verify(token, now).is_err_and(|why| self.to_ask_again(token, &why).is_some())
+        self.verify(token, now).is_err_and(|failure| self.to_ask_again(token, &failure).is_some())
     }
 
     // The token is still unverified: its issuer only selects the keys to verify it with.
-    fn issuer_of(&self, token: &str) -> Option<&Known> {
+    fn issuer_of(&self, token: &str) -> Option<&KnownIssuer> {
         #[derive(Deserialize)]
         struct Unverified {
             iss: String,
@@ -194,8 +195,10 @@ impl Verifier {
             algorithm: key.algorithm.to_string(),
             public_key: key.public_key_pem.clone().into(),
         };
-        let issuer =
-            |known: &Known| wire::IssuerState { settings: settings_of(&known.issuer), keys: known.told.clone() };
+        let issuer = |known: &KnownIssuer| wire::IssuerState {
+            settings: settings_of(&known.issuer),
+            keys: known.fetched.clone(),
+        };
         let mut identity = wire::Identity {
             version: 0,
             audience: self.audience.clone(),
@@ -211,42 +214,44 @@ impl Verifier {
     ///
     /// # Errors
     /// [`TokenError::Key`], as [`Self::new`].
-    pub fn from_identity(identity: wire::Identity, besides: &[TokenKey]) -> Result<Self, TokenError> {
+    pub fn from_identity(identity: wire::Identity, local_keys: &[TokenKey]) -> Result<Self, TokenError> {
         let mut keys = Vec::new();
         for key in identity.keys {
-            let algorithm = TokenAlgorithm::from_name(&key.algorithm)
-                .ok_or_else(|| TokenError::Key(format!("{:?} is newer than this program", key.algorithm)))?;
+            let algorithm = TokenAlgorithm::from_name(&key.algorithm).ok_or_else(|| {
+                TokenError::Key(format!("the algorithm {:?} is not supported by this version", key.algorithm))
+            })?;
             let kid = Some(key.kid).filter(|kid| !kid.is_empty());
             keys.push(TokenKey { kid, algorithm, public_key_pem: key.public_key.into() });
         }
-        for key in besides {
+        for key in local_keys {
             if !keys.iter().any(|known| known == key || known.kid.is_some() && known.kid == key.kid) {
                 keys.push(key.clone());
             }
         }
         // Skip an issuer with unknown settings. No other key verifies its tokens.
         let issuers = identity.issuers.iter().filter_map(|issuer| serde_json::from_str(&issuer.settings).ok());
-        let told: Vec<_> = identity.issuers.iter().filter_map(|issuer| issuer.keys.clone()).collect();
+        let fetched: Vec<_> = identity.issuers.iter().filter_map(|issuer| issuer.keys.clone()).collect();
         let settings = Self::new(&keys, &identity.audience, issuers.collect())?;
-        Ok(settings.learn(&told, &identity.revocations))
+        Ok(settings.learn(&fetched, &identity.revocations))
     }
 }
 
-impl Known {
-    fn new(issuer: Arc<Issuer>, told: Option<wire::IssuerKeys>, audience: &str) -> Self {
+impl KnownIssuer {
+    fn new(issuer: Arc<Issuer>, fetched: Option<wire::IssuerKeys>, audience: &str) -> Self {
         let audience = issuer.audience.as_deref().unwrap_or(audience).to_owned();
-        let keys = told.as_ref().map(|told| read_keys(&told.keys)).unwrap_or_default();
-        Self { issuer, audience, told, keys }
+        let keys = fetched.as_ref().map(|fetched| read_keys(&fetched.keys)).unwrap_or_default();
+        Self { issuer, audience, fetched, keys }
     }
 
     fn verify(&self, token: &str, kid: Option<&str>, now: u64) -> Result<Session, TokenError> {
-        let is_current =
-            |told: &wire::IssuerKeys| now.saturating_mul(1_000) <= told.heard_ms.saturating_add(ISSUER_KEYS_MS_MAX);
-        if !self.told.as_ref().is_some_and(is_current) {
+        let is_current = |fetched: &wire::IssuerKeys| {
+            now.saturating_mul(1_000) <= fetched.heard_ms.saturating_add(ISSUER_KEYS_MS_MAX)
+        };
+        if !self.fetched.as_ref().is_some_and(is_current) {
             return Err(TokenError::KeysAway(self.issuer.issuer.clone()));
         }
-        let is_meant = |key: &&CheckingKey| kid.is_none() || key.kid.as_deref() == kid;
-        let claims: Map<String, Value> = decode(token, self.keys.iter().filter(is_meant))?;
+        let is_candidate = |key: &&CheckingKey| kid.is_none() || key.kid.as_deref() == kid;
+        let claims: Map<String, Value> = decode(token, self.keys.iter().filter(is_candidate))?;
         shape::check_audience(&claims, &self.audience)?;
         if shape::is_refresh_token(&claims) {
             return Err(TokenError::Kind("it is a refresh token"));
@@ -271,7 +276,7 @@ fn part<T: DeserializeOwned>(token: &str, index: usize) -> Option<T> {
 }
 
 /// Whether this type may be an access token: `JWT`, or `at+jwt` (RFC 9068). Other `x+jwt` types have other purposes.
-fn gives_access(typ: &str) -> bool {
+fn is_access_type(typ: &str) -> bool {
     let typ = typ.to_ascii_lowercase();
     let typ = typ.strip_prefix("application/").unwrap_or(&typ);
     typ == "at+jwt" || !typ.contains('+')
@@ -279,26 +284,27 @@ fn gives_access(typ: &str) -> bool {
 
 /// The claims of `token`, if one of `keys` has signed it.
 fn decode<'a, T: DeserializeOwned>(token: &str, keys: impl Iterator<Item = &'a CheckingKey>) -> Result<T, TokenError> {
-    let mut why = TokenError::UnknownKey;
+    let mut failure = TokenError::UnknownKey;
     for key in keys {
         match jsonwebtoken::decode::<T>(token, &key.key, &key.validation) {
             Ok(data) => return Ok(data.claims),
             Err(error) => {
-                let error = refused(error);
-                // With several keys the most telling refusal is kept: a wrong signature
-                // under the right algorithm says more than a wrong algorithm.
-                if why == TokenError::UnknownKey
-                    || matches!(why, TokenError::Algorithm | TokenError::Signature) && error != TokenError::Algorithm
+                let error = token_error(error);
+                // With several keys, keep the most specific error: a wrong signature under the right algorithm says
+                // more than a wrong algorithm.
+                if failure == TokenError::UnknownKey
+                    || matches!(failure, TokenError::Algorithm | TokenError::Signature)
+                        && error != TokenError::Algorithm
                 {
-                    why = error;
+                    failure = error;
                 }
             }
         }
     }
-    Err(why)
+    Err(failure)
 }
 
-fn mark_of_key(key: &TokenKey, audience: &str) -> u64 {
+fn key_fingerprint(key: &TokenKey, audience: &str) -> u64 {
     let pem: Vec<u8> = key.public_key_pem.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
     let of = format!("{audience}\n{:?}\n{:?}\n{}", key.kid, key.algorithm, String::from_utf8_lossy(&pem));
     xxh3_64(of.as_bytes())
@@ -310,12 +316,12 @@ fn settings_of(issuer: &Issuer) -> String {
     serde_json::to_string(&issuer).unwrap_or_default()
 }
 
-fn mark_of_issuer(issuer: &Issuer, audience: &str) -> u64 {
+fn issuer_fingerprint(issuer: &Issuer, audience: &str) -> u64 {
     xxh3_64(format!("{audience}\n{}", settings_of(issuer)).as_bytes())
 }
 
-// What is read of a token. The audience may be a string or a list, and is checked by the
-// library; the times are checked here, against the caller's clock.
+// The claims that are read. The audience may be a string or a list, and is checked by the library. The times are
+// checked here, against the caller's clock.
 #[derive(Deserialize)]
 struct ReadClaims {
     sub: String,
@@ -375,7 +381,7 @@ fn session(claims: ReadClaims, now: u64) -> Result<Session, TokenError> {
     })
 }
 
-fn refused(error: jsonwebtoken::errors::Error) -> TokenError {
+fn token_error(error: jsonwebtoken::errors::Error) -> TokenError {
     match error.into_kind() {
         ErrorKind::InvalidSignature | ErrorKind::Crypto(_) => TokenError::Signature,
         ErrorKind::InvalidAlgorithm | ErrorKind::InvalidAlgorithmName | ErrorKind::MissingAlgorithm => {
@@ -388,8 +394,7 @@ fn refused(error: jsonwebtoken::errors::Error) -> TokenError {
     }
 }
 
-// The JSON reader's message is kept only where it names a claim or an algorithm; it might
-// else repeat parts of the token.
+// Use the JSON parser's message only to identify a claim or an algorithm, since it may otherwise quote the token.
 fn missing_or_malformed(message: &str) -> TokenError {
     if message.starts_with("unknown variant") {
         return TokenError::Algorithm;

@@ -47,8 +47,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 return decode_frame(frame).map(Some).map_err(io::Error::other);
             }
             if self.stream.read_buf(&mut self.buffer.room()).await? == 0 {
-                let between = self.buffer.pending().is_empty();
-                return if between { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
+                let at_frame_boundary = self.buffer.pending().is_empty();
+                return if at_frame_boundary { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
             }
         }
     }
@@ -65,7 +65,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         Self { stream, gather: Gather::default() }
     }
 
-    /// Adds a frame to what the next flush writes.
+    /// Queues a frame for the next flush.
     pub(crate) fn push(&mut self, frame: &PeerFrame, body: &Body) -> io::Result<()> {
         self.gather.copy(&encode_frame(frame, body.size()).map_err(io::Error::other)?);
         match body {
@@ -75,12 +75,12 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         Ok(())
     }
 
-    /// Whether what was pushed is enough for one write.
+    /// Whether enough is queued for one write.
     pub(crate) fn is_full(&self) -> bool {
         self.gather.size() >= WRITE_SIZE
     }
 
-    /// Writes what was pushed.
+    /// Writes the queued frames.
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
         let mut slices = self.gather.slices();
         let mut rest = slices.as_mut_slice();
@@ -92,7 +92,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
             }
         }
         self.gather.clear();
-        // TLS may hold back what the socket had no room for.
+        // TLS may buffer data that did not fit in the socket.
         self.stream.flush().await
     }
 }

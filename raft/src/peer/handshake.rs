@@ -3,12 +3,12 @@
 //! ```text
 //!   dialler                                                       acceptor
 //!   hello(versions, cluster, node, target, nonce a, bulk)  ──►
-//!                 ◄── challenge(versions, nonce b, HMAC("accept" | facts))
-//!   proof(HMAC("dial" | facts)) ──►
+//!                 ◄── challenge(versions, nonce b, HMAC("accept" | transcript))
+//!   proof(HMAC("dial" | transcript)) ──►
 //!                 ◄── ready
 //! ```
-//! The highest common version is used. `facts` are the cluster name, both node ids and both nonces, which binds a proof
-//! to one connection. From version 2 they also include both version ranges and the connection type.
+//! The highest common version is used. The transcript is the cluster name, both node ids and both nonces, which binds a
+//! proof to one connection. From version 2 it also includes both version ranges and the connection type.
 //!
 //! A man in the middle who strips version ranges to force a downgrade is detected:
 //!
@@ -33,7 +33,7 @@ use super::framed::{Body, FrameReader, FrameWriter};
 const UNBOUND_VERSION: u32 = 1;
 const NONCE_SIZE: usize = 32;
 /// Downgrade marker: ends the nonce of an acceptor that supports more than [`UNBOUND_VERSION`] but was offered no more.
-const TALKED_DOWN: [u8; 8] = *b"ARQNDOWN";
+const DOWNGRADE_MARKER: [u8; 8] = *b"ARQNDOWN";
 
 /// The shared cluster secret.
 #[derive(Clone)]
@@ -51,7 +51,7 @@ pub(crate) struct Dialler {
     pub version: u32,
 }
 
-struct Facts<'a> {
+struct Transcript<'a> {
     version: u32,
     dialler: u64,
     acceptor: u64,
@@ -68,38 +68,38 @@ impl Secret {
         Self { key, cluster: cluster.to_owned(), versions: PEER_VERSIONS }
     }
 
-    fn message(&self, side: &str, facts: &Facts<'_>) -> Vec<u8> {
+    fn message(&self, side: &str, transcript: &Transcript<'_>) -> Vec<u8> {
         let mut out = Vec::with_capacity(128);
-        for part in [side.as_bytes(), self.cluster.as_bytes(), facts.dial_nonce, facts.accept_nonce] {
+        for part in [side.as_bytes(), self.cluster.as_bytes(), transcript.dial_nonce, transcript.accept_nonce] {
             out.extend_from_slice(&(part.len() as u64).to_le_bytes());
             out.extend_from_slice(part);
         }
-        out.extend_from_slice(&facts.dialler.to_le_bytes());
-        out.extend_from_slice(&facts.acceptor.to_le_bytes());
-        if facts.version > UNBOUND_VERSION {
-            for versions in [facts.dial_versions, facts.accept_versions] {
+        out.extend_from_slice(&transcript.dialler.to_le_bytes());
+        out.extend_from_slice(&transcript.acceptor.to_le_bytes());
+        if transcript.version > UNBOUND_VERSION {
+            for versions in [transcript.dial_versions, transcript.accept_versions] {
                 out.extend_from_slice(&versions.min().to_le_bytes());
                 out.extend_from_slice(&versions.max().to_le_bytes());
             }
-            out.push(facts.bulk.into());
+            out.push(transcript.bulk.into());
         }
         out
     }
 
-    fn prove(&self, side: &str, facts: &Facts<'_>) -> Vec<u8> {
-        hmac::sign(&self.key, &self.message(side, facts)).as_ref().to_vec()
+    fn prove(&self, side: &str, transcript: &Transcript<'_>) -> Vec<u8> {
+        hmac::sign(&self.key, &self.message(side, transcript)).as_ref().to_vec()
     }
 
-    fn check(&self, side: &str, facts: &Facts<'_>, proof: &[u8]) -> io::Result<()> {
-        hmac::verify(&self.key, &self.message(side, facts), proof)
-            .map_err(|_| refuse(format!("the {side} side does not hold this cluster's secret")))
+    fn check(&self, side: &str, transcript: &Transcript<'_>, proof: &[u8]) -> io::Result<()> {
+        hmac::verify(&self.key, &self.message(side, transcript), proof)
+            .map_err(|_| reject(format!("the {side} side does not have this cluster's secret")))
     }
 
     /// The version that both ends use.
-    fn agree(&self, node: NodeId, other: NodeId, theirs: VersionRange) -> io::Result<u32> {
+    fn negotiate(&self, node: NodeId, other: NodeId, theirs: VersionRange) -> io::Result<u32> {
         let ours = self.versions;
         ours.common(theirs).ok_or_else(|| {
-            refuse(format!("no common peer protocol: node {node} speaks {ours}, node {other} speaks {theirs}"))
+            reject(format!("no common peer protocol: node {node} speaks {ours}, node {other} speaks {theirs}"))
         })
     }
 
@@ -113,7 +113,7 @@ impl Secret {
         bulk: bool,
     ) -> io::Result<u32> {
         let mut nonce = [0u8; NONCE_SIZE];
-        #[expect(clippy::disallowed_methods, reason = "nobody may guess or repeat a nonce")]
+        #[expect(clippy::disallowed_methods, reason = "a nonce must be unpredictable and unique")]
         rand::rng().fill_bytes(&mut nonce);
         let hello = wire::PeerHello {
             version: self.versions.min(),
@@ -126,11 +126,11 @@ impl Secret {
         };
         send(writer, Message::Hello(hello)).await?;
         let Message::Challenge(challenge) = receive(reader).await? else {
-            return Err(refuse("expected a challenge".into()));
+            return Err(reject("expected a challenge".into()));
         };
         let theirs = VersionRange::told(challenge.version_min, challenge.version_max);
-        let version = self.agree(node, target, theirs)?;
-        let facts = Facts {
+        let version = self.negotiate(node, target, theirs)?;
+        let transcript = Transcript {
             version,
             dialler: node.0,
             acceptor: target.0,
@@ -140,23 +140,25 @@ impl Secret {
             accept_versions: theirs,
             bulk,
         };
-        self.check("accept", &facts, &challenge.proof)?;
-        if self.is_down(version) && challenge.nonce.ends_with(&TALKED_DOWN) {
-            return Err(refuse(format!("somebody in between changed the versions that node {node} told")));
+        self.check("accept", &transcript, &challenge.proof)?;
+        if self.may_be_downgrade(version) && challenge.nonce.ends_with(&DOWNGRADE_MARKER) {
+            return Err(reject(format!(
+                "protocol downgrade detected: the version range sent by node {node} was altered in transit"
+            )));
         }
-        send(writer, Message::Proof(wire::PeerProof { proof: self.prove("dial", &facts).into() })).await?;
+        send(writer, Message::Proof(wire::PeerProof { proof: self.prove("dial", &transcript).into() })).await?;
         match receive(reader).await? {
             Message::Ready(_) => Ok(version),
-            _ => Err(refuse("expected to be let in".into())),
+            _ => Err(reject("expected a ready message".into())),
         }
     }
 
     /// Whether this may be a downgrade: the peer's range is unauthenticated and this end supports a higher version.
-    fn is_down(&self, version: u32) -> bool {
+    fn may_be_downgrade(&self, version: u32) -> bool {
         version == UNBOUND_VERSION && self.versions.max() > UNBOUND_VERSION
     }
 
-    /// The accepting side. A refusal is sent to the dialler before it is returned.
+    /// Runs the acceptor's side. A rejection is sent to the dialler before it is returned.
     pub(crate) async fn accept<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         &self,
         reader: &mut FrameReader<R>,
@@ -167,9 +169,10 @@ impl Secret {
         if let Err(error) = &result
             && error.kind() == io::ErrorKind::PermissionDenied
         {
-            let refusal = wire::PeerError { code: wire::peer_error::Code::Refused.into(), message: error.to_string() };
-            // The dialler may be gone already; the refusal stands either way.
-            send(writer, Message::Error(refusal)).await.ok();
+            let rejection =
+                wire::PeerError { code: wire::peer_error::Code::Refused.into(), message: error.to_string() };
+            // The dialler may have disconnected; the handshake fails either way.
+            send(writer, Message::Error(rejection)).await.ok();
         }
         result
     }
@@ -181,26 +184,26 @@ impl Secret {
         node: NodeId,
     ) -> io::Result<Dialler> {
         let Message::Hello(hello) = receive(reader).await? else {
-            return Err(refuse("expected hello".into()));
+            return Err(reject("expected hello".into()));
         };
         if hello.cluster != self.cluster {
-            return Err(refuse(format!("this is cluster {:?}, not {:?}", self.cluster, hello.cluster)));
+            return Err(reject(format!("this is cluster {:?}, not {:?}", self.cluster, hello.cluster)));
         }
         if hello.target_node != node.0 {
-            return Err(refuse(format!("this is node {node}, not {}", hello.target_node)));
+            return Err(reject(format!("this is node {node}, not {}", hello.target_node)));
         }
         if hello.nonce.len() != NONCE_SIZE {
-            return Err(refuse("nonce must have 32 bytes".into()));
+            return Err(reject("nonce must have 32 bytes".into()));
         }
         let theirs = VersionRange::told(hello.version, hello.version_max);
-        let version = self.agree(node, NodeId(hello.node), theirs)?;
+        let version = self.negotiate(node, NodeId(hello.node), theirs)?;
         let mut nonce = [0u8; NONCE_SIZE];
-        #[expect(clippy::disallowed_methods, reason = "nobody may guess or repeat a nonce")]
+        #[expect(clippy::disallowed_methods, reason = "a nonce must be unpredictable and unique")]
         rand::rng().fill_bytes(&mut nonce);
-        if self.is_down(version) {
-            nonce[NONCE_SIZE - TALKED_DOWN.len()..].copy_from_slice(&TALKED_DOWN);
+        if self.may_be_downgrade(version) {
+            nonce[NONCE_SIZE - DOWNGRADE_MARKER.len()..].copy_from_slice(&DOWNGRADE_MARKER);
         }
-        let facts = Facts {
+        let transcript = Transcript {
             version,
             dialler: hello.node,
             acceptor: node.0,
@@ -212,21 +215,21 @@ impl Secret {
         };
         let challenge = wire::PeerChallenge {
             nonce: nonce.to_vec().into(),
-            proof: self.prove("accept", &facts).into(),
+            proof: self.prove("accept", &transcript).into(),
             version_min: self.versions.min(),
             version_max: self.versions.max(),
         };
         send(writer, Message::Challenge(challenge)).await?;
         let Message::Proof(proof) = receive(reader).await? else {
-            return Err(refuse("expected a proof".into()));
+            return Err(reject("expected a proof".into()));
         };
-        self.check("dial", &facts, &proof.proof)?;
+        self.check("dial", &transcript, &proof.proof)?;
         send(writer, Message::Ready(wire::PeerReady {})).await?;
         Ok(Dialler { node: NodeId(hello.node), version })
     }
 }
 
-fn refuse(reason: String) -> io::Error {
+fn reject(reason: String) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, reason)
 }
 
@@ -238,9 +241,9 @@ async fn send<W: AsyncWrite + Unpin>(writer: &mut FrameWriter<W>, message: Messa
 async fn receive<R: AsyncRead + Unpin>(reader: &mut FrameReader<R>) -> io::Result<Message> {
     let (frame, _) = reader.next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
     match frame.body {
-        Some(Message::Error(error)) => Err(refuse(error.message)),
+        Some(Message::Error(error)) => Err(reject(error.message)),
         Some(message) => Ok(message),
-        None => Err(refuse("empty frame".into())),
+        None => Err(reject("empty frame".into())),
     }
 }
 
@@ -248,23 +251,23 @@ async fn receive<R: AsyncRead + Unpin>(reader: &mut FrameReader<R>) -> io::Resul
 mod tests {
     use super::*;
 
-    /// What a dialler and an acceptor make of each other.
-    struct Shaken {
+    /// The handshake result on each side.
+    struct Outcome {
         dialled: io::Result<u32>,
         accepted: io::Result<Dialler>,
     }
 
-    fn speaking(secret: &[u8], versions: VersionRange) -> Secret {
+    fn secret_with_versions(secret: &[u8], versions: VersionRange) -> Secret {
         Secret { versions, ..Secret::new("lab", secret) }
     }
 
-    /// Node 1 dials node `target` and node 2 accepts; `between` may change what goes by.
-    async fn shake_through(
+    /// Node 1 dials node `target` and node 2 accepts. `tamper` may alter messages in transit.
+    async fn handshake_through(
         dialler: &Secret,
         acceptor: &Secret,
         target: u64,
-        between: impl Fn(Message) -> Message,
-    ) -> Shaken {
+        tamper: impl Fn(Message) -> Message,
+    ) -> Outcome {
         let (a, from_a) = tokio::io::duplex(64 << 10);
         let (b, from_b) = tokio::io::duplex(64 << 10);
         let pair = |stream| {
@@ -273,7 +276,7 @@ mod tests {
         };
         let ((mut a_read, mut a_write), (mut b_read, mut b_write)) = (pair(a), pair(b));
         let ((mut left_read, mut left_write), (mut right_read, mut right_write)) = (pair(from_a), pair(from_b));
-        // It owns its ends, so that one that hangs up is heard of at the other.
+        // The relay owns its streams, so a disconnect on one side reaches the other.
         let relay = async move {
             loop {
                 let (message, writer) = tokio::select! {
@@ -282,7 +285,7 @@ mod tests {
                 };
                 let Ok(Some((frame, _))) = message else { return };
                 let Some(message) = frame.body else { return };
-                if send(writer, between(message)).await.is_err() {
+                if send(writer, tamper(message)).await.is_err() {
                     return;
                 }
             }
@@ -290,7 +293,7 @@ mod tests {
         let (dialled, accepted, ()) = tokio::join!(
             async {
                 let result = dialler.dial(&mut a_read, &mut a_write, NodeId(1), NodeId(target), true).await;
-                // An end that is done hangs up.
+                // Each side disconnects when it is done.
                 drop((a_read, a_write));
                 result
             },
@@ -301,104 +304,104 @@ mod tests {
             },
             relay,
         );
-        Shaken { dialled, accepted }
+        Outcome { dialled, accepted }
     }
 
-    async fn shake(dialler: &Secret, acceptor: &Secret, target: u64) -> Shaken {
-        shake_through(dialler, acceptor, target, |message| message).await
+    async fn handshake(dialler: &Secret, acceptor: &Secret, target: u64) -> Outcome {
+        handshake_through(dialler, acceptor, target, |message| message).await
     }
 
     #[tokio::test]
-    async fn only_holders_of_the_secret_are_let_in() {
+    async fn handshake_requires_the_cluster_secret() {
         let ours = Secret::new("lab", &[7; 32]);
-        let shaken = shake(&ours, &ours, 2).await;
-        assert_eq!(shaken.dialled.unwrap(), PEER_VERSIONS.max());
-        let dialler = shaken.accepted.unwrap();
+        let outcome = handshake(&ours, &ours, 2).await;
+        assert_eq!(outcome.dialled.unwrap(), PEER_VERSIONS.max());
+        let dialler = outcome.accepted.unwrap();
         assert_eq!((dialler.node, dialler.version), (NodeId(1), PEER_VERSIONS.max()));
 
-        let shaken = shake(&Secret::new("lab", &[8; 32]), &ours, 2).await;
-        assert!(shaken.dialled.unwrap_err().to_string().contains("secret"));
-        assert!(shaken.accepted.is_err());
+        let outcome = handshake(&Secret::new("lab", &[8; 32]), &ours, 2).await;
+        assert!(outcome.dialled.unwrap_err().to_string().contains("secret"));
+        assert!(outcome.accepted.is_err());
     }
 
     #[tokio::test]
-    async fn another_cluster_and_another_node_are_named() {
+    async fn error_names_the_wrong_cluster_or_node() {
         let ours = Secret::new("lab", &[7; 32]);
-        let refused = shake(&Secret::new("other", &[7; 32]), &ours, 2).await.dialled.unwrap_err();
-        assert!(refused.to_string().contains("this is cluster \"lab\", not \"other\""));
-        let refused = shake(&ours, &ours, 3).await.dialled.unwrap_err();
-        assert!(refused.to_string().contains("this is node 2, not 3"));
+        let error = handshake(&Secret::new("other", &[7; 32]), &ours, 2).await.dialled.unwrap_err();
+        assert!(error.to_string().contains("this is cluster \"lab\", not \"other\""));
+        let error = handshake(&ours, &ours, 3).await.dialled.unwrap_err();
+        assert!(error.to_string().contains("this is node 2, not 3"));
     }
 
     #[tokio::test]
-    async fn the_highest_common_version_is_used_whoever_dials() {
+    async fn highest_common_version_is_used_in_both_directions() {
         let cases = [((1, 2), (1, 1), 1), ((1, 1), (1, 2), 1), ((1, 3), (2, 4), 3), ((2, 2), (1, 2), 2)];
         for (dialler, acceptor, version) in cases {
-            let secret = |(min, max)| speaking(&[7; 32], VersionRange::new(min, max));
-            let shaken = shake(&secret(dialler), &secret(acceptor), 2).await;
-            assert_eq!(shaken.dialled.unwrap(), version, "{dialler:?} dials {acceptor:?}");
-            assert_eq!(shaken.accepted.unwrap().version, version, "{dialler:?} dials {acceptor:?}");
+            let secret = |(min, max)| secret_with_versions(&[7; 32], VersionRange::new(min, max));
+            let outcome = handshake(&secret(dialler), &secret(acceptor), 2).await;
+            assert_eq!(outcome.dialled.unwrap(), version, "{dialler:?} dials {acceptor:?}");
+            assert_eq!(outcome.accepted.unwrap().version, version, "{dialler:?} dials {acceptor:?}");
         }
     }
 
     #[tokio::test]
     async fn without_a_common_version_both_ends_name_both_ranges() {
         let (old, new) = (VersionRange::new(1, 2), VersionRange::new(3, 4));
-        let shaken = shake(&speaking(&[7; 32], new), &speaking(&[7; 32], old), 2).await;
-        let (dialled, accepted) = (shaken.dialled.unwrap_err(), shaken.accepted.unwrap_err());
-        for refused in [dialled, accepted] {
+        let outcome = handshake(&secret_with_versions(&[7; 32], new), &secret_with_versions(&[7; 32], old), 2).await;
+        let (dialled, accepted) = (outcome.dialled.unwrap_err(), outcome.accepted.unwrap_err());
+        for error in [dialled, accepted] {
             let text = "node 2 speaks versions 1 to 2, node 1 speaks versions 3 to 4";
-            assert!(refused.to_string().contains(text), "{refused}");
+            assert!(error.to_string().contains(text), "{error}");
         }
     }
 
-    // Somebody between two nodes wants them to use version 1, whose proofs say nothing of versions.
+    // A man in the middle tries to force version 1, whose proofs do not cover the version ranges.
     #[tokio::test]
-    async fn nobody_in_between_can_talk_two_nodes_down() {
+    async fn downgrade_in_transit_is_detected() {
         let both = Secret::new("lab", &[7; 32]);
-        let cut_hello = |message| match message {
+        let strip_hello = |message| match message {
             Message::Hello(hello) => Message::Hello(wire::PeerHello { version_max: 0, ..hello }),
             other => other,
         };
-        let cut_challenge = |message| match message {
+        let strip_challenge = |message| match message {
             Message::Challenge(challenge) => {
                 Message::Challenge(wire::PeerChallenge { version_min: 0, version_max: 0, ..challenge })
             }
             other => other,
         };
-        for cut in [&cut_hello as &dyn Fn(Message) -> Message, &cut_challenge] {
-            let changed = shake_through(&both, &both, 2, cut).await;
+        for strip in [&strip_hello as &dyn Fn(Message) -> Message, &strip_challenge] {
+            let changed = handshake_through(&both, &both, 2, strip).await;
             assert!(changed.dialled.is_err() && changed.accepted.is_err());
         }
-        let changed = shake_through(&both, &both, 2, |message| cut_challenge(cut_hello(message))).await;
-        assert!(changed.dialled.unwrap_err().to_string().contains("somebody in between"));
+        let changed = handshake_through(&both, &both, 2, |message| strip_challenge(strip_hello(message))).await;
+        assert!(changed.dialled.unwrap_err().to_string().contains("protocol downgrade detected"));
         assert!(changed.accepted.is_err());
     }
 
-    // What a connection is for decides how much it may send at once.
+    // The connection type decides how much it may send at once.
     #[tokio::test]
-    async fn what_the_connection_is_for_is_proven_too() {
+    async fn proof_covers_the_connection_type() {
         let both = Secret::new("lab", &[7; 32]);
-        let turn = |message| match message {
+        let flip_bulk = |message| match message {
             Message::Hello(hello) => Message::Hello(wire::PeerHello { bulk: !hello.bulk, ..hello }),
             other => other,
         };
-        let changed = shake_through(&both, &both, 2, turn).await;
+        let changed = handshake_through(&both, &both, 2, flip_bulk).await;
         assert!(changed.dialled.is_err() && changed.accepted.is_err());
     }
 
-    /// The proof of version 1, written down once more: programs of the first version are out there.
+    /// An independent implementation of the version 1 proof, since version 1 binaries are still deployed.
     fn proof_of_version_1(side: &str, dial_nonce: &[u8], accept_nonce: &[u8]) -> Vec<u8> {
-        let mut facts = Vec::new();
+        let mut transcript = Vec::new();
         for part in [side.as_bytes(), b"lab", dial_nonce, accept_nonce] {
-            facts.extend((part.len() as u64).to_le_bytes());
-            facts.extend(part);
+            transcript.extend((part.len() as u64).to_le_bytes());
+            transcript.extend(part);
         }
-        facts.extend([1u64, 2].map(u64::to_le_bytes).concat());
-        hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &[7; 32]), &facts).as_ref().to_vec()
+        transcript.extend([1u64, 2].map(u64::to_le_bytes).concat());
+        hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &[7; 32]), &transcript).as_ref().to_vec()
     }
 
-    fn ends() -> (Ends, Ends) {
+    fn connected_pair() -> (Connection, Connection) {
         let (one, other) = tokio::io::duplex(64 << 10);
         let pair = |stream| {
             let (read, write) = tokio::io::split(stream);
@@ -408,11 +411,11 @@ mod tests {
     }
 
     type Stream = tokio::io::DuplexStream;
-    type Ends = (FrameReader<tokio::io::ReadHalf<Stream>>, FrameWriter<tokio::io::WriteHalf<Stream>>);
+    type Connection = (FrameReader<tokio::io::ReadHalf<Stream>>, FrameWriter<tokio::io::WriteHalf<Stream>>);
 
     #[tokio::test]
-    async fn a_program_of_version_1_dials_this_one() {
-        let ((mut read, mut write), (mut accept_read, mut accept_write)) = ends();
+    async fn accepts_a_version_1_dialler() {
+        let ((mut read, mut write), (mut accept_read, mut accept_write)) = connected_pair();
         let ours = Secret::new("lab", &[7; 32]);
         let dial = async {
             let nonce = vec![5; NONCE_SIZE];
@@ -436,12 +439,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn this_program_dials_one_of_version_1() {
-        let ((mut read, mut write), (mut dial_read, mut dial_write)) = ends();
+    async fn dials_a_version_1_acceptor() {
+        let ((mut read, mut write), (mut dial_read, mut dial_write)) = connected_pair();
         let ours = Secret::new("lab", &[7; 32]);
         let accept = async {
             let Message::Hello(hello) = receive(&mut read).await.unwrap() else { panic!("no hello") };
-            assert_eq!(hello.version, 1, "a program of version 1 refuses every other number");
+            assert_eq!(hello.version, 1, "a version 1 binary rejects any other number");
             let nonce = vec![6; NONCE_SIZE];
             let proof = proof_of_version_1("accept", &hello.nonce, &nonce).into();
             let challenge = wire::PeerChallenge { nonce: nonce.clone().into(), proof, ..Default::default() };

@@ -1,4 +1,4 @@
-//! One connection to a peer: requests out, answers in, matched by request id.
+//! One connection to a peer: sends requests and matches responses by request id.
 
 use std::{
     collections::HashMap,
@@ -17,7 +17,7 @@ use tokio::{
 use super::{
     Failure, PeerTls, Secret,
     framed::{Body, FrameReader, FrameWriter},
-    secure,
+    tls,
 };
 use crate::supervisor::Supervisor;
 
@@ -29,15 +29,15 @@ const IN_FLIGHT_SIZE_MAX: usize = 32 << 20;
 const WAITING_COUNT_SWEEP: usize = 4096;
 const BACKOFF_MS_MIN: u64 = 25;
 
-type Answer = Result<(Message, Bytes), Failure>;
+type Response = Result<(Message, Bytes), Failure>;
 
 struct Request {
     frame: PeerFrame,
     body: Body,
-    reply: oneshot::Sender<Answer>,
+    reply: oneshot::Sender<Response>,
 }
 
-/// Where and as whom to connect.
+/// The peer to connect to, and this node's credentials.
 pub(crate) struct Target {
     pub node: NodeId,
     pub bulk: bool,
@@ -58,13 +58,13 @@ pub(crate) struct Outgoing {
 
 /// A pending reply. Holds its share of the in-flight byte budget.
 pub(crate) struct Pending {
-    reply: oneshot::Receiver<Answer>,
+    reply: oneshot::Receiver<Response>,
     _permit: tokio::sync::OwnedSemaphorePermit,
 }
 
 impl Pending {
-    pub(crate) async fn answer(self, patience: Duration) -> Answer {
-        match timeout(patience, self.reply).await {
+    pub(crate) async fn answer(self, rpc_timeout: Duration) -> Response {
+        match timeout(rpc_timeout, self.reply).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(_)) => Err(Failure::Unreachable("connection was closed".into())),
             Err(_) => Err(Failure::TimedOut),
@@ -94,10 +94,10 @@ impl Outgoing {
     }
 
     /// Sends a request and waits for its answer.
-    pub(crate) async fn call(&self, frame: PeerFrame, body: Body, patience: Duration) -> Answer {
+    pub(crate) async fn call(&self, frame: PeerFrame, body: Body, rpc_timeout: Duration) -> Response {
         let started = Instant::now();
-        let pending = timeout(patience, self.submit(frame, body)).await.map_err(|_| Failure::TimedOut)??;
-        pending.answer(patience.saturating_sub(started.elapsed())).await
+        let pending = timeout(rpc_timeout, self.submit(frame, body)).await.map_err(|_| Failure::TimedOut)??;
+        pending.answer(rpc_timeout.saturating_sub(started.elapsed())).await
     }
 
     /// Drops the connection with everything queued on it, and dials again.
@@ -119,15 +119,15 @@ async fn run(
     let mut backoff_ms = BACKOFF_MS_MIN;
     let mut last_reason = String::new();
     loop {
-        let patience = Duration::from_millis(limits::HANDSHAKE_MS_MAX);
-        let mut is_refusal = false;
-        let reason = match timeout(patience, dial(&target)).await {
+        let handshake_timeout = Duration::from_millis(limits::HANDSHAKE_MS_MAX);
+        let mut is_rejection = false;
+        let reason = match timeout(handshake_timeout, dial(&target)).await {
             Ok(Ok(link)) => {
                 tracing::debug!(node = target.node.0, bulk = target.bulk, version = link.version, "peer connected");
                 backoff_ms = BACKOFF_MS_MIN;
                 last_reason.clear();
                 connected.send_replace(true);
-                let end = converse(link, &mut requests, &reset).await;
+                let end = run_connection(link, &mut requests, &reset).await;
                 connected.send_replace(false);
                 match end {
                     Some(reason) => reason,
@@ -135,15 +135,15 @@ async fn run(
                 }
             }
             Ok(Err(error)) => {
-                is_refusal = secure::is_refusal(&error);
+                is_rejection = tls::is_rejection(&error);
                 error.to_string()
             }
             Err(_) => "handshake timed out".into(),
         };
         if reason != last_reason {
             let (node, bulk, address) = (target.node.0, target.bulk, target.address.borrow().clone());
-            match is_refusal {
-                true => tracing::warn!(node, bulk, %address, %reason, "peer refused"),
+            match is_rejection {
+                true => tracing::warn!(node, bulk, %address, %reason, "peer handshake rejected"),
                 false => tracing::info!(node, bulk, %reason, "peer not connected"),
             }
             last_reason.clone_from(&reason);
@@ -166,18 +166,18 @@ async fn run(
 
 struct Link {
     version: u32,
-    reader: FrameReader<secure::Reader>,
-    writer: FrameWriter<secure::Writer>,
+    reader: FrameReader<tls::Reader>,
+    writer: FrameWriter<tls::Writer>,
 }
 
 async fn dial(target: &Target) -> std::io::Result<Link> {
     let address = target.address.borrow().clone();
     if address.is_empty() {
-        return Err(std::io::Error::other("its address is not known"));
+        return Err(std::io::Error::other("peer address is unknown"));
     }
     let stream = TcpStream::connect(&address).await?;
     let tls = target.tls.borrow().clone();
-    let (reader, writer) = secure::connect(stream, &address, tls.as_ref()).await?;
+    let (reader, writer) = tls::connect(stream, &address, tls.as_ref()).await?;
     let mut reader = FrameReader::new(reader);
     let mut writer = FrameWriter::new(writer);
     let version = target.secret.dial(&mut reader, &mut writer, target.own_node, target.node, target.bulk).await?;
@@ -185,14 +185,14 @@ async fn dial(target: &Target) -> std::io::Result<Link> {
 }
 
 #[derive(Default)]
-struct Waiting(Mutex<HashMap<u64, oneshot::Sender<Answer>>>);
+struct Waiting(Mutex<HashMap<u64, oneshot::Sender<Response>>>);
 
 impl Waiting {
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<u64, oneshot::Sender<Answer>>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<u64, oneshot::Sender<Response>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn insert(&self, id: u64, reply: oneshot::Sender<Answer>) {
+    fn insert(&self, id: u64, reply: oneshot::Sender<Response>) {
         let mut waiting = self.lock();
         if waiting.len() >= WAITING_COUNT_SWEEP {
             waiting.retain(|_, reply| !reply.is_closed());
@@ -202,13 +202,13 @@ impl Waiting {
 }
 
 /// Runs one connection until it breaks (the reason) or all handles are gone (`None`).
-async fn converse(link: Link, requests: &mut mpsc::Receiver<Request>, reset: &Notify) -> Option<String> {
+async fn run_connection(link: Link, requests: &mut mpsc::Receiver<Request>, reset: &Notify) -> Option<String> {
     let waiting = Arc::new(Waiting::default());
     let Link { mut reader, mut writer, .. } = link;
     let reading = async {
         loop {
             match reader.next().await {
-                Ok(Some((frame, body))) => answer(&waiting, frame, body),
+                Ok(Some((frame, body))) => complete_request(&waiting, frame, body),
                 Ok(None) => return "connection closed by the peer".to_owned(),
                 Err(error) => return error.to_string(),
             }
@@ -242,17 +242,17 @@ async fn converse(link: Link, requests: &mut mpsc::Receiver<Request>, reset: &No
     let end = tokio::select! {
         reason = reading => Some(reason),
         end = writing => end,
-        () = reset.notified() => Some("connection reset after a time-out".into()),
+        () = reset.notified() => Some("connection reset after a timeout".into()),
     };
     let reason = end.clone().unwrap_or_else(|| "transport is stopped".into());
     for (_, reply) in waiting.lock().drain() {
-        // A caller that gave up does not care.
+        // The caller may have timed out.
         drop(reply.send(Err(Failure::Unreachable(reason.clone()))));
     }
     end
 }
 
-fn answer(waiting: &Waiting, frame: PeerFrame, body: Bytes) {
+fn complete_request(waiting: &Waiting, frame: PeerFrame, body: Bytes) {
     let Some(reply) = waiting.lock().remove(&frame.request_id) else { return };
     let answer = match frame.body {
         Some(Message::Error(error)) => Err(Failure::Refused { code: error.code(), message: error.message }),

@@ -11,7 +11,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::support::{Node, PATIENCE, first_replica, loopback::own_loopback, open_node};
+use crate::support::{Node, TIMEOUT, first_replica, loopback::own_loopback, open_node};
 
 fn batch(payload: usize) -> Batch {
     crate::support::batch(vec![7; payload])
@@ -21,15 +21,14 @@ fn payloads(group: &Group) -> Vec<usize> {
     crate::support::payloads(group).iter().map(Bytes::len).collect()
 }
 
-/// The entries of a replica through `last`, all that it retains, as bytes. Without their chain values: each replica
-/// has its own.
+/// A replica's retained entries through `last`, as bytes. Chain values are zeroed, since they differ between replicas.
 fn retained(node: &Node, last: RaftIndex) -> Vec<Bytes> {
     let log = node.group.log();
     let mut next = log.purged().map_or(RaftIndex(0), |purged| purged.index.next());
     let mut entries = Vec::new();
     while next <= last {
         let batches = log.entries(next..last.next(), 1 << 20).unwrap();
-        assert!(!batches.is_empty(), "entry {next} is not there");
+        assert!(!batches.is_empty(), "entry {next} is missing");
         next = RaftIndex(next.0 + batches.len() as u64);
         for mut batch in batches {
             batch.header.chain = 0;
@@ -45,7 +44,7 @@ struct Cluster {
     dir: tempfile::TempDir,
     options: Options,
     addresses: Vec<(NodeId, String)>,
-    /// Those that nodes are started with.
+    /// The replica id that each node is started with.
     replicas: Vec<ReplicaId>,
     tls: Option<PeerTls>,
     nodes: Vec<Option<Node>>,
@@ -123,7 +122,7 @@ impl Cluster {
                 node
             })
         });
-        let (node, _, _) = timeout(PATIENCE, futures_util::future::select_all(ready)).await.expect("a leader");
+        let (node, _, _) = timeout(TIMEOUT, futures_util::future::select_all(ready)).await.expect("a leader");
         let id =
             self.nodes.iter().position(|at| at.as_ref().is_some_and(|at| at.group.replica() == node.group.replica()));
         (id.unwrap() as u64 + 1, node)
@@ -133,7 +132,7 @@ impl Cluster {
         let (_, leader) = self.leader().await;
         let term = leader.group.status().term;
         let proposal = leader.group.propose(term, batch(payload)).await.unwrap();
-        timeout(PATIENCE, proposal).await.expect("an answer in time").unwrap()
+        timeout(TIMEOUT, proposal).await.expect("the proposal completes in time").unwrap()
     }
 
     /// Members on `nodes`, of which those on `voters` may vote.
@@ -146,7 +145,7 @@ impl Cluster {
         }
     }
 
-    /// Changes the members as far as that goes without waiting for a learner.
+    /// Takes membership steps until the change is done or has to wait for a learner.
     async fn step_members(&self, wanted: &WantedMembers) -> MembersStep {
         loop {
             let (_, leader) = self.leader().await;
@@ -157,9 +156,9 @@ impl Cluster {
         }
     }
 
-    /// Waits until the learners among those wanted have copied everything.
-    async fn copied(&self, wanted: &WantedMembers) {
-        let copied = async {
+    /// Waits until the wanted learners have caught up.
+    async fn wait_for_learners(&self, wanted: &WantedMembers) {
+        let wait_for_learners = async {
             loop {
                 match self.step_members(wanted).await {
                     MembersStep::CatchingUp { behind: 0 } => return,
@@ -168,10 +167,10 @@ impl Cluster {
                 }
             }
         };
-        timeout(PATIENCE, copied).await.expect("the learner copies the log");
+        timeout(TIMEOUT, wait_for_learners).await.expect("the learner copies the log");
     }
 
-    /// All replicas start at `start`, and have the same bytes from there through entry `last`.
+    /// Asserts that all replicas start at `start` and have the same bytes from there through entry `last`.
     fn assert_same(&self, start: Offset, last: RaftIndex) {
         let logs: Vec<_> = self.running().map(|node| (node.group.log(), retained(node, last))).collect();
         for (log, entries) in &logs {
@@ -180,12 +179,12 @@ impl Cluster {
         }
     }
 
-    /// Drops what is before the entry at `through` from all logs, as retention does.
+    /// Trims all logs through `through`, as retention does.
     async fn trim(&self, through: LogPosition) {
         self.converge(through.index).await;
         for node in self.running() {
             node.group.trim(through).await.unwrap();
-            timeout(PATIENCE, node.group.trimmed(through)).await.expect("trimmed in time");
+            timeout(TIMEOUT, node.group.trimmed(through)).await.expect("trimmed in time");
         }
     }
 
@@ -194,13 +193,13 @@ impl Cluster {
         for node in self.running() {
             let mut readable = node.group.readable();
             let reached = readable.wait_for(|readable| readable.index >= Some(index));
-            timeout(PATIENCE, reached).await.expect("convergence in time").unwrap();
+            timeout(TIMEOUT, reached).await.expect("convergence in time").unwrap();
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_acknowledged_is_on_every_replica_in_order() {
+async fn acknowledged_batches_reach_every_replica_in_order() {
     let mut cluster = Cluster::start(3).await;
     let mut last = None;
     for payload in 1..=50 {
@@ -219,17 +218,17 @@ async fn what_is_acknowledged_is_on_every_replica_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_that_does_nothing_keeps_its_leader() {
+async fn idle_group_keeps_its_leader() {
     let mut cluster = Cluster::start(3).await;
     let (_, leader) = cluster.leader().await;
     let term = leader.group.status().term;
-    // A majority was enough for the election: the third may not have heard of it yet.
+    // A quorum was enough for the election, so the third replica may not know the leader yet.
     for node in cluster.running() {
         let mut watch = node.group.watch();
         let heard = watch.wait_for(|status| status.term == term && status.leader.is_some());
-        timeout(PATIENCE, heard).await.expect("all follow").unwrap();
+        timeout(TIMEOUT, heard).await.expect("every replica learns the leader").unwrap();
     }
-    // Longer than an election time-out and than openraft's own heartbeats are apart.
+    // Longer than the election timeout and the interval of openraft's own heartbeats.
     let changes = cluster.running().map(|node| {
         let mut watch = node.group.watch();
         Box::pin(async move { watch.wait_for(|status| status.term != term).await.map(|status| status.clone()).ok() })
@@ -241,10 +240,10 @@ async fn a_group_that_does_nothing_keeps_its_leader() {
     }
 }
 
-/// openraft refuses proposals when no majority has answered for a second, which is the case after a
-/// second of rest; the proposal itself must then ask for an answer.
+/// openraft rejects proposals if no quorum has responded for a second, which is the case after a second of idleness.
+/// The proposal must then trigger a heartbeat itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_batch_after_a_rest_is_taken() {
+async fn first_proposal_after_an_idle_period_is_accepted() {
     let mut cluster = Cluster::start(3).await;
     cluster.publish(1).await;
     let term = cluster.leader().await.1.group.status().term;
@@ -259,7 +258,7 @@ async fn the_first_batch_after_a_rest_is_taken() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_goes_is_replaced_and_catches_up_when_it_returns() {
+async fn stopped_leader_is_replaced_and_catches_up_after_restart() {
     let mut cluster = Cluster::start(3).await;
     cluster.publish(1).await;
     let (first, _) = cluster.leader().await;
@@ -279,7 +278,7 @@ async fn a_leader_that_goes_is_replaced_and_catches_up_when_it_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_nodes_restarted_at_once_still_have_everything() {
+async fn full_cluster_restart_loses_nothing() {
     let mut cluster = Cluster::start(3).await;
     for payload in 1..=10 {
         cluster.publish(payload).await;
@@ -309,47 +308,47 @@ async fn proposals_keep_the_order_in_which_they_were_submitted() {
         proposals.push(leader.group.propose(term, batch(payload)).await.unwrap());
     }
     for (offset, proposal) in proposals.into_iter().enumerate() {
-        assert_eq!(timeout(PATIENCE, proposal).await.unwrap().unwrap().base_offset, Offset(offset as u64));
+        assert_eq!(timeout(TIMEOUT, proposal).await.unwrap().unwrap().base_offset, Offset(offset as u64));
     }
     assert_eq!(payloads(&leader.group), (1..=200).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_and_a_past_term_are_refused_before_anything_is_written() {
+async fn proposals_on_a_follower_or_in_a_stale_term_are_rejected_unwritten() {
     let cluster = Cluster::start(3).await;
     cluster.publish(1).await;
     let (leader_id, leader, status) = loop {
         let (id, leader) = cluster.leader().await;
         let status = leader.group.status();
-        // Another one may lead by now; in the term of this status nobody else does.
+        // Leadership may have moved since, but no other replica leads in the term of this status.
         if status.is_leader {
             break (id, leader, status);
         }
     };
     let follower = cluster.node(leader_id % 3 + 1);
-    let refused = follower.group.propose(status.term, batch(2)).await;
-    assert!(matches!(refused, Err(ProposeError::NotLeader { .. })));
+    let rejection = follower.group.propose(status.term, batch(2)).await;
+    assert!(matches!(rejection, Err(ProposeError::NotLeader { .. })));
     let past = arqon_proto::Term(status.term.0 - 1);
-    let refused = leader.group.propose(past, batch(3)).await;
-    assert!(matches!(refused, Err(ProposeError::NotLeader { .. })));
+    let rejection = leader.group.propose(past, batch(3)).await;
+    assert!(matches!(rejection, Err(ProposeError::NotLeader { .. })));
     let applied = cluster.publish(4).await;
-    assert_eq!(applied.base_offset, Offset(1), "nothing in between was written");
+    assert_eq!(applied.base_offset, Offset(1), "the rejected batches were not written");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_moves_where_it_is_asked_to() {
+async fn leadership_transfers_to_the_target() {
     let cluster = Cluster::start(3).await;
     cluster.publish(1).await;
     let (from, leader) = cluster.leader().await;
     let to = from % 3 + 1;
     leader.group.transfer_leader(NodeId(to)).await.unwrap();
     let mut watch = cluster.node(to).group.watch();
-    timeout(PATIENCE, watch.wait_for(|status| status.ready)).await.expect("taken over in time").unwrap();
+    timeout(TIMEOUT, watch.wait_for(|status| status.ready)).await.expect("the target becomes leader in time").unwrap();
     cluster.publish(2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_confirms_itself_and_reads_what_was_acknowledged() {
+async fn read_index_needs_a_quorum_and_covers_acknowledged_writes() {
     let mut cluster = Cluster::start(3).await;
     let applied = cluster.publish(1).await;
     let (id, leader) = cluster.leader().await;
@@ -357,16 +356,16 @@ async fn a_leader_confirms_itself_and_reads_what_was_acknowledged() {
     assert!(leader.group.readable().borrow().index >= Some(applied.position.index));
     let follower = cluster.node(id % 3 + 1);
     assert!(matches!(follower.group.confirm_leader().await, Err(ProposeError::NotLeader { .. })));
-    // Alone it may not claim to lead.
+    // Without a quorum it must not confirm its leadership.
     let group = leader.group.clone();
     for other in (1..=3).filter(|other| *other != id) {
         cluster.stop(other).await;
     }
-    assert!(timeout(PATIENCE, group.confirm_leader()).await.unwrap_or(Err(ProposeError::Overloaded)).is_err());
+    assert!(timeout(TIMEOUT, group.confirm_leader()).await.unwrap_or(Err(ProposeError::Overloaded)).is_err());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_answer_each_others_requests() {
+async fn forwarded_requests_reach_the_handler() {
     let cluster = Cluster::start(2).await;
     let handler: arqon_raft::ForwardHandler = Arc::new(|from, kind, body| {
         Box::pin(async move {
@@ -383,7 +382,7 @@ async fn nodes_answer_each_others_requests() {
     assert!(cluster.node(1).host.peer_reachable(NodeId(2)));
 }
 
-/// A CA and a certificate of it for `host`.
+/// A CA certificate, and a certificate and key that it signed for `host`.
 fn certificates(host: Ipv4Addr) -> (String, String, String) {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
@@ -415,9 +414,9 @@ async fn peers_with_certificates_of_the_cluster_replicate_over_tls() {
     }
 }
 
-/// The secret may leak; a node without a certificate of the cluster is still kept out.
+/// The secret may leak, so a node without a certificate from the cluster's CA is rejected even if it has the secret.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_with_a_certificate_of_another_ca_is_kept_out() {
+async fn peer_with_a_certificate_from_another_ca_is_rejected() {
     let host = own_loopback();
     let (ours, theirs) = (certificates(host), certificates(host));
     let mut cluster = Cluster::start_on(host, Options::default(), 3, Some(peer_tls(&ours, &ours))).await;
@@ -426,10 +425,10 @@ async fn a_peer_with_a_certificate_of_another_ca_is_kept_out() {
     cluster.tls = Some(peer_tls(&theirs, &ours));
     cluster.restart(3).await;
     cluster.publish(2).await;
-    // Node 3 accepts connections, so it follows; it can reach nobody itself.
-    let intruder = cluster.node(3);
-    assert!(intruder.host.forward(NodeId(1), "any", Bytes::new()).await.is_err());
-    assert!(!intruder.host.peer_reachable(NodeId(1)) && !intruder.host.peer_reachable(NodeId(2)));
+    // Node 3 accepts connections, so it still follows, but its own connections are rejected.
+    let untrusted = cluster.node(3);
+    assert!(untrusted.host.forward(NodeId(1), "any", Bytes::new()).await.is_err());
+    assert!(!untrusted.host.peer_reachable(NodeId(1)) && !untrusted.host.peer_reachable(NodeId(2)));
 }
 
 fn damage_vote(dir: &Path) {
@@ -451,10 +450,10 @@ fn damage_vote(dir: &Path) {
     assert!(found > 0, "there is a vote to damage");
 }
 
-/// A replica that lost its vote could vote twice in a term: it must not take part at all, and the
-/// others must go on without it.
+/// A replica that lost its vote could vote twice in a term. It must not take part at all, and the others must continue
+/// without it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_without_its_vote_is_quarantined_and_the_others_go_on() {
+async fn replica_with_a_lost_vote_is_quarantined_and_the_group_continues() {
     let mut cluster = Cluster::start(3).await;
     cluster.publish(1).await;
     cluster.stop(3).await;
@@ -467,16 +466,15 @@ async fn a_replica_without_its_vote_is_quarantined_and_the_others_go_on() {
     cluster.converge(last.position.index).await;
 }
 
-/// A replica that was away while history was trimmed must end with the same log start and all
-/// that is retained, and nothing that was acknowledged since.
+/// A replica that was down while the log was trimmed must end up with the same log start and all retained entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_behind_the_log_start_gets_everything_that_is_retained() {
     behind_the_log_start(1).await;
 }
 
-/// The state goes in parts then.
+/// The snapshot is sent in chunks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_gets_a_state_that_is_larger_than_a_frame() {
+async fn snapshot_larger_than_a_frame_is_transferred() {
     behind_the_log_start(usize::from(crate::support::LARGE) - 32).await;
 }
 
@@ -499,7 +497,7 @@ async fn behind_the_log_start(first: usize) {
     for id in 1..=3 {
         assert_eq!(payloads(&cluster.node(id).group), (41..=61).collect::<Vec<_>>(), "node {id}");
     }
-    // And once more from their own disks.
+    // Check again after a restart from disk.
     for id in 1..=3 {
         cluster.stop(id).await;
     }
@@ -515,8 +513,8 @@ async fn behind_the_log_start(first: usize) {
     }
 }
 
-/// The story: a node lost its disk and comes back with nothing, under a new replica, after the others have trimmed
-/// their logs. It gets what they retain, over several segments, and keeps it.
+/// A node loses its disk and rejoins empty, with a new replica id, after the others have trimmed their logs. It
+/// receives the retained entries, which span several segments, and keeps them across a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_learner_gets_everything_that_is_retained() {
     let small = Options { segment_size_first: 64 << 10, segment_size_max: 64 << 10, ..Options::default() };
@@ -539,7 +537,7 @@ async fn an_empty_learner_gets_everything_that_is_retained() {
 
     cluster.replicas[lost as usize - 1] = ReplicaId(200 + lost);
     cluster.restart(lost).await;
-    cluster.copied(&cluster.wanted(&[1, 2, 3], &others)).await;
+    cluster.wait_for_learners(&cluster.wanted(&[1, 2, 3], &others)).await;
     let last = cluster.publish(1_201).await;
     cluster.converge(last.position.index).await;
     cluster.assert_same(Offset(90), last.position.index);
@@ -559,27 +557,27 @@ async fn an_empty_learner_gets_everything_that_is_retained() {
     }
 }
 
-// A leader with a newer program writes an entry that this node's program does not know. Passed over, it would leave a
-// replica that says it has applied the entry and has a state of its own.
+// A leader running a newer version writes an entry that this version does not know. Skipping it would leave a replica
+// that reports the entry as applied but has diverged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_entry_of_a_newer_program_stops_the_group_and_is_never_passed_over() {
+async fn entry_from_a_newer_version_stops_the_replica_and_is_never_skipped() {
     let mut cluster = Cluster::start(1).await;
     let before = cluster.publish(10).await.position.index;
     let (_, leader) = cluster.leader().await;
     let newer = Batch::internal(BatchKind::Control, Bytes::from_static(crate::support::NEWER));
     let proposal = leader.group.propose(leader.group.status().term, newer).await.unwrap();
-    assert!(timeout(PATIENCE, proposal).await.expect("an answer in time").is_err());
-    let told = format!("entry 1-{} cannot be applied: entry is newer than this program", before.0 + 1);
+    assert!(timeout(TIMEOUT, proposal).await.expect("the proposal completes in time").is_err());
+    let expected_message = format!("entry 1-{} cannot be applied: entry was written by a newer version", before.0 + 1);
     let node = cluster.node(1);
     let mut watch = node.group.watch();
     let stopped = watch.wait_for(|status| status.stopped.is_some());
-    let reason = timeout(PATIENCE, stopped).await.expect("a stop in time").unwrap().stopped.clone().unwrap();
-    assert!(reason.contains(&told), "{reason}");
+    let reason = timeout(TIMEOUT, stopped).await.expect("a stop in time").unwrap().stopped.clone().unwrap();
+    assert!(reason.contains(&expected_message), "{reason}");
     assert_eq!(node.group.readable().borrow().index, Some(before));
     cluster.stop(1).await;
     let bound = listener(&cluster.addresses[0].1).await;
-    let refused = cluster.open(1, bound).await.err().expect("the entry is in the way at a start too").to_string();
-    assert!(refused.contains(&told), "{refused}");
+    let rejection = cluster.open(1, bound).await.err().expect("the entry also prevents a restart").to_string();
+    assert!(rejection.contains(&expected_message), "{rejection}");
 }
 
 #[test]
@@ -589,9 +587,9 @@ fn control_entries_take_no_offsets() {
     assert_eq!(control.header.next_offset(), control.header.base_offset);
 }
 
-/// A node that would not be missed yet must not vote: lost and come back empty, it would vote a second time.
+/// A node whose loss would not be noticed yet must not vote: if it were lost and came back empty, it would vote twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_may_not_vote_yet_stays_a_learner_however_much_it_has_copied() {
+async fn ineligible_replica_stays_a_learner_after_catching_up() {
     let mut cluster = Cluster::start(3).await;
     cluster.publish(1).await;
     let (first, _) = cluster.leader().await;
@@ -599,16 +597,16 @@ async fn a_replica_that_may_not_vote_yet_stays_a_learner_however_much_it_has_cop
     let others: Vec<u64> = (1..=3).filter(|node| *node != learner).collect();
     assert_eq!(cluster.step_members(&cluster.wanted(&others, &others)).await, MembersStep::Done);
     let not_yet = cluster.wanted(&[1, 2, 3], &others);
-    cluster.copied(&not_yet).await;
+    cluster.wait_for_learners(&not_yet).await;
     let last = cluster.publish(2).await;
     cluster.converge(last.position.index).await;
     let replica = cluster.replica(learner);
     assert!(!cluster.leader().await.1.group.voters().contains_key(&replica));
-    // It stays one.
-    cluster.copied(&not_yet).await;
+    // It is still a learner.
+    cluster.wait_for_learners(&not_yet).await;
     let now = cluster.wanted(&[1, 2, 3], &[1, 2, 3]);
     let done = async || while cluster.step_members(&now).await != MembersStep::Done {};
-    timeout(PATIENCE, done()).await.expect("it votes when it may");
+    timeout(TIMEOUT, done()).await.expect("it becomes a voter once eligible");
     assert!(cluster.leader().await.1.group.voters().contains_key(&replica));
     for id in 1..=3 {
         cluster.stop(id).await;

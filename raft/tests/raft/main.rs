@@ -1,11 +1,9 @@
-//! Groups of replicas on real disks and sockets.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
-#![expect(clippy::disallowed_methods, reason = "nothing here is simulated: addresses are drawn")]
+//! Integration tests of Raft groups, on real logs and sockets.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+#![expect(clippy::disallowed_methods, reason = "these tests are not simulated, and pick random addresses")]
 
-#[path = "../support/mod.rs"]
-mod support;
-
+mod concurrent_repair;
 mod groups;
-mod power;
+mod power_loss;
 mod repair;
-mod side_by_side;
+mod support;

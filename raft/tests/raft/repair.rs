@@ -1,4 +1,4 @@
-//! Damaged entries of one replica come back from the others, to the last bit, while the group goes on.
+//! Damaged entries are restored from other replicas, bit for bit, while the group keeps running.
 
 use std::{
     sync::{Arc, Mutex},
@@ -13,22 +13,22 @@ use arqon_storage::{
 use bytes::Bytes;
 use tokio::{net::TcpListener, time::timeout};
 
-use crate::support::{GROUP, Node, PATIENCE, batch, first_replica, open_node, payloads};
+use crate::support::{GROUP, Node, TIMEOUT, batch, first_replica, open_node, payloads};
 
-/// Byte at which the batches of a segment begin.
+/// File position of the first batch in a segment.
 const DATA_AT: usize = 12_288;
 const PAYLOAD_SIZE: usize = 600;
 const COUNT: usize = 60;
 const INDEX_STEP: u64 = 4 << 10;
-/// Full segments of this size have a saved index, so that a log opens without looking at what is in them.
+/// Full segments of this size have a saved index, so a log opens without scanning them.
 const INDEXED_SIZE: u64 = 96 << 10;
 
-/// Three nodes on disks in memory, whose bytes a test may change.
+/// Three nodes on in-memory disks that a test can corrupt.
 struct Cluster {
     addresses: Vec<(NodeId, String)>,
     disks: Vec<MemoryDisk>,
-    /// What each node sees of its disk.
-    seen: Mutex<[Option<FaultyDisk>; 3]>,
+    /// The fault-injecting wrapper around each node's disk.
+    faulty_disks: Mutex<[Option<FaultyDisk>; 3]>,
     nodes: Vec<Option<Node>>,
     segment_size: u64,
 }
@@ -43,8 +43,8 @@ impl Cluster {
         let addresses = (1..=node_count as u64).map(|id| (NodeId(id), String::new())).collect();
         let disks = (0..node_count).map(|_| MemoryDisk::new()).collect();
         let nodes = (0..node_count).map(|_| None).collect();
-        let mut cluster = Self { addresses, disks, seen: Mutex::default(), nodes, segment_size };
-        // All of them at once: a replica that opens may need another.
+        let mut cluster = Self { addresses, disks, faulty_disks: Mutex::default(), nodes, segment_size };
+        // Bind all listeners first: a replica may need a peer in order to open.
         let all: Vec<usize> = (0..node_count).collect();
         let listeners = cluster.listeners(&all).await;
         for (at, listener) in listeners {
@@ -66,7 +66,7 @@ impl Cluster {
         listeners
     }
 
-    /// Little is kept in memory, so that reads go to the disk.
+    /// The recent-entry cache is tiny, so that reads go to the disk.
     async fn open(&self, at: usize, listener: TcpListener) -> Node {
         self.try_open(at, listener).await.unwrap()
     }
@@ -84,7 +84,7 @@ impl Cluster {
             ..Options::default()
         };
         let disk = FaultyDisk::new(Arc::new(self.disks[at].again()));
-        self.seen.lock().unwrap()[at] = Some(disk.clone());
+        self.faulty_disks.lock().unwrap()[at] = Some(disk.clone());
         let store = Store::open_on(Arc::new(disk), identity, options).unwrap();
         open_node(id, first_replica(id), &self.addresses, store, listener, None).await
     }
@@ -96,11 +96,11 @@ impl Cluster {
         }
     }
 
-    /// Opens nodes side by side, as processes do.
+    /// Opens the nodes concurrently, as separate processes would.
     async fn restart(&mut self, which: &[usize]) {
         let listeners = self.listeners(which).await;
         for at in which {
-            // As another process has it: with a lock of its own.
+            // A copy has its own lock, as a new process would.
             self.disks[*at] = MemoryDisk::copy_of(&self.disks[*at]);
         }
         let opening = listeners.into_iter().map(async |(at, listener)| (at, self.open(at, listener).await));
@@ -121,7 +121,7 @@ impl Cluster {
                 at
             }))
         });
-        timeout(PATIENCE, futures_util::future::select_all(ready)).await.expect("a leader").0
+        timeout(TIMEOUT, futures_util::future::select_all(ready)).await.expect("a leader").0
     }
 
     /// Appends payloads and waits until all running replicas have them.
@@ -131,18 +131,18 @@ impl Cluster {
             let proposal = loop {
                 let group = &self.node(self.leader().await).group;
                 match group.propose(group.status().term, batch(payload(number))).await {
-                    // Another one leads by now, and nothing was appended.
+                    // Leadership has moved, and nothing was appended.
                     Err(ProposeError::NotLeader { .. }) => {}
                     proposal => break proposal.unwrap(),
                 }
             };
-            last = Some(timeout(PATIENCE, proposal).await.expect("an answer").unwrap().position.index);
+            last = Some(timeout(TIMEOUT, proposal).await.expect("the proposal completes").unwrap().position.index);
         }
         for node in self.nodes.iter().flatten() {
             let mut readable = node.group.readable();
             let reached = readable.wait_for(|readable| readable.index >= last);
-            timeout(PATIENCE, reached).await.expect("convergence").unwrap();
-            // The committed position is on disk with the mark, which comes a moment later.
+            timeout(TIMEOUT, reached).await.expect("convergence").unwrap();
+            // The committed position is saved with the durable mark, shortly afterwards. Saving the vote waits for it.
             node.group.log().save_vote(node.group.log().vote().unwrap()).await.unwrap();
         }
     }
@@ -156,7 +156,7 @@ impl Cluster {
         format!("{dir}/{}", segments[0])
     }
 
-    /// The same in the records, in whichever segment the entry stands.
+    /// Flips a bit in the records of the entry with that payload, in whichever segment holds it.
     fn damage_retained(&self, at: usize, number: usize) {
         let dir = format!("logs/{GROUP}-{}", 101 + at);
         let names = self.disks[at].list(&dir).unwrap();
@@ -175,27 +175,27 @@ impl Cluster {
     /// Flips a bit of the header or the records of the entry with that payload.
     fn damage(&self, at: usize, number: usize, header: bool) -> (String, Vec<u8>) {
         let path = self.segment(at);
-        let whole = self.disks[at].bytes(&path).unwrap();
+        let original = self.disks[at].bytes(&path).unwrap();
         let wanted = payload(number);
-        let found = whole.windows(PAYLOAD_SIZE).position(|bytes| bytes == wanted).unwrap();
-        let mut bytes = whole.clone();
+        let found = original.windows(PAYLOAD_SIZE).position(|bytes| bytes == wanted).unwrap();
+        let mut bytes = original.clone();
         bytes[if header { found - 32 - 100 } else { found + 77 }] ^= 8;
-        assert_ne!(bytes, whole);
+        assert_ne!(bytes, original);
         self.disks[at].set_bytes(&path, &bytes).unwrap();
-        (path, whole)
+        (path, original)
     }
 
-    /// Zeroes the first segment from amid the records of one entry to amid those of another one.
+    /// Zeroes the first segment from inside the records of one entry to inside those of another.
     fn zero(&self, at: usize, from: usize, to: usize) {
         let path = self.segment(at);
         let mut bytes = self.disks[at].bytes(&path).unwrap();
-        let place = |number| bytes.windows(PAYLOAD_SIZE).position(|bytes| bytes == payload(number)).unwrap();
-        let range = place(from) + 77..place(to) + 77;
+        let position_of = |number| bytes.windows(PAYLOAD_SIZE).position(|bytes| bytes == payload(number)).unwrap();
+        let range = position_of(from) + 77..position_of(to) + 77;
         bytes[range].fill(0);
         self.disks[at].set_bytes(&path, &bytes).unwrap();
     }
 
-    /// Publishes in many terms, and more than a clean stop leaves to be applied again.
+    /// Publishes across many terms, and enough that a clean shutdown saves a checkpoint.
     async fn publish_in_many_terms(&mut self) -> usize {
         let (count, per_term) = (450, 15);
         for first in (0..count).step_by(per_term) {
@@ -206,24 +206,24 @@ impl Cluster {
                 self.restart(&[0]).await;
                 continue;
             }
-            let heir = (leader + 1) % self.nodes.len();
-            self.node(leader).group.transfer_leader(NodeId(heir as u64 + 1)).await.unwrap();
-            let mut watch = self.node(heir).group.watch();
-            timeout(PATIENCE, watch.wait_for(|status| status.ready)).await.expect("it leads").unwrap();
+            let successor = (leader + 1) % self.nodes.len();
+            self.node(leader).group.transfer_leader(NodeId(successor as u64 + 1)).await.unwrap();
+            let mut watch = self.node(successor).group.watch();
+            timeout(TIMEOUT, watch.wait_for(|status| status.ready)).await.expect("the target becomes leader").unwrap();
         }
         count
     }
 
-    /// Changes what is free on a node's disk, and waits until it has noticed.
+    /// Sets the free space of a node's disk, and waits until the node notices.
     async fn set_space(&self, at: usize, space: Option<DiskSpace>, state: SpaceState) {
-        self.seen.lock().unwrap()[at].as_ref().unwrap().set_space(space);
+        self.faulty_disks.lock().unwrap()[at].as_ref().unwrap().set_space(space);
         let log = self.node(at).group.log();
         let noticed = async {
             while log.store_space().state != state {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(PATIENCE, noticed).await.expect("the space is looked at");
+        timeout(TIMEOUT, noticed).await.expect("the node checks its free space");
     }
 
     /// Waits until a replica has repaired something and nothing is damaged any more.
@@ -238,17 +238,17 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        let repaired = timeout(PATIENCE, done).await;
+        let repaired = timeout(TIMEOUT, done).await;
         repaired.unwrap_or_else(|_| panic!("not repaired: {:?}", host.damage_summary()));
     }
 
-    fn assert_whole(&self, at: usize, count: usize) {
+    fn assert_intact(&self, at: usize, count: usize) {
         let expected: Vec<Bytes> = (0..count).map(|number| payload(number).into()).collect();
         assert!(payloads(&self.node(at).group) == expected, "replica {at} differs");
     }
 }
 
-/// Bytes that say which one it is.
+/// A payload that contains its number.
 fn payload(number: usize) -> Vec<u8> {
     format!("payload {number:04} ").bytes().cycle().take(PAYLOAD_SIZE).collect()
 }
@@ -265,50 +265,50 @@ fn read(node: &Node, offset: usize) -> Result<Bytes, ReadError> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_of_a_stopped_replica_is_repaired_when_it_comes_back() {
+async fn damage_on_a_stopped_replica_is_repaired_after_restart() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..COUNT).await;
     for (at, header) in [(0, true), (1, false), (2, true)] {
         cluster.stop(&[at]).await;
-        let (path, whole) = cluster.damage(at, 4, header);
+        let (path, original) = cluster.damage(at, 4, header);
         cluster.restart(&[at]).await;
         if !header {
-            // Records are looked at when they are read.
+            // Record checksums are only checked on read.
             assert!(matches!(read(cluster.node(at), 4), Err(ReadError::Damaged { .. }) | Ok(_)));
         }
         cluster.repaired(at).await;
-        cluster.assert_whole(at, COUNT);
+        cluster.assert_intact(at, COUNT);
         let found = cluster.disks[at].bytes(&path).unwrap();
-        assert!(data_of(&found) == data_of(&whole), "the file is not what it was");
+        assert!(data_of(&found) == data_of(&original), "the repaired file differs from the original");
     }
     cluster.publish(COUNT..COUNT + 5).await;
     cluster.stop(&[0, 1, 2]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_met_by_a_reader_is_an_error_first_and_then_repaired_in_use() {
+async fn damage_found_by_a_reader_fails_the_read_and_is_repaired_online() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..COUNT).await;
     let leader = cluster.leader().await;
-    let (path, whole) = cluster.damage(leader, 5, true);
+    let (path, original) = cluster.damage(leader, 5, true);
     let error = read(cluster.node(leader), 5).unwrap_err();
     assert!(matches!(error, ReadError::Damaged { first: Offset(5), last: Offset(5), .. }), "{error}");
-    // Everything else goes on.
+    // Other reads and writes still work.
     assert_eq!(read(cluster.node(leader), 6).unwrap(), payload(6));
     cluster.publish(COUNT..COUNT + 3).await;
     cluster.repaired(leader).await;
     assert_eq!(read(cluster.node(leader), 5).unwrap(), payload(5));
-    assert!(data_of(&cluster.disks[leader].bytes(&path).unwrap()) == data_of(&whole));
-    cluster.assert_whole(leader, COUNT + 3);
+    assert!(data_of(&cluster.disks[leader].bytes(&path).unwrap()) == data_of(&original));
+    cluster.assert_intact(leader, COUNT + 3);
     cluster.stop(&[0, 1, 2]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_whole_segment_comes_back_and_two_replicas_repair_each_other() {
+async fn lost_segment_is_restored_and_replicas_repair_each_other() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..COUNT).await;
     cluster.stop(&[0, 1, 2]).await;
-    // One has lost a file, another one an entry of the same: the third has both.
+    // One replica loses a segment file, another an entry in the same segment. The third has both.
     cluster.damage(1, 3, true);
     let path = cluster.segment(0);
     cluster.disks[0].remove(&path).unwrap();
@@ -316,9 +316,9 @@ async fn a_whole_segment_comes_back_and_two_replicas_repair_each_other() {
     cluster.restart(&[0, 1, 2]).await;
     for at in [0, 1] {
         cluster.repaired(at).await;
-        cluster.assert_whole(at, COUNT);
+        cluster.assert_intact(at, COUNT);
     }
-    // And where no single replica has everything, each gives what it has.
+    // If no single replica has everything, each supplies what it has.
     cluster.stop(&[0, 1, 2]).await;
     for (at, numbers) in [(0, [2, 3]), (1, [3, 4]), (2, [5, 6])] {
         numbers.into_iter().for_each(|number| drop(cluster.damage(at, number, true)));
@@ -326,36 +326,36 @@ async fn a_whole_segment_comes_back_and_two_replicas_repair_each_other() {
     cluster.restart(&[0, 1, 2]).await;
     for at in 0..3 {
         cluster.repaired(at).await;
-        cluster.assert_whole(at, COUNT);
+        cluster.assert_intact(at, COUNT);
     }
     cluster.publish(COUNT..COUNT + 3).await;
     cluster.stop(&[0, 1, 2]).await;
 }
 
-/// The story: a part of an old segment reads as zeroes, with the end of a term in it, and the node starts. The replica has
-/// applied all that, and nobody reads it but openraft, which asks where terms end.
+/// Part of an old segment, including the end of a term, reads as zeroes when the node starts. The replica has applied
+/// those entries, so their only reader is openraft, which looks for term boundaries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn zeroes_over_several_old_entries_do_not_keep_a_replica_closed() {
+async fn replica_opens_despite_zeroed_old_entries() {
     let mut cluster = Cluster::of(3, INDEXED_SIZE).await;
     let count = cluster.publish_in_many_terms().await;
     for (at, from, to) in [(0, 10, 50), (1, 22, 40), (2, 0, 1)] {
         cluster.stop(&[at]).await;
         cluster.zero(at, from, to);
         cluster.restart(&[at]).await;
-        // Where openraft did not need it, whoever reads it does.
+        // If openraft did not need the range, the first read finds the damage.
         while let Err(error) = read(cluster.node(at), from) {
             assert!(matches!(error, ReadError::Damaged { .. }), "{error}");
             cluster.repaired(at).await;
         }
-        cluster.assert_whole(at, count);
+        cluster.assert_intact(at, count);
     }
     cluster.publish(count..count + 2).await;
     cluster.stop(&[0, 1, 2]).await;
 }
 
-/// The same where nobody else has the entries: they are lost, and everything else is served and goes on.
+/// The same without other replicas: the entries are lost, but everything else can be read and written.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_without_others_opens_beside_what_it_has_lost() {
+async fn sole_replica_opens_despite_lost_entries() {
     let mut cluster = Cluster::of(1, INDEXED_SIZE).await;
     let count = cluster.publish_in_many_terms().await;
     cluster.publish(count..2 * count).await;
@@ -372,10 +372,10 @@ async fn a_replica_without_others_opens_beside_what_it_has_lost() {
     cluster.stop(&[0]).await;
 }
 
-/// The story: a record is bad everywhere, and all nodes start again before its effect was saved. Nobody can apply it; what
-/// stands before it is served, and the replicas take part in their group.
+/// A record is damaged on every replica, and all nodes restart before a checkpoint covers it. No replica can apply it,
+/// but earlier records are served and the replicas take part in their group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_open_in_front_of_an_entry_that_nobody_can_apply() {
+async fn replicas_open_and_stop_applying_before_an_unrepairable_entry() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..COUNT).await;
     cluster.stop(&[0, 1, 2]).await;
@@ -385,8 +385,8 @@ async fn replicas_open_in_front_of_an_entry_that_nobody_can_apply() {
         let mut watch = node.group.watch();
         Box::pin(async move { watch.wait_for(|status| status.is_leader).await.unwrap().ready })
     });
-    let is_ready = timeout(PATIENCE, futures_util::future::select_all(leads)).await.expect("a leader").0;
-    assert!(!is_ready, "it has not applied all that is committed");
+    let is_ready = timeout(TIMEOUT, futures_util::future::select_all(leads)).await.expect("a leader").0;
+    assert!(!is_ready, "the leader cannot have applied all committed entries");
     for at in 0..3 {
         assert_eq!(read(cluster.node(at), 3).unwrap(), payload(3));
         assert_eq!(cluster.node(at).group.stopped(), None);
@@ -394,10 +394,10 @@ async fn replicas_open_in_front_of_an_entry_that_nobody_can_apply() {
     cluster.stop(&[0, 1, 2]).await;
 }
 
-/// The same record bad on every replica is gone. It is told so, by its offsets; everything else is
-/// served and written, and nobody gets other bytes.
+/// A record that is damaged on every replica is lost, and the error gives its offsets. Everything else can be read and
+/// written, and no reader gets wrong bytes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_record_that_is_bad_everywhere_is_a_clear_error() {
+async fn record_damaged_on_every_replica_is_a_clear_error() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..COUNT).await;
     for at in 0..3 {
@@ -408,12 +408,12 @@ async fn a_record_that_is_bad_everywhere_is_a_clear_error() {
         let error = read(cluster.node(at), 4).unwrap_err();
         assert!(matches!(error, ReadError::Damaged { first: Offset(4), last: Offset(4), .. }), "{error}");
     }
-    let given_up = async {
+    let abandoned = async {
         while !cluster.node(0).host.damage_summary().iter().any(|one| one.problem.is_some()) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, given_up).await.expect("the operator is told");
+    timeout(TIMEOUT, abandoned).await.expect("the failed repair is reported");
     let summary = cluster.node(0).host.damage_summary().remove(0);
     assert_eq!((summary.repaired_count, summary.damaged.len()), (0, 1), "{summary:?}");
     assert!(summary.problem.unwrap().contains("node 2"));
@@ -428,61 +428,60 @@ async fn a_record_that_is_bad_everywhere_is_a_clear_error() {
     cluster.stop(&[0, 1, 2]).await;
 }
 
-/// The story: a follower was away, and what it lacks is damaged on the leader. The leader gets it from the
-/// third replica first, and the follower catches up.
+/// A follower was down, and entries it lacks are damaged on the leader. The leader repairs them from the third replica,
+/// and the follower catches up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_repairs_what_a_follower_lacks() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..1).await;
     let leader = cluster.leader().await;
-    let away = (leader + 1) % 3;
-    cluster.stop(&[away]).await;
+    let down = (leader + 1) % 3;
+    cluster.stop(&[down]).await;
     cluster.publish(1..COUNT).await;
     cluster.damage(leader, 7, false);
     cluster.damage(leader, 9, true);
-    // The leader goes on trying to send from entry 1 on, and so meets the damage.
+    // The leader keeps trying to replicate from entry 1, and so finds the damage.
     let host = &cluster.node(leader).host;
     let repaired = async {
         while !host.damage_summary().iter().any(|one| one.repaired_count == 2) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, repaired).await.unwrap_or_else(|_| panic!("{:?}", host.damage_summary()));
-    cluster.restart(&[away]).await;
-    let mut readable = cluster.node(away).group.readable();
+    timeout(TIMEOUT, repaired).await.unwrap_or_else(|_| panic!("{:?}", host.damage_summary()));
+    cluster.restart(&[down]).await;
+    let mut readable = cluster.node(down).group.readable();
     let last = cluster.node(leader).group.readable().borrow().index;
     let caught_up = readable.wait_for(|readable| readable.index >= last);
-    timeout(PATIENCE, caught_up).await.expect("the follower gets everything").unwrap();
-    cluster.assert_whole(away, COUNT);
-    cluster.assert_whole(leader, COUNT);
+    timeout(TIMEOUT, caught_up).await.expect("the follower gets everything").unwrap();
+    cluster.assert_intact(down, COUNT);
+    cluster.assert_intact(leader, COUNT);
     assert_eq!(cluster.node(leader).group.stopped(), None);
     cluster.stop(&[0, 1, 2]).await;
 }
 
-/// The story: a follower was away, and what it lacks is damaged on the leader; the third replica has not got it to
-/// give either. Perhaps it can read more as a leader, so leadership goes there; but it does not go round for ever, and
-/// writes go on.
+/// A follower was down, and an entry it lacks is damaged on both other replicas. Leadership is transferred in case the
+/// other replica can read more, but it does not rotate forever, and writes continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_cannot_read_what_a_follower_lacks_gives_way() {
+async fn leader_that_cannot_read_what_a_follower_lacks_transfers_leadership() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..1).await;
     let other = cluster.leader().await;
-    let (away, leader) = ((other + 1) % 3, (other + 2) % 3);
-    cluster.stop(&[away]).await;
+    let (down, leader) = ((other + 1) % 3, (other + 2) % 3);
+    cluster.stop(&[down]).await;
     cluster.publish(1..COUNT).await;
     cluster.damage(other, 7, false);
     cluster.damage(leader, 7, false);
-    // Whoever leads already may have read what it sends next; who begins to has to read it.
+    // The current leader may already have read the entries it sends next. A new leader has to read them from disk.
     cluster.node(other).group.transfer_leader(NodeId(leader as u64 + 1)).await.unwrap();
     let mut watch = cluster.node(leader).group.watch();
     let leads = watch.wait_for(|status| status.ready);
-    let term = timeout(PATIENCE, leads).await.expect("it leads").unwrap().term;
-    // The leader meets the damage when the follower is back and asks for what it lacks, and gives way; so does the other
-    // replica, as the follower cannot be elected. Whoever leads again keeps leadership, whatever comes of further attempts.
-    cluster.restart(&[away]).await;
+    let term = timeout(TIMEOUT, leads).await.expect("the target becomes leader").unwrap().term;
+    // When the follower returns, the leader hits the damage and transfers leadership. The other replica does the same,
+    // since the follower cannot be elected. The first one then keeps leadership, whatever further repair attempts
+    // yield.
+    cluster.restart(&[down]).await;
     let leads_again = watch.wait_for(|status| status.ready && status.term > term);
-    let leads_again =
-        timeout(PATIENCE, leads_again).await.expect("leadership goes to the other replica and comes back");
+    let leads_again = timeout(TIMEOUT, leads_again).await.expect("leadership goes to the other replica and comes back");
     let term = leads_again.unwrap().term;
     let summary = || cluster.node(leader).host.damage_summary().remove(0);
     assert!(summary().problem.is_some(), "{:?}", summary());
@@ -492,10 +491,10 @@ async fn a_leader_that_cannot_read_what_a_follower_lacks_gives_way() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, tried).await.expect("it goes on trying");
+    timeout(TIMEOUT, tried).await.expect("the repair is retried");
     let status = cluster.node(leader).group.status();
-    assert!(status.ready && status.term == term, "leadership goes round: {term:?}, then {status:?}");
-    cluster.stop(&[away]).await;
+    assert!(status.ready && status.term == term, "leadership keeps rotating: {term:?}, then {status:?}");
+    cluster.stop(&[down]).await;
     cluster.publish(COUNT..COUNT + 3).await;
     for at in [leader, other] {
         assert_eq!(read(cluster.node(at), COUNT + 2).unwrap(), payload(COUNT + 2));
@@ -504,36 +503,36 @@ async fn a_leader_that_cannot_read_what_a_follower_lacks_gives_way() {
     cluster.stop(&[leader, other]).await;
 }
 
-/// The story: a leader whose disk has become slow hands over, as a node does with all that it leads. Entries wait for
-/// that disk all the time.
+/// A leader with a slow disk transfers leadership, as a node does for all groups it leads, while entries are still
+/// waiting to be flushed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_hands_over_while_entries_wait_for_its_slow_disk() {
+async fn leader_with_a_slow_disk_transfers_leadership() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..1).await;
     let leader = cluster.leader().await;
-    let heir = (leader + 1) % 3;
-    let disk = cluster.seen.lock().unwrap()[leader].clone().unwrap();
+    let successor = (leader + 1) % 3;
+    let disk = cluster.faulty_disks.lock().unwrap()[leader].clone().unwrap();
     disk.delay(Operation::Sync, 700);
     let group = cluster.node(leader).group.clone();
     let term = group.status().term;
     for number in 1..10 {
         let proposal = group.propose(term, batch(payload(number))).await.unwrap();
-        timeout(PATIENCE, proposal).await.expect("the others commit").unwrap();
+        timeout(TIMEOUT, proposal).await.expect("the others commit").unwrap();
     }
-    group.transfer_leader(NodeId(heir as u64 + 1)).await.unwrap();
-    let mut watch = cluster.node(heir).group.watch();
+    group.transfer_leader(NodeId(successor as u64 + 1)).await.unwrap();
+    let mut watch = cluster.node(successor).group.watch();
     let leads = watch.wait_for(|status| status.is_leader);
-    timeout(PATIENCE, leads).await.expect("the heir leads").unwrap();
+    timeout(TIMEOUT, leads).await.expect("the target becomes leader").unwrap();
     disk.delay(Operation::Sync, 0);
     let mut watch = group.watch();
     let follows = watch.wait_for(|status| !status.is_leader);
-    timeout(PATIENCE, follows).await.expect("the old leader follows").unwrap();
+    timeout(TIMEOUT, follows).await.expect("the old leader follows").unwrap();
     cluster.publish(10..12).await;
     cluster.stop(&[0, 1, 2]).await;
 }
 
-/// The story: the disks of both followers fill. They refuse data before openraft sees it, so nobody
-/// fails; what the leader has waits, and is committed when there is space again.
+/// The disks of both followers fill up. They reject data before openraft sees it, so no replica stops. The leader's
+/// entries wait, and are committed once there is space again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn followers_with_a_full_disk_refuse_data_until_there_is_space() {
     let mut cluster = Cluster::start().await;
@@ -546,30 +545,33 @@ async fn followers_with_a_full_disk_refuse_data_until_there_is_space() {
     }
     let group = cluster.node(leader).group.clone();
     let mut proposal = group.propose(group.status().term, batch(payload(3))).await.unwrap();
-    assert!(timeout(Duration::from_millis(700), &mut proposal).await.is_err(), "acknowledged by nobody's disk");
+    assert!(
+        timeout(Duration::from_millis(700), &mut proposal).await.is_err(),
+        "acknowledged although no follower could store it"
+    );
     assert_eq!(followers.map(|at| cluster.node(at).group.log().last()), before);
     for at in followers {
         cluster.set_space(at, None, SpaceState::Enough).await;
     }
-    timeout(PATIENCE, proposal).await.expect("committed when there is space").unwrap();
+    timeout(TIMEOUT, proposal).await.expect("committed when there is space").unwrap();
     cluster.publish(4..6).await;
     for at in 0..3 {
         assert_eq!(cluster.node(at).group.stopped(), None);
-        cluster.assert_whole(at, 6);
+        cluster.assert_intact(at, 6);
     }
     cluster.stop(&[0, 1, 2]).await;
 }
 
-/// A state that does not open is made again: from the log when all of it is there, not at all when its
-/// start is gone.
+/// An unreadable checkpoint is rebuilt from the log if the log is complete. If its start was purged, the replica is
+/// quarantined.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_checkpoint_is_made_again_from_the_log_or_quarantines() {
+async fn damaged_checkpoint_is_rebuilt_from_the_log_or_quarantines_the_replica() {
     let mut cluster = Cluster::start().await;
     // A clean stop saves the state after a quarter of a megabyte.
     cluster.publish(0..450).await;
     let at = (cluster.leader().await + 1) % 3;
     let dir = format!("logs/{GROUP}-{}", 101 + at);
-    let spoil = |disk: &MemoryDisk| {
+    let corrupt = |disk: &MemoryDisk| {
         let names = disk.list(&dir).unwrap();
         let checkpoints: Vec<_> = names.iter().filter(|name| name.starts_with("checkpoint")).collect();
         assert!(!checkpoints.is_empty(), "{names:?}");
@@ -580,25 +582,25 @@ async fn a_damaged_checkpoint_is_made_again_from_the_log_or_quarantines() {
         }
     };
     cluster.stop(&[at]).await;
-    spoil(&cluster.disks[at]);
+    corrupt(&cluster.disks[at]);
     cluster.restart(&[at]).await;
     cluster.publish(450..455).await;
-    cluster.assert_whole(at, 455);
-    // The answer of the state machine counts what it has applied.
+    cluster.assert_intact(at, 455);
+    // The state machine's result is the number of entries it has applied.
     cluster.node(cluster.leader().await).group.transfer_leader(NodeId(at as u64 + 1)).await.unwrap();
     let mut watch = cluster.node(at).group.watch();
-    timeout(PATIENCE, watch.wait_for(|status| status.ready)).await.expect("it leads").unwrap();
+    timeout(TIMEOUT, watch.wait_for(|status| status.ready)).await.expect("the target becomes leader").unwrap();
     let group = cluster.node(at).group.clone();
     let proposal = group.propose(group.status().term, batch(payload(455))).await.unwrap();
-    let applied = timeout(PATIENCE, proposal).await.expect("an answer").unwrap();
+    let applied = timeout(TIMEOUT, proposal).await.expect("the proposal completes").unwrap();
     assert_eq!(applied.outcome, vec![(456 % 256) as u8]);
 
     let through = group.log().last_segment_boundary(RaftIndex(200)).unwrap();
     group.trim(through).await.unwrap();
-    timeout(PATIENCE, group.trimmed(through)).await.expect("trimmed");
+    timeout(TIMEOUT, group.trimmed(through)).await.expect("trimmed");
     drop(group);
     cluster.stop(&[at]).await;
-    spoil(&cluster.disks[at]);
+    corrupt(&cluster.disks[at]);
     cluster.disks[at] = MemoryDisk::copy_of(&cluster.disks[at]);
     let listener = cluster.listeners(&[at]).await.remove(0).1;
     let error = cluster.try_open(at, listener).await.err().expect("it must not open");
@@ -609,13 +611,13 @@ async fn a_damaged_checkpoint_is_made_again_from_the_log_or_quarantines() {
 async fn trim(node: &Node, index: u64) -> std::io::Result<()> {
     let through = node.group.log().last_segment_boundary(RaftIndex(index)).unwrap();
     node.group.trim(through).await?;
-    timeout(PATIENCE, node.group.trimmed(through)).await.expect("trimmed");
+    timeout(TIMEOUT, node.group.trimmed(through)).await.expect("trimmed");
     Ok(())
 }
 
-/// Waits until a node says that its replica may not run any more, and why.
-async fn given_up(node: &Node) -> String {
-    let given_up = async {
+/// Waits until the node quarantines its replica, and returns the reason.
+async fn abandoned(node: &Node) -> String {
+    let abandoned = async {
         loop {
             if let Some((_, reason)) = node.host.quarantined().into_iter().find(|(group, _)| *group == GROUP) {
                 return reason;
@@ -623,13 +625,13 @@ async fn given_up(node: &Node) -> String {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let given_up = timeout(PATIENCE, given_up).await;
-    given_up.unwrap_or_else(|_| panic!("it goes on: {:?}", node.host.damage_summary()))
+    let abandoned = timeout(TIMEOUT, abandoned).await;
+    abandoned.unwrap_or_else(|_| panic!("replica was not abandoned: {:?}", node.host.damage_summary()))
 }
 
-/// The story: nobody has read the entry since it went bad, until the log start passes it.
+/// The damage goes unnoticed until a trim reads the entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_that_is_met_by_a_trim_is_repaired_first() {
+async fn trim_repairs_the_damage_it_finds() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..COUNT).await;
     cluster.damage(0, 4, false);
@@ -646,10 +648,10 @@ async fn damage_that_is_met_by_a_trim_is_repaired_first() {
     cluster.stop(&[0, 1, 2]).await;
 }
 
-/// The story: the others have dropped the entry already. One of them that still has it is enough; when both
-/// have not, the replica can neither be trimmed nor repaired, and makes room for a copy.
+/// Other replicas have purged the damaged entry. One remaining copy is enough. If both have purged it, the replica can
+/// be neither trimmed nor repaired, and is abandoned so that it can be replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_needs_what_a_majority_has_purged_is_given_up() {
+async fn replica_that_needs_entries_purged_by_a_quorum_is_abandoned() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..COUNT).await;
     let leader = cluster.leader().await;
@@ -661,48 +663,48 @@ async fn a_replica_that_needs_what_a_majority_has_purged_is_given_up() {
     cluster.publish(COUNT..COUNT + 1).await;
     assert_eq!(cluster.node(at).host.quarantined(), []);
 
-    // It is lost here, and nobody needs it: the replica goes on.
+    // The entry is lost locally, but nothing needs it, so the replica keeps running.
     let start = cluster.node(at).group.log().log_start().0 as usize;
     cluster.damage_retained(at, start + 1);
     assert!(matches!(read(cluster.node(at), start + 1), Err(ReadError::Damaged { .. })));
-    let told = async {
+    let reported = async {
         while !cluster.node(at).host.damage_summary().iter().any(|one| one.problem.is_some()) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, told).await.expect("the operator is told");
+    timeout(TIMEOUT, reported).await.expect("the failed repair is reported");
     assert_eq!(cluster.node(at).host.quarantined(), []);
     let group = cluster.node(at).group.clone();
     assert!(trim(cluster.node(at), 40).await.is_err());
-    let reason = given_up(cluster.node(at)).await;
-    assert!(reason.contains("a majority has purged"), "{reason}");
+    let reason = abandoned(cluster.node(at)).await;
+    assert!(reason.contains("a quorum has purged"), "{reason}");
     let stopped = async {
         while group.stopped().is_none() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, stopped).await.expect("it takes no part any more");
+    timeout(TIMEOUT, stopped).await.expect("the replica stops");
     drop(group);
-    // The others are a majority.
+    // The other two form a quorum.
     cluster.stop(&[at]).await;
     cluster.publish(COUNT + 1..COUNT + 3).await;
     cluster.stop(&[second, third]).await;
 }
 
-/// The story: a leader that was cut off wrote an entry that nobody else got, another one took its place, and then the one
-/// here went bad. The entry was never committed, and nobody can give it back.
+/// An isolated leader wrote an entry that no other replica received. A later leader overwrote it, and then the original
+/// was damaged. It was never committed, and no replica can supply it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_needs_a_damaged_entry_which_was_replaced_is_given_up() {
+async fn replica_that_needs_a_damaged_overwritten_entry_is_abandoned() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..COUNT).await;
     let at = cluster.leader().await;
     let others = [(at + 1) % 3, (at + 2) % 3];
     cluster.stop(&others).await;
     let group = cluster.node(at).group.clone();
-    let lonely = group.propose(group.status().term, batch(payload(COUNT))).await.unwrap();
-    // Votes are written behind entries.
+    let unreplicated = group.propose(group.status().term, batch(payload(COUNT))).await.unwrap();
+    // Saving the vote waits for earlier appends.
     group.log().save_vote(group.log().vote().unwrap()).await.unwrap();
-    drop((lonely, group));
+    drop((unreplicated, group));
     cluster.stop(&[at]).await;
     cluster.damage_retained(at, COUNT);
     cluster.restart(&others).await;
@@ -711,21 +713,21 @@ async fn a_replica_that_needs_a_damaged_entry_which_was_replaced_is_given_up() {
     cluster.disks[at] = MemoryDisk::copy_of(&cluster.disks[at]);
     let reason = match cluster.try_open(at, listener).await {
         Ok(node) => {
-            let reason = given_up(&node).await;
+            let reason = abandoned(&node).await;
             node.host.shutdown().await;
             reason
         }
         Err(error) => error.to_string(),
     };
-    assert!(reason.contains("that were replaced"), "{reason}");
+    assert!(reason.contains("a later leader overwrote"), "{reason}");
     cluster.publish(COUNT + 3..COUNT + 4).await;
     cluster.stop(&others).await;
 }
 
-/// The story: a replica was away while the others trimmed their logs. What it has to apply again is damaged,
-/// and nobody has it any more.
+/// A replica was down while the others trimmed their logs. An entry that it must re-apply is damaged, and no other
+/// replica has it any more.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_cannot_apply_what_a_majority_has_purged_is_given_up() {
+async fn replica_that_must_reapply_entries_purged_by_a_quorum_is_abandoned() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..COUNT).await;
     let at = (cluster.leader().await + 1) % 3;
@@ -738,22 +740,22 @@ async fn a_replica_that_cannot_apply_what_a_majority_has_purged_is_given_up() {
     let listener = cluster.listeners(&[at]).await.remove(0).1;
     let error = cluster.try_open(at, listener).await.err().expect("it must not open");
     let OpenError::Quarantined { reason, .. } = &error else { panic!("{error}") };
-    assert!(reason.contains("a majority has purged"), "{reason}");
+    assert!(reason.contains("a quorum has purged"), "{reason}");
     cluster.publish(COUNT..COUNT + 2).await;
     cluster.stop(&[0, 1, 2].into_iter().filter(|other| *other != at).collect::<Vec<_>>()).await;
 }
 
-/// The story: a leader has lost the checkpoint at its log start, and a follower needs it. Nothing ends; the
-/// follower gets it from another leader.
+/// A leader has lost its retention checkpoint, and a follower needs it as a snapshot. No replica stops, and the
+/// follower gets the snapshot from another leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_without_its_checkpoint_gives_way_to_one_that_has_it() {
+async fn leader_without_a_retention_checkpoint_transfers_leadership() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..1).await;
     let leader = cluster.leader().await;
-    let [away, heir] = [(leader + 1) % 3, (leader + 2) % 3];
-    cluster.stop(&[away]).await;
+    let [down, successor] = [(leader + 1) % 3, (leader + 2) % 3];
+    cluster.stop(&[down]).await;
     cluster.publish(1..COUNT).await;
-    for at in [leader, heir] {
+    for at in [leader, successor] {
         trim(cluster.node(at), 40).await.unwrap();
     }
     let dir = format!("logs/{GROUP}-{}", 101 + leader);
@@ -765,21 +767,21 @@ async fn a_leader_without_its_checkpoint_gives_way_to_one_that_has_it() {
         let bytes = cluster.disks[leader].bytes(&path).unwrap();
         cluster.disks[leader].set_bytes(&path, &bytes[..bytes.len() / 2]).unwrap();
     }
-    cluster.restart(&[away]).await;
-    let mut readable = cluster.node(away).group.readable();
+    cluster.restart(&[down]).await;
+    let mut readable = cluster.node(down).group.readable();
     let caught_up = readable.wait_for(|readable| readable.index >= Some(RaftIndex(COUNT as u64)));
-    timeout(PATIENCE, caught_up).await.expect("the follower gets the state").unwrap();
+    timeout(TIMEOUT, caught_up).await.expect("the follower gets the state").unwrap();
     for at in 0..3 {
         assert_eq!(cluster.node(at).group.stopped(), None);
     }
-    assert_eq!(cluster.leader().await, heir);
+    assert_eq!(cluster.leader().await, successor);
     cluster.publish(COUNT..COUNT + 2).await;
     cluster.stop(&[0, 1, 2]).await;
 }
 
-/// Nothing that is not committed is given away, and nothing that was never asked for is believed.
+/// Reading past the end of the log returns nothing and records no damage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn indexes_beyond_the_log_are_no_damage() {
+async fn reading_past_the_log_end_is_not_damage() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..3).await;
     for at in 0..3 {

@@ -8,29 +8,28 @@ use memmap2::{Mmap, MmapMut};
 
 use crate::layout::BLOCK_SIZE;
 
-/// Most zeroes written at once.
+/// Maximum zero bytes per write.
 const ZEROES_SIZE: usize = 1 << 20;
 
-/// Bytes of one read past the page cache, at most: 1 MiB of batches, and the way to the first of
-/// them from a point of the index.
+/// Maximum size of one direct I/O read: 1 MiB of batches, plus the distance from an index point to the first of them.
 pub(crate) const READ_SIZE_MAX: usize = (1 << 20) + (128 << 10);
-/// Buffers for such reads, of the whole process; in use until the last slice of them is gone.
+/// Maximum direct I/O read buffers per process. A buffer is in use until its last slice is dropped.
 const READ_BUFFER_COUNT_MAX: usize = 64;
 
-/// Whole blocks, page-aligned and zero at first. Takes no memory before it is used.
+/// Allocates whole blocks, page-aligned and zeroed. Uses no memory until it is touched.
 ///
 /// # Errors
-/// The system has no memory.
+/// Out of memory.
 pub(crate) fn buffer(size: usize) -> io::Result<MmapMut> {
-    assert!(size > 0 && size.is_multiple_of(BLOCK_SIZE), "a buffer of blocks has whole blocks");
+    assert!(size > 0 && size.is_multiple_of(BLOCK_SIZE), "the size is a positive multiple of the block size");
     MmapMut::map_anon(size)
 }
 
-/// Up to `size` zeroes in whole blocks, as many as may be written at once. Never written to, so
-/// that all of it is the one zero page of the system.
+/// Up to `size` zero bytes in whole blocks, at most one write's worth. The buffer is never written, so it is backed
+/// entirely by the kernel's zero page.
 ///
 /// # Errors
-/// The system has no memory.
+/// Out of memory.
 pub(crate) fn zeroes(size: u64) -> io::Result<&'static [u8]> {
     static ZEROES: OnceLock<Mmap> = OnceLock::new();
     let zeroes = match ZEROES.get() {
@@ -57,15 +56,15 @@ pub(crate) fn round_down(at: u64) -> u64 {
 #[derive(Default)]
 struct ReadBuffers {
     free: Vec<MmapMut>,
-    made_count: usize,
+    allocated_count: usize,
 }
 
 fn read_buffers() -> MutexGuard<'static, ReadBuffers> {
-    static BUFFERS: Mutex<ReadBuffers> = Mutex::new(ReadBuffers { free: Vec::new(), made_count: 0 });
+    static BUFFERS: Mutex<ReadBuffers> = Mutex::new(ReadBuffers { free: Vec::new(), allocated_count: 0 });
     BUFFERS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A buffer that goes back when it is dropped.
+/// A buffer that returns to the pool when dropped.
 pub(crate) struct ReadBuffer(Option<MmapMut>);
 
 impl ReadBuffer {
@@ -75,11 +74,11 @@ impl ReadBuffer {
         if let Some(buffer) = buffers.free.pop() {
             return Some(Self(Some(buffer)));
         }
-        if buffers.made_count == READ_BUFFER_COUNT_MAX {
+        if buffers.allocated_count == READ_BUFFER_COUNT_MAX {
             return None;
         }
         let fresh = buffer(READ_SIZE_MAX).ok()?;
-        buffers.made_count += 1;
+        buffers.allocated_count += 1;
         Some(Self(Some(fresh)))
     }
 
@@ -87,7 +86,7 @@ impl ReadBuffer {
         self.0.as_deref_mut().unwrap_or_default()
     }
 
-    /// Its first `size` bytes; it goes back when the last slice of them is gone.
+    /// The first `size` bytes. The buffer returns to the pool when the last slice is dropped.
     pub fn into_bytes(self, size: usize) -> Bytes {
         Bytes::from_owner(self).slice(..size)
     }

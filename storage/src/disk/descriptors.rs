@@ -14,9 +14,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
 use super::limits::ProcessLimits;
 
-/// Segments may map one part in this many of a limited address space.
+/// Segments may map a limited address space divided by this.
 const ADDRESS_SHARE: u64 = 8;
-/// Segments may use one part in this many of `vm.max_map_count`.
+/// Segments may use `vm.max_map_count` divided by this.
 const MAP_COUNT_SHARE: u64 = 2;
 /// Entries of dropped files are not swept from tables smaller than this.
 const SWEEP_COUNT_MIN: usize = 64;
@@ -191,8 +191,8 @@ impl Descriptors {
             return;
         }
         // The first round may do no more than clear the marks of recent use.
-        let turn_count = 2 * lock(&self.table).clock.len();
-        for _ in (0..turn_count).take_while(|_| is_over()) {
+        let step_count = 2 * lock(&self.table).clock.len();
+        for _ in (0..step_count).take_while(|_| is_over()) {
             let Some(next) = lock(&self.table).clock.pop_front() else { return };
             let Some(file) = next.upgrade() else { continue };
             if file.was_used.swap(false, Relaxed) || !file.close() {
@@ -223,7 +223,7 @@ pub(super) struct CachedFile {
 #[derive(Debug, Default)]
 struct FileState {
     plain: Option<Arc<Descriptor>>,
-    /// For reads past the page cache.
+    /// For direct I/O reads.
     direct: Option<Arc<Descriptor>>,
     /// Written through `plain` since its last sync began.
     is_dirty: bool,
@@ -257,10 +257,10 @@ impl CachedFile {
 
     fn reopen(&self, identity: (u64, u64)) -> io::Result<fs::File> {
         let _renaming = self.descriptors.renaming.write().unwrap_or_else(PoisonError::into_inner);
-        let gone = || io::Error::new(io::ErrorKind::NotFound, "the file was removed or replaced");
-        let path = lock(&self.name).clone().ok_or_else(gone)?;
+        let not_found = || io::Error::new(io::ErrorKind::NotFound, "the file was removed or replaced");
+        let path = lock(&self.name).clone().ok_or_else(not_found)?;
         let file = fs::File::options().read(true).write(self.is_writable).open(path)?;
-        if identity_of(&file)? == identity { Ok(file) } else { Err(gone()) }
+        if identity_of(&file)? == identity { Ok(file) } else { Err(not_found()) }
     }
 
     /// A second descriptor that `open` derives from the first. Both are closed together.
@@ -365,8 +365,8 @@ mod tests {
         disk.remove("removed").unwrap();
         let successors = ["moved", "removed"].map(|name| disk.create(name).unwrap());
         assert_eq!(text(&*moved).unwrap(), "moved");
-        for gone in [replaced, removed] {
-            assert_eq!(text(&*gone).unwrap_err().kind(), io::ErrorKind::NotFound);
+        for not_found in [replaced, removed] {
+            assert_eq!(text(&*not_found).unwrap_err().kind(), io::ErrorKind::NotFound);
         }
         assert!(successors.iter().all(|file| text(&**file).unwrap().is_empty()));
     }

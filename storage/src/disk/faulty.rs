@@ -45,8 +45,8 @@ impl Plan {
     fn check_read(&self, path: &str, at: u64, size: usize) -> io::Result<()> {
         self.check(Operation::Read)?;
         let end = at + size as u64;
-        let meets = |bytes: &Range<u64>| bytes.start < end && at < bytes.end;
-        if self.lock_unreadable().iter().any(|(name, bytes)| name == path && meets(bytes)) {
+        let overlaps = |bytes: &Range<u64>| bytes.start < end && at < bytes.end;
+        if self.lock_unreadable().iter().any(|(name, bytes)| name == path && overlaps(bytes)) {
             self.failed_count.fetch_add(1, Ordering::SeqCst);
             return Err(Errno::IO.into());
         }
@@ -56,7 +56,7 @@ impl Plan {
     fn check(&self, operation: Operation) -> io::Result<()> {
         let delay_ms = self.delays_ms[operation as usize].load(Ordering::SeqCst);
         if delay_ms > 0 {
-            #[expect(clippy::disallowed_methods, reason = "a test with threads asked for it")]
+            #[expect(clippy::disallowed_methods, reason = "only tests with threads inject delays")]
             std::thread::sleep(Duration::from_millis(delay_ms));
         }
         let count = self.counts[operation as usize].fetch_add(1, Ordering::SeqCst);
@@ -187,8 +187,8 @@ impl Disk for FaultyDisk {
     }
 
     fn space(&self) -> io::Result<DiskSpace> {
-        let said = *self.plan.space.lock().unwrap_or_else(PoisonError::into_inner);
-        said.map_or_else(|| self.disk.space(), Ok)
+        let overridden = *self.plan.space.lock().unwrap_or_else(PoisonError::into_inner);
+        overridden.map_or_else(|| self.disk.space(), Ok)
     }
 
     fn list(&self, path: &str) -> io::Result<Vec<String>> {
@@ -197,7 +197,7 @@ impl Disk for FaultyDisk {
 }
 
 struct FaultyFile {
-    /// The name that it was opened by.
+    /// The path it was opened with.
     path: String,
     file: Arc<dyn File>,
     plan: Arc<Plan>,

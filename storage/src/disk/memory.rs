@@ -43,20 +43,20 @@ enum WriteKind {
     /// Whole blocks that make the file grow, or replace bytes that are not durable.
     Blocks,
     /// Whole blocks that replace durable bytes.
-    BlocksOver,
+    Overwrite,
 }
 
 impl FileData {
     fn write(&mut self, at: u64, bytes: Vec<u8>, kind: WriteKind) {
-        put(&mut self.now, at, &bytes);
+        write_bytes(&mut self.now, at, &bytes);
         self.unsynced.push(Write { at, bytes, kind });
     }
 
-    /// Makes the writes durable for which `takes` holds, in order.
-    fn settle(&mut self, takes: impl Fn(&Write) -> bool) {
+    /// Makes the writes selected by `is_selected` durable, in order.
+    fn persist(&mut self, is_selected: impl Fn(&Write) -> bool) {
         for write in std::mem::take(&mut self.unsynced) {
-            if takes(&write) {
-                put(&mut self.durable, write.at, &write.bytes);
+            if is_selected(&write) {
+                write_bytes(&mut self.durable, write.at, &write.bytes);
             } else {
                 self.unsynced.push(write);
             }
@@ -79,25 +79,25 @@ struct Contents {
     locked: Weak<()>,
     /// Counts changes of the disk: writes, syncs and names.
     operation_count: u64,
-    /// Bytes that all reads have taken.
+    /// Total bytes read.
     read_size: u64,
     power_off_at: Option<u64>,
     /// Incremented by a power cut, which invalidates earlier handles.
-    life: u64,
+    epoch: u64,
     /// Bytes that all files together may have.
     capacity: Option<u64>,
     /// Writes that did not fit.
     refused_count: u64,
     /// Syncs report success without doing anything.
-    is_lying: bool,
+    ignores_syncs: bool,
 }
 
 /// An in-memory disk. Clones share it. A power cut invalidates all existing handles.
 #[derive(Clone)]
 pub struct MemoryDisk {
     contents: Arc<Mutex<Contents>>,
-    life: u64,
-    /// There while this handle or a clone of it has the lock.
+    epoch: u64,
+    /// Set while this handle or a clone holds the lock.
     lock: Arc<OnceLock<Arc<()>>>,
 }
 
@@ -131,7 +131,7 @@ impl Unsynced {
     fn of_write(self, random: &mut Random) -> Self {
         match self {
             Self::Any => [Self::Lost, Self::Kept, Self::Torn][(random.next() % 3) as usize],
-            fate => fate,
+            outcome => outcome,
         }
     }
 
@@ -145,14 +145,14 @@ impl Unsynced {
 }
 
 fn power_is_off() -> io::Error {
-    io::Error::other("the power of this disk is off")
+    io::Error::other("simulated power failure")
 }
 
 fn not_found(path: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::NotFound, format!("{path} is not there"))
+    io::Error::new(io::ErrorKind::NotFound, format!("{path} does not exist"))
 }
 
-fn put(data: &mut Vec<u8>, at: u64, bytes: &[u8]) {
+fn write_bytes(data: &mut Vec<u8>, at: u64, bytes: &[u8]) {
     let at = usize::try_from(at).expect("files in memory are small");
     if data.len() < at + bytes.len() {
         data.resize(at + bytes.len(), 0);
@@ -160,14 +160,14 @@ fn put(data: &mut Vec<u8>, at: u64, bytes: &[u8]) {
     data[at..at + bytes.len()].copy_from_slice(bytes);
 }
 
-/// Writes the sectors of a write that the seed lets through.
-fn put_torn(data: &mut Vec<u8>, at: u64, bytes: &[u8], random: &mut Random) {
+/// Writes a random subset of a write's sectors.
+fn write_torn(data: &mut Vec<u8>, at: u64, bytes: &[u8], random: &mut Random) {
     let mut from = 0;
     while from < bytes.len() {
         let in_sector = (at as usize + from) % SECTOR_SIZE;
         let to = (from + SECTOR_SIZE - in_sector).min(bytes.len());
         if random.next().is_multiple_of(2) {
-            put(data, at + from as u64, &bytes[from..to]);
+            write_bytes(data, at + from as u64, &bytes[from..to]);
         }
         from = to;
     }
@@ -177,7 +177,7 @@ impl Default for MemoryDisk {
     fn default() -> Self {
         let mut contents = Contents::default();
         contents.dirs.push(DirData::default());
-        Self { contents: Arc::new(Mutex::new(contents)), life: 0, lock: Arc::default() }
+        Self { contents: Arc::new(Mutex::new(contents)), epoch: 0, lock: Arc::default() }
     }
 }
 
@@ -198,7 +198,7 @@ impl MemoryDisk {
         self.lock_contents().operation_count
     }
 
-    /// Bytes that all reads have taken so far.
+    /// Total bytes read so far.
     #[must_use]
     pub fn read_size(&self) -> u64 {
         self.lock_contents().read_size
@@ -215,8 +215,8 @@ impl MemoryDisk {
         self.lock_contents().files.iter_mut().for_each(|file| file.unsynced.clear());
     }
 
-    /// Bounds the bytes of all files together, from now on; `None`: no bound. A write that would
-    /// pass it fails with `StorageFull` and changes nothing.
+    /// Limits the total size of all files; `None` removes the limit. A write that would exceed it fails with
+    /// `StorageFull` and changes nothing.
     pub fn set_capacity(&self, capacity: Option<u64>) {
         self.lock_contents().capacity = capacity;
     }
@@ -238,8 +238,8 @@ impl MemoryDisk {
             for Write { at, bytes, .. } in std::mem::take(&mut file.unsynced) {
                 match unsynced.of_write(&mut random) {
                     Unsynced::Lost => {}
-                    Unsynced::Kept => put(&mut found, at, &bytes),
-                    Unsynced::Torn | Unsynced::Any => put_torn(&mut found, at, &bytes, &mut random),
+                    Unsynced::Kept => write_bytes(&mut found, at, &bytes),
+                    Unsynced::Torn | Unsynced::Any => write_torn(&mut found, at, &bytes, &mut random),
                 }
             }
             file.now.clone_from(&found);
@@ -255,20 +255,20 @@ impl MemoryDisk {
             dir.now.clone_from(&found);
             dir.durable = found;
         }
-        contents.life += 1;
+        contents.epoch += 1;
         contents.locked = Weak::new();
         contents.power_off_at = None;
-        Self { contents: Arc::clone(&self.contents), life: contents.life, lock: Arc::default() }
+        Self { contents: Arc::clone(&self.contents), epoch: contents.epoch, lock: Arc::default() }
     }
 
     /// Simulates SIGKILL: all earlier handles and open files fail from now on. Written data is kept but not synced.
     #[must_use]
     pub fn kill(&self) -> Self {
         let mut contents = self.lock_contents();
-        contents.life += 1;
+        contents.epoch += 1;
         contents.locked = Weak::new();
         contents.power_off_at = None;
-        Self { contents: Arc::clone(&self.contents), life: contents.life, lock: Arc::default() }
+        Self { contents: Arc::clone(&self.contents), epoch: contents.epoch, lock: Arc::default() }
     }
 
     /// The disk as another process sees it: same files, a lock of its own.
@@ -281,8 +281,8 @@ impl MemoryDisk {
     #[must_use]
     pub fn copy_of(disk: &Self) -> Self {
         let contents = Contents { locked: Weak::new(), ..disk.lock_contents().clone() };
-        let life = contents.life;
-        Self { contents: Arc::new(Mutex::new(contents)), life, lock: Arc::default() }
+        let epoch = contents.epoch;
+        Self { contents: Arc::new(Mutex::new(contents)), epoch, lock: Arc::default() }
     }
 
     /// The bytes of a file now, for tests that damage them.
@@ -325,7 +325,7 @@ impl MemoryDisk {
 
     /// Simulates a disk that ignores syncs: syncs and flushes report success, but a power cut still loses the data.
     pub fn ignore_syncs(&self) {
-        self.lock_contents().is_lying = true;
+        self.lock_contents().ignores_syncs = true;
     }
 
     /// Writes that were refused because the disk was full.
@@ -336,7 +336,7 @@ impl MemoryDisk {
 
     fn change(&self) -> io::Result<MutexGuard<'_, Contents>> {
         let mut contents = self.lock_contents();
-        contents.check(self.life)?;
+        contents.check(self.epoch)?;
         contents.operation_count += 1;
         Ok(contents)
     }
@@ -375,7 +375,7 @@ impl Contents {
     }
 
     /// Whether a file may grow to `end`.
-    fn check_room(&mut self, file: usize, end: u64) -> io::Result<()> {
+    fn check_capacity(&mut self, file: usize, end: u64) -> io::Result<()> {
         let Some(capacity) = self.capacity else { return Ok(()) };
         let grows = end.saturating_sub(self.files[file].now.len() as u64);
         if grows > 0 && self.used_size() + grows > capacity {
@@ -385,8 +385,8 @@ impl Contents {
         Ok(())
     }
 
-    fn check(&self, life: u64) -> io::Result<()> {
-        if life != self.life || self.power_off_at.is_some_and(|at| self.operation_count >= at) {
+    fn check(&self, epoch: u64) -> io::Result<()> {
+        if epoch != self.epoch || self.power_off_at.is_some_and(|at| self.operation_count >= at) {
             return Err(power_is_off());
         }
         Ok(())
@@ -423,7 +423,7 @@ impl Disk for MemoryDisk {
 
     fn lock(&self, _path: &str) -> io::Result<()> {
         let mut contents = self.lock_contents();
-        contents.check(self.life)?;
+        contents.check(self.epoch)?;
         if contents.locked.strong_count() > 0 {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -441,20 +441,20 @@ impl Disk for MemoryDisk {
 
     fn open(&self, path: &str) -> io::Result<Arc<dyn File>> {
         let contents = self.lock_contents();
-        contents.check(self.life)?;
+        contents.check(self.epoch)?;
         Ok(self.file_at(contents.file(path)?))
     }
 
     fn open_blocks(&self, path: &str) -> io::Result<Arc<dyn BlockFile>> {
         let contents = self.lock_contents();
-        contents.check(self.life)?;
+        contents.check(self.epoch)?;
         Ok(Arc::new(MemoryFile { disk: self.clone(), file: contents.file(path)?, user: Arc::default() }))
     }
 
     fn flush(&self) -> io::Result<()> {
         let mut contents = self.change()?;
-        if !contents.is_lying {
-            contents.files.iter_mut().for_each(|file| file.settle(|write| write.kind == WriteKind::BlocksOver));
+        if !contents.ignores_syncs {
+            contents.files.iter_mut().for_each(|file| file.persist(|write| write.kind == WriteKind::Overwrite));
         }
         Ok(())
     }
@@ -472,13 +472,13 @@ impl Disk for MemoryDisk {
         let mut contents = self.change()?;
         let node = contents.node(from)?;
         let ((dir, old), (to_dir, new)) = (split(from), split(to));
-        let (gone, set) = ((old.to_owned(), None), (new.to_owned(), Some(node)));
+        let (unset, set) = ((old.to_owned(), None), (new.to_owned(), Some(node)));
         if dir == to_dir {
-            return self.change_names(dir, vec![gone, set], &mut contents);
+            return self.change_names(dir, vec![unset, set], &mut contents);
         }
         // A power cut may leave both names, or none.
         self.change_names(to_dir, vec![set], &mut contents)?;
-        self.change_names(dir, vec![gone], &mut contents)
+        self.change_names(dir, vec![unset], &mut contents)
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
@@ -512,7 +512,7 @@ impl Disk for MemoryDisk {
     fn sync_dir(&self, path: &str) -> io::Result<()> {
         let mut contents = self.change()?;
         let found = contents.dir(path)?;
-        if contents.is_lying || planted::has(Bug::NoDirectorySync) {
+        if contents.ignores_syncs || planted::has(Bug::NoDirectorySync) {
             return Ok(());
         }
         let dir = &mut contents.dirs[found];
@@ -523,7 +523,7 @@ impl Disk for MemoryDisk {
 
     fn space(&self) -> io::Result<DiskSpace> {
         let contents = self.lock_contents();
-        contents.check(self.life)?;
+        contents.check(self.epoch)?;
         let space = |total_size: u64| {
             let free_size = total_size.saturating_sub(contents.used_size());
             DiskSpace { free_size, total_size }
@@ -533,7 +533,7 @@ impl Disk for MemoryDisk {
 
     fn list(&self, path: &str) -> io::Result<Vec<String>> {
         let contents = self.lock_contents();
-        contents.check(self.life)?;
+        contents.check(self.epoch)?;
         let dir = contents.dir(path)?;
         Ok(contents.dirs[dir].now.keys().cloned().collect())
     }
@@ -549,22 +549,22 @@ impl File for MemoryFile {
     fn write_at(&self, pieces: &[Bytes], at: u64) -> io::Result<()> {
         let bytes = pieces.concat();
         let mut contents = self.disk.change()?;
-        contents.check_room(self.file, at + bytes.len() as u64)?;
+        contents.check_capacity(self.file, at + bytes.len() as u64)?;
         contents.files[self.file].write(at, bytes, WriteKind::Cached);
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
         let mut contents = self.disk.change()?;
-        if !contents.is_lying {
-            contents.files[self.file].settle(|_| true);
+        if !contents.ignores_syncs {
+            contents.files[self.file].persist(|_| true);
         }
         Ok(())
     }
 
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {
         let mut contents = self.disk.lock_contents();
-        contents.check(self.disk.life)?;
+        contents.check(self.disk.epoch)?;
         let data = &contents.files[self.file].now;
         let from = usize::try_from(at).unwrap_or(usize::MAX).min(data.len());
         let size = buffer.len().min(data.len() - from);
@@ -575,7 +575,7 @@ impl File for MemoryFile {
 
     fn size(&self) -> io::Result<u64> {
         let contents = self.disk.lock_contents();
-        contents.check(self.disk.life)?;
+        contents.check(self.disk.epoch)?;
         Ok(contents.files[self.file].now.len() as u64)
     }
 
@@ -606,13 +606,13 @@ impl BlockFile for MemoryFile {
         assert!(size.is_multiple_of(BLOCK_SIZE) && at.is_multiple_of(BLOCK_SIZE as u64), "whole blocks only");
         assert!((blocks.as_ptr() as usize).is_multiple_of(BLOCK_SIZE), "blocks are aligned in memory");
         let mut contents = self.disk.change()?;
-        contents.check_room(self.file, end)?;
+        contents.check_capacity(self.file, end)?;
         let file = &mut contents.files[self.file];
         let dirty = file.unsynced.iter().filter(|write| write.kind == WriteKind::Cached);
         let mut overlaps = dirty.map(|write| write.at < end && at < write.at + write.bytes.len() as u64);
         assert!(!overlaps.any(|overlaps| overlaps), "blocks were written over a dirty page");
-        let over = end <= file.durable.len() as u64;
-        file.write(at, blocks.to_vec(), if over { WriteKind::BlocksOver } else { WriteKind::Blocks });
+        let is_overwrite = end <= file.durable.len() as u64;
+        file.write(at, blocks.to_vec(), if is_overwrite { WriteKind::Overwrite } else { WriteKind::Blocks });
         Ok(())
     }
 

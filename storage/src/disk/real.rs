@@ -242,9 +242,9 @@ fn write_at(file: &fs::File, pieces: &[Bytes], mut at: u64) -> io::Result<()> {
 
 struct RealFile {
     file: Arc<CachedFile>,
-    /// Cleared when the file system refuses reads past the page cache.
+    /// Cleared if the file system rejects direct I/O reads.
     may_be_direct: AtomicBool,
-    /// The whole capacity of the file; every view counts as a user of it.
+    /// Maps the file's whole capacity. Every view counts as a user of the file.
     map: OnceLock<Map>,
     user: Arc<()>,
     /// The last observed size: a lower bound, since the file never shrinks.
@@ -271,12 +271,11 @@ impl RealFile {
         let Some(charges) = self.file.descriptors.reserve_map(capacity) else { return Ok(None) };
         let open = self.file.get()?;
         let size = usize::try_from(capacity).map_err(io::Error::other)?;
-        // SAFETY: the file is never shrunk, and `view` hands out only ranges that lie inside the
-        // file at that time. Such a range holds bytes that are never written again (the contract
-        // of `view`: batches are written once, a cut moves to a new file), so the memory behind a
-        // shared slice does not change; a file gets other bytes only when no such slice is left (see
-        // `users`), through a map of its own. Memory past the end of the file is never read. Another
-        // program that shrinks or rewrites a locked data directory is outside the promise.
+        // SAFETY: the file is never shrunk, and `view` returns only ranges that are inside the file at that time. Such
+        // a range is never written again (the contract of `view`: batches are written once, and a truncation continues
+        // in a new file), so the memory behind a shared slice does not change. A file is recycled only when no such
+        // slice is left (see `users`), and then gets a new mapping. Memory past the end of the file is never read.
+        // Another process that shrinks or rewrites a locked data directory is outside this guarantee.
         let pages = match unsafe { memmap2::MmapOptions::new().len(size).map(&open.file) } {
             Ok(map) => Arc::new(map),
             Err(error) if error.kind() == io::ErrorKind::OutOfMemory => return Ok(None),

@@ -6,9 +6,9 @@ use std::os::fd::RawFd;
 
 use io_uring::{IoUring, Probe, opcode, squeue, types};
 
-/// One thing to do to one file.
+/// One I/O operation.
 pub(crate) enum Job<'a> {
-    /// Write these bytes at this place.
+    /// Write these bytes at this file position.
     Write(RawFd, &'a [u8], u64),
     /// fdatasync.
     Sync(RawFd),
@@ -17,7 +17,7 @@ pub(crate) enum Job<'a> {
 impl Job<'_> {
     fn entry(&self) -> squeue::Entry {
         match self {
-            // Of a larger piece the kernel says how much it wrote.
+            // A larger buffer becomes a short write, which the kernel reports.
             Self::Write(fd, bytes, at) => {
                 let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
                 opcode::Write::new(types::Fd(*fd), bytes.as_ptr(), size).offset(*at).build()
@@ -34,20 +34,20 @@ pub(crate) struct Ring {
 
 /// Counts entries that the kernel may still be processing. Leaving the stack frame that lends their buffers, on an
 /// error or a panic, could make the kernel write the wrong bytes to a log.
-struct Lent(usize);
+struct InFlight(usize);
 
-impl Drop for Lent {
+impl Drop for InFlight {
     fn drop(&mut self) {
         if self.0 > 0 {
-            tracing::error!("a ring failed with {} writes in flight", self.0);
+            tracing::error!("io_uring failed with {} writes in flight; aborting", self.0);
             std::process::abort();
         }
     }
 }
 
 impl Ring {
-    /// Sets up a ring with room for `entry_count` jobs at once, a power of two, unless the kernel
-    /// refuses it or one of the operations.
+    /// Creates a ring for `entry_count` concurrent jobs, a power of two. Fails if the kernel does not allow io_uring or
+    /// one of the operations.
     pub fn new(entry_count: u32) -> io::Result<Self> {
         let ring = IoUring::new(entry_count)?;
         let mut probe = Probe::new();
@@ -60,28 +60,28 @@ impl Ring {
         Ok(Self { ring, entry_count })
     }
 
-    /// Does all `jobs`, in no order, and returns when the last one is complete: for each the
-    /// bytes written, 0 for a sync, or its error.
+    /// Runs all `jobs`, in any order, and waits for them. Returns for each the bytes written, 0 for a sync, or its
+    /// error.
     ///
     /// # Errors
-    /// The ring does not work any more; an unknown part was done.
+    /// The ring is no longer usable. An unknown subset of the jobs was executed.
     pub fn run(&mut self, jobs: &[Job<'_>]) -> io::Result<Vec<io::Result<usize>>> {
         let mut results = Vec::with_capacity(jobs.len());
         for part in jobs.chunks(self.entry_count as usize) {
             let base = results.len();
             results.extend(part.iter().map(|_| Ok(0)));
-            let mut lent = Lent(part.len());
+            let mut in_flight = InFlight(part.len());
             for (number, job) in part.iter().enumerate() {
                 let entry = job.entry().user_data((base + number) as u64);
-                // SAFETY: the memory and the descriptor of the job are borrowed for this call,
-                // and it is not left before `lent` is down to zero: each entry is complete, or
-                // the kernel has not seen it and the queue that holds it is never submitted again.
+                // SAFETY: the job's memory and descriptor are borrowed for this call, which does not return until
+                // `in_flight` is zero: each entry has either completed, or was never seen by the kernel and is in a
+                // queue that is never submitted again.
                 if unsafe { self.ring.submission().push(&entry) }.is_err() {
                     unreachable!("the queue is empty and has room for {} entries", self.entry_count);
                 }
             }
-            while lent.0 > 0 {
-                match self.ring.submit_and_wait(lent.0) {
+            while in_flight.0 > 0 {
+                match self.ring.submit_and_wait(in_flight.0) {
                     Ok(_) => {}
                     // Interrupted, or the kernel wants completions taken first.
                     Err(error)
@@ -90,17 +90,17 @@ impl Ring {
                             io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock | io::ErrorKind::ResourceBusy
                         ) => {}
                     Err(error) => {
-                        let unseen = self.ring.submission().len();
-                        lent.0 -= unseen.min(lent.0);
+                        let unsubmitted = self.ring.submission().len();
+                        in_flight.0 -= unsubmitted.min(in_flight.0);
                         return Err(error);
                     }
                 }
                 for entry in self.ring.completion() {
-                    lent.0 -= 1;
+                    in_flight.0 -= 1;
                     let result = entry.result();
                     let size = usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result));
-                    if let Some(place) = usize::try_from(entry.user_data()).ok().and_then(|at| results.get_mut(at)) {
-                        *place = size;
+                    if let Some(slot) = usize::try_from(entry.user_data()).ok().and_then(|at| results.get_mut(at)) {
+                        *slot = size;
                     }
                 }
             }

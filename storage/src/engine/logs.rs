@@ -14,20 +14,20 @@ type Key = (GroupId, ReplicaId);
 /// Ensures that each log is open at most once. Holds weak references, so only handles keep a log open.
 #[derive(Default)]
 pub(crate) struct OpenLogs {
-    places: Mutex<HashMap<Key, Place>>,
+    slots: Mutex<HashMap<Key, Slot>>,
     /// Notified when an attempt to open a log finishes.
     opened: Condvar,
 }
 
 /// A log's slot in the registry.
-enum Place {
+enum Slot {
     /// It is being opened.
     Opening,
     /// It is open, or was until its last handle was dropped.
     Open(Weak<LogCore>),
 }
 
-impl Place {
+impl Slot {
     fn weak(&self) -> Option<Weak<LogCore>> {
         match self {
             Self::Opening => None,
@@ -52,7 +52,7 @@ pub(crate) struct Opening<'a> {
 }
 
 impl Opening<'_> {
-    /// The log is open.
+    /// Registers the opened log.
     pub fn finish(mut self, core: &Arc<LogCore>) {
         self.core = Some(Arc::clone(core));
     }
@@ -61,10 +61,10 @@ impl Opening<'_> {
 impl Drop for Opening<'_> {
     fn drop(&mut self) {
         {
-            let mut places = self.logs.lock();
+            let mut slots = self.logs.lock();
             match &self.core {
-                Some(core) => places.insert(self.key, Place::Open(Arc::downgrade(core))),
-                None => places.remove(&self.key),
+                Some(core) => slots.insert(self.key, Slot::Open(Arc::downgrade(core))),
+                None => slots.remove(&self.key),
             };
         }
         self.logs.opened.notify_all();
@@ -72,21 +72,21 @@ impl Drop for Opening<'_> {
 }
 
 impl OpenLogs {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Key, Place>> {
-        lock(&self.places)
+    fn lock(&self) -> MutexGuard<'_, HashMap<Key, Slot>> {
+        lock(&self.slots)
     }
 
     /// Reserves a log's slot, unless the log is open or being opened.
     pub fn begin_opening(&self, key: Key) -> Option<Opening<'_>> {
-        let mut places = self.lock();
-        let taken = |place: &Place| match place {
-            Place::Opening => true,
-            Place::Open(core) => core.upgrade().is_some_and(|core| !core.lock().gate.is_closed()),
+        let mut slots = self.lock();
+        let taken = |slot: &Slot| match slot {
+            Slot::Opening => true,
+            Slot::Open(core) => core.upgrade().is_some_and(|core| !core.lock().gate.is_closed()),
         };
-        if places.get(&key).is_some_and(taken) {
+        if slots.get(&key).is_some_and(taken) {
             return None;
         }
-        places.insert(key, Place::Opening);
+        slots.insert(key, Slot::Opening);
         Some(Opening { logs: self, key, core: None })
     }
 
@@ -96,22 +96,22 @@ impl OpenLogs {
 
     /// One log, if it is open.
     pub fn get(&self, key: Key) -> Weak<LogCore> {
-        self.lock().get(&key).and_then(Place::weak).unwrap_or_default()
+        self.lock().get(&key).and_then(Slot::weak).unwrap_or_default()
     }
 
     pub fn all(&self) -> Vec<Weak<LogCore>> {
-        self.lock().values().filter_map(Place::weak).collect()
+        self.lock().values().filter_map(Slot::weak).collect()
     }
 
     /// Unregisters a log, first waiting for any open in progress.
     pub fn take(&self, key: Key) -> Option<Arc<LogCore>> {
-        let is_opening = |places: &mut HashMap<Key, Place>| matches!(places.get(&key), Some(Place::Opening));
-        let mut places = self.opened.wait_while(self.lock(), is_opening).unwrap_or_else(PoisonError::into_inner);
-        places.remove(&key).and_then(|place| place.log())
+        let is_opening = |slots: &mut HashMap<Key, Slot>| matches!(slots.get(&key), Some(Slot::Opening));
+        let mut slots = self.opened.wait_while(self.lock(), is_opening).unwrap_or_else(PoisonError::into_inner);
+        slots.remove(&key).and_then(|slot| slot.log())
     }
 
     /// Unregisters all logs.
     pub fn take_all(&self) -> Vec<Arc<LogCore>> {
-        self.lock().drain().filter_map(|(_, place)| place.log()).collect()
+        self.lock().drain().filter_map(|(_, slot)| slot.log()).collect()
     }
 }

@@ -32,20 +32,21 @@ pub(crate) struct Writer {
     arena: MmapMut,
     used: usize,
     staged: Vec<Staged>,
-    /// One result per `Flight` in the round.
+    /// One result per `InFlight` in the round.
     results: Vec<io::Result<()>>,
 }
 
 /// Part of the arena that is to be written.
 struct Staged {
-    flight: usize,
+    /// Index of the group in the round.
+    index: usize,
     from: usize,
     to: usize,
     at: u64,
 }
 
 /// A group that is being written.
-struct Flight {
+struct InFlight {
     core: Arc<LogCore>,
     group: Group,
     started: Instant,
@@ -53,21 +54,21 @@ struct Flight {
     /// Whether the shared disk flush makes it durable.
     flushed_with_disk: bool,
     /// Bytes before the group in its first block.
-    begun: Vec<u8>,
+    partial_block: Vec<u8>,
 }
 
-impl Flight {
+impl InFlight {
     /// Takes the group at the front of a log's queue. `None` if the log has failed in the meantime.
     fn take(engine: &Engine, core: &Arc<LogCore>) -> Option<Self> {
         let started = Instant::now();
         let group = core.take_group()?;
         let segment = &group.segment;
         let opened = segment.blocks(engine.disk.as_ref());
-        match opened.and_then(|blocks| Ok((blocks, segment.take_begun(group.at)?))) {
-            Ok((blocks, begun)) => {
+        match opened.and_then(|blocks| Ok((blocks, segment.take_partial_block(group.at)?))) {
+            Ok((blocks, partial_block)) => {
                 let write_end = segment.write_end(group.end());
                 let flushed_with_disk = segment.reserve(write_end) && blocks.flushed_with_disk();
-                Some(Self { core: Arc::clone(core), group, started, blocks, flushed_with_disk, begun })
+                Some(Self { core: Arc::clone(core), group, started, blocks, flushed_with_disk, partial_block })
             }
             Err(error) => {
                 core.finish_group(group, started, Err(error));
@@ -77,19 +78,19 @@ impl Flight {
     }
 }
 
-/// Runs a round over `cores`, each of which has a group in front of its queue.
+/// Runs a round over `cores`, each of which has a group at the front of its queue.
 pub(super) fn run(engine: &Engine, cores: &[Arc<LogCore>], writer: &mut Writer) {
-    let mut flights: Vec<Flight> = cores.iter().filter_map(|core| Flight::take(engine, core)).collect();
-    writer.results = flights.iter().map(|_| Ok(())).collect();
-    for number in 0..flights.len() {
-        let begun = std::mem::take(&mut flights[number].begun);
-        writer.stage(&flights, number, begun);
+    let mut in_flight: Vec<InFlight> = cores.iter().filter_map(|core| InFlight::take(engine, core)).collect();
+    writer.results = in_flight.iter().map(|_| Ok(())).collect();
+    for index in 0..in_flight.len() {
+        let partial_block = std::mem::take(&mut in_flight[index].partial_block);
+        writer.stage(&in_flight, index, partial_block);
     }
-    writer.write(&flights);
-    writer.sync(engine.disk.as_ref(), &flights);
-    for (flight, result) in flights.into_iter().zip(std::mem::take(&mut writer.results)) {
-        let flushed = if flight.flushed_with_disk { FlushedWith::Disk } else { FlushedWith::File };
-        flight.core.finish_group(flight.group, flight.started, result.map(|()| flushed));
+    writer.write(&in_flight);
+    writer.sync(engine.disk.as_ref(), &in_flight);
+    for (write, result) in in_flight.into_iter().zip(std::mem::take(&mut writer.results)) {
+        let flushed = if write.flushed_with_disk { FlushedWith::Disk } else { FlushedWith::File };
+        write.core.finish_group(write.group, write.started, result.map(|()| flushed));
     }
 }
 
@@ -106,35 +107,34 @@ impl Writer {
         self.results.clear();
     }
 
-    /// Copies a group into the arena, in whole blocks and with zeroes behind it; writes what is there when
-    /// it is full.
-    fn stage(&mut self, flights: &[Flight], number: usize, mut begun: Vec<u8>) {
-        let group = &flights[number].group;
-        let mut place = Place { flight: number, at: blocks::round_down(group.at), from: self.used };
-        for part in std::iter::once(begun.as_slice()).chain(group.parts()) {
-            self.copy(flights, &mut place, part);
+    /// Copies a group into the arena, zero-padded to whole blocks. Writes out the arena whenever it is full.
+    fn stage(&mut self, in_flight: &[InFlight], index: usize, mut partial_block: Vec<u8>) {
+        let group = &in_flight[index].group;
+        let mut destination = Destination { index, at: blocks::round_down(group.at), from: self.used };
+        for part in std::iter::once(partial_block.as_slice()).chain(group.parts()) {
+            self.copy(in_flight, &mut destination, part);
         }
-        begun.clear();
+        partial_block.clear();
         let in_block = self.used % BLOCK_SIZE;
         if in_block > 0 {
-            begun.extend_from_slice(&self.arena[self.used - in_block..self.used]);
+            partial_block.extend_from_slice(&self.arena[self.used - in_block..self.used]);
             let end = self.used.next_multiple_of(BLOCK_SIZE);
             self.arena[self.used..end].fill(0);
             self.used = end;
         }
         if group.segment.write_end(group.end()) > blocks::round_up(group.end()) {
-            self.copy(flights, &mut place, &[0; BLOCK_SIZE]);
+            self.copy(in_flight, &mut destination, &[0; BLOCK_SIZE]);
         }
-        self.close(&mut place);
-        group.segment.put_begun(group.end(), begun);
+        self.close(&mut destination);
+        group.segment.put_partial_block(group.end(), partial_block);
     }
 
-    fn copy(&mut self, flights: &[Flight], place: &mut Place, mut part: &[u8]) {
+    fn copy(&mut self, in_flight: &[InFlight], destination: &mut Destination, mut part: &[u8]) {
         while !part.is_empty() {
             if self.used == ARENA_SIZE {
-                self.close(place);
-                self.write(flights);
-                place.from = 0;
+                self.close(destination);
+                self.write(in_flight);
+                destination.from = 0;
             }
             let size = part.len().min(ARENA_SIZE - self.used);
             self.arena[self.used..self.used + size].copy_from_slice(&part[..size]);
@@ -144,91 +144,96 @@ impl Writer {
     }
 
     /// Finishes the part of the arena that maps to one contiguous file range.
-    fn close(&mut self, place: &mut Place) {
-        if self.used > place.from {
-            self.staged.push(Staged { flight: place.flight, from: place.from, to: self.used, at: place.at });
-            place.at += (self.used - place.from) as u64;
-            place.from = self.used;
+    fn close(&mut self, destination: &mut Destination) {
+        if self.used > destination.from {
+            self.staged.push(Staged {
+                index: destination.index,
+                from: destination.from,
+                to: self.used,
+                at: destination.at,
+            });
+            destination.at += (self.used - destination.from) as u64;
+            destination.from = self.used;
         }
     }
 
-    fn fail(&mut self, flight: usize, error: io::Error) {
-        if self.results[flight].is_ok() {
-            self.results[flight] = Err(error);
+    fn fail(&mut self, index: usize, error: io::Error) {
+        if self.results[index].is_ok() {
+            self.results[index] = Err(error);
         }
     }
 
     /// Writes the staged parts concurrently and waits for them, which frees the arena.
-    fn write(&mut self, flights: &[Flight]) {
+    fn write(&mut self, in_flight: &[InFlight]) {
         self.used = 0;
         let staged = std::mem::take(&mut self.staged);
         let mut written = vec![0; staged.len()];
         if staged.len() > 1 {
-            self.write_through_ring(flights, &staged, &mut written);
+            self.write_through_ring(in_flight, &staged, &mut written);
         }
         // Fall back to plain writes for parts that the ring skipped or wrote only partly.
         for (part, written) in staged.iter().zip(written) {
             let size = part.to - part.from;
-            if written == size || self.results[part.flight].is_err() {
+            if written == size || self.results[part.index].is_err() {
                 continue;
             }
             let written = written - written % BLOCK_SIZE;
             let bytes = &self.arena[part.from + written..part.to];
-            if let Err(error) = flights[part.flight].blocks.write(bytes, part.at + written as u64) {
-                self.fail(part.flight, error);
+            if let Err(error) = in_flight[part.index].blocks.write(bytes, part.at + written as u64) {
+                self.fail(part.index, error);
             }
         }
     }
 
-    fn write_through_ring(&mut self, flights: &[Flight], staged: &[Staged], written: &mut [usize]) {
+    fn write_through_ring(&mut self, in_flight: &[InFlight], staged: &[Staged], written: &mut [usize]) {
         let Some(ring) = &mut self.ring else { return };
-        let fd = |part: &Staged| flights[part.flight].blocks.descriptor();
+        let fd = |part: &Staged| in_flight[part.index].blocks.descriptor();
         let jobs: Option<Vec<Job<'_>>> =
             staged.iter().map(|part| Some(Job::Write(fd(part)?, &self.arena[part.from..part.to], part.at))).collect();
         let Some(jobs) = jobs else { return };
         match ring.run(&jobs) {
             Ok(results) => {
-                for (number, result) in results.into_iter().enumerate() {
+                for (job, result) in results.into_iter().enumerate() {
                     match result {
-                        Ok(size) => written[number] = size,
-                        Err(error) if may_be_tried_again(&error) => {}
-                        Err(error) => self.fail(staged[number].flight, error),
+                        Ok(size) => written[job] = size,
+                        Err(error) if is_retryable(&error) => {}
+                        Err(error) => self.fail(staged[job].index, error),
                     }
                 }
             }
-            Err(error) => self.end_ring(&error),
+            Err(error) => self.disable_ring(&error),
         }
     }
 
-    fn end_ring(&mut self, error: &io::Error) {
-        tracing::error!("io_uring failed, going on without it: {error}");
+    fn disable_ring(&mut self, error: &io::Error) {
+        tracing::error!("io_uring failed, continuing with plain writes: {error}");
         self.ring = None;
     }
 
     /// Makes everything written durable.
-    fn sync(&mut self, disk: &dyn Disk, flights: &[Flight]) {
-        let whole = |writer: &Self, with_disk: bool| -> Vec<usize> {
-            let numbers = 0..flights.len();
-            numbers.filter(|at| writer.results[*at].is_ok() && flights[*at].flushed_with_disk == with_disk).collect()
+    fn sync(&mut self, disk: &dyn Disk, in_flight: &[InFlight]) {
+        let written_ok = |writer: &Self, with_disk: bool| -> Vec<usize> {
+            let indexes = 0..in_flight.len();
+            indexes.filter(|at| writer.results[*at].is_ok() && in_flight[*at].flushed_with_disk == with_disk).collect()
         };
-        let together = whole(self, true);
+        let shared_flush = written_ok(self, true);
         planted::crash_point("group-written");
         if planted::has(Bug::AckBeforeFlush) {
             return;
         }
-        if !together.is_empty()
+        if !shared_flush.is_empty()
             && let Err(error) = disk.flush()
         {
-            let error = named("flush of the disk", &error);
-            together.into_iter().for_each(|flight| self.fail(flight, copy(&error)));
+            let error = with_context("disk flush", &error);
+            shared_flush.into_iter().for_each(|index| self.fail(index, copy(&error)));
         }
-        let apart = whole(self, false);
-        let files: Vec<&dyn BlockFile> = apart.iter().map(|flight| flights[*flight].blocks.as_ref()).collect();
-        for (flight, result) in apart.into_iter().zip(self.sync_each(&files)) {
-            let group = &flights[flight].group;
+        let own_sync = written_ok(self, false);
+        let files: Vec<&dyn BlockFile> = own_sync.iter().map(|index| in_flight[*index].blocks.as_ref()).collect();
+        for (index, result) in own_sync.into_iter().zip(self.sync_each(&files)) {
+            let group = &in_flight[index].group;
             match result {
                 Ok(()) => group.segment.synced_through(group.end()),
-                Err(error) => self.fail(flight, named("fdatasync", &error)),
+                Err(error) => self.fail(index, with_context("fdatasync", &error)),
             }
         }
         planted::crash_point("group-flushed");
@@ -244,7 +249,7 @@ impl Writer {
             return match ring.run(&jobs) {
                 Ok(results) => results.into_iter().map(|result| result.map(drop)).collect(),
                 Err(error) => {
-                    self.end_ring(&error);
+                    self.disable_ring(&error);
                     jobs.iter().map(|_| Err(copy(&error))).collect()
                 }
             };
@@ -254,18 +259,19 @@ impl Writer {
 }
 
 /// Prefixes an error with the operation that failed.
-fn named(what: &str, error: &io::Error) -> io::Error {
+fn with_context(what: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{what}: {error}"))
 }
 
-/// Where the bytes of one flight go that are being copied.
-struct Place {
-    flight: usize,
+/// The destination of the group that is being copied.
+struct Destination {
+    /// Index of the group in the round.
+    index: usize,
     at: u64,
     from: usize,
 }
 
-fn may_be_tried_again(error: &io::Error) -> bool {
+fn is_retryable(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock)
         || error.raw_os_error() == Some(rustix::io::Errno::CANCELED.raw_os_error())
 }

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-use super::chores::Pace;
-use super::line::PLAIN_ROUND_LOG_COUNT_MAX;
+use super::housekeeper::RateLimits;
+use super::run_queue::PLAIN_ROUND_LOG_COUNT_MAX;
 use super::{Engine, lock};
 use crate::scrub::Scrubber;
 
@@ -18,7 +18,7 @@ pub(super) struct Steps {
 }
 
 struct State {
-    pace: Pace,
+    rate_limits: RateLimits,
     space_at: Instant,
     scrubber: Scrubber,
     scrub_at: Instant,
@@ -27,7 +27,8 @@ struct State {
 impl Steps {
     pub fn new() -> Self {
         let now = Instant::now();
-        let state = State { pace: Pace::new(), space_at: now, scrubber: Scrubber::new(now), scrub_at: now };
+        let state =
+            State { rate_limits: RateLimits::new(), space_at: now, scrubber: Scrubber::new(now), scrub_at: now };
         Self { announced: Notify::new(), state: Mutex::new(state) }
     }
 }
@@ -56,7 +57,7 @@ impl Engine {
     /// Runs one flush round, operation or background task. Returns false if none is ready.
     pub fn step(&self) -> bool {
         let Some(steps) = &self.steps else { return false };
-        let work = lock(&self.line).take(PLAIN_ROUND_LOG_COUNT_MAX);
+        let work = lock(&self.run_queue).take(PLAIN_ROUND_LOG_COUNT_MAX);
         if let Some(work) = work {
             self.perform(work);
             return true;
@@ -66,14 +67,14 @@ impl Engine {
             self.refresh_space();
             state.space_at = Instant::now();
         }
-        let chore = {
-            let mut chores = lock(&self.chores);
+        let task = {
+            let mut tasks = lock(&self.tasks);
             let stopped = self.stopped.load(Ordering::SeqCst);
-            let chore = chores.take(Instant::now(), state.pace.next_mark_at, stopped);
-            chore.inspect(|_| self.begin())
+            let task = tasks.take(Instant::now(), state.rate_limits.next_mark_at, stopped);
+            task.inspect(|_| self.begin())
         };
-        if let Some(chore) = chore {
-            self.perform_chore(chore, &mut state.pace);
+        if let Some(task) = task {
+            self.perform_task(task, &mut state.rate_limits);
             return true;
         }
         if self.options.scrub_rate_max > 0 && state.scrub_at <= Instant::now() {
@@ -84,5 +85,5 @@ impl Engine {
     }
 }
 
-/// Without threads, reading takes no time.
+/// Minimum pause between scrubber steps. Needed because reads take no time in a store without threads.
 const SCRUB_PAUSE_MIN: Duration = Duration::from_millis(10);

@@ -35,13 +35,13 @@ pub struct TermSpan {
 /// Entries that are missing or damaged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// File in which it shows, below the data directory.
+    /// The affected file, relative to the data directory.
     pub path: String,
     /// First bad byte in that file, where there is one.
     pub at: Option<u64>,
     /// First entry that is affected.
     pub first: RaftIndex,
-    /// Last one that is known to be.
+    /// Last entry known to be affected.
     pub last: RaftIndex,
     /// What is wrong.
     pub reason: String,
@@ -65,13 +65,13 @@ impl std::fmt::Display for Fault {
     }
 }
 
-/// Where the log stands while its segments are followed.
-struct Follower<'a> {
+/// The state of the check as it moves through the segments.
+struct Checker<'a> {
     log: &'a LogInspection,
-    /// Index that the next entry must have, and chain value that it must carry, once known.
+    /// The expected index of the next entry, and its expected chain value once known.
     next: u64,
     chain: Option<u64>,
-    /// The bad byte at which the segment before ended.
+    /// The bad byte at which the previous segment ended.
     broken: Option<(String, u64, String)>,
     check: LogCheck,
 }
@@ -81,24 +81,24 @@ impl LogInspection {
     /// segment in [`LogInspection::segments`], and can stop the check.
     pub fn check(&self, mut visit: impl FnMut(usize, &BatchInspection) -> ControlFlow<()>) -> LogCheck {
         let start = self.start();
-        let mut follower = Follower { log: self, next: start, chain: None, broken: None, check: LogCheck::default() };
+        let mut checker = Checker { log: self, next: start, chain: None, broken: None, check: LogCheck::default() };
         let valid = || self.segments.iter().enumerate().filter(|(_, segment)| !segment.is_stale);
         let first = valid().next().map(|(number, _)| number);
         for (number, segment) in valid() {
             // The first one may begin with entries that are purged.
             if Some(number) == first && segment.base.0 < start {
-                follower.next = segment.base.0;
+                checker.next = segment.base.0;
             }
-            follower.enter(segment);
+            checker.enter(segment);
             for batch in segment.batches() {
-                follower.take(segment, &batch);
+                checker.take(segment, &batch);
                 if visit(number, &batch).is_break() {
-                    return follower.check;
+                    return checker.check;
                 }
             }
         }
-        follower.end();
-        follower.check
+        checker.end();
+        checker.check
     }
 
     /// First index that is kept.
@@ -107,7 +107,7 @@ impl LogInspection {
     }
 }
 
-impl Follower<'_> {
+impl Checker<'_> {
     fn fault(&mut self, path: &str, at: Option<u64>, entries: (u64, u64), reason: String) {
         let (first, last) = entries;
         let marked = self.log.marked_next_index.unwrap_or(0);
@@ -116,7 +116,7 @@ impl Follower<'_> {
         self.check.faults.push(Fault { path, at, first, last, reason, is_damage });
     }
 
-    /// Goes on in a segment, which must begin where the log stands.
+    /// Enters a segment, which must start at the expected position.
     fn enter(&mut self, segment: &SegmentInspection) {
         let (base, _, chain) = segment.base;
         let broken = self.broken.take();
@@ -127,10 +127,10 @@ impl Follower<'_> {
                 None => self.fault(&segment.path, None, entries, "missing before this segment".to_owned()),
             }
         } else if base < self.next {
-            let reason = format!("the segment begins with entry {base}, which another one holds");
+            let reason = format!("the segment starts at entry {base}, which another segment also holds");
             self.fault(&segment.path, None, (base, self.next - 1), reason);
         } else if self.chain.is_some_and(|before| before != chain) {
-            let reason = "the segment does not continue the chain of the one before".to_owned();
+            let reason = "the segment does not continue the previous segment's chain".to_owned();
             self.fault(&segment.path, Some(0), (base, base), reason);
         }
         (self.next, self.chain) = (base, Some(chain));
@@ -163,16 +163,16 @@ impl Follower<'_> {
         }
     }
 
-    /// Compares the end of the log with what is promised.
+    /// Checks the end of the log against the manifest and the durable mark.
     fn end(&mut self) {
         let tail = self.log.tail.filter(|tail| !self.log.segments.iter().any(|segment| segment.base.0 == tail.0));
         let marked = self.log.marked_next_index.unwrap_or(0);
         let broken = self.broken.take();
         if let Some(tail) = tail {
             let entries = (self.next, tail.0.max(self.next));
-            let reason = format!("the segment that begins with entry {tail} is missing");
+            let reason = format!("the segment that starts at entry {tail} is missing");
             self.fault(&self.log.dir.clone(), None, entries, reason);
-            // It held acknowledged entries, or might have: no mark says how many.
+            // It may have held acknowledged entries, and no mark says how many.
             if let Some(fault) = self.check.faults.last_mut() {
                 fault.is_damage = true;
             }

@@ -6,20 +6,20 @@ use std::sync::Arc;
 
 use arqon_proto::{DecodeError, Header, Offset, RaftIndex, limits};
 
-use super::{Bounds, Found, Opener, SMALL_SIZE_MAX, Stop, Walked};
+use super::{Bounds, Opener, SMALL_SIZE_MAX, SegmentFile, Stop, Walked};
 use crate::damage::{Cursor, Damage, Hole};
 use crate::disk::{self, is_unreadable, join};
 use crate::error::OpenError;
 use crate::index::{self, IndexPoint};
 use crate::layout::{Manifest, Mark, SEGMENT_DATA_AT, SegmentHeader};
 use crate::position::{LogPosition, index_after};
-use crate::search::resync;
+use crate::resync::resync;
 use crate::segment::{BatchError, Segment, Walk};
 use crate::state::segments::SegmentState;
 
 impl Opener<'_> {
     /// Follows the chain through the segments.
-    pub(super) fn walk(&self, bounds: &Bounds<'_>, found: Vec<Found>) -> Result<Walked, OpenError> {
+    pub(super) fn walk(&self, bounds: &Bounds<'_>, found: Vec<SegmentFile>) -> Result<Walked, OpenError> {
         let manifest = bounds.manifest;
         let start = index_after(manifest.purged);
         let mut end = Cursor {
@@ -32,7 +32,7 @@ impl Opener<'_> {
         let mut walked = Walked {
             segments: VecDeque::new(),
             stop: Stop::Zeroes,
-            stop_place: "the log start".to_owned(),
+            stop_location: "the log start".to_owned(),
             end,
             damaged: Vec::new(),
             marked_at: None,
@@ -50,7 +50,7 @@ impl Opener<'_> {
             }
             let header = &this.header;
             if walked.segments.is_empty() && header.base_index.0 < start {
-                // It begins with purged entries: its own chain leads to the log start.
+                // The segment starts with purged entries, so follow its own chain to the log start.
                 end = begin_of(header);
             }
             if !gap && let Some(hole) = walked.hole_before(&self.dir, &end, header, bounds) {
@@ -60,7 +60,7 @@ impl Opener<'_> {
             if gap || (header.base_index.0, header.base_offset.0, header.chain) != (end.index, end.offset, end.chain) {
                 if !gap && !matches!(walked.stop, Stop::Bad(_)) {
                     walked.stop = Stop::Bad("the segment does not continue the log".to_owned());
-                    walked.stop_place = this.name.clone();
+                    walked.stop_location = this.name.clone();
                 }
                 gap = true;
                 walked.leftover.push(this.name);
@@ -69,11 +69,11 @@ impl Opener<'_> {
             let next = found.peek().map(|(_, next)| next.header.clone());
             let (segment, stop) = self.walk_segment(this, bounds, next.as_ref(), &mut end, &mut walked)?;
             walked.stop = stop;
-            walked.stop_place = format!("{} byte {}", segment.segment.header.file_name(), segment.end);
+            walked.stop_location = format!("{} byte {}", segment.segment.header.file_name(), segment.end);
             walked.segments.push_back(segment);
         }
         if end.index < start && !matches!(walked.stop, Stop::Newer(_)) {
-            return Err(self.quarantine(format!("its entries end at {} and it starts at {start}", end.index)));
+            return Err(self.quarantine(format!("its entries end at {}, before the log start {start}", end.index)));
         }
         if end.index > start {
             walked.last = Some(LogPosition::new(end.term, end.index - 1));
@@ -88,13 +88,13 @@ impl Opener<'_> {
 
     fn walk_segment(
         &self,
-        found: Found,
+        found: SegmentFile,
         bounds: &Bounds<'_>,
         next: Option<&SegmentHeader>,
         end: &mut Cursor,
         walked: &mut Walked,
     ) -> Result<(SegmentState, Stop), OpenError> {
-        let goal = bounds.goal(next);
+        let anchor = bounds.anchor(next);
         let Bounds { manifest, mark, .. } = bounds;
         let path = join(&self.dir, &found.name);
         let failed = |error| self.io(&path, error);
@@ -116,9 +116,7 @@ impl Opener<'_> {
         }
         let check = |at: (u64, u64), chain: u64, what: &str| {
             if at.0 == at.1 && end_differs(chain, at.0, manifest, mark) {
-                return Err(
-                    self.quarantine(format!("entry {} does not continue the chain that the {what} names", at.0))
-                );
+                return Err(self.quarantine(format!("entry {} does not match the chain value in the {what}", at.0)));
             }
             Ok(())
         };
@@ -126,15 +124,15 @@ impl Opener<'_> {
             check((end.index, start), end.chain, "manifest")?;
             check((end.index, mark.next_index), end.chain, "durable mark")?;
             // The next segment starts here, so the rest of this one was truncated, regardless of the marks.
-            let begun = next.map(|next| (next.base_index.0, next.base_offset.0, next.chain));
-            if begun == Some((end.index, end.offset, end.chain)) {
+            let next_start = next.map(|next| (next.base_index.0, next.base_offset.0, next.chain));
+            if next_start == Some((end.index, end.offset, end.chain)) {
                 break Stop::Zeroes;
             }
             if end.index >= start && points.last().is_some_and(|last| last.index > end.index) {
                 jump(&std::mem::take(&mut points), &mut walk, &mut state, end);
                 continue;
             }
-            let stop = match self.look(&mut walk, &segment, end, data_end, mark.next_index).map_err(failed)? {
+            let stop = match self.read_next(&mut walk, &segment, end, data_end, mark.next_index).map_err(failed)? {
                 Ok((header, next)) => {
                     if header.index.0 >= mark.next_index {
                         walked.unmarked_count += 1;
@@ -146,26 +144,29 @@ impl Opener<'_> {
                 }
                 Err(stop) => stop,
             };
-            let may_go_round = !matches!(stop, Stop::Newer(_)) && end.index < bounds.known_end();
-            let behind = if may_go_round { resync(file.as_ref(), end, data_end, &goal).map_err(failed)? } else { None };
-            let Some(behind) = behind.filter(|behind| behind.index <= bounds.known_end()) else { break stop };
-            walked.damaged.push(round(&path, &segment.header, end, &behind, &stop));
+            let may_skip = !matches!(stop, Stop::Newer(_)) && end.index < bounds.known_end();
+            let resume_at =
+                if may_skip { resync(file.as_ref(), end, data_end, &anchor).map_err(failed)? } else { None };
+            let Some(resume_at) = resume_at.filter(|resume_at| resume_at.index <= bounds.known_end()) else {
+                break stop;
+            };
+            walked.damaged.push(skipped_range(&path, &segment.header, end, &resume_at, &stop));
             state.skip_to(IndexPoint {
-                at: behind.at,
-                index: behind.index,
-                offset: behind.offset,
+                at: resume_at.at,
+                index: resume_at.index,
+                offset: resume_at.offset,
                 time_before_ms: state.last_time_ms,
-                chain: behind.chain,
-                term: behind.term,
+                chain: resume_at.chain,
+                term: resume_at.term,
             });
-            (walk.at, *end) = (behind.at, behind);
+            (walk.at, *end) = (resume_at.at, resume_at);
         };
         let stop = if state.end == sealed_at { Stop::Sealed } else { stop };
         Ok((state, stop))
     }
 
-    /// The batch at the cursor and where it ends, or why the log does not go on there.
-    fn look(
+    /// The header at the cursor and the cursor after its batch, or why the scan stops there.
+    fn read_next(
         &self,
         walk: &mut Walk<'_>,
         segment: &Segment,
@@ -191,7 +192,7 @@ impl Opener<'_> {
         };
         let Some(next) = cursor.after(&bytes, &header) else { return bad("the batch does not continue the chain") };
         if next.at > data_end {
-            return bad("the batch is cut short");
+            return bad("the batch is truncated");
         }
         if header.index.0 >= marked_end {
             // Below the mark the payload is checked when it is read.
@@ -217,13 +218,13 @@ impl Opener<'_> {
         let Ok(bytes) = disk::read_all(self.disk, &path, SMALL_SIZE_MAX) else { return Ok(Vec::new()) };
         let mut points = match index::decode(&bytes) {
             Ok(points) => points,
-            Err(error @ DecodeError::Version { .. }) => return Err(self.refuse(&name, &error)),
+            Err(error @ DecodeError::Version { .. }) => return Err(self.decode_error(&name, &error)),
             Err(_) => return Ok(Vec::new()),
         };
-        // The walk goes on at an entry below the mark, which gives it its term. Above the mark every entry is
-        // looked at, and behind a cut there are none.
+        // Resume at an entry below the mark, which supplies the term. Every entry above the mark is scanned, and there
+        // are none after a truncation point.
         points.truncate(points.partition_point(|point| point.index < limit && point.at < data_end));
-        let meets = |point: &IndexPoint| {
+        let matches_entry = |point: &IndexPoint| {
             let found = segment.file().map(|file| Walk::new(file.as_ref(), point.at, data_end).next());
             matches!(found, Ok(Ok(Some((_, found)))) if (found.index.0, found.base_offset.0, found.chain, found.term.0)
                 == (point.index, point.offset, point.chain, point.term))
@@ -233,18 +234,19 @@ impl Opener<'_> {
         let begins_here = |first: &IndexPoint| {
             first.at >= SEGMENT_DATA_AT && first.index >= base_index && first.offset >= base_offset
         };
-        // The two at which the walk goes on: at the log start, and before the mark.
+        // Verify the two points at which the scan resumes: at the log start, and before the mark.
         let at_start = points.iter().take_while(|point| point.index <= start).last();
-        let is_sound =
-            points.first().is_some_and(begins_here) && points.last().is_some_and(meets) && at_start.is_none_or(meets);
-        if !is_sound {
+        let is_valid = points.first().is_some_and(begins_here)
+            && points.last().is_some_and(matches_entry)
+            && at_start.is_none_or(matches_entry);
+        if !is_valid {
             points.clear();
         }
         Ok(points)
     }
 }
 
-/// Goes on at the last of `points`.
+/// Resumes the scan at the last of `points`.
 fn jump(points: &[IndexPoint], walk: &mut Walk<'_>, state: &mut SegmentState, end: &mut Cursor) {
     if let Some(point) = points.last() {
         state.jump(points);
@@ -259,32 +261,32 @@ fn begin_of(header: &SegmentHeader) -> Cursor {
     Cursor { at: SEGMENT_DATA_AT, index, offset, chain: header.chain, term: header.term_before.0 }
 }
 
-/// The damage from a break at `from` to a header at `behind` in the same segment.
-fn round(path: &str, header: &SegmentHeader, from: &Cursor, behind: &Cursor, stop: &Stop) -> Damage {
+/// The damaged range from a break at `from` to the header at `resume_at` in the same segment.
+fn skipped_range(path: &str, header: &SegmentHeader, from: &Cursor, resume_at: &Cursor, stop: &Stop) -> Damage {
     Damage {
         first: RaftIndex(from.index),
-        last: RaftIndex(behind.index - 1),
+        last: RaftIndex(resume_at.index - 1),
         first_offset: Offset(from.offset),
-        next_offset: Offset(behind.offset),
+        next_offset: Offset(resume_at.offset),
         place: format!("{path} byte {}", from.at),
         reason: match stop {
             Stop::Bad(reason) => reason.clone(),
-            Stop::Sealed | Stop::Zeroes | Stop::Newer(_) => "zeroes stand there".to_owned(),
+            Stop::Sealed | Stop::Zeroes | Stop::Newer(_) => "the data is zeroed".to_owned(),
         },
         chain_before: from.chain,
-        chain_after: behind.chain,
-        hole: Hole::Inside { base: header.base_index.0, at: from.at, end: behind.at },
+        chain_after: resume_at.chain,
+        hole: Hole::Inside { base: header.base_index.0, at: from.at, end: resume_at.at },
     }
 }
 
 impl Walked {
     /// The gap between the end of the scan and the segment `next`, if all of its entries may be skipped.
     fn hole_before(&self, dir: &str, end: &Cursor, next: &SegmentHeader, bounds: &Bounds<'_>) -> Option<Damage> {
-        let is_behind = next.base_index.0 > end.index
+        let is_after = next.base_index.0 > end.index
             && next.base_offset.0 >= end.offset
             && next.term_before.0 >= end.term
             && next.base_index.0 <= bounds.known_end();
-        if !is_behind || matches!(self.stop, Stop::Newer(_)) {
+        if !is_after || matches!(self.stop, Stop::Newer(_)) {
             return None;
         }
         let reason = match &self.stop {
@@ -296,7 +298,7 @@ impl Walked {
             last: RaftIndex(next.base_index.0 - 1),
             first_offset: Offset(end.offset),
             next_offset: next.base_offset,
-            place: format!("{} {}", dir, self.stop_place),
+            place: format!("{} {}", dir, self.stop_location),
             reason,
             chain_before: end.chain,
             chain_after: next.chain,

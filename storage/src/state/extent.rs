@@ -64,11 +64,11 @@ impl Extent {
         self.chain
     }
 
-    /// Gives the next entry its offset and its chain value.
+    /// Assigns the next entry its offset and chain value.
     ///
     /// # Panics
-    /// It does not follow the last one.
-    pub fn place(&self, header: &mut Header) {
+    /// If it does not follow the last entry.
+    pub fn assign(&self, header: &mut Header) {
         assert_eq!(header.index.0, self.end_index(), "entries are appended without gap");
         assert!(self.last.is_none_or(|last| last.term <= header.term), "terms never decrease");
         assert!(
@@ -79,19 +79,19 @@ impl Extent {
         header.chain = self.chain;
     }
 
-    /// Advances past the entry just passed to `place`. `encoded` is its encoded header.
+    /// Advances past the entry just passed to `assign`. `encoded` is its encoded header.
     pub fn push(&mut self, header: &Header, encoded: &[u8; BATCH_HEADER_SIZE]) {
         self.chain = Header::chain_value(encoded);
         self.next_offset = header.next_offset();
         self.last = Some(LogPosition::of(header));
     }
 
-    /// Drops the entries behind `last`; the next one goes to `begin`.
+    /// Drops the entries after `last`. The next entry goes at `begin`.
     pub fn truncate(&mut self, last: Option<LogPosition>, begin: &Cursor) {
         (self.last, self.next_offset, self.chain) = (last, Offset(begin.offset), begin.chain);
     }
 
-    /// Drops the entries up to `position`; the record at `log_start` is the first one then.
+    /// Drops the entries through `position`. `log_start` is the new first offset.
     pub fn purge(&mut self, position: LogPosition, log_start: Offset) {
         (self.purged, self.log_start) = (Some(position), log_start);
     }
@@ -101,7 +101,7 @@ impl Extent {
         (self.purged, self.last, self.next_offset) = (Some(position), Some(position), next_offset);
     }
 
-    /// Begins a chain of its own in a log that is empty.
+    /// Starts a new hash chain in an empty log.
     pub fn begin_chain(&mut self, chain: u64) {
         (self.chain, self.log_start) = (chain, self.next_offset);
     }

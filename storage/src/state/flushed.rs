@@ -11,12 +11,12 @@ use crate::position::{LogPosition, index_after};
 pub(crate) struct Flushed {
     last: Option<LogPosition>,
     /// The first removed index of each pending truncation.
-    cuts: VecDeque<u64>,
+    truncations: VecDeque<u64>,
 }
 
 impl Flushed {
     pub fn new(last: Option<LogPosition>) -> Self {
-        Self { last, cuts: VecDeque::new() }
+        Self { last, truncations: VecDeque::new() }
     }
 
     pub fn last(&self) -> Option<LogPosition> {
@@ -25,31 +25,31 @@ impl Flushed {
 
     /// Index after the last durable entry; 0 while a log restart is pending.
     pub fn end_index(&self) -> u64 {
-        let cut = self.cuts.iter().min().copied().unwrap_or(u64::MAX);
-        index_after(self.last).min(cut)
+        let truncated_at = self.truncations.iter().min().copied().unwrap_or(u64::MAX);
+        index_after(self.last).min(truncated_at)
     }
 
-    /// Counts entries flushed up to and with `last`.
+    /// Records that the entries through `last` are flushed.
     pub fn advance(&mut self, last: LogPosition) {
-        if self.cuts.iter().all(|cut| last.index.0 < *cut) {
+        if self.truncations.iter().all(|truncated_at| last.index.0 < *truncated_at) {
             self.last = Some(last);
         }
     }
 
-    /// A cut drops the entries from `index` on, behind `last`.
-    pub fn begin_cut(&mut self, index: u64, last: Option<LogPosition>) {
+    /// Starts a truncation of the entries from `index` on. `last` is the entry before them.
+    pub fn begin_truncation(&mut self, index: u64, last: Option<LogPosition>) {
         self.last = self.last.filter(|flushed| flushed.index.0 < index).or(last.filter(|_| self.last.is_some()));
-        self.cuts.push_back(index);
+        self.truncations.push_back(index);
     }
 
     /// The log restarts empty.
     pub fn begin_restart(&mut self) {
-        self.cuts.push_back(0);
+        self.truncations.push_back(0);
     }
 
     /// The oldest pending truncation is now durable, and the log on disk ends at `last`.
-    pub fn end_cut(&mut self, last: Option<LogPosition>) {
-        self.cuts.pop_front();
+    pub fn end_truncation(&mut self, last: Option<LogPosition>) {
+        self.truncations.pop_front();
         self.last = last;
     }
 }

@@ -11,7 +11,7 @@ pub(crate) struct WriteGate {
 
 impl WriteGate {
     /// # Errors
-    /// The log takes no writes any more.
+    /// The log no longer accepts writes.
     pub fn check(&self) -> Result<(), Error> {
         if let Some(reason) = &self.poisoned {
             return Err(Error::Poisoned(reason.clone()));
@@ -30,7 +30,7 @@ impl WriteGate {
         self.is_closed
     }
 
-    /// False: it was poisoned before.
+    /// Returns false if the log was already poisoned.
     pub fn poison(&mut self, reason: &str) -> bool {
         let is_first = self.poisoned.is_none();
         if is_first {
@@ -39,7 +39,7 @@ impl WriteGate {
         is_first
     }
 
-    /// Why no write can be trusted any more.
+    /// The failure that poisoned the log, if any.
     pub fn poisoned(&self) -> Option<&str> {
         self.poisoned.as_deref()
     }

@@ -8,7 +8,7 @@ const FILL_GROUP_SIZE_MAX: usize = 128 << 10;
 /// Divisor of the exponential moving average of group sizes.
 const GROUP_SIZE_SHARE: usize = 8;
 
-/// The groups that were flushed.
+/// Statistics of recent flush groups.
 #[derive(Default)]
 pub(crate) struct FlushHistory {
     last_at: Option<Instant>,
@@ -31,7 +31,7 @@ impl FlushHistory {
     }
 
     /// Whether the last group was more than one entry.
-    pub fn had_company(&self) -> bool {
+    pub fn last_was_batched(&self) -> bool {
         self.last_count > 1
     }
 

@@ -13,24 +13,24 @@ pub(crate) struct MarkDue {
 }
 
 impl MarkDue {
-    /// Of a log whose mark is on the disk.
+    /// For a log whose mark is durable.
     pub fn new(committed: Option<LogPosition>) -> Self {
         Self { committed, ..Self::default() }
     }
 
-    /// The committed position last noted.
+    /// The last recorded committed position.
     pub fn committed(&self) -> Option<LogPosition> {
         self.committed
     }
 
-    /// Notes a committed position. False: it is known.
+    /// Records a committed position. Returns false if it is not newer.
     pub fn commit(&mut self, position: LogPosition) -> bool {
-        let is_news = self.committed.is_none_or(|committed| committed < position);
-        if is_news {
+        let is_newer = self.committed.is_none_or(|committed| committed < position);
+        if is_newer {
             self.committed = Some(position);
             self.is_due = true;
         }
-        is_news
+        is_newer
     }
 
     /// A mark was written.

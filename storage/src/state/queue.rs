@@ -26,7 +26,7 @@ pub(crate) struct Queue {
     pending_size: usize,
 }
 
-/// What a log waits for.
+/// The kind of work at the front of a log's queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Next {
     Round,
@@ -38,7 +38,7 @@ impl Queue {
         self.ops.push_back(op);
     }
 
-    /// Adds an entry that stands at byte `at` of `segment`, to the group before it unless that has `size_max` bytes.
+    /// Adds an entry at byte `at` of `segment`. It joins the last group, unless that already has `size_max` bytes.
     pub fn push_entry(
         &mut self,
         (segment, at): (&Arc<Segment>, u64),
@@ -47,8 +47,8 @@ impl Queue {
         batch: &Batch,
         chain: u64,
     ) {
-        let goes_on = |group: &Group| Arc::ptr_eq(&group.segment, segment) && group.size < size_max;
-        if !matches!(self.ops.back(), Some(Op::Append(group)) if goes_on(group)) {
+        let can_join = |group: &Group| Arc::ptr_eq(&group.segment, segment) && group.size < size_max;
+        if !matches!(self.ops.back(), Some(Op::Append(group)) if can_join(group)) {
             self.ops.push_back(Op::Append(Group::new(Arc::clone(segment), at)));
         }
         if let Some(Op::Append(group)) = self.ops.back_mut() {
@@ -57,7 +57,7 @@ impl Queue {
         }
     }
 
-    /// Calls `on_flushed` when everything that was pushed is durable: with the last group where `has_entries`.
+    /// Calls `on_flushed` once everything queued is durable. With `has_entries`, it is attached to the last group.
     pub fn push_callback(&mut self, on_flushed: OnFlushed, has_entries: bool) {
         match self.ops.back_mut() {
             Some(Op::Append(group)) if has_entries => group.callbacks.push(on_flushed),
@@ -70,12 +70,12 @@ impl Queue {
         self.pending_size
     }
 
-    /// A group was written, or never will be.
-    pub fn count_off(&mut self, group: &Group) {
+    /// Subtracts a group that was written or has failed from the pending bytes.
+    pub fn subtract_pending(&mut self, group: &Group) {
         self.pending_size -= group.size;
     }
 
-    /// What the log waits for now.
+    /// The kind of work at the front of the queue.
     pub fn next(&self) -> Next {
         if matches!(self.ops.front(), Some(Op::Append(_))) { Next::Round } else { Next::Operation }
     }
@@ -86,12 +86,12 @@ impl Queue {
         !self.is_scheduled && self.ops.len() == 1 && is_lone(&self.ops[0])
     }
 
-    /// The log counts as scheduled from now on. False: it did already.
+    /// Marks the log as scheduled. Returns false if it already was.
     pub fn schedule(&mut self) -> bool {
         !std::mem::replace(&mut self.is_scheduled, true)
     }
 
-    /// What the log is scheduled for after it was run. With nothing left it is not scheduled any more.
+    /// The log's next work after a run. If there is none, the log is no longer scheduled.
     pub fn reschedule(&mut self) -> Option<Next> {
         self.is_scheduled = !self.ops.is_empty();
         self.is_scheduled.then(|| self.next())
@@ -101,7 +101,7 @@ impl Queue {
         self.ops.pop_front()
     }
 
-    /// The group in front, if that is what stands there.
+    /// Pops the front of the queue if it is a group.
     pub fn take_group(&mut self) -> Option<Group> {
         match self.ops.pop_front()? {
             Op::Append(group) => Some(group),
@@ -131,10 +131,10 @@ impl Done {
     }
 }
 
-/// Segments that a step drops, and the names of files that hold nothing of use.
+/// The segments that an operation drops, and the names of unusable files to remove with them.
 pub(crate) type Removed = (Vec<Arc<Segment>>, Vec<String>);
 
-/// One step of a log, in the order in which the log was changed in memory.
+/// A disk operation of a log. They run in the order in which the log was changed in memory.
 pub(crate) enum Op {
     /// Create this segment.
     Roll(Arc<Segment>),
@@ -158,7 +158,7 @@ pub(crate) enum Op {
         removed: Removed,
         done: Done,
     },
-    /// Make the log empty behind `purged`.
+    /// Restart the log empty after `purged`.
     Restart {
         generation: u64,
         purged: Option<LogPosition>,
@@ -190,7 +190,7 @@ pub(crate) struct Group {
     pub size: usize,
     pub callbacks: Vec<OnFlushed>,
     pub entry_count: usize,
-    /// The last entry, and the chain value behind it.
+    /// The last entry, and the chain value after it.
     pub last: LogPosition,
     pub chain: u64,
     headers: Vec<[u8; BATCH_HEADER_SIZE]>,

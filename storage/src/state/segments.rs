@@ -20,9 +20,9 @@ type Tail = (Arc<Segment>, u64);
 #[derive(Default)]
 pub(crate) struct Segments {
     list: VecDeque<SegmentState>,
-    /// Whether the last one takes more batches.
+    /// Whether the last segment accepts more batches.
     is_open: bool,
-    /// Capacity of the one after it.
+    /// Capacity of the next segment.
     next_capacity: u64,
     /// Raised when the log restarts empty: files of earlier ones are left over.
     generation: u64,
@@ -45,53 +45,53 @@ impl Segments {
         self.generation
     }
 
-    /// The one that holds entry `index`.
+    /// The segment that holds entry `index`.
     pub fn of_index(&self, index: u64) -> Option<&SegmentState> {
-        self.begun_at(index).filter(|segment| index < segment.next_index)
+        self.last_starting_by(index).filter(|segment| index < segment.next_index)
     }
 
-    /// The last one that begins with entry `index` or before it.
-    pub fn begun_at(&self, index: u64) -> Option<&SegmentState> {
+    /// The last segment that starts at or before entry `index`.
+    pub fn last_starting_by(&self, index: u64) -> Option<&SegmentState> {
         let count = self.list.partition_point(|segment| segment.base_index() <= index);
         self.list.get(count.checked_sub(1)?)
     }
 
-    /// The first one with an entry that reaches `offset` or later.
+    /// The first segment with a record at or after `offset`.
     pub fn of_offset(&self, offset: u64) -> Option<&SegmentState> {
         let count = self.list.partition_point(|segment| segment.next_offset <= offset);
         self.list.get(count)
     }
 
-    /// Where `segment` stands in the list, if it is still there.
+    /// The position of `segment` in the list, if it is still there.
     pub fn position(&self, segment: &Arc<Segment>) -> Option<usize> {
         self.list.iter().rposition(|known| Arc::ptr_eq(&known.segment, segment))
     }
 
-    /// What is known of `segment`, if it is still there.
+    /// The state of `segment`, if it is still in the list.
     pub fn known(&self, segment: &Arc<Segment>) -> Option<&SegmentState> {
         self.list.get(self.position(segment)?)
     }
 
-    /// The same, to be changed.
+    /// Like [`Self::known`], but mutable.
     pub fn known_mut(&mut self, segment: &Arc<Segment>) -> Option<&mut SegmentState> {
         let at = self.position(segment)?;
         self.list.get_mut(at)
     }
 
-    /// Whether the next batch, of `size` bytes, goes to the last one.
+    /// Whether a batch of `size` bytes fits in the last segment.
     pub fn has_room(&self, size: u64) -> bool {
         let tail = self.list.back().filter(|_| self.is_open);
         tail.is_some_and(|tail| tail.end + size <= tail.segment.header.capacity)
     }
 
-    /// Capacity of the next one, which begins with a batch of `size` bytes. They double up to `size_max`.
+    /// The capacity of the next segment, whose first batch has `size` bytes. Capacities double up to `size_max`.
     pub fn take_capacity(&mut self, size: u64, size_max: u64) -> u64 {
         let capacity = blocks::round_up(self.next_capacity.max(SEGMENT_DATA_AT + size));
         self.next_capacity = (self.next_capacity * 2).min(size_max).max(self.next_capacity);
         capacity
     }
 
-    /// Begins another one, which takes the batches from now on.
+    /// Adds a segment, which receives all further batches.
     pub fn begin(&mut self, segment: SegmentState) {
         // A segment truncated at its first entry has the same file name. The new one replaces it on disk, so
         // purging the old one would delete the new file.
@@ -102,12 +102,12 @@ impl Segments {
         self.is_open = true;
     }
 
-    /// Counts a batch that the last one has room for. Says where it goes.
+    /// Adds a batch to the last segment, which must have room. Returns the segment and byte position.
     pub fn push(&mut self, header: &Header) -> (Arc<Segment>, u64) {
-        let tail = self.list.back_mut().expect("whoever appends has made room");
-        let place = (Arc::clone(&tail.segment), tail.end);
+        let tail = self.list.back_mut().expect("the caller has rolled the log if necessary");
+        let location = (Arc::clone(&tail.segment), tail.end);
         tail.push(header);
-        place
+        location
     }
 
     /// Removes the entries from `index` on. That entry starts at `begin` and follows one of `last_term`. Returns the
@@ -136,26 +136,26 @@ impl Segments {
         removed
     }
 
-    /// Gives up all of them, newest first.
+    /// Removes and returns all segments, newest first.
     pub fn clear(&mut self) -> Vec<Arc<Segment>> {
         self.is_open = false;
         self.list.drain(..).rev().map(|segment| segment.segment).collect()
     }
 
-    /// The log restarts empty: those that begin from now on are of another generation.
+    /// Starts a new generation, when the log restarts empty.
     pub fn begin_generation(&mut self) {
         self.generation += 1;
     }
 
     /// Reinserts a lost segment, replacing any segment of the same name, which had no readable entries.
-    pub fn put_back(&mut self, segment: SegmentState) {
+    pub fn reinsert(&mut self, segment: SegmentState) {
         self.list.retain(|known| known.base_index() != segment.base_index());
         let at = self.list.partition_point(|known| known.base_index() < segment.base_index());
         self.list.insert(at, segment);
     }
 }
 
-/// What a log knows of one of its segments; changed under the log's lock.
+/// The in-memory state of one segment, protected by the log's lock.
 pub(crate) struct SegmentState {
     pub segment: Arc<Segment>,
     /// Byte after the last batch.
@@ -199,7 +199,7 @@ impl SegmentState {
         (self.next_index > self.base_index()).then(|| LogPosition::new(self.last_term, self.next_index - 1))
     }
 
-    /// Counts a batch that stands at `self.end`.
+    /// Accounts for a batch at `self.end`.
     pub fn push(&mut self, header: &Header) {
         assert_eq!(header.index.0, self.next_index, "entries of a segment are consecutive");
         let is_far = self.points.last().is_none_or(|point| self.end - point.at >= self.index_step);
@@ -218,7 +218,7 @@ impl SegmentState {
     /// Skips ahead using saved index `points` instead of a `push` per batch. The batch at the last point comes next.
     pub fn jump(&mut self, points: &[IndexPoint]) {
         let Some((next, before)) = points.split_last() else { return };
-        // Those behind damage that the walk has met stay.
+        // Keep the points that the scan has added after damaged ranges.
         self.points.extend_from_slice(before);
         self.points.retain(|point| point.at < next.at);
         self.points.sort_by_key(|point| point.at);
@@ -227,14 +227,14 @@ impl SegmentState {
         self.last_time_ms = next.time_before_ms;
     }
 
-    /// Goes on at `point` behind entries that cannot be read.
+    /// Resumes at `point`, after unreadable entries.
     pub fn skip_to(&mut self, point: IndexPoint) {
         (self.end, self.next_index, self.next_offset) = (point.at, point.index, point.offset);
         self.points.push(point);
     }
 
     /// Gives the next entry an index point, because the data before it is unreadable.
-    pub fn enter_at_end(&mut self) {
+    pub fn index_next_entry(&mut self) {
         self.ends_damaged = true;
     }
 
@@ -271,11 +271,11 @@ impl SegmentState {
         self.next_index = begin.index;
         self.next_offset = begin.offset;
         self.last_term = last_term;
-        // The time stays: it is an upper limit, and times never go back.
+        // Keep the timestamp: it is an upper bound, and timestamps never decrease.
     }
 
     /// The last point for which `before` holds, or the first byte of data.
-    fn enter(&self, before: impl Fn(&IndexPoint) -> bool) -> IndexPoint {
+    fn last_point(&self, before: impl Fn(&IndexPoint) -> bool) -> IndexPoint {
         let count = self.points.partition_point(before);
         let header = &self.segment.header;
         count.checked_sub(1).map_or(
@@ -291,16 +291,16 @@ impl SegmentState {
         )
     }
 
-    pub fn enter_index(&self, index: u64) -> IndexPoint {
-        self.enter(|point| point.index <= index)
+    pub fn point_for_index(&self, index: u64) -> IndexPoint {
+        self.last_point(|point| point.index <= index)
     }
 
-    pub fn enter_offset(&self, offset: u64) -> IndexPoint {
-        self.enter(|point| point.offset <= offset)
+    pub fn point_for_offset(&self, offset: u64) -> IndexPoint {
+        self.last_point(|point| point.offset <= offset)
     }
 
-    pub fn enter_time(&self, time_ms: u64) -> IndexPoint {
-        self.enter(|point| point.time_before_ms < time_ms)
+    pub fn point_for_time(&self, time_ms: u64) -> IndexPoint {
+        self.last_point(|point| point.time_before_ms < time_ms)
     }
 
     /// Offset of the first index point after byte `at`, or of the end.

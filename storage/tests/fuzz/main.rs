@@ -1,6 +1,6 @@
-//! The fuzz targets of `testing/fuzz/`, for some seconds each and without a fuzzer: the committed inputs, then
-//! mutations of them by a seed, which is the same each time where none is named. `FUZZ_SECONDS` (of each
-//! target) and `FUZZ_SEED` change how long and which.
+//! Runs the fuzz targets of `testing/fuzz/` for a few seconds each, without a fuzzer: first the committed corpus, then
+//! seeded mutations of it. `FUZZ_SECONDS` (per target) and `FUZZ_SEED` override the duration and the fixed default
+//! seed.
 
 #[path = "../../../testing/fuzz/src/lib.rs"]
 mod targets;
@@ -11,11 +11,10 @@ use std::time::{Duration, Instant};
 
 /// Largest input, in bytes.
 const SIZE_MAX: usize = 4_096;
-/// Seed of the mutations where `FUZZ_SEED` names none. It is always the same, so that nobody meets by chance a
-/// fault that is not of the change under test.
+/// Default for `FUZZ_SEED`. It is fixed, so that a run does not randomly hit a bug unrelated to the change under test.
 const SEED: u64 = 1;
-/// Numbers at which sizes and counts break.
-const EDGES: [u64; 12] =
+/// Boundary values for sizes and counts.
+const BOUNDARY_VALUES: [u64; 12] =
     [0, 1, 4, 127, 128, 4_096, 12_288, 1 << 16, (1 << 22) + 1, (1 << 31) - 1, u32::MAX as u64, u64::MAX];
 
 /// splitmix64 (Steele et al. 2014): a seed replays a run exactly.
@@ -35,8 +34,8 @@ impl Random {
         (self.next() % end.max(1) as u64) as usize
     }
 
-    /// Few of them, seldom many.
-    fn few(&mut self, end: usize) -> usize {
+    /// A number below `end`, biased towards small values.
+    fn small_below(&mut self, end: usize) -> usize {
         let end = 1 + self.below(end);
         self.below(end)
     }
@@ -44,17 +43,17 @@ impl Random {
 
 fn mutate(random: &mut Random, corpus: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = match random.below(16) {
-        0 => (0..random.few(600)).map(|_| random.next() as u8).collect(),
+        0 => (0..random.small_below(600)).map(|_| random.next() as u8).collect(),
         _ => corpus[random.below(corpus.len())].clone(),
     };
-    for _ in 0..1 + random.few(8) {
+    for _ in 0..1 + random.small_below(8) {
         let at = random.below(bytes.len());
         match random.below(8) {
             _ if bytes.is_empty() => bytes.push(random.next() as u8),
             0 | 1 => bytes[at] ^= 1 << random.below(8),
             2 => bytes[at] = random.next() as u8,
             3 | 4 => {
-                let number = EDGES[random.below(EDGES.len())].to_le_bytes();
+                let number = BOUNDARY_VALUES[random.below(BOUNDARY_VALUES.len())].to_le_bytes();
                 let size = [1, 2, 4, 8][random.below(4)].min(bytes.len() - at);
                 bytes[at..at + size].copy_from_slice(&number[..size]);
             }
@@ -62,11 +61,11 @@ fn mutate(random: &mut Random, corpus: &[Vec<u8>]) -> Vec<u8> {
             6 => {
                 let other = &corpus[random.below(corpus.len())];
                 let from = random.below(other.len());
-                let size = random.few(64).min(other.len() - from);
+                let size = random.small_below(64).min(other.len() - from);
                 bytes.splice(at..at, other[from..from + size].iter().copied());
             }
             _ => {
-                let size = random.few(64).min(bytes.len() - at);
+                let size = random.small_below(64).min(bytes.len() - at);
                 bytes.drain(at..at + size);
             }
         }
@@ -76,23 +75,23 @@ fn mutate(random: &mut Random, corpus: &[Vec<u8>]) -> Vec<u8> {
 }
 
 fn number_of(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
+    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
 
 /// The committed inputs of a target.
 fn corpus_of(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/fuzz/corpus").join(name);
     let entries = std::fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
-    let mut paths: Vec<_> = entries.map(|entry| entry.expect("a folder is read").path()).collect();
+    let mut paths: Vec<_> = entries.map(|entry| entry.expect("the corpus directory is readable").path()).collect();
     paths.sort();
-    paths.into_iter().map(|path| (path.clone(), std::fs::read(path).expect("an input is read"))).collect()
+    paths.into_iter().map(|path| (path.clone(), std::fs::read(path).expect("the corpus file is readable"))).collect()
 }
 
 fn fuzz(name: &str) {
     let (_, target) = targets::TARGETS.into_iter().find(|(other, _)| *other == name).expect("a target of this name");
     let corpus = corpus_of(name);
     for (path, input) in &corpus {
-        assert!(catch_unwind(|| target(input)).is_ok(), "{} breaks a rule", path.display());
+        assert!(catch_unwind(|| target(input)).is_ok(), "{} fails the target", path.display());
     }
     let corpus: Vec<_> = corpus.into_iter().map(|(_, input)| input).collect();
     assert!(!corpus.is_empty(), "target {name} has no inputs");
@@ -106,10 +105,10 @@ fn fuzz(name: &str) {
         if catch_unwind(|| target(&input)).is_err() {
             let path = std::env::temp_dir().join(format!("arqon-fuzz-{name}-{seed}-{count}"));
             let kept = std::fs::write(&path, &input).map(|()| path.display().to_string());
-            // It ends at this input, however long a slower machine takes until there.
+            // The replay stops at this input, however long a slower machine takes to reach it.
             let command = "FUZZ_SECONDS=3600 cargo test --release -p arqon-storage --test fuzz";
             let replay = format!("FUZZ_SEED={seed} {command} {name}");
-            panic!("input {count} of target {name} breaks a rule: {kept:?} holds it\nreplay with: {replay}");
+            panic!("input {count} fails target {name}, and is saved in {kept:?}\nreplay with: {replay}");
         }
     }
     println!("target {name}: {} committed inputs and {count} mutations, FUZZ_SEED={seed}", corpus.len());

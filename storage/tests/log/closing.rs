@@ -1,4 +1,4 @@
-//! A store that is closed while another thread opens a log of it.
+//! Closing a store while another thread opens one of its logs.
 
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -9,11 +9,11 @@ use std::time::Duration;
 use crate::support::*;
 use arqon_storage::{Disk, File, MemoryDisk, Store};
 
-/// Passes everything to another disk, remembers the order of it, and holds up one call until a test lets it go on.
+/// Forwards to another disk, records the order of calls, and blocks one call until the test releases it.
 struct GatedDisk {
     disk: MemoryDisk,
-    /// The call that is held up, and its path.
-    held: (&'static str, String),
+    /// The call to block, and its path.
+    blocked: (&'static str, String),
     arrived: Sender<()>,
     gate: Mutex<Receiver<()>>,
     calls: Arc<Mutex<Vec<&'static str>>>,
@@ -22,8 +22,8 @@ struct GatedDisk {
 impl GatedDisk {
     fn call(&self, name: &'static str, path: &str) -> &MemoryDisk {
         self.calls.lock().unwrap().push(name);
-        if self.held == (name, path.to_owned()) {
-            // Once the gate is open, or nobody opens it any more, calls pass.
+        if self.blocked == (name, path.to_owned()) {
+            // Calls pass once the gate is opened or its sender is dropped.
             let _ = self.arrived.send(());
             let _ = self.gate.lock().unwrap().recv();
         }
@@ -77,18 +77,18 @@ impl Disk for GatedDisk {
     }
 }
 
-/// The story: a node shuts down while one of its partitions is being opened. Whoever opens the directory next must not meet
-/// a thread that still writes there: closing ends after the opening, whether that had just begun or was nearly done.
+/// A node shuts down while one of its partitions is being opened. The next process to open the directory must not find
+/// a thread still writing to it, so the close waits for the open, whether that has just started or is nearly done.
 #[test]
-fn closing_waits_for_an_opening_under_way() {
-    for held in ["list", "sync_dir"] {
+fn close_waits_for_an_open_in_progress() {
+    for blocked in ["list", "sync_dir"] {
         let memory = MemoryDisk::new();
         let (arrived, at_gate) = channel();
         let (open_gate, gate) = channel();
         let calls = Arc::<Mutex<Vec<&'static str>>>::default();
-        let held = (held, log_dir());
+        let blocked = (blocked, log_dir());
         let gate = Mutex::new(gate);
-        let disk = GatedDisk { disk: memory.again(), held, arrived, gate, calls: Arc::clone(&calls) };
+        let disk = GatedDisk { disk: memory.again(), blocked, arrived, gate, calls: Arc::clone(&calls) };
         let store = Store::open_on(Arc::new(disk), identity(), one_thread()).unwrap();
         let other = store.clone();
         let opening = thread::spawn(move || other.open_log(GROUP, REPLICA).map(drop));
@@ -100,16 +100,16 @@ fn closing_waits_for_an_opening_under_way() {
             closed.send(()).unwrap();
         });
         let early = is_closed.recv_timeout(Duration::from_millis(100));
-        assert_eq!(early, Err(RecvTimeoutError::Timeout), "it is closed and an opening goes on");
+        assert_eq!(early, Err(RecvTimeoutError::Timeout), "the store closed while an open was in progress");
         open_gate.send(()).unwrap();
         drop(open_gate);
         opening.join().unwrap().unwrap();
         closing.join().unwrap();
         let last = calls.lock().unwrap().last().copied();
-        assert_eq!(last, Some("unlock"), "the directory is given back when nobody changes it any more");
+        assert_eq!(last, Some("unlock"), "the directory is unlocked only after the last change");
 
         let (_store, log, recovery) = open_on(Arc::new(memory.again()), one_thread()).unwrap();
-        assert!(!recovery.created, "the opening had come to its end");
+        assert!(!recovery.created, "the earlier open completed");
         append_many(&log, 1, 3, 100);
         assert_eq!(next_index(&log), 3);
     }

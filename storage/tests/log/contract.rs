@@ -1,5 +1,4 @@
-//! What every backend must do: the same cases on the disk in memory, on files, and on files
-//! through io_uring.
+//! The contract of every backend: the same cases run on the in-memory disk, on files, and on files with io_uring.
 
 use crate::support::*;
 use arqon_proto::{GroupId, Offset, RaftIndex, ReplicaId};
@@ -17,19 +16,19 @@ fn entries_are_readable_at_once_and_the_same_after_a_restart() {
         let flushed = append(&log, batches.clone());
         assert_eq!(log.last(), Some(position(1, 3)));
         assert_eq!(
-            read_entries(&log, 0, usize::MAX).iter().map(essence).collect::<Vec<_>>(),
-            batches.iter().map(essence).collect::<Vec<_>>()
+            read_entries(&log, 0, usize::MAX).iter().map(caller_fields).collect::<Vec<_>>(),
+            batches.iter().map(caller_fields).collect::<Vec<_>>()
         );
         flushed.recv().unwrap().unwrap();
         assert_eq!(log.flushed(), Some(position(1, 3)));
         assert_eq!(log.next_offset(), Offset(5));
         let before = read_entries(&log, 0, usize::MAX);
-        // Somebody may still have the store and the log in hand.
+        // A caller may still hold the old store and log.
         let (old_store, old) = (store.clone(), log);
         block_on(store.close());
 
         let (_store, log, recovery) = fixture.open();
-        // The directory is another's now.
+        // The directory now belongs to the new store.
         assert!(old_store.open_log(GroupId(77), ReplicaId(77)).is_err());
         assert!(old_store.delete_log(old.group(), old.replica()).is_err());
         assert!(old_store.set_placed(ReplicaId(77)).is_err());
@@ -42,7 +41,7 @@ fn entries_are_readable_at_once_and_the_same_after_a_restart() {
 }
 
 #[test]
-fn reads_cross_segments_and_the_border_to_memory() {
+fn reads_cross_segment_and_cache_boundaries() {
     for fixture in Fixture::all() {
         let (_store, log, _) = fixture.open();
         append_many(&log, 1, 300, 700);
@@ -54,7 +53,7 @@ fn reads_cross_segments_and_the_border_to_memory() {
         }
         for start in 0..300 {
             let one = log.entries(RaftIndex(start)..RaftIndex(start + 1), 1).unwrap();
-            assert_eq!(essence(&one[0]), essence(&data(1, start, 1, 700, 0)));
+            assert_eq!(caller_fields(&one[0]), caller_fields(&data(1, start, 1, 700, 0)));
             let one = log.read_data(Offset(start), RaftIndex(300), 1).unwrap();
             assert_eq!(one[0].header.base_offset, Offset(start));
         }
@@ -66,10 +65,10 @@ fn reads_cross_segments_and_the_border_to_memory() {
     }
 }
 
-/// Large reads go past the page cache, small ones through it; writes go past it all the time. All
-/// of them must show the same bytes, also around the blocks that are written more than once.
+/// Large reads and all writes use direct I/O, and small reads use the page cache. All must see the same bytes, even
+/// around blocks that are written more than once.
 #[test]
-fn large_and_small_reads_and_writes_see_each_other() {
+fn direct_and_cached_io_are_coherent() {
     for fixture in Fixture::all() {
         let options = Options { segment_size_first: 4 << 20, segment_size_max: 8 << 20, ..fixture.options };
         let fixture = Fixture { options, ..fixture };
@@ -78,23 +77,23 @@ fn large_and_small_reads_and_writes_see_each_other() {
         for step in 0..60_u64 {
             let size = [100, 5_000, 70_000, 600_000, 1_300_000][(step * step % 5) as usize];
             let batches: Vec<_> = (0..1 + step % 3).map(|at| data(1, next_index(&log) + at, 1, size, 0)).collect();
-            expected.extend(batches.iter().map(essence));
+            expected.extend(batches.iter().map(caller_fields));
             append_flushed(&log, batches);
-            // The last entries again and again, so that their pages are mapped when more is written.
+            // Re-read the last entries, so that their pages are mapped when more is written.
             let from = (expected.len() as u64).saturating_sub(4);
             for size_max in [1, 1 << 20] {
-                let found: Vec<_> = read_entries(&log, from, size_max).iter().map(essence).collect();
+                let found: Vec<_> = read_entries(&log, from, size_max).iter().map(caller_fields).collect();
                 assert_eq!(found, expected[from as usize..], "after step {step}, {size_max} bytes at a time");
             }
         }
         for size_max in [10_000, 300_000, 1 << 20, 8 << 20] {
-            assert!(read_data(&log, 0, size_max).iter().map(essence).eq(expected.iter().cloned()), "{size_max}");
+            assert!(read_data(&log, 0, size_max).iter().map(caller_fields).eq(expected.iter().cloned()), "{size_max}");
         }
     }
 }
 
 #[test]
-fn reads_stop_at_the_size_and_give_at_least_one() {
+fn reads_respect_the_size_limit_and_return_at_least_one_entry() {
     for fixture in Fixture::all() {
         let (_store, log, _) = fixture.open();
         append_many(&log, 1, 40, 1_000);
@@ -156,7 +155,7 @@ fn truncated_entries_are_gone_and_offsets_rewind() {
 }
 
 #[test]
-fn a_truncation_right_behind_appends_keeps_its_order() {
+fn truncation_is_ordered_after_pending_appends() {
     for fixture in Fixture::all() {
         let (store, log, _) = fixture.open();
         append_many(&log, 1, 5, 100);
@@ -223,7 +222,7 @@ fn a_purge_drops_whole_segments_and_raises_the_log_start() {
 }
 
 #[test]
-fn an_installed_snapshot_restarts_the_log_behind_it() {
+fn installed_snapshot_restarts_the_log_after_it() {
     for fixture in Fixture::all() {
         let (store, log, _) = fixture.open();
         append_many(&log, 1, 50, 700);
@@ -264,7 +263,7 @@ fn a_vote_is_a_barrier_and_is_there_after_a_restart() {
 }
 
 #[test]
-fn the_committed_position_comes_back_and_never_passes_the_end() {
+fn committed_position_survives_restart_and_is_clamped_to_the_end() {
     for fixture in Fixture::all() {
         let (store, log, _) = fixture.open();
         append_many(&log, 1, 20, 100);
@@ -335,7 +334,7 @@ fn offsets_are_found_by_time() {
 }
 
 #[test]
-fn retention_takes_whole_segments_by_time_and_size() {
+fn retention_purges_whole_segments_by_time_and_size() {
     for fixture in Fixture::all() {
         let (_store, log, _) = fixture.open();
         append_many(&log, 1, 200, 1_000);
@@ -385,20 +384,20 @@ fn many_logs_share_a_store_and_one_can_be_deleted() {
 }
 
 #[test]
-fn a_directory_is_refused_when_it_is_not_ours_to_open() {
+fn locked_or_foreign_directory_is_rejected() {
     for fixture in Fixture::all() {
         let store = fixture.store();
-        let refusal = |result: Result<_, OpenError>| result.err().map(|error| error.to_string()).unwrap();
-        assert!(refusal(fixture.try_store()).contains("is in use by another process"));
+        let error_text = |result: Result<_, OpenError>| result.err().map(|error| error.to_string()).unwrap();
+        assert!(error_text(fixture.try_store()).contains("is in use by another process"));
         block_on(store.close());
 
         let mut other = identity();
         other.cluster = "prod".to_owned();
-        let text = refusal(arqon_storage::Store::open_on(fixture.disk(), other, small_options()));
+        let text = error_text(arqon_storage::Store::open_on(fixture.disk(), other, small_options()));
         assert!(text.contains(r#"belongs to cluster "test", not "prod""#), "{text}");
         let mut other = identity();
         other.node = 9.into();
-        let text = refusal(arqon_storage::Store::open_on(fixture.disk(), other, small_options()));
+        let text = error_text(arqon_storage::Store::open_on(fixture.disk(), other, small_options()));
         assert!(text.contains("belongs to node 1, not 9"), "{text}");
     }
     let dir = tempfile::tempdir().unwrap();
@@ -410,27 +409,27 @@ fn a_directory_is_refused_when_it_is_not_ours_to_open() {
 
 #[test]
 #[should_panic(expected = "without gap")]
-fn a_gap_in_the_indexes_is_a_broken_rule() {
+fn index_gap_panics() {
     let (_store, log, _) = Fixture::memory().open();
     let _ = log.append(vec![data(1, 5, 1, 10, 0)], Box::new(drop));
 }
 
 #[test]
-fn an_append_beyond_what_may_wait_is_refused_whole() {
+fn append_over_the_pending_limit_is_rejected_entirely() {
     let mut fixture = Fixture::memory();
     fixture.options.pending_size_max = 10_000;
     let (_store, log, _) = fixture.open();
     let big: Vec<_> = (0..200).map(|index| data(1, index, 1, 1_000, 0)).collect();
     log.append(big, Box::new(drop)).unwrap();
-    let mut refused = false;
+    let mut rejected = false;
     for index in 200..5_000 {
-        refused |= log.append(vec![data(1, next_index(&log), 1, 9_000, 0)], Box::new(drop)).is_err();
-        if refused {
+        rejected |= log.append(vec![data(1, next_index(&log), 1, 9_000, 0)], Box::new(drop)).is_err();
+        if rejected {
             assert!(log.last().unwrap().index.0 < index);
             break;
         }
     }
-    assert!(refused, "nothing was refused");
+    assert!(rejected, "nothing was refused");
     block_on(log.save_vote(Bytes::from("everything before is flushed now"))).unwrap();
     append_many(&log, 1, 1, 10);
     assert_eq!(log.flushed(), log.last());

@@ -1,9 +1,8 @@
-//! Power cuts at every change that a run makes to the disk.
+//! Cuts the power at every disk operation of a workload.
 //!
-//! The story of each case: a replica appends, truncates, votes, purges, saves checkpoints and
-//! installs a snapshot; at change number n the power goes; what was not synced is gone, there, torn, or
-//! each write and name any of these by a seed; some of the time the power goes again while the
-//! log is being opened. Then it is opened for good and judged.
+//! In each case a replica appends, truncates, votes, purges, saves checkpoints and installs a snapshot, and power is
+//! cut at operation n. Unsynced changes are all lost, all kept, all torn, or each one of these at random. Sometimes
+//! power is cut again during recovery. The log is then opened and checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,29 +16,29 @@ use bytes::Bytes;
 
 type Entry = (u64, u64, u32, Bytes);
 
-/// What the run did, and what it was told.
+/// What the workload requested, and what the log acknowledged.
 #[derive(Default)]
-struct Promises {
+struct History {
     /// The log in memory.
     live: BTreeMap<u64, Entry>,
     /// Flushed, and not asked to be dropped since.
-    kept: BTreeMap<u64, Entry>,
+    durable: BTreeMap<u64, Entry>,
     /// Every entry ever appended, by term and index.
     known: BTreeMap<(u64, u64), Entry>,
     /// Truncated by a call that returned.
-    dead: BTreeSet<(u64, u64)>,
+    truncated: BTreeSet<(u64, u64)>,
     purged: Option<LogPosition>,
-    purge_asked: Option<LogPosition>,
+    purge_requested: Option<LogPosition>,
     vote: Option<Bytes>,
-    vote_asked: Option<Bytes>,
+    vote_requested: Option<Bytes>,
     checkpoint: Option<LogPosition>,
     waiting: Vec<(Vec<Entry>, Receiver<io::Result<()>>)>,
     acknowledged_count: usize,
 }
 
-impl Promises {
+impl History {
     fn append(&mut self, log: &Log, batches: Vec<Batch>) {
-        let entries: Vec<Entry> = batches.iter().map(essence).collect();
+        let entries: Vec<Entry> = batches.iter().map(caller_fields).collect();
         let (sender, receiver) = std::sync::mpsc::channel();
         if log.append(batches, Box::new(move |result| drop(sender.send(result)))).is_err() {
             return;
@@ -59,7 +58,7 @@ impl Promises {
             for entry in entries {
                 self.acknowledged_count += 1;
                 if self.live.get(&entry.1) == Some(&entry) {
-                    self.kept.insert(entry.1, entry);
+                    self.durable.insert(entry.1, entry);
                 }
             }
         }
@@ -67,18 +66,18 @@ impl Promises {
 
     fn truncate(&mut self, log: &Log, index: u64) {
         self.collect();
-        let gone = self.live.split_off(&index);
-        self.kept.split_off(&index);
+        let dropped = self.live.split_off(&index);
+        self.durable.split_off(&index);
         if block_on(log.truncate_from(RaftIndex(index))).is_ok() {
-            self.dead.extend(gone.values().map(|entry| (entry.0, entry.1)));
+            self.truncated.extend(dropped.values().map(|entry| (entry.0, entry.1)));
         }
     }
 
     fn purge(&mut self, log: &Log, position: LogPosition) {
         self.collect();
-        self.kept = self.kept.split_off(&(position.index.0 + 1));
+        self.durable = self.durable.split_off(&(position.index.0 + 1));
         self.live = self.live.split_off(&(position.index.0 + 1));
-        self.ask_purge(position);
+        self.request_purge(position);
         if block_on(log.purge_through(position)).is_ok() {
             self.purged = Some(position);
         }
@@ -86,37 +85,37 @@ impl Promises {
 
     fn install(&mut self, log: &Log, position: LogPosition) {
         self.collect();
-        let gone = std::mem::take(&mut self.live);
-        self.kept.clear();
-        self.ask_purge(position);
+        let dropped = std::mem::take(&mut self.live);
+        self.durable.clear();
+        self.request_purge(position);
         self.checkpoint = None;
         let checkpoint = vec![(CheckpointKind::Newest, Bytes::from("installed"))];
         if block_on(log.install(position, Offset(5_000), checkpoint)).is_ok() {
             self.purged = Some(position);
             self.checkpoint = Some(position);
-            self.dead.extend(gone.values().map(|entry| (entry.0, entry.1)));
+            self.truncated.extend(dropped.values().map(|entry| (entry.0, entry.1)));
         }
     }
 
     fn save_vote(&mut self, log: &Log, vote: &'static str) {
-        // After one that failed, all later ones are refused without touching the disk.
-        if self.vote_asked == self.vote {
-            self.vote_asked = Some(Bytes::from(vote));
+        // After a failed vote, all later ones are rejected without touching the disk.
+        if self.vote_requested == self.vote {
+            self.vote_requested = Some(Bytes::from(vote));
         }
         if block_on(log.save_vote(Bytes::from(vote))).is_ok() {
-            self.vote.clone_from(&self.vote_asked);
+            self.vote.clone_from(&self.vote_requested);
         }
     }
 
-    fn ask_purge(&mut self, position: LogPosition) {
-        if self.purge_asked == self.purged {
-            self.purge_asked = Some(position);
+    fn request_purge(&mut self, position: LogPosition) {
+        if self.purge_requested == self.purged {
+            self.purge_requested = Some(position);
         }
     }
 
     fn save_checkpoint(&mut self, log: &Log) {
         let Some(position) = log.last() else { return };
-        // It goes where the log start goes, and its loss costs a lagging replica no more than time.
+        // Not tracked: it follows the log start, and losing it only costs a lagging replica time.
         drop(block_on(log.save_checkpoint(CheckpointKind::Retention, position, Bytes::from("state"))));
         let saved = block_on(log.save_checkpoint(CheckpointKind::Newest, position, Bytes::from("state")));
         if saved.is_ok() {
@@ -124,7 +123,7 @@ impl Promises {
         }
     }
 
-    /// The whole run. Failures of the log are what a power cut looks like from inside.
+    /// The whole workload. Errors are expected: they are how a power cut appears to the caller.
     fn run(&mut self, log: &Log) {
         let entries = |term: u64, log: &Log, count: u64, size: usize| -> Vec<Batch> {
             let start = next_index(log);
@@ -169,7 +168,7 @@ impl Promises {
             self.append(log, entries(5, log, 25, 500));
         }
         self.collect();
-        // Entries of one size: each file that becomes a segment again has old ones where the new ones go.
+        // Entries of equal size, so that each recycled file has stale entries exactly where the new ones go.
         for _ in 0..3 {
             self.append(log, entries(5, log, 26, 700));
             self.collect();
@@ -181,34 +180,43 @@ impl Promises {
         }
     }
 
-    /// What must hold for the log as it was found.
-    fn judge(&self, log: &Log) -> Result<(), String> {
+    /// Checks the recovered log against the history.
+    fn check(&self, log: &Log) -> Result<(), String> {
         let purged = log.purged();
-        if purged != self.purged && purged != self.purge_asked {
-            return Err(format!("purged is {purged:?}, told {:?}, asked {:?}", self.purged, self.purge_asked));
+        if purged != self.purged && purged != self.purge_requested {
+            return Err(format!(
+                "purged is {purged:?}, acknowledged {:?}, requested {:?}",
+                self.purged, self.purge_requested
+            ));
         }
         let start = purged.map_or(0, |purged| purged.index.0 + 1);
         let entries = try_read_entries(log, start, 3_000).map_err(|error| error.to_string())?;
-        let found: BTreeMap<u64, Entry> = entries.iter().map(|batch| (batch.header.index.0, essence(batch))).collect();
+        let found: BTreeMap<u64, Entry> =
+            entries.iter().map(|batch| (batch.header.index.0, caller_fields(batch))).collect();
         if next_index(log) != start + found.len() as u64 {
             return Err(format!("{} entries for indexes {start}..{}", found.len(), next_index(log)));
         }
-        for (index, entry) in &self.kept {
+        for (index, entry) in &self.durable {
             if *index >= start && found.get(index) != Some(entry) {
                 return Err(format!("flushed entry {}-{index} is lost", entry.0));
             }
         }
         for (index, entry) in &found {
-            let place = (entry.0, *index);
-            if self.known.get(&place) != Some(entry) {
-                return Err(format!("entry {}-{index} was never appended so", entry.0));
+            let key = (entry.0, *index);
+            if self.known.get(&key) != Some(entry) {
+                return Err(format!("entry {}-{index} was never appended with this content", entry.0));
             }
-            if self.dead.contains(&place) {
+            if self.truncated.contains(&key) {
                 return Err(format!("truncated entry {}-{index} came back", entry.0));
             }
         }
-        if log.vote() != self.vote && log.vote() != self.vote_asked {
-            return Err(format!("vote is {:?}, told {:?}, asked {:?}", log.vote(), self.vote, self.vote_asked));
+        if log.vote() != self.vote && log.vote() != self.vote_requested {
+            return Err(format!(
+                "vote is {:?}, acknowledged {:?}, requested {:?}",
+                log.vote(),
+                self.vote,
+                self.vote_requested
+            ));
         }
         if log.committed() > log.last() || log.flushed() != log.last() {
             return Err(format!("committed {:?}, flushed {:?}, last {:?}", log.committed(), log.flushed(), log.last()));
@@ -231,22 +239,22 @@ impl Promises {
 
 /// Which syncs the disk only pretends to do.
 #[derive(Clone, Copy, PartialEq)]
-enum Lie {
+enum SkippedSync {
     None,
-    /// Syncs of files; there is no flush of the disk then.
+    /// File syncs. Disk flushes are not used in this mode.
     Files,
     Names,
     /// The flush of the disk.
     Flush,
 }
 
-/// Also notes which names it was asked to change.
-struct LyingDisk(MemoryDisk, Lie, Names);
+/// Skips some syncs, and counts the directory changes it is asked for.
+struct SyncSkippingDisk(MemoryDisk, SkippedSync, Names);
 
-/// How often what was done to which type of file.
+/// Counts of directory changes, by operation and file type.
 type Names = Arc<Mutex<BTreeMap<String, usize>>>;
 
-impl LyingDisk {
+impl SyncSkippingDisk {
     fn note(&self, what: &str, path: &str) {
         let name = path.rsplit('/').next().unwrap_or(path);
         let kind = name.trim_start_matches(|first: char| first.is_ascii_digit() || first == '-');
@@ -255,10 +263,10 @@ impl LyingDisk {
     }
 }
 
-struct LyingFile(Arc<dyn File>);
-struct LyingBlockFile(Arc<dyn BlockFile>);
+struct SyncSkippingFile(Arc<dyn File>);
+struct SyncSkippingBlockFile(Arc<dyn BlockFile>);
 
-impl Disk for LyingDisk {
+impl Disk for SyncSkippingDisk {
     fn name(&self) -> String {
         self.0.name()
     }
@@ -270,19 +278,19 @@ impl Disk for LyingDisk {
     }
     fn open(&self, path: &str) -> io::Result<Arc<dyn File>> {
         let file = self.0.open(path)?;
-        Ok(if self.1 == Lie::Files { Arc::new(LyingFile(file)) } else { file })
+        Ok(if self.1 == SkippedSync::Files { Arc::new(SyncSkippingFile(file)) } else { file })
     }
     fn create(&self, path: &str) -> io::Result<Arc<dyn File>> {
         let file = self.0.create(path)?;
         self.note("create", path);
-        Ok(if self.1 == Lie::Files { Arc::new(LyingFile(file)) } else { file })
+        Ok(if self.1 == SkippedSync::Files { Arc::new(SyncSkippingFile(file)) } else { file })
     }
     fn open_blocks(&self, path: &str) -> io::Result<Arc<dyn BlockFile>> {
         let file = self.0.open_blocks(path)?;
-        Ok(if self.1 == Lie::Files { Arc::new(LyingBlockFile(file)) } else { file })
+        Ok(if self.1 == SkippedSync::Files { Arc::new(SyncSkippingBlockFile(file)) } else { file })
     }
     fn flush(&self) -> io::Result<()> {
-        if self.1 == Lie::Flush { Ok(()) } else { self.0.flush() }
+        if self.1 == SkippedSync::Flush { Ok(()) } else { self.0.flush() }
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.note("rename from", from);
@@ -300,14 +308,14 @@ impl Disk for LyingDisk {
         self.0.remove_dir(path)
     }
     fn sync_dir(&self, path: &str) -> io::Result<()> {
-        if self.1 == Lie::Names { Ok(()) } else { self.0.sync_dir(path) }
+        if self.1 == SkippedSync::Names { Ok(()) } else { self.0.sync_dir(path) }
     }
     fn list(&self, path: &str) -> io::Result<Vec<String>> {
         self.0.list(path)
     }
 }
 
-impl File for LyingFile {
+impl File for SyncSkippingFile {
     fn users(&self) -> Weak<()> {
         self.0.users()
     }
@@ -329,7 +337,7 @@ impl File for LyingFile {
     }
 }
 
-impl BlockFile for LyingBlockFile {
+impl BlockFile for SyncSkippingBlockFile {
     fn write(&self, blocks: &[u8], at: u64) -> io::Result<()> {
         self.0.write(blocks, at)
     }
@@ -338,58 +346,58 @@ impl BlockFile for LyingBlockFile {
     }
 }
 
-fn open(disk: &MemoryDisk, lie: Lie, names: &Names) -> Result<(Store, Log), OpenError> {
+fn open(disk: &MemoryDisk, skipped: SkippedSync, names: &Names) -> Result<(Store, Log), OpenError> {
     let options = arqon_storage::Options { thread_count: 1, ..small_options() };
-    let disk = LyingDisk(disk.again(), lie, Arc::clone(names));
+    let disk = SyncSkippingDisk(disk.again(), skipped, Arc::clone(names));
     let store = Store::open_on(Arc::new(disk), identity(), options)?;
     let (log, _) = store.open_log(GROUP, REPLICA)?;
     Ok((store, log))
 }
 
-/// Runs until the power goes at change `at`. Says how many changes there were.
-fn run(disk: &MemoryDisk, at: Option<u64>, lie: Lie, names: &Names) -> (Promises, u64) {
-    let mut promises = Promises::default();
-    let (store, log) = open(disk, Lie::None, &Names::default()).expect("an empty disk opens");
+/// Runs the workload until power is cut at operation `at`. Also returns the number of operations.
+fn run(disk: &MemoryDisk, at: Option<u64>, skipped: SkippedSync, names: &Names) -> (History, u64) {
+    let mut history = History::default();
+    let (store, log) = open(disk, SkippedSync::None, &Names::default()).expect("an empty disk opens");
     drop((store, log));
-    let (store, log) = open(disk, lie, names).expect("a closed log opens");
+    let (store, log) = open(disk, skipped, names).expect("a closed log opens");
     let before = disk.operation_count();
     if let Some(at) = at {
         disk.power_off_at(before + at);
     }
-    promises.run(&log);
+    history.run(&log);
     drop((store, log));
-    (promises, disk.operation_count() - before)
+    (history, disk.operation_count() - before)
 }
 
-/// When the power goes, and what becomes of what was not synced.
+/// When power is cut, and what happens to unsynced changes.
 #[derive(Clone, Copy, Debug)]
-struct Cut {
+struct PowerCut {
     at: u64,
     unsynced: Unsynced,
     seed: u64,
 }
 
-/// Says how many entries were acknowledged, or what was broken.
-fn judge_cut(cut: Cut, lie: Lie) -> Result<usize, String> {
+/// Returns the number of acknowledged entries, or the violated guarantee.
+fn check_power_cut(cut: PowerCut, skipped: SkippedSync) -> Result<usize, String> {
     let (disk, seed) = (MemoryDisk::new(), cut.seed);
-    let (promises, _) = run(&disk, Some(cut.at), lie, &Names::default());
+    let (history, _) = run(&disk, Some(cut.at), skipped, &Names::default());
     let mut disk = disk.cut_where(cut.unsynced, seed);
     if seed % 2 == 1 {
         disk.power_off_at(disk.operation_count() + seed / 2 % 24);
-        drop(open(&disk, lie, &Names::default()));
+        drop(open(&disk, skipped, &Names::default()));
         disk = disk.cut_where(cut.unsynced, seed ^ 0x5555);
     }
-    judge_found(&promises, disk, lie, seed).map_err(|reason| format!("{cut:?}: {reason}"))?;
-    Ok(promises.acknowledged_count)
+    check_recovery(&history, disk, skipped, seed).map_err(|reason| format!("{cut:?}: {reason}"))?;
+    Ok(history.acknowledged_count)
 }
 
-/// Opens what the power left for good, judges it, and goes on with it.
-fn judge_found(promises: &Promises, disk: MemoryDisk, lie: Lie, seed: u64) -> Result<(), String> {
+/// Recovers the log, checks it, and continues writing to it.
+fn check_recovery(history: &History, disk: MemoryDisk, skipped: SkippedSync, seed: u64) -> Result<(), String> {
     let names = Names::default();
-    let (store, log) = open(&disk, lie, &names).map_err(|error| error.to_string())?;
-    promises.judge(&log)?;
+    let (store, log) = open(&disk, skipped, &names).map_err(|error| error.to_string())?;
+    history.check(&log)?;
 
-    // Life goes on, and what is written now stands too.
+    // Writes after recovery must be durable too.
     let term = log.last().map_or(9, |last| last.term.0 + 9);
     append_many(&log, term, 12, 800);
     let first = |log: &Log| log.purged().map_or(0, |purged| purged.index.0 + 1);
@@ -397,20 +405,20 @@ fn judge_found(promises: &Promises, disk: MemoryDisk, lie: Lie, seed: u64) -> Re
     let expected = read(&log)?;
     drop((store, log));
     let disk = disk.cut(seed + 1);
-    let (_store, log) = open(&disk, lie, &names).map_err(|error| format!("again: {error}"))?;
+    let (_store, log) = open(&disk, skipped, &names).map_err(|error| format!("second recovery: {error}"))?;
     if read(&log)? != expected {
-        return Err("what was written after it is lost".to_owned());
+        return Err("entries written after recovery are lost".to_owned());
     }
     Ok(())
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_whenever_the_power_goes() {
+fn power_cut_at_any_operation_loses_nothing_acknowledged() {
     let names = Names::default();
-    let (promises, count) = run(&MemoryDisk::new(), None, Lie::None, &names);
-    assert!(promises.acknowledged_count > 100 && count > 100, "the run does too little to judge");
+    let (history, count) = run(&MemoryDisk::new(), None, SkippedSync::None, &names);
+    assert!(history.acknowledged_count > 100 && count > 100, "the workload is too small to be meaningful");
     let names = names.lock().unwrap();
-    println!("{count} changes of the disk, among them {names:?}");
+    println!("{count} disk operations, including {names:?}");
     let expected = [
         "create .seg.tmp",
         "rename to .seg",
@@ -429,13 +437,14 @@ fn nothing_acknowledged_is_lost_whenever_the_power_goes() {
         assert!(names.contains_key(name), "the run never does this: {name}");
     }
     let seeds: u64 = std::env::var("CRASH_SEEDS").map_or(4, |seeds| seeds.parse().unwrap());
-    let fates = [Unsynced::Lost, Unsynced::Kept, Unsynced::Torn].into_iter().zip(0..);
-    let fates: Vec<_> = fates.chain((0..seeds).map(|seed| (Unsynced::Any, seed))).collect();
+    let outcomes = [Unsynced::Lost, Unsynced::Kept, Unsynced::Torn].into_iter().zip(0..);
+    let outcomes: Vec<_> = outcomes.chain((0..seeds).map(|seed| (Unsynced::Any, seed))).collect();
     let (mut cut_count, mut acknowledged_count) = (0, 0);
     for at in 0..count + 20 {
-        for (unsynced, seed) in &fates {
-            let cut = Cut { at, unsynced: *unsynced, seed: at * 1_000 + seed };
-            acknowledged_count += judge_cut(cut, Lie::None).unwrap_or_else(|broken| panic!("{broken}"));
+        for (unsynced, seed) in &outcomes {
+            let cut = PowerCut { at, unsynced: *unsynced, seed: at * 1_000 + seed };
+            acknowledged_count +=
+                check_power_cut(cut, SkippedSync::None).unwrap_or_else(|violation| panic!("{violation}"));
             cut_count += 1;
         }
     }
@@ -443,40 +452,41 @@ fn nothing_acknowledged_is_lost_whenever_the_power_goes() {
     assert!(acknowledged_count > 1_000, "the cuts came before anything was acknowledged");
 }
 
-/// The story: the power goes, and again at change number n of the start that follows.
+/// Power is cut, and cut again at operation n of the recovery.
 #[test]
-fn nothing_is_lost_when_the_power_goes_again_while_the_log_is_opened() {
-    let (_, count) = run(&MemoryDisk::new(), None, Lie::None, &Names::default());
+fn power_cut_during_recovery_loses_nothing() {
+    let (_, count) = run(&MemoryDisk::new(), None, SkippedSync::None, &Names::default());
     let mut cut_count = 0;
     for (number, at) in (0..count + 10).step_by(9).enumerate() {
         let first = MemoryDisk::new();
-        let (promises, _) = run(&first, Some(at), Lie::None, &Names::default());
-        let fate = |number: usize| [Unsynced::Lost, Unsynced::Torn, Unsynced::Any, Unsynced::Kept][number % 4];
-        let first = first.cut_where(fate(number), at);
+        let (history, _) = run(&first, Some(at), SkippedSync::None, &Names::default());
+        let outcome = |number: usize| [Unsynced::Lost, Unsynced::Torn, Unsynced::Any, Unsynced::Kept][number % 4];
+        let first = first.cut_where(outcome(number), at);
         let whole = MemoryDisk::copy_of(&first);
         let before = whole.operation_count();
-        drop(open(&whole, Lie::None, &Names::default()).expect("what a cut leaves opens"));
+        drop(open(&whole, SkippedSync::None, &Names::default()).expect("the log opens after a power cut"));
         for again in 0..whole.operation_count() - before {
             let disk = MemoryDisk::copy_of(&first);
             disk.power_off_at(before + again);
-            drop(open(&disk, Lie::None, &Names::default()));
-            let found = disk.cut_where(fate(number + 1 + again as usize), at + again);
-            judge_found(&promises, found, Lie::None, at)
-                .unwrap_or_else(|reason| panic!("cut at change {at}, and again at {again} of the start: {reason}"));
+            drop(open(&disk, SkippedSync::None, &Names::default()));
+            let found = disk.cut_where(outcome(number + 1 + again as usize), at + again);
+            check_recovery(&history, found, SkippedSync::None, at).unwrap_or_else(|reason| {
+                panic!("power cut at operation {at}, and again at operation {again} of recovery: {reason}")
+            });
             cut_count += 1;
         }
     }
     println!("{cut_count} cuts while a log is opened");
-    assert!(cut_count > 100, "the starts after a cut do too little to judge");
+    assert!(cut_count > 100, "recovery does too few operations to be meaningful");
 }
 
-/// The control: on a disk that pretends to sync, these cuts must find losses.
+/// Positive control: on a disk that skips syncs, the same power cuts must reveal data loss.
 #[test]
-fn a_disk_that_pretends_to_sync_is_found_out() {
-    for lie in [Lie::Files, Lie::Names, Lie::Flush] {
-        let broken = (0..60).map(|at| Cut { at: at * 2, unsynced: Unsynced::Any, seed: at * 1_000 });
-        let broken = broken.filter(|cut| judge_cut(*cut, lie).is_err()).count();
-        assert!(broken > 0, "no cut showed that syncs are missing");
+fn skipped_syncs_are_detected() {
+    for skipped in [SkippedSync::Files, SkippedSync::Names, SkippedSync::Flush] {
+        let violation = (0..60).map(|at| PowerCut { at: at * 2, unsynced: Unsynced::Any, seed: at * 1_000 });
+        let violation = violation.filter(|cut| check_power_cut(*cut, skipped).is_err()).count();
+        assert!(violation > 0, "no cut showed that syncs are missing");
     }
 }
 

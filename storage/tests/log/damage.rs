@@ -1,4 +1,4 @@
-//! Bytes that changed on disk, and disks that fail.
+//! On-disk corruption and disk failures.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ fn closed(entry_count: u64, size: usize) -> MemoryDisk {
     disk
 }
 
-/// The story: one bit of a stopped node's file flips. Either the log refuses to open, or every
-/// entry is there and each is right or reported damaged.
+/// One bit flips in a stopped node's file. Either the log fails to open, or every entry is present and is correct or
+/// reported as damaged.
 #[test]
 fn a_flipped_bit_below_the_mark_is_never_silent() {
     let disk = closed(6, 900);
     let all = files(&disk, "");
     assert!(all.len() >= 5, "two segments, manifest, vote, checkpoint: {all:?}");
-    let (mut refused_count, mut damaged_count) = (0, 0);
+    let (mut quarantined_count, mut damaged_count) = (0, 0);
     for path in all {
         let whole = disk.bytes(&path).unwrap();
         for at in (0..whole.len()).filter(|at| whole[*at] != 0 || at % 256 == 0).step_by(5) {
@@ -41,7 +41,7 @@ fn a_flipped_bit_below_the_mark_is_never_silent() {
                 Err(OpenError::Quarantined { reason, .. }) => {
                     assert!(!reason.is_empty());
                     assert_eq!(copy.bytes(&path).unwrap(), bytes, "quarantine changed {path}");
-                    refused_count += 1;
+                    quarantined_count += 1;
                     continue;
                 }
                 Err(error) => panic!("{path} byte {at}: {error}"),
@@ -51,7 +51,11 @@ fn a_flipped_bit_below_the_mark_is_never_silent() {
             for index in 0..6 {
                 match log.entries(RaftIndex(index)..RaftIndex(index + 1), 1) {
                     Ok(batches) => {
-                        assert_eq!(essence(&batches[0]), essence(&data(1, index, 1, 900, 0)), "{path} byte {at}")
+                        assert_eq!(
+                            caller_fields(&batches[0]),
+                            caller_fields(&data(1, index, 1, 900, 0)),
+                            "{path} byte {at}"
+                        )
                     }
                     Err(ReadError::Damaged { first, last, index: at_index, .. }) => {
                         assert_eq!((first.0, last.0, at_index.0), (index, index, index));
@@ -66,23 +70,27 @@ fn a_flipped_bit_below_the_mark_is_never_silent() {
             }
         }
     }
-    assert!(refused_count > 30 && damaged_count > 100, "{refused_count} refused, {damaged_count} damaged");
+    assert!(quarantined_count > 30 && damaged_count > 100, "{quarantined_count} refused, {damaged_count} damaged");
 }
 
 #[test]
-fn reading_goes_on_behind_damaged_records() {
+fn reads_continue_after_damaged_records() {
     let disk = closed(6, 900);
     let path = &files(&disk, ".seg")[0];
     let mut bytes = disk.bytes(path).unwrap();
     bytes[DATA_AT + 1_028 + 500] ^= 1;
     disk.set_bytes(path, &bytes).unwrap();
     let (store, log, _) = open(&disk);
-    assert_eq!(log.read_data(Offset(0), RaftIndex(5), usize::MAX).unwrap().len(), 1, "what stands before is served");
+    assert_eq!(
+        log.read_data(Offset(0), RaftIndex(5), usize::MAX).unwrap().len(),
+        1,
+        "entries before the damage are served"
+    );
     let error = log.read_data(Offset(1), RaftIndex(5), usize::MAX).unwrap_err();
     assert!(matches!(&error, ReadError::Damaged { first: Offset(1), last: Offset(1), .. }), "{error}");
     assert_eq!(log.read_data(Offset(2), RaftIndex(5), usize::MAX).unwrap().len(), 4);
-    let met_count = store.metrics().damaged_read_count.load(std::sync::atomic::Ordering::Relaxed);
-    assert_eq!(met_count, 2, "both reads that came to it count");
+    let read_count = store.metrics().damaged_read_count.load(std::sync::atomic::Ordering::Relaxed);
+    assert_eq!(read_count, 2, "both reads that hit the damage are counted");
 
     let log = inspect_on(&disk.again()).unwrap().logs.remove(0);
     let lines: Vec<_> = log.segments[0].batches().collect();
@@ -99,8 +107,9 @@ fn missing_and_shortened_files_are_noticed() {
     for path in files(&disk, "").into_iter().filter(|path| !path.contains("checkpoint")) {
         let copy = MemoryDisk::copy_of(&disk);
         copy.remove(&path).unwrap();
-        let error =
-            open_on(Arc::new(copy), one_thread()).err().unwrap_or_else(|| panic!("{path} is gone and nobody noticed"));
+        let error = open_on(Arc::new(copy), one_thread())
+            .err()
+            .unwrap_or_else(|| panic!("the loss of {path} was not detected"));
         assert!(matches!(error, OpenError::Quarantined { .. }), "{path}: {error}");
         let whole = disk.bytes(&path).unwrap();
         let used = whole.iter().rposition(|byte| *byte != 0).unwrap();
@@ -109,12 +118,12 @@ fn missing_and_shortened_files_are_noticed() {
             copy.set_bytes(&path, &whole[..size]).unwrap();
             let error = open_on(Arc::new(copy), one_thread())
                 .err()
-                .unwrap_or_else(|| panic!("{path} cut to {size} and nobody noticed"));
+                .unwrap_or_else(|| panic!("the truncation of {path} to {size} bytes was not detected"));
             assert!(matches!(error, OpenError::Quarantined { .. }), "{path}: {error}");
         }
         let copy = MemoryDisk::copy_of(&disk);
         copy.set_bytes(&path, &vec![0; whole.len()]).unwrap();
-        assert!(open_on(Arc::new(copy), one_thread()).is_err(), "{path} is all zeroes and nobody noticed");
+        assert!(open_on(Arc::new(copy), one_thread()).is_err(), "the zeroing of {path} was not detected");
     }
 }
 
@@ -132,7 +141,7 @@ fn a_newer_format_is_refused_and_not_touched() {
         copy.set_bytes(&path, &bytes).unwrap();
         let error = try_open(&copy).err().unwrap();
         assert!(matches!(error, OpenError::NewerFormat { version: 2, .. }), "{path}: {error}");
-        assert!(error.to_string().contains("newer program"), "{error}");
+        assert!(error.to_string().contains("newer binary"), "{error}");
         assert_eq!(copy.bytes(&path).unwrap(), bytes);
     }
 }
@@ -145,8 +154,8 @@ fn a_stale_file_of_another_placement_is_quarantined() {
     assert!(matches!(open_on(Arc::new(disk), one_thread()), Err(OpenError::Quarantined { .. })));
 }
 
-/// The story: the disk begins to fail at some operation. Nothing is acknowledged after that, the
-/// log takes no more writes, what was flushed is still read, and the next start brings it back.
+/// The disk starts failing at some operation. Nothing is acknowledged after that, the log accepts no more writes,
+/// flushed entries stay readable, and a restart recovers the log.
 #[test]
 fn a_failing_disk_poisons_the_log_and_loses_nothing_acknowledged() {
     let errors = [
@@ -178,10 +187,10 @@ fn a_failing_disk_poisons_the_log_and_loses_nothing_acknowledged() {
                     Err(_) => failed = true,
                 }
             }
-            let story = format!("{operation:?} after {skip}");
-            assert!(disk.failed_count() > 0 && log.poisoned().is_some(), "{story}: the fault did not take place");
-            assert!(block_on(log.save_vote(Bytes::from("v"))).is_err(), "{story}: a vote on a poisoned log");
-            assert_eq!(log.flushed(), Some(position(1, acknowledged - 1)), "{story}");
+            let case = format!("{operation:?} after {skip}");
+            assert!(disk.failed_count() > 0 && log.poisoned().is_some(), "{case}: the fault was not injected");
+            assert!(block_on(log.save_vote(Bytes::from("v"))).is_err(), "{case}: a vote on a poisoned log");
+            assert_eq!(log.flushed(), Some(position(1, acknowledged - 1)), "{case}");
             assert_eq!(
                 log.entries(RaftIndex(0)..RaftIndex(acknowledged), usize::MAX).unwrap().len() as u64,
                 acknowledged
@@ -190,18 +199,17 @@ fn a_failing_disk_poisons_the_log_and_loses_nothing_acknowledged() {
             drop((store, log, disk));
 
             let (_store, log, _) = open_on(Arc::new(FaultyDisk::new(Arc::new(memory.again()))), one_thread()).unwrap();
-            assert!(next_index(&log) >= acknowledged, "{story}: acknowledged entries are lost");
+            assert!(next_index(&log) >= acknowledged, "{case}: acknowledged entries are lost");
             append_many(&log, 1, 3, 100);
         }
     }
 }
 
-/// The story: fsync failed, so the kernel calls the lost pages clean; the process starts again
-/// and the page cache still shows them. They must be written anew before anybody counts on them. With a
-/// marker of the failure they go to fresh blocks; where the disk took no marker, what was never
-/// marked durable is written again all the same.
+/// An fsync fails, so the kernel marks the lost pages clean. The process restarts and still sees them in the page
+/// cache, so they must be rewritten before they are relied on. With a failure marker they go to fresh blocks. If the
+/// marker could not be written, everything above the durable mark is rewritten in place.
 #[test]
-fn after_a_failed_sync_nothing_is_believed_that_it_left() {
+fn tail_is_rewritten_after_a_failed_sync() {
     for marker in [true, false] {
         let memory = MemoryDisk::new();
         let disk = FaultyDisk::new(Arc::new(memory.again()));
@@ -213,9 +221,9 @@ fn after_a_failed_sync_nothing_is_believed_that_it_left() {
         }
         let waiting = append(&log, vec![data(1, 2, 1, 100, 0)]);
         let error = waiting.recv().unwrap().unwrap_err();
-        assert!(error.to_string().contains("flush of the disk: injected failure of Sync"), "{error}");
+        assert!(error.to_string().contains("disk flush: injected failure of Sync"), "{error}");
         let reason = log.poisoned().unwrap();
-        assert!(reason.contains(".seg") && reason.contains("flush of the disk"), "{reason}");
+        assert!(reason.contains(".seg") && reason.contains("disk flush"), "{reason}");
         drop((store, log, disk));
         assert_eq!(files(&memory, "rewrite").len(), usize::from(marker));
         memory.lose_unsynced();
@@ -229,7 +237,7 @@ fn after_a_failed_sync_nothing_is_believed_that_it_left() {
         for seed in 0..20 {
             let after = MemoryDisk::copy_of(&memory).cut(seed);
             let (_store, log, _) = open_on(Arc::new(after), one_thread()).unwrap();
-            assert_eq!(next_index(&log), kept, "the tail that was answered for is not durable");
+            assert_eq!(next_index(&log), kept, "the recovered tail is not durable");
         }
     }
 }
@@ -239,7 +247,7 @@ fn inspection_needs_no_lock_and_changes_nothing() {
     let fixture = Fixture::real(arqon_storage::Backend::Plain);
     let (_store, log, _) = fixture.open();
     append_many(&log, 1, 30, 700);
-    let Place::Real(dir) = &fixture.place else { unreachable!() };
+    let Medium::Real(dir) = &fixture.medium else { unreachable!() };
     let found = arqon_storage::inspect(dir.path()).unwrap();
     assert_eq!(found.identity.unwrap().0, "test");
     let log = &found.logs[0];
@@ -250,10 +258,10 @@ fn inspection_needs_no_lock_and_changes_nothing() {
     assert!(arqon_storage::inspect(&dir.path().join("absent")).is_err());
 }
 
-/// The story: after a truncation the log went on in a new segment; then the marks were lost that tell of
-/// both. That the new segment begins where it does tells it too.
+/// After a truncation the log continued in a new segment, and then the marks that record both were lost. The new
+/// segment's start position still proves the truncation.
 #[test]
-fn truncated_entries_stay_gone_when_the_marks_that_tell_of_it_are_lost() {
+fn truncated_entries_stay_gone_when_the_newest_marks_are_lost() {
     let disk = MemoryDisk::new();
     let (store, log, _) = open(&disk);
     append_many(&log, 1, 3, 300);
@@ -269,6 +277,6 @@ fn truncated_entries_stay_gone_when_the_marks_that_tell_of_it_are_lost() {
         disk.set_bytes(&path, &bytes).unwrap();
     }
     let (_store, log, _) = open(&disk);
-    let found: Vec<_> = read_entries(&log, 0, usize::MAX).iter().map(essence).collect();
-    assert_eq!(found, [essence(&data(1, 0, 1, 300, 0)), essence(&data(2, 1, 1, 300, 0))]);
+    let found: Vec<_> = read_entries(&log, 0, usize::MAX).iter().map(caller_fields).collect();
+    assert_eq!(found, [caller_fields(&data(1, 0, 1, 300, 0)), caller_fields(&data(2, 1, 1, 300, 0))]);
 }

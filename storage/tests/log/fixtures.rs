@@ -1,8 +1,8 @@
-//! A data directory written by the first version of every file format must open for ever, and one of a
-//! later version must be refused and left as it is.
+//! A data directory in the first version of every file format must always open. One in a later version must be rejected
+//! and left unchanged.
 //!
-//! A new format gets a directory of its own beside `data-v1`; `ARQON_WRITE_FIXTURES=1` writes one
-//! that does not exist yet and never changes one that does.
+//! A new format gets its own directory next to `data-v1`. `ARQON_WRITE_FIXTURES=1` writes a missing directory and never
+//! changes an existing one.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,10 +15,10 @@ use arqon_storage::{
 };
 use bytes::Bytes;
 
-/// Where the slots of a segment's mark stand.
+/// File positions of a segment's two mark slots.
 const SLOTS_AT: [usize; 2] = [4_096, 8_192];
 
-/// The logs of the directory, one for each thing that can have happened to one.
+/// The fixture's logs, one for each state that a log can be in.
 const SEALED: GroupId = GroupId(1);
 const TORN: GroupId = GroupId(2);
 const TRUNCATED: GroupId = GroupId(3);
@@ -46,7 +46,7 @@ fn state_at(index: u64) -> Bytes {
     Bytes::from(format!("the state at {index}"))
 }
 
-/// The entry that stands at `index`: both kinds, one to three records, growing times.
+/// The entry at `index`: data or control, with one to three records and increasing timestamps.
 fn entry(term: u64, index: u64) -> Batch {
     match index % 5 {
         3 => control(term, index, &format!("control {index}")),
@@ -59,7 +59,7 @@ fn append_entries(log: &Log, term: u64, count: u64) {
     append_flushed(log, (next..next + count).map(|index| entry(term, index)).collect());
 }
 
-/// The program that wrote the directory.
+/// Writes the fixture.
 fn write(disk: &MemoryDisk) {
     let store = store_on(Arc::new(disk.again()), Backend::Plain).unwrap();
     let logs = GROUPS.map(|group| store.open_log(group, REPLICA_OF_ALL).unwrap().0);
@@ -67,7 +67,8 @@ fn write(disk: &MemoryDisk) {
         append_entries(log, 1, 50);
         block_on(log.save_vote(Bytes::from("vote of term 2"))).unwrap();
         append_entries(log, 2, 30);
-        // A committed position is one more mark; the torn log keeps one of before its last entries.
+        // Saving a committed position writes another mark, but the torn log needs to keep a mark from before its last
+        // entries.
         if log.group() != TORN {
             log.save_committed(position(2, 70));
         }
@@ -87,7 +88,7 @@ fn write(disk: &MemoryDisk) {
     block_on(store.close());
 }
 
-/// What no program leaves on purpose: a torn tail, and the sign of a failed sync.
+/// Adds what only a crash leaves behind: a torn tail, and the marker of a failed sync.
 fn damage(disk: &MemoryDisk) {
     let dir = format!("logs/{TORN}-{REPLICA_OF_ALL}");
     let tail = disk.list(&dir).unwrap().into_iter().rfind(|name| name.ends_with(".seg")).unwrap();
@@ -116,7 +117,7 @@ fn files_below(dir: &Path, into: &mut Vec<(String, Vec<u8>)>, root: &Path) {
     }
 }
 
-/// The files of the fixture, written first where they are asked for.
+/// The fixture's files. Writes them first if `ARQON_WRITE_FIXTURES` is set and they are missing.
 fn fixture() -> Vec<(String, Vec<u8>)> {
     let folder = folder();
     if !folder.exists() && std::env::var_os("ARQON_WRITE_FIXTURES").is_some() {
@@ -157,7 +158,7 @@ fn put(disk: &dyn Disk, files: &[(String, Vec<u8>)]) {
     }
 }
 
-/// Reads a whole log and compares it with what the program wrote: terms by their ends.
+/// Reads a whole log and compares it with what was written. `term_ends` gives each term and its end index.
 fn assert_entries(log: &Log, first: u64, offset: u64, term_ends: &[(u64, u64)]) {
     let found = read_entries(log, first, usize::MAX);
     let mut expected = Vec::new();
@@ -169,7 +170,7 @@ fn assert_entries(log: &Log, first: u64, offset: u64, term_ends: &[(u64, u64)]) 
     assert_eq!(found.len(), expected.len(), "group {group}");
     let mut next_offset = Offset(offset);
     for (found, expected) in found.iter().zip(&expected) {
-        assert_eq!(essence(found), essence(expected), "group {group}");
+        assert_eq!(caller_fields(found), caller_fields(expected), "group {group}");
         assert_eq!((found.header.time_ms, found.header.kind), (expected.header.time_ms, expected.header.kind));
         assert_eq!(found.header.base_offset, next_offset, "group {group}");
         next_offset = found.header.next_offset();
@@ -226,7 +227,7 @@ fn assert_opens(disk: Arc<dyn Disk>, backend: Backend) {
     assert!(recovery.rewritten);
     assert_entries(&log, 0, 0, &[(1, 50), (2, 80)]);
 
-    // What an old program wrote is gone on with.
+    // Logs in the old format accept further appends.
     for log in logs {
         append_entries(&log, 9, 40);
     }
@@ -234,7 +235,7 @@ fn assert_opens(disk: Arc<dyn Disk>, backend: Backend) {
 }
 
 #[test]
-fn a_directory_of_version_1_opens_for_ever() {
+fn version_1_directory_still_opens() {
     let files = fixture();
     for suffix in ["identity", "placed", "manifest", "vote", ".seg", ".idx", "rewrite"] {
         assert!(files.iter().any(|(path, _)| path.ends_with(suffix)), "the fixture has no {suffix}");
@@ -257,8 +258,8 @@ fn a_directory_of_version_1_opens_for_ever() {
     }
 }
 
-/// Makes the sealed block at byte `at` one of version 2, whole and with its checksum.
-fn raise_block(bytes: &mut [u8], at: usize) {
+/// Changes the sealed block at byte `at` to version 2, with a valid checksum.
+fn bump_block_version(bytes: &mut [u8], at: usize) {
     let block = &mut bytes[at..];
     block[8] = 2;
     let end = 16 + u32::from_le_bytes(block[12..16].try_into().unwrap()) as usize;
@@ -267,47 +268,47 @@ fn raise_block(bytes: &mut [u8], at: usize) {
 }
 
 /// The same for the header of the batch at byte `at`.
-fn raise_batch(bytes: &mut [u8], at: usize) {
+fn bump_batch_version(bytes: &mut [u8], at: usize) {
     bytes[at + 4] = 2;
     let crc = crc32fast::hash(&bytes[at..at + 124]);
     bytes[at + 124..at + 128].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The story: a newer program has written one of the files, and the older one is started again.
+/// A newer version has written one of the files, and the older version is started again.
 #[test]
 fn a_newer_version_of_any_file_is_refused_by_name_and_nothing_is_touched() {
     let files = fixture();
-    let mut raised: Vec<(String, Vec<u8>, &str)> = Vec::new();
+    let mut bumped: Vec<(String, Vec<u8>, &str)> = Vec::new();
     for (path, bytes) in &files {
-        let mut raise = |at: usize, what| {
+        let mut bump = |at: usize, what| {
             let mut bytes = bytes.clone();
-            raise_block(&mut bytes, at);
-            raised.push((path.clone(), bytes, what));
+            bump_block_version(&mut bytes, at);
+            bumped.push((path.clone(), bytes, what));
         };
         let name = path.rsplit('/').next().unwrap();
-        // Nobody needs the bytes of this one, and segments that are gone need no index.
+        // The marker's contents are never read, and indexes of removed segments are not needed.
         if name == "rewrite" {
             continue;
         }
-        raise(0, "the block in front");
+        bump(0, "the first block");
         if !name.ends_with(".seg") {
             continue;
         }
         for at in SLOTS_AT.into_iter().filter(|at| bytes[*at] != 0) {
-            raise(at, "a mark");
+            bump(at, "a mark");
         }
         let is_indexed = files.iter().any(|(other, _)| *other == path.replace(".seg", ".idx"));
         if !is_indexed && bytes[DATA_AT] != 0 {
             let mut bytes = bytes.clone();
-            raise_batch(&mut bytes, DATA_AT);
-            raised.push((path.clone(), bytes, "its first batch"));
+            bump_batch_version(&mut bytes, DATA_AT);
+            bumped.push((path.clone(), bytes, "its first batch"));
         }
     }
-    assert!(raised.len() > 40, "{}", raised.len());
+    assert!(bumped.len() > 40, "{}", bumped.len());
     let mut batch_count = 0;
-    for (path, bytes, what) in raised {
+    for (path, bytes, what) in bumped {
         batch_count += usize::from(what == "its first batch");
-        let story = format!("{what} of {path}");
+        let case = format!("{what} of {path}");
         let disk = MemoryDisk::new();
         put(&disk, &files);
         disk.set_bytes(&path, &bytes).unwrap();
@@ -318,12 +319,12 @@ fn a_newer_version_of_any_file_is_refused_by_name_and_nothing_is_touched() {
             let (group, replica) = (group.parse().unwrap(), replica.parse().unwrap());
             store.open_log(GroupId(group), ReplicaId(replica)).map(drop)
         });
-        let error = opened.err().unwrap_or_else(|| panic!("{story} is of version 2 and nobody noticed"));
-        assert!(matches!(error, OpenError::NewerFormat { version: 2, .. }), "{story}: {error}");
+        let error = opened.err().unwrap_or_else(|| panic!("{case} has version 2, which was not detected"));
+        assert!(matches!(error, OpenError::NewerFormat { version: 2, .. }), "{case}: {error}");
         let name = path.rsplit('/').next().unwrap();
-        assert!(error.to_string().contains(name) && error.to_string().contains("version 2"), "{story}: {error}");
+        assert!(error.to_string().contains(name) && error.to_string().contains("version 2"), "{case}: {error}");
         let after: Vec<_> = paths_on(&disk, ".").into_iter().map(|path| (disk.bytes(&path).unwrap(), path)).collect();
-        assert!(after == before, "{story}: it was refused and something was changed");
+        assert!(after == before, "{case}: the open was rejected but changed the directory");
     }
-    assert!(batch_count > 0, "no batch was of a newer version");
+    assert!(batch_count > 0, "no case had a batch of a newer version");
 }

@@ -1,4 +1,4 @@
-//! The saved index of a segment: it makes opening short and says nothing that the segment does not.
+//! The saved segment index speeds up opening and never contradicts the segment.
 
 use crate::support::*;
 use arqon_proto::{Offset, RaftIndex};
@@ -20,12 +20,12 @@ fn closed() -> MemoryDisk {
     disk
 }
 
-fn assert_whole(disk: &MemoryDisk, what: &str) {
+fn assert_intact(disk: &MemoryDisk, what: &str) {
     let (store, log, _) = try_open(disk).unwrap_or_else(|error| panic!("{what}: {error}"));
     let entries = read_entries(&log, 0, 1 << 20);
     assert_eq!(entries.len() as u64, ENTRY_COUNT, "{what}");
     for index in 0..ENTRY_COUNT {
-        assert_eq!(essence(&entries[index as usize]), essence(&data(1, index, 1, SIZE, 0)), "{what}");
+        assert_eq!(caller_fields(&entries[index as usize]), caller_fields(&data(1, index, 1, SIZE, 0)), "{what}");
         let one = log.read_data(Offset(index), RaftIndex(u64::MAX), 1).unwrap();
         assert_eq!(one[0].header.base_offset, Offset(index), "{what}");
         assert_eq!(log.offset_at_time(1_000 + index, RaftIndex(ENTRY_COUNT - 1)).unwrap(), Offset(index), "{what}");
@@ -35,11 +35,11 @@ fn assert_whole(disk: &MemoryDisk, what: &str) {
 }
 
 #[test]
-fn what_lies_before_the_last_point_is_not_looked_at_to_open_a_log() {
+fn open_skips_data_before_the_last_index_point() {
     let disk = closed();
     let (segments, indexes) = (files(&disk, ".seg"), files(&disk, ".idx"));
     assert!(indexes.len() >= 3, "{indexes:?} of {segments:?}");
-    assert_whole(&disk, "with its indexes");
+    assert_intact(&disk, "with its indexes");
     for index in &indexes {
         let segment = index.replace(".idx", ".seg");
         let mut bytes = disk.bytes(&segment).unwrap();
@@ -62,7 +62,7 @@ fn what_lies_before_the_last_point_is_not_looked_at_to_open_a_log() {
 }
 
 #[test]
-fn an_index_that_does_not_fit_changes_nothing() {
+fn mismatched_index_is_ignored() {
     let disk = closed();
     let indexes = files(&disk, ".idx");
     for (number, path) in indexes.iter().enumerate() {
@@ -74,17 +74,17 @@ fn an_index_that_does_not_fit_changes_nothing() {
         for (what, bytes) in [("another segment's", other), ("cut", cut), ("flipped", flipped), ("empty", Vec::new())] {
             let copy = MemoryDisk::copy_of(&disk);
             copy.set_bytes(path, &bytes).unwrap();
-            assert_whole(&copy, what);
+            assert_intact(&copy, what);
         }
         let copy = MemoryDisk::copy_of(&disk);
         copy.remove(path).unwrap();
-        assert_whole(&copy, "none");
+        assert_intact(&copy, "none");
     }
 }
 
-/// The index of entries that were truncated must not be believed of those that took their place.
+/// An index of truncated entries must not be trusted for the entries that replaced them.
 #[test]
-fn an_index_of_truncated_entries_is_not_believed() {
+fn index_of_truncated_entries_is_ignored() {
     let disk = MemoryDisk::new();
     let (store, log, _) = open(&disk);
     append_many(&log, 1, ENTRY_COUNT, SIZE);
@@ -107,14 +107,14 @@ fn an_index_of_truncated_entries_is_not_believed() {
             let (_store, log, _) = open(&copy);
             for index in 0..ENTRY_COUNT {
                 let one = log.read_data(Offset(3 * index + 1), RaftIndex(u64::MAX), 1).unwrap();
-                assert_eq!(essence(&one[0]), essence(&data(2, index, 3, SIZE, 0)));
+                assert_eq!(caller_fields(&one[0]), caller_fields(&data(2, index, 3, SIZE, 0)));
             }
         }
     }
 }
 
 #[test]
-fn a_log_start_within_an_indexed_segment_is_met() {
+fn log_start_inside_an_indexed_segment_is_found() {
     let disk = closed();
     for keep_from in [1, 20, 40, 77, ENTRY_COUNT - 1] {
         let copy = MemoryDisk::copy_of(&disk);
@@ -133,8 +133,8 @@ fn a_log_start_within_an_indexed_segment_is_met() {
     }
 }
 
-/// A checkpoint may save the index with an entry that is still on its way to the disk. When only the
-/// header of that one arrives, the entry before it is the last one, in its own term.
+/// A checkpoint may save the index with an entry that is not flushed yet. If only that entry's header reaches the disk,
+/// the log ends at the previous entry, with that entry's own term.
 #[test]
 fn an_indexed_entry_that_is_torn_leaves_the_one_before_it_whole() {
     let disk = MemoryDisk::new();
@@ -173,7 +173,7 @@ fn an_indexed_entry_that_is_torn_leaves_the_one_before_it_whole() {
 }
 
 #[test]
-fn the_ends_of_terms_are_found_wherever_they_lie() {
+fn term_ends_are_found_at_any_position() {
     let disk = MemoryDisk::new();
     let (store, log, _) = open(&disk);
     let terms = [(1, 1), (2, 40), (3, 1), (4, 1), (7, 60), (8, 3), (9, 20)];
@@ -198,7 +198,7 @@ fn the_ends_of_terms_are_found_wherever_they_lie() {
     assert_eq!(term_ends(&log, 0, 41), [position(1, 0), position(2, 40), position(3, 41)]);
     assert_eq!(term_ends(&log, 5, 20), [position(2, 20)]);
 
-    // Those on their way to the disk have terms too, in segments that may not be there yet.
+    // Unflushed entries have terms too, in segments that may not exist yet.
     let mut waiting = Vec::new();
     for term in 10..60 {
         let first = next_index(&log);

@@ -1,16 +1,17 @@
-//! The log from outside: one contract for all backends, a model, power cuts, damage.
+//! Black-box tests of the log: a contract for all backends, a model test, power cuts and corruption.
 
-#![expect(clippy::unwrap_used, reason = "a test ends at the first thing that fails")]
-#![expect(clippy::disallowed_methods, reason = "nothing here is simulated: tests have threads")]
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+#![expect(clippy::disallowed_methods, reason = "these tests are not simulated, and use threads")]
 
+mod bit_flips;
 mod closing;
 mod contract;
 mod crash;
 mod damage;
 mod fixtures;
-mod flips;
 mod index;
-mod many;
+mod inline_flush;
+mod many_logs;
 mod model;
 mod recycle;
 mod repair;
@@ -18,6 +19,5 @@ mod repair;
 mod skip;
 mod space;
 mod support;
-mod turn;
 mod unreadable;
 mod zeroes;

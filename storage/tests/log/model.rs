@@ -1,8 +1,7 @@
-//! The log against a `Vec`: any order of calls, restarts, power cuts and failures of the disk gives what
-//! the `Vec` gives.
+//! Model test: under any sequence of calls, restarts, power cuts and disk failures, the log behaves like a `Vec`.
 //!
-//! What is not certain is a set of `Vec`s: a change that failed took place or not, and of the entries
-//! that nobody was told to be flushed a power cut leaves some first ones. The log must be one of them.
+//! An uncertain outcome is a set of `Vec`s: a failed change may or may not have happened, and a power cut keeps some
+//! prefix of the unacknowledged entries. The log must match one of them.
 
 use std::io;
 use std::str::FromStr;
@@ -34,8 +33,8 @@ enum Change {
 #[derive(Clone, Debug)]
 enum Call {
     Change(Change),
-    /// The same while the disk begins to fail, after `skip` operations that do not; then the process
-    /// ends, and with `cut` the power goes too.
+    /// A change during which the disk starts failing, after `skip` successful operations. The process then exits, and
+    /// with `cut` power is lost too.
     Fail {
         change: Change,
         operation: Operation,
@@ -56,9 +55,9 @@ enum Call {
     Reopen {
         close: bool,
     },
-    /// The process is killed: what was written is there, synced or not.
+    /// The process is killed: all written data survives, synced or not.
     Kill,
-    /// The power goes: what was not synced is there, torn or gone, by the seed.
+    /// Power is cut: unsynced data is kept, torn or lost, depending on the seed.
     Cut {
         seed: u64,
     },
@@ -180,25 +179,28 @@ impl Model {
         self.checkpoints.iter().map(|(_, at)| at.index.0 + 1).max().unwrap_or(0).max(self.first())
     }
 
-    /// The model that `log` is: this one, or with fewer of the entries that were not known to be flushed.
+    /// The model that matches `log`: this one, or this one without some entries that were not known to be flushed.
     fn found(&self, log: &Log) -> Result<Self, String> {
         let mut model = self.clone();
         let next = next_index(log);
         if (self.flushed.max(self.first())..=self.next()).contains(&next) {
             model.truncate(next);
         }
-        let place = |model: &Self| (model.purged, model.last(), model.log_start, model.next_offset, model.vote.clone());
+        let summary =
+            |model: &Self| (model.purged, model.last(), model.log_start, model.next_offset, model.vote.clone());
         let found = (log.purged(), log.last(), log.log_start().0, log.next_offset().0, log.vote());
-        if place(&model) != found {
-            return Err(format!("it is {found:?}, and not {:?} (flushed to {})", place(&model), self.flushed));
+        if summary(&model) != found {
+            return Err(format!("found {found:?}, expected {:?} (flushed to {})", summary(&model), self.flushed));
         }
         let entries = try_read_entries(log, model.first(), usize::MAX).map_err(|error| error.to_string())?;
         if entries.len() != model.entries.len() {
-            return Err(format!("{} entries are read of {}", entries.len(), model.entries.len()));
+            return Err(format!("read {} entries, expected {}", entries.len(), model.entries.len()));
         }
         for (found, expected) in entries.iter().zip(&model.entries) {
-            if essence(found) != essence(expected) || found.header.base_offset != expected.header.base_offset {
-                return Err(format!("{found:?} is read for {expected:?}"));
+            if caller_fields(found) != caller_fields(expected)
+                || found.header.base_offset != expected.header.base_offset
+            {
+                return Err(format!("read {found:?}, expected {expected:?}"));
             }
         }
         let checkpoints = log.checkpoints();
@@ -229,7 +231,7 @@ impl Model {
         };
         let expected = rest.iter().take_while(fits).count().max(1).min(rest.len());
         assert_eq!(found.len(), expected);
-        found.iter().zip(rest).for_each(|(found, expected)| assert_eq!(essence(found), essence(expected)));
+        found.iter().zip(rest).for_each(|(found, expected)| assert_eq!(caller_fields(found), caller_fields(expected)));
     }
 
     fn check_data(&self, log: &Log, from: u64, through: u64, size_max: usize) {
@@ -247,9 +249,9 @@ impl Model {
             if !expected.is_empty() && size > size_max {
                 break;
             }
-            expected.push(essence(batch));
+            expected.push(caller_fields(batch));
         }
-        assert_eq!(found.unwrap().iter().map(essence).collect::<Vec<_>>(), expected);
+        assert_eq!(found.unwrap().iter().map(caller_fields).collect::<Vec<_>>(), expected);
     }
 }
 
@@ -264,7 +266,7 @@ enum End {
     Cut(u64),
 }
 
-/// How much was tried, over all runs of this test.
+/// Coverage counters, over all runs of this test.
 static CUT_COUNT: AtomicU64 = AtomicU64::new(0);
 static FAILURE_COUNT: AtomicU64 = AtomicU64::new(0);
 static RECYCLED_COUNT: AtomicU64 = AtomicU64::new(0);
@@ -274,22 +276,22 @@ struct Machine<'a> {
     fixture: &'a Fixture,
     /// The disk in memory, as the last cut left it.
     memory: Option<MemoryDisk>,
-    /// The disk as this start has it, where it can be made to fail.
+    /// The fault-injecting wrapper of the current run, if the disk is in memory.
     faults: Option<FaultyDisk>,
     opened: Option<(Store, Log)>,
     model: Model,
     term: u64,
-    /// Index after the highest one at which a checkpoint was asked for; a state machine never goes back.
+    /// Index after the highest one for which a checkpoint was requested. A state machine never goes back.
     checkpoint_end: u64,
-    /// Appends whose result nobody has asked for: the index after each.
+    /// Appends whose result has not been awaited, with the index after each.
     waiting: Vec<(u64, Receiver<io::Result<()>>)>,
 }
 
 impl<'a> Machine<'a> {
     fn start(fixture: &'a Fixture) -> Self {
-        let memory = match &fixture.place {
-            Place::Memory(disk) => Some(disk.clone()),
-            Place::Real(_) => None,
+        let memory = match &fixture.medium {
+            Medium::Memory(disk) => Some(disk.clone()),
+            Medium::Real(_) => None,
         };
         let (model, waiting) = (Model::default(), Vec::new());
         let mut machine =
@@ -317,7 +319,7 @@ impl<'a> Machine<'a> {
         self.opened.as_ref().unwrap().1.clone()
     }
 
-    /// Makes a change of the log and of the model; says how the log answered.
+    /// Applies a change to the log and the model, and returns the log's result.
     fn change(&mut self, change: &Change) -> io::Result<()> {
         let log = self.log();
         let model = &mut self.model;
@@ -336,11 +338,11 @@ impl<'a> Machine<'a> {
                 model.flushed = model.next();
             }
             Change::Truncate { back } => {
-                // What a checkpoint was asked for is committed, whether the checkpoint was saved or not.
+                // Entries covered by a requested checkpoint are committed, whether or not it was saved.
                 let applied = model.uncovered().max(self.checkpoint_end);
                 let index = model.next().saturating_sub(back).max(applied).min(model.next());
                 model.truncate(index);
-                // A flush of entries that are gone says nothing of those that take their place.
+                // A flush of truncated entries says nothing about their replacements.
                 self.waiting.retain(|(next, _)| *next <= index);
                 self.term += 1;
                 block_on(log.truncate_from(RaftIndex(index)))?;
@@ -383,15 +385,14 @@ impl<'a> Machine<'a> {
                     model.save_checkpoint(kind, position);
                     model.flushed = model.flushed.max(position.index.0 + 1);
                 }
-                // The log goes on without a checkpoint that failed.
+                // A failed checkpoint does not poison the log.
                 saved.or_else(|error| if log.poisoned().is_some() { Err(error) } else { Ok(()) })?;
             }
         }
         Ok(())
     }
 
-    /// Takes note of what was flushed, ends the process or cuts the power, and starts again: the log
-    /// must be one of `models`.
+    /// Records what was flushed, ends the process or cuts the power, and restarts. The log must match one of `models`.
     fn restart(&mut self, mut models: Vec<Model>, end: End) {
         let after = self.memory.as_ref().and_then(|disk| match end {
             End::Drop => None,
@@ -414,7 +415,7 @@ impl<'a> Machine<'a> {
         let mut reasons = Vec::new();
         let fits = |model: &Model| model.found(&log).map_err(|reason| reasons.push(reason)).ok();
         let found = models.iter().find_map(fits);
-        self.model = found.unwrap_or_else(|| panic!("the log is none of what it may be: {reasons:?}"));
+        self.model = found.unwrap_or_else(|| panic!("the log matches none of the possible models: {reasons:?}"));
         self.model.flushed = self.model.next();
     }
 
@@ -432,7 +433,7 @@ impl<'a> Machine<'a> {
                     Err(_) => vec![self.model.clone(), before],
                 };
                 FAILURE_COUNT.fetch_add(u64::from(faults.failed_count() > 0), Ordering::Relaxed);
-                // The lock of a directory goes with the last handle of its disk.
+                // The directory lock is released with the disk's last handle.
                 drop((log, faults));
                 self.restart(models, cut.map_or(End::Drop, End::Cut));
             }
@@ -483,19 +484,18 @@ fn run(fixture: &Fixture, calls: Vec<Call>) {
     machine.waiting.into_iter().for_each(|(_, receiver)| receiver.recv().unwrap().unwrap());
 }
 
-/// Seed of the random runs where `MODEL_SEED` names none. It is always the same, so that nobody meets by chance a fault
-/// that is not of the change under test.
+/// Default for `MODEL_SEED`. It is fixed, so that a run does not randomly hit a bug unrelated to the change under test.
 const SEED: u64 = 1;
 
 fn number_of<T: FromStr>(name: &str, otherwise: T) -> T {
     match std::env::var(name) {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")),
+        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")),
         Err(_) => otherwise,
     }
 }
 
-/// Random runs for the test of this name. A seed gives the same calls each time; only the order in which the threads of
-/// a store come to them is left to chance.
+/// Runs random call sequences for the named test. A seed always gives the same calls; only the scheduling of the
+/// store's threads varies.
 fn run_some(test: &str, cases: u32, fixture: impl Fn() -> Fixture) {
     let seed = number_of("MODEL_SEED", SEED);
     let rng_seed = RngSeed::Fixed(seed);
@@ -516,9 +516,9 @@ fn on_the_disk_in_memory() {
     run_some("on_the_disk_in_memory", number_of("MODEL_CASES", 1_000), Fixture::memory);
 }
 
-/// What the runs above add up to: chance must not leave the hard parts out.
+/// Checks the coverage of the random runs: they must include the hard cases.
 #[test]
-fn power_cuts_and_failures_are_among_what_is_tried() {
+fn random_runs_cover_power_cuts_and_failures() {
     let mut runner = TestRunner::deterministic();
     for _ in 0..150 {
         let calls = calls().new_tree(&mut runner).unwrap().current();
@@ -528,8 +528,8 @@ fn power_cuts_and_failures_are_among_what_is_tried() {
     println!("{cuts} kills and power cuts, {failures} failures of the disk");
     assert!(cuts > 20 && failures > 10, "{cuts} kills and power cuts, {failures} failures of the disk");
     let recycled = RECYCLED_COUNT.load(Ordering::Relaxed);
-    println!("{recycled} segments in files of purged ones");
-    assert!(recycled > 3, "{recycled} segments in files of purged ones");
+    println!("{recycled} recycled segments");
+    assert!(recycled > 3, "{recycled} recycled segments");
 }
 
 /// Random runs on files, which take longer than those in memory.
@@ -551,10 +551,10 @@ fn on_files_with_io_uring_where_it_is_allowed() {
     });
 }
 
-/// The story: the first write to a new segment fails and the power goes; the log is cut at the segment's
-/// beginning, and the next append begins it anew, under the same name. Then a purge drops what is empty.
+/// The first write to a new segment fails and power is cut. Recovery truncates the log at the segment's start, and the
+/// next append re-creates the segment under the same name. A purge then drops the empty one.
 #[test]
-fn a_segment_that_was_begun_anew_is_not_removed_in_place_of_the_empty_one() {
+fn recreated_segment_is_not_purged_instead_of_the_empty_one() {
     let append = |count, size, wait| Change::Append { count, size, wait, new_term: false };
     for seed in 0..300 {
         let fixture = Fixture::memory();
@@ -572,8 +572,8 @@ fn a_segment_that_was_begun_anew_is_not_removed_in_place_of_the_empty_one() {
     }
 }
 
-/// The story: a cut falls between two segments, the names of those behind it are being removed, and the power goes.
-/// A segment that is still there continues the chain; it was dropped all the same.
+/// A truncation falls on a segment boundary, and power is cut while the later segments are being removed. A segment
+/// that survives continues the chain, but must still count as truncated.
 #[test]
 fn a_truncation_that_fails_half_way_leaves_all_or_nothing() {
     for seed in 0..300 {
@@ -593,10 +593,10 @@ fn a_truncation_that_fails_half_way_leaves_all_or_nothing() {
     }
 }
 
-/// The story: a checkpoint is written and named, and then the file of the one before cannot be removed. The new one
-/// stands, and whoever saved it is told so.
+/// A checkpoint is written and renamed, but the previous one's file cannot be removed. The new checkpoint is durable,
+/// and the save reports success.
 #[test]
-fn a_checkpoint_stands_although_the_file_of_the_earlier_one_stays() {
+fn checkpoint_succeeds_even_if_the_previous_file_cannot_be_removed() {
     let fixture = Fixture::memory();
     let mut machine = Machine::start(&fixture);
     let append = |count| Call::Change(Change::Append { count, size: 0, wait: true, new_term: false });

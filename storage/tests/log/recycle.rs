@@ -1,4 +1,4 @@
-//! Files of purged segments that become new ones.
+//! Recycling of purged segment files.
 
 use std::io::ErrorKind;
 use std::ops::ControlFlow;
@@ -14,11 +14,11 @@ use arqon_storage::{
 };
 
 const SEGMENT_SIZE: u64 = 32 << 10;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const BLOCK_SIZE: u64 = 4_096;
 const HEADER_SIZE: usize = 128;
 
-/// Every segment may be used again.
+/// All segments have the full size, so all can be recycled.
 fn options() -> Options {
     Options { segment_size_first: SEGMENT_SIZE, ..small_options() }
 }
@@ -35,11 +35,11 @@ fn open_on(disk: &MemoryDisk) -> (Store, Log) {
     (store, log)
 }
 
-/// Does `work` as long as `goes_on` says, within reason.
-fn repeat_while(mut goes_on: impl FnMut() -> bool, mut work: impl FnMut()) {
+/// Repeats `work` while `condition` holds, up to a timeout.
+fn repeat_while(mut condition: impl FnMut() -> bool, mut work: impl FnMut()) {
     let begin = Instant::now();
-    while goes_on() {
-        assert!(begin.elapsed() < PATIENCE, "it does not come to an end");
+    while condition() {
+        assert!(begin.elapsed() < TIMEOUT, "timed out");
         work();
     }
 }
@@ -59,8 +59,8 @@ fn purge(log: &Log) {
     }
 }
 
-/// Appends and purges until `count` files wait in the pool. A file whose index is being saved is removed
-/// instead, so how much that takes is not certain.
+/// Appends and purges until the pool holds `count` files. A file whose index is being saved is removed instead, so the
+/// number of rounds varies.
 fn fill_pool(store: &Store, log: &Log, count: u64) {
     let is_short = || pool_size(store) < count * SEGMENT_SIZE;
     repeat_while(is_short, || {
@@ -86,10 +86,10 @@ fn tail_of(disk: &dyn Disk) -> (String, u64) {
     (segment.path.clone(), end)
 }
 
-/// The story: a log with retention by size runs on and on. Its files go round, and whatever the size of an
-/// entry, so wherever the last one ends in its block, a start finds that end and no torn tail.
+/// A log with size-based retention keeps recycling its files. Wherever the last entry ends within its block, recovery
+/// finds that end and no torn tail.
 #[test]
-fn a_log_goes_round_in_its_files_and_each_start_finds_its_end() {
+fn recovery_finds_the_log_end_in_recycled_files() {
     for fixture in fixtures() {
         // The first sizes end an entry at a block's end and right before it.
         for size in
@@ -106,7 +106,7 @@ fn a_log_goes_round_in_its_files_and_each_start_finds_its_end() {
             let (store, log, recovery) = fixture.open();
             assert_eq!((recovery.cut, log.last()), (None, last), "entries of {size} bytes");
             assert_eq!(read_entries(&log, first_index(&log), 10_000), kept);
-            // It goes on in that file, and is found again.
+            // Appends continue in that file, and survive another restart.
             append_many(&log, 1, 3, size);
             block_on(store.close());
             drop(log);
@@ -116,9 +116,9 @@ fn a_log_goes_round_in_its_files_and_each_start_finds_its_end() {
     }
 }
 
-/// The story: a consumer is slow and has bytes of a segment that retention drops meanwhile.
+/// A slow consumer still holds bytes of a segment that retention purges.
 #[test]
-fn bytes_that_somebody_still_has_never_change() {
+fn bytes_held_by_a_reader_never_change() {
     for fixture in fixtures() {
         let (store, log, _) = fixture.open();
         append_many(&log, 1, 100, 900);
@@ -127,7 +127,7 @@ fn bytes_that_somebody_still_has_never_change() {
         let held: Vec<Batch> = (0..20).map(read).collect();
         let copies: Vec<Vec<u8>> = held.iter().map(|batch| batch.records.to_vec()).collect();
         purge(&log);
-        // More than can wait, so that each file that waits is taken.
+        // Append more than the pool can hold, so that every pooled file is reused.
         append_many(&log, 1, 200, 900);
         assert!(recycled_count(&store) > 0);
         for (batch, copy) in held.iter().zip(&copies) {
@@ -143,7 +143,7 @@ fn a_file_that_is_mapped_or_of_an_earlier_run_is_removed() {
     append_many(&log, 1, 60, 900);
     let held = read_entries(&log, 0, 1);
     purge(&log);
-    assert_eq!(pool_size(&store), 0, "all of it is held");
+    assert_eq!(pool_size(&store), 0, "all files are still mapped");
     drop(held);
     fill_pool(&store, &log, 1);
     append_many(&log, 1, 60, 900);
@@ -151,14 +151,14 @@ fn a_file_that_is_mapped_or_of_an_earlier_run_is_removed() {
 
     let (store, log, _) = fixture.open();
     purge(&log);
-    assert_eq!(pool_size(&store), 0, "nothing is known of the blocks");
+    assert_eq!(pool_size(&store), 0, "the state of the blocks is unknown");
     fill_pool(&store, &log, 1);
 }
 
-/// The story: a whole segment is truncated, so that the next one begins with the same entry and continues
-/// the same chain. In the old file the truncated entries would pass for its own.
+/// A whole segment is truncated, so its successor starts at the same entry and continues the same chain. If the old
+/// file were reused, its truncated entries would look valid.
 #[test]
-fn a_segment_of_which_entries_were_cut_off_is_never_used_again() {
+fn truncated_segment_is_never_recycled() {
     let disk = MemoryDisk::new();
     let (store, log) = open_on(&disk);
     append_many(&log, 1, 70, 900);
@@ -173,17 +173,17 @@ fn a_segment_of_which_entries_were_cut_off_is_never_used_again() {
     assert_eq!(recycled_count(&store), 0);
 }
 
-/// Every field right but the chain: what an old record at the very place would be.
+/// A batch that is valid except for its chain value, like a stale batch at exactly this position.
 fn forged(index: u64, offset: u64, term: u64, chain: u64) -> Vec<u8> {
     let batch = data(term, index, 1, 900, 1_000 + index);
     let header = Header { base_offset: Offset(offset), chain, term: Term(term), ..batch.header };
     [header.encode().as_slice(), &batch.records].concat()
 }
 
-/// The story: the last write to a recycled file is torn, and behind the last whole entry stands an old one of the
-/// same group, term, index and offset, whose checksums are right.
+/// The last write to a recycled file is torn. After the last intact entry lies a stale one with the same group, term,
+/// index and offset, and valid checksums.
 #[test]
-fn an_old_record_at_the_very_place_is_not_taken_for_the_next_one() {
+fn stale_batch_at_the_same_position_is_rejected() {
     for seed in 0..64 {
         let disk = MemoryDisk::new();
         let (store, log) = open_on(&disk);
@@ -215,9 +215,9 @@ fn an_old_record_at_the_very_place_is_not_taken_for_the_next_one() {
     }
 }
 
-/// The same with the right chain is taken: the test above would see it.
+/// Positive control: with the right chain value, the same batch is accepted.
 #[test]
-fn a_record_that_continues_the_chain_is_taken() {
+fn batch_that_continues_the_chain_is_accepted() {
     let disk = MemoryDisk::new();
     let (store, log) = open_on(&disk);
     append_many(&log, 1, 3, 900);
@@ -235,10 +235,10 @@ fn a_record_that_continues_the_chain_is_taken() {
     assert_eq!(next_index(&log), 4);
 }
 
-/// The story: a new segment is begun in an old file, and the power goes before or while its header is written,
-/// or the disk fails there. The log ends where it ended, and the file is gone or whole.
+/// The log rolls into a recycled file, and power is cut or the disk fails before or during the header write. The log
+/// ends where it did before, and the file is either gone or intact.
 #[test]
-fn a_roll_into_an_old_file_that_is_not_finished_leaves_the_log_as_it_was() {
+fn interrupted_roll_into_a_recycled_file_leaves_the_log_unchanged() {
     for operation in [Operation::Write, Operation::Sync, Operation::Name, Operation::SyncDir] {
         for (skip, seed) in (0..6).flat_map(|skip| (0..8).map(move |seed| (skip, seed))) {
             let memory = MemoryDisk::new();
@@ -246,7 +246,7 @@ fn a_roll_into_an_old_file_that_is_not_finished_leaves_the_log_as_it_was() {
             let store = Store::open_on(Arc::new(disk.clone()), identity(), options()).unwrap();
             let (log, _) = store.open_log(GROUP, REPLICA).unwrap();
             fill_pool(&store, &log, 1);
-            // Up to the last one that fits.
+            // Fill the segment up to the last entry that fits.
             let pool = pool_size(&store);
             let has_room = || pool_size(&store) == pool && tail_of(&memory).1 + 1_028 <= SEGMENT_SIZE;
             repeat_while(has_room, || append_many(&log, 1, 1, 900));
@@ -265,19 +265,19 @@ fn a_roll_into_an_old_file_that_is_not_finished_leaves_the_log_as_it_was() {
 }
 
 #[test]
-fn files_pass_between_logs_of_one_owner_and_to_nobody_else() {
+fn files_are_shared_only_between_logs_of_one_owner() {
     let disk = MemoryDisk::new();
     let (store, log) = open_on(&disk);
     let open = |group: u64| store.open_log(GroupId(group), ReplicaId(1)).unwrap().0;
-    let (same, other, nobody) = (open(20), open(21), open(22));
+    let (same, other, unowned) = (open(20), open(21), open(22));
     log.set_owner("alpha");
     same.set_owner("alpha");
     other.set_owner("beta");
     fill_pool(&store, &log, 2);
     let before = recycled_count(&store);
     append_many(&other, 1, 1, 900);
-    append_many(&nobody, 1, 1, 900);
-    assert_eq!(recycled_count(&store), before, "the bytes of an owner stay with it");
+    append_many(&unowned, 1, 1, 900);
+    assert_eq!(recycled_count(&store), before, "files are not shared between owners");
     append_many(&same, 1, 1, 900);
     assert_eq!(recycled_count(&store), before + 1);
     assert_eq!(read_entries(&same, 0, 10_000).len(), 1);
@@ -288,15 +288,15 @@ fn files_pass_between_logs_of_one_owner_and_to_nobody_else() {
     let size = size.min(pool_size(&store));
     store.delete_log(GroupId(20), ReplicaId(1)).unwrap();
     assert_eq!(pool_size(&store), size);
-    fill_pool(&store, &nobody, 1);
+    fill_pool(&store, &unowned, 1);
     let with_its_own = pool_size(&store);
-    drop(nobody);
+    drop(unowned);
     store.delete_log(GroupId(22), ReplicaId(1)).unwrap();
-    assert!(pool_size(&store) < with_its_own, "only it could have used them");
+    assert!(pool_size(&store) < with_its_own, "the deleted log's pooled files are removed");
 }
 
 #[test]
-fn a_start_drops_the_files_and_an_inspection_passes_them_over() {
+fn startup_empties_the_pool_and_inspection_ignores_it() {
     let disk = MemoryDisk::new();
     let (store, log) = open_on(&disk);
     fill_pool(&store, &log, 2);
@@ -312,7 +312,7 @@ fn a_start_drops_the_files_and_an_inspection_passes_them_over() {
 }
 
 #[test]
-fn a_disk_that_fills_gets_the_files_back_before_anything_is_refused() {
+fn pool_is_emptied_before_low_space_rejects_writes() {
     let memory = MemoryDisk::new();
     let disk = FaultyDisk::new(Arc::new(memory.again()));
     let options = Options { reserve_size_max: 1 << 20, reserve_percent_max: 10, ..options() };
@@ -328,11 +328,11 @@ fn a_disk_that_fills_gets_the_files_back_before_anything_is_refused() {
     repeat_while(|| !memory.list("pool").unwrap().is_empty(), std::thread::yield_now);
     append_many(&log, 1, 60, 900);
     purge(&log);
-    assert_eq!(pool_size(&store), 0, "and takes none");
+    assert_eq!(pool_size(&store), 0, "no files are pooled while space is short");
 }
 
 #[test]
-fn the_kind_of_an_entry_makes_no_difference() {
+fn control_entries_work_in_recycled_files() {
     let disk = MemoryDisk::new();
     let (store, log) = open_on(&disk);
     fill_pool(&store, &log, 1);

@@ -1,4 +1,4 @@
-//! Damage to committed entries: the log opens around it, says so, and takes the entries back.
+//! Damage to committed entries: the log opens anyway, reports the damage, and accepts replacements.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ const SIZE: usize = 700;
 const COMMITTED: u64 = 55;
 const ENTRY_SIZE: usize = SIZE + 128;
 
-/// Terms change now and then, and every seventh entry takes no offset.
+/// The term changes every 20 entries, and every seventh entry is a control entry.
 fn entry(index: u64) -> Batch {
     let term = 1 + index / 20;
     if index % 7 == 3 { control(term, index, &"c".repeat(SIZE)) } else { data(term, index, 1, SIZE, 1_000 + index) }
@@ -25,75 +25,76 @@ fn closed() -> MemoryDisk {
     closed_log((0..COUNT).map(entry), position(1 + COMMITTED / 20, COMMITTED))
 }
 
-/// Every entry is as it was written, or reported as damaged; says which ones are.
-fn check(log: &Log, story: &str) -> Vec<u64> {
-    assert_eq!(log.last().map(|last| last.index.0), Some(COUNT - 1), "{story}");
+/// Checks that every entry is intact or reported as damaged. Returns the damaged indexes.
+fn check(log: &Log, case: &str) -> Vec<u64> {
+    assert_eq!(log.last().map(|last| last.index.0), Some(COUNT - 1), "{case}");
     let mut damaged = Vec::new();
     for index in 0..COUNT {
         match log.entries(RaftIndex(index)..RaftIndex(index + 1), 1) {
-            Ok(found) => assert_eq!(essence(&found[0]), essence(&entry(index)), "{story}: entry {index}"),
+            Ok(found) => assert_eq!(caller_fields(&found[0]), caller_fields(&entry(index)), "{case}: entry {index}"),
             Err(ReadError::Damaged { .. }) => damaged.push(index),
-            Err(error) => panic!("{story}: entry {index}: {error}"),
+            Err(error) => panic!("{case}: entry {index}: {error}"),
         }
     }
-    // By offsets: the same records, and each one that is not served is named.
+    // Read by offset too: the records are the same, and every unreadable one is reported.
     let mut next = 0;
     while next < log.next_offset().0 {
         match log.read_data(Offset(next), RaftIndex(u64::MAX), 2_000) {
             Ok(found) => {
-                assert_eq!(found[0].header.base_offset, Offset(next), "{story}: a gap");
+                assert_eq!(found[0].header.base_offset, Offset(next), "{case}: a gap");
                 for batch in &found {
-                    assert_eq!(essence(batch), essence(&entry(batch.header.index.0)), "{story}");
+                    assert_eq!(caller_fields(batch), caller_fields(&entry(batch.header.index.0)), "{case}");
                 }
                 next = found.last().unwrap().header.next_offset().0;
             }
             Err(ReadError::Damaged { first, last, .. }) => {
-                assert!(first.0 <= next && last.0 >= next, "{story}: offset {next} is not in {first} to {last}");
+                assert!(first.0 <= next && last.0 >= next, "{case}: offset {next} is not in {first} to {last}");
                 next = last.0 + 1;
             }
-            Err(error) => panic!("{story}: offset {next}: {error}"),
+            Err(error) => panic!("{case}: offset {next}: {error}"),
         }
     }
     damaged
 }
 
-fn repair_all(log: &Log, story: &str) {
+fn repair_all(log: &Log, case: &str) {
     for damage in log.damaged() {
-        block_on(log.repair(&damage, from_peer(&damage, entry))).unwrap_or_else(|error| panic!("{story}: {error}"));
+        block_on(log.repair(&damage, from_peer(&damage, entry))).unwrap_or_else(|error| panic!("{case}: {error}"));
     }
-    assert_eq!(log.damaged(), [], "{story}");
-    assert_eq!(check(log, story), Vec::<u64>::new(), "{story}");
+    assert_eq!(log.damaged(), [], "{case}");
+    assert_eq!(check(log, case), Vec::<u64>::new(), "{case}");
 }
 
-/// Opens damaged bytes, repairs them, and looks again after a restart. False when quarantined.
-fn is_repaired(disk: &MemoryDisk, story: &str) -> bool {
+/// Opens a damaged log, repairs it, and checks it again after a restart. Returns false if it is quarantined.
+fn is_repaired(disk: &MemoryDisk, case: &str) -> bool {
     let (store, log, _) = match try_open(disk) {
         Ok(opened) => opened,
         Err(OpenError::Quarantined { .. }) => return false,
-        Err(error) => panic!("{story}: {error}"),
+        Err(error) => panic!("{case}: {error}"),
     };
-    let damaged = check(&log, story);
+    let damaged = check(&log, case);
     let listed: Vec<u64> = log.damaged().iter().flat_map(|damage| damage.first.0..=damage.last.0).collect();
-    assert!(damaged.iter().all(|index| listed.contains(index)), "{story}: {damaged:?} and not {listed:?}");
-    repair_all(&log, story);
+    assert!(damaged.iter().all(|index| listed.contains(index)), "{case}: {damaged:?} and not {listed:?}");
+    repair_all(&log, case);
     append_flushed(&log, vec![data(9, COUNT, 1, SIZE, 0)]);
     close(store, log);
     let (_store, log, recovery) = open(disk);
-    assert_eq!((recovery.damaged.len(), recovery.cut), (0, None), "{story}");
+    assert_eq!((recovery.damaged.len(), recovery.cut), (0, None), "{case}");
     let all = read_entries(&log, 0, 1 << 20);
-    let same = all.iter().take(COUNT as usize).map(essence).eq((0..COUNT).map(|index| essence(&entry(index))));
-    assert!(same && all.len() as u64 == COUNT + 1, "{story}: after a restart");
+    let same =
+        all.iter().take(COUNT as usize).map(caller_fields).eq((0..COUNT).map(|index| caller_fields(&entry(index))));
+    assert!(same && all.len() as u64 == COUNT + 1, "{case}: after a restart");
     true
 }
 
-/// The story: a bit of a stopped node's segment flips. Up to the committed position the log opens and
-/// comes back to the last bit with what a peer has; above it, its promise to the leader is broken.
+/// A bit flips in a stopped node's segment. Up to the committed position, the log opens and is restored exactly from a
+/// peer. Above it, the entry was acknowledged to the leader and is lost, so the log is quarantined.
 #[test]
 fn a_flipped_bit_in_committed_entries_is_repaired_and_one_above_is_quarantined() {
     let disk = closed();
     let segments = files(&disk, ".seg");
     assert!(segments.len() >= 3, "{segments:?}");
-    let (mut repaired, mut refused) = (0, 0);
+    let (mut repaired, mut quarantined) = (0, 0);
     for path in &segments {
         let whole = disk.bytes(path).unwrap();
         let used = whole.iter().rposition(|byte| *byte != 0).unwrap();
@@ -103,24 +104,24 @@ fn a_flipped_bit_in_committed_entries_is_repaired_and_one_above_is_quarantined()
             let mut bytes = whole.clone();
             bytes[at] ^= 1 << (at % 8);
             copy.set_bytes(path, &bytes).unwrap();
-            let story = format!("{path} byte {at}");
-            if is_repaired(&copy, &story) {
+            let case = format!("{path} byte {at}");
+            if is_repaired(&copy, &case) {
                 repaired += 1;
                 continue;
             }
-            refused += 1;
+            quarantined += 1;
             let of_tail = path == segments.last().unwrap();
             let entry = segment_base(path) + (at.saturating_sub(DATA_AT) / ENTRY_SIZE) as u64;
-            assert!(of_tail && (at < DATA_AT || entry > COMMITTED), "{story}: entry {entry} is quarantined");
-            assert_eq!(copy.bytes(path).unwrap(), bytes, "{story}: quarantine changed it");
+            assert!(of_tail && (at < DATA_AT || entry > COMMITTED), "{case}: entry {entry} is quarantined");
+            assert_eq!(copy.bytes(path).unwrap(), bytes, "{case}: quarantine changed it");
         }
     }
-    assert!(repaired > 200 && refused > 2, "{repaired} repaired, {refused} refused");
+    assert!(repaired > 200 && quarantined > 2, "{repaired} repaired, {quarantined} refused");
 }
 
 /// Only the entry whose header is bad is lost, not what follows it.
 #[test]
-fn what_stands_behind_a_bad_header_is_served() {
+fn entries_after_a_bad_header_are_served() {
     let disk = closed();
     let path = &files(&disk, ".seg")[0];
     let mut bytes = disk.bytes(path).unwrap();
@@ -131,14 +132,14 @@ fn what_stands_behind_a_bad_header_is_served() {
     assert_eq!((damage.first.0, damage.last.0, damage.first_offset.0, damage.next_offset.0), (1, 1, 1, 2));
     assert!(damage.place.contains(&format!("byte {}", DATA_AT + ENTRY_SIZE)), "{damage:?}");
     assert_eq!(check(&log, "one header"), [1]);
-    let told = log.read_data(Offset(1), RaftIndex(9), 1).unwrap_err();
-    assert!(matches!(told, ReadError::Damaged { first: Offset(1), last: Offset(1), .. }), "{told}");
+    let error = log.read_data(Offset(1), RaftIndex(9), 1).unwrap_err();
+    assert!(matches!(error, ReadError::Damaged { first: Offset(1), last: Offset(1), .. }), "{error}");
 }
 
-/// Damage that a reader meets stands between two points of the index, which are far apart: what stands
-/// between it and the next point is served all the same.
+/// A reader finds damage between two distant index points. The entries between the damage and the next point are still
+/// served.
 #[test]
-fn what_stands_behind_damage_that_a_reader_met_is_served() {
+fn entries_after_damage_found_by_a_reader_are_served() {
     for header in [false, true] {
         let disk = closed();
         let options = || Options { index_step: 1 << 20, recent_size_max: 1, ..small_options() };
@@ -157,9 +158,9 @@ fn what_stands_behind_damage_that_a_reader_met_is_served() {
     }
 }
 
-/// Whole files: gone, emptied, of another log, cut short, or an old state of them.
+/// Whole files are missing, empty, from another log, truncated or zeroed.
 #[test]
-fn lost_segments_before_the_newest_one_are_brought_back() {
+fn lost_older_segments_are_restored() {
     let disk = closed();
     let segments = files(&disk, ".seg");
     let (last, before) = segments.split_last().unwrap();
@@ -167,7 +168,7 @@ fn lost_segments_before_the_newest_one_are_brought_back() {
     for (number, path) in before.iter().enumerate() {
         let whole = disk.bytes(path).unwrap();
         let used = whole.iter().rposition(|byte| *byte != 0).unwrap();
-        let mut stories: Vec<(&str, Option<Vec<u8>>)> = vec![
+        let mut cases: Vec<(&str, Option<Vec<u8>>)> = vec![
             ("is gone", None),
             ("is empty", Some(Vec::new())),
             ("is of another log", Some(other.bytes(path).unwrap())),
@@ -178,10 +179,10 @@ fn lost_segments_before_the_newest_one_are_brought_back() {
         ];
         let mut hole = whole.clone();
         hole[DATA_AT + 1_500..DATA_AT + 2_500].fill(0);
-        stories.push(("has a hole", Some(hole.clone())));
+        cases.push(("has a hole", Some(hole.clone())));
         hole[4_096..DATA_AT].fill(0);
-        stories.push(("has a hole and no marks", Some(hole)));
-        for (story, bytes) in stories {
+        cases.push(("has a hole and no marks", Some(hole)));
+        for (case, bytes) in cases {
             let copy = MemoryDisk::copy_of(&disk);
             match bytes {
                 Some(bytes) => copy.set_bytes(path, &bytes).unwrap(),
@@ -190,10 +191,10 @@ fn lost_segments_before_the_newest_one_are_brought_back() {
                     copy.sync_dir(&log_dir()).unwrap();
                 }
             }
-            assert!(is_repaired(&copy, &format!("segment {number} {story}")), "segment {number} {story}: quarantined");
+            assert!(is_repaired(&copy, &format!("segment {number} {case}")), "segment {number} {case}: quarantined");
         }
     }
-    // All of them at once make one hole.
+    // Losing all of them at once makes a single gap.
     for path in before {
         disk.remove(path).unwrap();
     }
@@ -202,7 +203,7 @@ fn lost_segments_before_the_newest_one_are_brought_back() {
 
 /// A lost segment may begin with entries that were purged.
 #[test]
-fn a_lost_segment_that_was_purged_in_part_comes_back_in_part() {
+fn partly_purged_lost_segment_is_partly_restored() {
     let disk = closed();
     let (store, log, _) = open(&disk);
     let path = files(&disk, ".seg").swap_remove(1);
@@ -218,8 +219,8 @@ fn a_lost_segment_that_was_purged_in_part_comes_back_in_part() {
     let (_store, log, recovery) = open(&disk);
     assert_eq!((recovery.damaged.len(), recovery.removed_segment_count), (0, 0));
     let kept = read_entries(&log, last + 1, 1 << 20);
-    assert!(kept.iter().map(essence).eq((last + 1..COUNT).map(|index| essence(&entry(index)))));
-    assert!(disk.bytes(&path).is_err(), "what was lost is gone");
+    assert!(kept.iter().map(caller_fields).eq((last + 1..COUNT).map(|index| caller_fields(&entry(index)))));
+    assert!(disk.bytes(&path).is_err(), "the unusable file is removed");
 }
 
 #[test]
@@ -231,9 +232,9 @@ fn without_its_newest_segment_a_log_is_quarantined() {
     assert!(matches!(error, OpenError::Quarantined { .. }), "{error}");
 }
 
-/// Entries that are not bit by bit those that were lost change nothing.
+/// Replacement entries that differ from the lost ones in any bit change nothing.
 #[test]
-fn entries_that_do_not_fit_are_refused() {
+fn mismatched_replacement_entries_are_rejected() {
     let disk = closed();
     let path = &files(&disk, ".seg")[1];
     let mut bytes = disk.bytes(path).unwrap();
@@ -258,10 +259,10 @@ fn entries_that_do_not_fit_are_refused() {
     assert_eq!(check(&log, "repaired"), Vec::<u64>::new());
 }
 
-/// The story: damage in the segment that is being written, met by a reader, repaired between appends.
-/// A batch that was read before stays as it was, and nothing of what was appended is lost.
+/// A reader finds damage in the active segment, and it is repaired between appends. A batch read earlier stays valid,
+/// and no appended entry is lost.
 #[test]
-fn the_segment_that_is_being_written_is_repaired_in_use() {
+fn active_segment_is_repaired_online() {
     for fixture in Fixture::all() {
         let (store, log, _) = fixture.open();
         let count = |log: &Log| next_index(log);
@@ -275,14 +276,14 @@ fn the_segment_that_is_being_written_is_repaired_in_use() {
         file.sync().unwrap();
         let error = log.entries(RaftIndex(2)..RaftIndex(3), 1).unwrap_err();
         assert!(matches!(error, ReadError::Damaged { first: Offset(2), last: Offset(2), .. }), "{error}");
-        let damage = log.damaged().pop().expect("what a reader met is listed");
+        let damage = log.damaged().pop().expect("damage found by a reader is listed");
 
         let waiting: Vec<_> = (0..4).map(|_| append(&log, vec![data(1, next_index(&log), 1, 300, 1_000)])).collect();
         block_on(log.repair(&damage, vec![data(1, 2, 1, SIZE, 1_002)])).unwrap();
         waiting.into_iter().for_each(|flushed| flushed.recv().unwrap().unwrap());
         append_many(&log, 1, 30, SIZE);
         let end = count(&log);
-        assert_eq!(essence(&early[0]), essence(&data(1, 3, 1, SIZE, 0)));
+        assert_eq!(caller_fields(&early[0]), caller_fields(&data(1, 3, 1, SIZE, 0)));
         drop(log);
         block_on(store.close());
         let (_store, log, recovery) = fixture.open();
@@ -291,10 +292,10 @@ fn the_segment_that_is_being_written_is_repaired_in_use() {
     }
 }
 
-/// The story: the power goes at some operation of a repair. After it the damage is there as before or it
-/// is gone; an entry is never wrong, and the repair can be made again.
+/// Power is cut at some operation of a repair. Afterwards the damage is either unchanged or repaired. No entry is ever
+/// wrong, and the repair can be repeated.
 #[test]
-fn a_power_cut_in_a_repair_leaves_the_old_or_the_new() {
+fn repair_is_atomic_under_power_cuts() {
     let whole = closed();
     let segments = files(&whole, ".seg");
     let mut bytes = whole.bytes(&segments[1]).unwrap();
@@ -304,7 +305,7 @@ fn a_power_cut_in_a_repair_leaves_the_old_or_the_new() {
     let between = MemoryDisk::copy_of(&whole);
     between.set_bytes(&segments[0], &[]).unwrap();
     let (mut cuts, mut repaired) = (0, 0);
-    for (story, damaged) in [("inside a segment", inside), ("a whole segment", between)] {
+    for (case, damaged) in [("inside a segment", inside), ("a whole segment", between)] {
         for step in 0.. {
             let disk = MemoryDisk::copy_of(&damaged);
             let (store, log, recovery) = open(&disk);
@@ -318,8 +319,8 @@ fn a_power_cut_in_a_repair_leaves_the_old_or_the_new() {
                 let found = MemoryDisk::copy_of(&disk).cut(seed);
                 let (_store, log, _) = open(&found);
                 let left = log.damaged().len();
-                assert!(left <= 1 && (result.is_err() || left == 0), "{story}, step {step}: {left} left");
-                repair_all(&log, &format!("{story}, step {step}, seed {seed}"));
+                assert!(left <= 1 && (result.is_err() || left == 0), "{case}, step {step}: {left} left");
+                repair_all(&log, &format!("{case}, step {step}, seed {seed}"));
                 (cuts, repaired) = (cuts + 1, repaired + usize::from(left == 0));
             }
             if !off {
@@ -330,7 +331,7 @@ fn a_power_cut_in_a_repair_leaves_the_old_or_the_new() {
     assert!(cuts > 100 && repaired > 10 && repaired < cuts, "{repaired} of {cuts} cuts found the new file");
 }
 
-/// A disk that fails during a repair leaves the log as it was, and in use.
+/// A disk failure during a repair leaves the log unchanged and usable.
 #[test]
 fn a_failed_repair_changes_nothing() {
     let memory = closed();
@@ -352,7 +353,7 @@ fn a_failed_repair_changes_nothing() {
     append_flushed(&log, vec![data(9, COUNT, 1, SIZE, 0)]);
 }
 
-/// Damage that is purged or counted twice is off the list, and what is known is bounded.
+/// Purged damage is removed from the list and from the metric.
 #[test]
 fn purged_damage_is_forgotten() {
     let disk = closed();
@@ -367,16 +368,16 @@ fn purged_damage_is_forgotten() {
     assert_eq!(log.log_start(), log.read_data(log.log_start(), RaftIndex(u64::MAX), 1).unwrap()[0].header.base_offset);
 }
 
-/// Damage that nobody reads is found in a round of the scrubber, in full segments and in the newest one, and with
-/// no log held open.
+/// The scrubber finds damage that no reader touches, in full segments and in the newest one, without holding a log
+/// open.
 #[test]
-fn the_scrubber_finds_what_nobody_reads() {
+fn scrubber_finds_unread_damage() {
     let disk = closed();
     let segments = files(&disk, ".seg");
     let newest = segments.last().unwrap();
-    let places =
+    let positions =
         [(&segments[0], 2 * ENTRY_SIZE + 400), (&segments[1], 5 * ENTRY_SIZE + 130), (newest, ENTRY_SIZE + 300)];
-    for (path, at) in places {
+    for (path, at) in positions {
         let mut bytes = disk.bytes(path).unwrap();
         bytes[DATA_AT + at] ^= 1;
         disk.set_bytes(path, &bytes).unwrap();
@@ -385,7 +386,7 @@ fn the_scrubber_finds_what_nobody_reads() {
     let options = Options { scrub_rate_max: 1 << 30, ..small_options() };
     let store = Store::open_on(Arc::new(disk.again()), identity(), options).unwrap();
     let (log, recovery) = store.open_log(GROUP, REPLICA).unwrap();
-    assert_eq!(recovery.damaged, [], "records are not looked at to open a log");
+    assert_eq!(recovery.damaged, [], "opening a log does not check record payloads");
     let begin = std::time::Instant::now();
     while log.damaged().len() < lost.len() {
         assert!(begin.elapsed() < std::time::Duration::from_secs(30), "{:?}", log.damaged());

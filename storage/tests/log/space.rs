@@ -1,4 +1,4 @@
-//! A disk that fills.
+//! Behaviour as the disk fills up.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ fn open_on(disk: &MemoryDisk) -> (Store, Log) {
     (store, log)
 }
 
-/// Waits until the store says so.
-fn reaches(store: &Store, state: SpaceState) {
+/// Waits until the store reports `state`.
+fn wait_for_state(store: &Store, state: SpaceState) {
     let begin = Instant::now();
     while store.space().state != state {
         assert!(begin.elapsed() < Duration::from_secs(30), "{:?}", store.space());
@@ -26,10 +26,10 @@ fn reaches(store: &Store, state: SpaceState) {
     }
 }
 
-/// The story: whoever asks before each append stops writing before the disk does. What was admitted
-/// already still fits, and the log goes on when the user has made room.
+/// A writer that checks the free space before each append stops before the disk is full. Appends that were already
+/// admitted still fit, and the log continues once space is freed.
 #[test]
-fn a_writer_that_heeds_the_reserve_never_meets_a_full_disk() {
+fn writer_that_respects_the_reserve_never_fills_the_disk() {
     let disk = MemoryDisk::new();
     disk.set_capacity(Some(CAPACITY));
     let (store, log) = open_on(&disk);
@@ -38,7 +38,7 @@ fn a_writer_that_heeds_the_reserve_never_meets_a_full_disk() {
     while store.space().state == SpaceState::Enough {
         waiting.push(append(&log, vec![data(1, next_index(&log), 1, 10_000, 0)]));
     }
-    // Half of what a hard reserve leaves was admitted by others at the same moment.
+    // Other writers were admitted at the same moment, and use half of the space down to the hard reserve.
     for _ in 0..40 {
         waiting.push(append(&log, vec![data(1, next_index(&log), 1, 10_000, 0)]));
     }
@@ -49,13 +49,13 @@ fn a_writer_that_heeds_the_reserve_never_meets_a_full_disk() {
     assert!(count > 200, "only {count} entries fitted");
     let space = store.space();
     assert!(space.state == SpaceState::Low && space.free_size > space.reserve_size / 4, "{space:?}");
-    assert!(space.takes_entries(true), "a follower takes what its leader admitted");
+    assert!(space.takes_entries(true), "a follower accepts what its leader admitted");
 
     disk.set_capacity(Some(2 * CAPACITY));
-    reaches(&store, SpaceState::Enough);
+    wait_for_state(&store, SpaceState::Enough);
     append_many(&log, 1, 3, 10_000);
     disk.set_capacity(Some(CAPACITY));
-    reaches(&store, SpaceState::Low);
+    wait_for_state(&store, SpaceState::Low);
     drop((store, log));
     let (_store, log) = open_on(&disk);
     assert_eq!(next_index(&log), count + 3);
@@ -71,11 +71,11 @@ fn purging_brings_the_space_back_without_a_restart() {
     }
     let boundary = log.last_segment_boundary(RaftIndex(next_index(&log) / 2)).unwrap();
     block_on(log.purge_through(boundary)).unwrap();
-    reaches(&store, SpaceState::Enough);
+    wait_for_state(&store, SpaceState::Enough);
     append_many(&log, 1, 3, 10_000);
 }
 
-/// No zeroes are written ahead where data may need their place.
+/// Zero-fill must not use space that data may need.
 #[test]
 fn nothing_is_filled_ahead_while_space_is_low() {
     let memory = MemoryDisk::new();
@@ -90,18 +90,18 @@ fn nothing_is_filled_ahead_while_space_is_low() {
     let filled = || store.metrics().filled_size.load(std::sync::atomic::Ordering::Relaxed);
     assert_eq!((store.space().state, filled()), (SpaceState::Full, 0));
     disk.set_space(None);
-    reaches(&store, SpaceState::Enough);
+    wait_for_state(&store, SpaceState::Enough);
     let begin = Instant::now();
     while filled() == 0 {
-        assert!(begin.elapsed() < Duration::from_secs(30), "zeroes are not written ahead again");
+        assert!(begin.elapsed() < Duration::from_secs(30), "zero-fill did not resume");
         append_many(&log, 1, 1, 700);
     }
 }
 
-/// The story: another program takes the last block between two looks at the disk. The write that
-/// fails closes the log; what was flushed before stands, and a restart with room goes on.
+/// Another process takes the last block between two free-space checks. The failed write poisons the log. Earlier
+/// flushed entries survive, and the log continues after a restart with free space.
 #[test]
-fn a_disk_that_is_full_all_the_same_loses_nothing_acknowledged() {
+fn unexpectedly_full_disk_loses_nothing_acknowledged() {
     let disk = MemoryDisk::new();
     let (store, log) = open_on(&disk);
     append_many(&log, 1, 5, 10_000);

@@ -1,4 +1,4 @@
-//! Shared by the tests of the log: disks to run on, entries to append, a way to wait.
+//! Shared test support: disks, entries and blocking helpers.
 
 use std::future::Future;
 use std::io;
@@ -37,19 +37,19 @@ pub fn small_options() -> Options {
     }
 }
 
-/// The same with one thread, which does one thing after the other.
+/// The same with one thread, so that operations run sequentially.
 pub fn one_thread() -> Options {
     Options { thread_count: 1, ..small_options() }
 }
 
-/// Opens the one log of the tests.
+/// Opens the tests' standard log.
 pub fn open_on(disk: Arc<dyn Disk>, options: Options) -> Result<(Store, Log, Recovery), OpenError> {
     let store = Store::open_on(disk, identity(), options)?;
     let (log, recovery) = store.open_log(GROUP, REPLICA)?;
     Ok((store, log, recovery))
 }
 
-/// As a process does that starts again: the lock of the one before is gone.
+/// Opens as a restarted process would, without the previous lock.
 pub fn try_open(disk: &MemoryDisk) -> Result<(Store, Log, Recovery), OpenError> {
     open_on(Arc::new(disk.again()), one_thread())
 }
@@ -77,41 +77,41 @@ pub fn closed_log(entries: impl Iterator<Item = Batch>, committed: LogPosition) 
     disk
 }
 
-/// What was lost, as a peer would send it: without the fields that differ between replicas.
+/// The lost entries as a peer would send them, without the replica-specific fields.
 pub fn from_peer(damage: &Damage, entry: impl Fn(u64) -> Batch) -> Vec<Batch> {
     (damage.first.0..=damage.last.0).map(entry).collect()
 }
 
 /// A disk that can be opened again and again.
-pub enum Place {
+pub enum Medium {
     Memory(MemoryDisk),
     Real(tempfile::TempDir),
 }
 
 pub struct Fixture {
-    pub place: Place,
+    pub medium: Medium,
     pub options: Options,
 }
 
 impl Fixture {
     pub fn memory() -> Self {
-        Self { place: Place::Memory(MemoryDisk::new()), options: small_options() }
+        Self { medium: Medium::Memory(MemoryDisk::new()), options: small_options() }
     }
 
     pub fn real(backend: Backend) -> Self {
-        let place = Place::Real(tempfile::tempdir().unwrap());
-        Self { place, options: Options { backend, ..small_options() } }
+        let medium = Medium::Real(tempfile::tempdir().unwrap());
+        Self { medium, options: Options { backend, ..small_options() } }
     }
 
-    /// On files, through the page cache.
+    /// On real files, without direct I/O.
     pub fn cached(backend: Backend) -> Self {
         let mut fixture = Self::real(backend);
         fixture.options.direct_writes = false;
         fixture
     }
 
-    /// In memory, on files with plain calls and with io_uring where it is allowed, past the page
-    /// cache and through it.
+    /// All backends: in memory, and on files with plain calls and with io_uring (if allowed), with and without direct
+    /// I/O.
     pub fn all() -> Vec<Self> {
         let mut all = vec![Self::memory(), Self::real(Backend::Plain), Self::cached(Backend::Auto)];
         all.extend(Self::has_uring().then(|| Self::real(Backend::Uring)));
@@ -125,10 +125,10 @@ impl Fixture {
     }
 
     pub fn disk(&self) -> Arc<dyn Disk> {
-        match &self.place {
-            // A process that starts again: the lock of the one before is gone.
-            Place::Memory(disk) => Arc::new(disk.again()),
-            Place::Real(dir) => {
+        match &self.medium {
+            // A restarted process does not hold the previous lock.
+            Medium::Memory(disk) => Arc::new(disk.again()),
+            Medium::Real(dir) => {
                 let disk = RealDisk::create(dir.path()).unwrap();
                 Arc::new(disk.with_direct_writes(self.options.direct_writes))
             }
@@ -148,12 +148,12 @@ impl Fixture {
     }
 }
 
-/// Runs a future of the log to its end.
+/// Runs a future to completion.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
 }
 
-/// A data batch with `count` records; its bytes say what it is.
+/// A data batch with `count` records, whose bytes identify it.
 pub fn data(term: u64, index: u64, count: u32, size: usize, time_ms: u64) -> Batch {
     let text = format!("entry {term}-{index} ");
     let records: Vec<u8> = text.bytes().cycle().take(size).collect();
@@ -176,7 +176,7 @@ pub fn control(term: u64, index: u64, text: &str) -> Batch {
     batch
 }
 
-/// Appends and returns where the result of the flush will arrive.
+/// Appends and returns the receiver of the flush result.
 pub fn append(log: &Log, batches: Vec<Batch>) -> Receiver<io::Result<()>> {
     let (sender, receiver) = channel();
     log.append(batches, Box::new(move |result| drop(sender.send(result)))).unwrap();
@@ -207,7 +207,7 @@ pub fn read_entries(log: &Log, start: u64, size_max: usize) -> Vec<Batch> {
     try_read_entries(log, start, size_max).unwrap()
 }
 
-/// The same where some may be damaged.
+/// Like [`read_entries`], but returns read errors.
 pub fn try_read_entries(log: &Log, start: u64, size_max: usize) -> Result<Vec<Batch>, ReadError> {
     let mut all: Vec<Batch> = Vec::new();
     loop {
@@ -236,8 +236,8 @@ pub fn read_data(log: &Log, from: u64, size_max: usize) -> Vec<Batch> {
     }
 }
 
-/// What a test compares: the parts of an entry that the caller decided.
-pub fn essence(batch: &Batch) -> (u64, u64, u32, Bytes) {
+/// The fields of an entry that the caller sets, for comparisons.
+pub fn caller_fields(batch: &Batch) -> (u64, u64, u32, Bytes) {
     (batch.header.term.0, batch.header.index.0, batch.header.record_count, batch.records.clone())
 }
 
@@ -245,7 +245,7 @@ pub fn log_dir() -> String {
     format!("logs/{GROUP}-{REPLICA}")
 }
 
-/// Paths of the files of the log that end so, oldest first.
+/// Paths of the log's files with this suffix, oldest first.
 pub fn files(disk: &MemoryDisk, suffix: &str) -> Vec<String> {
     let mut names = disk.list(&log_dir()).unwrap();
     names.retain(|name| name.ends_with(suffix));

@@ -1,4 +1,4 @@
-//! What the device cannot read, and cuts beside what cannot be read.
+//! Unreadable sectors, and truncations and purges next to damage.
 
 use std::io;
 use std::ops::Range;
@@ -21,13 +21,13 @@ fn entry(index: u64) -> Batch {
     data(1 + index / 20, index, 1, SIZE, 1_000 + index)
 }
 
-fn place(index: u64) -> arqon_storage::LogPosition {
+fn position_at(index: u64) -> arqon_storage::LogPosition {
     position(1 + index / 20, index)
 }
 
 /// A closed log of several segments without saved indexes.
 fn closed() -> MemoryDisk {
-    closed_log((0..COUNT).map(entry), place(COMMITTED))
+    closed_log((0..COUNT).map(entry), position_at(COMMITTED))
 }
 
 /// The segment of an entry, and the byte at which it begins there.
@@ -48,11 +48,11 @@ fn flip_header(disk: &MemoryDisk, index: u64) {
     flip(disk, index, 40);
 }
 
-/// Entries of `range` that are read as they were written; the others must be told to be damaged.
+/// The entries of `range` that read back intact. The others must be reported as damaged.
 fn readable(log: &Log, range: Range<u64>) -> Vec<u64> {
     let read = |index: &u64| match log.entries(RaftIndex(*index)..RaftIndex(index + 1), 1) {
         Ok(found) => {
-            assert_eq!(essence(&found[0]), essence(&entry(*index)));
+            assert_eq!(caller_fields(&found[0]), caller_fields(&entry(*index)));
             true
         }
         Err(ReadError::Damaged { .. }) => false,
@@ -61,7 +61,7 @@ fn readable(log: &Log, range: Range<u64>) -> Vec<u64> {
     range.filter(read).collect()
 }
 
-/// Repairs until nothing is damaged; a repair may meet more.
+/// Repairs until no damage is left. A repair may find more.
 fn repair_all(log: &Log) {
     let begin = Instant::now();
     while let Some(damage) = log.damaged().first() {
@@ -74,33 +74,33 @@ fn is_damage(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|error| matches!(error.downcast_ref(), Some(ReadError::Damaged { .. })))
 }
 
-/// The story: a sector goes bad under a log in use. Its entries are told to be damaged, all others are served, and
-/// what a peer has is written to other sectors.
+/// A sector goes bad under an open log. Its entries are reported as damaged, all others are served, and a peer's copy
+/// is written to other sectors.
 #[test]
-fn a_bad_sector_is_damage_and_is_written_anew() {
+fn bad_sector_is_reported_as_damage_and_rewritten() {
     for (sectors, opened_before) in [(vec![1], true), (vec![1], false), (vec![0, 3, 4], true), (vec![1, 4], false)] {
         let memory = closed();
         let disk = FaultyDisk::new(Arc::new(memory.again()));
         let path = files(&memory, ".seg").remove(1);
-        let spoil = || {
+        let corrupt = || {
             for sector in &sectors {
                 let at = BATCHES_AT + sector * 4_096;
                 disk.make_unreadable(&path, at..at + 4_096);
             }
         };
         if !opened_before {
-            spoil();
+            corrupt();
         }
         let (store, log, recovery) = open_on(Arc::new(disk.clone()), one_thread()).unwrap();
         assert_eq!(recovery.damaged.is_empty(), opened_before, "{sectors:?}");
         if opened_before {
-            spoil();
+            corrupt();
         }
         let is_touched = |index: &u64| {
             let (of, at) = find(&memory, *index);
-            let meets =
+            let overlaps =
                 |sector: &u64| at < BATCHES_AT + (sector + 1) * 4_096 && at + ENTRY_SIZE > BATCHES_AT + sector * 4_096;
-            of == path && sectors.iter().any(meets)
+            of == path && sectors.iter().any(overlaps)
         };
         let lost: Vec<u64> = (0..COUNT).filter(is_touched).collect();
         assert!(lost.len() >= 5 * sectors.len() - 1, "{lost:?}");
@@ -109,7 +109,7 @@ fn a_bad_sector_is_damage_and_is_written_anew() {
         if opened_before {
             assert_eq!(unread, lost, "{sectors:?}");
         } else {
-            // With one place behind it that is known, everything between the first break and the last is in doubt.
+            // With only one anchor after the damage, everything between the first and the last break is suspect.
             assert!(lost.iter().all(|index| unread.contains(index)), "{unread:?} and not {lost:?}");
             assert!(unread.iter().all(|index| (lost[0]..=lost[lost.len() - 1]).contains(index)), "{unread:?}");
         }
@@ -123,7 +123,7 @@ fn a_bad_sector_is_damage_and_is_written_anew() {
     }
 }
 
-/// Nobody reads the sector but the scrubber.
+/// Only the scrubber reads the sector.
 #[test]
 fn the_scrubber_finds_a_bad_sector() {
     let memory = closed();
@@ -142,9 +142,10 @@ fn the_scrubber_finds_a_bad_sector() {
     close(store, log);
 }
 
-/// The header of a segment cannot be read: as if the file were lost. That of the newest one is tried again.
+/// A segment with an unreadable header is treated as lost. For the newest segment the open fails instead, so that it is
+/// retried.
 #[test]
-fn a_segment_whose_front_cannot_be_read_is_written_anew() {
+fn segment_with_an_unreadable_header_is_rewritten() {
     let memory = closed();
     let segments = files(&memory, ".seg");
     let disk = FaultyDisk::new(Arc::new(memory.again()));
@@ -162,10 +163,9 @@ fn a_segment_whose_front_cannot_be_read_is_written_anew() {
     assert!(matches!(error, arqon_storage::OpenError::Io { .. }), "{error}");
 }
 
-/// A page that the device cannot give must be an error, not the end of the process. A file that somebody cut
-/// short behaves alike.
+/// An unreadable page must produce an error, not kill the process. An externally truncated file behaves the same way.
 #[test]
-fn a_view_of_what_is_not_there_is_an_error() {
+fn view_past_the_end_of_the_file_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::create(dir.path()).unwrap();
     let file = disk.create("file").unwrap();
@@ -177,52 +177,54 @@ fn a_view_of_what_is_not_there_is_an_error() {
     assert_eq!(file.view(100, 100, 1 << 20).unwrap(), vec![7; 100]);
 }
 
-/// The log start is set on both sides of damage, known of or not, without reading it.
+/// The log start can be set on either side of damage, known or not, without reading it.
 #[test]
-fn a_purge_beside_damage_needs_none_of_its_bytes() {
+fn purge_next_to_damage_does_not_read_it() {
     for opened_before in [false, true] {
         for through in [19, 20] {
             let memory = closed();
             let opened = opened_before.then(|| open(&memory));
             flip_header(&memory, 20);
             let (store, log, _) = opened.unwrap_or_else(|| open(&memory));
-            block_on(log.purge_through(place(through))).unwrap();
+            block_on(log.purge_through(position_at(through))).unwrap();
             assert_eq!(log.log_start(), Offset(through + 1));
             assert_eq!(readable(&log, through + 1..COUNT), (21..COUNT).collect::<Vec<_>>());
             close(store, log);
             let (_store, log, recovery) = open(&memory);
-            assert_eq!((log.purged(), recovery.damaged.len() as u64), (Some(place(through)), 20 - through));
+            assert_eq!((log.purged(), recovery.damaged.len() as u64), (Some(position_at(through)), 20 - through));
             repair_all(&log);
             assert_eq!(readable(&log, through + 1..COUNT), (through + 1..COUNT).collect::<Vec<_>>());
         }
     }
 }
 
-/// Amid lost entries the chain value is not known: the log is as it was, and the purge is made when they are back.
+/// The chain value inside a damaged range is unknown. The purge leaves the log unchanged, and succeeds after the
+/// repair.
 #[test]
-fn a_purge_amid_damage_waits_for_its_repair() {
+fn purge_inside_damage_fails_until_it_is_repaired() {
     let memory = closed();
     [20, 21].into_iter().for_each(|index| flip_header(&memory, index));
     let (store, log, recovery) = open(&memory);
     assert_eq!(recovery.damaged.len(), 1);
-    let error = block_on(log.purge_through(place(20))).unwrap_err();
+    let error = block_on(log.purge_through(position_at(20))).unwrap_err();
     assert!(is_damage(&error), "{error}");
     assert_eq!((log.poisoned(), log.purged()), (None, None));
     repair_all(&log);
-    block_on(log.purge_through(place(20))).unwrap();
+    block_on(log.purge_through(position_at(20))).unwrap();
     assert_eq!(readable(&log, 21..COUNT), (21..COUNT).collect::<Vec<_>>());
     close(store, log);
 }
 
-/// The entry before a cut, or the first one that it drops, cannot be read.
+/// The entry before a truncation point, or the first entry after it, is unreadable.
 #[test]
-fn a_truncation_beside_damage_needs_none_of_its_bytes() {
+fn truncation_next_to_damage_does_not_read_it() {
     for (damaged, last) in [(55, 55), (57, 56), (57, 57), (58, 55)] {
         let memory = closed();
         let (store, log, _) = open(&memory);
         flip_header(&memory, damaged);
-        block_on(log.truncate_after(Some(place(last)))).unwrap_or_else(|error| panic!("{damaged} {last}: {error}"));
-        assert_eq!((log.last(), log.next_offset()), (Some(place(last)), Offset(last + 1)));
+        block_on(log.truncate_after(Some(position_at(last))))
+            .unwrap_or_else(|error| panic!("{damaged} {last}: {error}"));
+        assert_eq!((log.last(), log.next_offset()), (Some(position_at(last)), Offset(last + 1)));
         append_flushed(&log, (last + 1..COUNT).map(entry).collect());
         let kept: Vec<u64> = (0..COUNT).filter(|index| *index != damaged || damaged > last).collect();
         assert_eq!(readable(&log, 0..COUNT), kept, "{damaged} {last}");
@@ -235,9 +237,9 @@ fn a_truncation_beside_damage_needs_none_of_its_bytes() {
     }
 }
 
-/// The last entry goes bad, and then more are appended behind it.
+/// The last entry is damaged, and then more are appended after it.
 #[test]
-fn what_is_appended_behind_a_damaged_end_is_served() {
+fn entries_appended_after_a_damaged_end_are_served() {
     let memory = closed();
     let options = Options { index_step: 64 << 10, recent_size_max: 1, ..one_thread() };
     let store = Store::open_on(Arc::new(memory.again()), identity(), options).unwrap();
@@ -252,9 +254,9 @@ fn what_is_appended_behind_a_damaged_end_is_served() {
     close(store, log);
 }
 
-/// The log start lies behind damage that no point of the saved index separates from it.
+/// The log start comes after damage, with no saved index point between them.
 #[test]
-fn what_stands_behind_damage_before_the_log_start_is_served() {
+fn damage_before_the_log_start_does_not_affect_reads() {
     let memory = MemoryDisk::new();
     let large = Options {
         segment_size_first: 256 << 10,
@@ -271,9 +273,9 @@ fn what_stands_behind_damage_before_the_log_start_is_served() {
     let (store, log) = open();
     let end = 700;
     append_flushed(&log, (0..end).map(entry).collect());
-    log.save_committed(place(end - 1));
-    // The point before is some entries away.
-    block_on(log.purge_through(place(12))).unwrap();
+    log.save_committed(position_at(end - 1));
+    // The preceding index point is several entries away.
+    block_on(log.purge_through(position_at(12))).unwrap();
     close(store, log);
     assert!(!files(&memory, ".idx").is_empty());
     flip_header(&memory, 12);
@@ -283,27 +285,27 @@ fn what_stands_behind_damage_before_the_log_start_is_served() {
     close(store, log);
 }
 
-/// A file without a header stood where a segment is lost; then the log drops all that it held.
+/// An unusable file stands in for a lost segment, and then the log drops all of that segment's entries.
 #[test]
-fn lost_files_go_with_what_they_held() {
+fn lost_files_are_removed_with_their_entries() {
     for resets in [false, true] {
         let memory = closed();
         let lost = files(&memory, ".seg").remove(1);
-        let spoilt = vec![1; 20_000];
-        memory.set_bytes(&lost, &spoilt).unwrap();
+        let garbage = vec![1; 20_000];
+        memory.set_bytes(&lost, &garbage).unwrap();
         let (store, log, recovery) = open(&memory);
         assert_eq!(recovery.damaged.len(), 1);
-        let through = if resets { position(9, 200) } else { place(COMMITTED) };
+        let through = if resets { position(9, 200) } else { position_at(COMMITTED) };
         if resets {
             block_on(log.reset(through, Offset(300))).unwrap();
         } else {
             block_on(log.purge_through(through)).unwrap();
         }
-        assert!(!files(&memory, ".seg").contains(&lost), "it stays");
+        assert!(!files(&memory, ".seg").contains(&lost), "the file was not removed");
         close(store, log);
         // As after a crash before it was removed.
         let file = memory.create(&lost).unwrap();
-        file.write_at(&[Bytes::from(spoilt)], 0).unwrap();
+        file.write_at(&[Bytes::from(garbage)], 0).unwrap();
         file.sync().unwrap();
         memory.sync_dir(&log_dir()).unwrap();
         let (store, log, _) = open(&memory);
@@ -313,7 +315,7 @@ fn lost_files_go_with_what_they_held() {
     }
 }
 
-/// Whoever loads it takes an older one then, and need not wait for the device to change its mind.
+/// The caller then falls back to an older checkpoint, instead of waiting for the device to recover.
 #[test]
 fn a_checkpoint_that_cannot_be_read_is_damaged() {
     let memory = MemoryDisk::new();

@@ -1,8 +1,8 @@
-//! Zeroes over several batches of a full segment, which a saved index passes over when the log opens.
+//! Zeroes over several batches of a full segment, which recovery skips because of the saved index.
 //!
-//! The story: a range of a file reads as zeroes, from amid the records of one batch on, and the node starts. The log
-//! opens without looking there. Whoever comes to it first must be told of damage that is listed, since what is not
-//! listed is not repaired; openraft is the first one, which asks where the terms end.
+//! A range of a file, starting inside a batch's records, reads as zeroes, and the node starts. The log opens without
+//! reading it. The first reader to reach it must get damage that is also listed, since only listed damage is repaired.
+//! In production that reader is openraft, which looks for term boundaries.
 
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ fn closed() -> MemoryDisk {
 
 type Reader = fn(&Log, u64) -> Result<(), ReadError>;
 
-/// The ways to come to an entry.
+/// The different ways to reach an entry.
 const READERS: [Reader; 4] = [
     |log, _| {
         let found = log.term_ends(RaftIndex(0)..=RaftIndex(COUNT - 1))?;
@@ -63,12 +63,12 @@ const READERS: [Reader; 4] = [
     },
     |log, index| {
         let found = log.entries(RaftIndex(index)..RaftIndex(index + 1), 1)?;
-        assert_eq!(essence(&found[0]), essence(&entry(index)));
+        assert_eq!(caller_fields(&found[0]), caller_fields(&entry(index)));
         Ok(())
     },
     |log, index| {
         let found = log.read_data(Offset(index), RaftIndex(COUNT), 1)?;
-        assert_eq!(essence(&found[0]), essence(&entry(index)));
+        assert_eq!(caller_fields(&found[0]), caller_fields(&entry(index)));
         Ok(())
     },
     |log, index| {
@@ -77,18 +77,19 @@ const READERS: [Reader; 4] = [
     },
 ];
 
-/// Repairs what a reader is told of until it is told of nothing.
-fn read_repaired(log: &Log, mut read: impl FnMut() -> Result<(), ReadError>, story: &str) {
+/// Repairs the damage that `read` reports, until it succeeds.
+fn read_repaired(log: &Log, mut read: impl FnMut() -> Result<(), ReadError>, case: &str) {
     while let Err(error) = read() {
-        let ReadError::Damaged { index, .. } = &error else { panic!("{story}: {error}") };
+        let ReadError::Damaged { index, .. } = &error else { panic!("{case}: {error}") };
         let listed = log.damaged().into_iter().find(|damage| (damage.first..=damage.last).contains(index));
-        let damage = listed.unwrap_or_else(|| panic!("{story}: {error}, which nobody repairs: {:?}", log.damaged()));
-        block_on(log.repair(&damage, from_peer(&damage, entry))).unwrap_or_else(|error| panic!("{story}: {error}"));
+        let damage =
+            listed.unwrap_or_else(|| panic!("{case}: {error}, which is not listed for repair: {:?}", log.damaged()));
+        block_on(log.repair(&damage, from_peer(&damage, entry))).unwrap_or_else(|error| panic!("{case}: {error}"));
     }
 }
 
 #[test]
-fn whoever_comes_to_zeroed_batches_first_is_told_of_what_is_then_repaired() {
+fn first_reader_of_zeroed_batches_gets_repairable_damage() {
     let disk = closed();
     assert!(files(&disk, ".idx").len() >= 2, "full segments have a saved index");
     let segments = files(&disk, ".seg");
@@ -105,14 +106,14 @@ fn whoever_comes_to_zeroed_batches_first_is_told_of_what_is_then_repaired() {
             let copy = MemoryDisk::copy_of(&disk);
             copy.set_bytes(path, &bytes).unwrap();
             let (store, log, _) = open(&copy);
-            let story = format!("{path} zeroed from byte {at} to {end}, reader {}", number % READERS.len());
+            let case = format!("{path} zeroed from byte {at} to {end}, reader {}", number % READERS.len());
             let last = segment_base(path) + ((end - DATA_AT - 1) / ENTRY_SIZE) as u64;
             for reader in 0..READERS.len() {
                 let read = READERS[(number + reader) % READERS.len()];
-                read_repaired(&log, || read(&log, last), &story);
+                read_repaired(&log, || read(&log, last), &case);
             }
-            read_repaired(&log, || try_read_entries(&log, 0, 1 << 20).map(drop), &story);
-            assert_eq!(log.damaged(), [], "{story}");
+            read_repaired(&log, || try_read_entries(&log, 0, 1 << 20).map(drop), &case);
+            assert_eq!(log.damaged(), [], "{case}");
             close(store, log);
             number += 1;
         }

@@ -9,7 +9,8 @@ use bytes::{Bytes, BytesMut};
 
 use super::Source;
 
-/// Any bytes as a batch: what decodes is encoded to the same bytes, and no byte is read twice or left out.
+/// Decodes arbitrary bytes as a batch. A decoded batch re-encodes to the same bytes, and no byte is read twice or
+/// skipped.
 pub fn batch(data: &[u8]) {
     decode(data);
     decode(&with_checksums(data));
@@ -17,20 +18,20 @@ pub fn batch(data: &[u8]) {
         assert_eq!(Header::decode(&header.encode()), Ok(header));
     }
     let keys = [LeaseKey::new(1, &[7; 32])];
-    assert!(LeaseKey::verify(&keys, data).is_err(), "a lease was accepted that nobody has signed");
+    assert!(LeaseKey::verify(&keys, data).is_err(), "an unsigned lease token was accepted");
 }
 
 fn decode(data: &[u8]) {
     let mut rest = Bytes::copy_from_slice(data);
     while let Ok(batch) = Batch::split_from(&mut rest) {
         assert_eq!(batch.check_crcs(), Ok(()));
-        let mut again = BytesMut::new();
-        batch.encode_into(&mut again);
-        assert_eq!(again.len(), batch.header.batch_size());
-        assert_eq!(Batch::split_from(&mut again.freeze()).as_ref(), Ok(&batch));
+        let mut reencoded = BytesMut::new();
+        batch.encode_into(&mut reencoded);
+        assert_eq!(reencoded.len(), batch.header.batch_size());
+        assert_eq!(Batch::split_from(&mut reencoded.freeze()).as_ref(), Ok(&batch));
         read(&batch);
     }
-    // A refusal takes nothing.
+    // A failed decode consumes nothing.
     let before = rest.clone();
     let _ = Batch::split_from(&mut rest);
     assert_eq!(rest, before);
@@ -55,7 +56,7 @@ fn read(batch: &Batch) {
         assert_eq!(visited, Ok(()));
     }
     let Ok(mut cursor) = RecordCursor::new(batch) else {
-        assert!(visited.is_err(), "records are visited that a cursor does not open");
+        assert!(visited.is_err(), "the visitor reads records that the cursor rejects");
         return;
     };
     let mut skipper = cursor.clone();
@@ -68,11 +69,11 @@ fn read(batch: &Batch) {
         }
         assert_eq!(skipper.skip(), Ok(()));
     };
-    assert_eq!((read_count, ended.is_ok()), (count, visited.is_ok()), "a cursor reads other records than a visit");
+    assert_eq!((read_count, ended.is_ok()), (count, visited.is_ok()), "the cursor and the visitor disagree");
     let _ = decode_stamps(&batch.stamps, batch.header.record_count);
 }
 
-/// The same bytes with magic, version, sizes and checksums of a batch that is all of them.
+/// Fixes the magic, version, sizes and checksums so that all of `data` is one batch.
 fn with_checksums(data: &[u8]) -> Vec<u8> {
     let mut bytes = data.to_vec();
     if bytes.len() < BATCH_HEADER_SIZE {
@@ -99,14 +100,14 @@ fn compression(number: u8) -> Compression {
     [Compression::None, Compression::Lz4, Compression::Zstd][usize::from(number) % 3]
 }
 
-/// Records made from the bytes come out of a batch as they went in. And the bytes as a records section,
-/// stored plain or compressed, whatever the header says of them.
+/// Records built from the input round-trip through a batch. The input is also read as a records section, plain or
+/// compressed, under an arbitrary header.
 pub fn records(data: &[u8]) {
     let mut source = Source(data);
-    let how = compression(source.byte());
+    let codec = compression(source.byte());
     let mut builder = BatchBuilder::new();
-    let mut given = Vec::new();
-    while !source.is_empty() && given.len() < 100 {
+    let mut written = Vec::new();
+    while !source.is_empty() && written.len() < 100 {
         let mut id = [0; 16];
         id.fill_with(|| source.byte());
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -138,15 +139,15 @@ pub fn records(data: &[u8]) {
             },
         };
         if builder.push(&record).is_ok() {
-            given.push(record);
+            written.push(record);
         }
     }
-    if !given.is_empty() {
+    if !written.is_empty() {
         let producer = ProducerStamp { id: [1; 16], epoch: 1, base_sequence: 9 };
-        let batch = builder.build(how, Some(producer));
+        let batch = builder.build(codec, Some(producer));
         let mut bytes = BytesMut::new();
         batch.encode_into(&mut bytes);
-        let found = Batch::split_from(&mut bytes.freeze()).expect("what was built decodes");
+        let found = Batch::split_from(&mut bytes.freeze()).expect("a built batch decodes");
         assert_eq!(found, batch);
         assert_eq!(check_records(&found), Ok(()));
         let mut read = Vec::new();
@@ -154,8 +155,8 @@ pub fn records(data: &[u8]) {
             read.push(record.to_record());
             Ok::<_, DecodeError>(())
         })
-        .expect("what was built is read");
-        assert_eq!(read, given);
+        .expect("a built batch is readable");
+        assert_eq!(read, written);
     }
 
     let mut source = Source(data);
@@ -169,7 +170,8 @@ pub fn records(data: &[u8]) {
     read(&batch);
 }
 
-/// Any bytes as the stamps of a batch: what decodes has a source for every record, and those who read only a part find the same.
+/// Decodes arbitrary bytes as a batch's stamps. Decoded stamps have a source for every record, and the partial decoders
+/// agree with the full one.
 pub fn stamps(data: &[u8]) {
     let mut source = Source(data);
     let count = u32::from(source.byte());
@@ -178,15 +180,15 @@ pub fn stamps(data: &[u8]) {
     let index = StampIndex::new(&bytes, count);
     if let Ok(Some(stamps)) = decode_stamps(&bytes, count) {
         assert_eq!(jobs, Ok(stamps.jobs()));
-        let index = index.ok().flatten().expect("what decodes has an index");
+        let index = index.ok().flatten().expect("decodable stamps can be indexed");
         for (at, stamp) in (0..).zip(stamps.iter()) {
             assert_eq!(index.read(at, |found| found == stamp), Ok(true));
             assert!(may_have_causes || !stamp.has_cause());
         }
         let views: Vec<_> = stamps.iter().map(|stamp| (stamp.source.clone(), stamp.offset, stamp.attempt)).collect();
         assert_eq!(views.len(), count as usize);
-        let again = arqon_proto::encode_stamps(views.iter().cloned());
-        let found = decode_stamps(&again, count).expect("what was encoded decodes");
+        let reencoded = arqon_proto::encode_stamps(views.iter().cloned());
+        let found = decode_stamps(&reencoded, count).expect("encoded stamps decode");
         let found = found
             .map(|stamps| stamps.iter().map(|stamp| (stamp.source.clone(), stamp.offset, stamp.attempt)).collect());
         assert_eq!(found, (count > 0).then_some(views));

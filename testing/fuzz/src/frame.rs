@@ -5,11 +5,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::Source;
 
-/// Largest frame that the reader here takes, so that large ones are met too.
+/// Frame size limit for this target, high enough to cover the large-frame path.
 const SIZE_MAX: usize = 100_000;
 
-/// Any bytes as a stream of frames: a frame that comes in pieces is the same as one that is whole, and a
-/// size over the limit is refused before anything is kept for it.
+/// Reads arbitrary bytes as a stream of frames. A frame that arrives in pieces equals one that arrives whole, and an
+/// oversized frame is rejected before memory is allocated for it.
 pub fn frame(data: &[u8]) {
     let mut source = Source(data);
     let piece = 1 + usize::from(source.byte());
@@ -17,7 +17,7 @@ pub fn frame(data: &[u8]) {
 
     let mut whole = Vec::new();
     let mut rest = source.0;
-    let refused = loop {
+    let is_rejected = loop {
         match frame_size(rest) {
             Err(_) => break true,
             Ok(Some(size)) if size > SIZE_MAX => break true,
@@ -50,7 +50,7 @@ pub fn frame(data: &[u8]) {
         pieces = &pieces[size..];
     };
     assert_eq!(found, whole);
-    assert_eq!(ended, refused);
+    assert_eq!(ended, is_rejected);
     if !ended {
         assert_eq!(buffer.pending(), rest);
     }
@@ -61,10 +61,10 @@ fn decode(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
     if let Ok((header, body)) = decode_frame::<wire::Frame>(bytes.clone()) {
         assert!(bytes.len() <= limits::FRAME_SIZE_MAX);
-        let mut again =
-            BytesMut::from(encode_frame(&header, body.len()).expect("a header that came in goes out").chunk());
-        again.extend_from_slice(&body);
-        assert_eq!(decode_frame::<wire::Frame>(again.freeze()), Ok((header, body)));
+        let mut reencoded =
+            BytesMut::from(encode_frame(&header, body.len()).expect("a decoded header encodes").chunk());
+        reencoded.extend_from_slice(&body);
+        assert_eq!(decode_frame::<wire::Frame>(reencoded.freeze()), Ok((header, body)));
     }
     let _ = decode_frame::<wire::PeerFrame>(bytes);
 }

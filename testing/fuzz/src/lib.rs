@@ -1,11 +1,11 @@
-//! What must hold for any bytes whatever, from a disk or from a network.
+//! Fuzz targets: invariants that must hold for arbitrary bytes from a disk or a network.
 //!
-//! Each target takes bytes and panics when a rule is broken. Two callers have them: libFuzzer through
-//! `fuzz_targets/`, for hours (`testing/fuzz/run`), and a seeded mutator in `storage/tests/fuzz/`, for
-//! seconds with every run of the tests.
+//! Each target takes bytes and panics if an invariant is violated. There are two drivers: libFuzzer through
+//! `fuzz_targets/`, for hours (`testing/fuzz/run`), and a seeded mutator in `storage/tests/fuzz/`, for seconds in every
+//! test run.
 //!
-//! A checksum stops nearly every mutation at the door. So each target takes its bytes as they are, and
-//! once more with the checksums made right: what stands behind the door is then looked at too.
+//! A checksum rejects nearly every mutation early. So each target runs its input as it is, and again with the checksums
+//! fixed, to reach the code behind the check.
 
 mod batch;
 mod frame;
@@ -15,7 +15,7 @@ pub use batch::{batch, records, stamps};
 pub use frame::frame;
 pub use log::{index, recovery};
 
-/// A target: it panics when the bytes break a rule.
+/// A fuzz target. It panics if an invariant is violated.
 pub type Target = fn(&[u8]);
 
 /// Every target by its name, which is also that of its corpus.
@@ -28,7 +28,7 @@ pub const TARGETS: [(&str, Target); 6] = [
     ("index", index),
 ];
 
-/// Takes bytes off the front, zeroes when there are none left.
+/// Reads bytes from the front of the input, and zeroes once it is exhausted.
 struct Source<'a>(&'a [u8]);
 
 impl<'a> Source<'a> {

@@ -1,4 +1,4 @@
-//! A log whose files hold any bytes.
+//! Recovery of a log whose files contain arbitrary bytes.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -21,7 +21,7 @@ const DATA_AT: usize = 12_288;
 
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// A log as it was left, and its entries.
+/// The files of an undamaged log, and its entries.
 struct Base {
     files: Files,
     entries: Vec<Batch>,
@@ -58,7 +58,7 @@ fn open(disk: &MemoryDisk) -> Result<(Store, Log), OpenError> {
         index_step: 64,
         recent_size_max: 0,
         fill_size: 0,
-        // What it finds, and readers do not, is listed at a time of its own: two reads of the same files would differ.
+        // The scrubber would record damage at unpredictable times, so two reads of the same files could differ.
         scrub_rate_max: 0,
         thread_count: 1,
         ..Options::default()
@@ -123,8 +123,8 @@ fn disk_of(files: &Files) -> MemoryDisk {
     disk
 }
 
-/// Puts a right checksum to the sealed block at byte `at`, whose payload is cut to what is there.
-fn seal_again(bytes: &mut [u8], at: usize) {
+/// Fixes the checksum of the sealed block at byte `at`, limiting its payload size to the available bytes.
+fn fix_block_checksum(bytes: &mut [u8], at: usize) {
     let Some(block) = bytes.get_mut(at..).filter(|block| block.len() >= 20) else { return };
     let size = u32::from_le_bytes([block[12], block[13], block[14], block[15]]) as usize;
     let size = size.min(block.len() - 20);
@@ -133,8 +133,8 @@ fn seal_again(bytes: &mut [u8], at: usize) {
     block[16 + size..20 + size].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Makes the header at byte `at` a whole one.
-fn sign_again(bytes: &mut [u8], at: usize) {
+/// Fixes the checksum of the batch header at byte `at`.
+fn fix_header_checksum(bytes: &mut [u8], at: usize) {
     let Some(header) = bytes.get_mut(at..).and_then(|rest| rest.first_chunk_mut::<128>()) else { return };
     let crc = crc32fast::hash(&header[..124]);
     header[124..].copy_from_slice(&crc.to_le_bytes());
@@ -150,50 +150,50 @@ fn batch_at(bytes: &[u8], number: usize) -> usize {
     at
 }
 
-/// Changes files as the bytes say: up to eight times a file, a place in it, and what is written there.
-/// Says whether an index may now be false under a right checksum, which no damage of a disk makes.
-fn change(files: &mut Files, source: &mut Source<'_>) -> bool {
+/// Applies up to eight mutations, each with a file, a position and data taken from `source`. Returns whether an index
+/// may now be wrong despite a valid checksum, which disk corruption cannot cause.
+fn mutate(files: &mut Files, source: &mut Source<'_>) -> bool {
     let paths: Vec<_> = files.keys().cloned().collect();
-    let mut has_false_index = false;
+    let mut has_wrong_index = false;
     for _ in 0..8 {
         if source.is_empty() {
             break;
         }
         let path = &paths[usize::from(source.byte()) % paths.len()];
         let Some(bytes) = files.get_mut(path) else { continue };
-        let (how, place) = (source.byte(), source.number());
-        let block = if path.ends_with(".seg") { [0, 4_096, 8_192][place % 3] } else { 0 };
+        let (mutation, position) = (source.byte(), source.number());
+        let block = if path.ends_with(".seg") { [0, 4_096, 8_192][position % 3] } else { 0 };
         let size = usize::from(source.byte());
-        has_false_index |= path.ends_with(".idx") && matches!(how % 7, 1 | 6);
-        match how % 7 {
+        has_wrong_index |= path.ends_with(".idx") && matches!(mutation % 7, 1 | 6);
+        match mutation % 7 {
             // Anywhere.
-            0 => write(bytes, place, source.take(size)),
-            // In a sealed block, whole afterwards.
+            0 => write(bytes, position, source.take(size)),
+            // In a sealed block, then fix its checksum.
             1 => {
-                write(bytes, block + 8 + place % 120, source.take(size.min(40)));
-                seal_again(bytes, block);
+                write(bytes, block + 8 + position % 120, source.take(size.min(40)));
+                fix_block_checksum(bytes, block);
             }
-            // In the header of a batch, whole afterwards.
+            // In a batch header, then fix its checksum.
             2 => {
-                let at = batch_at(bytes, place % 40);
-                write(bytes, at + 4 + place / 40 % 120, source.take(size.min(16)));
-                sign_again(bytes, at);
+                let at = batch_at(bytes, position % 40);
+                write(bytes, at + 4 + position / 40 % 120, source.take(size.min(16)));
+                fix_header_checksum(bytes, at);
             }
-            3 => bytes.truncate(place),
+            3 => bytes.truncate(position),
             4 => bytes.resize(bytes.len() + size, source.byte()),
             5 => drop(files.remove(path)),
-            // The payload of a sealed block as a whole.
+            // Replace the whole payload of a sealed block.
             _ => {
                 bytes.truncate(block + 16);
                 bytes.extend_from_slice(source.take(size));
                 bytes.extend_from_slice(&[0; 4]);
                 let payload_size = (bytes.len() - (block + 16).min(bytes.len())).saturating_sub(4) as u32;
                 write(bytes, block + 12, &payload_size.to_le_bytes());
-                seal_again(bytes, block);
+                fix_block_checksum(bytes, block);
             }
         }
     }
-    has_false_index
+    has_wrong_index
 }
 
 fn write(bytes: &mut [u8], at: usize, what: &[u8]) {
@@ -202,12 +202,12 @@ fn write(bytes: &mut [u8], at: usize, what: &[u8]) {
     bytes[from..from + size].copy_from_slice(&what[..size]);
 }
 
-/// All that can be read of a log: for each entry its batch, or that it is damaged.
+/// Reads the whole log: each entry's batch, or `None` if it is damaged.
 fn read(log: &Log) -> Vec<Option<Batch>> {
     let first = log.purged().map_or(0, |purged| purged.index.0.wrapping_add(1));
     let next = log.last().map_or(0, |last| last.index.0.wrapping_add(1));
     let mut found = Vec::new();
-    // A damaged manifest may say anything; a log of these files has few entries.
+    // A damaged manifest may claim any range, but these files hold few entries.
     for index in first..next.min(first.saturating_add(2 * ENTRY_COUNT)) {
         match log.entries(RaftIndex(index)..RaftIndex(index + 1), 1) {
             Ok(batches) => {
@@ -216,7 +216,7 @@ fn read(log: &Log) -> Vec<Option<Batch>> {
                 assert_eq!(batches[0].check_crcs(), Ok(()));
                 found.extend(batches.into_iter().map(Some));
             }
-            // The second one is an index that leads nowhere.
+            // `Io` comes from an index point that leads to no entry.
             Err(ReadError::Damaged { .. } | ReadError::Io(_)) => found.push(None),
             Err(error) => panic!("entry {index}: {error}"),
         }
@@ -231,12 +231,12 @@ fn read(log: &Log) -> Vec<Option<Batch>> {
     found
 }
 
-/// Any bytes in any files of a log: opening and reading never panics, an inspection neither; a
-/// refusal changes nothing; and what opened opens again with the same entries. Where an index is false, an
-/// entry may be damaged for whoever goes by it, and there for whoever walked the segment; it is never another.
+/// Mutates any files of a log. Opening, reading and inspecting never panic, a failed open changes nothing, and a log
+/// that opened opens again with the same entries. With a wrong index, an entry may read as damaged through the index
+/// and as intact after a scan, but never as a different entry.
 pub fn recovery(data: &[u8]) {
     let mut files = base().files.clone();
-    let has_false_index = change(&mut files, &mut Source(data));
+    let has_wrong_index = mutate(&mut files, &mut Source(data));
     let disk = disk_of(&files);
     inspect(&disk);
     let (store, log) = match open(&disk) {
@@ -244,20 +244,20 @@ pub fn recovery(data: &[u8]) {
         Err(_) => {
             let mut after = Files::new();
             files_of(&disk, ".", &mut after);
-            assert_eq!(after, files, "it was refused and something was changed");
+            assert_eq!(after, files, "a failed open changed the files");
             return;
         }
     };
-    let (found, place) = (read(&log), (log.purged(), log.last(), log.vote()));
+    let (found, position) = (read(&log), (log.purged(), log.last(), log.vote()));
     drop((log, store));
-    let (_store, log) = open(&disk).expect("what opened once opens again");
-    assert_eq!((log.purged(), log.last(), log.vote()), place);
+    let (_store, log) = open(&disk).expect("a log that opened once opens again");
+    assert_eq!((log.purged(), log.last(), log.vote()), position);
     let again = read(&log);
     for (index, (found, again)) in found.iter().zip(&again).enumerate() {
-        if has_false_index && (found.is_none() || again.is_none()) {
+        if has_wrong_index && (found.is_none() || again.is_none()) {
             continue;
         }
-        assert_eq!(found, again, "entry {index} after the log start is read otherwise the second time");
+        assert_eq!(found, again, "entry {index} after the log start differs after reopening");
     }
     assert_eq!(found.len(), again.len());
 }
@@ -270,8 +270,8 @@ fn inspect(disk: &MemoryDisk) {
     }
 }
 
-/// Any bytes as the saved index of a segment: with or without a right checksum, the log opens with all of
-/// its entries, and none is read as another.
+/// Uses arbitrary bytes as a segment's saved index. With or without a valid checksum, the log opens with all its
+/// entries, and no read returns the wrong entry.
 pub fn index(data: &[u8]) {
     let base = base();
     let mut source = Source(data);
@@ -281,20 +281,21 @@ pub fn index(data: &[u8]) {
     let mut files = base.files.clone();
     let mut bytes = source.0.to_vec();
     if sealed {
-        // The points of the right index, changed from some byte on.
-        let right = &base.files[path];
-        let at = 16 + source.number() % (right.len() - 20);
-        bytes = right.clone();
-        let size = source.0.len().min(right.len() - 4 - at);
+        // The valid index, overwritten from some byte on.
+        let expected = &base.files[path];
+        let at = 16 + source.number() % (expected.len() - 20);
+        bytes = expected.clone();
+        let size = source.0.len().min(expected.len() - 4 - at);
         bytes[at..at + size].copy_from_slice(&source.0[..size]);
-        seal_again(&mut bytes, 0);
+        fix_block_checksum(&mut bytes, 0);
     }
     files.insert(path.clone(), bytes);
-    let (_store, log) = open(&disk_of(&files)).unwrap_or_else(|error| panic!("for want of an index: {error}"));
+    let (_store, log) =
+        open(&disk_of(&files)).unwrap_or_else(|error| panic!("a bad index prevented the open: {error}"));
     assert_eq!(log.last().map(|last| last.index.0), Some(ENTRY_COUNT - 1));
-    for (found, right) in read(&log).iter().zip(&base.entries) {
-        assert!(found.as_ref().is_none_or(|found| found == right), "{found:?} for {right:?}");
-        assert!(sealed || found.is_some(), "an index that is no index damaged {right:?}");
+    for (found, expected) in read(&log).iter().zip(&base.entries) {
+        assert!(found.as_ref().is_none_or(|found| found == expected), "read {found:?}, expected {expected:?}");
+        assert!(sealed || found.is_some(), "an index with an invalid checksum made {expected:?} unreadable");
     }
     assert_eq!(log.log_start(), Offset(base.entries[0].header.base_offset.0));
 }

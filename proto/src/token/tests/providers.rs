@@ -28,12 +28,12 @@ impl Provider {
         Self { url, key: EncodingKey::from_ec_der(private.as_ref()), jwk }
     }
 
-    fn told(&self) -> wire::IssuerKeys {
+    fn issuer_keys(&self) -> wire::IssuerKeys {
         let keys = usable_keys(json!({ "keys": [self.jwk] }).to_string().as_bytes()).unwrap();
         wire::IssuerKeys { issuer: self.url.to_owned(), keys: keys.into(), heard_ms: NOW_MS }
     }
 
-    /// With the claims that most tokens have; `null` leaves one out.
+    /// Signs `claims` plus the usual default claims. A `null` value omits a claim.
     fn sign_with(&self, header: &Value, mut claims: Value) -> String {
         let defaults = json!({"iss": self.url, "aud": "arqonbus", "iat": NOW, "exp": NOW + 60});
         for (name, value) in defaults.as_object().unwrap() {
@@ -57,13 +57,13 @@ fn settings(text: Value) -> super::super::Issuer {
     issuer
 }
 
-/// Takes tokens of a key of its own, and those of `provider`.
+/// A verifier for tokens signed with its own key or by `provider`.
 fn verifier(provider: &Provider, issuer: Value) -> (TokenKeyPair, Verifier) {
     let mut issuer = issuer;
     issuer["issuer"] = provider.url.into();
     let own = TokenKeyPair::generate().unwrap();
     let verifier = Verifier::new(&[key(&own, None)], AUDIENCE_DEFAULT, vec![settings(issuer)]).unwrap();
-    (own, verifier.learn(&[provider.told()], &[]))
+    (own, verifier.learn(&[provider.issuer_keys()], &[]))
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn recorded_token_shapes_are_accepted_and_can_be_revoked() {
         shape["settings"]["tenant"] = "acme".into();
         let (name, (_, verifier)) = (&shape["provider"], verifier(&provider, shape["settings"].clone()));
         let token = provider.sign(shape["access_token"].clone());
-        let session = verifier.verify(&token, NOW).unwrap_or_else(|why| panic!("{name}: {why}"));
+        let session = verifier.verify(&token, NOW).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert!(shape["subject"] == session.subject && shape["id"] == session.id, "{name}: {session:?}");
         assert!(session.is_read_only() && session.allows(Verb::Read, "a.b"), "{name}");
         for claims in shape["refused"].as_array().unwrap() {
@@ -118,7 +118,7 @@ fn recorded_token_shapes_are_accepted_and_can_be_revoked() {
             let after_revoking = |before| {
                 let (tenant, subject) = ("acme".to_owned(), subject.as_str().unwrap().to_owned());
                 let revocation = wire::Revocation { tenant, subject, before, until: NOW + 50, ..Default::default() };
-                verifier.learn(&[provider.told()], &[revocation]).verify(&token, NOW).map(drop)
+                verifier.learn(&[provider.issuer_keys()], &[revocation]).verify(&token, NOW).map(drop)
             };
             assert_eq!(after_revoking(NOW), Err(TokenError::Revoked), "{name}: {subject}");
             assert_eq!(after_revoking(NOW - 1), Ok(()), "{name}: a token issued after the revocation");
@@ -142,10 +142,11 @@ fn rsa_keys_are_read_in_any_encoding_and_next_to_bad_keys() {
         let (short, even) = (rsa("AQAB".into(), "AQAB"), rsa(base64url(&[254; 256]), "AA"));
         let set = json!({"keys": [null, "key", {"kty": "RSA", "n": 7}, rsa("!".into(), "AQAB"), short, even, key]});
         let raw = set.to_string().into_bytes();
-        // Older versions stored keys as they came.
+        // Older versions stored keys without normalizing them.
         for keys in [usable_keys(&raw).unwrap(), raw] {
-            let told = wire::IssuerKeys { issuer: "https://a.example".into(), keys: keys.into(), heard_ms: NOW_MS };
-            verifier.learn(&[told], &[]).verify(recorded["token"].as_str().unwrap(), NOW).unwrap();
+            let issuer_keys =
+                wire::IssuerKeys { issuer: "https://a.example".into(), keys: keys.into(), heard_ms: NOW_MS };
+            verifier.learn(&[issuer_keys], &[]).verify(recorded["token"].as_str().unwrap(), NOW).unwrap();
         }
     }
 }
@@ -157,7 +158,7 @@ fn an_issuer_is_bound_to_its_keys() {
     assert!(verifier.verify(&provider.sign(json!({"sub": "ada"})), NOW).is_ok());
     let foreign = other.sign(json!({"sub": "ada", "iss": provider.url}));
     assert_eq!(verifier.verify(&foreign, NOW), Err(TokenError::Signature));
-    // Nor does a key of the configuration speak for it, and it does not speak for that one.
+    // A configured key cannot sign for the provider, nor the provider's key for other issuers.
     let signer = EncodingKey::from_ed_pem(own.private_key_pem.as_bytes()).unwrap();
     let mut claims = serde_json::to_value(claims()).unwrap();
     let mut signed = |issuer: &str| {
@@ -171,7 +172,7 @@ fn an_issuer_is_bound_to_its_keys() {
 }
 
 #[test]
-fn the_cluster_is_given_away_by_the_configuration_alone() {
+fn only_the_configuration_grants_cluster_permissions() {
     let provider = Provider::new("https://a.example", "k");
     let token =
         provider.sign(json!({"sub": "eve", "permissions": ["admin:cluster", "shield:cluster", "ops", "admin"]}));
@@ -182,15 +183,15 @@ fn the_cluster_is_given_away_by_the_configuration_alone() {
 }
 
 #[test]
-fn keys_count_for_a_day_after_they_were_heard() {
+fn keys_are_valid_for_a_day_after_being_fetched() {
     let provider = Provider::new("https://a.example", "old");
     let (_, verifier) = verifier(&provider, json!({"tenant": "acme"}));
     let day = 24 * 3_600;
     let late = provider.sign(json!({"sub": "ada", "exp": NOW + 2 * day}));
     assert!(verifier.verify(&late, NOW + day).is_ok());
-    let away = verifier.verify(&late, NOW + day + 1).unwrap_err();
-    assert_eq!(away, TokenError::KeysAway(provider.url.into()));
-    assert_eq!(verifier.to_ask_again(&late, &away), Some(provider.url));
+    let stale = verifier.verify(&late, NOW + day + 1).unwrap_err();
+    assert_eq!(stale, TokenError::KeysAway(provider.url.into()));
+    assert_eq!(verifier.to_ask_again(&late, &stale), Some(provider.url));
     let newer = Provider::new(provider.url, "new").sign(json!({"sub": "ada"}));
     let unknown = verifier.verify(&newer, NOW).unwrap_err();
     assert_eq!((&unknown, verifier.to_ask_again(&newer, &unknown)), (&TokenError::UnknownKey, Some(provider.url)));
@@ -200,7 +201,7 @@ fn keys_count_for_a_day_after_they_were_heard() {
 }
 
 #[test]
-fn a_token_for_something_else_is_refused() {
+fn non_access_tokens_are_rejected() {
     let provider = Provider::new("https://a.example", "k");
     let (own, verifier) = verifier(&provider, json!({"tenant": "acme"}));
     let with = |header: Value| verifier.verify(&provider.sign_with(&header, json!({"sub": "ada"})), NOW);
@@ -215,7 +216,7 @@ fn a_token_for_something_else_is_refused() {
     for claim in [json!({"sub": "ada", "typ": "ID"}), json!({"sub": "ada", "at_hash": "x"})] {
         assert!(matches!(verifier.verify(&provider.sign(claim), NOW), Err(TokenError::Kind(_))));
     }
-    // The same for keys of the configuration.
+    // The same for configured keys.
     let header = json!({"alg": "EdDSA", "crit": ["exp"]});
     let message =
         format!("{}.{}", base64url(header.to_string().as_bytes()), base64url(&serde_json::to_vec(&claims()).unwrap()));
@@ -225,7 +226,7 @@ fn a_token_for_something_else_is_refused() {
 }
 
 #[test]
-fn a_key_set_without_a_key_for_tokens_is_none() {
+fn key_set_without_a_signing_key_is_rejected() {
     let provider = Provider::new("https://a.example", "k");
     let mut with_others = json!({"keys": [
         {"kty": "oct", "k": "c2VjcmV0", "alg": "HS256", "kid": "mac"},
@@ -262,7 +263,7 @@ fn a_revoked_token_is_refused_until_the_entry_ends() {
     let session = verifier.verify(&token, NOW).unwrap();
     for verifier in [with(revocation(id, "")), with(revocation("", "ada"))] {
         assert_eq!(verifier.verify(&token, NOW), Err(TokenError::Revoked));
-        assert_eq!(verifier.check(&session, NOW), Err(TokenError::Revoked), "a connection that stands");
+        assert_eq!(verifier.check(&session, NOW), Err(TokenError::Revoked), "an established connection");
         assert!(verifier.verify(&later, NOW).is_ok());
         assert!(verifier.verify(&token, NOW + 50).is_ok());
     }
@@ -270,7 +271,7 @@ fn a_revoked_token_is_refused_until_the_entry_ends() {
 }
 
 #[test]
-fn a_shield_judges_as_its_node_does() {
+fn shield_verifies_like_its_node() {
     let provider = Provider::new("https://a.example", "k");
     let (own, node) = verifier(&provider, json!({"tenant": "acme", "jwks_url": "http://127.0.0.1:1/keys"}));
     let identity = node.identity();

@@ -1,4 +1,4 @@
-//! Many logs of one store: opened side by side, and what they keep in memory together.
+//! Many logs in one store: concurrent opens, and the shared limit on their caches.
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering;
@@ -22,7 +22,7 @@ fn recent_size(store: &Store) -> usize {
     store.metrics().recent_size.load(Ordering::Relaxed) as usize
 }
 
-/// Appends to one log only, without looking at another meanwhile.
+/// Appends to one log, without touching any other.
 fn fill(log: &Log, count: u64) {
     for _ in 0..count {
         append_many(log, 1, 1, ENTRY_SIZE);
@@ -37,13 +37,13 @@ fn recent_entries_of_all_logs_stay_within_one_bound() {
     let store = fixture.store();
     let logs = open_logs(&store, LOG_COUNT);
     let metrics = store.metrics();
-    // The bound, an eighth of it, and what two threads may add before they look.
+    // The limit, plus an eighth, plus what two threads may add before they check.
     let limit = TOTAL + TOTAL / 2;
 
     fill(&logs[0], 80);
     let alone = recent_size(&store);
     assert!((900 << 10..=(1 << 20) + 2 * ENTRY_SIZE).contains(&alone), "a log alone keeps {alone}");
-    // One after the other: those before are idle and must give way.
+    // One log after the other: the earlier ones are idle and must be trimmed.
     for log in &logs[1..] {
         fill(log, 80);
         assert!(recent_size(&store) <= limit, "{} after log {}", recent_size(&store), log.group());
@@ -55,13 +55,13 @@ fn recent_entries_of_all_logs_stay_within_one_bound() {
         waiting.into_iter().for_each(|receiver| receiver.recv().unwrap().unwrap());
         assert!(recent_size(&store) <= limit, "{}", recent_size(&store));
     }
-    assert!(recent_size(&store) > TOTAL / 2, "memory that may be used is not: {}", recent_size(&store));
+    assert!(recent_size(&store) > TOTAL / 2, "the cache is underused: {}", recent_size(&store));
 
     for log in &logs {
         let entries = read_entries(log, 0, 100_000);
         assert_eq!(entries.len(), 120);
         for (index, entry) in entries.iter().enumerate() {
-            assert_eq!(essence(entry), essence(&data(1, index as u64, 1, ENTRY_SIZE, 0)));
+            assert_eq!(caller_fields(entry), caller_fields(&data(1, index as u64, 1, ENTRY_SIZE, 0)));
         }
         assert_eq!(read_data(log, 0, 100_000).len(), 120);
     }
@@ -70,7 +70,7 @@ fn recent_entries_of_all_logs_stay_within_one_bound() {
 }
 
 #[test]
-fn truncations_purges_and_resets_give_recent_entries_back() {
+fn truncation_purge_and_reset_free_the_cache() {
     let mut fixture = Fixture::memory();
     fixture.options.recent_size_max = 1 << 20;
     let (store, log, _) = fixture.open();
@@ -85,7 +85,7 @@ fn truncations_purges_and_resets_give_recent_entries_back() {
 }
 
 #[test]
-fn entries_that_are_not_on_the_disk_are_kept_whatever_the_bound() {
+fn unflushed_entries_are_never_evicted() {
     let mut fixture = Fixture::memory();
     fixture.options.recent_total_max = 128 << 10;
     fixture.options.recent_size_max = 1 << 20;
@@ -102,16 +102,16 @@ fn entries_that_are_not_on_the_disk_are_kept_whatever_the_bound() {
     let entries = read_entries(&logs[0], 2, 100_000);
     assert_eq!(entries.len(), 18);
     for (at, entry) in entries.iter().enumerate() {
-        assert_eq!(essence(entry), essence(&data(1, at as u64 + 2, 1, ENTRY_SIZE, 0)));
+        assert_eq!(caller_fields(entry), caller_fields(&data(1, at as u64 + 2, 1, ENTRY_SIZE, 0)));
     }
 }
 
-/// Stops whoever opens the manifest of one log, until it is told to go on.
+/// Blocks each open of one log's manifest until the test releases it.
 struct SlowDisk {
     disk: Arc<dyn Disk>,
     slow: String,
     reached: Sender<()>,
-    go_on: Mutex<Receiver<io::Result<()>>>,
+    release: Mutex<Receiver<io::Result<()>>>,
 }
 
 impl Disk for SlowDisk {
@@ -127,7 +127,7 @@ impl Disk for SlowDisk {
     fn open(&self, path: &str) -> io::Result<Arc<dyn File>> {
         if path == self.slow {
             self.reached.send(()).unwrap();
-            self.go_on.lock().unwrap().recv().unwrap()?;
+            self.release.lock().unwrap().recv().unwrap()?;
         }
         self.disk.open(path)
     }
@@ -161,7 +161,7 @@ impl Disk for SlowDisk {
 }
 
 #[test]
-fn a_log_that_is_slow_to_open_keeps_no_other_waiting() {
+fn slow_open_does_not_block_other_logs() {
     let fixture = Fixture::memory();
     {
         let store = fixture.store();
@@ -169,13 +169,13 @@ fn a_log_that_is_slow_to_open_keeps_no_other_waiting() {
         block_on(store.close());
     }
     let (reached, at_manifest) = channel();
-    let (go, go_on) = channel();
+    let (go, release) = channel();
     let slow = format!("logs/{}-{}/manifest", GroupId(1), ReplicaId(1));
-    let disk = SlowDisk { disk: fixture.disk(), slow, reached, go_on: Mutex::new(go_on) };
+    let disk = SlowDisk { disk: fixture.disk(), slow, reached, release: Mutex::new(release) };
     let store = Store::open_on(Arc::new(disk), identity(), fixture.options.clone()).unwrap();
     let open = |group: u64| store.open_log(group.into(), 1.into());
     std::thread::scope(|scope| {
-        // It fails the first time, and its place is free then.
+        // The first open fails, which frees the log's slot.
         let opening = scope.spawn(|| open(1));
         at_manifest.recv().unwrap();
         assert!(matches!(open(1), Err(OpenError::LogOpen { .. })), "one log was opened twice");
@@ -185,11 +185,11 @@ fn a_log_that_is_slow_to_open_keeps_no_other_waiting() {
 
         let opening = scope.spawn(|| open(1));
         at_manifest.recv().unwrap();
-        // A log that is being opened is deleted when it is open.
+        // A deletion waits for the open in progress.
         let deleting = scope.spawn(|| store.delete_log(1.into(), 1.into()));
         assert_eq!(read_entries(&open(2).unwrap().0, 0, usize::MAX).len(), 3);
         go.send(Ok(())).unwrap();
-        // The settling of a log opens its manifest once more.
+        // Applying the recovery result opens the manifest once more.
         at_manifest.recv().unwrap();
         go.send(Ok(())).unwrap();
         let (log, _) = opening.join().unwrap().unwrap();

@@ -5,7 +5,7 @@ use std::io;
 
 use arqon_proto::{BATCH_HEADER_SIZE, Header};
 
-use crate::damage::{Cursor, Goal};
+use crate::damage::{Anchor, Cursor};
 use crate::disk::{File, is_unreadable, read_around};
 use crate::segment::Walk;
 
@@ -14,13 +14,13 @@ const SCAN_SIZE: usize = 1 << 20;
 /// What a batch header begins with.
 const HEADER_MAGIC: &[u8] = b"ARQB";
 
-/// Whether the chain leads from the header at `from` to `goal`. Adds the headers on the way to `met`: a walk
-/// that comes to one of them from elsewhere ends where this one does.
-fn leads(file: &dyn File, from: Cursor, end: u64, goal: &Goal, met: &mut HashSet<u64>) -> io::Result<bool> {
+/// Whether the chain leads from the header at `from` to `anchor`. Adds the headers on the way to `visited`: another walk
+/// that reaches one of them would end where this one does.
+fn leads(file: &dyn File, from: Cursor, end: u64, anchor: &Anchor, visited: &mut HashSet<u64>) -> io::Result<bool> {
     let mut walk = Walk::growing(file, from.at, end);
     let mut cursor = from;
-    while cursor.index < goal.index {
-        if met.contains(&cursor.at) {
+    while cursor.index < anchor.index {
+        if visited.contains(&cursor.at) {
             return Ok(false);
         }
         let bytes = match walk.bytes() {
@@ -31,20 +31,20 @@ fn leads(file: &dyn File, from: Cursor, end: u64, goal: &Goal, met: &mut HashSet
         let Ok(header) = Header::decode(&bytes) else { return Ok(false) };
         let Some(next) = cursor.after(&bytes, &header).filter(|next| next.at <= end) else { return Ok(false) };
         // Record it only now: a header that does not continue this chain may be the one we are looking for.
-        met.insert(cursor.at);
+        visited.insert(cursor.at);
         cursor = next;
         walk.at = next.at;
     }
-    Ok(goal.is_met_by(&cursor))
+    Ok(anchor.matches(&cursor))
 }
 
-/// The first header after the break at `from` whose chain leads to `goal`. Scans every byte up to `end` and revisits
+/// The first header after the break at `from` whose chain leads to `anchor`. Scans every byte up to `end` and revisits
 /// each batch header at most once, so a second break does not make the search quadratic.
-pub(crate) fn resync(file: &dyn File, from: &Cursor, end: u64, goal: &Goal) -> io::Result<Option<Cursor>> {
-    let end = goal.at.map_or(end, |at| at.min(end));
+pub(crate) fn resync(file: &dyn File, from: &Cursor, end: u64, anchor: &Anchor) -> io::Result<Option<Cursor>> {
+    let end = anchor.at.map_or(end, |at| at.min(end));
     let mut window = vec![0; SCAN_SIZE];
     let mut window_at = from.at + 1;
-    let mut met = HashSet::new();
+    let mut visited = HashSet::new();
     while window_at + BATCH_HEADER_SIZE as u64 <= end {
         let size = usize::try_from(end - window_at).unwrap_or(usize::MAX).min(SCAN_SIZE);
         let read = read_around(file, &mut window[..size], window_at, |_| true)?;
@@ -56,8 +56,8 @@ pub(crate) fn resync(file: &dyn File, from: &Cursor, end: u64, goal: &Goal) -> i
             let Ok(header) = Header::decode(bytes) else { continue };
             let (index, offset, chain, term) = (header.index.0, header.base_offset.0, header.chain, header.term.0);
             let candidate = Cursor { at: window_at + at as u64, index, offset, chain, term };
-            let is_behind = index > from.index && offset >= from.offset && term >= from.term;
-            if is_behind && index < goal.index && leads(file, candidate, end, goal, &mut met)? {
+            let is_after = index > from.index && offset >= from.offset && term >= from.term;
+            if is_after && index < anchor.index && leads(file, candidate, end, anchor, &mut visited)? {
                 return Ok(Some(candidate));
             }
         }
@@ -75,7 +75,7 @@ mod tests {
 
     use super::*;
 
-    /// Counts what is read.
+    /// A file that counts the bytes read.
     #[derive(Default)]
     struct Counted {
         bytes: Vec<u8>,
@@ -112,8 +112,8 @@ mod tests {
         }
     }
 
-    /// Headers without records, chained from 0; gives the goal behind the last one.
-    fn headers(count: u64) -> (Vec<u8>, Goal) {
+    /// Headers without records, chained from 0, and the anchor after the last one.
+    fn headers(count: u64) -> (Vec<u8>, Anchor) {
         let (mut bytes, mut chain) = (Vec::new(), 0);
         for index in 0..count {
             let mut header = Header::new(BatchKind::Raft);
@@ -123,47 +123,47 @@ mod tests {
             bytes.extend_from_slice(&encoded);
         }
         let at = bytes.len() as u64;
-        (bytes, Goal { at: Some(at), index: count, offset: Some(0), chain })
+        (bytes, Anchor { at: Some(at), index: count, offset: Some(0), chain })
     }
 
-    /// From every header between two bad ones the chain leads to the second one and no further.
+    /// From every header between two bad ones, the chain ends at the second bad one.
     #[test]
-    fn a_second_bad_header_does_not_cost_a_walk_from_every_one_before_it() {
+    fn second_bad_header_does_not_make_the_search_quadratic() {
         let count = 20_000;
-        let (mut bytes, goal) = headers(count);
+        let (mut bytes, anchor) = headers(count);
         for bad in [3, count - 5] {
             bytes[bad as usize * BATCH_HEADER_SIZE + 40] ^= 1;
         }
         let size = bytes.len();
         let file = Counted { bytes, ..Counted::default() };
         let from = Cursor { at: 3 * BATCH_HEADER_SIZE as u64, index: 3, offset: 0, chain: 0, term: 1 };
-        let found = resync(&file, &from, size as u64, &goal).unwrap().unwrap();
+        let found = resync(&file, &from, size as u64, &anchor).unwrap().unwrap();
         assert_eq!(found.index, count - 4);
         let read_size = file.read_size.load(Ordering::Relaxed);
         assert!(read_size < 4 * size, "{read_size} bytes were read of {size}");
     }
 
-    /// What looks like a header, in records or in old bytes of a file, may end where one of the log begins.
+    /// Bytes that look like a header, in records or in stale data, may end exactly where a real header starts.
     #[test]
-    fn a_header_that_leads_to_one_of_the_log_does_not_hide_it() {
-        let (mut bytes, goal) = headers(20);
+    fn forged_header_does_not_hide_the_real_one_after_it() {
+        let (mut bytes, anchor) = headers(20);
         bytes[3 * BATCH_HEADER_SIZE..4 * BATCH_HEADER_SIZE].fill(0);
-        let place = &mut bytes[4 * BATCH_HEADER_SIZE..5 * BATCH_HEADER_SIZE];
-        let mut forged = Header::decode(place).unwrap();
+        let header_bytes = &mut bytes[4 * BATCH_HEADER_SIZE..5 * BATCH_HEADER_SIZE];
+        let mut forged = Header::decode(header_bytes).unwrap();
         forged.chain ^= 1;
-        place.copy_from_slice(&forged.encode());
+        header_bytes.copy_from_slice(&forged.encode());
         let size = bytes.len() as u64;
         let file = Counted { bytes, ..Counted::default() };
         let from = Cursor { at: 3 * BATCH_HEADER_SIZE as u64, index: 3, offset: 0, chain: 0, term: 1 };
-        let found = resync(&file, &from, size, &goal).unwrap().unwrap();
+        let found = resync(&file, &from, size, &anchor).unwrap().unwrap();
         assert_eq!((found.index, found.at), (5, 5 * BATCH_HEADER_SIZE as u64));
     }
 
-    /// Anybody may publish records that look like headers.
+    /// Any producer can publish records that look like headers.
     #[test]
-    fn headers_that_lead_nowhere_cost_little_each() {
+    fn forged_headers_are_cheap_to_reject() {
         let count = 20_000;
-        let (mut bytes, goal) = headers(count);
+        let (mut bytes, anchor) = headers(count);
         for (at, header) in bytes.chunks_exact_mut(BATCH_HEADER_SIZE).enumerate().skip(4) {
             let mut forged = Header::decode(header).unwrap();
             forged.chain = at as u64;
@@ -172,7 +172,7 @@ mod tests {
         let size = bytes.len();
         let file = Counted { bytes, ..Counted::default() };
         let from = Cursor { at: 3 * BATCH_HEADER_SIZE as u64, index: 3, offset: 0, chain: 0, term: 1 };
-        assert_eq!(resync(&file, &from, size as u64, &goal).unwrap(), None);
+        assert_eq!(resync(&file, &from, size as u64, &anchor).unwrap(), None);
         let read_size = file.read_size.load(Ordering::Relaxed);
         assert!(read_size < 8 * size, "{read_size} bytes were read of {size}");
     }

@@ -1,10 +1,9 @@
-//! Power cuts under load: whatever was acknowledged must be there, once and in order.
+//! Power loss under load: every acknowledged batch must survive, exactly once and in order.
 //!
-//! The story: three nodes take writes; the power goes on all of them, or on the leader alone,
-//! while batches are written, half flushed, half replicated. What was not synced is lost or torn,
-//! as the seed says. A leader that had replicated before its own sync and comes back must not
-//! hand out the same positions again. With small segments, one ends and another begins every few batches, and so when the
-//! power goes.
+//! Three nodes accept writes. Power is cut on all of them, or only on the leader, while batches are partly flushed and
+//! partly replicated. Unsynced data is lost or torn, depending on the seed. A leader that replicated before its own
+//! fsync and then restarts must not reuse those log positions. With small segments, the log rolls every few batches, so
+//! power is also cut during rolls.
 //!
 //! `ARQON_SEED=N cargo test --release -p arqon-raft --test raft power` replays one seed.
 
@@ -20,9 +19,9 @@ use tokio::{
     time::timeout,
 };
 
-use crate::support::{GROUP, Node, PATIENCE, batch, first_replica, open_node, payloads};
+use crate::support::{GROUP, Node, TIMEOUT, batch, first_replica, open_node, payloads};
 
-/// A node with a runtime of its own, so that it can be dropped in the middle of anything.
+/// A node with its own runtime, so that it can be dropped at any point.
 struct Machine {
     runtime: Runtime,
     node: Node,
@@ -50,7 +49,7 @@ impl Cluster {
 
     async fn power_on(&mut self, at: usize) {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        // The port of the life before may still be held by what is left of it.
+        // Use a new port: tasks of the previous run may still hold the old one.
         let bound = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         bound.set_nonblocking(true).unwrap();
         self.addresses[at].1 = bound.local_addr().unwrap().to_string();
@@ -76,7 +75,7 @@ impl Cluster {
         runtime.shutdown_background();
     }
 
-    /// Segments of a replica's log.
+    /// Number of segments in a replica's log.
     fn segment_count(&self, at: usize) -> usize {
         let names = self.disks[at].list(&format!("logs/{GROUP}-{}", first_replica(at as u64 + 1))).unwrap();
         names.iter().filter(|name| name.ends_with(".seg")).count()
@@ -90,11 +89,11 @@ impl Cluster {
                 at
             }))
         });
-        timeout(PATIENCE, futures_util::future::select_all(ready)).await.expect("a leader").0
+        timeout(TIMEOUT, futures_util::future::select_all(ready)).await.expect("a leader").0
     }
 
-    /// Publishes payloads through the leader until `enough` are acknowledged in all, and goes on
-    /// in the background until the leader is gone.
+    /// Publishes through the leader until a total of `enough` batches are acknowledged, then continues in the
+    /// background until the leader is gone.
     async fn load(&self, round: u64, acknowledged: &Acknowledged, enough: usize) -> usize {
         let leader = self.leader().await;
         let group = self.machines[leader].as_ref().unwrap().node.group.clone();
@@ -108,13 +107,13 @@ impl Cluster {
                 let payload = Bytes::from(payload);
                 let Ok(proposal) = group.propose(term, batch(payload.to_vec())).await else { return };
                 let (acks, progress) = (acks.clone(), progress.clone());
-                let answer = async move {
+                let completion = async move {
                     let Ok(applied) = proposal.await else { return };
                     acks.lock().unwrap().push((applied.base_offset, payload));
                     progress.notify_one();
                 };
-                // Some wait for their answer, so that the load does not run away from the disk.
-                if n.is_multiple_of(16) { answer.await } else { drop(tokio::spawn(answer)) }
+                // Await some proposals, so that the load does not outrun the disk.
+                if n.is_multiple_of(16) { completion.await } else { drop(tokio::spawn(completion)) }
             }
         });
         let waiting = async {
@@ -122,7 +121,7 @@ impl Cluster {
                 reached.notified().await;
             }
         };
-        timeout(PATIENCE, waiting).await.expect("acknowledgements in time");
+        timeout(TIMEOUT, waiting).await.expect("acknowledgements in time");
         leader
     }
 
@@ -132,7 +131,7 @@ impl Cluster {
         let group = &self.machines[leader].as_ref().unwrap().node.group;
         let term = group.status().term;
         let proposal = group.propose(term, batch(b"last".to_vec())).await.unwrap();
-        let last = timeout(PATIENCE, proposal).await.expect("an answer in time").unwrap();
+        let last = timeout(TIMEOUT, proposal).await.expect("the proposal completes in time").unwrap();
         let expected = payloads(group);
         for (offset, payload) in acknowledged.lock().unwrap().iter() {
             let found = expected.get(offset.0 as usize);
@@ -141,14 +140,14 @@ impl Cluster {
         for machine in self.machines.iter().flatten() {
             let mut readable = machine.node.group.readable();
             let reached = readable.wait_for(|readable| readable.index >= Some(last.position.index));
-            timeout(PATIENCE, reached).await.expect("convergence in time").unwrap();
+            timeout(TIMEOUT, reached).await.expect("convergence in time").unwrap();
             let found = payloads(&machine.node.group);
             assert!(found[..expected.len()] == expected[..], "seed {seed}: replicas differ");
         }
     }
 }
 
-/// Gives the segments that there are of each replica's log in the end.
+/// Returns the final segment count of each replica's log.
 async fn run(seed: u64, options: Options) -> Vec<usize> {
     eprintln!("replay with: ARQON_SEED={seed} cargo test --release -p arqon-raft --test raft power");
     let mut cluster = Cluster::start(options).await;
@@ -161,7 +160,7 @@ async fn run(seed: u64, options: Options) -> Vec<usize> {
         for at in &cut {
             cluster.power_off(*at, seed * 100 + round * 10 + *at as u64);
         }
-        // At once: a leader that comes back inside its old lease is the dangerous one.
+        // Restart immediately: the dangerous case is a leader that returns within its old lease.
         for at in cut {
             cluster.power_on(at).await;
         }
@@ -189,12 +188,12 @@ async fn acknowledged_batches_survive_power_cuts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acknowledged_batches_survive_power_cuts_while_segments_end() {
+async fn acknowledged_batches_survive_power_cuts_during_segment_rolls() {
     let small =
         Options { segment_size_first: 16 << 10, segment_size_max: 16 << 10, fill_size: 4 << 10, ..Options::default() };
     for seed in seeds(4..8) {
         let segment_counts = run(seed, small.clone()).await;
-        // More than two hundred batches of some 200 bytes, and 4 KiB of them in a segment.
+        // More than 200 batches of about 200 bytes, with 4 KiB of them per segment.
         assert!(segment_counts.iter().all(|count| *count > 5), "seed {seed}: {segment_counts:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! Runs openraft's log store test suite against our store.
 //!
 //! `snapshot_meta` and `transfer_snapshot` are skipped: they expect a snapshot at the last applied entry, which would
-//! make a follower drop retained history. Snapshots are tested in `tests/groups.rs` instead.
+//! make a follower drop retained history. Snapshots are tested in `tests/raft/groups.rs` instead.
 //!
 //! Many of the tests start a log at index 1, which Raft never does and our log rejects. The adapter pads the log with
 //! blank entries and hides them from reads.
@@ -33,9 +33,9 @@ use crate::{
     types::{CommittedLeaderId, Entry, LogId, TypeConfig, Vote},
 };
 
-struct Nothing;
+struct EmptyState;
 
-impl StateMachine for Nothing {
+impl StateMachine for EmptyState {
     fn apply(&mut self, _batch: &Batch) -> Result<Bytes, DecodeError> {
         Ok(Bytes::new())
     }
@@ -49,14 +49,14 @@ impl StateMachine for Nothing {
     }
 
     fn fresh(&self) -> Box<dyn StateMachine> {
-        Box::new(Nothing)
+        Box::new(EmptyState)
     }
 }
 
 #[derive(Clone)]
 struct Adapter {
     store: LogStore,
-    /// Entries below are the adapter's own.
+    /// Entries below this index are padding.
     first: Arc<AtomicU64>,
 }
 
@@ -169,11 +169,11 @@ impl StoreBuilder<TypeConfig, Adapter, Machine, Guard> for Builder {
         let installed = InstalledSlot::default();
         let (readable, _) = watch::channel(Readable::default());
         let machine = Machine::open(
-            Box::new(Nothing),
+            Box::new(EmptyState),
             log.clone(),
             installed.clone(),
             readable,
-            crate::halt::Halt::new(log.group()),
+            crate::panic_guard::HaltState::new(log.group()),
         )
         .expect("a new machine opens");
         let store_handle =

@@ -1,4 +1,4 @@
-//! The run queue (`Line`) of logs waiting for an I/O thread, and the threads' main loop.
+//! The run queue of logs waiting for an I/O thread, and the threads' main loop.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,32 +15,32 @@ pub(super) const PLAIN_ROUND_LOG_COUNT_MAX: usize = 16;
 
 /// The run queue. A log appears at most once. A thread takes either the groups of many logs or one log's operation.
 #[derive(Default)]
-pub(super) struct Line {
+pub(super) struct RunQueue {
     rounds: VecDeque<Arc<LogCore>>,
     operations: VecDeque<Arc<LogCore>>,
     /// Operations in progress.
     running_count: usize,
     /// Inline flushes are disabled until this time.
-    no_turns_until: Option<Instant>,
+    inline_flush_paused_until: Option<Instant>,
     /// Free writers: one for each round that can start now.
-    #[expect(clippy::vec_box, reason = "handed around whole")]
+    #[expect(clippy::vec_box, reason = "writers are moved between threads, and a box is cheaper to move")]
     writers: Vec<Box<Writer>>,
     /// Total number of writers.
     writer_count: usize,
-    /// Threads that wait.
+    /// Idle threads.
     idle_count: usize,
     /// Threads that were notified and are not running yet.
     waking_count: usize,
 }
 
-/// What a thread takes.
+/// A unit of work for a thread.
 pub(super) enum Work {
     Round(Vec<Arc<LogCore>>, Box<Writer>),
     Operation(Arc<LogCore>),
 }
 
-impl Line {
-    /// With a writer for each round that may run beside others.
+impl RunQueue {
+    /// Takes one writer per concurrent flush round.
     pub fn new(writers: impl Iterator<Item = Writer>) -> Self {
         let writers: Vec<_> = writers.map(Box::new).collect();
         Self { writer_count: writers.len(), writers, ..Self::default() }
@@ -67,61 +67,61 @@ impl Line {
 
     /// Takes a writer for an inline flush, if nothing is queued and no thread is writing.
     fn take_idle_writer(&mut self) -> Option<Box<Writer>> {
-        let at_rest = self.rounds.is_empty()
+        let is_idle = self.rounds.is_empty()
             && self.writers.len() == self.writer_count
             && self.operations.is_empty()
             && self.running_count == 0;
-        if !at_rest || self.no_turns_until.is_some_and(|until| Instant::now() < until) {
+        if !is_idle || self.inline_flush_paused_until.is_some_and(|until| Instant::now() < until) {
             return None;
         }
         self.writers.pop()
     }
 
     /// Whether to wake a thread: there is work, and no wakeup is already pending.
-    fn wakes(&mut self) -> bool {
+    fn should_wake(&mut self) -> bool {
         let work = !self.operations.is_empty() || !self.rounds.is_empty() && !self.writers.is_empty();
-        let wakes = work && self.waking_count == 0 && self.idle_count > 0;
-        self.waking_count += usize::from(wakes);
-        wakes
+        let should_wake = work && self.waking_count == 0 && self.idle_count > 0;
+        self.waking_count += usize::from(should_wake);
+        should_wake
     }
 }
 
 impl Engine {
-    /// Takes a log that was not scheduled and now has operations in its queue.
+    /// Queues a log that was not scheduled and now has pending operations.
     pub fn schedule(&self, core: Arc<LogCore>, next: Next) {
         self.begin();
-        let wakes = {
-            let mut line = lock(&self.line);
-            line.push(core, next);
-            line.wakes()
+        let should_wake = {
+            let mut run_queue = lock(&self.run_queue);
+            run_queue.push(core, next);
+            run_queue.should_wake()
         };
         self.announce_step();
-        if wakes {
-            self.line_ready.notify_one();
+        if should_wake {
+            self.run_queue_ready.notify_one();
         }
     }
 
     /// Runs work from the front of the queue until the store stops.
-    pub(super) fn run_line(&self) {
+    pub(super) fn run_io_thread(&self) {
         let round_log_count_max = if self.uring { ROUND_LOG_COUNT_MAX } else { PLAIN_ROUND_LOG_COUNT_MAX };
         loop {
-            let (work, wakes) = {
-                let mut line = lock(&self.line);
+            let (work, should_wake) = {
+                let mut run_queue = lock(&self.run_queue);
                 loop {
-                    if let Some(work) = line.take(round_log_count_max) {
-                        break (work, line.wakes());
+                    if let Some(work) = run_queue.take(round_log_count_max) {
+                        break (work, run_queue.should_wake());
                     }
-                    if self.may_end() {
+                    if self.may_exit() {
                         return;
                     }
-                    line.idle_count += 1;
-                    line = self.line_ready.wait(line).unwrap_or_else(PoisonError::into_inner);
-                    line.idle_count -= 1;
-                    line.waking_count = line.waking_count.saturating_sub(1);
+                    run_queue.idle_count += 1;
+                    run_queue = self.run_queue_ready.wait(run_queue).unwrap_or_else(PoisonError::into_inner);
+                    run_queue.idle_count -= 1;
+                    run_queue.waking_count = run_queue.waking_count.saturating_sub(1);
                 }
             };
-            if wakes {
-                self.line_ready.notify_one();
+            if should_wake {
+                self.run_queue_ready.notify_one();
             }
             self.perform(work);
         }
@@ -139,9 +139,9 @@ impl Engine {
                     && catch_unwind(AssertUnwindSafe(|| core.run(op))).is_err()
                 {
                     // A violated invariant in one log must not stop writes to the others.
-                    core.poison("an operation of the log panicked");
+                    core.poison("a log operation panicked");
                 }
-                lock(&self.line).running_count -= 1;
+                lock(&self.run_queue).running_count -= 1;
                 self.release(core);
             }
         }
@@ -149,51 +149,51 @@ impl Engine {
 
     /// Takes a writer for an inline flush of one log, which then counts as scheduled. `None` while any other write
     /// is in progress.
-    pub fn begin_turn(&self) -> Option<Box<Writer>> {
+    pub fn begin_inline_flush(&self) -> Option<Box<Writer>> {
         if self.steps.is_some() {
             return None;
         }
-        let mut line = lock(&self.line);
-        let writer = line.take_idle_writer();
+        let mut run_queue = lock(&self.run_queue);
+        let writer = run_queue.take_idle_writer();
         if writer.is_some() {
             self.begin();
         }
         writer
     }
 
-    pub fn run_turn(&self, core: Arc<LogCore>, writer: Box<Writer>) {
+    pub fn run_inline_flush(&self, core: Arc<LogCore>, writer: Box<Writer>) {
         self.run_round(vec![core], writer);
         self.wake_one();
         self.trim();
     }
 
-    pub fn give_back_turn(&self, core: Arc<LogCore>, writer: Box<Writer>) {
+    pub fn cancel_inline_flush(&self, core: Arc<LogCore>, writer: Box<Writer>) {
         {
-            let mut line = lock(&self.line);
-            line.writers.push(writer);
-            line.rounds.push_back(core);
+            let mut run_queue = lock(&self.run_queue);
+            run_queue.writers.push(writer);
+            run_queue.rounds.push_back(core);
         }
         self.wake_one();
     }
 
-    pub fn pause_turns(&self, pause: Duration) {
-        lock(&self.line).no_turns_until = Some(Instant::now() + pause);
+    pub fn pause_inline_flushes(&self, pause: Duration) {
+        lock(&self.run_queue).inline_flush_paused_until = Some(Instant::now() + pause);
     }
 
-    // For a thread that does not look for work itself.
+    // For a caller that will not look for work itself.
     fn wake_one(&self) {
-        let wakes = lock(&self.line).wakes();
-        if wakes {
-            self.line_ready.notify_one();
+        let should_wake = lock(&self.run_queue).should_wake();
+        if should_wake {
+            self.run_queue_ready.notify_one();
         }
     }
 
     fn run_round(&self, cores: Vec<Arc<LogCore>>, mut writer: Box<Writer>) {
         if catch_unwind(AssertUnwindSafe(|| round::run(self, &cores, &mut writer))).is_err() {
-            cores.iter().for_each(|core| core.poison("a round of writes panicked"));
+            cores.iter().for_each(|core| core.poison("a flush round panicked"));
             writer.reset();
         }
-        lock(&self.line).writers.push(writer);
+        lock(&self.run_queue).writers.push(writer);
         cores.into_iter().for_each(|core| self.release(core));
     }
 
@@ -202,7 +202,7 @@ impl Engine {
     fn release(&self, core: Arc<LogCore>) {
         let next = core.lock().queue.reschedule();
         match next {
-            Some(next) => lock(&self.line).push(core, next),
+            Some(next) => lock(&self.run_queue).push(core, next),
             None => self.end(),
         }
     }

@@ -18,54 +18,54 @@ use crate::types::{LogId, TypeConfig};
 
 type Append = AppendEntriesRequest<TypeConfig>;
 
-/// The appends of one session, minus commit-only appends that new entries supersede within `patience`.
+/// The appends of one session, minus commit-only appends that new entries supersede within `delay_max`.
 ///
 /// Dropped appends get no reply: the reply to a later append covers all earlier ones.
-pub(crate) struct Held<S> {
+pub(crate) struct CommitDelay<S> {
     appends: Fuse<S>,
-    patience: Duration,
-    /// Last entry that was let through.
+    delay_max: Duration,
+    /// Last entry sent.
     sent: Option<LogId>,
     held: Option<Append>,
     /// When the held append is sent.
-    leaves_at: Instant,
-    /// Fires at or before `leaves_at`.
+    send_at: Instant,
+    /// Fires at or before `send_at`.
     timer: Pin<Box<Sleep>>,
 }
 
-impl<S: Stream<Item = Append> + Unpin> Held<S> {
-    pub fn new(appends: S, patience: Duration) -> Self {
-        let leaves_at = Instant::now();
+impl<S: Stream<Item = Append> + Unpin> CommitDelay<S> {
+    pub fn new(appends: S, delay_max: Duration) -> Self {
+        let send_at = Instant::now();
         Self {
             appends: appends.fuse(),
-            patience,
+            delay_max,
             sent: None,
             held: None,
-            timer: Box::pin(sleep_until(leaves_at)),
-            leaves_at,
+            timer: Box::pin(sleep_until(send_at)),
+            send_at,
         }
     }
 
     /// Whether an append only carries the commit index. The first append of a session never counts, because it also
     /// probes the follower's log position.
     fn is_commit(&self, append: &Append) -> bool {
-        let may_wait = !self.patience.is_zero() && self.sent.is_some();
+        let may_wait = !self.delay_max.is_zero() && self.sent.is_some();
         may_wait && append.entries.is_empty() && append.prev_log_id == self.sent
     }
 
     /// The timer is reset when it fires, not when an append is held, so a busy group does not reset it for every entry.
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while self.timer.as_mut().poll(cx).is_ready() {
-            if Instant::now() >= self.leaves_at {
+            if Instant::now() >= self.send_at {
                 return Poll::Ready(());
             }
-            self.timer.as_mut().reset(self.leaves_at);
+            self.timer.as_mut().reset(self.send_at);
         }
         Poll::Pending
     }
 }
 
-impl<S: Stream<Item = Append> + Unpin> Stream for Held<S> {
+impl<S: Stream<Item = Append> + Unpin> Stream for CommitDelay<S> {
     type Item = Append;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Append>> {
@@ -73,7 +73,7 @@ impl<S: Stream<Item = Append> + Unpin> Stream for Held<S> {
             match self.appends.poll_next_unpin(cx) {
                 Poll::Ready(Some(append)) if self.is_commit(&append) => {
                     if self.held.is_none() {
-                        self.leaves_at = Instant::now() + self.patience;
+                        self.send_at = Instant::now() + self.delay_max;
                     }
                     self.held = Some(append);
                 }
@@ -102,7 +102,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     const SHORT: Duration = Duration::from_millis(20);
-    /// A test that waits for this does not end.
+    /// Long enough that a test which waits for it hangs.
     const LONG: Duration = Duration::from_secs(3_600);
 
     fn id(index: u64) -> LogId {
@@ -119,56 +119,58 @@ mod tests {
         }
     }
 
-    /// What leaves: last index and commit.
-    fn seen(append: &Append) -> (u64, u64) {
+    /// The last index and the commit index of a sent append.
+    fn indexes(append: &Append) -> (u64, u64) {
         let last = append.entries.last().map(|entry| entry.log_id).or(append.prev_log_id);
         (last.unwrap().index, append.leader_commit.unwrap().index)
     }
 
-    fn session(patience: Duration) -> (mpsc::UnboundedSender<Append>, Held<impl Stream<Item = Append> + Unpin>) {
+    fn session(
+        delay_max: Duration,
+    ) -> (mpsc::UnboundedSender<Append>, CommitDelay<impl Stream<Item = Append> + Unpin>) {
         let (sender, mut receiver) = mpsc::unbounded_channel();
         let appends = futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx));
-        (sender, Held::new(appends, patience))
+        (sender, CommitDelay::new(appends, delay_max))
     }
 
     #[tokio::test]
-    async fn entries_carry_the_commit_that_waits() {
+    async fn pending_commit_piggybacks_on_the_next_entries() {
         let (leader, follower) = session(LONG);
         leader.send(append(0, 1, 0)).unwrap();
         leader.send(append(1, 1, 1)).unwrap();
         leader.send(append(1, 3, 1)).unwrap();
         drop(leader);
-        let left: Vec<_> = follower.map(|append| seen(&append)).collect().await;
-        assert_eq!(left, [(1, 0), (3, 1)]);
+        let sent: Vec<_> = follower.map(|append| indexes(&append)).collect().await;
+        assert_eq!(sent, [(1, 0), (3, 1)]);
     }
 
     #[tokio::test]
-    async fn a_commit_without_company_leaves_in_time_and_is_the_newest() {
+    async fn newest_commit_is_sent_alone_after_the_delay() {
         let (leader, mut follower) = session(SHORT);
         leader.send(append(0, 3, 0)).unwrap();
-        assert_eq!(seen(&follower.next().await.unwrap()), (3, 0));
+        assert_eq!(indexes(&follower.next().await.unwrap()), (3, 0));
         let begin = Instant::now();
         leader.send(append(3, 3, 1)).unwrap();
         leader.send(append(3, 3, 3)).unwrap();
-        assert_eq!(seen(&follower.next().await.unwrap()), (3, 3));
+        assert_eq!(indexes(&follower.next().await.unwrap()), (3, 3));
         assert!(begin.elapsed() >= SHORT);
-        // And again, with the timer that has rung.
+        // Repeat, now that the timer has fired once.
         leader.send(append(3, 4, 3)).unwrap();
         leader.send(append(4, 4, 4)).unwrap();
-        assert_eq!(seen(&follower.next().await.unwrap()), (4, 3));
-        assert_eq!(seen(&follower.next().await.unwrap()), (4, 4));
+        assert_eq!(indexes(&follower.next().await.unwrap()), (4, 3));
+        assert_eq!(indexes(&follower.next().await.unwrap()), (4, 4));
         assert!(begin.elapsed() >= SHORT * 2);
     }
 
     #[tokio::test]
-    async fn a_question_about_the_log_and_the_end_of_a_session_do_not_wait() {
+    async fn log_probe_and_session_end_are_not_delayed() {
         let (leader, mut follower) = session(LONG);
         leader.send(append(5, 5, 4)).unwrap();
-        assert_eq!(seen(&follower.next().await.unwrap()), (5, 4));
+        assert_eq!(indexes(&follower.next().await.unwrap()), (5, 4));
         leader.send(append(5, 6, 4)).unwrap();
         leader.send(append(6, 6, 6)).unwrap();
         drop(leader);
-        let left: Vec<_> = follower.map(|append| seen(&append)).collect().await;
-        assert_eq!(left, [(6, 4), (6, 6)]);
+        let sent: Vec<_> = follower.map(|append| indexes(&append)).collect().await;
+        assert_eq!(sent, [(6, 4), (6, 6)]);
     }
 }

@@ -5,20 +5,20 @@ use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
 
 use crate::{
-    host::Raft,
+    machine::Raft,
     types::{
         Snapshot, SnapshotMeta, StoredMembership, TypeConfig, from_wire_log_id, from_wire_membership, from_wire_vote,
         wire_log_id, wire_vote,
     },
 };
 
-type Answer = Result<Message, String>;
+type Response = Result<Message, String>;
 
 fn vote_of(vote: Option<&wire::Vote>) -> Result<crate::types::Vote, String> {
     vote.and_then(from_wire_vote).ok_or_else(|| "vote is malformed".to_owned())
 }
 
-pub(crate) async fn append(raft: &Raft, request: AppendEntriesRequest<TypeConfig>) -> Answer {
+pub(crate) async fn append(raft: &Raft, request: AppendEntriesRequest<TypeConfig>) -> Response {
     use wire::append_reply::Result as Reply;
     let prev = request.prev_log_id;
     let last = request.entries.last().map(|entry| entry.log_id).or(prev);
@@ -36,10 +36,10 @@ pub(crate) async fn append(raft: &Raft, request: AppendEntriesRequest<TypeConfig
     Ok(Message::AppendReply(wire::AppendReply { result: Some(result) }))
 }
 
-pub(crate) async fn vote(raft: &Raft, request: wire::VoteRequest, pre: bool) -> Answer {
+pub(crate) async fn vote(raft: &Raft, request: wire::VoteRequest, is_pre_vote: bool) -> Response {
     let mut rpc = VoteRequest::new(vote_of(request.vote.as_ref())?, request.last.map(from_wire_log_id));
     rpc.leadership_transfer = request.leader_transfer;
-    let response = if pre { raft.pre_vote(rpc).await } else { raft.vote(rpc).await };
+    let response = if is_pre_vote { raft.pre_vote(rpc).await } else { raft.vote(rpc).await };
     let response = response.map_err(|error| error.to_string())?;
     Ok(Message::VoteReply(wire::VoteReply {
         vote: Some(wire_vote(&response.vote)),
@@ -48,7 +48,7 @@ pub(crate) async fn vote(raft: &Raft, request: wire::VoteRequest, pre: bool) -> 
     }))
 }
 
-pub(crate) async fn snapshot(raft: &Raft, request: wire::SnapshotRequest, body: Bytes) -> Answer {
+pub(crate) async fn snapshot(raft: &Raft, request: wire::SnapshotRequest, body: Bytes) -> Response {
     let vote = vote_of(request.vote.as_ref())?;
     let membership = from_wire_membership(request.membership.unwrap_or_default()).ok_or("membership is malformed")?;
     let membership_id = request.membership_id.map(from_wire_log_id);
@@ -61,7 +61,7 @@ pub(crate) async fn snapshot(raft: &Raft, request: wire::SnapshotRequest, body: 
     Ok(Message::SnapshotReply(wire::SnapshotReply { vote: Some(wire_vote(&response.vote)) }))
 }
 
-pub(crate) async fn transfer(raft: &Raft, request: wire::TransferLeader) -> Answer {
+pub(crate) async fn transfer(raft: &Raft, request: wire::TransferLeader) -> Response {
     let from = vote_of(request.from.as_ref())?;
     let rpc = TransferLeaderRequest::new(from, request.to, request.last.map(from_wire_log_id));
     let accepted = raft.handle_transfer_leader(rpc).await.map_err(|error| error.to_string())?.is_ok();

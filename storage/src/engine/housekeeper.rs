@@ -1,4 +1,4 @@
-//! The housekeeper thread: background tasks (`Chores`) that are kept off the write path.
+//! The housekeeper thread: background tasks that are kept off the write path.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -22,7 +22,7 @@ const MARK_PAUSE: u32 = 8;
 
 /// Pending background tasks, by kind.
 #[derive(Default)]
-pub(super) struct Chores {
+pub(super) struct Tasks {
     /// Segments to zero-fill. Weak for the same reason as `indexes`.
     fills: VecDeque<(Arc<LogCore>, Weak<Segment>)>,
     checkpoints: VecDeque<(Arc<LogCore>, CheckpointWrite)>,
@@ -39,76 +39,76 @@ impl Engine {
             return;
         }
         let due = Instant::now() + Duration::from_millis(self.options.mark_delay_ms);
-        lock(&self.chores).marks.push_back((due, Arc::downgrade(core)));
-        self.chores_ready.notify_one();
+        lock(&self.tasks).marks.push_back((due, Arc::downgrade(core)));
+        self.tasks_ready.notify_one();
         self.announce_step();
     }
 
     pub fn request_checkpoint(&self, core: &Arc<LogCore>, write: CheckpointWrite) {
-        lock(&self.chores).checkpoints.push_back((Arc::clone(core), write));
-        self.chores_ready.notify_one();
+        lock(&self.tasks).checkpoints.push_back((Arc::clone(core), write));
+        self.tasks_ready.notify_one();
         self.announce_step();
     }
 
     pub fn request_index(&self, core: &Arc<LogCore>, segment: &Arc<Segment>) {
-        lock(&self.chores).indexes.push_back((Arc::clone(core), Arc::downgrade(segment)));
-        self.chores_ready.notify_one();
+        lock(&self.tasks).indexes.push_back((Arc::clone(core), Arc::downgrade(segment)));
+        self.tasks_ready.notify_one();
         self.announce_step();
     }
 
     pub fn request_fill(&self, core: &Arc<LogCore>, segment: &Arc<Segment>) {
-        let mut chores = lock(&self.chores);
-        let waits = chores.fills.iter().any(|(_, other)| other.as_ptr() == Arc::as_ptr(segment));
-        if !waits && chores.fills.len() < FILL_QUEUE_MAX {
-            chores.fills.push_back((Arc::clone(core), Arc::downgrade(segment)));
-            self.chores_ready.notify_one();
+        let mut tasks = lock(&self.tasks);
+        let is_queued = tasks.fills.iter().any(|(_, other)| other.as_ptr() == Arc::as_ptr(segment));
+        if !is_queued && tasks.fills.len() < FILL_QUEUE_MAX {
+            tasks.fills.push_back((Arc::clone(core), Arc::downgrade(segment)));
+            self.tasks_ready.notify_one();
             self.announce_step();
         }
     }
 
-    /// Does chores until the store stops.
-    pub(super) fn run_chores(&self) {
-        let mut pace = Pace::new();
+    /// Runs background tasks until the store stops.
+    pub(super) fn run_housekeeper(&self) {
+        let mut rate_limits = RateLimits::new();
         let mut space_at = Instant::now();
         loop {
             if space_at.elapsed() >= self.space_interval() {
                 self.refresh_space();
                 space_at = Instant::now();
             }
-            let chore = {
-                let mut chores = lock(&self.chores);
+            let task = {
+                let mut tasks = lock(&self.tasks);
                 loop {
                     let stopped = self.stopped.load(Ordering::SeqCst);
-                    if let Some(chore) = chores.take(Instant::now(), pace.next_mark_at, stopped) {
+                    if let Some(task) = tasks.take(Instant::now(), rate_limits.next_mark_at, stopped) {
                         self.begin();
-                        break Some(chore);
+                        break Some(task);
                     }
-                    if self.may_end() {
+                    if self.may_exit() {
                         return;
                     }
-                    let look_again = self.space_interval().saturating_sub(space_at.elapsed());
-                    if look_again.is_zero() {
+                    let until_space_check = self.space_interval().saturating_sub(space_at.elapsed());
+                    if until_space_check.is_zero() {
                         break None;
                     }
-                    let next = chores.marks.front().filter(|_| !stopped);
-                    let due =
-                        next.map(|(due, _)| (*due).max(pace.next_mark_at).saturating_duration_since(Instant::now()));
-                    let wait = due.map_or(look_again, |due| due.min(look_again));
-                    chores = self.chores_ready.wait_timeout(chores, wait).unwrap_or_else(PoisonError::into_inner).0;
+                    let next = tasks.marks.front().filter(|_| !stopped);
+                    let due = next
+                        .map(|(due, _)| (*due).max(rate_limits.next_mark_at).saturating_duration_since(Instant::now()));
+                    let wait = due.map_or(until_space_check, |due| due.min(until_space_check));
+                    tasks = self.tasks_ready.wait_timeout(tasks, wait).unwrap_or_else(PoisonError::into_inner).0;
                 }
             };
-            if let Some(chore) = chore {
-                self.perform_chore(chore, &mut pace);
+            if let Some(task) = task {
+                self.perform_task(task, &mut rate_limits);
             }
         }
     }
 
-    pub(super) fn perform_chore(&self, chore: Chore, pace: &mut Pace) {
-        match chore {
-            Chore::Checkpoint(core, write) => checkpoint::perform(&core, write),
-            Chore::Index(core, segment) => index::save(&core, &segment),
-            Chore::Fill(core, segment) => self.fill(&core, &segment, &mut pace.next_fill_at),
-            Chore::Mark(core) => self.sync_mark(&core, &mut pace.next_mark_at),
+    pub(super) fn perform_task(&self, task: Task, rate_limits: &mut RateLimits) {
+        match task {
+            Task::Checkpoint(core, write) => checkpoint::perform(&core, write),
+            Task::Index(core, segment) => index::save(&core, &segment),
+            Task::Fill(core, segment) => self.fill(&core, &segment, &mut rate_limits.next_fill_at),
+            Task::Mark(core) => self.sync_mark(&core, &mut rate_limits.next_mark_at),
         }
         self.end();
     }
@@ -130,7 +130,7 @@ impl Engine {
                 metrics::add(&self.metrics.filled_size, usize::try_from(size).unwrap_or(usize::MAX));
             }
             // Zero-fill is optional; if the disk is full, appends will report it.
-            Err(error) => tracing::warn!("filling {} ahead failed: {error}", segment.path()),
+            Err(error) => tracing::warn!("zero-filling {} failed: {error}", segment.path()),
         }
     }
 
@@ -149,7 +149,7 @@ impl Engine {
             }
             return;
         }
-        // Look again when this flush may have been the last one.
+        // Check again later, since this flush may have been the last one.
         self.watch_mark(core, &mut state);
         drop(state);
         let begin = Instant::now();
@@ -159,42 +159,42 @@ impl Engine {
 }
 
 /// Rate limiting: the earliest time for the next task of each kind.
-pub(super) struct Pace {
+pub(super) struct RateLimits {
     next_fill_at: Instant,
     pub next_mark_at: Instant,
 }
 
-impl Pace {
+impl RateLimits {
     pub fn new() -> Self {
         Self { next_fill_at: Instant::now(), next_mark_at: Instant::now() }
     }
 }
 
-pub(super) enum Chore {
+pub(super) enum Task {
     Checkpoint(Arc<LogCore>, CheckpointWrite),
     Index(Arc<LogCore>, Arc<Segment>),
     Fill(Arc<LogCore>, Arc<Segment>),
     Mark(Arc<LogCore>),
 }
 
-impl Chores {
-    pub fn take(&mut self, now: Instant, next_mark_at: Instant, stopped: bool) -> Option<Chore> {
+impl Tasks {
+    pub fn take(&mut self, now: Instant, next_mark_at: Instant, stopped: bool) -> Option<Task> {
         while let Some((core, segment)) = self.fills.pop_front() {
             if let Some(segment) = segment.upgrade() {
-                return Some(Chore::Fill(core, segment));
+                return Some(Task::Fill(core, segment));
             }
         }
         if let Some((core, write)) = self.checkpoints.pop_front() {
-            return Some(Chore::Checkpoint(core, write));
+            return Some(Task::Checkpoint(core, write));
         }
         while let Some((core, segment)) = self.indexes.pop_front() {
             if let Some(segment) = segment.upgrade() {
-                return Some(Chore::Index(core, segment));
+                return Some(Task::Index(core, segment));
             }
         }
         while !stopped && next_mark_at <= now && self.marks.front().is_some_and(|(due, _)| *due <= now) {
             if let Some(core) = self.marks.pop_front().and_then(|(_, core)| core.upgrade()) {
-                return Some(Chore::Mark(core));
+                return Some(Task::Mark(core));
             }
         }
         None

@@ -1,14 +1,12 @@
-//! Damage to every byte of every file of a small log, one at a time.
+//! Damages every byte of every file of a small log, one at a time.
 //!
-//! The story of each case: a node stands still, and meanwhile something happens to one of its files:
-//! a bit flips, the file is cut, zeroed in places or altogether, goes missing, or an old copy of it
-//! comes back. Then the node is started. Whatever happened, it must not serve one wrong byte, must not
-//! panic, and must not forget in silence what it had promised; and if it starts, it must go on for good. What it
-//! tells to be damaged it must also list, since what is not listed is not repaired.
+//! In each case one file of a stopped node is damaged: a bit flips, the file is truncated, is partly or fully zeroed,
+//! goes missing, or is replaced by an old copy. Then the node starts. It must not serve a wrong byte, panic or silently
+//! lose acknowledged data, and if it starts, it must keep working. Damage that a read reports must also be listed,
+//! since only listed damage is repaired.
 //!
-//! There are more cases than a test has time for. Those that tell most are tried always, of the others as many as
-//! there is time for, in an order by a seed: `FLIP_SECONDS` (of all tests here together) and `FLIP_SEED` change how many
-//! and which.
+//! There are too many cases to run them all. The most informative ones always run, and the rest run in seeded order
+//! while time remains. `FLIP_SECONDS` (for all tests here together) and `FLIP_SEED` change how many and which.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +37,7 @@ fn options(backend: Backend) -> Options {
         segment_size_max: 20 << 10,
         // Enough points for segments of this size to have a saved index, and more than one entry between two.
         index_step: 300,
-        // A power cut is to find the newest mark not yet synced, however busy the machine is.
+        // A power cut must find the newest mark unsynced, however busy the machine is.
         mark_delay_ms: 60_000,
         ..small_options()
     }
@@ -68,7 +66,7 @@ fn all_files(disk: &dyn Disk) -> Files {
     let mut files = Files::new();
     files_of(disk, ".", &mut files);
     files.remove("lock");
-    // Dropped by every start, whatever stands in them.
+    // Every start removes these, whatever they contain.
     files.retain(|path, _| !path.starts_with("pool/"));
     files
 }
@@ -99,27 +97,27 @@ fn kind_of(path: &str) -> &'static str {
         _ if name.ends_with(".seg") => "segment",
         _ if name.ends_with(".idx") => "index",
         _ if name.starts_with("checkpoint-") => "checkpoint",
-        _ => panic!("a file of a type that this test does not know: {path}"),
+        _ => panic!("unknown file type: {path}"),
     }
 }
 
-/// Files that hold nothing which the others do not.
+/// Whether the file holds only derived data.
 fn is_derived(path: &str) -> bool {
     ["index", "checkpoint"].contains(&kind_of(path))
 }
 
-/// A log as it must be found.
+/// The expected contents of a log.
 struct Expected {
     entries: BTreeMap<u64, Batch>,
     purged: Option<LogPosition>,
     vote: Bytes,
     committed: Option<LogPosition>,
-    /// Everything below this index is known to be durable, by the files themselves.
+    /// The files themselves show that everything below this index is durable.
     marked: u64,
 }
 
-/// A directory with every type of file, and what stands in it.
-struct Story {
+/// A directory with every type of file, and its expected contents.
+struct Scenario {
     name: &'static str,
     files: Files,
     expected: Expected,
@@ -131,8 +129,8 @@ fn state_at(index: u64) -> Bytes {
     Bytes::from(format!("the state at {index}"))
 }
 
-/// Entries of both kinds in two terms, `count` of them from the end of the log on.
-fn more(log: &Log, term: u64, count: u64) -> Vec<Batch> {
+/// The next `count` entries for the log, both data and control.
+fn next_entries(log: &Log, term: u64, count: u64) -> Vec<Batch> {
     let next = next_index(log);
     let entry = |index| match index % 5 {
         3 => control(term, index, &format!("control {index}")),
@@ -141,13 +139,13 @@ fn more(log: &Log, term: u64, count: u64) -> Vec<Batch> {
     (next..next + count).map(entry).collect()
 }
 
-/// Leaves the files of at least three segments of another log, full of its entries, for those that come.
-fn leave_files(store: &Store, log: &Log) {
+/// Fills the pool with at least three segment files of another log, full of its entries.
+fn fill_pool(store: &Store, log: &Log) {
     let (other, _) = store.open_log(GroupId(99), REPLICA).unwrap();
     [log, &other].into_iter().for_each(|log| log.set_owner("alpha"));
     let pool_size = || store.metrics().pool_size.load(Ordering::Relaxed);
     while pool_size() < 3 * (20 << 10) {
-        append_flushed(&other, more(&other, 1, 200));
+        append_flushed(&other, next_entries(&other, 1, 200));
         if let Some(boundary) = other.last_segment_boundary(RaftIndex(next_index(&other))) {
             block_on(other.purge_through(boundary)).unwrap();
         }
@@ -156,25 +154,25 @@ fn leave_files(store: &Store, log: &Log) {
     store.delete_log(GroupId(99), REPLICA).unwrap();
 }
 
-/// Runs a log through everything that leaves a trace in its files, which were another one's before or not.
+/// Runs a log through every operation that leaves a trace in its files. With `recycled`, it reuses another log's files.
 fn run(recycled: bool) -> (MemoryDisk, Store, Log, Vec<Files>) {
     let disk = MemoryDisk::new();
     let mut past = Vec::new();
     let (store, log) = open_on(Arc::new(disk.again()), Backend::Plain).unwrap();
     if recycled {
-        leave_files(&store, &log);
+        fill_pool(&store, &log);
     }
     let before = store.metrics().recycled_count.load(Ordering::Relaxed);
     past.push(all_files(&disk));
-    append_flushed(&log, more(&log, 1, 25));
+    append_flushed(&log, next_entries(&log, 1, 25));
     block_on(log.save_vote(Bytes::from("vote 1"))).unwrap();
     log.save_committed(position(1, 10));
     past.push(all_files(&disk));
-    append_flushed(&log, more(&log, 1, 45));
+    append_flushed(&log, next_entries(&log, 1, 45));
     block_on(log.truncate_from(RaftIndex(62))).unwrap();
     past.push(all_files(&disk));
-    append_flushed(&log, more(&log, 2, 30));
-    // Indexes are saved beside the log's work. The checkpoints that follow make their names durable.
+    append_flushed(&log, next_entries(&log, 2, 30));
+    // Indexes are saved in the background. The following checkpoints make their names durable.
     let begin = Instant::now();
     while !has_index(&MemoryDisk::copy_of(&disk)) {
         assert!(begin.elapsed() < Duration::from_secs(60), "no index is saved");
@@ -188,9 +186,9 @@ fn run(recycled: bool) -> (MemoryDisk, Store, Log, Vec<Files>) {
     block_on(log.purge_through(position(1, 5))).unwrap();
     log.save_committed(position(1, 50));
     past.push(all_files(&disk));
-    append_flushed(&log, more(&log, 2, 4));
+    append_flushed(&log, next_entries(&log, 2, 4));
     let taken = store.metrics().recycled_count.load(Ordering::Relaxed) - before;
-    assert_eq!(taken, if recycled { 3 } else { 0 }, "segments in files of another log");
+    assert_eq!(taken, if recycled { 3 } else { 0 }, "number of recycled segments");
     (disk, store, log, past)
 }
 
@@ -198,9 +196,9 @@ fn has_index(disk: &MemoryDisk) -> bool {
     all_files(disk).keys().any(|path| path.ends_with(".idx"))
 }
 
-fn story(name: &'static str, files: Files, past: Vec<Files>) -> Story {
+fn scenario(name: &'static str, files: Files, past: Vec<Files>) -> Scenario {
     let disk = memory_of(&files);
-    assert!(!damage_shows(&disk), "{name}: an inspection finds damage where there is none");
+    assert!(!inspection_finds_damage(&disk), "{name}: an inspection finds damage where there is none");
     let inspection = inspect_on(&disk).unwrap();
     let marked = inspection.logs[0].marked_next_index.unwrap();
     let (store, log) = open_on(Arc::new(disk.again()), Backend::Plain).unwrap();
@@ -214,24 +212,24 @@ fn story(name: &'static str, files: Files, past: Vec<Files>) -> Story {
         assert!(files.keys().any(|path| kind_of(path) == kind), "{name}: no {kind} in {:?}", files.keys());
     }
     assert!(files.keys().filter(|path| kind_of(path) == "segment").count() >= 3, "{:?}", files.keys());
-    Story { name, files, expected, past }
+    Scenario { name, files, expected, past }
 }
 
-/// The same run, stopped and cut off.
-fn stories() -> [Story; 3] {
+/// The same workload after a clean stop, after a power cut, and in recycled files.
+fn scenarios() -> [Scenario; 3] {
     let (disk, store, log, past) = run(false);
     let cut = cut(&disk, next_index(&log), past.clone());
     drop(log);
     block_on(store.close());
-    let stop = story("a clean stop", all_files(&disk), past);
+    let stop = scenario("a clean stop", all_files(&disk), past);
     let (disk, store, log, past) = run(true);
     drop(log);
     block_on(store.close());
-    [stop, cut, story("a clean stop, in files of another log", all_files(&disk), past)]
+    [stop, cut, scenario("a clean stop, in recycled files", all_files(&disk), past)]
 }
 
-/// Power was cut: whole entries stand above the mark, and behind them a torn one.
-fn cut(disk: &MemoryDisk, acknowledged: u64, past: Vec<Files>) -> Story {
+/// After a power cut: intact entries above the mark, followed by a torn one.
+fn cut(disk: &MemoryDisk, acknowledged: u64, past: Vec<Files>) -> Scenario {
     for seed in 0..200 {
         let found = MemoryDisk::copy_of(disk).cut(seed);
         let marked = inspect_on(&found).unwrap().logs[0].marked_next_index.unwrap();
@@ -242,29 +240,29 @@ fn cut(disk: &MemoryDisk, acknowledged: u64, past: Vec<Files>) -> Story {
         let (_, tail) = files.iter_mut().rfind(|(path, _)| kind_of(path) == "segment").unwrap();
         let end = tail.iter().rposition(|byte| *byte != 0).unwrap();
         tail[end - 10..=end].fill(0);
-        let story = story("a power cut", files, past);
-        let last = *story.expected.entries.keys().last().unwrap();
+        let scenario = scenario("a power cut", files, past);
+        let last = *scenario.expected.entries.keys().last().unwrap();
         assert_eq!(last + 2, acknowledged, "one entry is torn");
-        assert!(story.expected.marked <= last, "some are above the mark");
-        return story;
+        assert!(scenario.expected.marked <= last, "some are above the mark");
+        return scenario;
     }
     panic!("no cut lost the newest mark");
 }
 
-/// What became of a case, from nothing to much.
+/// The outcome of a case, in order of severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Verdict {
+enum Outcome {
     /// Everything is there.
-    Whole,
-    /// It was opened; some entries are told to be damaged, the rest is right.
+    Intact,
+    /// The log opened. Some entries are reported as damaged, and the rest are correct.
     Damaged,
-    /// A file of an earlier time stands for itself: everything that it says is right.
-    WentBack,
-    /// The directory or the log was not opened, for a reason that was told.
-    Refused,
+    /// An old copy of a file is self-consistent, and everything it contains is correct.
+    RolledBack,
+    /// The directory or the log failed to open, with a reason.
+    Rejected,
 }
 
-/// What a reader was given for one entry.
+/// Reads one entry. Returns whether it was readable, or the violation.
 fn read_one(log: &Log, index: u64, expected: &Expected) -> Result<bool, String> {
     match log.entries(RaftIndex(index)..RaftIndex(index + 1), 1) {
         Ok(found) if found.len() == 1 => {
@@ -279,14 +277,14 @@ fn read_one(log: &Log, index: u64, expected: &Expected) -> Result<bool, String> 
     }
 }
 
-/// Whoever is told of damage can have it repaired.
+/// Reported damage must be listed, so that it can be repaired.
 fn is_listed(log: &Log, error: &ReadError) -> Result<(), String> {
     let ReadError::Damaged { index, .. } = error else { return Err(error.to_string()) };
     let is_listed = log.damaged().iter().any(|damage| (damage.first..=damage.last).contains(index));
     is_listed.then_some(()).ok_or_else(|| format!("{error}, which is not listed: {:?}", log.damaged()))
 }
 
-/// Reads all records by offset, stepping over what is told to be damaged.
+/// Reads all records by offset, skipping ranges reported as damaged.
 fn read_by_offset(log: &Log, expected: &Expected) -> Result<(), String> {
     let mut next = log.log_start().0;
     while next < log.next_offset().0 {
@@ -311,38 +309,38 @@ fn read_by_offset(log: &Log, expected: &Expected) -> Result<(), String> {
     Ok(())
 }
 
-/// The other ways to ask must give the right answer or none.
-fn ask_around(log: &Log, expected: &Expected, next: u64) -> Result<(), String> {
+/// Lookups by time and of term ends must be correct or report damage.
+fn check_lookups(log: &Log, expected: &Expected, next: u64) -> Result<(), String> {
     let last = RaftIndex(next.saturating_sub(1));
     for time in [0, 1_030, 1_070, 5_000] {
         let known =
             expected.entries.values().filter(|batch| batch.header.record_count > 0 && batch.header.index <= last);
         let mut known = known.filter(|batch| batch.header.time_ms >= time);
-        let right = known.next().map(|batch| batch.header.base_offset);
+        let correct = known.next().map(|batch| batch.header.base_offset);
         match log.offset_at_time(time, last) {
-            Ok(found) if right.is_none_or(|right| right == found) => {}
-            Ok(found) => return Err(format!("time {time} is at {right:?}, not at {found}")),
+            Ok(found) if correct.is_none_or(|correct| correct == found) => {}
+            Ok(found) => return Err(format!("time {time} is at {correct:?}, not at {found}")),
             Err(error) => is_listed(log, &error).map_err(|reason| format!("time {time}: {reason}"))?,
         }
     }
     let first = expected.entries.keys().next().copied().unwrap_or(0);
-    let mut right: Vec<LogPosition> = Vec::new();
+    let mut correct: Vec<LogPosition> = Vec::new();
     for batch in expected.entries.values().filter(|batch| batch.header.index <= last) {
         let at = LogPosition { term: batch.header.term, index: batch.header.index };
-        match right.last_mut() {
+        match correct.last_mut() {
             Some(before) if before.term == at.term => *before = at,
-            _ => right.push(at),
+            _ => correct.push(at),
         }
     }
     match log.term_ends(RaftIndex(first)..=last) {
-        Ok(found) if found == right => Ok(()),
-        Ok(found) => Err(format!("terms end at {found:?}, not at {right:?}")),
+        Ok(found) if found == correct => Ok(()),
+        Ok(found) => Err(format!("terms end at {found:?}, not at {correct:?}")),
         Err(error) => is_listed(log, &error).map_err(|reason| format!("ends of terms: {reason}")),
     }
 }
 
-/// Appends, starts again, and finds everything as it was.
-fn go_on(
+/// Appends, restarts, and checks that nothing has changed.
+fn check_continued_use(
     disk: Arc<dyn Disk>,
     again: Arc<dyn Disk>,
     backend: Backend,
@@ -352,7 +350,10 @@ fn go_on(
 ) -> Result<(), String> {
     let (store, log) = opened;
     let term = log.last().map_or(3, |last| last.term.0 + 1);
-    append(&log, more(&log, term, 3)).recv().map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+    append(&log, next_entries(&log, term, 3))
+        .recv()
+        .map_err(|error| error.to_string())?
+        .map_err(|error| error.to_string())?;
     let read = |log: &Log, index: u64| {
         log.entries(RaftIndex(index)..RaftIndex(index + 1), 1).map_err(|error| error.to_string())
     };
@@ -367,14 +368,14 @@ fn go_on(
     }
     for (index, batches) in before {
         if read(&log, index)? != batches {
-            return Err(format!("entry {index} is another after more appends"));
+            return Err(format!("entry {index} changed after more appends"));
         }
     }
     Ok(())
 }
 
-/// Whether an inspection from outside finds damage.
-fn damage_shows(disk: &dyn Disk) -> bool {
+/// Whether an offline inspection finds damage.
+fn inspection_finds_damage(disk: &dyn Disk) -> bool {
     let Ok(inspection) = inspect_on(disk) else { return true };
     let damaged = |log: &arqon_storage::LogInspection| {
         let check = log.check(|_, _| std::ops::ControlFlow::Continue(()));
@@ -388,27 +389,27 @@ fn damage_shows(disk: &dyn Disk) -> bool {
 struct Case {
     path: String,
     what: String,
-    /// The file as it became, or that it is gone.
+    /// The damaged file's contents; `None` if it is missing.
     bytes: Option<Vec<u8>>,
-    /// It is a whole copy of an earlier time.
+    /// Whether it is a complete older copy.
     old: bool,
-    /// Whether life after it is tried too, if the log opens.
-    goes_on: bool,
+    /// Whether to also test appends and a restart, if the log opens.
+    checks_continued_use: bool,
 }
 
 impl Case {
     fn new(path: &str, what: String, bytes: Option<Vec<u8>>) -> Self {
-        Self { path: path.to_owned(), what, bytes, old: false, goes_on: true }
+        Self { path: path.to_owned(), what, bytes, old: false, checks_continued_use: true }
     }
 }
 
 /// Where the files of a case are put.
-enum Where {
+enum Medium {
     Memory,
     Real(Backend),
 }
 
-impl Where {
+impl Medium {
     fn put(&self, files: &Files) -> (Arc<dyn Disk>, Arc<dyn Disk>, Option<tempfile::TempDir>) {
         match self {
             Self::Memory => {
@@ -432,44 +433,44 @@ impl Where {
     }
 }
 
-impl Story {
-    /// Opens what became of the files and says how it went, or which promise was broken.
-    fn judge(&self, place: &Where, case: Case) -> Result<Verdict, String> {
-        let Case { path, bytes, old, goes_on, .. } = case;
+impl Scenario {
+    /// Opens the damaged directory. Returns the outcome, or the violated guarantee.
+    fn check(&self, medium: &Medium, case: Case) -> Result<Outcome, String> {
+        let Case { path, bytes, old, checks_continued_use, .. } = case;
         let mut files = self.files.clone();
         match bytes {
             Some(bytes) => files.insert(path, bytes),
             None => files.remove(&path),
         };
         let expected = &self.expected;
-        let (disk, again, _dir) = place.put(&files);
-        let shows = damage_shows(again.as_ref());
-        let (store, log) = match open_on(Arc::clone(&disk), place.backend()) {
+        let (disk, again, _dir) = medium.put(&files);
+        let is_detected = inspection_finds_damage(again.as_ref());
+        let (store, log) = match open_on(Arc::clone(&disk), medium.backend()) {
             Ok(opened) => opened,
             Err(OpenError::InUse { .. } | OpenError::LogOpen { .. } | OpenError::NoUring { .. }) => {
-                return Err("it was not even looked at".to_owned());
+                return Err("the open failed before reading the files".to_owned());
             }
-            Err(OpenError::NewerFormat { what, .. }) => return Err(format!("{what} was taken for a newer program's")),
+            Err(OpenError::NewerFormat { what, .. }) => return Err(format!("{what} was mistaken for a newer format")),
             Err(error) => {
                 if all_files(again.as_ref()) != files {
-                    return Err(format!("it was refused ({error}) and changed all the same"));
+                    return Err(format!("the open failed ({error}) but changed the files"));
                 }
-                if !shows && !old {
-                    return Err(format!("it was refused ({error}) and an inspection finds nothing"));
+                if !is_detected && !old {
+                    return Err(format!("the open failed ({error}) but an inspection finds nothing"));
                 }
-                return Ok(Verdict::Refused);
+                return Ok(Outcome::Rejected);
             }
         };
         let next = next_index(&log);
-        let mut verdict = Verdict::Whole;
+        let mut outcome = Outcome::Intact;
         let past = |condition: bool, what: &str| match (condition, old) {
-            (true, _) => Ok(Verdict::Whole),
-            (false, true) => Ok(Verdict::WentBack),
+            (true, _) => Ok(Outcome::Intact),
+            (false, true) => Ok(Outcome::RolledBack),
             (false, false) => Err(what.to_owned()),
         };
-        verdict = verdict.max(past(log.purged() == expected.purged, "the log start moved")?);
-        verdict = verdict.max(past(log.vote().as_ref() == Some(&expected.vote), "it has another vote")?);
-        verdict = verdict
+        outcome = outcome.max(past(log.purged() == expected.purged, "the log start moved")?);
+        outcome = outcome.max(past(log.vote().as_ref() == Some(&expected.vote), "it has another vote")?);
+        outcome = outcome
             .max(past(next >= expected.marked, &format!("it ends at {next}, {} were durable", expected.marked))?);
         if log.committed() > log.last() || log.committed() > expected.committed || log.flushed() != log.last() {
             return Err(format!("committed {:?}, flushed {:?}, last {:?}", log.committed(), log.flushed(), log.last()));
@@ -480,15 +481,15 @@ impl Story {
             if read_one(&log, index, expected)? {
                 readable.push(index);
             } else {
-                verdict = verdict.max(Verdict::Damaged);
+                outcome = outcome.max(Outcome::Damaged);
             }
         }
-        if verdict == Verdict::Damaged && !shows {
+        if outcome == Outcome::Damaged && !is_detected {
             return Err("entries are damaged and an inspection finds nothing".to_owned());
         }
         if start == expected.purged.map_or(0, |purged| purged.index.0 + 1) {
             read_by_offset(&log, expected)?;
-            ask_around(&log, expected, next)?;
+            check_lookups(&log, expected, next)?;
         }
         for (kind, at) in log.checkpoints() {
             match log.load_checkpoint(kind, at) {
@@ -498,30 +499,30 @@ impl Story {
                 Err(error) => return Err(format!("checkpoint at {at}: {error}")),
             }
         }
-        if goes_on {
-            go_on(disk, again, place.backend(), (store, log), &readable, next)?;
+        if checks_continued_use {
+            check_continued_use(disk, again, medium.backend(), (store, log), &readable, next)?;
         }
-        Ok(verdict)
+        Ok(outcome)
     }
 }
 
-/// Verdicts by type of file.
-type Tally = BTreeMap<(&'static str, Verdict), usize>;
+/// Outcome counts by file type.
+type Tally = BTreeMap<(&'static str, Outcome), usize>;
 
-/// Seed where `FLIP_SEED` names none. It is always the same, so that nobody meets by chance a fault that is not of the
-/// change under test.
+/// Default for `FLIP_SEED`. It is fixed, so that a run does not randomly hit a bug unrelated to the change under test.
 const SEED: u64 = 1;
-/// Time of all tests here together where `FLIP_SECONDS` names none, beside the cases that are always tried.
+/// Default for `FLIP_SECONDS`: the time for all tests here together, apart from the cases that always run.
 const SECONDS: u64 = 20;
 
 fn number_of(name: &str, otherwise: u64) -> u64 {
-    std::env::var(name).map_or(otherwise, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
+    std::env::var(name)
+        .map_or(otherwise, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
 
-/// So many cases are tried however long they take.
-const LEAST_COUNT: usize = 150;
+/// Minimum number of cases, however long they take.
+const CASE_COUNT_MIN: usize = 150;
 
-/// What a test looks at, of one story: the first cases always, the others in an order by the seed while there is time.
+/// Selects a scenario's cases: the first ones always, the rest in seeded order while time remains.
 struct Search {
     seed: u64,
     seconds: u64,
@@ -529,13 +530,13 @@ struct Search {
 }
 
 impl Search {
-    /// Begins one that has `percent` of the time of all tests.
+    /// Starts a search with `percent` of the total time budget.
     fn begin(percent: u32) -> Self {
         let (seed, seconds) = (number_of("FLIP_SEED", SEED), number_of("FLIP_SECONDS", SECONDS));
         Self { seed, seconds, until: Instant::now() + Duration::from_secs(seconds) * percent / 100 }
     }
 
-    /// The case that is tried as that of this number, of `count`: any two of few are far from each other.
+    /// Maps `number` to one of `count` cases, so that even a few cases are spread widely.
     fn case(&self, number: usize, count: usize) -> usize {
         let mut step = (count as f64 * 0.618) as usize;
         while step > 1 && greatest_common_divisor(step, count) > 1 {
@@ -550,12 +551,11 @@ fn greatest_common_divisor(a: usize, b: usize) -> usize {
     if b == 0 { a } else { greatest_common_divisor(b, a % b) }
 }
 
-/// Judges cases on the processors there are, the first `always` of them and what there is time for, and says what became
-/// of how many.
-fn judge_all(
+/// Runs cases on all cores: the first `always`, then more while time remains. Returns the outcome counts.
+fn check_all(
     search: &Search,
-    story: &Story,
-    place: &Where,
+    scenario: &Scenario,
+    medium: &Medium,
     (always, count): (usize, usize),
     case: impl Fn(usize) -> Case + Sync,
 ) -> Tally {
@@ -564,21 +564,21 @@ fn judge_all(
         let mut tally = Tally::new();
         loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
-            if number >= count || number >= always.max(LEAST_COUNT) && Instant::now() >= search.until {
+            if number >= count || number >= always.max(CASE_COUNT_MIN) && Instant::now() >= search.until {
                 return tally;
             }
             let number = if number < always { number } else { always + search.case(number - always, count - always) };
             let case = case(number);
-            let told = format!("{}, {}: {}", story.name, case.path, case.what);
+            let label = format!("{}, {}: {}", scenario.name, case.path, case.what);
             let (kind, derived) = (kind_of(&case.path), is_derived(&case.path));
-            let verdict = story.judge(place, case).unwrap_or_else(|broken| {
+            let outcome = scenario.check(medium, case).unwrap_or_else(|violation| {
                 let (seed, seconds) = (search.seed, search.seconds);
-                panic!("{told}: {broken}\nreplay with: FLIP_SEED={seed} FLIP_SECONDS={seconds}")
+                panic!("{label}: {violation}\nreplay with: FLIP_SEED={seed} FLIP_SECONDS={seconds}")
             });
             if derived {
-                assert_eq!(verdict, Verdict::Whole, "{told}: nothing hangs on this file");
+                assert_eq!(outcome, Outcome::Intact, "{label}: the file holds only derived data");
             }
-            *tally.entry((kind, verdict)).or_default() += 1;
+            *tally.entry((kind, outcome)).or_default() += 1;
         }
     };
     let thread_count = std::thread::available_parallelism().map_or(1, usize::from);
@@ -595,33 +595,33 @@ fn judge_all(
     })
 }
 
-fn print(what: &str, story: &Story, tally: &Tally) {
-    println!("{what} of {}: {} cases", story.name, tally.values().sum::<usize>());
-    for ((kind, verdict), count) in tally {
-        println!("  {kind:10} {verdict:?}: {count}");
+fn print(what: &str, scenario: &Scenario, tally: &Tally) {
+    println!("{what} of {}: {} cases", scenario.name, tally.values().sum::<usize>());
+    for ((kind, outcome), count) in tally {
+        println!("  {kind:10} {outcome:?}: {count}");
     }
 }
 
-/// Whether byte `at` of a file belongs to what says most: the sealed blocks, and the header of the first batch.
-fn is_telling(path: &str, at: usize) -> bool {
+/// Whether byte `at` is in the most informative part of a file: a sealed block, or the first batch header.
+fn is_critical(path: &str, at: usize) -> bool {
     kind_of(path) != "segment" && !is_derived(path) || kind_of(path) == "segment" && at < DATA_AT + 128
 }
 
-/// One bit of each byte of `files`: first of `always` telling ones, then any.
-fn flip_all(search: &Search, story: &Story, files: &Files, place: &Where, always: usize) -> Tally {
-    // Few of the many bytes that mean nothing stand for the rest of them.
+/// Flips single bits in `files`: first in `always` critical bytes, then in any byte.
+fn flip_all(search: &Search, scenario: &Scenario, files: &Files, medium: &Medium, always: usize) -> Tally {
+    // Sample the many zero bytes.
     let counts = |path: &String, at: &usize| files[path][*at] != 0 || at.is_multiple_of(64);
     let of_file = |(path, bytes): (&String, &Vec<u8>)| {
         let path = path.clone();
         (0..bytes.len()).filter(|at| counts(&path, at)).map(|at| (path.clone(), at)).collect::<Vec<_>>()
     };
     let all: Vec<_> = files.iter().flat_map(of_file).collect();
-    let telling: Vec<_> = all.iter().filter(|(path, at)| files[path][*at] != 0 && is_telling(path, *at)).collect();
-    let step = telling.len().div_ceil(always).max(1);
-    let first: Vec<_> = telling.into_iter().step_by(step).collect();
-    judge_all(search, story, place, (first.len(), first.len() + all.len() * 8), |number| {
+    let critical: Vec<_> = all.iter().filter(|(path, at)| files[path][*at] != 0 && is_critical(path, *at)).collect();
+    let step = critical.len().div_ceil(always).max(1);
+    let first: Vec<_> = critical.into_iter().step_by(step).collect();
+    check_all(search, scenario, medium, (first.len(), first.len() + all.len() * 8), |number| {
         let (path, at, bit) = match number.checked_sub(first.len()) {
-            // Over neighbouring bytes every bit has its turn.
+            // Vary the bit across neighbouring bytes.
             None => (&first[number].0, first[number].1, (first[number].1 + first[number].1 / 8) % 8),
             Some(number) => (&all[number / 8].0, all[number / 8].1, number % 8),
         };
@@ -631,29 +631,29 @@ fn flip_all(search: &Search, story: &Story, files: &Files, place: &Where, always
     })
 }
 
-fn sum(tally: &Tally, verdict: Verdict) -> usize {
-    tally.iter().filter(|((_, other), _)| *other == verdict).map(|(_, count)| count).sum()
+fn sum(tally: &Tally, outcome: Outcome) -> usize {
+    tally.iter().filter(|((_, other), _)| *other == outcome).map(|(_, count)| count).sum()
 }
 
 #[test]
-fn a_bit_flipped_anywhere_in_any_file_is_never_served_and_loses_nothing_in_silence() {
-    let [stopped, cut, recycled] = stories();
-    // What the power cut left as the clean stop does is flipped once.
+fn bit_flip_in_any_file_causes_no_wrong_read_or_silent_loss() {
+    let [stopped, cut, recycled] = scenarios();
+    // Skip the files that are the same after the power cut as after the clean stop.
     let others = cut.files.iter().filter(|(path, bytes)| stopped.files.get(*path) != Some(bytes));
     let others = others.map(|(path, bytes)| (path.clone(), bytes.clone())).collect();
-    for (story, files) in [(&stopped, &stopped.files), (&cut, &others), (&recycled, &recycled.files)] {
-        let tally = flip_all(&Search::begin(15), story, files, &Where::Memory, 400);
-        print("one bit flipped", story, &tally);
+    for (scenario, files) in [(&stopped, &stopped.files), (&cut, &others), (&recycled, &recycled.files)] {
+        let tally = flip_all(&Search::begin(15), scenario, files, &Medium::Memory, 400);
+        print("one bit flipped", scenario, &tally);
         for path in files.keys().filter(|path| !is_derived(path)) {
-            assert!(tally.contains_key(&(kind_of(path), Verdict::Refused)), "no flip in {path} was noticed");
+            assert!(tally.contains_key(&(kind_of(path), Outcome::Rejected)), "no flip in {path} was noticed");
         }
-        assert!(sum(&tally, Verdict::Damaged) + sum(&tally, Verdict::Refused) > 50, "few were noticed: {tally:?}");
+        assert!(sum(&tally, Outcome::Damaged) + sum(&tally, Outcome::Rejected) > 50, "few were noticed: {tally:?}");
     }
 }
 
-/// The file that says which replicas have had a log here: its number, or that it is damaged.
+/// The `placed` file, which records which replicas have had a log here, yields either its value or an error.
 #[test]
-fn a_bit_flipped_in_the_placed_file_or_a_part_of_it_never_gives_another_number() {
+fn damaged_placed_file_never_yields_a_wrong_value() {
     let disk = MemoryDisk::new();
     let open = |disk: &MemoryDisk| Store::open_on(Arc::new(disk.again()), identity(), small_options());
     let store = open(&disk).unwrap();
@@ -670,29 +670,29 @@ fn a_bit_flipped_in_the_placed_file_or_a_part_of_it_never_gives_another_number()
         disk.set_bytes("placed", &bytes).unwrap();
         let store = open(&disk).unwrap();
         assert_eq!(store.placed().unwrap_err().kind(), std::io::ErrorKind::InvalidData, "{bytes:?}");
-        // Whoever knows better writes it anew.
+        // The caller can overwrite the damaged file.
         store.set_placed(ReplicaId(7)).unwrap();
         assert_eq!(store.placed().unwrap(), ReplicaId(7));
     }
 }
 
-/// The same on files, where entries are read from maps, past the page cache and through io_uring.
+/// The same on real files, with mmap, direct I/O and io_uring.
 #[test]
 fn flipped_bits_are_found_on_files_too() {
-    let [stopped, _, recycled] = stories();
-    for (story, backend) in [(stopped, Backend::Plain), (recycled, Backend::Auto)] {
-        let tally = flip_all(&Search::begin(10), &story, &story.files, &Where::Real(backend), 60);
-        print(&format!("one bit flipped on files ({backend:?})"), &story, &tally);
-        assert!(sum(&tally, Verdict::Damaged) + sum(&tally, Verdict::Refused) > 10, "{tally:?}");
+    let [stopped, _, recycled] = scenarios();
+    for (scenario, backend) in [(stopped, Backend::Plain), (recycled, Backend::Auto)] {
+        let tally = flip_all(&Search::begin(10), &scenario, &scenario.files, &Medium::Real(backend), 60);
+        print(&format!("one bit flipped on files ({backend:?})"), &scenario, &tally);
+        assert!(sum(&tally, Outcome::Damaged) + sum(&tally, Outcome::Rejected) > 10, "{tally:?}");
     }
 }
 
-/// Every sector's border as a new end, and zeroes: blocks and sectors, and from amid one batch to amid another.
+/// Truncates at every sector boundary, and zeroes blocks, sectors and ranges from inside one batch to inside another.
 #[test]
-fn files_cut_short_and_zeroed_in_places_are_noticed() {
-    for story in stories() {
+fn truncated_and_zeroed_files_are_detected() {
+    for scenario in scenarios() {
         let mut cases = Vec::new();
-        for (path, bytes) in &story.files {
+        for (path, bytes) in &scenario.files {
             let ends = (0..bytes.len()).step_by(SECTOR_SIZE).chain([1, bytes.len().saturating_sub(1)]);
             for end in ends.filter(|end| *end < bytes.len()) {
                 cases.push(Case::new(path, format!("cut to {end} bytes"), Some(bytes[..end].to_vec())));
@@ -712,35 +712,34 @@ fn files_cut_short_and_zeroed_in_places_are_noticed() {
             }
         }
         let search = Search::begin(10);
-        let tally = judge_all(&search, &story, &Where::Memory, (0, cases.len()), |number| cases[number].clone());
-        print("files cut short or zeroed", &story, &tally);
-        assert!(sum(&tally, Verdict::Damaged) + sum(&tally, Verdict::Refused) > 30, "few were noticed: {tally:?}");
+        let tally = check_all(&search, &scenario, &Medium::Memory, (0, cases.len()), |number| cases[number].clone());
+        print("files cut short or zeroed", &scenario, &tally);
+        assert!(sum(&tally, Outcome::Damaged) + sum(&tally, Outcome::Rejected) > 30, "few were noticed: {tally:?}");
     }
 }
 
 #[test]
 fn a_missing_file_is_noticed_unless_it_is_derived() {
-    for story in stories() {
-        let cases: Vec<_> = story.files.keys().map(|path| Case::new(path, "is gone".to_owned(), None)).collect();
+    for scenario in scenarios() {
+        let cases: Vec<_> = scenario.files.keys().map(|path| Case::new(path, "is gone".to_owned(), None)).collect();
         let all = (cases.len(), cases.len());
-        let tally = judge_all(&Search::begin(0), &story, &Where::Memory, all, |number| cases[number].clone());
-        print("one file gone", &story, &tally);
+        let tally = check_all(&Search::begin(0), &scenario, &Medium::Memory, all, |number| cases[number].clone());
+        print("one file gone", &scenario, &tally);
         for kind in ["identity", "manifest", "vote", "segment"] {
-            assert!(!tally.contains_key(&(kind, Verdict::Whole)), "a {kind} was gone and nobody noticed");
+            assert!(!tally.contains_key(&(kind, Outcome::Intact)), "a missing {kind} was not detected");
         }
     }
 }
 
-/// Old copies of a file as a whole, and of single blocks and sectors of it. A vote, a manifest or the
-/// newest segment of an earlier time can be whole and fit: then it speaks for itself, and what
-/// it says is right. Everything else must show.
+/// Restores old copies of whole files, and of single blocks and sectors. An old vote, manifest or newest segment can be
+/// intact and self-consistent, in which case its contents must be correct. Everything else must be detected.
 #[test]
-fn old_copies_of_files_and_blocks_are_noticed_or_right() {
-    for story in stories() {
+fn old_copies_of_files_and_blocks_are_detected_or_correct() {
+    for scenario in scenarios() {
         let mut cases = Vec::new();
-        for (age, past) in story.past.iter().enumerate() {
+        for (age, past) in scenario.past.iter().enumerate() {
             for (path, old) in past {
-                let Some(now) = story.files.get(path).filter(|now| *now != old) else { continue };
+                let Some(now) = scenario.files.get(path).filter(|now| *now != old) else { continue };
                 let what = format!("as it was at moment {age}");
                 cases.push(Case { old: true, ..Case::new(path, what, Some(old.clone())) });
                 let size_both = now.len().min(old.len());
@@ -761,8 +760,8 @@ fn old_copies_of_files_and_blocks_are_noticed_or_right() {
             }
         }
         let search = Search::begin(5);
-        let tally = judge_all(&search, &story, &Where::Memory, (0, cases.len()), |number| cases[number].clone());
-        print("old copies of files and blocks", &story, &tally);
-        assert!(sum(&tally, Verdict::Refused) + sum(&tally, Verdict::Damaged) > 5, "{tally:?}");
+        let tally = check_all(&search, &scenario, &Medium::Memory, (0, cases.len()), |number| cases[number].clone());
+        print("old copies of files and blocks", &scenario, &tally);
+        assert!(sum(&tally, Outcome::Rejected) + sum(&tally, Outcome::Damaged) > 5, "{tally:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! Confines a panic to the replica in which it happened.
 //!
-//! A halted replica applies nothing, writes no checkpoint and takes no part in its group until the process restarts. Its log
-//! is untouched, so the restart applies the same entries again and none is ever skipped.
+//! A halted replica applies nothing, writes no checkpoint and takes no part in its group until the process restarts.
+//! Its log is untouched, so the restart applies the same entries again and none is ever skipped.
 
 use std::{
     any::Any,
@@ -19,8 +19,8 @@ const POISONED: &str = "panic while the state was locked";
 /// The payload of [`unwind_poisoned`].
 struct Poisoned;
 
-/// Aborts a caller that found a replica's state poisoned by an earlier panic. Does not run the panic hook, which has reported
-/// the original panic.
+/// Aborts a caller that found a replica's state poisoned by an earlier panic. Does not run the panic hook, which has
+/// reported the original panic.
 pub fn unwind_poisoned() -> ! {
     resume_unwind(Box::new(Poisoned))
 }
@@ -37,12 +37,12 @@ pub fn panic_message(payload: &(dyn Any + Send)) -> &str {
 
 /// Why a replica has halted, if it has. Clones share the reason.
 #[derive(Clone, Debug)]
-pub(crate) struct Halt {
+pub(crate) struct HaltState {
     group: GroupId,
     reason: watch::Sender<Option<String>>,
 }
 
-impl Halt {
+impl HaltState {
     pub(crate) fn new(group: GroupId) -> Self {
         Self { group, reason: watch::Sender::default() }
     }
@@ -62,11 +62,11 @@ impl Halt {
     pub(crate) fn set(&self, activity: impl Display, payload: &(dyn Any + Send)) {
         let reason = if payload.is::<Poisoned>() { POISONED.to_owned() } else { format!("panic while {activity}") };
         let is_recorded = self.reason.send_if_modified(|known| {
-            let is_better = known.as_ref().is_none_or(|known| known == POISONED && reason != POISONED);
-            if is_better {
+            let should_replace = known.as_ref().is_none_or(|known| known == POISONED && reason != POISONED);
+            if should_replace {
                 *known = Some(reason.clone());
             }
-            is_better
+            should_replace
         });
         if is_recorded {
             tracing::error!(group = self.group.0, panic = panic_message(payload), "replica stopped: {reason}");
@@ -81,7 +81,7 @@ impl Halt {
         if self.reason.borrow().is_none() {
             // Unwind safety: this check keeps every later caller away from the broken state.
             match catch_unwind(AssertUnwindSafe(work)) {
-                Ok(done) => return Ok(done),
+                Ok(value) => return Ok(value),
                 Err(payload) => self.set(activity, &*payload),
             }
         }
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn nothing_runs_after_a_panic() {
-        let halt = Halt::new(GroupId(1));
+        let halt = HaltState::new(GroupId(1));
         assert_eq!(halt.guard("adding", || 1 + 1).unwrap(), 2);
         let error = halt.guard("applying entry 1-2", || -> () { panic!("secret") }).unwrap_err();
         assert_eq!(error.to_string(), "panic while applying entry 1-2");
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn the_original_panic_is_reported_rather_than_its_consequences() {
-        let halt = Halt::new(GroupId(1));
+        let halt = HaltState::new(GroupId(1));
         halt.set("running retention", &Poisoned);
         halt.set("applying entry 1-2", &"bug");
         halt.set("running the queue leader", &Poisoned);

@@ -15,7 +15,7 @@ use arqon_proto::planted::{self, Bug};
 impl Opener<'_> {
     /// Updates the files to match the scan and syncs them, since data above the mark may be only in the page cache.
     /// Returns the new mark and whether the tail is sealed.
-    pub(super) fn settle(
+    pub(super) fn apply(
         &self,
         manifest: &mut Manifest,
         mark: Mark,
@@ -30,7 +30,7 @@ impl Opener<'_> {
             tracing::warn!(
                 group = self.group.0,
                 replica = self.replica.0,
-                "a sync failed before: writing the tail again"
+                "a sync failed in the previous run: rewriting the tail"
             );
             for segment in &mut walked.segments {
                 if segment.next_index > mark.next_index || segment.next_index == walked.end.index {
@@ -47,7 +47,7 @@ impl Opener<'_> {
             )?;
         }
         if let Some((number, from)) = walked.marked_at.filter(|_| syncs && !recovery.rewritten) {
-            self.write_again(walked.segments.iter().skip(number), from)?;
+            self.rewrite_in_place(walked.segments.iter().skip(number), from)?;
         }
         for name in [MANIFEST_FILE, VOTE_FILE] {
             self.disk.open(&join(&self.dir, name))?.sync()?;
@@ -77,7 +77,7 @@ impl Opener<'_> {
         if let Some(tail) = walked.segments.back().filter(|_| !sealed) {
             tail.segment.allow_fill();
         }
-        // A truncation that had lowered the mark and not yet the manifest is completed here.
+        // Complete a truncation that lowered the mark but did not update the manifest.
         let tail = walked.segments.back().map(|tail| tail.segment.header.base_index);
         if manifest.tail != tail {
             manifest.tail = tail;
@@ -85,7 +85,7 @@ impl Opener<'_> {
         }
         for name in leftover {
             match self.disk.remove(&join(&self.dir, name)) {
-                // Replacing a file has used up its `.tmp`.
+                // A `.tmp` file may already be gone, renamed by a replacement above.
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
@@ -102,7 +102,7 @@ impl Opener<'_> {
     /// Rewrites the data above the mark in place, from byte `from` of the first segment. It was never acknowledged,
     /// possibly because a sync failed and the failure marker could not be written. The kernel then treats the pages
     /// as clean, and they reach the disk only if they are written again.
-    fn write_again<'s>(&self, segments: impl Iterator<Item = &'s SegmentState>, from: u64) -> io::Result<()> {
+    fn rewrite_in_place<'s>(&self, segments: impl Iterator<Item = &'s SegmentState>, from: u64) -> io::Result<()> {
         let mut at = from;
         for segment in segments {
             let file = segment.segment.file()?;
@@ -123,11 +123,11 @@ impl Opener<'_> {
         let mut bytes = vec![0; usize::try_from(segment.end).map_err(io::Error::other)?];
         let read = old.file()?.read_at(&mut bytes, 0)?;
         bytes.truncate(read);
-        let fresh = format!("{}.tmp", old.path());
-        let file = self.disk.create(&fresh)?;
+        let temporary = format!("{}.tmp", old.path());
+        let file = self.disk.create(&temporary)?;
         file.write_at(&[Bytes::from(bytes)], 0)?;
         file.sync()?;
-        self.disk.rename(&fresh, &old.path())?;
+        self.disk.rename(&temporary, &old.path())?;
         self.disk.sync_dir(&self.dir)?;
         let slot = read_front(file.as_ref())?.slot;
         Ok(Segment::opened(&self.dir, old.header.clone(), file, slot))

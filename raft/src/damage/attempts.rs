@@ -14,7 +14,7 @@ const RETRY_AFTER_MIN: Duration = Duration::from_millis(250);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 /// Minimum time between leadership transfers, whatever the reason. If no replica has the missing data, leadership
 /// would otherwise rotate endlessly.
-const GIVE_WAY_AGAIN_AFTER: Duration = Duration::from_secs(60);
+const TRANSFER_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// State of the repair attempts for one log.
 #[derive(Debug, Default)]
@@ -27,10 +27,10 @@ pub(crate) struct Attempts {
     retry_after: Duration,
     ended_at: Option<Instant>,
     /// A waiter arrived since the last attempt began.
-    is_asked: bool,
+    has_new_waiter: bool,
     /// Number of waiters (Raft or a trim) blocked on each damaged entry.
     waiting: BTreeMap<RaftIndex, usize>,
-    gave_way: Option<(Term, Instant)>,
+    last_transfer: Option<(Term, Instant)>,
 }
 
 impl Attempts {
@@ -47,7 +47,7 @@ impl Attempts {
     /// Adds a waiter for an entry. The first attempt is then due immediately, a retry soon.
     pub(crate) fn wait_for(&mut self, index: RaftIndex) {
         *self.waiting.entry(index).or_default() += 1;
-        self.is_asked = true;
+        self.has_new_waiter = true;
         self.retry_at = self.retry_at.min(self.ended_at.map(|ended| ended + RETRY_AFTER_MIN));
     }
 
@@ -73,7 +73,7 @@ impl Attempts {
 
     /// Starts an attempt. It does not cover damage found after this point.
     pub(crate) fn begin(&mut self) {
-        self.is_asked = false;
+        self.has_new_waiter = false;
     }
 
     /// Ends an attempt. Waiters stay registered. One that arrived during the attempt may need an entry that it did not
@@ -87,16 +87,17 @@ impl Attempts {
         }
         self.failed_count += 1;
         self.retry_after = (self.retry_after * 2).clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
-        self.retry_at = Some(now + if self.is_asked { RETRY_AFTER_MIN } else { self.retry_after });
+        self.retry_at = Some(now + if self.has_new_waiter { RETRY_AFTER_MIN } else { self.retry_after });
     }
 
     /// Whether the leader of `term` may transfer leadership: once per term, and rate-limited. Records the transfer.
-    pub(crate) fn gives_way(&mut self, term: Term, now: Instant) -> bool {
-        let may = self.gave_way.is_none_or(|(before, at)| before < term && now >= at + GIVE_WAY_AGAIN_AFTER);
-        if may {
-            self.gave_way = Some((term, now));
+    pub(crate) fn try_transfer(&mut self, term: Term, now: Instant) -> bool {
+        let is_allowed =
+            self.last_transfer.is_none_or(|(before, at)| before < term && now >= at + TRANSFER_INTERVAL_MIN);
+        if is_allowed {
+            self.last_transfer = Some((term, now));
         }
-        may
+        is_allowed
     }
 }
 
@@ -108,13 +109,13 @@ mod tests {
     const SECOND: RaftIndex = RaftIndex(9);
 
     fn failed() -> Option<String> {
-        Some("node 2 has not got it".to_owned())
+        Some("node 2 cannot supply the entry".to_owned())
     }
 
-    /// The story: while one range is being repaired, apply meets the next one. Whoever waits for that is not
-    /// forgotten when the first one is repaired, so the replica can still be given up for it.
+    /// While one range is being repaired, apply hits the next one. That waiter must stay registered after the first
+    /// repair, so that the replica can still be abandoned because of it.
     #[test]
-    fn who_begins_to_wait_during_an_attempt_is_remembered_whatever_comes_of_it() {
+    fn waiter_added_during_an_attempt_is_kept_whatever_the_result() {
         let start = Instant::now();
         for problem in [None, failed()] {
             let mut attempts = Attempts::default();
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn who_begins_to_wait_during_a_late_attempt_does_not_wait_for_its_long_pause() {
+    fn new_waiter_shortens_a_long_backoff() {
         let mut now = Instant::now();
         let mut attempts = Attempts::default();
         for _ in 0..10 {
@@ -142,7 +143,7 @@ mod tests {
         attempts.wait_for(SECOND);
         attempts.end(failed(), now);
         assert_eq!(attempts.due_at(), Some(now + RETRY_AFTER_MIN));
-        // And between attempts it is not later either.
+        // The same holds for a waiter that arrives between attempts.
         attempts.begin();
         attempts.end(failed(), now);
         assert!(attempts.due_at() > Some(now + RETRY_AFTER_MIN));
@@ -152,10 +153,10 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_up_to_the_longest_and_begin_anew_after_a_success() {
+    fn backoff_doubles_up_to_the_maximum_and_resets_on_success() {
         let now = Instant::now();
         let mut attempts = Attempts::default();
-        assert_eq!(attempts.due_at(), None, "the first one is made at once");
+        assert_eq!(attempts.due_at(), None, "the first attempt is immediate");
         for pause_ms in [250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000] {
             attempts.begin();
             attempts.end(failed(), now);
@@ -169,33 +170,33 @@ mod tests {
         assert_eq!(attempts.due_at(), Some(now + RETRY_AFTER_MIN));
     }
 
-    /// The story: a trim gives up waiting. Nobody needs the entry any more, and the replica is worth more than that.
+    /// A trim times out. The entry is then no longer needed, and is no reason to abandon the replica.
     #[test]
-    fn an_entry_that_nobody_waits_for_any_more_is_not_needed() {
+    fn entry_without_waiters_is_not_needed() {
         let mut attempts = Attempts::default();
         attempts.wait_for(FIRST);
         attempts.wait_for(FIRST);
         attempts.leave(FIRST);
-        assert!(attempts.is_needed(FIRST..=SECOND), "one waits still");
+        assert!(attempts.is_needed(FIRST..=SECOND), "one waiter remains");
         attempts.leave(FIRST);
         assert!(!attempts.is_needed(FIRST..=SECOND));
         attempts.leave(FIRST);
     }
 
-    /// The story: the checkpoint at the log's start is lost, and this replica leads again later. Then it has to give
-    /// way again; but where all replicas have lost theirs, leadership must not go round.
+    /// A replica that has lost its retention checkpoint becomes leader again later, and must transfer leadership again.
+    /// But if all replicas have lost theirs, leadership must not rotate endlessly.
     #[test]
-    fn leadership_is_given_away_in_a_later_term_again_but_not_soon() {
+    fn leadership_transfers_are_once_per_term_and_rate_limited() {
         let start = Instant::now();
         let mut attempts = Attempts::default();
-        assert!(attempts.gives_way(Term(3), start));
-        assert!(!attempts.gives_way(Term(3), start + GIVE_WAY_AGAIN_AFTER * 2), "it was asked for in this term");
-        assert!(!attempts.gives_way(Term(5), start + GIVE_WAY_AGAIN_AFTER / 2), "it would go round");
-        assert!(attempts.gives_way(Term(5), start + GIVE_WAY_AGAIN_AFTER));
-        assert!(!attempts.gives_way(Term(7), start + GIVE_WAY_AGAIN_AFTER));
-        // Whatever is repaired meanwhile.
+        assert!(attempts.try_transfer(Term(3), start));
+        assert!(!attempts.try_transfer(Term(3), start + TRANSFER_INTERVAL_MIN * 2), "already transferred in this term");
+        assert!(!attempts.try_transfer(Term(5), start + TRANSFER_INTERVAL_MIN / 2), "too soon after the last transfer");
+        assert!(attempts.try_transfer(Term(5), start + TRANSFER_INTERVAL_MIN));
+        assert!(!attempts.try_transfer(Term(7), start + TRANSFER_INTERVAL_MIN));
+        // A successful repair does not reset the rate limit.
         attempts.begin();
-        attempts.end(None, start + GIVE_WAY_AGAIN_AFTER);
-        assert!(!attempts.gives_way(Term(7), start + GIVE_WAY_AGAIN_AFTER));
+        attempts.end(None, start + TRANSFER_INTERVAL_MIN);
+        assert!(!attempts.try_transfer(Term(7), start + TRANSFER_INTERVAL_MIN));
     }
 }

@@ -1,4 +1,4 @@
-//! What the tests of groups share: a small state machine, batches, and a node in this process.
+//! Shared test support: a small state machine, batches, and an in-process node.
 
 #[allow(dead_code, reason = "not every test restarts a node on its port")]
 #[path = "../../../testing/support/loopback.rs"]
@@ -18,17 +18,17 @@ use bytes::Bytes;
 use tokio::net::TcpListener;
 
 pub const GROUP: GroupId = GroupId(7);
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Remembers the sizes of the records that it applied, in order.
 #[derive(Clone, Default)]
 pub struct Sizes(pub Arc<Mutex<Vec<u8>>>);
 
-/// Records of this size make the state larger than a frame between nodes.
-#[allow(dead_code, reason = "one test has such a state")]
+/// A record of this size makes the checkpoint larger than a peer frame.
+#[allow(dead_code, reason = "only one test uses a large state")]
 pub const LARGE: u8 = 255;
 
-/// A control entry that only a newer program knows.
+/// A control entry that only a newer version knows.
 pub const NEWER: &[u8] = b"newer";
 
 impl StateMachine for Sizes {
@@ -67,7 +67,7 @@ pub struct Node {
     pub applied: Sizes,
 }
 
-/// The replica of a group on node `id` that begins with the group.
+/// The id of a group's initial replica on node `id`.
 pub fn first_replica(id: u64) -> ReplicaId {
     ReplicaId(100 + id)
 }
@@ -94,7 +94,7 @@ pub async fn open_node(
     }
 }
 
-/// Opens a replica of a group on node `id`. Any but the first ones are made members by the group's leader.
+/// Opens a replica on node `id`. The group's leader adds replicas other than the initial ones.
 pub async fn open_group(
     host: &Host,
     group: GroupId,
@@ -103,14 +103,14 @@ pub async fn open_group(
     addresses: &[(NodeId, String)],
     machine: Sizes,
 ) -> Result<Group, OpenError> {
-    let begins = replica == first_replica(id);
+    let is_initial = replica == first_replica(id);
     let all = addresses.iter().map(|(node, _)| (first_replica(node.0), *node));
     let spec = GroupSpec {
         group,
         replica,
-        initial: if begins { all.collect() } else { Vec::new() },
+        initial: if is_initial { all.collect() } else { Vec::new() },
         may_create: true,
-        first: begins && id == 1,
+        first: is_initial && id == 1,
         followers_act: false,
         owner: "test".to_owned(),
     };
@@ -124,7 +124,7 @@ pub fn batch(payload: Vec<u8>) -> Batch {
     builder.build(Compression::None, None)
 }
 
-/// All payloads that a replica lets readers see, by offset.
+/// All payloads readable on a replica, in offset order.
 pub fn payloads(group: &Group) -> Vec<Bytes> {
     let through = group.readable().borrow().index.unwrap();
     let mut next = group.log().log_start();

@@ -1,4 +1,4 @@
-//! Damaged logs of a node are repaired side by side: one whose peers do not answer keeps no other one waiting.
+//! A node repairs its logs concurrently, so a log whose peers do not respond does not block the others.
 
 use std::{
     io,
@@ -13,21 +13,21 @@ use arqon_storage::{BlockFile, Disk, File, Identity, MemoryDisk, Options, ReadEr
 use bytes::Bytes;
 use tokio::{net::TcpListener, sync::Notify, time::timeout};
 
-use crate::support::{GROUP, PATIENCE, Sizes, batch, first_replica, open_group, open_node, payloads};
+use crate::support::{GROUP, Sizes, TIMEOUT, batch, first_replica, open_group, open_node, payloads};
 
-/// The other group; nobody holds up what is asked of it.
+/// A second group, whose reads are never blocked.
 const OTHER: GroupId = GroupId(8);
 const COUNT: usize = 60;
 const PAYLOAD_SIZE: usize = 600;
-/// Records that are damaged. The last ones are in other segments than the first one.
+/// The damaged records. Record 0 is in a different segment from the rest.
 const DAMAGED: [usize; 8] = [0, 40, 42, 44, 46, 48, 50, 52];
 
-/// Holds up who reads, while it is shut.
+/// Blocks readers while it is shut.
 #[derive(Default)]
 struct Gate {
     is_shut: Mutex<bool>,
     opened: Condvar,
-    /// Somebody waits who reads the first segment.
+    /// Notified when a reader of the first segment is blocked.
     asked_for_first: Notify,
 }
 
@@ -40,7 +40,7 @@ impl Gate {
         drop(self.opened.wait_while(is_shut, |is_shut| *is_shut).unwrap());
     }
 
-    /// Shuts the gate until what it gives is dropped.
+    /// Shuts the gate until the returned guard is dropped.
     fn shut(&self) -> Shut<'_> {
         *self.is_shut.lock().unwrap() = true;
         Shut(self)
@@ -90,7 +90,7 @@ impl Disk for GatedDisk {
     }
 
     fn create(&self, path: &str) -> io::Result<Arc<dyn File>> {
-        // Written under another name first.
+        // Files are created under a temporary name.
         let name = path.strip_suffix(".tmp").unwrap_or(path);
         Ok(self.wrap(name, self.disk.create(path)?))
     }
@@ -167,7 +167,7 @@ impl File for GatedFile {
     }
 }
 
-/// Bytes that say which one it is.
+/// A payload that contains its number.
 fn payload(number: usize) -> Vec<u8> {
     format!("payload {number:04} ").bytes().cycle().take(PAYLOAD_SIZE).collect()
 }
@@ -183,20 +183,20 @@ async fn publish(replicas: [&Group; 2]) {
                 group
             })
         });
-        let (leader, ..) = timeout(PATIENCE, futures_util::future::select_all(ready)).await.expect("a leader");
+        let (leader, ..) = timeout(TIMEOUT, futures_util::future::select_all(ready)).await.expect("a leader");
         let proposal = leader.propose(leader.status().term, batch(payload(number))).await.unwrap();
-        last = Some(timeout(PATIENCE, proposal).await.expect("an answer").unwrap().position.index);
+        last = Some(timeout(TIMEOUT, proposal).await.expect("the proposal completes").unwrap().position.index);
     }
     for group in replicas {
         let mut readable = group.readable();
         let reached = readable.wait_for(|readable| readable.index >= last);
-        timeout(PATIENCE, reached).await.expect("convergence").unwrap();
-        // The committed position is on disk with the mark, which comes a moment later.
+        timeout(TIMEOUT, reached).await.expect("convergence").unwrap();
+        // The committed position is saved with the durable mark, shortly afterwards. Saving the vote waits for it.
         group.log().save_vote(group.log().vote().unwrap()).await.unwrap();
     }
 }
 
-/// Changes a bit of a record on the disk of a replica, and reads it: the log lists it as damaged then.
+/// Flips a bit of a record on a replica's disk, then reads it so that the log lists it as damaged.
 fn damage(disk: &MemoryDisk, group: &Group, number: usize) {
     let dir = format!("logs/{}-{}", group.id(), group.replica());
     let names = disk.list(&dir).unwrap();
@@ -218,7 +218,7 @@ fn damage(disk: &MemoryDisk, group: &Group, number: usize) {
 }
 
 fn summary(host: &Host, group: GroupId) -> DamageSummary {
-    host.damage_summary().into_iter().find(|one| one.group == group).expect("it has damage, or had some")
+    host.damage_summary().into_iter().find(|one| one.group == group).expect("the log is or was damaged")
 }
 
 /// Waits until a log has repaired `count` ranges and has no damage.
@@ -232,15 +232,14 @@ async fn repaired(host: &Host, group: GroupId, count: u64) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let repaired = timeout(PATIENCE, done).await;
+    let repaired = timeout(TIMEOUT, done).await;
     repaired.unwrap_or_else(|_| panic!("not repaired: {:?}", host.damage_summary()));
 }
 
-/// The story: a node has a damaged log whose only peer cannot read its own copy now, as a disk does that hangs. It asks for
-/// one range after the other and waits long for each. Meanwhile another log is found damaged, of which the
-/// same peer has a copy at hand.
+/// A node has a damaged log whose only peer hangs on reads of its copy. Each range is requested in turn and times out
+/// slowly. Meanwhile damage is found in another log, which the same peer can supply at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_whose_peers_do_not_answer_keeps_no_other_one_waiting() {
+async fn unresponsive_peer_does_not_block_the_repair_of_another_log() {
     let options = Options {
         segment_size_first: 24 << 10,
         segment_size_max: 24 << 10,
@@ -274,11 +273,11 @@ async fn a_log_whose_peers_do_not_answer_keeps_no_other_one_waiting() {
 
     let host = &nodes[0].host;
     let shut = gate.shut();
-    // The first one last: an attempt that begins with it is about all of them, and takes longer than this test is patient.
+    // Damage record 0 last. An attempt that starts with it covers all ranges, and outlasts the test's timeout.
     for number in DAMAGED.into_iter().rev() {
         damage(&own, &nodes[0].group, number);
     }
-    timeout(2 * PATIENCE, gate.asked_for_first.notified()).await.expect("the peer is asked");
+    timeout(2 * TIMEOUT, gate.asked_for_first.notified()).await.expect("the peer receives a repair request");
     damage(&own, &others[0], 4);
     repaired(host, OTHER, 1).await;
     let waiting = summary(host, GROUP);

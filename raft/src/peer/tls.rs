@@ -13,9 +13,9 @@ use tokio_rustls::{
 };
 
 /// Idle time before TCP keepalive probes start on an accepted connection.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 
-/// Mutual TLS of the peer port: both sides show a certificate of the cluster's CA.
+/// Mutual TLS for the peer port: both sides present a certificate signed by the cluster's CA.
 #[derive(Clone)]
 pub struct PeerTls {
     /// For connections from other nodes; must ask for client certificates.
@@ -44,7 +44,7 @@ pub(crate) async fn connect(stream: TcpStream, address: &str, tls: Option<&PeerT
 /// The read and write halves of an accepted connection. TCP keepalive closes it if the peer disappears.
 pub(crate) async fn accept(stream: TcpStream, tls: Option<&PeerTls>) -> io::Result<(Reader, Writer)> {
     stream.set_nodelay(true)?;
-    SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE_MAX))?;
+    SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE))?;
     let Some(tls) = tls else { return Ok(plain(stream)) };
     let stream = TlsAcceptor::from(tls.server.clone()).accept(stream).await?;
     let (reader, writer) = tokio::io::split(stream);
@@ -52,7 +52,7 @@ pub(crate) async fn accept(stream: TcpStream, tls: Option<&PeerTls>) -> io::Resu
 }
 
 /// Whether the error is a rejected certificate or secret, which is not transient.
-pub(crate) fn is_refusal(error: &io::Error) -> bool {
+pub(crate) fn is_rejection(error: &io::Error) -> bool {
     // tokio-rustls reports rustls errors as `InvalidData`.
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::PermissionDenied)
 }

@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// A step that is not committed within this time is re-evaluated.
-const STEP_PATIENCE: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The target membership.
 #[derive(Clone, Debug)]
@@ -140,11 +140,11 @@ impl Group {
             }
             let lag = |id: &u64| members.lags.get(id).copied().flatten().unwrap_or(u64::MAX);
             let is_eligible = |id: &u64| wanted.eligible.contains(&ReplicaId(*id));
-            let waits = |id: &&u64| lag(id) > CAUGHT_UP_LAG_MAX || !is_eligible(id);
-            let behind = wanted_ids.difference(&members.voters).filter(waits).map(lag).max();
+            let must_wait = |id: &&u64| lag(id) > CAUGHT_UP_LAG_MAX || !is_eligible(id);
+            let behind = wanted_ids.difference(&members.voters).filter(must_wait).map(lag).max();
             let mut voters = wanted_ids.clone();
             if wanted.one_by_one {
-                voters.retain(|id| members.voters.contains(id) || !waits(&id));
+                voters.retain(|id| members.voters.contains(id) || !must_wait(&id));
             }
             if members.voters != voters || members.is_joint {
                 if let Some(behind) = behind.filter(|_| !wanted.one_by_one || voters.is_empty()) {
@@ -177,10 +177,10 @@ impl Group {
         let lag = |id: &u64| members.lags.get(id).copied().flatten();
         let is_reachable = |id: &u64| members.nodes.get(id).is_some_and(|at| reachable.contains(&NodeId(at.node)));
         let staying = wanted.iter().filter(|id| members.voters.contains(id) && is_reachable(id));
-        let heir = staying.filter_map(|id| Some((lag(id)?, *id))).min();
-        match heir {
-            Some((behind, heir)) if behind <= CAUGHT_UP_LAG_MAX => {
-                self.transfer_to(heir).await.map(|()| MembersStep::HandedOver)
+        let successor = staying.filter_map(|id| Some((lag(id)?, *id))).min();
+        match successor {
+            Some((behind, successor)) if behind <= CAUGHT_UP_LAG_MAX => {
+                self.transfer_to(successor).await.map(|()| MembersStep::HandedOver)
             }
             Some((behind, _)) => Ok(MembersStep::CatchingUp { behind }),
             None => {
@@ -193,16 +193,16 @@ impl Group {
     async fn change(&self, change: ChangeMembers<u64, ReplicaAt>) -> Result<MembersStep, ProposeError> {
         let unknown = |reason: String| ProposeError::UnknownOutcome(reason);
         // Removed voters are not kept as learners, so they receive no more entries.
-        match timeout(STEP_PATIENCE, self.raft().change_membership(change, false)).await {
-            Err(_) => Err(unknown("the change of members is not committed yet".to_owned())),
+        match timeout(STEP_TIMEOUT, self.raft().change_membership(change, false)).await {
+            Err(_) => Err(unknown("the membership change is not committed yet".to_owned())),
             Ok(Ok(_)) => Ok(MembersStep::Changed),
             Ok(Err(RaftError::Fatal(fatal))) => Err(ProposeError::Stopped(fatal.to_string())),
-            Ok(Err(RaftError::APIError(error))) => Err(refused(&error)),
+            Ok(Err(RaftError::APIError(error))) => Err(propose_error(&error)),
         }
     }
 }
 
-fn refused(error: &ClientWriteError<TypeConfig>) -> ProposeError {
+fn propose_error(error: &ClientWriteError<TypeConfig>) -> ProposeError {
     match error {
         ClientWriteError::ForwardToLeader(to) => {
             ProposeError::NotLeader { leader: to.leader_node.map(|at| NodeId(at.node)) }

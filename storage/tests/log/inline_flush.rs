@@ -1,4 +1,4 @@
-//! An append that finds the store at rest may get the turn to make itself durable.
+//! An append to an idle store may get a permit to flush inline.
 
 use std::sync::mpsc::{TryRecvError, channel};
 use std::time::Duration;
@@ -6,21 +6,21 @@ use std::time::Duration;
 use crate::support::*;
 use arqon_proto::{GroupId, ReplicaId};
 
-/// Whatever becomes of a turn, what was appended becomes durable, in order and after it.
+/// Whether the permit is run or dropped, the appends become durable, in order, and not before that.
 #[test]
-fn what_waits_for_a_turn_is_durable_when_it_was_run_or_dropped() {
+fn appends_are_durable_after_an_inline_flush_is_run_or_dropped() {
     for fixture in Fixture::all() {
         let (store, log, _) = fixture.open();
         let (other, _) = store.open_log(GroupId(8), ReplicaId(1)).unwrap();
         append_many(&log, 1, 1, 100);
         append_many(&other, 1, 1, 100);
-        let mut turn_count = 0;
+        let mut inline_count = 0;
         for round in 0..200 {
-            // The rest that a turn takes.
+            // An inline flush requires the log to have been idle.
             std::thread::sleep(Duration::from_millis(1));
             let (sender, receiver) = channel();
             let (first, second) = (next_index(&log), next_index(&log) + 1);
-            let say = |index| {
+            let report = |index| {
                 let sender = sender.clone();
                 Box::new(move |result: std::io::Result<()>| {
                     result.unwrap();
@@ -28,18 +28,18 @@ fn what_waits_for_a_turn_is_durable_when_it_was_run_or_dropped() {
                 })
             };
             let batch = |index| vec![data(1, index, 1, 100, 1_000 + index)];
-            let turn = log.append_or_turn(batch(first), say(first)).unwrap();
-            if let Some(turn) = turn {
-                turn_count += 1;
-                // Nobody else may write it; other logs go on meanwhile, and get no second turn.
+            let inline_flush = log.append_with_inline_flush(batch(first), report(first)).unwrap();
+            if let Some(inline_flush) = inline_flush {
+                inline_count += 1;
+                // No other thread may flush this log. Other logs continue meanwhile, but get no second permit.
                 append_many(&other, 1, 1, 100);
-                assert!(other.append_or_turn(Vec::new(), Box::new(|_| ())).unwrap().is_none());
-                log.append(batch(second), say(second)).unwrap();
+                assert!(other.append_with_inline_flush(Vec::new(), Box::new(|_| ())).unwrap().is_none());
+                log.append(batch(second), report(second)).unwrap();
                 assert_eq!(receiver.try_recv(), Err(TryRecvError::Empty));
                 if round % 2 == 0 {
-                    turn.run()
+                    inline_flush.run()
                 } else {
-                    drop(turn)
+                    drop(inline_flush)
                 }
                 assert_eq!((receiver.recv(), receiver.recv()), (Ok(first), Ok(second)));
             } else {
@@ -47,7 +47,7 @@ fn what_waits_for_a_turn_is_durable_when_it_was_run_or_dropped() {
             }
             assert!(log.flushed() >= Some(position(1, first)));
         }
-        assert!(turn_count > 0, "the store never was at rest");
+        assert!(inline_count > 0, "the store was never idle");
         let count = next_index(&log);
         drop((log, other));
         block_on(store.close());

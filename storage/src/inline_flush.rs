@@ -10,11 +10,11 @@ use crate::engine::Writer;
 use crate::log::Log;
 
 /// Largest entry that is flushed inline, in bytes.
-pub(crate) const TURN_SIZE_MAX: usize = 32 << 10;
+pub(crate) const INLINE_SIZE_MAX: usize = 32 << 10;
 /// An append sooner than this after the last flush suggests that more are coming, so it is not flushed inline.
-pub(crate) const TURN_REST_MIN: Duration = Duration::from_micros(50);
+pub(crate) const INLINE_IDLE_MIN: Duration = Duration::from_micros(50);
 /// An inline flush that takes longer than this counts as slow.
-const TURN_TIME_MAX: Duration = Duration::from_millis(1);
+const SLOW_FLUSH_TIME: Duration = Duration::from_millis(1);
 /// A slow inline flush disables inline flushing for this multiple of its duration, so a slow disk blocks appending
 /// threads for at most 1% of the time.
 const SLOW_PAUSE: u32 = 100;
@@ -23,14 +23,14 @@ const SLOW_PAUSE: u32 = 100;
 /// append to it.
 ///
 /// If the permit is dropped unused, the store's threads do the flush.
-#[must_use = "what was appended waits for it"]
-pub struct Turn {
-    // Holds the store open: its threads must not be joined before this turn ends.
+#[must_use = "the appended entries are not flushed until this is run or dropped"]
+pub struct InlineFlush {
+    // Holds the store open: its threads must not be joined before this flush ends.
     log: Log,
     writer: Option<Box<Writer>>,
 }
 
-impl Turn {
+impl InlineFlush {
     pub(crate) fn new(log: Log, writer: Box<Writer>) -> Self {
         Self { log, writer: Some(writer) }
     }
@@ -40,20 +40,20 @@ impl Turn {
         if let Some(writer) = self.writer.take() {
             let core = &self.log.core;
             let begin = Instant::now();
-            core.engine.run_turn(Arc::clone(core), writer);
+            core.engine.run_inline_flush(Arc::clone(core), writer);
             let took = begin.elapsed();
-            if took > TURN_TIME_MAX {
-                core.engine.pause_turns(took * SLOW_PAUSE);
+            if took > SLOW_FLUSH_TIME {
+                core.engine.pause_inline_flushes(took * SLOW_PAUSE);
             }
         }
     }
 }
 
-impl Drop for Turn {
+impl Drop for InlineFlush {
     fn drop(&mut self) {
         if let Some(writer) = self.writer.take() {
             let core = &self.log.core;
-            core.engine.give_back_turn(Arc::clone(core), writer);
+            core.engine.cancel_inline_flush(Arc::clone(core), writer);
         }
     }
 }

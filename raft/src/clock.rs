@@ -1,0 +1,20 @@
+//! The monotonic clock of heartbeats and election timeouts.
+
+use std::time::Instant;
+
+/// Counts from the start of the host.
+#[derive(Clone, Copy)]
+pub(crate) struct Clock {
+    started: Instant,
+}
+
+impl Clock {
+    pub(crate) fn start() -> Self {
+        Self { started: Instant::now() }
+    }
+
+    /// Milliseconds since the start, plus one: 0 is reserved for "never".
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64 + 1
+    }
+}

@@ -1,0 +1,127 @@
+//! The peer table: this node's credentials, and its connections to the other nodes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, LazyLock, PoisonError, RwLock, atomic::AtomicU64},
+};
+
+use arqon_proto::{NodeId, limits};
+use tokio::sync::watch;
+
+use super::{
+    PeerTls, Secret,
+    outgoing::{Outgoing, Target},
+};
+use crate::supervisor::Supervisor;
+
+/// The connections to one node.
+pub(crate) struct Peer {
+    pub control: Outgoing,
+    pub bulk: Outgoing,
+    /// Carries large forwarded requests. Created on first use.
+    pub large: LazyLock<Outgoing, Box<dyn FnOnce() -> Outgoing + Send>>,
+    /// Send time of the last heartbeats that the node acknowledged, on the host's clock.
+    pub acknowledged_ms: AtomicU64,
+}
+
+struct PeerEntry {
+    address: watch::Sender<String>,
+    peer: Arc<Peer>,
+}
+
+/// The other nodes, as seen from `node`.
+pub(crate) struct PeerTable {
+    node: NodeId,
+    pub secret: Secret,
+    pub tls: watch::Sender<Option<PeerTls>>,
+    peers: RwLock<BTreeMap<NodeId, PeerEntry>>,
+    diallers: RwLock<BTreeSet<NodeId>>,
+    supervisor: Supervisor,
+}
+
+impl PeerTable {
+    pub(crate) fn new(node: NodeId, secret: Secret, tls: Option<PeerTls>, supervisor: Supervisor) -> Self {
+        let tls = watch::Sender::new(tls);
+        Self { node, secret, tls, peers: RwLock::default(), diallers: RwLock::default(), supervisor }
+    }
+
+    /// The connections to a node, created on first use.
+    pub(crate) fn get(&self, node: NodeId) -> Arc<Peer> {
+        if let Some(entry) = self.peers.read().unwrap_or_else(PoisonError::into_inner).get(&node) {
+            return entry.peer.clone();
+        }
+        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
+        peers.entry(node).or_insert_with(|| self.connect(node)).peer.clone()
+    }
+
+    fn connect(&self, node: NodeId) -> PeerEntry {
+        let (address, watched) = watch::channel(String::new());
+        let target = |bulk| Target {
+            node,
+            bulk,
+            own_node: self.node,
+            secret: self.secret.clone(),
+            tls: self.tls.subscribe(),
+            address: watched.clone(),
+        };
+        let peer = Peer {
+            control: Outgoing::start(target(false), &self.supervisor),
+            bulk: Outgoing::start(target(true), &self.supervisor),
+            large: LazyLock::new(Box::new({
+                let (target, supervisor) = (target(true), self.supervisor.clone());
+                move || Outgoing::start(target, &supervisor)
+            })),
+            acknowledged_ms: AtomicU64::new(0),
+        };
+        PeerEntry { address, peer: Arc::new(peer) }
+    }
+
+    /// Sets the addresses of the other nodes, and starts connecting to new ones.
+    pub(crate) fn set_addresses(&self, peers: impl IntoIterator<Item = (NodeId, String)>) {
+        for (node, address) in peers.into_iter().filter(|(node, _)| *node != self.node) {
+            self.get(node);
+            let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+            if let Some(entry) = peers.get(&node) {
+                entry.address.send_if_modified(|old| {
+                    let changed = *old != address;
+                    *old = address;
+                    changed
+                });
+            }
+        }
+    }
+
+    /// Whether the control connection to `node` is up. Always true for this node.
+    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
+        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+        node == self.node || peers.get(&node).is_some_and(|entry| entry.peer.control.is_connected())
+    }
+
+    /// The other nodes.
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+        self.peers.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+    }
+
+    /// Records that a node authenticated with the cluster secret on an incoming connection.
+    pub(crate) fn record_dialler(&self, from: NodeId) {
+        let mut diallers = self.diallers.write().unwrap_or_else(PoisonError::into_inner);
+        if diallers.contains(&from) {
+            return;
+        }
+        if diallers.len() == limits::DIALLER_COUNT_MAX {
+            tracing::warn!(node = from.0, "too many distinct nodes have connected; this one is not recorded");
+            return;
+        }
+        diallers.insert(from);
+    }
+
+    /// The nodes recorded by [`Self::record_dialler`].
+    pub(crate) fn diallers(&self) -> BTreeSet<NodeId> {
+        self.diallers.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Forgets all peers. Their connections close once no request uses them.
+    pub(crate) fn clear(&self) {
+        self.peers.write().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+}

@@ -1,0 +1,52 @@
+//! The state that the host shares with its tasks: the peer server, heartbeats, repair and openraft's network.
+
+use std::sync::{Arc, PoisonError, RwLock};
+
+use arqon_proto::NodeId;
+use arqon_storage::Store;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+
+use crate::{clock::Clock, damage::Repairs, group_table::GroupTable, peer::table::PeerTable};
+
+/// Handles requests that other nodes forward: (from, kind, body).
+pub type ForwardHandler = Arc<dyn Fn(NodeId, String, Bytes) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync>;
+
+pub(crate) struct Shared {
+    pub node: NodeId,
+    pub clock: Clock,
+    pub store: Store,
+    pub peers: PeerTable,
+    pub groups: GroupTable,
+    pub repairs: Arc<Repairs>,
+    pub stopping: watch::Sender<bool>,
+    forward: RwLock<Option<ForwardHandler>>,
+}
+
+impl Shared {
+    pub(crate) fn new(node: NodeId, store: Store, peers: PeerTable) -> Self {
+        Self {
+            node,
+            clock: Clock::start(),
+            store,
+            peers,
+            groups: GroupTable::new(node),
+            repairs: Arc::default(),
+            stopping: watch::Sender::new(false),
+            forward: RwLock::default(),
+        }
+    }
+
+    pub(crate) fn set_forward_handler(&self, handler: Option<ForwardHandler>) {
+        *self.forward.write().unwrap_or_else(PoisonError::into_inner) = handler;
+    }
+
+    pub(crate) async fn handle_forward(&self, from: NodeId, kind: String, body: Bytes) -> Result<Bytes, String> {
+        let handler = self.forward.read().unwrap_or_else(PoisonError::into_inner).clone();
+        match handler {
+            Some(handler) => handler(from, kind, body).await,
+            None => Err("node is starting".into()),
+        }
+    }
+}
