@@ -180,7 +180,7 @@ impl Engine {
     pub fn stop(&self) {
         {
             // Under this lock, so that a background task is either already counted or never starts.
-            let _chores = lock(&self.tasks);
+            let _tasks = lock(&self.tasks);
             self.stopped.store(true, Ordering::SeqCst);
         }
         self.wake_all();

@@ -484,9 +484,9 @@ fn power_cut_during_recovery_loses_nothing() {
 #[test]
 fn skipped_syncs_are_detected() {
     for skipped in [SkippedSync::Files, SkippedSync::Names, SkippedSync::Flush] {
-        let violation = (0..60).map(|at| PowerCut { at: at * 2, unsynced: Unsynced::Any, seed: at * 1_000 });
-        let violation = violation.filter(|cut| check_power_cut(*cut, skipped).is_err()).count();
-        assert!(violation > 0, "no cut showed that syncs are missing");
+        let cuts = (0..60).map(|at| PowerCut { at: at * 2, unsynced: Unsynced::Any, seed: at * 1_000 });
+        let violation_count = cuts.filter(|cut| check_power_cut(*cut, skipped).is_err()).count();
+        assert!(violation_count > 0, "no cut showed that syncs are missing");
     }
 }
 
