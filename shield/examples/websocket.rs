@@ -1,4 +1,4 @@
-//! Sends every message back, on WebSocket as the Shield sets it up: for the public conformance cases.
+//! An echo server with the Shield's WebSocket settings, for the public conformance suite.
 //!
 //! ```text
 //! cargo run --release -p arqon-shield --example websocket -- 127.0.0.1:9001
@@ -29,11 +29,11 @@ async fn echo(stream: TcpStream) -> Result<(), tungstenite::Error> {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let address = env::args().nth(1).ok_or("give an address, as in 127.0.0.1:9001")?;
+    let address = env::args().nth(1).ok_or("missing argument: a listen address such as 127.0.0.1:9001")?;
     let listener = TcpListener::bind(&address).await.map_err(|error| format!("{address}: {error}"))?;
     loop {
         let (stream, _) = listener.accept().await?;
-        // What breaks the protocol ends its connection, as it should.
+        // A protocol violation closes the connection, which is the expected result.
         tokio::spawn(echo(stream));
     }
 }

@@ -18,7 +18,7 @@ use tokio::{
 use crate::server::Shared;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-const REACH_TIME: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves until the Shield stops.
 pub(crate) async fn serve(shared: Arc<Shared>, listener: TcpListener, mut stopping: watch::Receiver<bool>) {
@@ -31,18 +31,18 @@ pub(crate) async fn serve(shared: Arc<Shared>, listener: TcpListener, mut stoppi
         stopping.wait_for(|stopping| *stopping).await.ok();
     };
     if let Err(error) = axum::serve(listener, router).with_graceful_shutdown(stopped).await {
-        tracing::error!(%error, "the admin port has stopped");
+        tracing::error!(%error, "the admin listener stopped");
     }
 }
 
-/// Ready while some broker takes connections.
+/// Ready while at least one broker accepts connections.
 async fn ready(State(shared): State<Arc<Shared>>) -> Response {
     for server in &shared.config.servers {
-        if matches!(timeout(REACH_TIME, TcpStream::connect(server)).await, Ok(Ok(_))) {
+        if matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(server)).await, Ok(Ok(_))) {
             return (StatusCode::OK, "ready\n").into_response();
         }
     }
-    (StatusCode::SERVICE_UNAVAILABLE, "no broker takes connections\n").into_response()
+    (StatusCode::SERVICE_UNAVAILABLE, "no broker is reachable\n").into_response()
 }
 
 async fn metrics(State(shared): State<Arc<Shared>>) -> Response {

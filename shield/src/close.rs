@@ -46,18 +46,12 @@ impl Close {
         }
     }
 
-    /// Its name in the metrics.
-    pub(crate) fn kind(self) -> &'static str {
+    /// The `reason` label of the `closed` metric. Dashboards may select on these values, so they are fixed
+    /// independently of the text sent to the client.
+    pub(crate) fn metric_label(self) -> &'static str {
         match self {
             Self::NotAFrame(_) => "the message is not a frame that can come here",
-            other => other.reason(),
-        }
-    }
-
-    fn reason(self) -> &'static str {
-        match self {
             Self::Stopping => "the Shield stops",
-            Self::NotAFrame(reason) => reason,
             Self::Text => "only binary messages carry frames",
             Self::BadHeader => "the frame's header is not protobuf",
             Self::TooLarge { .. } => "the message is over the size limit",
@@ -66,6 +60,21 @@ impl Close {
             Self::Revoked => "the token was revoked",
             Self::Silent => "no sign of life",
             Self::Slow => "the client did not read what it asked for",
+        }
+    }
+
+    fn reason(self) -> &'static str {
+        match self {
+            Self::Stopping => "the Shield is shutting down",
+            Self::NotAFrame(reason) => reason,
+            Self::Text => "text messages are not supported; send binary frames",
+            Self::BadHeader => "the frame header is not valid protobuf",
+            Self::TooLarge { .. } => "the message is too large",
+            Self::NoMemory => "the Shield is out of receive memory; try again later",
+            Self::Expired => "the token has expired",
+            Self::Revoked => "the token was revoked",
+            Self::Silent => "timed out waiting for the client",
+            Self::Slow => "the client reads responses too slowly",
         }
     }
 
@@ -85,42 +94,42 @@ const REASON_SIZE_MAX: usize = 123;
 
 /// A rejection sent after completing the handshake. Browsers expose a close code and reason, but not the HTTP status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refused {
+pub(crate) enum BrowserRejection {
     Token,
     RevokedToken,
     Origin,
     /// The tenant has reached its connection limit.
-    Crowded,
+    ConnectionLimit,
 }
 
-impl Refused {
+impl BrowserRejection {
     pub(crate) fn frame(self, reason: &str) -> CloseFrame {
         let code = match self {
             Self::Token => 4401,
             Self::RevokedToken => 4402,
             Self::Origin => 4403,
-            Self::Crowded => 4429,
+            Self::ConnectionLimit => 4429,
         };
-        let ends = reason.char_indices().map(|(start, letter)| start + letter.len_utf8());
+        let ends = reason.char_indices().map(|(start, character)| start + character.len_utf8());
         let size = ends.take_while(|end| *end <= REASON_SIZE_MAX).last().unwrap_or_default();
         CloseFrame { code: CloseCode::from(code), reason: reason[..size].into() }
     }
 }
 
 /// Closes `socket` and waits for the client to close too. Unread input would reset the connection and lose the reason.
-pub(crate) async fn say<S: AsyncRead + AsyncWrite + Unpin>(mut socket: WebSocketStream<S>, why: CloseFrame) {
-    if socket.close(Some(why)).await.is_ok() {
+pub(crate) async fn send_close<S: AsyncRead + AsyncWrite + Unpin>(mut socket: WebSocketStream<S>, reason: CloseFrame) {
+    if socket.close(Some(reason)).await.is_ok() {
         while let Some(Ok(_)) = socket.next().await {}
     }
 }
 
 impl From<DecodeError> for Close {
-    fn from(bad: DecodeError) -> Self {
-        match bad {
+    fn from(error: DecodeError) -> Self {
+        match error {
             DecodeError::Protobuf { .. } => Self::BadHeader,
             DecodeError::Truncated { what: "frame header", .. } => Self::NotAFrame("the frame ends within its header"),
             DecodeError::TooLarge { field: "frame header", .. } => Self::NotAFrame("the frame's header is over 4 MiB"),
-            _ => Self::NotAFrame("the size that the frame begins with is not that of the message"),
+            _ => Self::NotAFrame("the size prefix does not match the message length"),
         }
     }
 }

@@ -34,7 +34,7 @@ use arqon_proto::{AUDIENCE_DEFAULT, TokenAlgorithm, TokenKey, Verifier, limits, 
 use serde::{Deserialize, Serialize};
 use tokio_tungstenite::tungstenite::http::Uri;
 
-use crate::{Tls, identity::Identity, memory::FREE_PART};
+use crate::{Tls, identity::Identity, memory::FREE_MEMORY_DIVISOR};
 
 /// An invalid configuration. The message is one line and names the key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,7 +46,7 @@ pub struct ConfigError {
     pub problem: String,
 }
 
-fn refuse<T>(key: impl Into<String>, problem: impl Into<String>) -> Result<T, ConfigError> {
+fn invalid<T>(key: impl Into<String>, problem: impl Into<String>) -> Result<T, ConfigError> {
     Err(ConfigError { key: key.into(), problem: problem.into() })
 }
 
@@ -128,13 +128,13 @@ impl Default for Auth {
 impl Auth {
     fn check(&self, has_token: bool) -> Result<(), ConfigError> {
         if self.keys.is_empty() && !has_token {
-            return refuse("auth.keys", "at least one key is needed, or spine.token_file");
+            return invalid("auth.keys", "is empty; add a key or set spine.token_file");
         }
         if self.audience.is_empty() {
-            return refuse("auth.audience", "it is empty");
+            return invalid("auth.audience", "must not be empty");
         }
         match self.allowed_origins.iter().find(|origin| !is_origin(origin)) {
-            Some(other) => refuse("auth.allowed_origins", format!("{other:?} is not an origin; {ORIGIN_RULE}")),
+            Some(other) => invalid("auth.allowed_origins", format!("{other:?} is not an origin; {ORIGIN_RULE}")),
             None => Ok(()),
         }
     }
@@ -146,15 +146,16 @@ impl Auth {
 }
 
 const ANY_ORIGIN: &str = "*";
-const ORIGIN_RULE: &str = "write scheme://host as browsers do: in lower case, without a path, with no port but an \
-                           unusual one, for example \"https://app.example\"";
+const ORIGIN_RULE: &str = "use scheme://host as browsers send it: lower case, without a path or a default port, \
+                           for example \"https://app.example\"";
 
 /// Whether `text` is an origin as browsers send it. Local files and sandboxed pages send `null`.
 fn is_origin(text: &str) -> bool {
     let Some((scheme, host)) = text.split_once("://") else { return [ANY_ORIGIN, "null"].contains(&text) };
-    let is_usual = matches!((scheme, host.rsplit_once(':')), ("https", Some((_, "443"))) | ("http", Some((_, "80"))));
+    let has_default_port =
+        matches!((scheme, host.rsplit_once(':')), ("https", Some((_, "443"))) | ("http", Some((_, "80"))));
     let is_plain = !host.contains(['/', '?', '#', '@', '*']) && !text.contains(char::is_uppercase);
-    is_plain && !is_usual && !host.is_empty() && text.parse::<Uri>().is_ok()
+    is_plain && !has_default_port && !host.is_empty() && text.parse::<Uri>().is_ok()
 }
 
 /// One key that tokens may be signed with.
@@ -247,7 +248,7 @@ impl Limits {
             if (min..=max).contains(&value) {
                 return Ok(());
             }
-            refuse(format!("limits.{name}"), format!("{value} is not between {min} and {max}"))
+            invalid(format!("limits.{name}"), format!("{value} is not between {min} and {max}"))
         };
         let hour = 3_600_000;
         range("connections", self.connections as u64, 1, 1_000_000)?;
@@ -260,7 +261,12 @@ impl Limits {
         range("requests", self.requests as u64, 1, limits::CONNECTION_REQUEST_COUNT_MAX as u64 / 2)?;
         range("receive_size", self.receive_size as u64, limits::BATCH_SIZE_MAX as u64, 1 << 30)?;
         range("send_size", self.send_size as u64, limits::BATCH_SIZE_MAX as u64, 1 << 30)?;
-        range("total_receive_size", self.total_receive_size as u64, (self.message_size * FREE_PART) as u64, 1 << 40)?;
+        range(
+            "total_receive_size",
+            self.total_receive_size as u64,
+            (self.message_size * FREE_MEMORY_DIVISOR) as u64,
+            1 << 40,
+        )?;
         range("total_send_size", self.total_send_size as u64, limits::BATCH_SIZE_MAX as u64, 1 << 40)?;
         range("connection_rate", self.connection_rate.into(), 1, u32::MAX.into())?;
         range("connection_burst", self.connection_burst.into(), 1, u32::MAX.into())?;
@@ -296,11 +302,11 @@ impl Config {
             problem: format!("cannot be read: {error}"),
         })?;
         let mut config = Self::parse(&text)?;
-        let folder = path.parent().unwrap_or(Path::new(""));
-        config.tls = config.tls.below(folder);
-        config.spine.token_file = config.spine.token_file.map(|path| folder.join(path));
+        let directory = path.parent().unwrap_or(Path::new(""));
+        config.tls = config.tls.resolve_paths(directory);
+        config.spine.token_file = config.spine.token_file.map(|path| directory.join(path));
         for key in &mut config.auth.keys {
-            key.public_key_file = folder.join(&key.public_key_file);
+            key.public_key_file = directory.join(&key.public_key_file);
         }
         Ok(config)
     }
@@ -310,7 +316,7 @@ impl Config {
     /// # Errors
     /// As [`Config::load`].
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        let config: Self = toml::from_str(text).map_err(|error| unreadable(text, &error))?;
+        let config: Self = toml::from_str(text).map_err(|error| toml_error(text, &error))?;
         config.check()?;
         Ok(config)
     }
@@ -322,13 +328,13 @@ impl Config {
     pub fn check(&self) -> Result<(), ConfigError> {
         let (listen, admin) = self.addresses()?;
         if listen == admin && listen.port() != 0 {
-            return refuse("admin", format!("{admin} is used by listen too"));
+            return invalid("admin", format!("{admin} is also the listen address"));
         }
         if self.servers.is_empty() {
-            return refuse("servers", "it names no broker");
+            return invalid("servers", "is empty; list at least one broker as host:port");
         }
         if let Some(server) = self.servers.iter().find(|server| server.contains("://")) {
-            return refuse("servers", format!("{server:?} is not the host:port of a broker"));
+            return invalid("servers", format!("{server:?} is not the host:port of a broker"));
         }
         arqon_sdk::Client::lazy(self.options("", "")).map_err(|error| ConfigError {
             key: "servers".to_owned(),
@@ -343,12 +349,16 @@ impl Config {
     pub(crate) fn addresses(&self) -> Result<(SocketAddr, SocketAddr), ConfigError> {
         let read = |key: &str, text: &str| {
             let Ok(address) = text.parse::<SocketAddr>() else {
-                return refuse(key, format!("{text:?} is not an ip:port"));
+                return invalid(key, format!("{text:?} is not an ip:port"));
             };
             let is_secure = self.tls.is_listening() && key == "listen";
             if !self.dev && !is_secure && !address.ip().is_loopback() {
-                let remedy = if key == "listen" { "give tls.certificate_file" } else { "only with dev = true" };
-                return refuse(key, format!("{address} is open to the network without TLS; {remedy}"));
+                let remedy = if key == "listen" {
+                    "set tls.certificate_file"
+                } else {
+                    "use a loopback address or set dev = true"
+                };
+                return invalid(key, format!("{address} would be exposed to the network without TLS; {remedy}"));
             }
             Ok(address)
         };
@@ -390,7 +400,7 @@ impl Config {
 }
 
 /// Converts a TOML error to one that names the line and key.
-fn unreadable(text: &str, error: &toml::de::Error) -> ConfigError {
+fn toml_error(text: &str, error: &toml::de::Error) -> ConfigError {
     let problem = error.message().replace('\n', " ");
     let Some(span) = error.span() else {
         return ConfigError { key: "configuration".into(), problem };
@@ -410,7 +420,7 @@ mod tests {
                         public_key_file = \"k.pem\"\n";
 
     #[test]
-    fn defaults_are_those_of_the_documents() {
+    fn defaults_match_the_documentation() {
         let config = Config::parse(GOOD).unwrap();
         assert_eq!((config.listen.as_str(), config.admin.as_str()), ("127.0.0.1:7710", "127.0.0.1:7720"));
         assert_eq!(config.auth.audience, "arqonbus");
@@ -453,7 +463,7 @@ mod tests {
         assert_eq!(config.verifier().err().unwrap().key, "auth.keys[0].public_key_file");
     }
     #[test]
-    fn an_origin_is_what_browsers_send() {
+    fn origins_must_be_in_the_form_that_browsers_send() {
         for origin in
             ["https://app.example", "http://localhost:5173", "http://[::1]:80", "tauri://localhost", "null", "*"]
         {

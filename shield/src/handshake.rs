@@ -9,7 +9,7 @@ use tokio_tungstenite::tungstenite::{
     http::{HeaderValue, StatusCode, header},
 };
 
-use crate::{Auth, close::Refused, identity::Identity};
+use crate::{Auth, close::BrowserRejection, identity::Identity};
 
 /// The only path that is served.
 pub(crate) const PATH: &str = "/v1/ws";
@@ -28,19 +28,19 @@ pub(crate) struct Admitted {
 
 /// The reason a handshake is rejected.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Refusal {
+pub(crate) struct Rejection {
     pub(crate) status: StatusCode,
     pub(crate) reason: &'static str,
     pub(crate) text: String,
     /// The specific token error code, if there is one.
     pub(crate) exact: ErrorCode,
     /// The close reason for a browser client, whose handshake is completed first so that it can see the reason.
-    pub(crate) page: Option<Refused>,
+    pub(crate) browser: Option<BrowserRejection>,
 }
 
-impl Refusal {
+impl Rejection {
     fn new(status: StatusCode, reason: &'static str, text: String) -> Self {
-        Self { status, reason, text, exact: ErrorCode::Unspecified, page: None }
+        Self { status, reason, text, exact: ErrorCode::Unspecified, browser: None }
     }
 }
 
@@ -54,32 +54,33 @@ impl Refusal {
 /// | missing or invalid token | 401 | |
 /// | invalid token passed as a subprotocol | | 4401, or 4402 if revoked |
 /// | no node has supplied the authentication settings yet | 503 | |
-pub(crate) fn admit(auth: &Auth, verifier: &Identity, request: &Request, now: u64) -> Result<Admitted, Refusal> {
+pub(crate) fn admit(auth: &Auth, verifier: &Identity, request: &Request, now: u64) -> Result<Admitted, Rejection> {
     if request.uri().path() != PATH {
-        let text = format!("there is nothing here, use {PATH}");
-        return Err(Refusal::new(StatusCode::NOT_FOUND, "path", text));
+        let text = format!("unknown path; use {PATH}");
+        return Err(Rejection::new(StatusCode::NOT_FOUND, "path", text));
     }
     if !offered(request).any(|protocol| protocol == SUBPROTOCOL) {
-        let text = format!("offer the subprotocol {SUBPROTOCOL}");
-        return Err(Refusal::new(StatusCode::UPGRADE_REQUIRED, "subprotocol", text));
+        let text = format!("the client must offer the subprotocol {SUBPROTOCOL}");
+        return Err(Rejection::new(StatusCode::UPGRADE_REQUIRED, "subprotocol", text));
     }
     if let Some(origin) = request.headers().get(header::ORIGIN)
         && !origin.to_str().is_ok_and(|origin| auth.allows(origin))
     {
-        let text = format!("pages of {} may not connect here", String::from_utf8_lossy(origin.as_bytes()));
-        let refusal = Refusal::new(StatusCode::FORBIDDEN, "origin", text);
-        return Err(Refusal { page: Some(Refused::Origin), ..refusal });
+        let text = format!("origin {} is not allowed", String::from_utf8_lossy(origin.as_bytes()));
+        let rejection = Rejection::new(StatusCode::FORBIDDEN, "origin", text);
+        return Err(Rejection { browser: Some(BrowserRejection::Origin), ..rejection });
     }
-    let (token, page) = token(request);
+    let (token, browser) = token(request);
     match verifier.verify(token, now) {
         Ok(session) => Ok(Admitted { token: token.to_owned(), session }),
         Err(error @ TokenError::Unheard) => {
-            Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "starting", error.to_string()))
+            Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "starting", error.to_string()))
         }
         Err(error) => {
-            let page = page.map(|page| if error == TokenError::Revoked { Refused::RevokedToken } else { page });
-            let refusal = Refusal::new(StatusCode::UNAUTHORIZED, "token", error.to_string());
-            Err(Refusal { exact: error.exact_code(), page, ..refusal })
+            let browser = browser
+                .map(|browser| if error == TokenError::Revoked { BrowserRejection::RevokedToken } else { browser });
+            let rejection = Rejection::new(StatusCode::UNAUTHORIZED, "token", error.to_string());
+            Err(Rejection { exact: error.exact_code(), browser, ..rejection })
         }
     }
 }
@@ -92,10 +93,10 @@ pub(crate) async fn prepare(verifier: &Identity, first: &[u8]) {
 }
 
 /// The rejection for a client whose tenant has reached its connection limit.
-pub(crate) fn crowded(request: &Request) -> Refusal {
-    let text = "the tenant has as many connections as it may have here".to_owned();
-    let page = request.headers().contains_key(header::ORIGIN).then_some(Refused::Crowded);
-    Refusal { page, ..Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "tenant", text) }
+pub(crate) fn connection_limit_reached(request: &Request) -> Rejection {
+    let text = "the tenant has reached its connection limit on this Shield".to_owned();
+    let browser = request.headers().contains_key(header::ORIGIN).then_some(BrowserRejection::ConnectionLimit);
+    Rejection { browser, ..Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "tenant", text) }
 }
 
 /// The subprotocols that a client offers.
@@ -106,7 +107,7 @@ fn offered(request: &Request) -> impl Iterator<Item = &str> {
 
 /// Extracts the bearer token from the `Authorization` header, a subprotocol or the query. Also returns how to report a
 /// rejection to that client.
-fn token(request: &Request) -> (&str, Option<Refused>) {
+fn token(request: &Request) -> (&str, Option<BrowserRejection>) {
     // Other schemes belong to a proxy in front of the Shield: browsers repeat its Basic credentials on every request.
     let headers = request.headers().get_all(header::AUTHORIZATION).into_iter();
     let mut credentials = headers.filter_map(|header| header.to_str().ok()?.split_once(' '));
@@ -114,7 +115,7 @@ fn token(request: &Request) -> (&str, Option<Refused>) {
         return (token.trim(), None);
     }
     if let Some(token) = offered(request).find_map(|protocol| protocol.strip_prefix(BEARER_PREFIX)) {
-        return (token, Some(Refused::Token));
+        return (token, Some(BrowserRejection::Token));
     }
     let mut pairs = request.uri().query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
     (pairs.find(|(name, _)| *name == "access_token").map_or("", |(_, token)| token), None)
@@ -127,18 +128,18 @@ pub(crate) fn accepted(mut response: Response) -> Response {
 }
 
 /// The response to a rejected handshake.
-pub(crate) fn refused(refusal: Refusal) -> ErrorResponse {
-    let text = format!("{}\n", refusal.text);
+pub(crate) fn rejection_response(rejection: Rejection) -> ErrorResponse {
+    let text = format!("{}\n", rejection.text);
     let mut response = ErrorResponse::new(None);
-    *response.status_mut() = refusal.status;
+    *response.status_mut() = rejection.status;
     let headers = response.headers_mut();
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(text.len()));
-    if refusal.exact != ErrorCode::Unspecified {
-        headers.insert(CODE_HEADER, HeaderValue::from_static(code_name(refusal.exact)));
+    if rejection.exact != ErrorCode::Unspecified {
+        headers.insert(CODE_HEADER, HeaderValue::from_static(code_name(rejection.exact)));
     }
-    match refusal.status {
+    match rejection.status {
         StatusCode::UNAUTHORIZED => {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }

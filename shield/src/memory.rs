@@ -23,9 +23,9 @@ use tokio::{
 use crate::{Limits, tls::Stream};
 
 /// Bytes of a message that are not charged to the shared budget.
-const OWN_SIZE: usize = 16 << 10;
+const UNCHARGED_SIZE: usize = 16 << 10;
 /// One client may use the free memory divided by this.
-pub(crate) const FREE_PART: usize = 16;
+pub(crate) const FREE_MEMORY_DIVISOR: usize = 16;
 /// Header size of a client's control frame.
 const CONTROL_HEADER_SIZE: usize = 6;
 
@@ -44,19 +44,19 @@ impl Memory {
     }
 
     /// Reserves `size` bytes for a batch until it is acknowledged, if available.
-    pub(crate) fn for_batch(&self, size: usize) -> Option<OwnedSemaphorePermit> {
+    pub(crate) fn reserve_batch(&self, size: usize) -> Option<OwnedSemaphorePermit> {
         take(&self.received, size)
     }
 
     /// Reserves `size` bytes for a response until it is sent, unless the client already holds more than its share.
-    pub(crate) fn for_answer(&self, size: usize, held: usize) -> Option<OwnedSemaphorePermit> {
-        if held > self.sending.available_permits() / FREE_PART { None } else { take(&self.sending, size) }
+    pub(crate) fn reserve_response(&self, size: usize, held: usize) -> Option<OwnedSemaphorePermit> {
+        if held > self.sending.available_permits() / FREE_MEMORY_DIVISOR { None } else { take(&self.sending, size) }
     }
 
     /// Wraps `stream` so that incoming bytes are charged to the budget.
-    pub(crate) fn count(&self, stream: Box<dyn Stream>) -> (Counted, Incoming) {
+    pub(crate) fn count(&self, stream: Box<dyn Stream>) -> (MeteredStream, Incoming) {
         let incoming = Incoming::default();
-        (Counted { stream, received: self.received.clone(), incoming: incoming.clone() }, incoming)
+        (MeteredStream { stream, received: self.received.clone(), incoming: incoming.clone() }, incoming)
     }
 }
 
@@ -73,7 +73,7 @@ struct Partial {
     size: usize,
     memory: Option<OwnedSemaphorePermit>,
     /// There was no memory for the rest.
-    is_refused: bool,
+    is_out_of_memory: bool,
 }
 
 impl Incoming {
@@ -89,24 +89,24 @@ impl Incoming {
     }
 
     /// Excludes an interleaved control frame from the size of the current message.
-    pub(crate) fn leave_out(&self, payload_size: usize) {
+    pub(crate) fn exclude_control_frame(&self, payload_size: usize) {
         let mut partial = self.lock();
         partial.size = partial.size.saturating_sub(CONTROL_HEADER_SIZE + payload_size);
     }
 
-    pub(crate) fn is_refused(&self) -> bool {
-        self.lock().is_refused
+    pub(crate) fn is_out_of_memory(&self) -> bool {
+        self.lock().is_out_of_memory
     }
 }
 
 /// A client connection that fails when there is no memory for incoming data.
-pub(crate) struct Counted {
+pub(crate) struct MeteredStream {
     stream: Box<dyn Stream>,
     received: Arc<Semaphore>,
     incoming: Incoming,
 }
 
-impl AsyncRead for Counted {
+impl AsyncRead for MeteredStream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buffer.filled().len();
@@ -114,12 +114,12 @@ impl AsyncRead for Counted {
         let size = buffer.filled().len() - before;
         let mut partial = this.incoming.lock();
         partial.size += size;
-        if partial.size > OWN_SIZE {
+        if partial.size > UNCHARGED_SIZE {
             let held = partial.memory.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-            let share = (this.received.available_permits() + held) / FREE_PART;
+            let share = (this.received.available_permits() + held) / FREE_MEMORY_DIVISOR;
             let more = if held + size <= share { take(&this.received, size) } else { None };
             let Some(more) = more else {
-                partial.is_refused = true;
+                partial.is_out_of_memory = true;
                 return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
             };
             match &mut partial.memory {
@@ -131,7 +131,7 @@ impl AsyncRead for Counted {
     }
 }
 
-impl AsyncWrite for Counted {
+impl AsyncWrite for MeteredStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }

@@ -33,7 +33,7 @@ pub(crate) struct Metrics {
     memory_size: Gauge,
     latency: Histogram,
     refused_handshakes: Labelled,
-    error_answers: Labelled,
+    error_responses: Labelled,
     closed: Labelled,
 }
 
@@ -55,7 +55,7 @@ impl Metrics {
             memory_size: Gauge::default(),
             latency,
             refused_handshakes: Family::default(),
-            error_answers: Family::default(),
+            error_responses: Family::default(),
             closed: Family::default(),
         };
         metrics.register();
@@ -64,42 +64,46 @@ impl Metrics {
 
     fn register(&mut self) {
         let registry = &mut self.registry;
-        registry.register("connections", "Client connections that stand", self.connections.clone());
-        registry.register("received_frames", "Frames of clients", self.received_frames.clone());
-        registry.register_with_unit("received", "Frames of clients", Unit::Bytes, self.received_size.clone());
-        registry.register("sent_frames", "Frames to clients", self.sent_frames.clone());
-        registry.register_with_unit("sent", "Frames to clients", Unit::Bytes, self.sent_size.clone());
-        registry.register("rate_limited", "Requests over a message rate", self.rate_limited.clone());
-        registry.register("slow_clients", "Clients dropped because they took no bytes", self.slow_clients.clone());
-        let silent = "Brokers that did not answer when a session last began";
+        registry.register("connections", "Open client connections", self.connections.clone());
+        registry.register("received_frames", "Frames received from clients", self.received_frames.clone());
+        registry.register_with_unit("received", "Bytes received from clients", Unit::Bytes, self.received_size.clone());
+        registry.register("sent_frames", "Frames sent to clients", self.sent_frames.clone());
+        registry.register_with_unit("sent", "Bytes sent to clients", Unit::Bytes, self.sent_size.clone());
+        registry.register("rate_limited", "Requests rejected by a rate limit", self.rate_limited.clone());
+        registry.register(
+            "slow_clients",
+            "Clients disconnected because they stopped reading",
+            self.slow_clients.clone(),
+        );
+        let silent = "Brokers that did not respond to the last health check";
         registry.register("silent_brokers", silent, self.silent_brokers.clone());
-        let expiry = "When the certificate for clients ends, in seconds since 1970; 0 without one";
+        let expiry = "Expiry of the certificate presented to clients, in Unix seconds; 0 without TLS";
         registry.register("certificate_expiry_timestamp_seconds", expiry, self.certificate_expiry.clone());
-        registry.register_with_unit("memory", "Memory of the process", Unit::Bytes, self.memory_size.clone());
+        registry.register_with_unit("memory", "Resident memory of the process", Unit::Bytes, self.memory_size.clone());
         registry.register_with_unit(
             "request_latency",
-            "From a request's frame to its answer, long-polls left out",
+            "Time from request to response, excluding long polls",
             Unit::Seconds,
             self.latency.clone(),
         );
-        registry.register("refused_handshakes", "Handshakes refused, by reason", self.refused_handshakes.clone());
-        registry.register("error_answers", "Requests answered with an error, by code", self.error_answers.clone());
-        registry.register("closed", "Sessions ended by the Shield, by reason", self.closed.clone());
+        registry.register("refused_handshakes", "Rejected handshakes, by reason", self.refused_handshakes.clone());
+        registry.register("error_answers", "Error responses, by code", self.error_responses.clone());
+        registry.register("closed", "Sessions closed by the Shield, by reason", self.closed.clone());
     }
 
     pub(crate) fn refused_handshake(&self, reason: &'static str) {
         self.refused_handshakes.get_or_create(&vec![("reason", reason)]).inc();
     }
 
-    pub(crate) fn error_answer(&self, code: wire::ErrorCode) {
-        self.error_answers.get_or_create(&vec![("code", code_name(code))]).inc();
+    pub(crate) fn error_response(&self, code: wire::ErrorCode) {
+        self.error_responses.get_or_create(&vec![("code", code_name(code))]).inc();
     }
 
     pub(crate) fn closed(&self, reason: &'static str) {
         self.closed.get_or_create(&vec![("reason", reason)]).inc();
     }
 
-    pub(crate) fn answered(&self, latency: Duration) {
+    pub(crate) fn observe_latency(&self, latency: Duration) {
         self.latency.observe(latency.as_secs_f64());
     }
 

@@ -13,14 +13,14 @@ pub(crate) fn check(session: &Session, request: &Body) -> Result<(), wire::Error
     {
         return Err(wire::Error {
             code: ErrorCode::AuthorizationDenied.into(),
-            message: "topics are made and looked after at the nodes, not through a Shield".to_owned(),
+            message: "topic and queue administration is not available through a Shield; connect to a node".to_owned(),
             ..Default::default()
         });
     }
     let Some(need) = Need::of(request) else {
         return Err(wire::Error {
             code: ErrorCode::ValidationError.into(),
-            message: "a client does not send this".to_owned(),
+            message: "this frame type is not a client request".to_owned(),
             field: "body".to_owned(),
             ..Default::default()
         });
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn each_verb_opens_its_own_requests_only() {
+    fn each_permission_allows_only_its_own_requests() {
         let topic = || "x.jobs".to_owned();
         let produce = Body::Produce(wire::Produce { topic: topic(), ..Default::default() });
         let token = wire::Produce { topic: topic(), lease_tokens: vec!["t".into()], ..Default::default() };

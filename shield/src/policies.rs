@@ -25,19 +25,19 @@ use crate::server::Shared;
 const WATCH_MS: u32 = 20_000;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Verdicts within this interval are reported together.
-const REPORT_PAUSE: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The policies known to this Shield.
 #[derive(Default)]
 pub(crate) struct Policies {
-    court: Court,
-    by_tenant: RwLock<HashMap<String, Arc<OfTenant>>>,
+    evaluator: Court,
+    by_tenant: RwLock<HashMap<String, Arc<TenantPolicies>>>,
     verdicts: Mutex<HashMap<String, VerdictSums>>,
     reports: Notify,
 }
 
 #[derive(Default)]
-struct OfTenant {
+struct TenantPolicies {
     policies: HashMap<String, Arc<PolicyState>>,
     bindings: Vec<PolicyBinding>,
 }
@@ -47,7 +47,7 @@ impl Policies {
     ///
     /// # Errors
     /// POLICY_BLOCKED.
-    pub(crate) async fn judge(
+    pub(crate) async fn evaluate(
         &self,
         tenant: &str,
         produce: &mut wire::Produce,
@@ -55,7 +55,7 @@ impl Policies {
     ) -> Result<bytes::Bytes, wire::Error> {
         let Some(policy) = self.policy_for(tenant, &produce.topic) else { return Ok(batch) };
         let Some(whole) = Batch::split_from(&mut batch.clone()).ok() else { return Ok(batch) };
-        let judged = self.court.judge(policy.clone(), &produce.topic, whole).await;
+        let judged = self.evaluator.judge(policy.clone(), &produce.topic, whole).await;
         if judged.is_engine_failure() {
             // The request does not name a policy in `judged_by`, so the Spine evaluates the batch itself.
             return Ok(batch);
@@ -65,8 +65,9 @@ impl Policies {
             return Ok(batch);
         }
         let refusal = judged.refusal(&policy.name);
-        let located = |said| wire::Verdicts { topic: produce.topic.clone(), partition: produce.partition, ..said };
-        self.tell(tenant, judged.verdicts.into_iter().map(located));
+        let with_position =
+            |verdict| wire::Verdicts { topic: produce.topic.clone(), partition: produce.partition, ..verdict };
+        self.record_verdicts(tenant, judged.verdicts.into_iter().map(with_position));
         if let Some(refusal) = refusal {
             return Err(refusal);
         }
@@ -78,27 +79,27 @@ impl Policies {
     }
 
     fn policy_for(&self, tenant: &str, topic: &str) -> Option<Arc<PolicyState>> {
-        let of_tenant = self.by_tenant.read().unwrap_or_else(PoisonError::into_inner).get(tenant)?.clone();
-        of_tenant.policies.get(&closest(&of_tenant.bindings, topic)?.policy).cloned()
+        let tenant_policies = self.by_tenant.read().unwrap_or_else(PoisonError::into_inner).get(tenant)?.clone();
+        tenant_policies.policies.get(&closest(&tenant_policies.bindings, topic)?.policy).cloned()
     }
 
-    fn tell(&self, tenant: &str, verdicts: impl Iterator<Item = wire::Verdicts>) {
+    fn record_verdicts(&self, tenant: &str, verdicts: impl Iterator<Item = wire::Verdicts>) {
         let mut waiting = self.verdicts.lock().unwrap_or_else(PoisonError::into_inner);
         let sums = waiting.entry(tenant.to_owned()).or_default();
         // The batch's offset is not known here, so verdicts are aggregated.
-        verdicts.for_each(|said| sums.add(said));
+        verdicts.for_each(|verdict| sums.add(verdict));
         drop(waiting);
         self.reports.notify_one();
     }
 
-    async fn follow(&self, client: &Client) {
+    async fn watch_changes(&self, client: &Client) {
         let mut known = 0;
         loop {
             match self.update(client, known).await {
                 Ok(version) => known = version,
                 Err(error) => {
                     // The Spine evaluates policies in the meantime.
-                    tracing::debug!(%error, "no news of policies");
+                    tracing::debug!(%error, "cannot fetch policy updates");
                     self.by_tenant.write().unwrap_or_else(PoisonError::into_inner).clear();
                     known = 0;
                     sleep(RETRY_DELAY).await;
@@ -109,17 +110,17 @@ impl Policies {
 
     async fn update(&self, client: &Client, known: u64) -> Result<u64, arqon_sdk::Error> {
         let watch = Body::WatchPolicies(wire::WatchPolicies { known, wait_ms: WATCH_MS });
-        let (Body::Policies(news), _) = client.request(watch, Vec::new()).await? else { return Ok(known) };
-        if news.version == known {
+        let (Body::Policies(update), _) = client.request(watch, Vec::new()).await? else { return Ok(known) };
+        if update.version == known {
             return Ok(known);
         }
-        let mut by_tenant = HashMap::<String, OfTenant>::new();
-        for binding in news.bindings.into_iter().filter(|binding| !binding.shadow) {
+        let mut by_tenant = HashMap::<String, TenantPolicies>::new();
+        for binding in update.bindings.into_iter().filter(|binding| !binding.shadow) {
             by_tenant.entry(binding.tenant.clone()).or_default().bindings.push(binding);
         }
-        for listed in news.policies {
-            let Some(of_tenant) = by_tenant.get_mut(&listed.tenant) else { continue };
-            if !of_tenant.bindings.iter().any(|binding| binding.policy == listed.name) {
+        for listed in update.policies {
+            let Some(tenant_policies) = by_tenant.get_mut(&listed.tenant) else { continue };
+            if !tenant_policies.bindings.iter().any(|binding| binding.policy == listed.name) {
                 continue;
             }
             let policy = match self.known(&listed) {
@@ -132,11 +133,11 @@ impl Policies {
                     Arc::new(policy)
                 }
             };
-            of_tenant.policies.insert(listed.name, policy);
+            tenant_policies.policies.insert(listed.name, policy);
         }
         let by_tenant = by_tenant.into_iter().map(|(tenant, policies)| (tenant, Arc::new(policies))).collect();
         *self.by_tenant.write().unwrap_or_else(PoisonError::into_inner) = by_tenant;
-        Ok(news.version)
+        Ok(update.version)
     }
 
     fn known(&self, listed: &PolicyState) -> Option<Arc<PolicyState>> {
@@ -148,12 +149,12 @@ impl Policies {
     async fn report(&self, client: &Client) {
         loop {
             self.reports.notified().await;
-            sleep(REPORT_PAUSE).await;
+            sleep(REPORT_INTERVAL).await;
             let waiting = std::mem::take(&mut *self.verdicts.lock().unwrap_or_else(PoisonError::into_inner));
             for (tenant, sums) in waiting {
                 let report = wire::ReportVerdicts { tenant, verdicts: sums.into_verdicts().collect() };
                 if let Err(error) = client.request(Body::ReportVerdicts(report), Vec::new()).await {
-                    tracing::warn!(%error, "verdicts of policies are not told");
+                    tracing::warn!(%error, "cannot report policy verdicts");
                 }
             }
         }
@@ -167,10 +168,12 @@ pub(crate) async fn run(shared: Arc<Shared>, mut stopping: watch::Receiver<bool>
     let (options, credentials) = shared.tls.trust(shared.config.options("", "policies"), Credentials::token_file(file));
     let client = match Client::lazy_with(options, credentials) {
         Ok(client) => client,
-        Err(error) => return tracing::warn!(%error, "policies are left to the Spine"),
+        Err(error) => {
+            return tracing::warn!(%error, "cannot create the policy client; the Spine evaluates policies instead");
+        }
     };
     tokio::select! {
-        () = shared.policies.follow(&client) => {}
+        () = shared.policies.watch_changes(&client) => {}
         () = shared.policies.report(&client) => {}
         _ = stopping.wait_for(|stopping| *stopping) => {}
     }

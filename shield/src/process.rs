@@ -12,28 +12,31 @@ pub(crate) fn raise_file_limit(connections: usize) -> usize {
     if limit.current != limit.maximum {
         let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
         if let Err(error) = setrlimit(Resource::Nofile, raised) {
-            tracing::warn!("raising the limit of open files from {:?} failed: {error}", limit.current);
+            tracing::warn!("cannot raise the open-file limit from {:?}: {error}", limit.current);
         }
     }
     let limit = getrlimit(Resource::Nofile).current;
-    let count = fitting(connections, limit);
+    let count = connection_capacity(connections, limit);
     if count < connections {
-        tracing::warn!("this process may open {limit:?} files: {count} clients are let in instead of {connections}");
+        tracing::warn!(
+            "the open-file limit is {limit:?}, so at most {count} clients are accepted instead of \
+         {connections}; raise it with ulimit -n"
+        );
     }
     count
 }
 
-fn fitting(connections: usize, file_limit: Option<u64>) -> usize {
-    let room = file_limit.map_or(u64::MAX, |limit| limit.saturating_sub(OTHER_FILE_COUNT).max(limit / 2));
-    connections.min(usize::try_from(room).unwrap_or(usize::MAX))
+fn connection_capacity(connections: usize, file_limit: Option<u64>) -> usize {
+    let available = file_limit.map_or(u64::MAX, |limit| limit.saturating_sub(OTHER_FILE_COUNT).max(limit / 2));
+    connections.min(usize::try_from(available).unwrap_or(usize::MAX))
 }
 
 /// The process's memory usage in bytes, or 0 if the system does not report it.
 pub(crate) fn memory_size() -> u64 {
-    size_in(&std::fs::read_to_string("/proc/self/status").unwrap_or_default()).unwrap_or_default()
+    parse_rss(&std::fs::read_to_string("/proc/self/status").unwrap_or_default()).unwrap_or_default()
 }
 
-fn size_in(status: &str) -> Option<u64> {
+fn parse_rss(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kib * 1_024)
@@ -44,16 +47,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_files_are_left_for_the_nodes() {
-        assert_eq!(fitting(10_000, None), 10_000);
-        assert_eq!(fitting(10_000, Some(20_000)), 10_000);
-        assert_eq!(fitting(10_000, Some(1_024)), 824);
-        assert_eq!(fitting(10_000, Some(256)), 128);
+    fn descriptors_are_reserved_for_node_connections() {
+        assert_eq!(connection_capacity(10_000, None), 10_000);
+        assert_eq!(connection_capacity(10_000, Some(20_000)), 10_000);
+        assert_eq!(connection_capacity(10_000, Some(1_024)), 824);
+        assert_eq!(connection_capacity(10_000, Some(256)), 128);
     }
 
     #[test]
-    fn memory_is_what_the_system_tells() {
-        assert_eq!(size_in("VmHWM:\t  9000 kB\nVmRSS:\t  1234 kB\n"), Some(1_234 << 10));
-        assert_eq!(size_in("Name:\tarqon\n"), None);
+    fn memory_size_is_read_from_vmrss() {
+        assert_eq!(parse_rss("VmHWM:\t  9000 kB\nVmRSS:\t  1234 kB\n"), Some(1_234 << 10));
+        assert_eq!(parse_rss("Name:\tarqon\n"), None);
     }
 }

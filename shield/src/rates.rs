@@ -96,12 +96,12 @@ mod tests {
     }
 
     #[test]
-    fn connections_share_their_tenant_s_rate_and_tenants_share_nothing() {
+    fn the_tenant_rate_is_shared_only_within_a_tenant() {
         let rates = Rates::new(&limits(10, 15));
         let (first, second, other) = (rates.session("a"), rates.session("a"), rates.session("b"));
         assert!(first.take(10).is_ok());
-        assert!(first.take(1).is_err(), "its own rate is used up");
-        assert!(second.take(10).is_err(), "only 5 are left of the tenant's");
+        assert!(first.take(1).is_err(), "the connection's allowance is used up");
+        assert!(second.take(10).is_err(), "only 5 of the tenant's allowance remain");
         assert!(other.take(10).is_ok());
     }
 
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_cannot_reset_its_rate_by_connecting_anew() {
+    fn reconnecting_does_not_reset_the_tenant_rate() {
         let rates = Rates::new(&limits(100, 10));
         assert!(rates.session("a").take(10).is_ok());
         assert!(rates.session("a").take(5).is_err());

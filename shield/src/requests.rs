@@ -35,29 +35,29 @@ const CREDIT_SIZE_MAX: usize = 64 << 20;
 /// Minimum size charged for a long poll, which also limits their number.
 const POLL_SIZE_MIN: usize = 4 << 10;
 /// How long a session waits for the brokers to verify a renewed token.
-const RENEWAL_TIME_MAX: Duration = Duration::from_secs(1);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Retry delay suggested to clients during an outage.
 const OUTAGE_RETRY_MS: u32 = 500;
 
 /// The requests of one session.
 pub(crate) struct Requests {
-    desk: Arc<Desk>,
+    responder: Arc<Responder>,
     session: Session,
     /// The previous token's session. Jobs leased with it can still be acked or nacked, if the Spine allows it.
     previous: Option<Session>,
     rate: SessionRate,
-    outstanding: Arc<Semaphore>,
+    in_flight: Arc<Semaphore>,
     received: Arc<Semaphore>,
     /// In-flight requests, cancelled when the session ends. A batch already passed to the SDK client is still written.
     tasks: JoinSet<()>,
     /// Long polls for events or jobs, including those waiting for a permit.
     polls: JoinSet<()>,
-    polls_at_once: Arc<Semaphore>,
+    poll_permits: Arc<Semaphore>,
     polls_size: Arc<Semaphore>,
 }
 
 /// State shared by the tasks that send responses.
-struct Desk {
+struct Responder {
     shared: Arc<Shared>,
     client: Client,
     out: mpsc::Sender<Out>,
@@ -72,21 +72,21 @@ struct Credit {
 }
 
 /// The credit and memory permits that a response holds until it is sent.
-struct Room<'a> {
+struct ResponsePermits<'a> {
     /// The client's flow-control credit.
     credit: Option<SemaphorePermit<'a>>,
-    taken: [Option<OwnedSemaphorePermit>; 2],
+    memory_permits: [Option<OwnedSemaphorePermit>; 2],
 }
 
 /// Tracks a request until its response is sent.
-struct Ticket {
+struct PendingRequest {
     request_id: u64,
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
     started: Instant,
     is_timed: bool,
 }
 
-type Answer = Result<(Body, Bytes), wire::Error>;
+type Response = Result<(Body, Bytes), wire::Error>;
 
 impl Requests {
     pub(crate) fn new(
@@ -100,14 +100,14 @@ impl Requests {
         let window = usize::try_from(hello.credit_bytes).unwrap_or(CREDIT_SIZE_MAX).min(CREDIT_SIZE_MAX);
         let name: String = hello.client.chars().filter(|c| !c.is_control()).take(100).collect();
         let (options, credentials) = shared.tls.trust(shared.config.options(&token, &name), Credentials::token(token));
-        let (all_brokers, looking) = (options.clone(), shared.clone());
+        let (all_brokers, checker) = (options.clone(), shared.clone());
         let client = shared.brokers.client(options, credentials)?;
         let mut polls = JoinSet::new();
-        polls.spawn(async move { looking.brokers.look(all_brokers, &looking.metrics).await });
+        polls.spawn(async move { checker.brokers.check_health(all_brokers, &checker.metrics).await });
         let rate = shared.rates.session(&session.tenant);
-        let outstanding = Arc::new(Semaphore::new(limits.requests));
+        let in_flight = Arc::new(Semaphore::new(limits.requests));
         let received = Arc::new(Semaphore::new(limits.receive_size));
-        let desk = Arc::new(Desk {
+        let responder = Arc::new(Responder {
             client,
             out,
             sending: Arc::new(Semaphore::new(limits.send_size)),
@@ -115,13 +115,13 @@ impl Requests {
             shared,
         });
         Ok(Self {
-            polls_at_once: Arc::new(Semaphore::new(desk.shared.config.limits.requests)),
-            polls_size: Arc::new(Semaphore::new(desk.shared.config.limits.receive_size)),
-            desk,
+            poll_permits: Arc::new(Semaphore::new(responder.shared.config.limits.requests)),
+            polls_size: Arc::new(Semaphore::new(responder.shared.config.limits.receive_size)),
+            responder,
             session,
             previous: None,
             rate,
-            outstanding,
+            in_flight,
             received,
             tasks: JoinSet::new(),
             polls,
@@ -130,7 +130,7 @@ impl Requests {
 
     /// Accepts a request. Writes are queued in order before this returns; other requests run concurrently. Returns
     /// false if the client has disconnected.
-    pub(crate) async fn take(
+    pub(crate) async fn handle(
         &mut self,
         request_id: u64,
         body: Body,
@@ -139,62 +139,67 @@ impl Requests {
     ) -> bool {
         while self.tasks.try_join_next().is_some() || self.polls.try_join_next().is_some() {}
         match body {
-            Body::Ping(_) => return self.desk.say(request_id, Body::Pong(wire::Pong {})).await,
+            Body::Ping(_) => return self.responder.send(request_id, Body::Pong(wire::Pong {})).await,
             Body::Pong(_) => return true,
             Body::Credit(credit) => {
-                self.desk.add_credit(credit.bytes);
+                self.responder.add_credit(credit.bytes);
                 return true;
             }
             _ => {}
         }
-        if let Err(refused) = self.check(&body, &payload) {
-            return self.desk.refuse(request_id, refused).await;
+        if let Err(rejection) = self.check(&body, &payload) {
+            return self.responder.reject(request_id, rejection).await;
         }
         if matches!(
             body,
             Body::Fetch(_) | Body::Work(_) | Body::ConsumerSync(_) | Body::Renew(wire::Renew { wait_ms: 1.., .. })
         ) {
-            return self.take_poll(request_id, body).await;
+            return self.handle_poll(request_id, body).await;
         }
-        let place = match self.outstanding.clone().try_acquire_owned() {
-            Ok(place) => place,
+        let permit = match self.in_flight.clone().try_acquire_owned() {
+            Ok(permit) => permit,
             // Reading cannot pause, because the client's credit frames must still be received.
-            Err(_) if self.desk.credit.is_some() => {
-                let refused =
-                    overloaded(format!("{} requests are outstanding", self.desk.shared.config.limits.requests));
-                return self.desk.refuse(request_id, refused).await;
+            Err(_) if self.responder.credit.is_some() => {
+                let rejection = overloaded(format!(
+                    "too many requests in flight; the limit is {}",
+                    self.responder.shared.config.limits.requests
+                ));
+                return self.responder.reject(request_id, rejection).await;
             }
-            Err(_) => match self.outstanding.clone().acquire_owned().await {
-                Ok(place) => place,
+            Err(_) => match self.in_flight.clone().acquire_owned().await {
+                Ok(permit) => permit,
                 Err(_) => return false,
             },
         };
-        let ticket = Ticket { request_id, place, started: Instant::now(), is_timed: true };
+        let pending = PendingRequest { request_id, permit, started: Instant::now(), is_timed: true };
         if let Body::Produce(produce) = body {
-            return self.take_produce(ticket, produce, payload, memory).await;
+            return self.handle_produce(pending, produce, payload, memory).await;
         }
-        let desk = self.desk.clone();
+        let responder = self.responder.clone();
         self.tasks.spawn(async move {
-            let answer = desk.pass(body).await;
-            desk.answer(ticket, answer).await;
+            let response = responder.forward(body).await;
+            responder.respond(pending, response).await;
         });
         true
     }
 
-    async fn take_poll(&mut self, request_id: u64, body: Body) -> bool {
-        let size = body.encoded_len().clamp(POLL_SIZE_MIN, self.desk.shared.config.limits.receive_size);
+    async fn handle_poll(&mut self, request_id: u64, body: Body) -> bool {
+        let size = body.encoded_len().clamp(POLL_SIZE_MIN, self.responder.shared.config.limits.receive_size);
         let Ok(held) = self.polls_size.clone().try_acquire_many_owned(size as u32) else {
-            return self.desk.refuse(request_id, overloaded("too many requests wait".to_owned())).await;
+            return self
+                .responder
+                .reject(request_id, overloaded("too many long polls are pending; retry later".to_owned()))
+                .await;
         };
-        let (desk, places) = (self.desk.clone(), self.polls_at_once.clone());
+        let (responder, permits) = (self.responder.clone(), self.poll_permits.clone());
         self.polls.spawn(async move {
-            let Ok(place) = places.acquire_owned().await else { return };
-            let ticket = Ticket { request_id, place, started: Instant::now(), is_timed: false };
+            let Ok(permit) = permits.acquire_owned().await else { return };
+            let pending = PendingRequest { request_id, permit, started: Instant::now(), is_timed: false };
             if let Body::Fetch(fetch) = body {
-                desk.fetch(ticket, fetch).await;
+                responder.fetch(pending, fetch).await;
             } else {
-                let answer = desk.pass(body).await;
-                desk.answer(ticket, answer).await;
+                let response = responder.forward(body).await;
+                responder.respond(pending, response).await;
             }
             drop(held);
         });
@@ -203,138 +208,139 @@ impl Requests {
 
     /// Waits until all requests except long polls have been answered.
     pub(crate) async fn finish(&mut self) {
-        let answered = async { while self.tasks.join_next().await.is_some() {} };
+        let finished = async { while self.tasks.join_next().await.is_some() {} };
         // Credit frames are no longer read, so a response waiting for credit would wait forever.
-        let _ = timeout(self.desk.shared.config.limits.request(), answered).await;
+        let _ = timeout(self.responder.shared.config.limits.request(), finished).await;
     }
 
     /// Switches to a new client token, here and at the Spine. In-flight requests continue. If all brokers reject the
     /// token, nothing changes.
     pub(crate) async fn renew(&mut self, token: String) -> Result<&Session, wire::Error> {
-        self.spend(1)?;
-        self.desk.shared.verifier.wait_for_key(&token).await;
-        let session = self.desk.shared.verifier.verify(&token, now_seconds())?;
+        self.charge_rate(1)?;
+        self.responder.shared.verifier.wait_for_key(&token).await;
+        let session = self.responder.shared.verifier.verify(&token, now_seconds())?;
         self.session.check_next(&session)?;
-        let desk = self.desk.clone();
-        let (sender, shown) = oneshot::channel();
+        let responder = self.responder.clone();
+        let (sender, renewal) = oneshot::channel();
         self.tasks.spawn(async move {
             // The receiver may have timed out.
-            let _ = sender.send(desk.client.renew_token(token).await);
+            let _ = sender.send(responder.client.renew_token(token).await);
         });
         // A hung broker must not block the session. The token is still sent to it.
-        if let Ok(Ok(Err(refused))) = timeout(RENEWAL_TIME_MAX, shown).await {
-            tracing::warn!(error = %refused, "the Spine refuses a token that is good here");
-            return Err(wire::Error { field: "token".to_owned(), ..to_wire(&refused) });
+        if let Ok(Ok(Err(rejection))) = timeout(RENEWAL_TIMEOUT, renewal).await {
+            tracing::warn!(error = %rejection, "the Spine rejected a token that this Shield accepts");
+            return Err(wire::Error { field: "token".to_owned(), ..to_wire(&rejection) });
         }
         self.previous = Some(std::mem::replace(&mut self.session, session));
         Ok(&self.session)
     }
 
-    fn spend(&self, count: u32) -> Result<(), wire::Error> {
+    fn charge_rate(&self, count: u32) -> Result<(), wire::Error> {
         let Err(wait) = self.rate.take(count) else { return Ok(()) };
-        self.desk.shared.metrics.rate_limited.inc();
-        let refused = error(ErrorCode::RateLimitExceeded, "too many messages".to_owned(), "");
+        self.responder.shared.metrics.rate_limited.inc();
+        let rejection =
+            error(ErrorCode::RateLimitExceeded, "message rate limit exceeded; slow down and retry".to_owned(), "");
         let retry_after_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX).saturating_add(1);
-        Err(wire::Error { retry_after_ms, ..refused })
+        Err(wire::Error { retry_after_ms, ..rejection })
     }
 
     /// Checks the rate limit, the permission and the request's format.
     fn check(&self, body: &Body, payload: &Bytes) -> Result<(), wire::Error> {
         let is_produce = matches!(body, Body::Produce(_));
         let record_count = if is_produce { Header::decode(payload).map_or(0, |header| header.record_count) } else { 0 };
-        self.spend(record_count.saturating_add(1))?;
+        self.charge_rate(record_count.saturating_add(1))?;
         let is_settlement = matches!(body, Body::Ack(_) | Body::Nack(_) | Body::Renew(_));
         let previous = self.previous.as_ref().filter(|_| is_settlement);
         if previous.is_none_or(|previous| permission::check(previous, body).is_err()) {
             permission::check(&self.session, body)?;
         }
         if !is_produce && !payload.is_empty() {
-            let text = "only Produce comes with a batch".to_owned();
+            let text = "only a Produce request may carry a batch".to_owned();
             return Err(error(ErrorCode::ValidationError, text, "body"));
         }
         Ok(())
     }
 
-    async fn take_produce(
+    async fn handle_produce(
         &mut self,
-        ticket: Ticket,
+        pending: PendingRequest,
         mut produce: wire::Produce,
         batch: Bytes,
         memory: Option<OwnedSemaphorePermit>,
     ) -> bool {
-        let Some(memory) = memory.or_else(|| self.desk.shared.memory.for_batch(batch.len())) else {
-            let refused = overloaded("the batches of all clients wait for memory".to_owned());
-            return self.desk.answer(ticket, Err(refused)).await;
+        let Some(memory) = memory.or_else(|| self.responder.shared.memory.reserve_batch(batch.len())) else {
+            let rejection = overloaded("the Shield is out of memory for batches; retry later".to_owned());
+            return self.responder.respond(pending, Err(rejection)).await;
         };
-        let size = batch.len().min(self.desk.shared.config.limits.receive_size) as u32;
+        let size = batch.len().min(self.responder.shared.config.limits.receive_size) as u32;
         let Ok(received) = self.received.clone().acquire_many_owned(size).await else { return false };
-        let desk = self.desk.clone();
+        let responder = self.responder.clone();
         // Never trust a client's claim that a policy was applied.
         produce.judged_by.clear();
-        let batch = match desk.shared.policies.judge(&self.session.tenant, &mut produce, batch).await {
-            Ok(judged) => judged,
-            Err(blocked) => return self.desk.answer(ticket, Err(blocked)).await,
+        let batch = match responder.shared.policies.evaluate(&self.session.tenant, &mut produce, batch).await {
+            Ok(batch) => batch,
+            Err(blocked) => return self.responder.respond(pending, Err(blocked)).await,
         };
-        match desk.client.submit(produce, batch).await {
+        match responder.client.submit(produce, batch).await {
             Ok(submitted) => {
                 self.tasks.spawn(async move {
                     let outcome = submitted.outcome().await;
                     drop((received, memory));
-                    let answer = outcome.map(|produced| (Body::Produced(produced), Bytes::new()));
-                    desk.answer(ticket, answer.map_err(|error| to_wire(&error))).await;
+                    let response = outcome.map(|produced| (Body::Produced(produced), Bytes::new()));
+                    responder.respond(pending, response.map_err(|error| to_wire(&error))).await;
                 });
                 true
             }
-            Err(error) => self.desk.answer(ticket, Err(to_wire(&error))).await,
+            Err(error) => self.responder.respond(pending, Err(to_wire(&error))).await,
         }
     }
 }
 
-impl Desk {
-    async fn say(&self, request_id: u64, body: Body) -> bool {
-        self.out.send(Out::small(answer_frame(request_id, body, &Bytes::new()))).await.is_ok()
+impl Responder {
+    async fn send(&self, request_id: u64, body: Body) -> bool {
+        self.out.send(Out::small(response_frame(request_id, body, &Bytes::new()))).await.is_ok()
     }
 
-    async fn refuse(&self, request_id: u64, refused: wire::Error) -> bool {
-        self.shared.metrics.error_answer(refused.code());
+    async fn reject(&self, request_id: u64, rejection: wire::Error) -> bool {
+        self.shared.metrics.error_response(rejection.code());
         // Yield after each rejection, so that thousands of them do not starve other tasks.
         yield_now().await;
-        self.say(request_id, Body::Error(refused)).await
+        self.send(request_id, Body::Error(rejection)).await
     }
 
-    async fn fetch(&self, ticket: Ticket, mut fetch: wire::Fetch) {
+    async fn fetch(&self, pending: PendingRequest, mut fetch: wire::Fetch) {
         fetch.bytes_max = if fetch.bytes_max == 0 { FETCH_SIZE_MAX } else { fetch.bytes_max.min(FETCH_SIZE_MAX) };
-        let answer = self.pass(Body::Fetch(fetch.clone())).await;
-        let size = answer.as_ref().map_or(0, |(_, payload)| payload.len());
+        let response = self.forward(Body::Fetch(fetch.clone())).await;
+        let size = response.as_ref().map_or(0, |(_, payload)| payload.len());
         if size == 0 {
-            self.answer(ticket, answer).await;
+            self.respond(pending, response).await;
             return;
         }
-        if let Some(room) = self.room(size).now_or_never() {
-            self.answer_in(room, ticket, answer).await;
+        if let Some(permits) = self.acquire_permits(size).now_or_never() {
+            self.send_with_permits(permits, pending, response).await;
             return;
         }
         // Do not hold the data in memory while waiting for permits. Fetch it again afterwards.
-        drop(answer);
-        let room = self.room(size).await;
-        let answer = self.pass(Body::Fetch(wire::Fetch { wait_ms: 0, bytes_max: size as u32, ..fetch })).await;
-        self.answer_in(room, ticket, answer).await;
+        drop(response);
+        let permits = self.acquire_permits(size).await;
+        let response = self.forward(Body::Fetch(wire::Fetch { wait_ms: 0, bytes_max: size as u32, ..fetch })).await;
+        self.send_with_permits(permits, pending, response).await;
     }
 
-    async fn pass(&self, body: Body) -> Answer {
+    async fn forward(&self, body: Body) -> Response {
         self.client.request(body, Vec::new()).await.map_err(|error| to_wire(&error))
     }
 
     fn add_credit(&self, bytes: u64) {
         if let Some(credit) = &self.credit {
-            let room = CREDIT_SIZE_MAX.saturating_sub(credit.available.available_permits());
-            credit.available.add_permits(usize::try_from(bytes).unwrap_or(room).min(room));
+            let headroom = CREDIT_SIZE_MAX.saturating_sub(credit.available.available_permits());
+            credit.available.add_permits(usize::try_from(bytes).unwrap_or(headroom).min(headroom));
         }
     }
 
     /// Acquires credit and memory for a response of `size` bytes. A client that has used its share of the shared memory
     /// gets one response at a time, so that no client waits for another.
-    async fn room(&self, size: usize) -> Room<'_> {
+    async fn acquire_permits(&self, size: usize) -> ResponsePermits<'_> {
         let credit = match &self.credit {
             Some(credit) => credit.available.acquire_many(size.min(credit.window) as u32).await.ok(),
             None => None,
@@ -342,47 +348,55 @@ impl Desk {
         let all = self.shared.config.limits.send_size;
         let own = self.sending.clone().acquire_many_owned(size.min(all) as u32).await.ok();
         let held = all.saturating_sub(self.sending.available_permits());
-        if let Some(memory) = self.shared.memory.for_answer(size, held) {
-            return Room { credit, taken: [own, Some(memory)] };
+        if let Some(memory) = self.shared.memory.reserve_response(size, held) {
+            return ResponsePermits { credit, memory_permits: [own, Some(memory)] };
         }
         drop(own);
-        Room { credit, taken: [self.sending.clone().acquire_many_owned(all as u32).await.ok(), None] }
+        ResponsePermits {
+            credit,
+            memory_permits: [self.sending.clone().acquire_many_owned(all as u32).await.ok(), None],
+        }
     }
 
     /// Sends a response once there is credit and memory for its batches. Returns false if the client has disconnected.
-    async fn answer(&self, ticket: Ticket, answer: Answer) -> bool {
-        let room = match &answer {
-            Ok((_, payload)) if !payload.is_empty() => self.room(payload.len()).await,
-            _ => Room { credit: None, taken: [None, None] },
+    async fn respond(&self, pending: PendingRequest, response: Response) -> bool {
+        let permits = match &response {
+            Ok((_, payload)) if !payload.is_empty() => self.acquire_permits(payload.len()).await,
+            _ => ResponsePermits { credit: None, memory_permits: [None, None] },
         };
-        self.answer_in(room, ticket, answer).await
+        self.send_with_permits(permits, pending, response).await
     }
 
-    async fn answer_in(&self, room: Room<'_>, ticket: Ticket, answer: Answer) -> bool {
-        if ticket.is_timed {
-            self.shared.metrics.answered(ticket.started.elapsed());
+    async fn send_with_permits(
+        &self,
+        permits: ResponsePermits<'_>,
+        pending: PendingRequest,
+        response: Response,
+    ) -> bool {
+        if pending.is_timed {
+            self.shared.metrics.observe_latency(pending.started.elapsed());
         }
-        let (body, payload) = answer.unwrap_or_else(|refused| {
-            self.shared.metrics.error_answer(refused.code());
-            (Body::Error(refused), Bytes::new())
+        let (body, payload) = response.unwrap_or_else(|rejection| {
+            self.shared.metrics.error_response(rejection.code());
+            (Body::Error(rejection), Bytes::new())
         });
-        if let Some(mut credit) = room.credit {
+        if let Some(mut credit) = permits.credit {
             // The second fetch may have returned less data.
             let spent = credit.num_permits().min(payload.len());
             credit.split(spent).unwrap_or(credit).forget();
         }
-        let [own, memory] = room.taken;
-        let message = answer_frame(ticket.request_id, body, &payload);
-        self.out.send(Out::Frame { message, room: [own, memory, Some(ticket.place)] }).await.is_ok()
+        let [own, memory] = permits.memory_permits;
+        let message = response_frame(pending.request_id, body, &payload);
+        self.out.send(Out::Frame { message, permits: [own, memory, Some(pending.permit)] }).await.is_ok()
     }
 }
 
 /// Encodes a response, or an error if the response does not fit in a frame.
-pub(crate) fn answer_frame(request_id: u64, body: Body, payload: &Bytes) -> Bytes {
+pub(crate) fn response_frame(request_id: u64, body: Body, payload: &Bytes) -> Bytes {
     message(request_id, body, payload).unwrap_or_else(|cause| {
-        let text = format!("the answer does not fit a frame: {cause}");
-        let refused = Body::Error(error(ErrorCode::InternalError, text, ""));
-        message(request_id, refused, &Bytes::new()).unwrap_or_default()
+        let text = format!("the response does not fit in a frame: {cause}");
+        let rejection = Body::Error(error(ErrorCode::InternalError, text, ""));
+        message(request_id, rejection, &Bytes::new()).unwrap_or_default()
     })
 }
 
@@ -396,8 +410,8 @@ fn overloaded(message: String) -> wire::Error {
 
 /// Converts an SDK error to a wire error. A retryable request that certainly had no effect becomes `OVERLOADED`.
 /// Internal cluster addresses are not disclosed.
-fn to_wire(met: &Error) -> wire::Error {
-    match met {
+fn to_wire(cause: &Error) -> wire::Error {
+    match cause {
         // The token is about to expire here too, and the close code then tells the client to reconnect with a new one.
         Error::Server { details, .. } if details.exact() == ErrorCode::TokenExpired => {
             overloaded("the token has expired".to_owned())
@@ -409,19 +423,19 @@ fn to_wire(met: &Error) -> wire::Error {
             leader_address: String::new(),
             ..details.as_ref().clone()
         },
-        Error::LeaseLost => error(ErrorCode::LeaseLost, met.to_string(), ""),
+        Error::LeaseLost => error(ErrorCode::LeaseLost, cause.to_string(), ""),
         // The reason may name the field itself.
         Error::Invalid { field, reason } if reason.starts_with(field) => {
             error(ErrorCode::ValidationError, reason, field)
         }
-        Error::Invalid { field, .. } => error(ErrorCode::ValidationError, met.to_string(), field),
+        Error::Invalid { field, .. } => error(ErrorCode::ValidationError, cause.to_string(), field),
         Error::BadData { .. } | Error::Gap { .. } => {
-            tracing::error!(error = %met, "the Spine sent what cannot be");
-            error(ErrorCode::InternalError, "the Spine sent what cannot be".to_owned(), "")
+            tracing::error!(error = %cause, "the Spine sent invalid data");
+            error(ErrorCode::InternalError, "the Spine sent invalid data".to_owned(), "")
         }
         Error::Unreachable { .. } | Error::Lost { .. } | Error::TimedOut { .. } | Error::Closed => {
-            tracing::debug!(error = %met, "the Spine did not answer");
-            overloaded("the Spine did not answer in time".to_owned())
+            tracing::debug!(error = %cause, "the Spine did not respond");
+            overloaded("the Spine did not respond in time".to_owned())
         }
     }
 }

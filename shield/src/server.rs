@@ -24,7 +24,7 @@ use crate::{
     Config, ConfigError, admin,
     brokers::Brokers,
     close,
-    handshake::{Admitted, accepted, admit, crowded, prepare, refused},
+    handshake::{Admitted, accepted, admit, connection_limit_reached, prepare, rejection_response},
     identity::{self, Identity},
     memory::Memory,
     metrics::Metrics,
@@ -39,11 +39,11 @@ use crate::{
 
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long sessions may take to close on shutdown.
-const DRAIN_TIME: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
 const PLAIN_HTTP: &[u8] = b"HTTP/1.1 426 Upgrade Required\r\nconnection: close\r\nupgrade: websocket\r\n\
-    content-type: text/plain\r\ncontent-length: 40\r\n\r\nthere is only WebSocket here, at /v1/ws\n";
+    content-type: text/plain\r\ncontent-length: 42\r\n\r\nthis port serves only WebSocket at /v1/ws\n";
 
 /// A startup failure. The message is one line and names the key or address.
 #[derive(Debug, thiserror::Error)]
@@ -117,15 +117,18 @@ impl Shield {
             let shared = Shared { config, metrics, rates, memory, tenants, stopped, brokers, tls, verifier, policies };
             let shared = Arc::new(shared);
             let (stop, stopping) = watch::channel(false);
-            let (following, until) = (shared.clone(), stopping.clone());
+            let (reloader, until) = (shared.clone(), stopping.clone());
             let tasks = vec![
-                ("certificates", tokio::spawn(async move { following.tls.follow(&following.metrics, until).await })),
+                (
+                    "certificates",
+                    tokio::spawn(async move { reloader.tls.watch_changes(&reloader.metrics, until).await }),
+                ),
                 ("identity", tokio::spawn(identity::run(shared.clone(), stopping.clone()))),
                 ("client port", tokio::spawn(accept(shared.clone(), clients, stopping.clone()))),
                 ("policies", tokio::spawn(policies::run(shared.clone(), stopping.clone()))),
                 ("admin port", tokio::spawn(admin::serve(shared, admins, stopping))),
             ];
-            tracing::info!(%address, admin = %admin_address, "Shield listens");
+            tracing::info!(%address, admin = %admin_address, "Shield is listening");
             Ok(Self { address, admin_address, is_secure, stop, tasks })
         })
     }
@@ -159,7 +162,7 @@ impl Shield {
         Box::pin(async move {
             self.stop.send_replace(true);
             for (_, task) in &mut self.tasks {
-                if timeout(DRAIN_TIME, &mut *task).await.is_err() {
+                if timeout(DRAIN_TIMEOUT, &mut *task).await.is_err() {
                     task.abort();
                 }
             }
@@ -188,7 +191,7 @@ impl Drop for Shield {
 }
 
 async fn accept(shared: Arc<Shared>, listener: TcpListener, mut stopping: watch::Receiver<bool>) {
-    let places = Arc::new(Semaphore::new(shared.config.limits.connections));
+    let permits = Arc::new(Semaphore::new(shared.config.limits.connections));
     let mut sessions = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -198,14 +201,14 @@ async fn accept(shared: Arc<Shared>, listener: TcpListener, mut stopping: watch:
         };
         let stream = match accepted {
             Ok((stream, _)) => stream,
-            // Out of descriptors, for example: wait for connections to go rather than spin.
+            // For example, out of file descriptors. Wait for connections to close instead of spinning.
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a client");
                 sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
-        let Ok(place) = places.clone().try_acquire_owned() else {
+        let Ok(permit) = permits.clone().try_acquire_owned() else {
             shared.metrics.refused_handshake("full");
             // Best-effort write that does not block. Skipped with TLS, where the client could not read plain text.
             if !shared.tls.is_listening() {
@@ -218,13 +221,13 @@ async fn accept(shared: Arc<Shared>, listener: TcpListener, mut stopping: watch:
             shared.metrics.connections.inc();
             connection(&shared, stream, stopping).await;
             shared.metrics.connections.dec();
-            drop(place);
+            drop(permit);
         });
     }
     drop(listener);
     let drained = async { while sessions.join_next().await.is_some() {} };
-    if timeout(DRAIN_TIME, drained).await.is_err() {
-        tracing::warn!(count = sessions.len(), "sessions did not end in time");
+    if timeout(DRAIN_TIMEOUT, drained).await.is_err() {
+        tracing::warn!(count = sessions.len(), "timed out waiting for sessions to close");
     }
 }
 
@@ -240,19 +243,19 @@ async fn connection(shared: &Arc<Shared>, stream: TcpStream, mut stopping: watch
     let client = client.ip();
     let config = websocket::settings(limits.message_size);
     let mut admitted = None;
-    let judge = |request: &server::Request, response: server::Response| {
-        let judged = admit(&shared.config.auth, &shared.verifier, request, now_seconds());
-        match judged.and_then(|client| match shared.tenants.enter(&client.session.tenant) {
-            Some(place) => Ok((client, place)),
-            None => Err(crowded(request)),
+    let on_request = |request: &server::Request, response: server::Response| {
+        let admission = admit(&shared.config.auth, &shared.verifier, request, now_seconds());
+        match admission.and_then(|client| match shared.tenants.enter(&client.session.tenant) {
+            Some(permit) => Ok((client, permit)),
+            None => Err(connection_limit_reached(request)),
         }) {
             Ok(client) => admitted = Some(Ok(client)),
-            Err(refusal) => {
-                shared.metrics.refused_handshake(refusal.reason);
-                tracing::warn!(%client, reason = refusal.text, "a client is refused");
-                match refusal.page {
-                    Some(page) => admitted = Some(Err(page.frame(&refusal.text))),
-                    None => return Err(refused(refusal)),
+            Err(rejection) => {
+                shared.metrics.refused_handshake(rejection.reason);
+                tracing::warn!(%client, reason = rejection.text, "client rejected");
+                match rejection.browser {
+                    Some(browser) => admitted = Some(Err(browser.frame(&rejection.text))),
+                    None => return Err(rejection_response(rejection)),
                 }
             }
         }
@@ -261,9 +264,9 @@ async fn connection(shared: &Arc<Shared>, stream: TcpStream, mut stopping: watch
     let handshake = async {
         let (mut stream, incoming) = shared.memory.count(shared.tls.accept(stream).await.map_err(Failed::Tls)?);
         // Borrow the stream, so that a plain HTTP client can still be sent an error.
-        let mut begun = BufReader::new(&mut stream);
-        prepare(&shared.verifier, begun.fill_buf().await.map_err(|error| Failed::WebSocket(error.into()))?).await;
-        match accept_hdr_async_with_config(begun, judge, Some(config)).await.map(drop) {
+        let mut buffered = BufReader::new(&mut stream);
+        prepare(&shared.verifier, buffered.fill_buf().await.map_err(|error| Failed::WebSocket(error.into()))?).await;
+        match accept_hdr_async_with_config(buffered, on_request, Some(config)).await.map(drop) {
             Ok(()) => Ok((WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await, incoming)),
             Err(error) => {
                 if matches!(error, tungstenite::Error::Protocol(_)) {
@@ -279,23 +282,23 @@ async fn connection(shared: &Arc<Shared>, stream: TcpStream, mut stopping: watch
         _ = stopping.wait_for(|stopping| *stopping) => return,
     };
     match (socket, admitted) {
-        (Ok(Ok((socket, incoming))), Some(Ok((Admitted { token, session }, _place)))) => {
+        (Ok(Ok((socket, incoming))), Some(Ok((Admitted { token, session }, _permit)))) => {
             session::run(shared, socket, incoming, token, session, stopping).await;
         }
-        (Ok(Ok((socket, _))), Some(Err(why))) => {
-            let _ = timeout(limits.write(), close::say(socket, why)).await;
+        (Ok(Ok((socket, _))), Some(Err(reason))) => {
+            let _ = timeout(limits.write(), close::send_close(socket, reason)).await;
         }
         (Err(_), _) => shared.metrics.refused_handshake("slow"),
         (Ok(Err(Failed::Tls(error))), _) => {
             match error.kind() {
-                io::ErrorKind::InvalidData => tracing::warn!(%client, %error, "no TLS with a client"),
+                io::ErrorKind::InvalidData => tracing::warn!(%client, %error, "TLS handshake failed"),
                 // A probe that only checks whether the port is open.
-                _ => tracing::debug!(%client, %error, "no TLS with a client"),
+                _ => tracing::debug!(%client, %error, "TLS handshake failed"),
             }
             shared.metrics.refused_handshake("tls");
         }
         // Rejections were already counted where they were decided.
-        (Ok(Err(Failed::WebSocket(error))), _) => tracing::debug!(%error, "no WebSocket with a client"),
+        (Ok(Err(Failed::WebSocket(error))), _) => tracing::debug!(%error, "WebSocket handshake failed"),
         (Ok(Ok(_)), None) => {}
     }
 }
@@ -310,7 +313,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_task_that_panics_is_reported_and_one_that_returns_is_not() {
+    async fn only_panicked_tasks_are_reported() {
         let mut tasks = vec![
             ("identity", tokio::spawn(async {})),
             ("client port", tokio::spawn(std::future::pending())),

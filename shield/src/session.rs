@@ -24,15 +24,15 @@ use wire::{ErrorCode, frame::Body};
 
 use crate::{
     close::Close,
-    memory::{Counted, Incoming},
-    requests::{Requests, answer_frame, error},
+    memory::{Incoming, MeteredStream},
+    requests::{Requests, error, response_frame},
     server::{Shared, now_seconds},
 };
 
-type Socket = WebSocketStream<Counted>;
+type Socket = WebSocketStream<MeteredStream>;
 
 /// Capacity of the writer's queue.
-const ANSWER_COUNT_MAX: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 /// The writer flushes after at most this many bytes.
 const FLUSH_SIZE: usize = 256 << 10;
 /// On shutdown, sessions close one per millisecond, and all within this time.
@@ -45,7 +45,7 @@ pub(crate) enum Out {
     /// A frame, with the permits that it holds until it is sent.
     Frame {
         message: Bytes,
-        room: [Option<OwnedSemaphorePermit>; 3],
+        permits: [Option<OwnedSemaphorePermit>; 3],
     },
     Ping,
     Close(Close),
@@ -54,14 +54,14 @@ pub(crate) enum Out {
 impl Out {
     /// A frame too small to need permits.
     pub(crate) fn small(message: Bytes) -> Self {
-        Self::Frame { message, room: [None, None, None] }
+        Self::Frame { message, permits: [None, None, None] }
     }
 }
 
 /// Why the reader stops.
 enum End {
     /// The client disconnected or sent a close frame.
-    Gone,
+    Disconnected,
     /// The Shield closes the connection with this reason.
     Close(Close),
 }
@@ -75,29 +75,29 @@ pub(crate) async fn run(
     session: Session,
     stopping: watch::Receiver<bool>,
 ) {
-    let (latest, shown) = watch::channel(session.clone());
+    let (latest, current_session) = watch::channel(session.clone());
     let (sink, messages) = socket.split();
-    let (out, queue) = mpsc::channel(ANSWER_COUNT_MAX);
+    let (out, queue) = mpsc::channel(QUEUE_CAPACITY);
     let mut writer = tokio::spawn(write(shared.clone(), sink, queue));
     let reader = Reader { shared: shared.clone(), messages, incoming, out: out.clone(), latest };
     let end = tokio::select! {
         biased;
         _ = &mut writer => return,
-        close = refused(shared, shown) => End::Close(close),
+        close = token_invalid(shared, current_session) => End::Close(close),
         () = stopped(shared, stopping) => End::Close(Close::Stopping),
         end = reader.run(token, session) => end,
     };
     // The writer ends when the queue closes. It also replies to the client's close frame.
-    let goodbye = async {
+    let close_session = async {
         if let End::Close(close) = end {
-            shared.metrics.closed(close.kind());
-            // Fails when the writer has given up on the client.
+            shared.metrics.closed(close.metric_label());
+            // Fails if the writer has already timed out.
             let _ = out.send(Out::Close(close)).await;
         }
         drop(out);
         let _ = (&mut writer).await;
     };
-    if timeout(shared.config.limits.write(), goodbye).await.is_err() {
+    if timeout(shared.config.limits.write(), close_session).await.is_err() {
         writer.abort();
     }
 }
@@ -105,8 +105,8 @@ pub(crate) async fn run(
 /// Resolves on shutdown after a staggered delay, so that clients do not all reconnect to the next Shield at once.
 async fn stopped(shared: &Shared, mut stopping: watch::Receiver<bool>) {
     let _ = stopping.wait_for(|stopping| *stopping).await;
-    let turn = shared.stopped.fetch_add(1, Ordering::Relaxed) % STOPPING_MS_MAX;
-    sleep(Duration::from_millis(turn)).await;
+    let delay_ms = shared.stopped.fetch_add(1, Ordering::Relaxed) % STOPPING_MS_MAX;
+    sleep(Duration::from_millis(delay_ms)).await;
 }
 
 /// The token's remaining lifetime.
@@ -115,14 +115,14 @@ fn lifetime(session: &Session) -> Duration {
 }
 
 /// Resolves when the client's latest token is no longer valid.
-async fn refused(shared: &Shared, mut latest: watch::Receiver<Session>) -> Close {
+async fn token_invalid(shared: &Shared, mut latest: watch::Receiver<Session>) -> Close {
     loop {
         let session = latest.borrow_and_update().clone();
         let end = Instant::now() + lifetime(&session);
         tokio::select! {
             () = sleep_until(end) => return Close::Expired,
-            why = shared.verifier.refusal(&session) => {
-                return if why == TokenError::Revoked { Close::Revoked } else { Close::Expired };
+            reason = shared.verifier.invalidated(&session) => {
+                return if reason == TokenError::Revoked { Close::Revoked } else { Close::Expired };
             }
             Ok(()) = latest.changed() => {}
         }
@@ -149,9 +149,9 @@ impl Reader {
         let handshake = self.shared.config.limits.handshake();
         let (hello, version) = timeout(handshake, self.hello()).await.unwrap_or(Err(End::Close(Close::Silent)))?;
         let welcome = self.welcome(&session, version);
-        let mut requests =
-            Requests::new(self.shared.clone(), token, session, &hello, self.out.clone()).map_err(|_| End::Gone)?;
-        self.say(0, Body::Welcome(welcome)).await?;
+        let mut requests = Requests::new(self.shared.clone(), token, session, &hello, self.out.clone())
+            .map_err(|_| End::Disconnected)?;
+        self.send(0, Body::Welcome(welcome)).await?;
         loop {
             let (frame, payload, memory) = match self.frame().await {
                 Ok(received) => received,
@@ -163,25 +163,25 @@ impl Reader {
                 Err(end) => return Err(end),
             };
             let Some(body) = frame.body else {
-                let refused =
+                let rejection =
                     error(ErrorCode::ValidationError, "the request is empty or newer than this Shield", "body");
-                self.say(frame.request_id, Body::Error(refused)).await?;
+                self.send(frame.request_id, Body::Error(rejection)).await?;
                 continue;
             };
             if let Body::Hello(hello) = body {
                 let renewed = requests.renew(hello.token).await.map(|session| self.welcome(session, version));
-                self.say(frame.request_id, renewed.map_or_else(Body::Error, Body::Welcome)).await?;
+                self.send(frame.request_id, renewed.map_or_else(Body::Error, Body::Welcome)).await?;
                 continue;
             }
-            if !requests.take(frame.request_id, body, payload, memory).await {
-                return Err(End::Gone);
+            if !requests.handle(frame.request_id, body, payload, memory).await {
+                return Err(End::Disconnected);
             }
         }
     }
 
     /// Builds the `Welcome` frame, and ties the session's lifetime to the token of `session`.
     fn welcome(&self, session: &Session, version: u32) -> wire::Welcome {
-        let lasts = lifetime(session);
+        let remaining = lifetime(session);
         self.latest.send_replace(session.clone());
         wire::Welcome {
             version,
@@ -191,7 +191,7 @@ impl Reader {
             frame_size_max: self.shared.config.limits.message_size as u64,
             payload_size_max: limits::PAYLOAD_SIZE_MAX as u64,
             // 0 would mean "not reported".
-            token_ms: (lasts.as_millis() as u64).max(1),
+            token_ms: (remaining.as_millis() as u64).max(1),
         }
     }
 
@@ -202,19 +202,19 @@ impl Reader {
         };
         match CLIENT_VERSIONS.greet(&hello) {
             Ok(version) => Ok((hello, version)),
-            Err(refused) => {
-                self.say(frame.request_id, Body::Error(refused)).await?;
-                Err(End::Close(Close::NotAFrame("there is no protocol version that both speak")))
+            Err(rejection) => {
+                self.send(frame.request_id, Body::Error(rejection)).await?;
+                Err(End::Close(Close::NotAFrame("no common protocol version")))
             }
         }
     }
 
-    async fn say(&self, request_id: u64, body: Body) -> Result<(), End> {
-        let message = answer_frame(request_id, body, &Bytes::new());
-        self.out.send(Out::small(message)).await.map_err(|_| End::Gone)
+    async fn send(&self, request_id: u64, body: Body) -> Result<(), End> {
+        let message = response_frame(request_id, body, &Bytes::new());
+        self.out.send(Out::small(message)).await.map_err(|_| End::Disconnected)
     }
 
-    /// The next frame, with the memory that it took; pings a silent client meanwhile.
+    /// Reads the next frame, with its memory permit. Pings the client if it is idle.
     async fn frame(&mut self) -> Result<(wire::Frame, Bytes, Option<OwnedSemaphorePermit>), End> {
         let mut is_pinged = false;
         loop {
@@ -223,7 +223,7 @@ impl Reader {
                 Err(_) if is_pinged => return Err(End::Close(Close::Silent)),
                 Err(_) => {
                     is_pinged = true;
-                    self.out.send(Out::Ping).await.map_err(|_| End::Gone)?;
+                    self.out.send(Out::Ping).await.map_err(|_| End::Disconnected)?;
                     continue;
                 }
             };
@@ -233,12 +233,12 @@ impl Reader {
                     self.shared.metrics.received_frames.inc();
                     self.shared.metrics.received_size.inc_by(message.len() as u64);
                     let memory = self.incoming.complete();
-                    let (frame, payload) = decode_frame(message).map_err(|bad| End::Close(bad.into()))?;
+                    let (frame, payload) = decode_frame(message).map_err(|error| End::Close(error.into()))?;
                     return Ok((frame, payload, memory));
                 }
                 Some(Ok(Message::Text(_))) => return Err(End::Close(Close::Text)),
-                Some(Ok(Message::Close(_))) | None => return Err(End::Gone),
-                Some(Ok(control)) => self.incoming.leave_out(control.len()),
+                Some(Ok(Message::Close(_))) | None => return Err(End::Disconnected),
+                Some(Ok(control)) => self.incoming.exclude_control_frame(control.len()),
                 Some(Err(tungstenite::Error::Capacity(tungstenite::error::CapacityError::MessageTooLong {
                     size,
                     max_size,
@@ -246,12 +246,12 @@ impl Reader {
                     return Err(End::Close(Close::TooLarge { size, limit: max_size }));
                 }
                 Some(Err(tungstenite::Error::Protocol(_) | tungstenite::Error::AttackAttempt)) => {
-                    return Err(End::Close(Close::NotAFrame("the bytes are not WebSocket")));
+                    return Err(End::Close(Close::NotAFrame("WebSocket protocol violation")));
                 }
                 // Report invalid UTF-8 as a text message, which is not allowed in any case.
                 Some(Err(tungstenite::Error::Utf8(_))) => return Err(End::Close(Close::Text)),
-                Some(Err(_)) if self.incoming.is_refused() => return Err(End::Close(Close::NoMemory)),
-                Some(Err(_)) => return Err(End::Gone),
+                Some(Err(_)) if self.incoming.is_out_of_memory() => return Err(End::Close(Close::NoMemory)),
+                Some(Err(_)) => return Err(End::Disconnected),
             }
         }
     }
@@ -259,21 +259,21 @@ impl Reader {
 
 /// Sends queued frames. Ends after a close frame, when the client stops reading, or when the session ends.
 async fn write(shared: Arc<Shared>, mut sink: SplitSink<Socket, Message>, mut queue: mpsc::Receiver<Out>) {
-    let patience = shared.config.limits.write();
+    let write_timeout = shared.config.limits.write();
     let metrics = &shared.metrics;
     while let Some(first) = queue.recv().await {
         let mut next = Some(first);
         let mut size = 0;
-        let mut room = Vec::new();
+        let mut permits = Vec::new();
         let mut closes = false;
         let burst = async {
             while let Some(out) = next.take() {
                 let message = match out {
-                    Out::Frame { message, room: taken } => {
+                    Out::Frame { message, permits: held } => {
                         metrics.sent_frames.inc();
                         metrics.sent_size.inc_by(message.len() as u64);
                         size += message.len();
-                        room.push(taken);
+                        permits.push(held);
                         Message::Binary(message)
                     }
                     Out::Ping => Message::Ping(Bytes::new()),
@@ -289,28 +289,28 @@ async fn write(shared: Arc<Shared>, mut sink: SplitSink<Socket, Message>, mut qu
             }
             sink.flush().await
         };
-        match timeout(patience, burst).await {
+        match timeout(write_timeout, burst).await {
             Ok(Ok(())) if !closes => {}
             Ok(_) => break,
             Err(_) => {
                 metrics.slow_clients.inc();
-                metrics.closed(Close::Slow.kind());
+                metrics.closed(Close::Slow.metric_label());
                 // Free the memory of responses that the client will not read.
-                drop((queue, room));
+                drop((queue, permits));
                 // The client sees the reason if it resumes reading now.
-                let _ = timeout(patience, sink.send(Message::Close(Some(Close::Slow.frame())))).await;
+                let _ = timeout(write_timeout, sink.send(Message::Close(Some(Close::Slow.frame())))).await;
                 return;
             }
         }
     }
     // Also replies to the client's close frame. Errors are ignored, since the client may be gone.
-    let _ = timeout(patience, sink.close()).await;
+    let _ = timeout(write_timeout, sink.close()).await;
 }
 
-/// Puts a header and a body into one message.
+/// Encodes a header and a body as one message.
 ///
 /// # Errors
-/// A header or frame over its limit.
+/// The header or the frame exceeds its size limit.
 pub(crate) fn message(request_id: u64, body: Body, payload: &Bytes) -> Result<Bytes, DecodeError> {
     let head = encode_frame(&wire::Frame { request_id, body: Some(body) }, payload.len())?;
     if payload.is_empty() {

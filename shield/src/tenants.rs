@@ -12,7 +12,7 @@ pub(crate) struct Tenants {
 }
 
 /// A connection permit, released on drop.
-pub(crate) struct Place {
+pub(crate) struct ConnectionPermit {
     tenant: String,
     tenants: Arc<Tenants>,
 }
@@ -27,18 +27,18 @@ impl Tenants {
     }
 
     /// Acquires a connection permit, or returns `None` if `tenant` is at its limit.
-    pub(crate) fn enter(self: &Arc<Self>, tenant: &str) -> Option<Place> {
+    pub(crate) fn enter(self: &Arc<Self>, tenant: &str) -> Option<ConnectionPermit> {
         let mut counts = self.counts();
         let count = counts.get(tenant).copied().unwrap_or_default();
         if self.count_max.is_some_and(|count_max| count >= count_max) {
             return None;
         }
         counts.insert(tenant.to_owned(), count + 1);
-        Some(Place { tenant: tenant.to_owned(), tenants: self.clone() })
+        Some(ConnectionPermit { tenant: tenant.to_owned(), tenants: self.clone() })
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut counts = self.tenants.counts();
         if let Some(count) = counts.get_mut(&self.tenant) {
@@ -55,14 +55,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tenant_has_its_places_and_no_more() {
+    fn connections_are_limited_per_tenant() {
         let tenants = Tenants::new(Some(2));
         let first = [tenants.enter("a"), tenants.enter("a")];
         assert!(first.iter().all(Option::is_some));
         assert!(tenants.enter("a").is_none());
         assert!(tenants.enter("b").is_some());
         drop(first);
-        assert!(tenants.counts().is_empty(), "nothing is kept of who has gone");
+        assert!(tenants.counts().is_empty(), "tenants without connections are removed");
         assert!(tenants.enter("a").is_some());
     }
 }

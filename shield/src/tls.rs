@@ -21,7 +21,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::{ConfigError, metrics::Metrics, server::now_seconds};
 
 /// How often the files are checked for changes.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Paths of the PEM files. TLS to clients and TLS to brokers are enabled independently.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,13 +58,13 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-fn refuse(field: &str, path: &Path, problem: impl ToString) -> ConfigError {
+fn config_error(field: &str, path: &Path, problem: impl ToString) -> ConfigError {
     let problem = format!("{}: {}", path.display(), problem.to_string());
     ConfigError { key: format!("tls.{field}_file"), problem }
 }
 
 fn read(field: &str, path: &Path) -> Result<Vec<u8>, ConfigError> {
-    std::fs::read(path).map_err(|error| refuse(field, path, error))
+    std::fs::read(path).map_err(|error| config_error(field, path, error))
 }
 
 impl Tls {
@@ -73,13 +73,13 @@ impl Tls {
         self.certificate_file.is_some()
     }
 
-    /// Resolves relative paths against `folder`.
-    pub(crate) fn below(self, folder: &Path) -> Self {
-        let below = |file: Option<PathBuf>| file.map(|file| folder.join(file));
+    /// Resolves relative paths against `directory`.
+    pub(crate) fn resolve_paths(self, directory: &Path) -> Self {
+        let resolve_paths = |file: Option<PathBuf>| file.map(|file| directory.join(file));
         Self {
-            certificate_file: below(self.certificate_file),
-            key_file: below(self.key_file),
-            ca_file: below(self.ca_file),
+            certificate_file: resolve_paths(self.certificate_file),
+            key_file: resolve_paths(self.key_file),
+            ca_file: resolve_paths(self.ca_file),
         }
     }
 
@@ -89,7 +89,7 @@ impl Tls {
             (None, Some(_)) => "tls.certificate_file",
             _ => return Ok(()),
         };
-        let problem = "it is missing; a certificate and its key go together";
+        let problem = "is missing; set both certificate_file and key_file";
         Err(ConfigError { key: missing.to_owned(), problem: problem.to_owned() })
     }
 
@@ -109,15 +109,15 @@ impl Tls {
             let (certificate, key) = (read("certificate", certificate_file)?, read("key", key_file)?);
             let identity = TlsIdentity { certificate: &certificate, key: &key };
             let file = |field| if field == "key" { key_file } else { certificate_file };
-            let config =
-                tls_server(identity, None).map_err(|TlsError { field, reason }| refuse(field, file(field), reason))?;
+            let config = tls_server(identity, None)
+                .map_err(|TlsError { field, reason }| config_error(field, file(field), reason))?;
             loaded.acceptor = Some(TlsAcceptor::from(config));
             loaded.validity = TlsValidity::of(&certificate);
             loaded.identity = Some((certificate, key));
         }
         if let Some(ca_file) = &self.ca_file {
             let ca = read("ca", ca_file)?;
-            tls_client(&ca, None).map_err(|error| refuse(error.field, ca_file, error.reason))?;
+            tls_client(&ca, None).map_err(|error| config_error(error.field, ca_file, error.reason))?;
             loaded.ca = Some(ca);
         }
         Ok(loaded)
@@ -130,7 +130,7 @@ impl Loaded {
         self.validity.and_then(|validity| validity.warning(now_seconds()))
     }
 
-    fn has_ended(&self) -> bool {
+    fn has_expired(&self) -> bool {
         self.validity.is_some_and(|validity| validity.refusal(now_seconds()).is_some())
     }
 }
@@ -157,35 +157,32 @@ impl Certificates {
     ///
     /// # Errors
     /// The reason the new contents were not applied.
-    fn look(&self) -> Result<(), ConfigError> {
+    fn reload(&self) -> Result<(), ConfigError> {
         let next = self.tls.read()?;
         let mut loaded = self.lock();
         if (&next.identity, &next.ca) == (&loaded.identity, &loaded.ca) {
             return Ok(());
         }
-        if next.has_ended() && !loaded.has_ended() {
+        if next.has_expired() && !loaded.has_expired() {
             let file = self.tls.certificate_file.as_deref().unwrap_or(Path::new(""));
-            return Err(refuse("certificate", file, next.warning().unwrap_or_default()));
+            return Err(config_error("certificate", file, next.warning().unwrap_or_default()));
         }
         let changes = loaded.changes + 1;
         // The counter makes each line unique. Identical log lines are suppressed and counted for a minute.
-        tracing::info!(change = changes, "certificate, key and CA were read anew");
+        tracing::info!(change = changes, "reloaded the certificate, key and CA");
         *loaded = Loaded { changes, ..next };
         Ok(())
     }
 
     /// Watches the files and warns before the certificate expires, until shutdown.
-    pub(crate) async fn follow(&self, metrics: &Metrics, mut stopping: watch::Receiver<bool>) {
-        let (mut problem, mut told, mut warned) = (None, None, None);
+    pub(crate) async fn watch_changes(&self, metrics: &Metrics, mut stopping: watch::Receiver<bool>) {
+        let (mut problem, mut reported, mut warned) = (None, None, None);
         loop {
-            let found = self.look().err().map(|error| error.to_string());
+            let found = self.reload().err().map(|error| error.to_string());
             // The certificate and key are replaced one after the other, so report a problem only when it is seen twice.
-            if let Some(found) = found.as_ref().filter(|_| found == problem && found != told) {
-                tracing::warn!(
-                    problem = found,
-                    "files in [tls] have changed and cannot be used: those of before stay in use"
-                );
-                told = Some(found.clone());
+            if let Some(found) = found.as_ref().filter(|_| found == problem && found != reported) {
+                tracing::warn!(problem = found, "cannot reload the [tls] files; the previous ones stay in use");
+                reported = Some(found.clone());
             }
             problem = found;
             let (warning, ends) = {
@@ -198,7 +195,7 @@ impl Certificates {
             }
             warned = warning;
             tokio::select! {
-                () = sleep(LOOK_INTERVAL) => {}
+                () = sleep(RELOAD_INTERVAL) => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
         }

@@ -1,4 +1,4 @@
-//! A Shield with a token of its own asks the nodes who may be a client.
+//! A Shield with its own token fetches authentication settings from the nodes.
 
 use arqon_proto::wire;
 use arqon_sdk::{Client, Options};
@@ -33,7 +33,7 @@ async fn a_shield_needs_no_keys_and_ends_connections_whose_token_is_revoked() {
     .unwrap();
     let url = format!("ws://{}/v1/ws", shield.address());
     let token = cluster.signer.mint_with_id(&cluster.claims("acme", &["subscribe:*"]), "7").unwrap();
-    until("the Shield has heard who may come", async || {
+    until("the Shield has the authentication settings", async || {
         match Client::connect(Options::new([url.clone()], &*token)).await {
             Ok(client) => client.describe_topic("events").await.is_ok(),
             Err(_) => false,

@@ -1,4 +1,4 @@
-//! A Shield before nodes that are real.
+//! Tests a Shield in front of real nodes.
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 #[expect(dead_code, reason = "the node's own tests use the rest")]

@@ -1,4 +1,4 @@
-//! Every frame against every permission, through a Shield.
+//! Checks every frame type against every permission, through a Shield.
 
 use arqon_proto::{decode_frame, encode_frame, wire};
 use arqon_shield::{Auth, Config, Limits, Shield, Spine, Tls};
@@ -20,7 +20,7 @@ const NODES_ONLY: [&str; 4] =
     ["CreateTopic", "PauseQueueRequest", "ListDeadLettersRequest", "HandleDeadLettersRequest"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_frame_is_allowed_to_exactly_the_tokens_of_its_row() {
+async fn every_frame_is_allowed_to_exactly_the_expected_tokens() {
     let cluster = Cluster::start_tuned(1, |config| config.auth.strict_permissions = true).await;
     prepare(&cluster).await;
     let folder = tempfile::tempdir().unwrap();

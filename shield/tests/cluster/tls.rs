@@ -1,4 +1,4 @@
-//! Clients reach a node with certificates through a Shield with certificates.
+//! TLS from clients to the Shield, and from the Shield to the nodes.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use arqon_shield::{Auth, AuthKey, Config, Limits, Shield, Spine, Tls};
 
 use crate::support::{Certificates, Cluster};
 
-/// No test is about a time that lasts as long.
+/// A timeout that no test reaches.
 const LONG_MS: u64 = crate::support::PATIENCE.as_millis() as u64;
 
 async fn shield(cluster: &Cluster, brokers_ca: bool, request_ms: u64) -> Shield {
@@ -49,7 +49,7 @@ async fn refused(cluster: &Cluster, shield: &Shield, scheme: &str, ca: Option<&s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_travel_with_tls_on_both_sides_of_the_shield() {
+async fn events_flow_with_tls_on_both_sides_of_the_shield() {
     let (ours, theirs) = (Certificates::generate(), Certificates::generate());
     let cluster = Cluster::start_with(1, Some(&ours)).await;
     cluster.create(0, "events", 1).await.unwrap();
@@ -62,7 +62,7 @@ async fn events_travel_with_tls_on_both_sides_of_the_shield() {
     assert!(error.contains("wss://"), "{error}");
 
     let options = options(&cluster, &shield, "wss", Some(&ours.ca));
-    let client = Client::connect(options).await.expect("a client that trusts the CA is let in");
+    let client = Client::connect(options).await.expect("a client that trusts the CA is accepted");
     let producer = client.producer("events", ProducerOptions::default()).await.unwrap();
     let payload = vec![7; 300_000];
     for _ in 0..10 {
@@ -76,23 +76,22 @@ async fn events_travel_with_tls_on_both_sides_of_the_shield() {
         count += 1;
     }
     assert_eq!(count, 10);
-    assert_eq!(cluster.metric(0, "arqon_attached_clients").await, 1, "it has no connection of its own");
+    assert_eq!(cluster.metric(0, "arqon_attached_clients").await, 1, "the client uses a shared connection");
     shield.shutdown().await;
     cluster.shutdown().await;
 }
 
-/// The Shield lets its clients in by itself; what it lacks towards the nodes shows with a request,
-/// and clients are not told more than that the Spine gives no answer.
+/// The Shield authenticates clients itself, so the missing CA shows only on a request. The client sees just a timeout.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shield_without_the_ca_of_the_nodes_reaches_none() {
+async fn requests_time_out_if_the_shield_lacks_the_nodes_ca() {
     let ours = Certificates::generate();
     let cluster = Cluster::start_with(1, Some(&ours)).await;
     cluster.create(0, "events", 1).await.unwrap();
-    // Nothing is answered, however long it takes: it need not take long.
+    // The request can never succeed, so a short timeout is enough.
     let shield = shield(&cluster, false, 200).await;
     let options = options(&cluster, &shield, "wss", Some(&ours.ca));
     let options = Options { request_timeout: Duration::from_secs(2), ..options };
-    let client = Client::connect(options).await.expect("the Shield lets it in by itself");
+    let client = Client::connect(options).await.expect("the Shield authenticates the client itself");
     let error = client.describe_topic("events").await.err().unwrap().to_string();
     assert!(error.contains("timed out"), "{error}");
     shield.shutdown().await;

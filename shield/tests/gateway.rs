@@ -1,4 +1,4 @@
-//! The edge as clients meet it: who is let in, what ends a session, what is bounded.
+//! Tests the gateway as clients see it: authentication, session close and limits.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -37,10 +37,10 @@ use wire::{ErrorCode, frame::Body};
 
 type Socket = WebSocketStream<MaybeTlsStream<TcpStream>>;
 
-/// What takes longer never comes.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Generous timeout for operations that should succeed.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Edge {
+struct Gateway {
     bus: Bus,
     shield: Shield,
     signer: TokenSigner,
@@ -52,8 +52,8 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-impl Edge {
-    /// A bus of three nodes with the topics `t`, `x.jobs` and `x.results`, and a Shield before it.
+impl Gateway {
+    /// Starts three fake nodes with the topics `t`, `x.jobs` and `x.results`, and a Shield in front of them.
     async fn start(limit: impl FnOnce(&mut Limits)) -> Self {
         let bus = Bus::start(3).await;
         for topic in ["t", "x.jobs", "x.results"] {
@@ -63,8 +63,8 @@ impl Edge {
         let pair = TokenKeyPair::generate().unwrap();
         let public_key_file = folder.path().join("token.pub.pem");
         std::fs::write(&public_key_file, &pair.public_key_pem).unwrap();
-        // A test that is about one of these times sets it.
-        let long = PATIENCE.as_millis() as u64;
+        // Tests of a particular timeout override it.
+        let long = TIMEOUT.as_millis() as u64;
         let mut limits =
             Limits { handshake_ms: long, ping_ms: long, write_ms: long, request_ms: long, ..Limits::default() };
         limit(&mut limits);
@@ -83,12 +83,12 @@ impl Edge {
         Self { bus, shield: Shield::start(config.clone()).await.unwrap(), signer, config, _folder: folder }
     }
 
-    fn token_for(&self, tenant: &str, permissions: &[&str], lasts: i64) -> String {
-        self.token_of("ada", tenant, permissions, lasts)
+    fn token_for(&self, tenant: &str, permissions: &[&str], lifetime_s: i64) -> String {
+        self.token_of("ada", tenant, permissions, lifetime_s)
     }
 
-    fn token_of(&self, subject: &str, tenant: &str, permissions: &[&str], lasts: i64) -> String {
-        let exp = now().saturating_add_signed(lasts);
+    fn token_of(&self, subject: &str, tenant: &str, permissions: &[&str], lifetime_s: i64) -> String {
+        let exp = now().saturating_add_signed(lifetime_s);
         let permissions = permissions.iter().map(ToString::to_string).collect();
         let claims = Claims {
             sub: subject.into(),
@@ -114,12 +114,12 @@ impl Edge {
         self.open_with(&self.token(), 0).await
     }
 
-    /// A session past its first frame.
+    /// Opens a session and completes the `Hello` exchange.
     async fn open_with(&self, token: &str, credit_bytes: u64) -> Socket {
-        let mut socket = shake(&self.url(), Some(token), "arqonbus.v1").await.unwrap();
+        let mut socket = handshake(&self.url(), Some(token), "arqonbus.v1").await.unwrap();
         let hello = wire::Hello { version: 1, client: "test".into(), credit_bytes, ..Default::default() };
         send(&mut socket, 0, Body::Hello(hello)).await;
-        let (_, Body::Welcome(welcome), _) = answer(&mut socket).await else { panic!() };
+        let (_, Body::Welcome(welcome), _) = response(&mut socket).await else { panic!() };
         assert_eq!((welcome.version, welcome.node), (1, 0));
         socket
     }
@@ -139,7 +139,7 @@ impl Edge {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(PATIENCE, seen).await.expect(line);
+        timeout(TIMEOUT, seen).await.expect(line);
     }
 }
 
@@ -152,7 +152,7 @@ async fn get(address: std::net::SocketAddr, path: &str) -> String {
     page
 }
 
-async fn shake(url: &str, token: Option<&str>, subprotocol: &str) -> Result<Socket, Error> {
+async fn handshake(url: &str, token: Option<&str>, subprotocol: &str) -> Result<Socket, Error> {
     let mut request = url.into_client_request().unwrap();
     if let Some(token) = token {
         request.headers_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
@@ -174,7 +174,7 @@ async fn send(socket: &mut Socket, id: u64, body: Body) {
 /// The next frame, or the code with which the session was closed.
 async fn next(socket: &mut Socket) -> Result<(u64, Body, Bytes), u16> {
     loop {
-        match timeout(PATIENCE, socket.next()).await.expect("an answer") {
+        match timeout(TIMEOUT, socket.next()).await.expect("an answer") {
             Some(Ok(Message::Binary(frame))) => {
                 let (frame, payload) = decode_frame::<wire::Frame>(frame).unwrap();
                 return Ok((frame.request_id, frame.body.unwrap(), payload));
@@ -186,12 +186,12 @@ async fn next(socket: &mut Socket) -> Result<(u64, Body, Bytes), u16> {
     }
 }
 
-async fn answer(socket: &mut Socket) -> (u64, Body, Bytes) {
+async fn response(socket: &mut Socket) -> (u64, Body, Bytes) {
     next(socket).await.expect("a frame")
 }
 
-async fn refusal(socket: &mut Socket) -> wire::Error {
-    match answer(socket).await {
+async fn error_response(socket: &mut Socket) -> wire::Error {
+    match response(socket).await {
         (_, Body::Error(error), _) => error,
         other => panic!("{other:?}"),
     }
@@ -206,11 +206,11 @@ fn fetch() -> Body {
 }
 
 #[tokio::test]
-async fn each_refused_handshake_has_its_status() {
-    let edge = Edge::start(|_| {}).await;
-    let (url, good) = (edge.url(), edge.token());
-    let expired = edge.token_for("acme", &[], -10);
-    let other = Edge::start(|_| {}).await.token();
+async fn each_rejected_handshake_has_the_right_status() {
+    let gateway = Gateway::start(|_| {}).await;
+    let (url, good) = (gateway.url(), gateway.token());
+    let expired = gateway.token_for("acme", &[], -10);
+    let other = Gateway::start(|_| {}).await.token();
     for (url, token, subprotocol, expected) in [
         (url.replace("/v1/ws", "/v2"), Some(&good), "arqonbus.v1", (404, "/v1/ws")),
         (url.clone(), Some(&good), "", (426, "arqonbus.v1")),
@@ -220,39 +220,41 @@ async fn each_refused_handshake_has_its_status() {
         (url.clone(), Some(&other), "arqonbus.v1", (401, "signature")),
         (url.clone(), Some(&"junk".to_owned()), "arqonbus.v1", (401, "malformed")),
     ] {
-        let Err(Error::Http(response)) = shake(&url, token.map(String::as_str), subprotocol).await else { panic!() };
+        let Err(Error::Http(response)) = handshake(&url, token.map(String::as_str), subprotocol).await else {
+            panic!()
+        };
         let text = String::from_utf8(response.body().clone().unwrap_or_default()).unwrap();
         assert_eq!(response.status().as_u16(), expected.0, "{text}");
         assert!(text.contains(expected.1), "{text}");
     }
-    let plain = get(edge.shield.address(), "/v1/ws").await;
+    let plain = get(gateway.shield.address(), "/v1/ws").await;
     assert!(
-        plain.starts_with("HTTP/1.1 426") && plain.ends_with("\n\r\nthere is only WebSocket here, at /v1/ws\n"),
+        plain.starts_with("HTTP/1.1 426") && plain.ends_with("\n\r\nthis port serves only WebSocket at /v1/ws\n"),
         "{plain}"
     );
-    shake(&format!("{url}?a=b&access_token={good}"), None, "arqonbus.v1").await.expect("browsers set no headers");
-    edge.wait_for_metric("arqon_shield_refused_handshakes_total{reason=\"token\"} 4").await;
+    handshake(&format!("{url}?a=b&access_token={good}"), None, "arqonbus.v1").await.expect("browsers set no headers");
+    gateway.wait_for_metric("arqon_shield_refused_handshakes_total{reason=\"token\"} 4").await;
 }
 
-/// A page sees neither the status nor the text of a refused handshake.
+/// A browser exposes neither the status nor the body of a rejected handshake.
 #[tokio::test]
-async fn pages_show_their_token_as_a_subprotocol_and_learn_why_they_are_refused() {
-    let edge = Edge::start(|_| {}).await;
-    let (good, expired) = (edge.token(), edge.token_for("acme", &[], -10));
+async fn browsers_send_the_token_as_a_subprotocol_and_get_close_reasons() {
+    let gateway = Gateway::start(|_| {}).await;
+    let (good, expired) = (gateway.token(), gateway.token_for("acme", &[], -10));
     let bearer = |token: &str| format!("arqonbus.v1, arqonbus.bearer.{token}");
-    let mut page = shake(&edge.url(), None, &bearer(&good)).await.unwrap();
-    send(&mut page, 0, Body::Hello(wire::Hello { version: 1, ..Default::default() })).await;
-    assert!(matches!(answer(&mut page).await, (_, Body::Welcome(_), _)));
+    let mut browser = handshake(&gateway.url(), None, &bearer(&good)).await.unwrap();
+    send(&mut browser, 0, Body::Hello(wire::Hello { version: 1, ..Default::default() })).await;
+    assert!(matches!(response(&mut browser).await, (_, Body::Welcome(_), _)));
 
     // Behind a proxy with Basic authentication the browser sends those credentials too.
-    let mut request = edge.url().into_client_request().unwrap();
+    let mut request = gateway.url().into_client_request().unwrap();
     request.headers_mut().insert("authorization", "Basic YWRhOnNlY3JldA==".parse().unwrap());
     request.headers_mut().insert("sec-websocket-protocol", bearer(&good).parse().unwrap());
-    let (mut page, _) = connect_async(request).await.unwrap();
-    send(&mut page, 0, Body::Hello(wire::Hello { version: 1, ..Default::default() })).await;
-    assert!(matches!(answer(&mut page).await, (_, Body::Welcome(_), _)));
+    let (mut browser, _) = connect_async(request).await.unwrap();
+    send(&mut browser, 0, Body::Hello(wire::Hello { version: 1, ..Default::default() })).await;
+    assert!(matches!(response(&mut browser).await, (_, Body::Welcome(_), _)));
 
-    let mut config = edge.config.clone();
+    let mut config = gateway.config.clone();
     config.auth.allowed_origins = vec!["https://app.example".into()];
     let strict = Shield::start(config).await.unwrap();
     let refused = async |origin: Option<&str>, token: &str| {
@@ -263,27 +265,27 @@ async fn pages_show_their_token_as_a_subprotocol_and_learn_why_they_are_refused(
             headers.insert("origin", origin.parse().unwrap());
         }
         let (mut socket, response) = connect_async(request).await.unwrap();
-        assert_eq!(response.headers()["sec-websocket-protocol"], "arqonbus.v1", "a token is never repeated");
-        // Pages send their first frame as soon as they are connected.
+        assert_eq!(response.headers()["sec-websocket-protocol"], "arqonbus.v1", "the token is not echoed");
+        // Browser clients send their first frame as soon as they are connected.
         send(&mut socket, 0, Body::Hello(wire::Hello { version: 1, ..Default::default() })).await;
-        match timeout(PATIENCE, socket.next()).await.unwrap().unwrap().unwrap() {
+        match timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap() {
             Message::Close(Some(close)) => (u16::from(close.code), close.reason.to_string()),
             _ => (0, String::new()),
         }
     };
     let app = Some("https://app.example");
     assert_eq!(refused(app, &good).await.0, 0);
-    assert_eq!(refused(None, &good).await.0, 0, "no page");
+    assert_eq!(refused(None, &good).await.0, 0, "clients without an origin are not checked");
     assert_eq!(refused(app, &expired).await, (4401, "the token has expired".into()));
     assert_eq!(refused(app, "").await, (4401, "the token is missing".into()));
     let foreign = refused(Some("https://app.example.org"), &good).await;
-    assert_eq!(foreign, (4403, "pages of https://app.example.org may not connect here".into()));
+    assert_eq!(foreign, (4403, "origin https://app.example.org is not allowed".into()));
 }
 
 #[tokio::test]
-async fn what_is_no_frame_ends_the_session_with_its_code_and_no_other_session() {
-    let edge = Edge::start(|limits| limits.message_size = 4_096).await;
-    let mut bystander = edge.open().await;
+async fn an_invalid_frame_closes_only_its_own_session() {
+    let gateway = Gateway::start(|limits| limits.message_size = 4_096).await;
+    let mut bystander = gateway.open().await;
     let bad_header = Bytes::from_static(b"\x08\x00\x00\x00\x04\x00\x00\x00\xff\xff\xff\xff");
     for (message, code) in [
         (Message::text("hello"), 1003),
@@ -293,21 +295,21 @@ async fn what_is_no_frame_ends_the_session_with_its_code_and_no_other_session() 
         (Message::binary(b"\xff\xff\xff\xff\xff\xff\xff\xff".as_slice()), 1002),
         (Message::Binary(bad_header), 1007),
     ] {
-        let mut socket = edge.open().await;
+        let mut socket = gateway.open().await;
         socket.send(message).await.unwrap();
         assert_eq!(next(&mut socket).await.unwrap_err(), code);
     }
-    let mut hasty = shake(&edge.url(), Some(&edge.token()), "arqonbus.v1").await.unwrap();
-    send(&mut hasty, 1, describe()).await;
-    assert_eq!(next(&mut hasty).await.unwrap_err(), 1002);
+    let mut without_hello = handshake(&gateway.url(), Some(&gateway.token()), "arqonbus.v1").await.unwrap();
+    send(&mut without_hello, 1, describe()).await;
+    assert_eq!(next(&mut without_hello).await.unwrap_err(), 1002);
     send(&mut bystander, 1, describe()).await;
-    assert!(matches!(answer(&mut bystander).await, (1, Body::TopicDescription(_), _)));
+    assert!(matches!(response(&mut bystander).await, (1, Body::TopicDescription(_), _)));
 }
 
-/// A client that pipelines learns what became of its good requests.
+/// A client that pipelines requests still gets the responses to the valid ones.
 #[tokio::test]
-async fn each_mistake_is_named_and_costs_nothing_that_came_before() {
-    let edge = Edge::start(|_| {}).await;
+async fn earlier_requests_are_answered_before_a_protocol_error_closes_the_session() {
+    let gateway = Gateway::start(|_| {}).await;
     let sized = |size: u32, header_size: u32| {
         let mut message = BytesMut::new();
         message.extend_from_slice(&size.to_le_bytes());
@@ -320,44 +322,44 @@ async fn each_mistake_is_named_and_costs_nothing_that_came_before() {
         (sized(4, 40), "ends within its header"),
         (sized(4, u32::MAX), "over 4 MiB"),
     ] {
-        let mut socket = edge.open().await;
+        let mut socket = gateway.open().await;
         send(&mut socket, 1, describe()).await;
         socket.send(Message::Binary(message)).await.unwrap();
-        assert!(matches!(answer(&mut socket).await, (1, Body::TopicDescription(_), _)), "{named}");
+        assert!(matches!(response(&mut socket).await, (1, Body::TopicDescription(_), _)), "{named}");
         let Some(Ok(Message::Close(Some(close)))) = socket.next().await else { panic!("{named}") };
         assert!(close.reason.contains(named), "{named:?}: {}", close.reason);
     }
-    let mut socket = shake(&edge.url(), Some(&edge.token()), "arqonbus.v1").await.unwrap();
+    let mut socket = handshake(&gateway.url(), Some(&gateway.token()), "arqonbus.v1").await.unwrap();
     send(&mut socket, 1, describe()).await;
     let Some(Ok(Message::Close(Some(close)))) = socket.next().await else { panic!() };
     assert_eq!(close.reason, "the first frame must be Hello");
 }
 
 #[tokio::test]
-async fn a_request_of_a_later_version_is_refused_and_the_session_goes_on() {
-    let edge = Edge::start(|_| {}).await;
-    let mut socket = edge.open().await;
-    // Field 1,000 of a frame, which nobody knows yet, beside the request's id.
+async fn an_unknown_request_is_rejected_without_closing_the_session() {
+    let gateway = Gateway::start(|_| {}).await;
+    let mut socket = gateway.open().await;
+    // A request id and the unknown frame field 1,000.
     let unknown = b"\x09\x00\x00\x00\x05\x00\x00\x00\x08\x07\xc2\x3e\x00";
     socket.send(Message::Binary(Bytes::from_static(unknown))).await.unwrap();
-    let (7, Body::Error(error), _) = answer(&mut socket).await else { panic!() };
+    let (7, Body::Error(error), _) = response(&mut socket).await else { panic!() };
     assert_eq!((error.code(), error.field.as_str()), (wire::ErrorCode::ValidationError, "body"));
     send(&mut socket, 8, describe()).await;
-    assert!(matches!(answer(&mut socket).await, (8, Body::TopicDescription(_), _)));
+    assert!(matches!(response(&mut socket).await, (8, Body::TopicDescription(_), _)));
 }
 
-/// A browser follows more topics than it may have requests at once, and writes beside that.
+/// A browser polls more topics than its in-flight limit allows, and also publishes.
 #[tokio::test]
-async fn requests_that_wait_hold_up_neither_writes_nor_signs_of_life() {
-    let edge = Edge::start(|limits| limits.requests = 2).await;
-    let mut socket = edge.open().await;
+async fn long_polls_block_neither_writes_nor_pings() {
+    let gateway = Gateway::start(|limits| limits.requests = 2).await;
+    let mut socket = gateway.open().await;
     for id in 1..=6 {
         let fetch = wire::Fetch { topic: "t".into(), wait_ms: 30_000, ..Default::default() };
         send(&mut socket, id, Body::Fetch(fetch)).await;
     }
     send(&mut socket, 7, Body::Ping(wire::Ping {})).await;
-    assert_eq!(answer(&mut socket).await.0, 7);
-    // The event ends the first two, which make room for the others.
+    assert_eq!(response(&mut socket).await.0, 7);
+    // The event completes the first two polls, which frees permits for the others.
     let mut batch = BatchBuilder::new();
     batch.push(&Record { payload: "event".into(), ..Default::default() }).unwrap();
     let batch = batch.build(Compression::None, None);
@@ -368,7 +370,7 @@ async fn requests_that_wait_hold_up_neither_writes_nor_signs_of_life() {
     socket.send(Message::Binary(message.freeze())).await.unwrap();
     let mut answered = Vec::new();
     for _ in 0..7 {
-        let (id, body, _) = answer(&mut socket).await;
+        let (id, body, _) = response(&mut socket).await;
         assert!(matches!((id, &body), (8, Body::Produced(_)) | (1..=6, Body::Fetched(_))), "{body:?}");
         answered.push(id);
     }
@@ -377,232 +379,236 @@ async fn requests_that_wait_hold_up_neither_writes_nor_signs_of_life() {
 }
 
 #[tokio::test]
-async fn sessions_outlive_the_death_of_a_node() {
-    let mut edge = Edge::start(|_| {}).await;
-    let client = edge.client().await;
+async fn sessions_survive_a_node_failure() {
+    let mut gateway = Gateway::start(|_| {}).await;
+    let client = gateway.client().await;
     let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
     producer.publish(NewEvent::new("0")).await.unwrap();
-    edge.bus.kill(0).await;
+    gateway.bus.kill(0).await;
     let waiting = tokio::spawn(async move { producer.publish(NewEvent::new("1")).await.unwrap().offset });
-    edge.bus.lead("t", 0, 1);
+    gateway.bus.lead("t", 0, 1);
     assert_eq!(waiting.await.unwrap(), 1);
     let options = ConsumerOptions { stop_at_end: true, ..Default::default() };
     let mut consumer = client.consumer("t", options).await.unwrap();
     for expected in ["0", "1"] {
         assert_eq!(consumer.next().await.unwrap().unwrap().payload, expected);
     }
-    edge.wait_for_metric("arqon_shield_connections 1").await;
-    assert!(!edge.admin("/metrics").await.contains("arqon_shield_closed_total{"));
+    gateway.wait_for_metric("arqon_shield_connections 1").await;
+    assert!(!gateway.admin("/metrics").await.contains("arqon_shield_closed_total{"));
 }
 
-/// A broker that hangs takes connections and says nothing. Whoever comes to it waits for seconds.
+/// A hung broker accepts connections but never responds, so a session that used it would wait for seconds.
 #[tokio::test]
-async fn new_sessions_pass_over_a_broker_that_hangs() {
-    let mut edge = Edge::start(|_| {}).await;
+async fn new_sessions_skip_a_hung_broker() {
+    let mut gateway = Gateway::start(|_| {}).await;
     let hanging = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    edge.config.servers.push(hanging.local_addr().unwrap().to_string());
-    edge.shield = Shield::start(edge.config.clone()).await.unwrap();
-    let first = edge.open().await;
-    edge.wait_for_metric("arqon_shield_silent_brokers 1").await;
+    gateway.config.servers.push(hanging.local_addr().unwrap().to_string());
+    gateway.shield = Shield::start(gateway.config.clone()).await.unwrap();
+    let first = gateway.open().await;
+    gateway.wait_for_metric("arqon_shield_silent_brokers 1").await;
     let others = async {
         for _ in 0..20 {
-            let mut socket = edge.open().await;
+            let mut socket = gateway.open().await;
             send(&mut socket, 1, describe()).await;
-            assert!(matches!(answer(&mut socket).await, (1, Body::TopicDescription(_), _)));
+            assert!(matches!(response(&mut socket).await, (1, Body::TopicDescription(_), _)));
         }
     };
-    timeout(Duration::from_secs(4), others).await.expect("none of them waits for it");
+    timeout(Duration::from_secs(4), others).await.expect("no session waits for the hung broker");
     drop(first);
 }
 
 #[tokio::test]
-async fn jobs_are_worked_through_the_edge_and_lease_tokens_pass() {
-    let edge = Edge::start(|_| {}).await;
-    let producer = edge.client().await.producer("x.jobs", ProducerOptions::default()).await.unwrap();
+async fn a_lease_token_authorizes_its_result_through_the_gateway() {
+    let gateway = Gateway::start(|_| {}).await;
+    let producer = gateway.client().await.producer("x.jobs", ProducerOptions::default()).await.unwrap();
     producer.publish(NewEvent::new("job")).await.unwrap();
-    // May take jobs, and write only the results of those that it has.
-    let token = edge.token_for("acme", &["subscribe:x.jobs", "execute:x"], 600);
-    let client = Client::connect(Options::new([edge.url()], token)).await.unwrap();
+    // This token may lease jobs, and publish only the results of its own leases.
+    let token = gateway.token_for("acme", &["subscribe:x.jobs", "execute:x"], 600);
+    let client = Client::connect(Options::new([gateway.url()], token)).await.unwrap();
     let mut worker = client.worker("x.jobs", WorkerOptions::default()).await.unwrap();
     let job = worker.next().await.unwrap().unwrap();
     job.complete("x.results", NewEvent::new("result")).await.unwrap();
-    assert_eq!(edge.bus.state().payloads("x.results", 0), ["result"]);
+    assert_eq!(gateway.bus.state().payloads("x.results", 0), ["result"]);
     let results = client.producer("x.results", ProducerOptions::default()).await.unwrap();
     let error = results.publish(NewEvent::new("forged")).await.unwrap_err();
     assert_eq!(error.to_string(), "AUTHORIZATION_DENIED: the token does not allow publish:x.results");
 }
 
 #[tokio::test]
-async fn a_client_over_its_rate_is_told_when_to_come_back() {
-    // All pass only where they take a second each.
-    let edge = Edge::start(|limits| (limits.connection_rate, limits.connection_burst) = (1, 10)).await;
-    let mut socket = edge.open().await;
+async fn a_rate_limited_client_gets_a_retry_delay() {
+    // At one message per second, some requests are limited unless each takes a second.
+    let gateway = Gateway::start(|limits| (limits.connection_rate, limits.connection_burst) = (1, 10)).await;
+    let mut socket = gateway.open().await;
     for id in 1..=100 {
         send(&mut socket, id, describe()).await;
     }
     let mut limited = Vec::new();
     for _ in 1..=100 {
-        if let (id, Body::Error(error), _) = answer(&mut socket).await {
+        if let (id, Body::Error(error), _) = response(&mut socket).await {
             assert_eq!(error.code(), wire::ErrorCode::RateLimitExceeded);
             assert!((1..=1_001).contains(&error.retry_after_ms), "{}", error.retry_after_ms);
             limited.push(id);
         }
     }
     assert!(!limited.is_empty() && limited.iter().all(|id| *id > 10), "{limited:?}");
-    edge.wait_for_metric(&format!("arqon_shield_rate_limited_total {}", limited.len())).await;
+    gateway.wait_for_metric(&format!("arqon_shield_rate_limited_total {}", limited.len())).await;
 }
 
 #[tokio::test]
-async fn a_flood_of_one_tenant_leaves_another_served() {
-    // The calm one sends no more than a burst; the flood gets one more through with each second that the test takes.
-    let edge = Edge::start(|limits| (limits.tenant_rate, limits.tenant_burst) = (1, 20)).await;
-    let mut flooding = edge.open_with(&edge.token_for("a", &["subscribe:*"], 600), 0).await;
-    let mut calm = edge.open_with(&edge.token_for("b", &["subscribe:*"], 600), 0).await;
+async fn one_tenant_s_flood_does_not_affect_another() {
+    // The quiet tenant stays within its burst. The flooding one gains one request per second of test time.
+    let gateway = Gateway::start(|limits| (limits.tenant_rate, limits.tenant_burst) = (1, 20)).await;
+    let mut flooding = gateway.open_with(&gateway.token_for("a", &["subscribe:*"], 600), 0).await;
+    let mut quiet = gateway.open_with(&gateway.token_for("b", &["subscribe:*"], 600), 0).await;
     let mut refused = 0;
     for round in 1..=10 {
         for id in 1..=50 {
             send(&mut flooding, id, describe()).await;
         }
-        send(&mut calm, round, describe()).await;
-        assert!(matches!(answer(&mut calm).await, (_, Body::TopicDescription(_), _)));
+        send(&mut quiet, round, describe()).await;
+        assert!(matches!(response(&mut quiet).await, (_, Body::TopicDescription(_), _)));
         for _ in 1..=50 {
-            refused += usize::from(matches!(answer(&mut flooding).await, (_, Body::Error(_), _)));
+            refused += usize::from(matches!(response(&mut flooding).await, (_, Body::Error(_), _)));
         }
     }
     assert!(refused > 400, "{refused} of 500");
 }
 
 #[tokio::test]
-async fn answers_wait_for_credit() {
-    let edge = Edge::start(|_| {}).await;
-    let producer = edge.client().await.producer("t", ProducerOptions::default()).await.unwrap();
+async fn responses_wait_for_credit() {
+    let gateway = Gateway::start(|_| {}).await;
+    let producer = gateway.client().await.producer("t", ProducerOptions::default()).await.unwrap();
     producer.publish(NewEvent::new(vec![7; 10_000])).await.unwrap();
-    let mut socket = edge.open_with(&edge.token(), 20_000).await;
+    let mut socket = gateway.open_with(&gateway.token(), 20_000).await;
     send(&mut socket, 1, fetch()).await;
-    let (1, Body::Fetched(_), payload) = answer(&mut socket).await else { panic!() };
+    let (1, Body::Fetched(_), payload) = response(&mut socket).await else { panic!() };
     assert!(payload.len() > 10_000);
-    // Twice the size is more than the credit that is left; what has no body needs none.
+    // A second batch exceeds the remaining credit. Responses without a body need none.
     send(&mut socket, 2, fetch()).await;
     send(&mut socket, 3, describe()).await;
-    assert_eq!(answer(&mut socket).await.0, 3);
+    assert_eq!(response(&mut socket).await.0, 3);
     assert!(timeout(Duration::from_millis(200), socket.next()).await.is_err(), "no credit, no answer");
     send(&mut socket, 0, Body::Credit(wire::Credit { bytes: 20_000 })).await;
-    assert_eq!(answer(&mut socket).await.0, 2);
+    assert_eq!(response(&mut socket).await.0, 2);
 }
 
 #[tokio::test]
 async fn a_client_that_does_not_read_is_dropped() {
-    let edge = Edge::start(|limits| {
+    let gateway = Gateway::start(|limits| {
         limits.write_ms = 2_000;
         limits.requests = 64;
         (limits.send_size, limits.total_send_size) = (4 << 20, 4 << 20);
     })
     .await;
-    let producer = edge.client().await.producer("t", ProducerOptions::default()).await.unwrap();
+    let producer = gateway.client().await.producer("t", ProducerOptions::default()).await.unwrap();
     producer.publish(NewEvent::new(vec![7; 900_000])).await.unwrap();
-    let mut socket = edge.open().await;
+    let mut socket = gateway.open().await;
     for id in 1..=60 {
         send(&mut socket, id, fetch()).await;
     }
-    edge.wait_for_metric("arqon_shield_slow_clients_total 1").await;
-    let told = loop {
+    gateway.wait_for_metric("arqon_shield_slow_clients_total 1").await;
+    let close_code = loop {
         if let Err(code) = next(&mut socket).await {
             break code;
         }
     };
-    assert_eq!(told, 4413, "it begins to read now");
-    let mut other = edge.open().await;
+    assert_eq!(close_code, 4413, "the client sees the close code when it resumes reading");
+    let mut other = gateway.open().await;
     send(&mut other, 1, fetch()).await;
-    assert!(matches!(answer(&mut other).await, (1, Body::Fetched(_), _)), "others have the memory again");
+    assert!(matches!(response(&mut other).await, (1, Body::Fetched(_), _)), "the memory is released");
 }
 
-/// Each of them sends what would be fine if it were alone.
+/// Each client's message would fit on its own.
 #[tokio::test]
-async fn a_client_comes_again_when_there_is_no_memory_for_what_all_send() {
-    let edge = Edge::start(|limits| (limits.message_size, limits.total_receive_size) = (1 << 20, 16 << 20)).await;
+async fn clients_are_disconnected_when_receive_memory_is_exhausted() {
+    let gateway = Gateway::start(|limits| (limits.message_size, limits.total_receive_size) = (1 << 20, 16 << 20)).await;
     let part = || Message::Frame(Frame::message(vec![0; 800_000], OpCode::Data(Data::Binary), false));
     let mut unfinished = Vec::new();
-    let told = loop {
-        let mut socket = edge.open().await;
-        // It may be closed before it has sent all.
+    let close_code = loop {
+        let mut socket = gateway.open().await;
+        // The connection may be closed before everything is sent.
         let _ = socket.send(part()).await;
         let _ = socket.send(Message::Ping(Bytes::new())).await;
-        match timeout(PATIENCE, socket.next()).await.unwrap().unwrap().unwrap() {
+        match timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap() {
             Message::Pong(_) => unfinished.push(socket),
             Message::Close(Some(close)) => break u16::from(close.code),
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(told, 1013);
-    assert!((2..20).contains(&unfinished.len()), "{} had room", unfinished.len());
-    let mut small = edge.open().await;
+    assert_eq!(close_code, 1013);
+    assert!((2..20).contains(&unfinished.len()), "{} were accepted", unfinished.len());
+    let mut small = gateway.open().await;
     send(&mut small, 1, describe()).await;
-    assert!(matches!(answer(&mut small).await, (1, Body::TopicDescription(_), _)), "small messages have room");
+    assert!(
+        matches!(response(&mut small).await, (1, Body::TopicDescription(_), _)),
+        "small messages are still accepted"
+    );
     drop((unfinished, small));
-    edge.wait_for_metric("arqon_shield_connections 0").await;
-    let producer = edge.client().await.producer("t", ProducerOptions::default()).await.unwrap();
+    gateway.wait_for_metric("arqon_shield_connections 0").await;
+    let producer = gateway.client().await.producer("t", ProducerOptions::default()).await.unwrap();
     for _ in 0..3 {
-        producer.publish(NewEvent::new(vec![7; 900_000])).await.expect("nothing is held any more");
+        producer.publish(NewEvent::new(vec![7; 900_000])).await.expect("the memory is released");
     }
-    let metrics = edge.admin("/metrics").await;
+    let metrics = gateway.admin("/metrics").await;
     let memory = metrics.lines().find_map(|line| line.strip_prefix("arqon_shield_memory_bytes ")).unwrap();
     assert!(memory.parse::<u64>().unwrap() > 1 << 20, "{memory}");
 }
 
 #[tokio::test]
-async fn a_session_ends_with_its_token() {
-    let edge = Edge::start(|_| {}).await;
-    // Long enough for a slow machine to open the session and to be answered.
-    let mut socket = edge.open_with(&edge.token_for("acme", &["subscribe:*"], 5), 0).await;
+async fn a_session_closes_when_its_token_expires() {
+    let gateway = Gateway::start(|_| {}).await;
+    // Long enough for a slow machine to open the session and get a response.
+    let mut socket = gateway.open_with(&gateway.token_for("acme", &["subscribe:*"], 5), 0).await;
     send(&mut socket, 1, describe()).await;
-    assert_eq!(answer(&mut socket).await.0, 1);
+    assert_eq!(response(&mut socket).await.0, 1);
     assert_eq!(next(&mut socket).await.unwrap_err(), 4401);
 }
 
-/// Its session ends in the same moment, and a client that has the next token comes again with that.
+/// The session expires at the same moment, and the client then reconnects with its renewed token.
 #[tokio::test]
-async fn a_request_that_meets_the_end_of_its_token_at_a_broker_is_to_be_tried_again() {
-    let edge = Edge::start(|_| {}).await;
-    let mut socket = edge.open().await;
+async fn token_expiry_at_a_broker_is_reported_as_retryable() {
+    let gateway = Gateway::start(|_| {}).await;
+    let mut socket = gateway.open().await;
     let expired = wire::Error {
         code: ErrorCode::AuthenticationFailed.into(),
         exact: ErrorCode::TokenExpired.into(),
         ..Default::default()
     };
-    edge.bus.faults(Kind::Describe, [Some(Fault::Refuse(expired))]);
+    gateway.bus.faults(Kind::Describe, [Some(Fault::Refuse(expired))]);
     send(&mut socket, 1, describe()).await;
-    let refused = refusal(&mut socket).await;
+    let refused = error_response(&mut socket).await;
     assert_eq!(refused.code(), ErrorCode::Overloaded);
     assert!(refused.retry_after_ms > 0);
 }
 
 #[tokio::test]
-async fn a_session_goes_on_with_the_next_token_of_its_client() {
-    let edge = Edge::start(|_| {}).await;
+async fn a_session_continues_with_a_renewed_token() {
+    let gateway = Gateway::start(|_| {}).await;
     let ends = now() + 5;
-    let mut socket = edge.open_with(&edge.token_for("acme", &[], 5), 0).await;
+    let mut socket = gateway.open_with(&gateway.token_for("acme", &[], 5), 0).await;
     let hello = |token| Body::Hello(wire::Hello { version: 1, token, ..Default::default() });
-    let others = [edge.token_for("other", &["subscribe:*"], 600), edge.token_of("eve", "acme", &["subscribe:*"], 600)];
+    let others =
+        [gateway.token_for("other", &["subscribe:*"], 600), gateway.token_of("eve", "acme", &["subscribe:*"], 600)];
     for (token, whose) in others.into_iter().zip(["another tenant", "another subject"]) {
         send(&mut socket, 1, hello(token)).await;
-        let refused = refusal(&mut socket).await;
+        let refused = error_response(&mut socket).await;
         assert_eq!((refused.code(), refused.field.as_str()), (ErrorCode::AuthenticationFailed, "token"));
         assert!(refused.message.contains(whose), "{}", refused.message);
     }
-    send(&mut socket, 2, hello(edge.token())).await;
-    let (2, Body::Welcome(welcome), _) = answer(&mut socket).await else { panic!() };
+    send(&mut socket, 2, hello(gateway.token())).await;
+    let (2, Body::Welcome(welcome), _) = response(&mut socket).await else { panic!() };
     assert!(welcome.token_ms > 500_000, "{}", welcome.token_ms);
-    // Whole seconds are counted.
+    // Token expiry has a resolution of one second.
     while now() <= ends + 1 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     send(&mut socket, 3, describe()).await;
-    assert!(matches!(answer(&mut socket).await, (3, Body::TopicDescription(_), _)), "as the next token allows");
+    assert!(matches!(response(&mut socket).await, (3, Body::TopicDescription(_), _)), "the renewed token allows it");
 
-    let late = edge.token_for("acme", &[], -10);
-    let Err(Error::Http(response)) = shake(&edge.url(), Some(&late), "arqonbus.v1").await else { panic!() };
+    let late = gateway.token_for("acme", &[], -10);
+    let Err(Error::Http(response)) = handshake(&gateway.url(), Some(&late), "arqonbus.v1").await else { panic!() };
     assert_eq!(response.headers()["arqonbus-code"], "TOKEN_EXPIRED");
-    let refused = Client::connect(Options::new([edge.url()], late)).await.err().unwrap();
+    let refused = Client::connect(Options::new([gateway.url()], late)).await.err().unwrap();
     assert_eq!(
         (refused.code(), refused.exact_code()),
         (Some(ErrorCode::AuthenticationFailed), Some(ErrorCode::TokenExpired))
@@ -611,60 +617,64 @@ async fn a_session_goes_on_with_the_next_token_of_its_client() {
 
 #[tokio::test]
 async fn a_silent_client_is_pinged_and_then_closed() {
-    let edge = Edge::start(|limits| limits.ping_ms = 2_000).await;
-    let mut awake = edge.open().await;
-    let mut asleep = edge.open().await;
+    let gateway = Gateway::start(|limits| limits.ping_ms = 2_000).await;
+    let mut awake = gateway.open().await;
+    let mut asleep = gateway.open().await;
     let MaybeTlsStream::Plain(stream) = asleep.get_mut() else { panic!() };
     let mut bytes = Vec::new();
-    timeout(PATIENCE, stream.read_to_end(&mut bytes)).await.unwrap().unwrap();
+    timeout(TIMEOUT, stream.read_to_end(&mut bytes)).await.unwrap().unwrap();
     assert!(bytes.windows(2).any(|pair| pair == 4408u16.to_be_bytes()), "{bytes:?}");
     let pings = async { while !matches!(awake.next().await, Some(Ok(Message::Ping(_)))) {} };
-    timeout(PATIENCE, pings).await.expect("the other answers its pings");
+    timeout(TIMEOUT, pings).await.expect("the responsive client is pinged too");
 }
 
 #[tokio::test]
-async fn a_handshake_that_does_not_end_is_ended() {
-    let edge = Edge::start(|limits| limits.handshake_ms = 2_000).await;
-    let mut stream = TcpStream::connect(edge.shield.address()).await.unwrap();
+async fn an_incomplete_handshake_times_out() {
+    let gateway = Gateway::start(|limits| limits.handshake_ms = 2_000).await;
+    let mut stream = TcpStream::connect(gateway.shield.address()).await.unwrap();
     stream.write_all(b"GET /v1/ws HTTP/1.1\r\nhost:").await.unwrap();
-    let ended = timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await.expect("in time");
-    assert!(matches!(ended, Ok(0) | Err(_)), "without a word");
-    let mut mute = shake(&edge.url(), Some(&edge.token()), "arqonbus.v1").await.unwrap();
-    assert_eq!(next(&mut mute).await.unwrap_err(), 4408, "a first frame is part of it");
+    let ended = timeout(TIMEOUT, stream.read_to_end(&mut Vec::new())).await.expect("in time");
+    assert!(matches!(ended, Ok(0) | Err(_)), "closed without a response");
+    let mut silent = handshake(&gateway.url(), Some(&gateway.token()), "arqonbus.v1").await.unwrap();
+    assert_eq!(next(&mut silent).await.unwrap_err(), 4408, "the timeout also covers the first frame");
 }
 
 #[tokio::test]
 async fn the_number_of_connections_is_bounded() {
-    let edge = Edge::start(|limits| limits.connections = 1).await;
-    let first = edge.open().await;
-    let Err(Error::Http(response)) = shake(&edge.url(), Some(&edge.token()), "arqonbus.v1").await else { panic!() };
+    let gateway = Gateway::start(|limits| limits.connections = 1).await;
+    let first = gateway.open().await;
+    let Err(Error::Http(response)) = handshake(&gateway.url(), Some(&gateway.token()), "arqonbus.v1").await else {
+        panic!()
+    };
     assert_eq!(response.status().as_u16(), 503);
     drop(first);
-    edge.wait_for_metric("arqon_shield_connections 0").await;
-    edge.open().await;
+    gateway.wait_for_metric("arqon_shield_connections 0").await;
+    gateway.open().await;
 }
 
 #[tokio::test]
-async fn a_tenant_has_as_many_connections_as_it_may() {
-    let edge = Edge::start(|limits| limits.tenant_connections = Some(1)).await;
-    let first = edge.open().await;
-    let Err(Error::Http(response)) = shake(&edge.url(), Some(&edge.token()), "arqonbus.v1").await else { panic!() };
+async fn connections_are_limited_per_tenant() {
+    let gateway = Gateway::start(|limits| limits.tenant_connections = Some(1)).await;
+    let first = gateway.open().await;
+    let Err(Error::Http(response)) = handshake(&gateway.url(), Some(&gateway.token()), "arqonbus.v1").await else {
+        panic!()
+    };
     assert_eq!(response.status().as_u16(), 503);
-    // A page sees no status.
-    let mut request = edge.url().into_client_request().unwrap();
+    // A browser cannot see the HTTP status.
+    let mut request = gateway.url().into_client_request().unwrap();
     request.headers_mut().insert("origin", HeaderValue::from_static("https://app.example"));
-    let protocols = format!("arqonbus.v1, arqonbus.bearer.{}", edge.token());
+    let protocols = format!("arqonbus.v1, arqonbus.bearer.{}", gateway.token());
     request.headers_mut().insert("sec-websocket-protocol", HeaderValue::from_str(&protocols).unwrap());
-    let (mut page, _) = connect_async(request).await.unwrap();
-    assert_eq!(next(&mut page).await.unwrap_err(), 4429);
-    edge.open_with(&edge.token_for("other", &[], 600), 0).await;
-    drop((first, page));
-    edge.wait_for_metric("arqon_shield_connections 0").await;
-    edge.open().await;
+    let (mut browser, _) = connect_async(request).await.unwrap();
+    assert_eq!(next(&mut browser).await.unwrap_err(), 4429);
+    gateway.open_with(&gateway.token_for("other", &[], 600), 0).await;
+    drop((first, browser));
+    gateway.wait_for_metric("arqon_shield_connections 0").await;
+    gateway.open().await;
 }
 
-/// A proxy that ends a connection on which nothing travels for three seconds.
-async fn impatient_proxy(to: std::net::SocketAddr) -> std::net::SocketAddr {
+/// A proxy that closes a connection after three idle seconds.
+async fn idle_timeout_proxy(to: std::net::SocketAddr) -> std::net::SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -689,61 +699,62 @@ async fn impatient_proxy(to: std::net::SocketAddr) -> std::net::SocketAddr {
 
 #[tokio::test]
 async fn pings_keep_an_idle_connection_through_a_proxy() {
-    let edge = Edge::start(|limits| limits.ping_ms = 1_000).await;
-    let url = format!("ws://{}/v1/ws", impatient_proxy(edge.shield.address()).await);
-    let mut socket = shake(&url, Some(&edge.token()), "arqonbus.v1").await.unwrap();
+    let gateway = Gateway::start(|limits| limits.ping_ms = 1_000).await;
+    let url = format!("ws://{}/v1/ws", idle_timeout_proxy(gateway.shield.address()).await);
+    let mut socket = handshake(&url, Some(&gateway.token()), "arqonbus.v1").await.unwrap();
     send(&mut socket, 0, Body::Hello(wire::Hello::default())).await;
-    assert!(matches!(answer(&mut socket).await, (0, Body::Welcome(_), _)));
+    assert!(matches!(response(&mut socket).await, (0, Body::Welcome(_), _)));
     // Four seconds without a frame.
     for _ in 0..4 {
-        assert!(matches!(timeout(PATIENCE, socket.next()).await, Ok(Some(Ok(Message::Ping(_))))));
+        assert!(matches!(timeout(TIMEOUT, socket.next()).await, Ok(Some(Ok(Message::Ping(_))))));
     }
     send(&mut socket, 1, describe()).await;
-    assert!(matches!(answer(&mut socket).await, (1, Body::TopicDescription(_), _)));
+    assert!(matches!(response(&mut socket).await, (1, Body::TopicDescription(_), _)));
 }
 
 #[tokio::test]
-async fn stopping_says_goodbye_to_one_after_the_other() {
-    let edge = Edge::start(|_| {}).await;
+async fn shutdown_closes_sessions_one_at_a_time() {
+    let gateway = Gateway::start(|_| {}).await;
     let mut sockets = Vec::new();
     for _ in 0..50 {
-        sockets.push(edge.open().await);
+        sockets.push(gateway.open().await);
     }
     let begin = Instant::now();
-    let stopped = tokio::spawn(edge.shield.shutdown());
+    let stopped = tokio::spawn(gateway.shield.shutdown());
     for socket in &mut sockets {
         assert_eq!(next(socket).await.unwrap_err(), 1001);
     }
-    assert!(begin.elapsed() >= Duration::from_millis(49), "they do not all come to the next Shield at once");
+    assert!(begin.elapsed() >= Duration::from_millis(49), "closes are staggered");
     stopped.await.unwrap();
 }
 
 #[tokio::test]
 async fn readiness_follows_the_brokers() {
-    let mut edge = Edge::start(|_| {}).await;
-    assert!(edge.admin("/healthz").await.starts_with("HTTP/1.1 200"));
-    assert!(edge.admin("/readyz").await.starts_with("HTTP/1.1 200"));
+    let mut gateway = Gateway::start(|_| {}).await;
+    assert!(gateway.admin("/healthz").await.starts_with("HTTP/1.1 200"));
+    assert!(gateway.admin("/readyz").await.starts_with("HTTP/1.1 200"));
     for node in 0..3 {
-        edge.bus.kill(node).await;
+        gateway.bus.kill(node).await;
     }
-    assert!(edge.admin("/readyz").await.starts_with("HTTP/1.1 503"));
-    let mut socket = edge.open().await;
+    assert!(gateway.admin("/readyz").await.starts_with("HTTP/1.1 503"));
+    let mut socket = gateway.open().await;
     let produce = wire::Produce { topic: "t".into(), ..Default::default() };
     let mut junk = BytesMut::from(
         &encode_frame(&wire::Frame { request_id: 1, body: Some(Body::Produce(produce)) }, 4).unwrap()[..],
     );
     junk.extend_from_slice(b"junk");
     socket.send(Message::Binary(junk.freeze())).await.unwrap();
-    assert_eq!(refusal(&mut socket).await.code(), wire::ErrorCode::ValidationError);
+    assert_eq!(error_response(&mut socket).await.code(), wire::ErrorCode::ValidationError);
 }
 
 #[tokio::test]
-async fn a_shield_that_cannot_start_names_the_key() {
-    let edge = Edge::start(|_| {}).await;
-    let taken = edge.shield.address().to_string();
-    let error = Shield::start(Config { listen: taken.clone(), ..edge.config.clone() }).await.unwrap_err().to_string();
+async fn startup_errors_name_the_key() {
+    let gateway = Gateway::start(|_| {}).await;
+    let taken = gateway.shield.address().to_string();
+    let error =
+        Shield::start(Config { listen: taken.clone(), ..gateway.config.clone() }).await.unwrap_err().to_string();
     assert!(error.starts_with(&format!("listen: cannot listen on {taken}")), "{error}");
-    let mut config = edge.config.clone();
+    let mut config = gateway.config.clone();
     std::fs::write(&config.auth.keys[0].public_key_file, "junk").unwrap();
     let error = Shield::start(config.clone()).await.unwrap_err().to_string();
     assert!(error.starts_with("auth.keys: "), "{error}");
