@@ -1,4 +1,4 @@
-//! A native operator: answers every job with its own payload, in capitals.
+//! A native operator that returns each job's payload in upper case.
 //!
 //! ```text
 //! ARQON_SERVER=127.0.0.1:7700 ARQON_TOKEN=... cargo run --release -p arqon-operators --example echo

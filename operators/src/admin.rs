@@ -24,9 +24,9 @@ pub(crate) struct Admin {
 
 impl Admin {
     pub(crate) async fn bind(address: SocketAddr, metrics: Metrics) -> Result<Self, Error> {
-        let refuse = |error: std::io::Error| Error::Listen { address, reason: error.to_string() };
-        let listener = TcpListener::bind(address).await.map_err(refuse)?;
-        let address = listener.local_addr().map_err(refuse)?;
+        let to_error = |error: std::io::Error| Error::Listen { address, reason: error.to_string() };
+        let listener = TcpListener::bind(address).await.map_err(to_error)?;
+        let address = listener.local_addr().map_err(to_error)?;
         Ok(Self { listener, metrics, address })
     }
 
@@ -38,7 +38,7 @@ impl Admin {
             .route("/readyz", get(ready))
             .with_state(self.metrics);
         if let Err(error) = axum::serve(self.listener, router).await {
-            tracing::error!(address = %self.address, %error, "the admin listener ended");
+            tracing::error!(address = %self.address, %error, "the admin listener stopped");
         }
     }
 }

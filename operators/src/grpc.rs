@@ -8,18 +8,18 @@
 //!   descriptors loads descriptors, including editions
 //!   any         `google.protobuf.Any` of types that are not loaded
 //!   status      maps status codes to job outcomes
-//!   exchange    one unary call over HTTP/2
+//!   unary       one unary call over HTTP/2
 //! ```
 
 mod any;
 mod config;
 mod descriptors;
-mod exchange;
 mod method;
 mod reflection;
 mod status;
 #[cfg(test)]
 mod tests;
+mod unary;
 mod wire;
 mod worker;
 

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_stay_as_they_are_written() {
+    fn values_keep_their_original_text() {
         let text =
             r#" { "a" : 340282366920938463463374607431768211455.50 ,"b\u0041":[1, {"x":2}],"c":"}\"," ,"d":{}} "#;
         let Document::Object(members) = parse(text.as_bytes()).unwrap() else { panic!("not an object") };
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_json_is_an_error() {
+    fn invalid_json_is_an_error() {
         for bytes in
             [&b""[..], b"{", b"{}x", b"{\"a\"}", b"{\"a\":}", b"{\"a\":1,}", b"{,}", b"\"\xff\"", b"NaN", b"{}{}"]
         {
@@ -84,7 +84,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn members_are_those_that_the_library_reads(
+        fn members_match_those_of_the_input(
             members in prop::collection::btree_map(".{0,6}", prop::sample::select(vec!["1", "-2.5e3", "null", "[[],{}]", "\"a,}:\\\\\"", "{\"a\":{}}"]), 0..6),
             gap in "[ \n\t]{0,2}",
         ) {

@@ -13,20 +13,28 @@
 
 mod admin;
 mod error;
+mod framework;
 mod grpc;
 mod http;
 mod json;
-mod kit;
 mod shim;
 
 pub use error::{ConfigError, Error};
+pub use framework::{
+    AttemptError, DRAIN_MAX, HEARTBEAT_SCHEMA, JobEnd, JobError, Metrics, Operator, PARALLELISM_MAX,
+    REGISTRATION_SCHEMA, RunOptions, check_registration, failed_result, job_id, result_id, run,
+};
 pub use grpc::{GrpcMethod, GrpcPayload, GrpcShim, GrpcShimConfig, run_grpc};
 pub use http::{HttpShim, HttpShimConfig, run_http};
-pub use kit::{
-    DRAIN_MAX, HEARTBEAT_SCHEMA, JobEnd, JobError, Metrics, Operator, PARALLELISM_MAX, REGISTRATION_SCHEMA, RunOptions,
-    Setback, check_registration, failed_result, job_id, result_id, run,
-};
 pub use shim::{
-    config::{Secret, ShimConfig, TOKEN_VARIABLES, TakesReplays},
+    config::{ReplayMode, Secret, ShimConfig, TOKEN_VARIABLES},
     statuses::FinalStatus,
 };
+
+/// The former name of [`AttemptError`].
+#[deprecated(note = "renamed to `AttemptError`")]
+pub type Setback = AttemptError;
+
+/// The former name of [`ReplayMode`].
+#[deprecated(note = "renamed to `ReplayMode`")]
+pub type TakesReplays = ReplayMode;

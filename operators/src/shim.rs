@@ -11,15 +11,15 @@ pub(crate) mod config;
 pub(crate) mod headers;
 pub(crate) mod message;
 pub(crate) mod operator;
+pub(crate) mod outages;
 mod rejections;
 pub(crate) mod statuses;
-pub(crate) mod troubles;
 
 use std::{net::SocketAddr, pin::pin};
 
 use arqon_sdk::{Client, Credentials, Options};
 
-use crate::{Error, Metrics, admin::Admin, kit::run_in_group};
+use crate::{Error, Metrics, admin::Admin, framework::run_in_group};
 use operator::{ShimOperator, Worker};
 
 /// A shim whose configuration has been checked and whose admin address is bound.

@@ -1,5 +1,5 @@
-//! Operators on a real node in this process: jobs in, results out.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! Tests operators against a real in-process node.
+#![expect(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +12,7 @@ use std::{
 };
 
 use arqon_operators::{
-    Error, HttpShim, HttpShimConfig, JobError, Operator, RunOptions, Setback, result_id, run, run_http,
+    AttemptError, Error, HttpShim, HttpShimConfig, JobError, Operator, RunOptions, result_id, run, run_http,
 };
 use arqon_proto::{Claims, EventType, TokenAlgorithm, TokenKeyPair, TokenSigner, wire};
 use arqon_sdk::{Client, ConsumerOptions, Event, From, NewEvent, Options, ProducerOptions};
@@ -26,28 +26,28 @@ use tokio::{
 };
 use wire::control_client::ControlClient;
 
-/// Nothing here takes so long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Generous timeout for operations that should succeed.
+const TIMEOUT: Duration = Duration::from_secs(60);
 const PARTITIONS: u32 = 2;
 
 struct Bus {
     node: Node,
     addresses: ListenAddresses,
     signer: TokenSigner,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Bus {
     async fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let pair = TokenKeyPair::generate().unwrap();
-        std::fs::write(folder.path().join("token.pem"), &pair.public_key_pem).unwrap();
+        std::fs::write(directory.path().join("token.pem"), &pair.public_key_pem).unwrap();
         let text = format!(
             r#"
 node = 1
 cluster = "test"
 bootstrap = true
-data = "{folder}/data"
+data = "{directory}/data"
 cluster_secret = "a secret for tests of 32 bytes or more"
 [listen]
 client = "127.0.0.1:0"
@@ -56,9 +56,9 @@ control = "127.0.0.1:0"
 admin = "127.0.0.1:0"
 [[auth.keys]]
 algorithm = "EdDSA"
-public_key_file = "{folder}/token.pem"
+public_key_file = "{directory}/token.pem"
 "#,
-            folder = folder.path().display()
+            directory = directory.path().display()
         );
         let node = Node::start(Config::parse(&text).unwrap()).await.unwrap();
         let ready = async {
@@ -66,10 +66,10 @@ public_key_file = "{folder}/token.pem"
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(PATIENCE, ready).await.expect("the node is ready in time");
+        timeout(TIMEOUT, ready).await.expect("the node is ready in time");
         let signer = TokenSigner::from_pem(TokenAlgorithm::EdDSA, None, pair.private_key_pem.as_bytes()).unwrap();
         let addresses = node.addresses();
-        Self { node, addresses, signer, _folder: folder }
+        Self { node, addresses, signer, _directory: directory }
     }
 
     fn token(&self, role: &str, permissions: &[&str]) -> String {
@@ -129,13 +129,13 @@ public_key_file = "{folder}/token.pem"
         producer.flush().await.unwrap();
     }
 
-    /// Waits for `count` results; then reads the whole topic once more to see any too many.
+    /// Waits for `count` results, then rereads the whole topic to check that there are no more.
     async fn results(&self, topic: &str, count: usize) -> Vec<Event> {
         let client = self.client(self.token("admin", &[])).await;
         let options = ConsumerOptions { from: From::Earliest, ..Default::default() };
         let mut consumer = client.consumer(topic, options.clone()).await.unwrap();
         for seen in 0..count {
-            let next = timeout(PATIENCE, consumer.next()).await;
+            let next = timeout(TIMEOUT, consumer.next()).await;
             next.unwrap_or_else(|_| panic!("result {seen} of {count} comes in time")).unwrap();
         }
         let options = ConsumerOptions { stop_at_end: true, ..options };
@@ -144,7 +144,7 @@ public_key_file = "{folder}/token.pem"
         while let Some(event) = consumer.next().await.unwrap() {
             all.push(event);
         }
-        assert_eq!(all.len(), count, "one result a job");
+        assert_eq!(all.len(), count, "one result per job");
         all
     }
 }
@@ -182,7 +182,7 @@ fn registration(id: &str) -> wire::OperatorRegistration {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_native_operator_gives_every_job_its_one_result() {
+async fn a_native_operator_stores_one_result_per_job() {
     let bus = Bus::start().await;
     bus.create("echo.jobs").await;
     let token = bus.token("", &["subscribe:echo.jobs", "publish:echo.results", "execute:generic"]);
@@ -195,7 +195,7 @@ async fn a_native_operator_gives_every_job_its_one_result() {
     bus.publish("echo.jobs", 20, |index| index.to_string()).await;
     let results = bus.results("echo.results", 20).await;
     stop.send(()).unwrap();
-    timeout(PATIENCE, running).await.expect("it stops in time").unwrap().unwrap();
+    timeout(TIMEOUT, running).await.expect("it stops in time").unwrap().unwrap();
 
     let by_key: BTreeMap<String, &Event> =
         results.iter().map(|result| (String::from_utf8(result.key.to_vec()).unwrap(), result)).collect();
@@ -226,8 +226,8 @@ async fn a_native_operator_gives_every_job_its_one_result() {
     bus.node.shutdown().await;
 }
 
-/// A worker that answers every job, and says when it got the first one of them. While it is
-/// held it takes jobs and gives no answers.
+/// A worker that responds to every job and signals when the first one arrives. While `open` is false, it accepts jobs
+/// but does not respond.
 struct HttpWorker {
     address: SocketAddr,
     posts: Arc<AtomicU32>,
@@ -296,12 +296,11 @@ async fn jobs_of_a_shim_that_dies_are_done_by_another() {
     bus.create("genesis.jobs").await;
     let held = HttpWorker::start(false).await;
     let dying = HttpShim::bind(shim_config(&bus, held.address, "g-1", "")).await.unwrap();
-    // On a runtime of its own, which ends with all that it holds: as when a process is killed,
-    // nothing is given back.
+    // Dropping a separate runtime simulates a killed process: no job is returned to the queue.
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.spawn(dying.run(std::future::pending()));
     bus.publish("genesis.jobs", 30, |index| format!("{{\"job_id\":{index}}}")).await;
-    timeout(PATIENCE, held.first.notified()).await.expect("a job reaches the first worker");
+    timeout(TIMEOUT, held.first.notified()).await.expect("a job reaches the first worker");
     runtime.shutdown_background();
 
     let worker = HttpWorker::start(true).await;
@@ -312,23 +311,23 @@ async fn jobs_of_a_shim_that_dies_are_done_by_another() {
     let running = tokio::spawn(shim.run(async { stopped.await.unwrap_or_default() }));
     check_seeds(&bus.results("genesis.results", 30).await);
 
-    // A result can be read before the shim is told that it is kept, and counts it.
+    // A result is readable before the shim receives the ack and counts it.
     let counted = async { while !get(admin, "/metrics").await.contains("jobs_total{end=\"done\"} 30") {} };
-    timeout(PATIENCE, counted).await.expect("all are counted");
+    timeout(TIMEOUT, counted).await.expect("all are counted");
     assert!(get(admin, "/readyz").await.starts_with("HTTP/1.1 200"));
     assert!(get(admin, "/healthz").await.contains("ok"));
     stop.send(()).unwrap();
-    timeout(PATIENCE, running).await.expect("it stops in time").unwrap().unwrap();
+    timeout(TIMEOUT, running).await.expect("it stops in time").unwrap().unwrap();
     assert!(TcpStream::connect(admin).await.is_err(), "the admin port is closed");
     bus.node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shim_outlives_the_token_that_it_began_with() {
+async fn a_shim_reloads_its_token_file() {
     let bus = Bus::start().await;
     bus.create("genesis.jobs").await;
     let worker = HttpWorker::start(true).await;
-    let file = bus._folder.path().join("shim.token");
+    let file = bus._directory.path().join("shim.token");
     let ends = now_seconds() + 5;
     std::fs::write(&file, bus.token_until(ends, "admin", &[])).unwrap();
     let config = shim_config(&bus, worker.address, "g-1", "");
@@ -338,66 +337,66 @@ async fn a_shim_outlives_the_token_that_it_began_with() {
     bus.publish("genesis.jobs", 5, |index| format!("{{\"job_id\":{index}}}")).await;
     bus.results("genesis.results", 5).await;
     std::fs::write(&file, bus.token("admin", &[])).unwrap();
-    // Nodes count whole seconds.
+    // Token expiry has a resolution of one second.
     while now_seconds() <= ends + 1 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     bus.publish("genesis.jobs", 5, |index| format!("{{\"job_id\":{}}}", index + 5)).await;
     check_seeds(&bus.results("genesis.results", 10).await);
     stop.send(()).unwrap();
-    timeout(PATIENCE, running).await.expect("it stops in time").unwrap().unwrap();
+    timeout(TIMEOUT, running).await.expect("it stops in time").unwrap().unwrap();
     bus.node.shutdown().await;
 }
 
 /// A job's partition and offset.
-type Place = (u32, u64);
+type JobPosition = (u32, u64);
 
-/// How often each job was begun, and what was told of attempts that is not so.
+/// Counts how often each job was started, and records attempt numbers that do not match.
 #[derive(Clone, Default)]
-struct Begun(Arc<Mutex<Seen>>);
+struct StartLog(Arc<Mutex<Seen>>);
 
 #[derive(Default)]
 struct Seen {
-    begun: BTreeMap<Place, u32>,
+    starts: BTreeMap<JobPosition, u32>,
     wrong: Vec<String>,
 }
 
-impl Begun {
-    fn begin(&self, job: Place, attempt: u32) {
-        let Seen { begun, wrong } = &mut *self.0.lock().unwrap();
-        let count = begun.entry(job).or_default();
+impl StartLog {
+    fn record_start(&self, job: JobPosition, attempt: u32) {
+        let Seen { starts, wrong } = &mut *self.0.lock().unwrap();
+        let count = starts.entry(job).or_default();
         *count += 1;
         if *count != attempt {
-            wrong.push(format!("job {job:?} is begun for the {count}. time, as attempt {attempt}"));
+            wrong.push(format!("start number {count} of job {job:?} has attempt number {attempt}"));
         }
     }
 
     fn total(&self) -> u32 {
-        self.0.lock().unwrap().begun.values().sum()
+        self.0.lock().unwrap().starts.values().sum()
     }
 }
 
-/// Begins each job, and never ends one while it is held.
-struct Holding(Begun, tokio::sync::watch::Receiver<bool>);
+/// Starts each job, and finishes none until the gate opens.
+struct Holding(StartLog, tokio::sync::watch::Receiver<bool>);
 
 impl Operator for Holding {
     async fn run(&self, job: &Event, attempt: u32) -> Result<NewEvent, JobError> {
-        self.0.begin((job.partition, job.offset), attempt);
+        self.0.record_start((job.partition, job.offset), attempt);
         self.1.clone().wait_for(|open| *open).await.unwrap();
         Ok(NewEvent::new("done"))
     }
 }
 
-/// An HTTP worker that does the same.
-async fn holding_worker(begun: Begun, open: tokio::sync::watch::Receiver<bool>) -> SocketAddr {
+/// The HTTP equivalent of `Holding`.
+async fn holding_worker(starts: StartLog, open: tokio::sync::watch::Receiver<bool>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let distill = move |headers: axum::http::HeaderMap| {
-        let (begun, mut open) = (begun.clone(), open.clone());
+        let (starts, mut open) = (starts.clone(), open.clone());
         async move {
             let number = |name: &str| headers[name].to_str().unwrap().parse::<u64>().unwrap();
             let job = (number("x-arqon-job-partition") as u32, number("x-arqon-job-offset"));
-            begun.begin(job, number("x-arqon-job-attempt") as u32);
+            starts.record_start(job, number("x-arqon-job-attempt") as u32);
             open.wait_for(|open| *open).await.unwrap();
             "{}"
         }
@@ -407,17 +406,17 @@ async fn holding_worker(begun: Begun, open: tokio::sync::watch::Receiver<bool>) 
     address
 }
 
-/// The story: a deployment restarts its operators again and again, some are killed. Each time four jobs are begun. A job
-/// has as many attempts as were begun, and only one that was begun five times is given up.
+/// A deployment restarts its operators repeatedly, and kills some of them. Only a job that was started uses an attempt,
+/// and only one that was started five times is dead-lettered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_costs_no_job_an_attempt_that_was_not_begun() {
+async fn a_restart_uses_no_attempts_of_unstarted_jobs() {
     let bus = Bus::start().await;
     for (kind, is_shim) in [("native", false), ("genesis", true)] {
         let topic = format!("{kind}.jobs");
         bus.create(&topic).await;
         bus.publish(&topic, 16, |index| format!("{{\"job_id\":{index}}}")).await;
-        let (begun, gate) = (Begun::default(), tokio::sync::watch::Sender::new(false));
-        let worker = holding_worker(begun.clone(), gate.subscribe()).await;
+        let (starts, gate) = (StartLog::default(), tokio::sync::watch::Sender::new(false));
+        let worker = holding_worker(starts.clone(), gate.subscribe()).await;
         let start = |stopped: oneshot::Receiver<()>| {
             let (runtime, stopped) =
                 (tokio::runtime::Runtime::new().unwrap(), async { stopped.await.unwrap_or_default() });
@@ -429,7 +428,7 @@ async fn a_restart_costs_no_job_an_attempt_that_was_not_begun() {
                 let lease = Duration::from_secs(1);
                 let options =
                     RunOptions { drain: Duration::ZERO, lease, parallelism: 1, ..RunOptions::new(&*topic, "native") };
-                let operator = Holding(begun.clone(), gate.subscribe());
+                let operator = Holding(starts.clone(), gate.subscribe());
                 let (server, token) = (bus.server(), bus.token("admin", &[]));
                 runtime.spawn(async move {
                     let client = Client::connect(Options::new([server], token)).await?;
@@ -441,17 +440,17 @@ async fn a_restart_costs_no_job_an_attempt_that_was_not_begun() {
         for round in 1..=8 {
             let (stop, stopped) = oneshot::channel();
             let (runtime, running) = start(stopped);
-            let all_begun = async {
-                while begun.total() < round {
+            let all_started = async {
+                while starts.total() < round {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
             };
-            timeout(PATIENCE, all_begun).await.expect("an operator that is started again is served at once");
+            timeout(TIMEOUT, all_started).await.expect("a restarted operator gets a job immediately");
             if round % 2 == 0 {
                 stop.send(()).unwrap();
-                timeout(PATIENCE, running).await.expect("it stops in time").unwrap().unwrap();
+                timeout(TIMEOUT, running).await.expect("it stops in time").unwrap().unwrap();
             }
-            // The others are killed: nothing is given back.
+            // In the other rounds the operator is killed, and returns no jobs.
             runtime.shutdown_background();
         }
         gate.send_replace(true);
@@ -459,13 +458,13 @@ async fn a_restart_costs_no_job_an_attempt_that_was_not_begun() {
         let (runtime, running) = start(stopped);
         let results = bus.results(&format!("{kind}.results"), 16).await;
         stop.send(()).unwrap();
-        timeout(PATIENCE, running).await.expect("it stops in time").unwrap().unwrap();
+        timeout(TIMEOUT, running).await.expect("it stops in time").unwrap().unwrap();
         runtime.shutdown_background();
-        let Seen { begun, wrong } = &*begun.0.lock().unwrap();
+        let Seen { starts, wrong } = &*starts.0.lock().unwrap();
         assert!(wrong.is_empty(), "{kind}: {wrong:?}");
         for result in &results {
             let cause = result.cause.as_ref().unwrap();
-            let count = begun[&(cause.partition, cause.offset)];
+            let count = starts[&(cause.partition, cause.offset)];
             assert!(!payload(result).contains("DEAD_LETTERED") || count >= 5, "{kind}: {count} {}", payload(result));
         }
     }
@@ -480,10 +479,15 @@ impl Operator for Postponing {
         Ok(NewEvent::new("done"))
     }
 
-    async fn attend(&self, job: &Event, attempt: u32, _: Option<&arqon_sdk::Replay>) -> Result<NewEvent, Setback> {
+    async fn dispatch(
+        &self,
+        job: &Event,
+        attempt: u32,
+        _: Option<&arqon_sdk::Replay>,
+    ) -> Result<NewEvent, AttemptError> {
         let Some(tried) = &self.0 else { return Ok(self.run(job, attempt).await?) };
         tried.notify_one();
-        Err(Setback::postponed(Duration::ZERO, "the service is down"))
+        Err(AttemptError::postponed(Duration::ZERO, "the service is down"))
     }
 }
 
@@ -497,7 +501,7 @@ async fn a_clean_stop_during_an_outage_costs_no_attempt() {
     for _ in 0..30 {
         let tried = Arc::new(Notify::new());
         let stopped = run(&client, registration("one"), options(), Postponing(Some(tried.clone())), tried.notified());
-        timeout(PATIENCE, stopped).await.expect("no job is left").unwrap();
+        timeout(TIMEOUT, stopped).await.expect("no job is left").unwrap();
     }
     let all_done = async {
         assert!(bus.results("native.results", 8).await.iter().all(|result| payload(result) == "done"));
@@ -520,23 +524,23 @@ async fn jobs_that_reach_a_worker_twice_have_one_result() {
         running.push(tokio::spawn(shim.run(async { stopped.await.unwrap_or_default() })));
     }
     bus.publish("genesis.jobs", 12, |index| format!("{{\"job_id\":{index}}}")).await;
-    timeout(PATIENCE, held.first.notified()).await.expect("a job reaches the worker");
-    // One shim ends with jobs at the worker, whose answers nobody hears.
+    timeout(TIMEOUT, held.first.notified()).await.expect("a job reaches the worker");
+    // Abort one shim while its jobs are at the worker, so their responses are lost.
     running.remove(0).abort();
     held.open.send_replace(true);
     check_seeds(&bus.results("genesis.results", 12).await);
     assert!(held.posts.load(Ordering::SeqCst) >= 12);
     stops.remove(1).send(()).unwrap();
-    timeout(PATIENCE, running.remove(0)).await.expect("it stops in time").unwrap().unwrap();
+    timeout(TIMEOUT, running.remove(0)).await.expect("it stops in time").unwrap().unwrap();
     bus.node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_wrong_at_the_start_is_one_line_that_names_it() {
+async fn startup_errors_are_one_line_and_name_the_cause() {
     let bus = Bus::start().await;
     let worker: SocketAddr = "127.0.0.1:9".parse().unwrap();
     let failure = async |config: HttpShimConfig| -> String {
-        let ended = timeout(PATIENCE, run_http(config, std::future::pending())).await.expect("it ends in time");
+        let ended = timeout(TIMEOUT, run_http(config, std::future::pending())).await.expect("it ends in time");
         let text = ended.unwrap_err().to_string();
         assert!(!text.contains('\n'), "{text}");
         text
@@ -569,11 +573,10 @@ async fn what_is_wrong_at_the_start_is_one_line_that_names_it() {
     bus.node.shutdown().await;
 }
 
-/// The story: the proxy before a worker has nobody to ask while that is replaced. One job of the queue ends the worker
-/// whenever it is posted.
+/// A proxy reports outages while its worker is redeployed. One poison job crashes the worker every time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deploy_costs_no_job_and_one_that_breaks_the_worker_is_given_up() {
-    const TROUBLES: [u16; 8] = [503, 502, 504, 521, 429, 530, 502, 503];
+async fn jobs_survive_a_deploy_and_a_poison_job_is_dead_lettered() {
+    const OUTAGE_STATUSES: [u16; 8] = [503, 502, 504, 521, 429, 530, 502, 503];
     const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let bus = Bus::start().await;
     bus.create_with("genesis.jobs", 1).await;
@@ -586,9 +589,9 @@ async fn a_deploy_costs_no_job_and_one_that_breaks_the_worker_is_given_up() {
     let posts = AtomicU32::default();
     let distill = move |headers: axum::http::HeaderMap, body: String| {
         let post = posts.fetch_add(1, Ordering::SeqCst) as usize;
-        let trouble = TROUBLES.get(post).copied().or(body.contains(":7}").then_some(502));
+        let failure = OUTAGE_STATUSES.get(post).copied().or(body.contains(":7}").then_some(502));
         let is_first = headers["x-arqon-job-attempt"] == "1" && headers["tracestate"] == "a=1";
-        let status = if is_first { trouble.unwrap_or(200) } else { 400 };
+        let status = if is_first { failure.unwrap_or(200) } else { 400 };
         std::future::ready((axum::http::StatusCode::from_u16(status).unwrap(), "{}"))
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -599,10 +602,14 @@ async fn a_deploy_costs_no_job_and_one_that_breaks_the_worker_is_given_up() {
     tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
     let running = tokio::spawn(run_http(config, std::future::pending()));
     let results = bus.results("genesis.results", 20).await;
-    let (given_up, done): (Vec<_>, _) = results.iter().partition(|result| payload(result).contains("error"));
+    let (dead_lettered, done): (Vec<_>, _) = results.iter().partition(|result| payload(result).contains("error"));
     assert!(done.iter().all(|result| result.traceparent == TRACE && result.headers["tracestate"] == "a=1"));
-    let [given_up] = given_up[..] else { panic!("{given_up:?}") };
-    assert!(payload(given_up).contains("DEAD_LETTERED") && payload(given_up).contains("502"), "{}", payload(given_up));
+    let [dead_lettered] = dead_lettered[..] else { panic!("{dead_lettered:?}") };
+    assert!(
+        payload(dead_lettered).contains("DEAD_LETTERED") && payload(dead_lettered).contains("502"),
+        "{}",
+        payload(dead_lettered)
+    );
     running.abort();
     bus.node.shutdown().await;
 }
@@ -629,8 +636,8 @@ async fn a_shim_is_ready_only_when_it_can_take_jobs() {
             _ = shim.run(std::future::pending()) => false,
         }
     };
-    assert!(!timeout(PATIENCE, becomes_ready()).await.unwrap(), "the topic is missing");
+    assert!(!timeout(TIMEOUT, becomes_ready()).await.unwrap(), "the topic is missing");
     bus.create("genesis.jobs").await;
-    assert!(timeout(PATIENCE, becomes_ready()).await.unwrap());
+    assert!(timeout(TIMEOUT, becomes_ready()).await.unwrap());
     bus.node.shutdown().await;
 }

@@ -1,7 +1,7 @@
 //! `google.protobuf.Any`, whose JSON form needs the descriptor of the type inside.
 //!
 //! The method's file need not import that type. The shim then looks for it among the well-known types and by
-//! reflection. If it stays unknown, an answer shows it as `{"@type": "...", "value": "<base64>"}`.
+//! reflection. If it stays unknown, the result shows it as `{"@type": "...", "value": "<base64>"}`.
 
 use std::collections::BTreeSet;
 
@@ -65,7 +65,7 @@ pub(crate) fn unwrap_json(json: &str) -> String {
 
 fn wrap_message(message: &mut DynamicMessage, unknown: &mut BTreeSet<String>, depth: usize) -> Result<(), String> {
     if depth > DEPTH_MAX {
-        return Err(format!("it is nested more than {DEPTH_MAX} levels deep"));
+        return Err(format!("the message is nested more than {DEPTH_MAX} levels deep"));
     }
     let descriptor = message.descriptor();
     if descriptor.full_name() != "google.protobuf.Any" {

@@ -14,13 +14,13 @@ use toml::{
 
 use crate::{
     ConfigError,
-    shim::config::{ShimConfig, read, refuse, toml_error},
+    shim::config::{ShimConfig, invalid, read, toml_error},
 };
 
 /// The default service, defined in `operator.proto` for workers written for the shim.
-pub(crate) const OWN_SERVICE: &str = "arqonbus.v1.Operator";
+pub(crate) const DEFAULT_SERVICE: &str = "arqonbus.v1.Operator";
 /// The default method.
-pub(crate) const OWN_METHOD: &str = "Run";
+pub(crate) const DEFAULT_METHOD: &str = "Run";
 
 /// Configuration of the gRPC shim: the common shim keys and those of [`GrpcMethod`], in one file.
 #[derive(Clone, Debug, PartialEq)]
@@ -64,9 +64,9 @@ impl GrpcShimConfig {
     /// The file cannot be read, is not TOML, or has an unknown key or an invalid value.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let mut config = Self::parse(&read(path)?)?;
-        let folder = path.parent().unwrap_or(Path::new(""));
-        config.shim.lie_in(folder);
-        config.call.descriptor_file = config.call.descriptor_file.map(|file| folder.join(file));
+        let directory = path.parent().unwrap_or(Path::new(""));
+        config.shim.resolve_paths(directory);
+        config.call.descriptor_file = config.call.descriptor_file.map(|file| directory.join(file));
         Ok(config)
     }
 
@@ -76,10 +76,10 @@ impl GrpcShimConfig {
     /// As [`GrpcShimConfig::load`].
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
         let config = from_toml(text).map_err(|error| {
-            let mut refused = toml_error(text, &error);
+            let mut config_error = toml_error(text, &error);
             let all = format!("expected one of `{}`, ", KEYS.join("`, `"));
-            refused.problem = refused.problem.replacen("expected one of ", &all, 1);
-            refused
+            config_error.problem = config_error.problem.replacen("expected one of ", &all, 1);
+            config_error
         })?;
         config.check()?;
         Ok(config)
@@ -93,20 +93,29 @@ impl GrpcShimConfig {
         self.shim.check()?;
         let url = self.url()?;
         if url.path() != "/" || url.query().is_some() {
-            return refuse("url", format!("{:?} has a path; what is called is the key method", self.shim.url));
+            return invalid(
+                "url",
+                format!("{:?} must not have a path; set the method with the `method` key", self.shim.url),
+            );
         }
         let headers = self.headers.keys().chain(self.header_files.keys()).chain(&self.pass_headers);
         if let Some(name) = headers.into_iter().find(|name| name.to_ascii_lowercase().starts_with("grpc-")) {
-            return refuse("headers", format!("{name:?} belongs to gRPC itself"));
+            return invalid("headers", format!("{name:?} is reserved by gRPC"));
         }
         let GrpcMethod { method, payload, descriptor_file } = &self.call;
         self.method()?;
         if method.is_none() && (payload.is_some() || descriptor_file.is_some()) {
             let key = if payload.is_some() { "payload" } else { "descriptor_file" };
-            return refuse(key, format!("means nothing without method: {OWN_SERVICE} is known, and takes any payload"));
+            return invalid(
+                key,
+                format!("requires `method`; the default service {DEFAULT_SERVICE} accepts any payload"),
+            );
         }
         if self.result_field.is_some() && (method.is_none() || *payload == Some(GrpcPayload::Protobuf)) {
-            return refuse("result_field", "means nothing here: answers are results as they are");
+            return invalid(
+                "result_field",
+                "requires `method` with JSON payloads; other responses become results unchanged",
+            );
         }
         Ok(())
     }
@@ -114,7 +123,7 @@ impl GrpcShimConfig {
     /// The method to call.
     pub(crate) fn method(&self) -> Result<MethodName, ConfigError> {
         let Some(text) = &self.call.method else {
-            return Ok(MethodName { service: OWN_SERVICE.to_owned(), method: OWN_METHOD.to_owned() });
+            return Ok(MethodName { service: DEFAULT_SERVICE.to_owned(), method: DEFAULT_METHOD.to_owned() });
         };
         let is_name = |name: &str| {
             !name.is_empty()
@@ -127,7 +136,7 @@ impl GrpcShimConfig {
             Some((service, method)) if is_name(service) && is_name(method) && !method.contains('.') => {
                 Ok(MethodName { service: service.to_owned(), method: method.to_owned() })
             }
-            _ => refuse("method", format!("{text:?} is not written as in genesis.v1.Distiller/Distill")),
+            _ => invalid("method", format!("{text:?} is not a full method name such as genesis.v1.Distiller/Distill")),
         }
     }
 }
@@ -174,7 +183,7 @@ impl fmt::Display for MethodName {
 mod tests {
     use super::*;
 
-    const LEAST: &str = r#"
+    const MINIMAL: &str = r#"
 servers = ["127.0.0.1:7700"]
 operator_id = "genesis-distiller"
 operator_type = "genesis"
@@ -184,17 +193,17 @@ url = "http://127.0.0.1:50051"
 "#;
 
     #[test]
-    fn a_method_is_written_in_any_usual_way() {
-        for written in ["a.v1.Maker/Make", "/a.v1.Maker/Make", "a.v1.Maker.Make"] {
-            let config = GrpcShimConfig::parse(&format!("{LEAST}method = \"{written}\"")).unwrap();
+    fn all_common_method_notations_are_accepted() {
+        for raw in ["a.v1.Maker/Make", "/a.v1.Maker/Make", "a.v1.Maker.Make"] {
+            let config = GrpcShimConfig::parse(&format!("{MINIMAL}method = \"{raw}\"")).unwrap();
             assert_eq!(config.method().unwrap().to_string(), "a.v1.Maker/Make");
         }
-        assert_eq!(GrpcShimConfig::parse(LEAST).unwrap().method().unwrap().to_string(), "arqonbus.v1.Operator/Run");
+        assert_eq!(GrpcShimConfig::parse(MINIMAL).unwrap().method().unwrap().to_string(), "arqonbus.v1.Operator/Run");
     }
 
     #[test]
-    fn the_keys_of_the_http_shim_mean_the_same() {
-        let common = format!("{LEAST}timeout_ms = \"5s\"\n[headers]\nauthorization = \"b\"\n");
+    fn common_keys_parse_as_in_the_http_shim() {
+        let common = format!("{MINIMAL}timeout_ms = \"5s\"\n[headers]\nauthorization = \"b\"\n");
         assert_eq!(GrpcShimConfig::parse(&common).unwrap().shim, ShimConfig::parse(&common).unwrap());
     }
 
@@ -203,14 +212,14 @@ url = "http://127.0.0.1:50051"
         let guide = include_str!("../../../docs/guides/operators.md");
         let section = guide.split("## A gRPC service behind the shim").nth(1).unwrap();
         let text = section.split("```toml\n").nth(1).unwrap().split("```").next().unwrap();
-        let shown = GrpcShimConfig::parse(&format!("{LEAST}{text}")).unwrap();
+        let shown = GrpcShimConfig::parse(&format!("{MINIMAL}{text}")).unwrap();
         assert!(KEYS.iter().all(|key| text.contains(&format!("{key} = "))), "{text}");
         assert_eq!(shown.call.payload.unwrap(), GrpcPayload::default());
     }
 
     #[test]
-    fn every_refusal_is_one_line_that_names_the_key() {
-        let with = |line: &str| format!("{LEAST}{line}\n");
+    fn every_error_is_one_line_that_names_the_key() {
+        let with = |line: &str| format!("{MINIMAL}{line}\n");
         let cases = [
             (with("methd = \"a.B/C\""), "methd"),
             (with("method = \"Make\""), "method"),
@@ -224,15 +233,15 @@ url = "http://127.0.0.1:50051"
             (with("headers = { Grpc-Timeout = \"1S\" }"), "headers"),
             (with("parallelism = \"four\""), "line 8, parallelism"),
             (with("retries = 11"), "retries"),
-            (LEAST.replace("50051", "50051/distill"), "url"),
-            (LEAST.replace("http://", ""), "url"),
-            (LEAST.replace("jobs_topic = \"genesis.jobs\"", ""), "jobs_topic"),
+            (MINIMAL.replace("50051", "50051/distill"), "url"),
+            (MINIMAL.replace("http://", ""), "url"),
+            (MINIMAL.replace("jobs_topic = \"genesis.jobs\"", ""), "jobs_topic"),
         ];
         for (text, key) in cases {
             let error = GrpcShimConfig::parse(&text).unwrap_err().to_string();
             assert!(error.contains(key) && !error.contains('\n'), "{key}: {error}");
         }
-        // Who has misspelled one key is told all of them.
+        // The error for a misspelled key lists all valid keys.
         let unknown = GrpcShimConfig::parse(&with("methd = 1")).unwrap_err().to_string();
         assert!(KEYS.iter().chain(&["jobs_topic"]).all(|key| unknown.contains(&format!("`{key}`"))), "{unknown}");
     }

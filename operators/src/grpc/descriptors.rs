@@ -189,7 +189,7 @@ mod tests {
         });
         let bytes = DynamicMessage::deserialize(sample.clone(), &json).unwrap().encode_to_vec();
         let hex: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        // What the Python package protobuf makes of the same JSON.
+        // The encoding of the same JSON by Python's protobuf package.
         assert_eq!(hex.concat(), "080020002a020102300130023b0a01613c42030a01624a080a016b12030a016350025b0a01645c");
         let options = SerializeOptions::new().skip_default_fields(false);
         let decoded = DynamicMessage::decode(sample, &*bytes).unwrap();
@@ -200,11 +200,11 @@ mod tests {
     fn damaged_descriptors_are_errors() {
         let file = FileDescriptorProto { syntax: Some("proto4".to_owned()), ..Default::default() };
         assert!(decode_file(&file.encode_to_vec()).unwrap_err().contains("proto4"));
-        let refused = (0..EDITIONS.len()).filter(|index| {
+        let rejected = (0..EDITIONS.len()).filter(|index| {
             let mut damaged = EDITIONS.to_vec();
             damaged[*index] ^= 1 << (index % 8);
             decode_set(&damaged).is_err()
         });
-        assert!(refused.count() > EDITIONS.len() / 4);
+        assert!(rejected.count() > EDITIONS.len() / 4);
     }
 }

@@ -40,10 +40,15 @@ impl Method {
         };
         let Some(descriptor) = service.methods().find(|method| method.name() == name.method) else {
             let known: Vec<_> = service.methods().map(|method| method.name().to_owned()).collect();
-            return Err(format!("{} has no method {}; it has {}", name.service, name.method, known.join(", ")));
+            return Err(format!(
+                "{} has no method {}; its methods are {}",
+                name.service,
+                name.method,
+                known.join(", ")
+            ));
         };
         if descriptor.is_client_streaming() || descriptor.is_server_streaming() {
-            return Err(format!("{name} is a streaming method; a job is one request with one answer"));
+            return Err(format!("{name} is a streaming method; only unary methods are supported"));
         }
         Ok(Self { descriptor, payload, missing_types: BTreeSet::new() })
     }
@@ -55,54 +60,58 @@ impl Method {
     /// Encodes `job` as the request message.
     pub(crate) fn encode(&self, job: &Event) -> Result<Bytes, JobError> {
         let input = self.descriptor.input();
-        let refuse =
-            |error: String| JobError::failed(format!("the job's payload is no {}: {error}", input.full_name()));
+        let to_error = |error: String| {
+            JobError::failed(format!("the job's payload is not a valid {}: {error}", input.full_name()))
+        };
         if self.payload == GrpcPayload::Protobuf {
-            DynamicMessage::decode(input.clone(), job.payload.clone()).map_err(|error| refuse(error.to_string()))?;
+            DynamicMessage::decode(input.clone(), job.payload.clone()).map_err(|error| to_error(error.to_string()))?;
             return Ok(job.payload.clone());
         }
         let mut members = members(job)?;
         // `job_id` is a bus convention. Drop it unless the request type has that field.
-        members.retain(|(name, _)| name != "job_id" || takes(&input, name));
-        let members: Vec<_> =
-            members.into_iter().map(|(name, written)| format!("{}:{written}", Value::from(name))).collect();
+        members.retain(|(name, _)| name != "job_id" || has_field(&input, name));
+        let members: Vec<_> = members.into_iter().map(|(name, raw)| format!("{}:{raw}", Value::from(name))).collect();
         let text = format!("{{{}}}", members.join(","));
         let message = DynamicMessage::deserialize(input.clone(), &mut serde_json::Deserializer::from_str(&text));
         // The JSON was rebuilt above, so an error position would not match the original payload.
-        let message = message.map_err(|error| refuse(without_place(&error)))?;
+        let message = message.map_err(|error| to_error(without_position(&error)))?;
         Ok(message.encode_to_vec().into())
     }
 
-    /// The result of `job` for the message `answer`. Types in an `Any` that are not loaded are added to `unknown`.
+    /// Converts the response message to the result of `job`. Types in an `Any` that are not loaded are added to
+    /// `unknown`.
     pub(crate) fn decode(
         &self,
         job: &Event,
         field: &str,
-        answer: Bytes,
+        response: Bytes,
         unknown: &mut BTreeSet<String>,
     ) -> Result<NewEvent, JobError> {
         if self.payload == GrpcPayload::Protobuf {
-            return Ok(NewEvent::new(answer).outcome(Outcome::Succeeded));
+            return Ok(NewEvent::new(response).outcome(Outcome::Succeeded));
         }
         let output = self.descriptor.output();
-        let refuse = |error: String| {
-            JobError::failed(format!("the worker's answer is no {}: {error}", self.descriptor.output().full_name()))
+        let to_error = |error: String| {
+            JobError::failed(format!(
+                "the worker's response is not a valid {}: {error}",
+                self.descriptor.output().full_name()
+            ))
         };
-        let mut message = DynamicMessage::decode(output, answer).map_err(|error| refuse(error.to_string()))?;
-        wrap_unknown(&mut message, unknown).map_err(refuse)?;
+        let mut message = DynamicMessage::decode(output, response).map_err(|error| to_error(error.to_string()))?;
+        wrap_unknown(&mut message, unknown).map_err(to_error)?;
         let mut json = serde_json::Serializer::new(Vec::new());
-        message.serialize_with_options(&mut json, &JSON).map_err(|error| refuse(error.to_string()))?;
+        message.serialize_with_options(&mut json, &JSON).map_err(|error| to_error(error.to_string()))?;
         json_result(job, field, unwrap_json(&String::from_utf8_lossy(&json.into_inner())).as_bytes())
     }
 }
 
 /// Whether a JSON object for `message` may have the member `name`.
-fn takes(message: &MessageDescriptor, name: &str) -> bool {
+fn has_field(message: &MessageDescriptor, name: &str) -> bool {
     message.full_name() == "google.protobuf.Struct"
         || message.fields().any(|field| field.name() == name || field.json_name() == name)
 }
 
-fn without_place(error: &serde_json::Error) -> String {
+fn without_position(error: &serde_json::Error) -> String {
     let text = error.to_string();
     text.split(" at line ").next().unwrap_or_default().to_owned()
 }

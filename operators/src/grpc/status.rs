@@ -20,7 +20,7 @@ use prost::Message;
 use reqwest::header::HeaderMap;
 
 use super::wire::{RetryInfo, RichStatus};
-use crate::shim::{operator::CallError, troubles::Trouble};
+use crate::shim::{operator::CallError, outages::TransientFailure};
 
 /// Status names, indexed by code.
 pub(crate) const NAMES: [&str; 17] = [
@@ -57,7 +57,7 @@ pub(crate) struct Status {
     pub(crate) name: &'static str,
     pub(crate) message: String,
     /// The retry delay that the worker requested.
-    pub(crate) asked: Option<Duration>,
+    pub(crate) retry_delay: Option<Duration>,
 }
 
 impl Status {
@@ -66,12 +66,12 @@ impl Status {
         let number = trailers.get("grpc-status")?.to_str().ok().and_then(|text| text.parse::<usize>().ok());
         let name = number.and_then(|number| NAMES.get(number).copied()).unwrap_or(UNKNOWN);
         let message = trailers.get("grpc-message").map(|text| unescape(text.as_bytes())).unwrap_or_default();
-        Some(Self { name, message, asked: pushback(trailers).or_else(|| retry_info(trailers)) })
+        Some(Self { name, message, retry_delay: pushback(trailers).or_else(|| retry_info(trailers)) })
     }
 
     /// The status for a method that does not exist.
     pub(crate) fn unimplemented() -> Self {
-        Self { name: NAMES[12], message: "no such method".to_owned(), asked: None }
+        Self { name: NAMES[12], message: "no such method".to_owned(), retry_delay: None }
     }
 
     pub(crate) fn is_ok(&self) -> bool {
@@ -79,22 +79,22 @@ impl Status {
     }
 
     pub(crate) fn reason(&self) -> String {
-        let said = if self.message.is_empty() { String::new() } else { format!(": {}", self.message) };
-        format!("the worker answered {}{said}", self.name)
+        let detail = if self.message.is_empty() { String::new() } else { format!(": {}", self.message) };
+        format!("the worker answered {}{detail}", self.name)
     }
 
     /// Converts the status to the error for the job.
-    pub(crate) fn judge(self) -> CallError {
+    pub(crate) fn into_call_error(self) -> CallError {
         let reason = self.reason();
-        let trouble = match (self.name, self.asked) {
+        let failure = match (self.name, self.retry_delay) {
             // A worker that requests a retry delay is running and refuses deliberately.
-            ("UNAVAILABLE", None) | ("CANCELLED", _) => Trouble::Broken,
-            ("UNAVAILABLE" | "RESOURCE_EXHAUSTED", _) => Trouble::Full,
-            ("DEADLINE_EXCEEDED" | "ABORTED", _) => Trouble::Unsure,
+            ("UNAVAILABLE", None) | ("CANCELLED", _) => TransientFailure::Down,
+            ("UNAVAILABLE" | "RESOURCE_EXHAUSTED", _) => TransientFailure::Full,
+            ("DEADLINE_EXCEEDED" | "ABORTED", _) => TransientFailure::OutcomeUnknown,
             ("UNAUTHENTICATED" | "PERMISSION_DENIED", _) => return CallError::Rejected(reason),
             _ => return CallError::Failed(reason),
         };
-        CallError::Later { trouble, reason, asked: self.asked }
+        CallError::Transient { failure, reason, retry_delay: self.retry_delay }
     }
 }
 
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_read_whatever_it_holds() {
+    fn malformed_status_trailers_are_tolerated() {
         let read = |pairs: &[_]| Status::read(&trailers(pairs)).unwrap();
         assert!(read(&[("grpc-status", "0")]).is_ok());
         assert_eq!(Status::read(&trailers(&[("grpc-message", "x")])), None);
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_says_when_it_wants_to_be_asked_again() {
+    fn the_requested_retry_delay_is_parsed() {
         let delay = prost_types::Duration { seconds: 7, nanos: 500_000_000 };
         let info = RetryInfo { retry_delay: Some(delay) }.encode_to_vec();
         let other = Any { type_url: "type.googleapis.com/google.rpc.Help".into(), value: vec![1] };
@@ -170,7 +170,7 @@ mod tests {
             ("grpc-retry-pushback-ms", "soon", None),
         ] {
             let status = Status::read(&trailers(&[("grpc-status", "8"), (name, value)])).unwrap();
-            assert_eq!(status.asked, expected.map(Duration::from_millis), "{name}: {value}");
+            assert_eq!(status.retry_delay, expected.map(Duration::from_millis), "{name}: {value}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The gRPC operator against a small service that knows nothing of the bus.
+//! Tests the gRPC shim against a small service that does not know about the bus.
 
 use std::{
     net::SocketAddr,
@@ -43,7 +43,7 @@ use super::{
     wire::{HealthRequest, HealthResponse},
 };
 use crate::{
-    JobError, Operator, Setback,
+    AttemptError, JobError, Operator,
     http::tests::{free_address, job},
     shim::{
         compression::compress,
@@ -51,8 +51,8 @@ use crate::{
     },
 };
 
-/// What takes longer never comes.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Generous timeout for operations that should succeed.
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SERVING: i32 = 1;
 
 const PROTO: &str = r#"
@@ -99,13 +99,13 @@ struct Seed {
     extra: Option<prost_types::Any>,
 }
 
-/// What a service was asked, and how it is.
+/// The requests that the service received, and its health.
 #[derive(Default)]
 struct State {
     calls: AtomicU32,
     seen: Mutex<HeaderMap>,
-    begun: Notify,
-    /// Of `grpc.health.v1`; 0 is a service that has no health.
+    started: Notify,
+    /// The `grpc.health.v1` status. 0 means that health checks are not implemented.
     health: AtomicI32,
 }
 
@@ -121,7 +121,7 @@ impl UnaryService<Picture> for Distill {
         async move {
             state.calls.fetch_add(1, Ordering::SeqCst);
             *state.seen.lock().unwrap() = request.metadata().clone().into_headers();
-            state.begun.notify_one();
+            state.started.notify_one();
             let picture = request.into_inner();
             if picture.status != 0 {
                 let mut status = Status::new(Code::from_i32(picture.status), "not now: ä");
@@ -162,7 +162,7 @@ impl UnaryService<HealthRequest> for Check {
     }
 }
 
-/// Which reflection a service has.
+/// The reflection version that the service supports.
 #[derive(Clone, Copy, PartialEq)]
 enum Reflection {
     None,
@@ -170,14 +170,14 @@ enum Reflection {
     V1Alpha,
 }
 
-/// The descriptions of `PROTO`, with what it imports.
-fn descriptions(folder: &Path) -> Vec<u8> {
-    std::fs::write(folder.join("genesis.proto"), PROTO).unwrap();
-    std::fs::write(folder.join("extra.proto"), EXTRA_PROTO).unwrap();
-    protox::compile(["genesis.proto", "extra.proto"], [folder]).unwrap().encode_to_vec()
+/// The descriptor set of `PROTO` and its imports.
+fn descriptor_set(directory: &Path) -> Vec<u8> {
+    std::fs::write(directory.join("genesis.proto"), PROTO).unwrap();
+    std::fs::write(directory.join("extra.proto"), EXTRA_PROTO).unwrap();
+    protox::compile(["genesis.proto", "extra.proto"], [directory]).unwrap().encode_to_vec()
 }
 
-/// A service on a free port, gone when dropped.
+/// A service on a free port. Stops when dropped.
 struct Worker {
     address: SocketAddr,
     state: Arc<State>,
@@ -209,8 +209,8 @@ impl Worker {
                     }),
                 ),
         );
-        let folder = tempfile::tempdir().unwrap();
-        let set = descriptions(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let set = descriptor_set(directory.path());
         let builder = || tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(&set);
         let v1 = (reflection == Reflection::V1).then(|| builder().build_v1().unwrap());
         let v1alpha = (reflection == Reflection::V1Alpha).then(|| builder().build_v1alpha().unwrap());
@@ -264,7 +264,7 @@ async fn failure(operator: &GrpcOperator, payload: &Value) -> String {
 }
 
 #[tokio::test]
-async fn an_answer_is_the_result() {
+async fn the_response_becomes_the_result() {
     for reflection in [Reflection::V1, Reflection::V1Alpha] {
         let worker = Worker::start(reflection).await;
         let operator = operator(worker.address, "");
@@ -277,25 +277,25 @@ async fn an_answer_is_the_result() {
 }
 
 #[tokio::test]
-async fn messages_are_passed_on_as_they_are() {
+async fn protobuf_payloads_are_forwarded_unchanged() {
     let worker = Worker::start(Reflection::V1).await;
     let operator = operator(worker.address, "payload = \"protobuf\"");
     let picture = Picture { width: 96, ..Picture::default() }.encode_to_vec();
     let result = operator.run(&Event { payload: picture.into(), ..job(&json!({})) }, 1).await.unwrap();
     assert_eq!(Seed::decode(result.payload).unwrap().cell_px, 96);
-    let no_picture = failure(&operator, &json!({"width": 96})).await;
-    assert!(no_picture.starts_with("the job's payload is no genesis.v1.Picture: "), "{no_picture}");
+    let invalid_payload = failure(&operator, &json!({"width": 96})).await;
+    assert!(invalid_payload.starts_with("the job's payload is not a valid genesis.v1.Picture: "), "{invalid_payload}");
     assert_eq!(worker.calls(), 1);
 }
 
 #[tokio::test]
-async fn a_file_describes_a_service_without_reflection() {
+async fn a_descriptor_file_replaces_reflection() {
     let worker = Worker::start(Reflection::None).await;
     let silent = operator(worker.address, "").worker.check().await.unwrap_err().to_string();
-    assert!(silent.starts_with("method: ") && silent.contains("no reflection"), "{silent}");
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("genesis.binpb");
-    std::fs::write(&file, descriptions(folder.path())).unwrap();
+    assert!(silent.starts_with("method: ") && silent.contains("does not support reflection"), "{silent}");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("genesis.binpb");
+    std::fs::write(&file, descriptor_set(directory.path())).unwrap();
     let operator = operator(worker.address, &format!("descriptor_file = {file:?}"));
     operator.worker.check().await.unwrap();
     operator.ready().await;
@@ -303,16 +303,22 @@ async fn a_file_describes_a_service_without_reflection() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_called_is_refused_at_the_start() {
+async fn unusable_methods_are_rejected_at_startup() {
     let worker = Worker::start(Reflection::V1).await;
     for (method, reason) in [
         (
             "method = \"genesis.v1.Distiller/Distil\"",
-            "genesis.v1.Distiller has no method Distil; it has Distill, Watch",
+            "genesis.v1.Distiller has no method Distil; its methods are Distill, Watch",
         ),
-        ("method = \"genesis.v1.Distiler/Distill\"", "there is no genesis.v1.Distiler, but genesis.v1.Distiller"),
+        (
+            "method = \"genesis.v1.Distiler/Distill\"",
+            "service genesis.v1.Distiler not found; the available services are genesis.v1.Distiller",
+        ),
         ("method = \"genesis.v1.Distiller/Watch\"", "genesis.v1.Distiller/Watch is a streaming method"),
-        ("", "is missing: there is no arqonbus.v1.Operator, but genesis.v1.Distiller"),
+        (
+            "",
+            "not set, and the default is unavailable: service arqonbus.v1.Operator not found; the available services are genesis.v1.Distiller",
+        ),
     ] {
         let operator = GrpcOperator::new(&config(worker.address, method)).unwrap();
         let error = operator.worker.check().await.unwrap_err().to_string();
@@ -321,7 +327,7 @@ async fn what_cannot_be_called_is_refused_at_the_start() {
 }
 
 #[tokio::test]
-async fn a_status_says_what_becomes_of_the_job() {
+async fn the_status_determines_the_job_outcome() {
     let worker = Worker::start(Reflection::V1).await;
     for (status, after, waits) in [
         (Code::Unavailable, "", 500..3_000),
@@ -331,16 +337,16 @@ async fn a_status_says_what_becomes_of_the_job() {
         (Code::ResourceExhausted, "20000", 20_000..25_000),
     ] {
         let operator = operator(worker.address, "");
-        let ended = operator.attend(&job(&json!({"status": status as i32, "ask": after})), 1, None).await;
-        let Err(Setback::Postponed { delay, .. }) = ended else { panic!("{status:?}: {ended:?}") };
+        let ended = operator.dispatch(&job(&json!({"status": status as i32, "ask": after})), 1, None).await;
+        let Err(AttemptError::Postponed { delay, .. }) = ended else { panic!("{status:?}: {ended:?}") };
         assert!(waits.contains(&delay.as_millis()), "{status:?}: {delay:?}");
         assert!(operator.ready().now_or_never().is_none(), "no more jobs are taken");
-        assert!(operator.troubles.rest(Instant::now()).is_some());
+        assert!(operator.outages.backoff(Instant::now()).is_some());
     }
     let operator = operator(worker.address, "");
     for status in [Code::DeadlineExceeded, Code::Aborted] {
-        let ended = operator.attend(&job(&json!({"status": status as i32})), 1, None).await;
-        assert!(matches!(ended, Err(Setback::Ended(JobError::Retry { .. }))), "{status:?}: {ended:?}");
+        let ended = operator.dispatch(&job(&json!({"status": status as i32})), 1, None).await;
+        assert!(matches!(ended, Err(AttemptError::Ended(JobError::Retry { .. }))), "{status:?}: {ended:?}");
     }
     for (status, name) in [
         (Code::Unknown, "UNKNOWN"),
@@ -359,21 +365,21 @@ async fn a_status_says_what_becomes_of_the_job() {
 }
 
 #[tokio::test]
-async fn a_call_has_a_deadline_and_says_where_the_job_stands() {
+async fn a_call_carries_a_deadline_and_job_metadata() {
     let worker = Worker::start(Reflection::V1).await;
     let more = "timeout_ms = 2000\nheaders = { authorization = \"Bearer b\" }\nreplays = \"also\"\nreplay_safe = true";
     let operator = operator(worker.address, more);
-    let mut asked = job(&json!({"ask": "sleep"}));
-    asked.traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".into();
-    asked.headers = [("tracestate".to_owned(), "rojo=00f067aa0ba902b7".to_owned())].into();
+    let mut event = job(&json!({"ask": "sleep"}));
+    event.traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".into();
+    event.headers = [("tracestate".to_owned(), "rojo=00f067aa0ba902b7".to_owned())].into();
     let replay = Replay { id: "friday-1".into(), results_topic: "x".into(), effects: false };
-    let ended = operator.attend(&asked, 3, Some(&replay)).await;
-    let Err(Setback::Ended(JobError::Retry { reason, .. })) = ended else { panic!("{ended:?}") };
+    let ended = operator.dispatch(&event, 3, Some(&replay)).await;
+    let Err(AttemptError::Ended(JobError::Retry { reason, .. })) = ended else { panic!("{ended:?}") };
     assert_eq!(reason, "the worker did not answer within 2000 ms");
     let seen = worker.state.seen.lock().unwrap().clone();
     for (name, value) in [
         ("grpc-timeout", "2000m"),
-        ("traceparent", asked.traceparent.as_str()),
+        ("traceparent", event.traceparent.as_str()),
         ("tracestate", "rojo=00f067aa0ba902b7"),
         ("x-arqon-job-topic", "genesis.jobs"),
         ("x-arqon-job-offset", "41"),
@@ -386,29 +392,29 @@ async fn a_call_has_a_deadline_and_says_where_the_job_stands() {
 }
 
 #[tokio::test]
-async fn jobs_of_the_past_reach_only_a_service_that_is_safe() {
+async fn replay_jobs_require_a_replay_safe_service() {
     let worker = Worker::start(Reflection::V1).await;
     let operator = operator(worker.address, "replays = \"also\"");
     let replay = Replay { id: "friday-1".into(), results_topic: "x".into(), effects: false };
-    let ended = operator.attend(&job(&json!({"width": 1})), 1, Some(&replay)).await;
-    assert!(matches!(ended, Err(Setback::Ended(JobError::Failed(_)))), "{ended:?}");
+    let ended = operator.dispatch(&job(&json!({"width": 1})), 1, Some(&replay)).await;
+    assert!(matches!(ended, Err(AttemptError::Ended(JobError::Failed(_)))), "{ended:?}");
     assert_eq!(worker.calls(), 0);
 }
 
 #[tokio::test]
-async fn jobs_that_the_service_could_not_read_do_not_reach_it() {
+async fn invalid_payloads_fail_without_a_call() {
     let worker = Worker::start(Reflection::V1).await;
     let operator = operator(worker.address, "max_response_bytes = 10000");
     for (payload, message) in [
         (json!([]), "the job's payload is not a JSON object"),
-        (json!({"width": "wide"}), "the job's payload is no genesis.v1.Picture: "),
-        (json!({"wdth": 1}), "the job's payload is no genesis.v1.Picture: unrecognized field name 'wdth'"),
+        (json!({"width": "wide"}), "the job's payload is not a valid genesis.v1.Picture: "),
+        (json!({"wdth": 1}), "the job's payload is not a valid genesis.v1.Picture: unrecognized field name 'wdth'"),
     ] {
         let failed = failure(&operator, &payload).await;
         assert!(failed.starts_with(message) && !failed.contains(" at line "), "{failed}");
     }
     assert_eq!(worker.calls(), 0);
-    assert_eq!(failure(&operator, &json!({"ask": "large"})).await, "the worker's answer is larger than 10000 bytes");
+    assert_eq!(failure(&operator, &json!({"ask": "large"})).await, "the worker's response is larger than 10000 bytes");
 }
 
 #[tokio::test]
@@ -416,57 +422,60 @@ async fn a_service_that_is_not_serving_gets_no_jobs() {
     let worker = Worker::start(Reflection::V1).await;
     let operator = operator(worker.address, "down_delay_ms = 1234");
     worker.state.health.store(super::wire::NOT_SERVING, Ordering::SeqCst);
-    let ended = operator.attend(&job(&json!({"width": 1})), 1, None).await;
-    let Err(Setback::Postponed { delay, reason }) = ended else { panic!("{ended:?}") };
+    let ended = operator.dispatch(&job(&json!({"width": 1})), 1, None).await;
+    let Err(AttemptError::Postponed { delay, reason }) = ended else { panic!("{ended:?}") };
     assert_eq!(delay, Duration::from_millis(1_234));
-    assert_eq!(reason, "the worker takes no jobs: it says that it is not serving");
+    assert_eq!(reason, "the worker is unavailable: its health check reports NOT_SERVING");
     assert_eq!(worker.calls(), 0);
     let mut ready = std::pin::pin!(operator.ready());
     assert!(timeout(Duration::from_millis(300), &mut ready).await.is_err(), "no jobs are leased");
     worker.state.health.store(SERVING, Ordering::SeqCst);
-    timeout(PATIENCE, ready).await.expect("it is asked again");
+    timeout(TIMEOUT, ready).await.expect("the health check is repeated");
     operator.run(&job(&json!({"width": 1})), 1).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_service_that_is_not_there_keeps_its_jobs_in_the_queue() {
+async fn jobs_are_postponed_while_the_service_is_unreachable() {
     let address = free_address().await;
     let operator = operator(address, "retries = 0");
-    operator.worker.check().await.expect("it may come");
-    let ended = operator.attend(&job(&json!({"width": 1})), 1, None).await;
-    assert!(matches!(ended, Err(Setback::Postponed { .. })), "{ended:?}");
+    operator.worker.check().await.expect("an unreachable worker does not fail startup");
+    let ended = operator.dispatch(&job(&json!({"width": 1})), 1, None).await;
+    assert!(matches!(ended, Err(AttemptError::Postponed { .. })), "{ended:?}");
     let mut ready = std::pin::pin!(operator.ready());
-    assert!(timeout(Duration::from_millis(300), &mut ready).await.is_err(), "not ready while nobody listens");
+    assert!(
+        timeout(Duration::from_millis(300), &mut ready).await.is_err(),
+        "not ready while the worker is unreachable"
+    );
     let _worker = Worker::on(TcpListener::bind(address).await.unwrap(), Reflection::V1, Server::builder());
-    timeout(PATIENCE, ready).await.expect("the service is found");
+    timeout(TIMEOUT, ready).await.expect("the service is found");
     operator.run(&job(&json!({"width": 1})), 2).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_service_that_ends_in_the_middle_of_a_job_gets_it_again() {
+async fn a_job_is_postponed_when_the_connection_drops() {
     let worker = Worker::start(Reflection::V1).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (front, target, state) = (listener.local_addr().unwrap(), worker.address, worker.state.clone());
-    // Its connections end as soon as a job is there.
-    let between = tokio::spawn(async move {
+    // A proxy that drops the connection as soon as a job arrives.
+    let proxy = tokio::spawn(async move {
         loop {
             let (mut client, _) = listener.accept().await.unwrap();
             let mut server = TcpStream::connect(target).await.unwrap();
             tokio::select! {
                 _ = copy_bidirectional(&mut client, &mut server) => {}
-                () = state.begun.notified() => {}
+                () = state.started.notified() => {}
             }
         }
     });
     let operator = operator(front, "retries = 3");
-    let ended = operator.attend(&job(&json!({"ask": "sleep"})), 1, None).await;
-    let Err(Setback::Postponed { reason, .. }) = ended else { panic!("{ended:?}") };
+    let ended = operator.dispatch(&job(&json!({"ask": "sleep"})), 1, None).await;
+    let Err(AttemptError::Postponed { reason, .. }) = ended else { panic!("{ended:?}") };
     assert!(reason.starts_with("the worker closed the connection: "), "{reason}");
-    assert_eq!(worker.calls(), 1, "a job whose fate is unknown is not sent again in place");
-    between.abort();
+    assert_eq!(worker.calls(), 1, "a job with an unknown outcome is not resent immediately");
+    proxy.abort();
 }
 
-/// A service that is written for the shim.
+/// A service that implements `operator.proto`.
 struct Upper;
 
 #[tonic::async_trait]
@@ -480,33 +489,33 @@ impl operator_server::Operator for Upper {
 }
 
 #[tokio::test]
-async fn a_service_written_for_the_shim_has_payloads_of_any_kind() {
+async fn the_default_service_accepts_any_payload() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let service = Server::builder().add_service(operator_server::OperatorServer::new(Upper));
     let server = tokio::spawn(service.serve_with_incoming(TcpIncoming::from(listener)));
     let operator = GrpcOperator::new(&config(address, "")).unwrap();
-    operator.worker.check().await.expect("it needs no reflection");
+    operator.worker.check().await.expect("the default service needs no reflection");
     let result = operator.run(&Event { payload: "\0words".into(), ..job(&json!({})) }, 2).await.unwrap();
     assert_eq!((&result.payload[..], result.schema.as_str()), (&b"\0WORDS"[..], "a.upper.v1"));
     assert_eq!(result.headers, [("attempt".to_owned(), "2".to_owned())]);
     server.abort();
 }
 
-/// A certificate for this machine, its key, and itself as the CA, in files of a folder.
+/// Generates a self-signed certificate for localhost, and writes it to `ca.pem` in a temporary directory.
 fn certificate() -> (TempDir, Identity) {
-    let folder = tempfile::tempdir().unwrap();
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    std::fs::write(folder.path().join("ca.pem"), made.cert.pem()).unwrap();
-    (folder, Identity::from_pem(made.cert.pem(), made.signing_key.serialize_pem()))
+    let directory = tempfile::tempdir().unwrap();
+    let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    std::fs::write(directory.path().join("ca.pem"), generated.cert.pem()).unwrap();
+    (directory, Identity::from_pem(generated.cert.pem(), generated.signing_key.serialize_pem()))
 }
 
 #[tokio::test]
-async fn a_service_with_tls_is_known_by_its_ca_and_shown_a_secret_that_changes() {
-    let (folder, identity) = certificate();
+async fn tls_verifies_the_ca_and_header_files_are_reread() {
+    let (directory, identity) = certificate();
     let server = Server::builder().tls_config(ServerTlsConfig::new().identity(identity)).unwrap();
     let worker = Worker::on(TcpListener::bind("127.0.0.1:0").await.unwrap(), Reflection::V1, server);
-    let (ca, secret) = (folder.path().join("ca.pem"), folder.path().join("secret"));
+    let (ca, secret) = (directory.path().join("ca.pem"), directory.path().join("secret"));
     std::fs::write(&secret, "Bearer first\n").unwrap();
     let files = format!("worker_ca_file = {ca:?}\nheader_files = {{ authorization = {secret:?} }}");
     let mut trusting = config(worker.address, &format!("method = \"genesis.v1.Distiller/Distill\"\n{files}"));
@@ -520,8 +529,8 @@ async fn a_service_with_tls_is_known_by_its_ca_and_shown_a_secret_that_changes()
     let (other, _) = certificate();
     trusting.shim.worker_ca_file = Some(other.path().join("ca.pem"));
     let operator = GrpcOperator::new(&trusting).unwrap();
-    let refused = operator.attend(&job(&json!({"width": 1})), 1, None).await;
-    assert!(matches!(refused, Err(Setback::Postponed { .. })), "{refused:?}");
+    let rejected = operator.dispatch(&job(&json!({"width": 1})), 1, None).await;
+    assert!(matches!(rejected, Err(AttemptError::Postponed { .. })), "{rejected:?}");
 }
 
 #[tokio::test]
@@ -529,8 +538,8 @@ async fn a_rejected_credential_is_an_outage_unless_its_status_is_final() {
     let worker = Worker::start(Reflection::V1).await;
     for (status, name) in [(Code::Unauthenticated, "UNAUTHENTICATED"), (Code::PermissionDenied, "PERMISSION_DENIED")] {
         let (payload, waiting) = (json!({"status": status as i32}), operator(worker.address, ""));
-        let ended = waiting.attend(&job(&payload), 1, None).await;
-        assert!(matches!(ended, Err(Setback::Postponed { .. })), "{name}: {ended:?}");
+        let ended = waiting.dispatch(&job(&payload), 1, None).await;
+        assert!(matches!(ended, Err(AttemptError::Postponed { .. })), "{name}: {ended:?}");
         assert!(waiting.metrics.text().contains("credential_rejected 1"));
         let strict = operator(worker.address, &format!("final_statuses = [{name:?}]"));
         assert_eq!(failure(&strict, &payload).await, format!("the worker answered {name}: not now: ä"));
@@ -539,12 +548,12 @@ async fn a_rejected_credential_is_an_outage_unless_its_status_is_final() {
 
 #[tokio::test]
 async fn a_rejected_client_certificate_is_an_outage_until_its_files_are_replaced() {
-    let (folder, identity) = certificate();
+    let (directory, identity) = certificate();
     let [trusted, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["shim".to_owned()]).unwrap());
     let tls = ServerTlsConfig::new().identity(identity).client_ca_root(Certificate::from_pem(trusted.cert.pem()));
     let server = Server::builder().tls_config(tls).unwrap();
     let worker = Worker::on(TcpListener::bind("127.0.0.1:0").await.unwrap(), Reflection::V1, server);
-    let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(|name| folder.path().join(name));
+    let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(|name| directory.path().join(name));
     let install = |pair: &rcgen::CertifiedKey<rcgen::KeyPair>| {
         std::fs::write(&cert, pair.cert.pem()).unwrap();
         std::fs::write(&key, pair.signing_key.serialize_pem()).unwrap();
@@ -556,10 +565,10 @@ async fn a_rejected_client_certificate_is_an_outage_until_its_files_are_replaced
     (config.shim.worker_cert_file, config.shim.worker_key_file) = (Some(cert.clone()), Some(key.clone()));
     let operator = GrpcOperator::new(&config).unwrap();
     operator.worker.check().await.expect("the certificate may be renewed");
-    let ended = operator.attend(&job(&json!({"width": 1})), 1, None).await;
-    assert!(matches!(ended, Err(Setback::Postponed { .. })), "{ended:?}");
+    let ended = operator.dispatch(&job(&json!({"width": 1})), 1, None).await;
+    assert!(matches!(ended, Err(AttemptError::Postponed { .. })), "{ended:?}");
     install(&trusted);
-    timeout(PATIENCE, operator.ready()).await.expect("the files are read again");
+    timeout(TIMEOUT, operator.ready()).await.expect("the files are read again");
     operator.run(&job(&json!({"width": 1})), 1).await.unwrap();
 }
 

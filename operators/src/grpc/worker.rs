@@ -19,13 +19,13 @@ use super::{
     any::{named_types, with_well_known_type},
     config::{GrpcPayload, GrpcShimConfig, MethodName},
     descriptors::decode_set,
-    exchange::{Failure, Service},
     method::Method,
-    reflection::{Unknown, reflect},
+    reflection::{ReflectionFailure, reflect},
+    unary::{Failure, Service},
     wire::{HealthRequest, HealthResponse, NOT_SERVING},
 };
 use crate::{
-    ConfigError, Error, JobError, Setback,
+    AttemptError, ConfigError, Error, JobError,
     shim::{
         client::ReloadingClient,
         headers::Headers,
@@ -36,14 +36,14 @@ use crate::{
 
 const HEALTH: &str = "grpc.health.v1.Health/Check";
 /// Timeout for calls other than jobs, such as reflection.
-pub(crate) const ASKING_PATIENCE: Duration = Duration::from_secs(5);
-const SMALL: usize = 64 << 10;
+pub(crate) const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
+const HEALTH_RESPONSE_SIZE_MAX: usize = 64 << 10;
 /// Minimum interval between health checks.
-const HEALTH_EVERY: Duration = Duration::from_secs(1);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// Cached descriptors expire after this time, since the worker may have been upgraded.
-const DESCRIPTION_AGE_MAX: Duration = Duration::from_secs(60);
+const DESCRIPTOR_AGE_MAX: Duration = Duration::from_secs(60);
 /// The shorter expiry that applies when a job does not match the descriptors.
-const DOUBTED_AGE_MAX: Duration = Duration::from_secs(5);
+const MISMATCH_AGE_MAX: Duration = Duration::from_secs(5);
 /// Limits both the `Any` types looked up at once and the missing types that are cached.
 const TYPE_COUNT_MAX: usize = 32;
 /// A type that was just loaded may itself contain an `Any`.
@@ -59,20 +59,20 @@ pub struct GrpcWorker {
     name: MethodName,
     payload: GrpcPayload,
     source: Source,
-    asked: Mutex<Asked>,
+    cache: Mutex<Cache>,
 }
 
 /// Where the method's descriptor comes from.
 enum Source {
-    /// In `operator.proto`.
-    Known,
+    /// Built in, from `operator.proto`.
+    BuiltIn,
     File,
     Reflection,
 }
 
 /// Cached health and reflection responses, with their times.
 #[derive(Default)]
-struct Asked {
+struct Cache {
     health_at: Option<Instant>,
     described_at: Option<Instant>,
     method: Option<Arc<Method>>,
@@ -87,11 +87,11 @@ pub struct GrpcRequest {
     codec: Codec,
 }
 
-/// How the answer becomes a result.
+/// How the response becomes a result.
 enum Codec {
-    /// It is a `RunResponse` of `operator.proto`.
-    Known,
-    /// It is the result. Protobuf payloads need no descriptor, so they work where reflection is denied.
+    /// The response is a `RunResponse` of `operator.proto`.
+    BuiltIn,
+    /// The response is the result. Protobuf payloads need no descriptor, so they work where reflection is denied.
     Raw,
     Described(Arc<Method>),
 }
@@ -106,41 +106,48 @@ fn is_older(at: Option<Instant>, age: Duration) -> bool {
 }
 
 impl GrpcWorker {
-    fn asked(&self) -> MutexGuard<'_, Asked> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Fetches the method's descriptor if the cached one is older than `age`.
-    async fn describe(&self, age: Duration) -> Result<(), Unknown> {
+    async fn describe(&self, age: Duration) -> Result<(), ReflectionFailure> {
         {
-            let mut asked = self.asked();
-            if !matches!(self.source, Source::Reflection) || !is_older(asked.described_at, age) {
+            let mut cache = self.cache();
+            if !matches!(self.source, Source::Reflection) || !is_older(cache.described_at, age) {
                 return Ok(());
             }
             // Concurrent jobs keep using the cached descriptor.
-            asked.described_at = self.can_encode(&asked).then(Instant::now);
+            cache.described_at = self.can_encode(&cache).then(Instant::now);
         }
-        let headers = self.headers.fixed().map_err(|error| Unknown::Away(error.to_string()))?;
+        let headers = self.headers.fixed().map_err(|error| ReflectionFailure::Unreachable(error.to_string()))?;
         let pool = reflect(&self.service, &headers, &DescriptorPool::new(), &self.name.service).await?;
-        let method = Method::find(&pool, &self.name, self.payload).map_err(Unknown::Wrong)?;
-        let mut asked = self.asked();
-        (asked.method, asked.described_at) = (Some(Arc::new(method)), Some(Instant::now()));
+        let method = Method::find(&pool, &self.name, self.payload).map_err(ReflectionFailure::Invalid)?;
+        let mut cache = self.cache();
+        (cache.method, cache.described_at) = (Some(Arc::new(method)), Some(Instant::now()));
         Ok(())
     }
 
-    fn can_encode(&self, asked: &Asked) -> bool {
-        asked.method.is_some() || asked.is_raw
+    fn can_encode(&self, cache: &Cache) -> bool {
+        cache.method.is_some() || cache.is_raw
     }
 
     /// As `describe`, but succeeds if jobs can be sent without a new description.
-    async fn refresh(&self, age: Duration) -> Result<(), Unknown> {
+    async fn refresh(&self, age: Duration) -> Result<(), ReflectionFailure> {
         let described = self.describe(age).await;
-        let mut asked = self.asked();
-        if matches!(described, Err(Unknown::Denied(_))) && self.payload == GrpcPayload::Protobuf && !asked.is_raw {
-            (asked.is_raw, asked.described_at) = (true, Some(Instant::now()));
+        let mut cache = self.cache();
+        if matches!(described, Err(ReflectionFailure::Denied(_)))
+            && self.payload == GrpcPayload::Protobuf
+            && !cache.is_raw
+        {
+            (cache.is_raw, cache.described_at) = (true, Some(Instant::now()));
         }
         match described {
-            Err(Unknown::Away(_) | Unknown::Silent | Unknown::Denied(_)) if self.can_encode(&asked) => Ok(()),
+            Err(ReflectionFailure::Unreachable(_) | ReflectionFailure::Unsupported | ReflectionFailure::Denied(_))
+                if self.can_encode(&cache) =>
+            {
+                Ok(())
+            }
             described => described,
         }
     }
@@ -164,26 +171,26 @@ impl GrpcWorker {
         for name in names {
             let found = match with_well_known_type(&pool, &name) {
                 Some(found) => Ok(found),
-                None if matches!(self.source, Source::File) => Err(Unknown::Silent),
+                None if matches!(self.source, Source::File) => Err(ReflectionFailure::Unsupported),
                 None => reflect(&self.service, &headers, &pool, &name).await,
             };
             match found {
                 Ok(found) if found.get_message_by_name(&name).is_some() => pool = found,
                 // The next job asks again.
-                Err(Unknown::Away(_)) => return None,
+                Err(ReflectionFailure::Unreachable(_)) => return None,
                 _ => drop(missing.insert(name)),
             }
         }
         let mut extended = Method::find(&pool, &self.name, self.payload).ok()?;
         extended.missing_types = missing;
-        Some(self.asked().method.insert(Arc::new(extended)).clone())
+        Some(self.cache().method.insert(Arc::new(extended)).clone())
     }
 
-    async fn decode(&self, job: &Event, mut method: Arc<Method>, answer: Bytes) -> Result<NewEvent, JobError> {
+    async fn decode(&self, job: &Event, mut method: Arc<Method>, response: Bytes) -> Result<NewEvent, JobError> {
         let mut round_count = 0;
         loop {
             let mut unknown = BTreeSet::new();
-            let result = method.decode(job, &self.result_field, answer.clone(), &mut unknown);
+            let result = method.decode(job, &self.result_field, response.clone(), &mut unknown);
             round_count += 1;
             if round_count > LOOKUP_ROUND_COUNT_MAX {
                 return result;
@@ -196,28 +203,31 @@ impl GrpcWorker {
     }
 
     /// The error message for a method that could not be resolved.
-    fn reason(&self, unknown: Unknown) -> String {
+    fn reason(&self, unknown: ReflectionFailure) -> String {
         match unknown {
-            Unknown::Away(reason) => format!("the worker cannot be reached: {reason}"),
-            Unknown::Missing(reason) | Unknown::Wrong(reason) => reason,
-            Unknown::Denied(reason) => {
+            ReflectionFailure::Unreachable(reason) => format!("the worker cannot be reached: {reason}"),
+            ReflectionFailure::Missing(reason) | ReflectionFailure::Invalid(reason) => reason,
+            ReflectionFailure::Denied(reason) => {
                 format!("reflection is denied, so {} needs a valid credential or descriptor_file; {reason}", self.name)
             }
-            Unknown::Silent => format!("the worker has no reflection that could describe {}", self.name),
+            ReflectionFailure::Unsupported => {
+                format!("cannot look up {}: the worker does not support reflection", self.name)
+            }
         }
     }
 
     /// Runs a gRPC health check, if the service supports it. The empty service name means the whole server.
-    async fn ask_health(&self, patience: Duration) -> Result<(), CallError> {
+    async fn request_health(&self, time_limit: Duration) -> Result<(), CallError> {
         let headers = self.headers.fixed().map_err(|error| CallError::Unreachable(error.to_string()))?;
         for service in [self.name.service.clone(), String::new()] {
             let request = HealthRequest { service };
-            match self.service.ask(HEALTH, headers.clone(), &request, patience, SMALL).await {
+            match self.service.call_typed(HEALTH, headers.clone(), &request, time_limit, HEALTH_RESPONSE_SIZE_MAX).await
+            {
                 Ok(HealthResponse { status: NOT_SERVING }) => {
-                    return Err(CallError::Unreachable("it says that it is not serving".to_owned()));
+                    return Err(CallError::Unreachable("its health check reports NOT_SERVING".to_owned()));
                 }
                 Err(Failure::Status(status)) if status.name == "NOT_FOUND" => {}
-                Err(Failure::Status(status)) if status.name == "UNAVAILABLE" => return Err(status.judge()),
+                Err(Failure::Status(status)) if status.name == "UNAVAILABLE" => return Err(status.into_call_error()),
                 // The worker is reachable, but has no health service or gives no status.
                 Ok(_) | Err(Failure::Status(_) | Failure::Call(CallError::Failed(_))) => return Ok(()),
                 // A proxy may route only the method itself. If it rejects that too, the first job shows it.
@@ -240,18 +250,18 @@ impl Worker for GrpcWorker {
         let headers = Headers::new(config)?;
         headers.fixed()?;
         let (name, payload) = (config.method()?, config.call.payload.unwrap_or_default());
-        let mut asked = Asked::default();
+        let mut cache = Cache::default();
         let source = match (&config.call.method, &config.call.descriptor_file) {
-            (None, _) => Source::Known,
+            (None, _) => Source::BuiltIn,
             (Some(_), None) => Source::Reflection,
             (Some(_), Some(file)) => {
-                let refuse =
+                let to_error =
                     |error: String| ConfigError::new("descriptor_file", format!("{}: {error}", file.display()));
-                let set = fs::read(file).map_err(|error| refuse(error.to_string()))?;
+                let set = fs::read(file).map_err(|error| to_error(error.to_string()))?;
                 let pool = decode_set(&set).map_err(|error| {
-                    refuse(format!("{error}; protoc writes it with --include_imports --descriptor_set_out"))
+                    to_error(format!("{error}; generate it with protoc --include_imports --descriptor_set_out"))
                 })?;
-                asked.method = Some(Arc::new(Method::find(&pool, &name, payload).map_err(refuse)?));
+                cache.method = Some(Arc::new(Method::find(&pool, &name, payload).map_err(to_error)?));
                 Source::File
             }
         };
@@ -264,29 +274,34 @@ impl Worker for GrpcWorker {
             name,
             payload,
             source,
-            asked: Mutex::new(asked),
+            cache: Mutex::new(cache),
         })
     }
 
     async fn check(&self) -> Result<(), Error> {
-        let refuse = |reason| Err(ConfigError::new("method", reason).into());
+        let to_error = |reason| Err(ConfigError::new("method", reason).into());
         match self.source {
             Source::File => Ok(()),
             Source::Reflection => match self.refresh(Duration::ZERO).await {
                 // The credential may be renewed; `probe` reports it until then.
-                Ok(()) | Err(Unknown::Denied(_)) => Ok(()),
-                Err(Unknown::Away(reason)) => {
-                    tracing::warn!(reason, "no jobs are taken until the worker can be reached");
+                Ok(()) | Err(ReflectionFailure::Denied(_)) => Ok(()),
+                Err(ReflectionFailure::Unreachable(reason)) => {
+                    tracing::warn!(reason, "the worker is unreachable; leasing starts when it responds");
                     Ok(())
                 }
-                Err(Unknown::Silent) => refuse(format!("{}; descriptor_file can", self.reason(Unknown::Silent))),
-                Err(Unknown::Missing(reason) | Unknown::Wrong(reason)) => refuse(reason),
+                Err(ReflectionFailure::Unsupported) => to_error(format!(
+                    "{}; enable it or set descriptor_file",
+                    self.reason(ReflectionFailure::Unsupported)
+                )),
+                Err(ReflectionFailure::Missing(reason) | ReflectionFailure::Invalid(reason)) => to_error(reason),
             },
             // Without reflection, a mismatch shows up on the first job.
-            Source::Known => {
+            Source::BuiltIn => {
                 let headers = self.headers.fixed()?;
                 match reflect(&self.service, &headers, &DescriptorPool::new(), &self.name.service).await {
-                    Err(Unknown::Missing(reason)) => refuse(format!("is missing: {reason}")),
+                    Err(ReflectionFailure::Missing(reason)) => {
+                        to_error(format!("not set, and the default is unavailable: {reason}"))
+                    }
                     _ => Ok(()),
                 }
             }
@@ -294,35 +309,35 @@ impl Worker for GrpcWorker {
     }
 
     async fn probe(&self) -> Result<(), CallError> {
-        self.ask_health(ASKING_PATIENCE).await?;
-        self.refresh(DOUBTED_AGE_MAX).await.map_err(|unknown| match unknown {
-            Unknown::Denied(_) => CallError::Rejected(self.reason(unknown)),
+        self.request_health(CONTROL_TIMEOUT).await?;
+        self.refresh(MISMATCH_AGE_MAX).await.map_err(|unknown| match unknown {
+            ReflectionFailure::Denied(_) => CallError::Rejected(self.reason(unknown)),
             _ => CallError::Unreachable(self.reason(unknown)),
         })
     }
 
-    async fn is_well(&self) -> Result<(), String> {
+    async fn check_health(&self) -> Result<(), String> {
         let is_due = {
-            let mut asked = self.asked();
-            let is_due = is_older(asked.health_at, HEALTH_EVERY);
+            let mut cache = self.cache();
+            let is_due = is_older(cache.health_at, HEALTH_INTERVAL);
             if is_due {
-                asked.health_at = Some(Instant::now());
+                cache.health_at = Some(Instant::now());
             }
             is_due
         };
         if is_due
             // A healthy worker may be slow to respond when all its threads are running jobs.
-            && let Err(CallError::Unreachable(reason)) = self.ask_health(HEALTH_EVERY).await
+            && let Err(CallError::Unreachable(reason)) = self.request_health(HEALTH_INTERVAL).await
         {
-            return Err(format!("the worker takes no jobs: {reason}"));
+            return Err(format!("the worker is unavailable: {reason}"));
         }
-        self.refresh(DESCRIPTION_AGE_MAX).await.map_err(|unknown| self.reason(unknown))
+        self.refresh(DESCRIPTOR_AGE_MAX).await.map_err(|unknown| self.reason(unknown))
     }
 
-    async fn request(&self, job: &Event, attempt: u32, replay: Option<&Replay>) -> Result<GrpcRequest, Setback> {
+    async fn request(&self, job: &Event, attempt: u32, replay: Option<&Replay>) -> Result<GrpcRequest, AttemptError> {
         let headers = self.headers.of_job(job, attempt, replay)?;
         let known = match &self.source {
-            Source::Known => {
+            Source::BuiltIn => {
                 let request = RunRequest {
                     payload: job.payload.clone(),
                     schema: job.schema.to_string(),
@@ -334,20 +349,24 @@ impl Worker for GrpcWorker {
                     offset: job.offset,
                     key: job.key.clone(),
                 };
-                return Ok(GrpcRequest { headers, message: request.encode_to_vec().into(), codec: Codec::Known });
+                return Ok(GrpcRequest { headers, message: request.encode_to_vec().into(), codec: Codec::BuiltIn });
             }
-            Source::File | Source::Reflection => self.asked().method.clone(),
+            Source::File | Source::Reflection => self.cache().method.clone(),
         };
-        if known.is_none() && self.asked().is_raw {
+        if known.is_none() && self.cache().is_raw {
             return Ok(GrpcRequest { headers, message: job.payload.clone(), codec: Codec::Raw });
         }
-        let unknown = || Setback::postponed(HEALTH_EVERY, format!("{} is not described yet", self.name));
+        let unknown = || {
+            AttemptError::postponed(HEALTH_INTERVAL, format!("the descriptor of {} has not been loaded yet", self.name))
+        };
         let mut method = known.ok_or_else(unknown)?;
         let mut message = method.encode(job);
         // The service's schema may have changed since it was cached.
-        if message.is_err() && matches!(self.source, Source::Reflection) && self.describe(DOUBTED_AGE_MAX).await.is_ok()
+        if message.is_err()
+            && matches!(self.source, Source::Reflection)
+            && self.describe(MISMATCH_AGE_MAX).await.is_ok()
         {
-            method = self.asked().method.clone().ok_or_else(unknown)?;
+            method = self.cache().method.clone().ok_or_else(unknown)?;
             message = method.encode(job);
         }
         if message.is_err()
@@ -366,22 +385,23 @@ impl Worker for GrpcWorker {
     async fn call(&self, job: &Event, request: &GrpcRequest) -> Result<NewEvent, CallError> {
         let GrpcRequest { headers, message, codec } = request;
         let path = self.name.to_string();
-        let answer = self.service.call(&path, headers.clone(), message, self.timeout, self.response_size_max).await;
+        let response = self.service.call(&path, headers.clone(), message, self.timeout, self.response_size_max).await;
         let is_final = |name: &str| self.service.final_statuses.contains(&FinalStatus::Grpc(name.to_owned()));
-        let answer = match answer {
+        let response = match response {
             Err(Failure::Status(status)) if is_final(status.name) => return Err(CallError::Failed(status.reason())),
-            answer => answer?,
+            response => response?,
         };
         match codec {
-            Codec::Known => {
-                let result = RunResponse::decode(answer)
-                    .map_err(|error| CallError::Failed(format!("the worker's answer is no RunResponse: {error}")))?;
+            Codec::BuiltIn => {
+                let result = RunResponse::decode(response).map_err(|error| {
+                    CallError::Failed(format!("the worker's response is not a valid RunResponse: {error}"))
+                })?;
                 let mut headers: Vec<_> = result.headers.into_iter().collect();
                 headers.sort();
                 Ok(NewEvent { headers, ..NewEvent::new(result.payload).schema(result.schema) })
             }
-            Codec::Raw => Ok(NewEvent::new(answer).outcome(Outcome::Succeeded)),
-            Codec::Described(method) => Ok(self.decode(job, method.clone(), answer).await?),
+            Codec::Raw => Ok(NewEvent::new(response).outcome(Outcome::Succeeded)),
+            Codec::Described(method) => Ok(self.decode(job, method.clone(), response).await?),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The HTTP operator against a small worker.
+//! Tests the HTTP shim against a small worker.
 
 #[path = "../../../testing/support/loopback.rs"]
 mod loopback;
@@ -30,20 +30,20 @@ use tokio::{
 
 use super::{HttpShimConfig, HttpWorker};
 use crate::{
-    JobError, Operator, Setback,
+    AttemptError, JobError, Operator,
     shim::{compression::compress, operator::ShimOperator},
 };
 
 type HttpOperator = ShimOperator<HttpWorker>;
 
-const ANSWER_LIMIT: usize = 10_000;
-/// What takes longer never comes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RESPONSE_LIMIT: usize = 10_000;
+/// Generous timeout for operations that should succeed.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Default)]
 struct Calls(Arc<AtomicU32>);
 
-/// Answers as the job's `ask` says.
+/// Responds as selected by the job's `ask` field.
 async fn work(State(calls): State<Calls>, uri: Uri, headers: HeaderMap, body: Bytes) -> Response {
     calls.0.fetch_add(1, Ordering::SeqCst);
     let job: Value = serde_json::from_slice(&body).unwrap();
@@ -66,7 +66,7 @@ async fn work(State(calls): State<Calls>, uri: Uri, headers: HeaderMap, body: By
         "sleep" => std::future::pending().await,
         "junk" => "{\"seed\":".into_response(),
         "empty" => StatusCode::OK.into_response(),
-        "large" => vec![b' '; ANSWER_LIMIT + 1].into_response(),
+        "large" => vec![b' '; RESPONSE_LIMIT + 1].into_response(),
         "large-error" => (StatusCode::NOT_IMPLEMENTED, vec![b'x'; 1 << 20]).into_response(),
         "move" if uri.path() != "/moved" => Redirect::temporary(job["to"].as_str().unwrap()).into_response(),
         "circle" => Redirect::permanent("/distill").into_response(),
@@ -81,7 +81,7 @@ async fn work(State(calls): State<Calls>, uri: Uri, headers: HeaderMap, body: By
     }
 }
 
-/// A worker on a free port, gone when dropped.
+/// A worker on a free port. Stops when dropped.
 struct Worker {
     url: String,
     calls: Calls,
@@ -110,7 +110,7 @@ impl Drop for Worker {
     }
 }
 
-/// Where nobody listens, and nobody else takes the port meanwhile.
+/// An address with no listener, which no other test can take in the meantime.
 pub(crate) async fn free_address() -> SocketAddr {
     let listener = TcpListener::bind((loopback::own_loopback(), 0)).await.expect("a free port");
     listener.local_addr().expect("the address of a listener")
@@ -125,7 +125,7 @@ operator_type = "genesis"
 version = "1"
 jobs_topic = "genesis.jobs"
 url = "{url}"
-max_response_bytes = {ANSWER_LIMIT}
+max_response_bytes = {RESPONSE_LIMIT}
 {more}
 "#
     );
@@ -151,16 +151,16 @@ async fn failure(operator: &HttpOperator, ask: &str) -> String {
     }
 }
 
-/// For how long a job has to wait that was not begun.
+/// Expects the job to be postponed, and returns the delay.
 async fn postponed(operator: &HttpOperator, payload: &Value) -> Duration {
-    match operator.attend(&job(payload), 1, None).await {
-        Err(Setback::Postponed { delay, .. }) => delay,
+    match operator.dispatch(&job(payload), 1, None).await {
+        Err(AttemptError::Postponed { delay, .. }) => delay,
         other => panic!("{payload}: {other:?}"),
     }
 }
 
 #[tokio::test]
-async fn a_worker_in_trouble_is_left_alone_and_its_jobs_keep_their_attempts() {
+async fn outage_statuses_pause_leasing_and_use_no_attempts() {
     let worker = Worker::start().await;
     for status in [429, 502, 503, 504, 520, 521, 522, 523, 525, 530] {
         let operator = operator(&worker.url, "");
@@ -171,14 +171,14 @@ async fn a_worker_in_trouble_is_left_alone_and_its_jobs_keep_their_attempts() {
         let mut ready = std::pin::pin!(operator.ready());
         assert!(futures_util::poll!(&mut ready).is_pending(), "no more jobs are taken");
         postponed(&operator, &json!({"width": 1})).await;
-        assert_eq!(worker.calls.0.load(Ordering::SeqCst), before + 1, "one that was on its way is not posted");
+        assert_eq!(worker.calls.0.load(Ordering::SeqCst), before + 1, "a job that was already leased is not sent");
         ready.await;
-        operator.attend(&job(&json!({"width": 1})), 1, None).await.unwrap();
+        operator.dispatch(&job(&json!({"width": 1})), 1, None).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_worker_says_when_it_wants_to_be_asked_again() {
+async fn retry_after_is_honoured() {
     let worker = Worker::start().await;
     for (after, date, seconds) in [
         ("7", None, 7),
@@ -193,8 +193,8 @@ async fn a_worker_says_when_it_wants_to_be_asked_again() {
             busy["date"] = date.into();
         }
         assert_eq!(postponed(&operator, &busy).await, Duration::from_secs(seconds), "{after}");
-        let rest = operator.troubles.rest(tokio::time::Instant::now()).unwrap();
-        assert!(rest > Duration::from_secs(seconds - 5), "{after}: {rest:?}");
+        let backoff = operator.outages.backoff(tokio::time::Instant::now()).unwrap();
+        assert!(backoff > Duration::from_secs(seconds - 5), "{after}: {backoff:?}");
     }
     for past in ["0", "Wed, 21 Oct 2015 07:28:00 GMT", "soon", "-1"] {
         let busy = json!({"ask": "status", "status": 429, "retry-after": past});
@@ -203,17 +203,17 @@ async fn a_worker_says_when_it_wants_to_be_asked_again() {
 }
 
 #[tokio::test]
-async fn a_job_that_may_still_be_running_has_had_an_attempt() {
+async fn a_job_that_may_still_be_running_uses_an_attempt() {
     let worker = Worker::start().await;
     let operator = operator(&worker.url, "");
-    let ended = operator.attend(&job(&json!({"ask": "status", "status": 524, "retry-after": "9"})), 1, None).await;
+    let ended = operator.dispatch(&job(&json!({"ask": "status", "status": 524, "retry-after": "9"})), 1, None).await;
     let retry = JobError::retry(Duration::from_secs(9), "the worker answered 524");
-    assert_eq!(ended.unwrap_err(), Setback::Ended(retry));
-    operator.attend(&job(&json!({"width": 1})), 1, None).await.expect("others go on");
+    assert_eq!(ended.unwrap_err(), AttemptError::Ended(retry));
+    operator.dispatch(&job(&json!({"width": 1})), 1, None).await.expect("other jobs still run");
 }
 
 #[tokio::test]
-async fn a_job_that_was_taken_without_an_answer_has_an_empty_result() {
+async fn an_empty_202_or_204_gives_a_null_result() {
     let worker = Worker::start().await;
     for status in [202, 204] {
         let job = job(&json!({"job_id": 7, "ask": "status", "status": status}));
@@ -223,7 +223,7 @@ async fn a_job_that_was_taken_without_an_answer_has_an_empty_result() {
 }
 
 #[tokio::test]
-async fn a_worker_that_has_moved_the_job_within_its_origin_is_followed() {
+async fn only_same_origin_redirects_are_followed() {
     let worker = Worker::start().await;
     let operator = operator(&worker.url, "headers = { authorization = \"Bearer b\" }");
     for to in ["/moved", &worker.url.replace("distill", "moved")] {
@@ -232,14 +232,14 @@ async fn a_worker_that_has_moved_the_job_within_its_origin_is_followed() {
     }
     let other = Worker::start().await;
     postponed(&operator, &json!({"ask": "move", "to": other.url})).await;
-    assert_eq!(other.calls.0.load(Ordering::SeqCst), 0, "job and headers are for nobody else");
+    assert_eq!(other.calls.0.load(Ordering::SeqCst), 0, "the job and its headers are not sent to another origin");
     let operator = self::operator(&worker.url, "final_statuses = [303, 308]");
     assert_eq!(failure(&operator, "circle").await, "the worker answered 308");
     assert_eq!(failure(&operator, "see-other").await, "the worker answered 303");
 }
 
 #[tokio::test]
-async fn an_answer_is_the_result() {
+async fn the_response_becomes_the_result() {
     let worker = Worker::start().await;
     let operator = operator(&worker.url, "");
     operator.ready().await;
@@ -251,27 +251,27 @@ async fn an_answer_is_the_result() {
 }
 
 #[tokio::test]
-async fn what_a_worker_does_wrong_is_a_failure_that_says_so() {
+async fn worker_errors_fail_the_job_with_a_reason() {
     let worker = Worker::start().await;
-    let patient = operator(&worker.url, "timeout_ms = 60000");
-    let hasty = operator(&worker.url, "timeout_ms = 2000");
+    let long_timeout = operator(&worker.url, "timeout_ms = 60000");
+    let short_timeout = operator(&worker.url, "timeout_ms = 2000");
     for (ask, message) in [
         ("refuse", "the worker answered 422: not a checkerboard"),
         ("crash", "the worker answered 500"),
         ("large-error", "the worker answered 501"),
         ("sleep", "the worker did not answer within 2000 ms"),
-        ("junk", "the worker's answer is not JSON: "),
-        ("empty", "the worker's answer is not JSON: "),
-        ("large", "the worker's answer is larger than 10000 bytes"),
+        ("junk", "the worker's response is not JSON: "),
+        ("empty", "the worker's response is not JSON: "),
+        ("large", "the worker's response is larger than 10000 bytes"),
     ] {
-        let found = failure(if ask == "sleep" { &hasty } else { &patient }, ask).await;
+        let found = failure(if ask == "sleep" { &short_timeout } else { &long_timeout }, ask).await;
         assert!(found.starts_with(message) && !found.contains('\n'), "{ask}: {found}");
     }
     assert_eq!(worker.calls.0.load(Ordering::SeqCst), 7, "none of them was tried twice");
 }
 
 #[tokio::test]
-async fn jobs_that_the_worker_could_not_read_do_not_reach_it() {
+async fn invalid_jobs_fail_without_a_request() {
     let worker = Worker::start().await;
     let operator = operator(&worker.url, "pass_headers = [\"colour\"]");
     let good = job(&json!({}));
@@ -287,21 +287,21 @@ async fn jobs_that_the_worker_could_not_read_do_not_reach_it() {
 }
 
 #[tokio::test]
-async fn headers_say_where_the_job_stands() {
+async fn requests_carry_job_metadata_and_configured_headers() {
     let worker = Worker::start().await;
     let more = "pass_headers = [\"colour\", \"shape\"]\nheaders = { authorization = \"Bearer b\", x-static = \"s\" }";
     let operator = operator(&worker.url, more);
-    let mut asked = job(&json!({"ask": "headers"}));
-    asked.traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".into();
-    asked.headers = [("colour", "red"), ("secret", "x"), ("tracestate", "rojo=00f067aa0ba902b7")]
+    let mut event = job(&json!({"ask": "headers"}));
+    event.traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".into();
+    event.headers = [("colour", "red"), ("secret", "x"), ("tracestate", "rojo=00f067aa0ba902b7")]
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .into();
-    let result = operator.run(&asked, 3).await.unwrap();
+    let result = operator.run(&event, 3).await.unwrap();
     let seen: Value = serde_json::from_slice(&result.payload).unwrap();
     let seen = &seen["seed"];
     for (name, value) in [
         ("content-type", "application/json"),
-        ("traceparent", asked.traceparent.as_str()),
+        ("traceparent", event.traceparent.as_str()),
         ("tracestate", "rojo=00f067aa0ba902b7"),
         ("x-arqon-job-topic", "genesis.jobs"),
         ("x-arqon-job-partition", "2"),
@@ -317,11 +317,11 @@ async fn headers_say_where_the_job_stands() {
 }
 
 #[tokio::test]
-async fn a_worker_that_is_not_there_keeps_its_jobs_in_the_queue() {
+async fn jobs_are_postponed_while_the_worker_is_unreachable() {
     let address = free_address().await;
     let operator = Arc::new(operator(&format!("http://{address}/distill"), "retries = 1\ndown_delay_ms = 1234"));
-    match operator.attend(&job(&json!({"width": 1})), 1, None).await {
-        Err(Setback::Postponed { delay, reason }) => {
+    match operator.dispatch(&job(&json!({"width": 1})), 1, None).await {
+        Err(AttemptError::Postponed { delay, reason }) => {
             assert_eq!(delay, Duration::from_millis(1234));
             assert!(reason.starts_with("the worker cannot be reached: "), "{reason}");
         }
@@ -334,10 +334,10 @@ async fn a_worker_that_is_not_there_keeps_its_jobs_in_the_queue() {
             tokio::task::yield_now().await
         }
     });
-    assert!(watched.await.is_err(), "not ready while nobody listens");
+    assert!(watched.await.is_err(), "not ready while the worker is unreachable");
     let worker = Worker::on(TcpListener::bind(address).await.unwrap());
-    tokio::time::timeout(PATIENCE, ready).await.expect("the worker is found").unwrap();
-    assert_eq!(worker.calls.0.load(Ordering::SeqCst), 0, "looking for it is not a job");
+    tokio::time::timeout(TIMEOUT, ready).await.expect("the worker is found").unwrap();
+    assert_eq!(worker.calls.0.load(Ordering::SeqCst), 0, "a probe is not a job");
     operator.run(&job(&json!({"width": 1})), 2).await.unwrap();
 }
 
@@ -347,31 +347,31 @@ async fn a_worker_that_comes_up_during_the_retries_gets_the_job() {
     let operator = operator(&format!("http://{address}/distill"), "retries = 10");
     let event = job(&json!({"width": 1}));
     let mut run = std::pin::pin!(operator.run(&event, 1));
-    // The first tries fail while nobody listens.
+    // The first attempts fail, because there is no listener yet.
     assert!(tokio::time::timeout(Duration::from_millis(250), &mut run).await.is_err());
     let _worker = Worker::on(TcpListener::bind(address).await.unwrap());
     run.await.unwrap();
 }
 
 #[tokio::test]
-async fn a_connection_that_ends_early_sends_the_job_back_without_a_second_try() {
+async fn a_dropped_connection_postpones_the_job_without_an_immediate_retry() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/distill", listener.local_addr().unwrap());
     let server = tokio::spawn(async move {
-        // Half an answer, then the end: once with and once without a first line.
+        // Closes the connection before the response, and then in the middle of it.
         for part in ["", "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{"] {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut request = [0; 4096];
             let _ = stream.read(&mut request).await.unwrap();
             stream.write_all(part.as_bytes()).await.unwrap();
         }
-        // Nobody comes a third time before this.
+        // Keep the listener open to detect a third connection.
         listener
     });
     for _ in 0..2 {
-        // One that has not seen the worker end leaves it no rest.
-        match operator(&url, "retries = 3").attend(&job(&json!({})), 1, None).await {
-            Err(Setback::Postponed { reason, .. }) => {
+        // Use a new operator each time, since the previous one is backing off.
+        match operator(&url, "retries = 3").dispatch(&job(&json!({})), 1, None).await {
+            Err(AttemptError::Postponed { reason, .. }) => {
                 assert!(reason.starts_with("the worker closed the"), "{reason}")
             }
             other => panic!("{other:?}"),
@@ -379,11 +379,11 @@ async fn a_connection_that_ends_early_sends_the_job_back_without_a_second_try() 
     }
     let listener = server.await.unwrap();
     let third = tokio::time::timeout(Duration::from_millis(200), listener.accept()).await;
-    assert!(third.is_err(), "a job whose fate is unknown is not posted again in place");
+    assert!(third.is_err(), "a job with an unknown outcome is not resent immediately");
 }
 
 #[tokio::test]
-async fn a_worker_that_answers_drop_by_drop_is_cut_off_in_time() {
+async fn the_timeout_covers_a_slow_response_body() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/distill", listener.local_addr().unwrap());
     let server = tokio::spawn(async move {
@@ -396,7 +396,7 @@ async fn a_worker_that_answers_drop_by_drop_is_cut_off_in_time() {
         }
     });
     let operator = operator(&url, "timeout_ms = 2000");
-    let failed = tokio::time::timeout(PATIENCE, failure(&operator, "")).await.expect("it is cut off");
+    let failed = tokio::time::timeout(TIMEOUT, failure(&operator, "")).await.expect("the request times out");
     assert_eq!(failed, "the worker did not answer within 2000 ms");
     server.abort();
 }
@@ -411,7 +411,7 @@ async fn a_rejected_credential_is_an_outage() {
         postponed(&operator, &payload).await;
         assert!(operator.metrics.text().contains("arqon_operator_credential_rejected 1"), "{payload}");
     }
-    let login = operator(&worker.url, "").attend(&job(&json!({"ask": "login"})), 1, None).await.unwrap_err();
+    let login = operator(&worker.url, "").dispatch(&job(&json!({"ask": "login"})), 1, None).await.unwrap_err();
     assert_eq!(login.to_string(), "the worker answered 303, a redirect to https://login.invalid/start");
 }
 
@@ -422,7 +422,7 @@ async fn work_resumes_when_the_credential_file_is_renewed() {
     let operator = operator(&worker.url, &format!("header_files = {{ authorization = {:?} }}", file.path()));
     postponed(&operator, &json!({"ask": "key"})).await;
     std::fs::write(&file, "good").unwrap();
-    operator.attend(&job(&json!({"ask": "key"})), 1, None).await.unwrap();
+    operator.dispatch(&job(&json!({"ask": "key"})), 1, None).await.unwrap();
     let metrics = operator.metrics.text();
     assert!(
         metrics.contains("credential_rejected 0") && metrics.contains("credential_rejections_total 1"),
@@ -434,22 +434,22 @@ async fn work_resumes_when_the_credential_file_is_renewed() {
 async fn a_job_that_is_forbidden_while_others_succeed_fails() {
     let worker = Worker::start().await;
     let forbidden = json!({"ask": "status", "status": 403});
-    let failed = Setback::Ended(JobError::failed("the worker answered 403"));
+    let failed = AttemptError::Ended(JobError::failed("the worker answered 403"));
     let strict = operator(&worker.url, "final_statuses = [403]");
-    assert_eq!(strict.attend(&job(&forbidden), 1, None).await.unwrap_err(), failed);
+    assert_eq!(strict.dispatch(&job(&forbidden), 1, None).await.unwrap_err(), failed);
 
     let operator = operator(&worker.url, "");
     postponed(&operator, &forbidden).await;
-    operator.attend(&Event { id: [8; 16], ..job(&json!({})) }, 1, None).await.unwrap();
+    operator.dispatch(&Event { id: [8; 16], ..job(&json!({})) }, 1, None).await.unwrap();
     for _ in 0..2 {
         postponed(&operator, &forbidden).await;
     }
-    assert_eq!(operator.attend(&job(&forbidden), 1, None).await.unwrap_err(), failed);
+    assert_eq!(operator.dispatch(&job(&forbidden), 1, None).await.unwrap_err(), failed);
     assert!(operator.metrics.text().contains("credential_rejected 0"));
 }
 
 #[tokio::test]
-async fn a_compressed_answer_is_decoded() {
+async fn a_compressed_response_is_decoded() {
     let worker = Worker::start().await;
     let result = operator(&worker.url, "").run(&job(&json!({"job_id": 7, "ask": "gzip"})), 1).await.unwrap();
     assert_eq!(&result.payload[..], br#"{"job_id":7,"seed":[1]}"#);

@@ -13,7 +13,7 @@ use reqwest::{
 use tokio::time::timeout;
 
 use crate::{
-    ConfigError, Error, Setback,
+    AttemptError, ConfigError, Error,
     shim::{
         client::{ReloadingClient, cause, failed_send},
         compression::decompress,
@@ -27,7 +27,7 @@ use crate::{
 
 /// Maximum redirects followed per request.
 const REDIRECT_COUNT_MAX: usize = 5;
-/// The body of an error answer is read up to this size.
+/// Maximum bytes read from the body of an error response.
 const ERROR_BODY_SIZE_MAX: usize = 64 << 10;
 /// nginx answers 400 with one of these titles when the client certificate is missing or invalid.
 const NGINX_CERTIFICATE_ERRORS: [&str; 2] =
@@ -82,7 +82,7 @@ impl Worker for HttpWorker {
         }
     }
 
-    async fn request(&self, job: &Event, attempt: u32, replay: Option<&Replay>) -> Result<HeaderMap, Setback> {
+    async fn request(&self, job: &Event, attempt: u32, replay: Option<&Replay>) -> Result<HeaderMap, AttemptError> {
         members(job)?;
         let mut headers = self.headers.of_job(job, attempt, replay)?;
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -90,10 +90,10 @@ impl Worker for HttpWorker {
     }
 
     async fn call(&self, job: &Event, headers: &HeaderMap) -> Result<NewEvent, CallError> {
-        let answer = timeout(self.timeout, self.post(job, headers.clone())).await.unwrap_or_else(|_| {
+        let response = timeout(self.timeout, self.post(job, headers.clone())).await.unwrap_or_else(|_| {
             Err(CallError::Failed(format!("the worker did not answer within {} ms", self.timeout.as_millis())))
         })?;
-        Ok(json_result(job, &self.result_field, &answer)?)
+        Ok(json_result(job, &self.result_field, &response)?)
     }
 }
 
@@ -105,25 +105,26 @@ impl HttpWorker {
         // A 307 may lead to a login page on the worker's own origin, which has no POST method or is served as HTML.
         let moved_to =
             (response.url().path() != self.url.path()).then(|| without_query(response.url().path()).to_owned());
-        let login_page = |path| CallError::Rejected(format!("the worker redirected to {path}, which takes no jobs"));
+        let login_page =
+            |path| CallError::Rejected(format!("the worker redirected to {path}, which does not accept jobs"));
         let may_be_login = ![307, 308].iter().any(|status| self.final_statuses.contains(&FinalStatus::Http(*status)));
         let moved_to = moved_to.filter(|_| may_be_login);
         if !status.is_success() {
             let outage = outage(status, response.headers(), &self.final_statuses);
-            if let Some(later @ CallError::Later { .. }) = outage {
+            if let Some(later @ CallError::Transient { .. }) = outage {
                 return Err(later);
             }
             // The body only adds to the message; the job has not succeeded in any case.
             let body = read(response, ERROR_BODY_SIZE_MAX).await.unwrap_or_default();
-            let said = payload_error(&body).map(|text| format!(": {text}")).unwrap_or_default();
+            let detail = payload_error(&body).map(|text| format!(": {text}")).unwrap_or_default();
             let is_final = self.final_statuses.contains(&FinalStatus::Http(status.as_u16()));
             return Err(match (outage, moved_to) {
-                (Some(rejected), _) => CallError::Rejected(format!("{}{said}", rejected.reason())),
+                (Some(rejected), _) => CallError::Rejected(format!("{}{detail}", rejected.reason())),
                 (None, Some(path)) if !is_final && status == StatusCode::METHOD_NOT_ALLOWED => login_page(path),
                 _ if !is_final && is_certificate_error(status, &body) => {
                     CallError::Rejected("the worker answered 400 for the shim's TLS client certificate".to_owned())
                 }
-                _ => CallError::Failed(format!("the worker answered {}{said}", status.as_u16())),
+                _ => CallError::Failed(format!("the worker answered {}{detail}", status.as_u16())),
             });
         }
         let body = read(response, self.response_size_max).await?;
@@ -156,7 +157,7 @@ fn follow(attempt: redirect::Attempt<'_>) -> redirect::Action {
 
 /// The body of `response`, which must not be larger than `size_max`.
 async fn read(mut response: Response, size_max: usize) -> Result<BytesMut, CallError> {
-    let too_large = || CallError::Failed(format!("the worker's answer is larger than {size_max} bytes"));
+    let too_large = || CallError::Failed(format!("the worker's response is larger than {size_max} bytes"));
     if response.content_length().is_some_and(|size| size > size_max as u64) {
         return Err(too_large());
     }

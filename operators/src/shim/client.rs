@@ -15,7 +15,7 @@ use crate::{ConfigError, Error};
 
 /// Idle connection timeout. It is shorter than that of servers, so a job is rarely sent on a connection that the server
 /// is closing.
-const IDLE: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// The TLS files are checked for changes at most this often.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -110,14 +110,14 @@ fn build(
     let builder = Client::builder()
         .no_proxy()
         .referer(false)
-        .pool_idle_timeout(IDLE)
+        .pool_idle_timeout(IDLE_TIMEOUT)
         .connect_timeout((Duration::from_millis(config.timeout_ms) / 2).min(CONNECT_TIMEOUT_MAX));
     let builder = customize(match &files.ca {
         Some(pem) => {
-            let refused = |problem: &str| bad_file("worker_ca_file", &config.worker_ca_file, problem);
-            let trusted = Certificate::from_pem_bundle(pem).map_err(|error| refused(&cause(&error)))?;
+            let config_error = |problem: &str| bad_file("worker_ca_file", &config.worker_ca_file, problem);
+            let trusted = Certificate::from_pem_bundle(pem).map_err(|error| config_error(&cause(&error)))?;
             if trusted.is_empty() {
-                return Err(refused("holds no certificate in PEM").into());
+                return Err(config_error("contains no PEM certificate").into());
             }
             builder.tls_certs_only(trusted)
         }
@@ -151,8 +151,7 @@ pub(crate) fn failed_send(error: &reqwest::Error) -> CallError {
     }
 }
 
-/// The innermost cause of an error, which says what happened; the outer ones only repeat the
-/// address.
+/// The root cause of an error. The outer errors only repeat the address.
 pub(crate) fn cause(error: &reqwest::Error) -> String {
     let mut cause = error.source();
     while let Some(inner) = cause.and_then(|error| error.source()) {

@@ -13,12 +13,14 @@ pub(crate) fn decompress(encoding: &str, data: &[u8], size_max: usize) -> Result
         "gzip" | "x-gzip" => Box::new(MultiGzDecoder::new(data)),
         "deflate" => Box::new(ZlibDecoder::new(data)),
         "identity" => Box::new(data),
-        _ => return Err(format!("the worker's answer has the encoding {encoding:?}; gzip and deflate are supported")),
+        _ => {
+            return Err(format!("the worker's response has the encoding {encoding:?}; gzip and deflate are supported"));
+        }
     };
     let mut plain = Vec::new();
     match decoder.take(size_max as u64 + 1).read_to_end(&mut plain) {
-        Err(error) => Err(format!("the worker's answer is not valid {encoding}: {error}")),
-        Ok(size) if size > size_max => Err(format!("the worker's answer is larger than {size_max} bytes")),
+        Err(error) => Err(format!("the worker's response is not valid {encoding}: {error}")),
+        Ok(size) if size > size_max => Err(format!("the worker's response is larger than {size_max} bytes")),
         Ok(_) => Ok(plain),
     }
 }

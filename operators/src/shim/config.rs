@@ -117,7 +117,7 @@ pub struct ShimConfig {
     pub drain_ms: u64,
     /// Whether jobs of replays are taken: `no`, `also`, or `only` until this version is promoted.
     #[serde(default)]
-    pub replays: TakesReplays,
+    pub replays: ReplayMode,
     /// Declares that the worker has no side effects, so jobs of any replay may be sent to it.
     #[serde(default)]
     pub replay_safe: bool,
@@ -131,7 +131,7 @@ pub struct ShimConfig {
 /// See [`ShimConfig::replays`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum TakesReplays {
+pub enum ReplayMode {
     /// Live jobs only.
     #[default]
     No,
@@ -147,12 +147,12 @@ impl AsRef<Self> for ShimConfig {
     }
 }
 
-impl From<TakesReplays> for Replays {
-    fn from(takes: TakesReplays) -> Self {
-        match takes {
-            TakesReplays::No => Self::No,
-            TakesReplays::Also => Self::Also,
-            TakesReplays::Only => Self::Only,
+impl From<ReplayMode> for Replays {
+    fn from(mode: ReplayMode) -> Self {
+        match mode {
+            ReplayMode::No => Self::No,
+            ReplayMode::Also => Self::Also,
+            ReplayMode::Only => Self::Only,
         }
     }
 }
@@ -185,7 +185,7 @@ fn drain_ms() -> u64 {
     15_000
 }
 
-pub(crate) fn refuse<T>(key: impl Into<String>, problem: impl Into<String>) -> Result<T, ConfigError> {
+pub(crate) fn invalid<T>(key: impl Into<String>, problem: impl Into<String>) -> Result<T, ConfigError> {
     Err(ConfigError::new(key, problem))
 }
 
@@ -196,16 +196,16 @@ impl ShimConfig {
     /// The file cannot be read, is not TOML, or has an unknown key or an invalid value.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let mut config = Self::parse(&read(path)?)?;
-        config.lie_in(path.parent().unwrap_or(Path::new("")));
+        config.resolve_paths(path.parent().unwrap_or(Path::new("")));
         Ok(config)
     }
 
-    /// Resolves relative file paths against `folder`.
-    pub(crate) fn lie_in(&mut self, folder: &Path) {
+    /// Resolves relative file paths against `directory`.
+    pub(crate) fn resolve_paths(&mut self, directory: &Path) {
         let Self { token_file, ca_file, worker_ca_file, worker_cert_file, worker_key_file, header_files, .. } = self;
         let files = [token_file, ca_file, worker_ca_file, worker_cert_file, worker_key_file].into_iter().flatten();
         let files = files.chain(header_files.values_mut());
-        files.for_each(|file| *file = folder.join(&file));
+        files.for_each(|file| *file = directory.join(&file));
     }
 
     /// Reads and checks TOML text. No file is opened.
@@ -224,10 +224,10 @@ impl ShimConfig {
     /// The first key that is wrong.
     pub fn check(&self) -> Result<(), ConfigError> {
         if self.servers.iter().all(|server| server.trim().is_empty()) {
-            return refuse("servers", "names no server");
+            return invalid("servers", "is empty; list at least one host:port");
         }
         if self.token.is_some() && self.token_file.is_some() {
-            return refuse("token", "give it or token_file, not both");
+            return invalid("token", "set either token or token_file, not both");
         }
         for (key, schema) in [("job_schema", &self.job_schema), ("result_schema", &self.result_schema)] {
             check_schema(schema.as_deref().unwrap_or_default())
@@ -236,21 +236,24 @@ impl ShimConfig {
         check_registration(&self.registration())?;
         self.options(Metrics::new()).check()?;
         if matches!(self.result_field(), "" | "job_id" | "error") {
-            return refuse("result_field", format!("{:?} cannot be used", self.result_field()));
+            return invalid(
+                "result_field",
+                format!("{:?} is empty or reserved; choose another field name", self.result_field()),
+            );
         }
         self.url()?;
         Headers::new(self)?;
         match (&self.worker_cert_file, &self.worker_key_file) {
-            (Some(_), None) => return refuse("worker_cert_file", "needs worker_key_file"),
-            (None, Some(_)) => return refuse("worker_key_file", "needs worker_cert_file"),
+            (Some(_), None) => return invalid("worker_cert_file", "needs worker_key_file"),
+            (None, Some(_)) => return invalid("worker_key_file", "needs worker_cert_file"),
             (Some(_), Some(_)) if self.url()?.scheme() != "https" => {
-                return refuse("worker_cert_file", "needs an https url");
+                return invalid("worker_cert_file", "needs an https url");
             }
             _ => {}
         }
         self.final_statuses.iter().try_for_each(FinalStatus::check)?;
-        if self.replay_safe && self.replays == TakesReplays::No {
-            return refuse("replay_safe", "means nothing without replays = \"also\" or \"only\"");
+        if self.replay_safe && self.replays == ReplayMode::No {
+            return invalid("replay_safe", "requires replays = \"also\" or \"only\"");
         }
         in_range("timeout_ms", self.timeout_ms, 1, TIMEOUT_MS_MAX)?;
         in_range("max_response_bytes", self.max_response_bytes as u64, 1, limits::PAYLOAD_SIZE_MAX as u64)?;
@@ -274,12 +277,15 @@ impl ShimConfig {
             }
             (None, None) => match TOKEN_VARIABLES.iter().find_map(|name| Some((*name, std::env::var(name).ok()?))) {
                 Some((name, text)) => (name, text),
-                None => return refuse("token", "is missing; give token, token_file or ARQON_TOKEN"),
+                None => return invalid("token", "is missing; set token, token_file or ARQON_TOKEN"),
             },
         };
         let token = text.trim();
         if token.is_empty() || token.len() > TOKEN_SIZE_MAX || !token.bytes().all(|b| b.is_ascii_graphic()) {
-            return refuse(key, "is not a token");
+            return invalid(
+                key,
+                format!("is not a valid token; expected 1 to {TOKEN_SIZE_MAX} printable ASCII characters"),
+            );
         }
         Ok(token.to_owned())
     }
@@ -359,8 +365,8 @@ impl ShimConfig {
     /// The result field that holds the worker's response.
     #[must_use]
     pub fn result_field(&self) -> &str {
-        let usual = if self.operator_type == "genesis" { "seed" } else { "result" };
-        self.result_field.as_deref().unwrap_or(usual)
+        let default = if self.operator_type == "genesis" { "seed" } else { "result" };
+        self.result_field.as_deref().unwrap_or(default)
     }
 
     /// Where jobs are posted.
@@ -370,10 +376,10 @@ impl ShimConfig {
     pub fn url(&self) -> Result<Url, ConfigError> {
         let url = Url::parse(&self.url).map_err(|error| ConfigError::new("url", format!("{:?}: {error}", self.url)))?;
         if !matches!(url.scheme(), "http" | "https") || url.host_str().is_none() {
-            return refuse("url", format!("{:?} is not an http or https address", self.url));
+            return invalid("url", format!("{:?} is not an http or https address", self.url));
         }
         if !url.username().is_empty() || url.password().is_some() {
-            return refuse("url", "has a user in it; use headers.authorization");
+            return invalid("url", "must not contain credentials; use headers.authorization");
         }
         Ok(url)
     }
@@ -385,24 +391,26 @@ impl ShimConfig {
     pub fn admin_address(&self) -> Result<Option<SocketAddr>, ConfigError> {
         let Some(text) = &self.admin_listen else { return Ok(None) };
         let Ok(address) = text.parse::<SocketAddr>() else {
-            return refuse("admin_listen", format!("{text:?} is not an ip:port"));
+            return invalid("admin_listen", format!("{text:?} is not an ip:port"));
         };
         if !self.dev && !address.ip().is_loopback() {
-            let problem = format!("{address} is open to the network without TLS; only with dev = true");
-            return refuse("admin_listen", problem);
+            let problem = format!(
+                "{address} would be exposed to the network without TLS; use a loopback address or set dev = true"
+            );
+            return invalid("admin_listen", problem);
         }
         Ok(Some(address))
     }
 }
 
-fn in_range(key: &str, value: u64, least: u64, most: u64) -> Result<(), ConfigError> {
-    if (least..=most).contains(&value) { Ok(()) } else { refuse(key, format!("is {value}, not {least} to {most}")) }
+fn in_range(key: &str, value: u64, min: u64, max: u64) -> Result<(), ConfigError> {
+    if (min..=max).contains(&value) { Ok(()) } else { invalid(key, format!("is {value}, must be {min} to {max}")) }
 }
 
 /// Reads the configuration file at `path`.
 pub(crate) fn read(path: &Path) -> Result<String, ConfigError> {
-    let refused = |error| ConfigError::new(path.display().to_string(), format!("cannot be read: {error}"));
-    fs::read_to_string(path).map_err(refused)
+    let config_error = |error| ConfigError::new(path.display().to_string(), format!("cannot be read: {error}"));
+    fs::read_to_string(path).map_err(config_error)
 }
 
 /// Converts a TOML error to one line with the line number and, if known, the key.
@@ -427,7 +435,7 @@ pub(crate) fn toml_error(text: &str, error: &toml::de::Error) -> ConfigError {
 mod tests {
     use super::*;
 
-    const LEAST: &str = r#"
+    const MINIMAL: &str = r#"
 servers = ["127.0.0.1:7700"]
 token = "top-secret"
 operator_id = "genesis-distiller"
@@ -438,8 +446,8 @@ url = "http://127.0.0.1:3000/distill"
 "#;
 
     #[test]
-    fn the_least_configuration_has_the_documented_defaults() {
-        let config = ShimConfig::parse(LEAST).unwrap();
+    fn a_minimal_configuration_has_the_documented_defaults() {
+        let config = ShimConfig::parse(MINIMAL).unwrap();
         let options = config.options(Metrics::new());
         assert_eq!((options.results_topic.as_str(), options.group.as_str()), ("genesis.results", "genesis"));
         assert_eq!((config.job_schema().as_str(), config.result_field()), ("arqonbus.genesis.job.v1", "seed"));
@@ -447,9 +455,9 @@ url = "http://127.0.0.1:3000/distill"
         assert_eq!(options.result_schema, "arqonbus.genesis.result.v1");
         assert_eq!(config.token().unwrap(), "top-secret");
         assert_eq!(config.registration().hardware_profile, "cpu");
-        let nvm = ShimConfig::parse(&LEAST.replace("\"genesis\"", "\"nvm\"")).unwrap();
+        let nvm = ShimConfig::parse(&MINIMAL.replace("\"genesis\"", "\"nvm\"")).unwrap();
         assert_eq!(nvm.result_field(), "result");
-        let free = ShimConfig::parse(&LEAST.replace("\"genesis\"", "\"Text-embedder_2\"")).unwrap();
+        let free = ShimConfig::parse(&MINIMAL.replace("\"genesis\"", "\"Text-embedder_2\"")).unwrap();
         assert_eq!(free.job_schema(), "arqonbus.Text-embedder_2.job.v1");
     }
 
@@ -459,7 +467,7 @@ url = "http://127.0.0.1:3000/distill"
         let text = guide.split("### Configuration").nth(1).unwrap().split("```").nth(1).unwrap();
         let text = text.strip_prefix("toml\n").unwrap();
         let shown = ShimConfig::parse(text).unwrap();
-        // The reader's own list of keys.
+        // Take the list of keys from the parser's error message.
         let unknown = ShimConfig::parse("unknown = 1").unwrap_err().problem;
         let keys: Vec<&str> = unknown.split('`').skip(3).step_by(2).collect();
         assert!(keys.len() > 20, "{unknown}");
@@ -468,25 +476,26 @@ url = "http://127.0.0.1:3000/distill"
             let has = |line: &str| starts.iter().any(|start| line.starts_with(start));
             assert!(text.lines().any(has), "{key}");
         }
-        // What the guide gives as a default is one.
-        let least =
-            LEAST.replace("[\"127.0.0.1:7700\"]", "[\"127.0.0.1:7700\", \"127.0.0.1:7800\"]").replace("1.2.0", "1.4.0");
-        let mut least = ShimConfig::parse(&least).unwrap();
-        assert_eq!(format!("{:?}", least.options(Metrics::new())), format!("{:?}", shown.options(Metrics::new())));
-        assert_eq!((least.job_schema(), least.result_field()), (shown.job_schema(), shown.result_field()));
-        (least.token, least.token_file) = (None, shown.token_file.clone());
-        least.ca_file = shown.ca_file.clone();
-        (least.worker_ca_file, least.header_files) = (shown.worker_ca_file.clone(), shown.header_files.clone());
-        (least.results_topic, least.group) = (shown.results_topic.clone(), shown.group.clone());
-        (least.job_schema, least.result_schema) = (shown.job_schema.clone(), shown.result_schema.clone());
-        (least.result_field, least.headers) = (shown.result_field.clone(), shown.headers.clone());
-        (least.pass_headers, least.admin_listen) = (shown.pass_headers.clone(), shown.admin_listen.clone());
-        assert_eq!(least, shown);
+        // The defaults in the guide match the real ones.
+        let min = MINIMAL
+            .replace("[\"127.0.0.1:7700\"]", "[\"127.0.0.1:7700\", \"127.0.0.1:7800\"]")
+            .replace("1.2.0", "1.4.0");
+        let mut min = ShimConfig::parse(&min).unwrap();
+        assert_eq!(format!("{:?}", min.options(Metrics::new())), format!("{:?}", shown.options(Metrics::new())));
+        assert_eq!((min.job_schema(), min.result_field()), (shown.job_schema(), shown.result_field()));
+        (min.token, min.token_file) = (None, shown.token_file.clone());
+        min.ca_file = shown.ca_file.clone();
+        (min.worker_ca_file, min.header_files) = (shown.worker_ca_file.clone(), shown.header_files.clone());
+        (min.results_topic, min.group) = (shown.results_topic.clone(), shown.group.clone());
+        (min.job_schema, min.result_schema) = (shown.job_schema.clone(), shown.result_schema.clone());
+        (min.result_field, min.headers) = (shown.result_field.clone(), shown.headers.clone());
+        (min.pass_headers, min.admin_listen) = (shown.pass_headers.clone(), shown.admin_listen.clone());
+        assert_eq!(min, shown);
     }
 
     #[test]
     fn secrets_are_not_printed() {
-        let text = format!("{LEAST}\n[headers]\nauthorization = \"Bearer hidden\"\n");
+        let text = format!("{MINIMAL}\n[headers]\nauthorization = \"Bearer hidden\"\n");
         let config = ShimConfig::parse(&text).unwrap();
         let shown = format!("{config:?} {:?}", Headers::new(&config).unwrap());
         assert!(!shown.contains("top-secret") && !shown.contains("hidden"), "{shown}");
@@ -494,22 +503,22 @@ url = "http://127.0.0.1:3000/distill"
     }
 
     #[test]
-    fn the_token_file_lies_beside_the_configuration() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("shim.toml");
-        std::fs::write(folder.path().join("shim.token"), " abc.def \n").unwrap();
-        std::fs::write(&path, LEAST.replace("token = \"top-secret\"", "token_file = \"shim.token\"")).unwrap();
+    fn the_token_file_is_relative_to_the_configuration_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("shim.toml");
+        std::fs::write(directory.path().join("shim.token"), " abc.def \n").unwrap();
+        std::fs::write(&path, MINIMAL.replace("token = \"top-secret\"", "token_file = \"shim.token\"")).unwrap();
         let config = ShimConfig::load(&path).unwrap();
         assert_eq!(config.token().unwrap(), "abc.def");
-        std::fs::remove_file(folder.path().join("shim.token")).unwrap();
+        std::fs::remove_file(directory.path().join("shim.token")).unwrap();
         assert_eq!(config.token().unwrap_err().key, "token_file");
-        let missing = ShimConfig::load(&folder.path().join("none.toml")).unwrap_err().to_string();
+        let missing = ShimConfig::load(&directory.path().join("none.toml")).unwrap_err().to_string();
         assert!(missing.contains("none.toml: cannot be read"), "{missing}");
     }
 
     #[test]
-    fn every_refusal_is_one_line_that_names_the_key() {
-        let with = |line: &str| format!("{line}\n{LEAST}");
+    fn every_error_is_one_line_that_names_the_key() {
+        let with = |line: &str| format!("{line}\n{MINIMAL}");
         let cases = [
             (with("paralellism = 4"), "paralellism"),
             (with("parallelism = \"four\""), "parallelism"),
@@ -544,14 +553,14 @@ url = "http://127.0.0.1:3000/distill"
             (with("headers = { a = \"x\" }\npass_headers = [\"A\"]"), "pass_headers"),
             (with("headers = { a = \"x\" }\nheader_files = { A = \"x\" }"), "header_files.A"),
             (with("header_files = { te = \"x\" }"), "header_files.te"),
-            (LEAST.replace("servers = [\"127.0.0.1:7700\"]", "servers = []"), "servers"),
-            (LEAST.replace("\"genesis\"", "\"a b\""), "operator_type"),
-            (LEAST.replace("genesis-distiller", "a b"), "operator_id"),
-            (LEAST.replace("1.2.0", ""), "version"),
-            (LEAST.replace("http://", "ftp://"), "url"),
-            (LEAST.replace("http://", "http://user:pw@"), "url"),
-            (LEAST.replace("http://127.0.0.1:3000/distill", "127.0.0.1:3000"), "url"),
-            (LEAST.replace("jobs_topic = \"genesis.jobs\"", ""), "jobs_topic"),
+            (MINIMAL.replace("servers = [\"127.0.0.1:7700\"]", "servers = []"), "servers"),
+            (MINIMAL.replace("\"genesis\"", "\"a b\""), "operator_type"),
+            (MINIMAL.replace("genesis-distiller", "a b"), "operator_id"),
+            (MINIMAL.replace("1.2.0", ""), "version"),
+            (MINIMAL.replace("http://", "ftp://"), "url"),
+            (MINIMAL.replace("http://", "http://user:pw@"), "url"),
+            (MINIMAL.replace("http://127.0.0.1:3000/distill", "127.0.0.1:3000"), "url"),
+            (MINIMAL.replace("jobs_topic = \"genesis.jobs\"", ""), "jobs_topic"),
             ("servers = [".to_owned(), "line 1"),
         ];
         for (text, key) in cases {

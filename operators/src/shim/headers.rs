@@ -5,8 +5,8 @@ use std::{fs, path::PathBuf, time::Duration};
 use arqon_sdk::{Event, Replay};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 
-use super::config::{ShimConfig, refuse};
-use crate::{ConfigError, JobError, Setback};
+use super::config::{ShimConfig, invalid};
+use crate::{AttemptError, ConfigError, JobError};
 
 const HEADER_COUNT_MAX: usize = 32;
 /// Headers that a shim itself sets, or that belong to the connection.
@@ -37,7 +37,7 @@ impl Headers {
         let counts =
             [("headers", headers.len()), ("header_files", header_files.len()), ("pass_headers", pass_headers.len())];
         if let Some((key, count)) = counts.into_iter().find(|(_, count)| *count > HEADER_COUNT_MAX) {
-            return refuse(key, format!("has {count} names, the limit is {HEADER_COUNT_MAX}"));
+            return invalid(key, format!("has {count} names, the limit is {HEADER_COUNT_MAX}"));
         }
         let mut fixed = HeaderMap::new();
         for (name, text) in headers {
@@ -51,14 +51,14 @@ impl Headers {
         for (name, file) in header_files {
             let key = format!("header_files.{name}");
             if is_fixed(name) {
-                return refuse(key, "is in headers as well");
+                return invalid(key, "is also set in headers");
             }
             files.push((checked(&key, name)?, file.clone()));
         }
         let mut passed = Vec::new();
         for name in pass_headers {
             if is_fixed(name) || is_in_file(name) {
-                return refuse("pass_headers", format!("{name:?} is in headers as well"));
+                return invalid("pass_headers", format!("{name:?} is also set in headers"));
             }
             passed.push((name.clone(), checked("pass_headers", name)?));
         }
@@ -81,16 +81,20 @@ impl Headers {
     }
 
     /// The request headers for `job`.
-    pub(crate) fn of_job(&self, job: &Event, attempt: u32, replay: Option<&Replay>) -> Result<HeaderMap, Setback> {
+    pub(crate) fn of_job(&self, job: &Event, attempt: u32, replay: Option<&Replay>) -> Result<HeaderMap, AttemptError> {
         let mut out = self.fixed().map_err(|error| {
-            tracing::warn!(%error, "jobs wait for what their requests have to show");
-            Setback::postponed(FILE_PAUSE, error.to_string())
+            tracing::warn!(%error, "cannot read a header file; postponing the job");
+            AttemptError::postponed(FILE_PAUSE, error.to_string())
         })?;
         for (name, header) in &self.passed {
             let Some(value) = job.headers.get(name) else { continue };
             let usable = HeaderValue::from_bytes(value.as_bytes()).ok().filter(|_| value.len() <= PASSED_SIZE_MAX);
             let Some(value) = usable else {
-                return Err(JobError::failed(format!("the job's header {name} cannot be passed to the worker")).into());
+                return Err(JobError::failed(format!(
+                    "the job's header {name} cannot be forwarded: it must be a valid HTTP header value of at \
+                 most {PASSED_SIZE_MAX} bytes"
+                ))
+                .into());
             };
             out.insert(header, value);
         }
@@ -102,7 +106,7 @@ impl Headers {
             let state = job.headers.get("tracestate").and_then(|state| HeaderValue::from_str(state).ok());
             out.extend(state.map(|state| (HeaderName::from_static("tracestate"), state)));
         }
-        // Topic names are of letters, digits, dots, dashes and underscores.
+        // Topic names contain only letters, digits, dots, dashes and underscores.
         if let Ok(topic) = HeaderValue::from_str(&job.topic) {
             out.insert("x-arqon-job-topic", topic);
         }
@@ -117,10 +121,10 @@ impl Headers {
 
 fn checked(key: &str, name: &str) -> Result<HeaderName, ConfigError> {
     let Ok(parsed) = name.parse::<HeaderName>() else {
-        return refuse(key, format!("{name:?} is not the name of an HTTP header"));
+        return invalid(key, format!("{name:?} is not a valid HTTP header name"));
     };
     if RESERVED.contains(&parsed.as_str()) || parsed.as_str().starts_with(JOB_PREFIX) {
-        return refuse(key, format!("{name:?} is set by the shim itself"));
+        return invalid(key, format!("{name:?} is set by the shim itself"));
     }
     Ok(parsed)
 }
@@ -128,7 +132,7 @@ fn checked(key: &str, name: &str) -> Result<HeaderName, ConfigError> {
 /// A value that is never printed.
 fn secret(key: &str, text: &str) -> Result<HeaderValue, ConfigError> {
     let Ok(mut value) = HeaderValue::from_str(text) else {
-        return refuse(key, "its value is not one line of ASCII");
+        return invalid(key, "the value must be one line of ASCII");
     };
     value.set_sensitive(true);
     Ok(value)

@@ -16,9 +16,10 @@ use arqon_proto::limits;
 use arqon_sdk::{Event, NewEvent};
 
 use crate::{
-    JobError, job_id,
+    JobError,
+    framework::outcome_of,
+    job_id,
     json::{self, Document},
-    kit::outcome_of,
 };
 
 /// Checks that `job` matches the worker's `schema`. An empty schema matches any.
@@ -26,7 +27,7 @@ pub(crate) fn check_schema(job: &Event, schema: &str) -> Result<(), JobError> {
     if schema.is_empty() || job.schema.is_empty() || *job.schema == *schema {
         return Ok(());
     }
-    Err(JobError::failed(format!("the job has the schema {}, this operator takes {schema}", job.schema)))
+    Err(JobError::failed(format!("the job has schema {}, but this operator expects {schema}", job.schema)))
 }
 
 /// The members of the job's payload, which is a JSON object.
@@ -38,16 +39,16 @@ pub(crate) fn members(job: &Event) -> Result<Vec<(String, &str)>, JobError> {
     }
 }
 
-/// The payload of the result for `answer`.
-fn result_payload(job: &Event, field: &str, answer: &[u8]) -> Result<String, JobError> {
-    let document =
-        json::parse(answer).map_err(|error| JobError::failed(format!("the worker's answer is not JSON: {error}")))?;
+/// Builds the result payload from the worker's response.
+fn result_payload(job: &Event, field: &str, response: &[u8]) -> Result<String, JobError> {
+    let document = json::parse(response)
+        .map_err(|error| JobError::failed(format!("the worker's response is not JSON: {error}")))?;
     let mut out = format!("{{\"job_id\":{}", job_id(job));
-    let mut push = |name: &str, written: &str| {
+    let mut push = |name: &str, raw: &str| {
         out.push(',');
         out.push_str(&serde_json::Value::from(name).to_string());
         out.push(':');
-        out.push_str(written);
+        out.push_str(raw);
     };
     match document {
         Document::Object(members) if members.iter().any(|(name, _)| name == field) => {
@@ -55,9 +56,9 @@ fn result_payload(job: &Event, field: &str, answer: &[u8]) -> Result<String, Job
             // For duplicate names keep the last member, as JSON parsers do.
             let mut kept: Vec<_> = members.iter().rev().filter(|(name, _)| seen.insert(name)).collect();
             kept.reverse();
-            kept.iter().for_each(|(name, written)| push(name, written));
+            kept.iter().for_each(|(name, raw)| push(name, raw));
         }
-        _ => push(field, std::str::from_utf8(answer).unwrap_or_default().trim_ascii()),
+        _ => push(field, std::str::from_utf8(response).unwrap_or_default().trim_ascii()),
     }
     out.push('}');
     if out.len() > limits::PAYLOAD_SIZE_MAX {
@@ -67,9 +68,9 @@ fn result_payload(job: &Event, field: &str, answer: &[u8]) -> Result<String, Job
     Ok(out)
 }
 
-/// The result for the JSON `answer`, with its outcome stated.
-pub(crate) fn json_result(job: &Event, field: &str, answer: &[u8]) -> Result<NewEvent, JobError> {
-    let result = NewEvent::new(result_payload(job, field, answer)?);
+/// Builds the result from the worker's JSON response, with an explicit outcome.
+pub(crate) fn json_result(job: &Event, field: &str, response: &[u8]) -> Result<NewEvent, JobError> {
+    let result = NewEvent::new(result_payload(job, field, response)?);
     let outcome = outcome_of(&result);
     Ok(result.outcome(outcome))
 }
@@ -82,13 +83,13 @@ mod tests {
         Event { payload: payload.to_owned().into(), schema: "arqonbus.genesis.job.v1".into(), ..Event::default() }
     }
 
-    fn result(answer: &str) -> Result<String, String> {
-        result_payload(&job(r#"{"job_id":"7"}"#), "seed", answer.as_bytes()).map_err(|error| error.to_string())
+    fn result(response: &str) -> Result<String, String> {
+        result_payload(&job(r#"{"job_id":"7"}"#), "seed", response.as_bytes()).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn an_answer_becomes_a_result() {
-        for (answer, expected) in [
+    fn a_response_becomes_a_result() {
+        for (response, expected) in [
             (r#"{"cell_px":7}"#, r#"{"job_id":"7","seed":{"cell_px":7}}"#),
             (r#"{"seed":{"a":1},"error_rms":2.5}"#, r#"{"job_id":"7","seed":{"a":1},"error_rms":2.5}"#),
             (r#" {"job_id":"x","seed":null} "#, r#"{"job_id":"7","seed":null}"#),
@@ -102,25 +103,25 @@ mod tests {
             (r#"{"seed":1,"x":0,"seed":2}"#, r#"{"job_id":"7","x":0,"seed":2}"#),
             (r#"{"a\"b":1,"seed":2}"#, r#"{"job_id":"7","a\"b":1,"seed":2}"#),
         ] {
-            assert_eq!(result(answer).unwrap(), expected);
+            assert_eq!(result(response).unwrap(), expected);
         }
     }
 
     #[test]
     fn junk_is_an_error() {
-        for answer in ["", "<html>", "{\"seed\":", "{\"seed\":1} x", "NaN", "\u{0}"] {
-            assert!(result(answer).unwrap_err().starts_with("the worker's answer is not JSON: "), "{answer}");
+        for response in ["", "<html>", "{\"seed\":", "{\"seed\":1} x", "NaN", "\u{0}"] {
+            assert!(result(response).unwrap_err().starts_with("the worker's response is not JSON: "), "{response}");
         }
         assert!(result_payload(&job("{}"), "seed", b"\"\xff\"").is_err());
         let deep = format!("{{\"seed\":{}{}}}", "[".repeat(100_000), "]".repeat(100_000));
-        // Nesting must not use up the stack; whether it is taken does not matter.
+        // Deep nesting must not overflow the stack. It may be accepted or rejected.
         let _ = result(&deep);
         let large = format!("\"{}\"", "x".repeat(limits::PAYLOAD_SIZE_MAX - 2));
         assert!(result(&large).unwrap_err().contains("the limit is 1048576"));
     }
 
     #[test]
-    fn jobs_that_are_not_for_the_worker_fail() {
+    fn jobs_with_another_schema_or_a_non_object_payload_fail() {
         let schema = "arqonbus.genesis.job.v1";
         check_schema(&job("{}"), schema).unwrap();
         check_schema(&Event { schema: "".into(), ..job("{}") }, schema).unwrap();
@@ -136,8 +137,8 @@ mod tests {
     fn the_outcome_follows_the_shared_rule() {
         use arqon_sdk::Outcome::{Failed, Succeeded};
         for (error, outcome) in [("0.03", Succeeded), ("null", Succeeded), ("\"\"", Succeeded), ("\"no\"", Failed)] {
-            let answer = format!(r#"{{"seed":1,"error":{error}}}"#);
-            assert_eq!(json_result(&job("{}"), "seed", answer.as_bytes()).unwrap().stated_outcome(), Some(outcome));
+            let response = format!(r#"{{"seed":1,"error":{error}}}"#);
+            assert_eq!(json_result(&job("{}"), "seed", response.as_bytes()).unwrap().stated_outcome(), Some(outcome));
         }
     }
 }

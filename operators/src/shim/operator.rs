@@ -3,7 +3,7 @@
 //! | the worker | the job |
 //! |---|---|
 //! | responds | gets its result |
-//! | reports overload or failure (`troubles`) | is requeued without using an attempt; leasing pauses for a while |
+//! | reports overload or failure (`outages`) | is requeued without using an attempt; leasing pauses for a while |
 //! | rejects the credential (`rejections`) | is requeued without using an attempt, unless other jobs are accepted |
 //! | refuses the job, or sends an invalid or oversized response | gets a result with `error` |
 //! | is unreachable after all retries | is requeued without using an attempt; leasing pauses until the worker is back |
@@ -23,17 +23,17 @@ use tokio::time::{Instant, sleep};
 use super::{
     config::ShimConfig,
     message::check_schema,
+    outages::{OutageTracker, RetryDecision, TransientFailure},
     rejections::{Decision, Rejections, Request},
-    troubles::{Trouble, Troubles, Verdict},
 };
-use crate::{Error, JobError, Metrics, Operator, Setback};
+use crate::{AttemptError, Error, JobError, Metrics, Operator};
 
 const PROBE_PAUSE_MIN: Duration = Duration::from_millis(100);
 const PROBE_PAUSE_MAX: Duration = Duration::from_secs(2);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of times the delay doubles after the worker is lost.
-const DOUBLED_MAX: u32 = 5;
+const DOUBLING_COUNT_MAX: u32 = 5;
 /// The warning about a rejected credential is repeated this often.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -45,13 +45,13 @@ pub enum CallError {
     /// The connection closed before the response was complete.
     Lost(String),
     /// A transient failure: the job was not done, but may succeed later.
-    Later {
+    Transient {
         /// The kind of failure.
-        trouble: Trouble,
+        failure: TransientFailure,
         /// For the log and the dead letter.
         reason: String,
         /// The retry delay that the worker requested, if any.
-        asked: Option<Duration>,
+        retry_delay: Option<Duration>,
     },
     /// The worker or a proxy rejects the shim's credential, or forbids this job.
     Rejected(String),
@@ -63,7 +63,7 @@ impl CallError {
     pub(crate) fn reason(&self) -> &str {
         let (Self::Unreachable(reason)
         | Self::Lost(reason)
-        | Self::Later { reason, .. }
+        | Self::Transient { reason, .. }
         | Self::Rejected(reason)
         | Self::Failed(reason)) = self;
         reason
@@ -109,7 +109,7 @@ pub trait Worker: Sized + Send + Sync + 'static {
     ///
     /// # Errors
     /// As `probe`.
-    fn is_well(&self) -> impl Future<Output = Result<(), String>> + Send {
+    fn check_health(&self) -> impl Future<Output = Result<(), String>> + Send {
         async { Ok(()) }
     }
 
@@ -122,7 +122,7 @@ pub trait Worker: Sized + Send + Sync + 'static {
         job: &Event,
         attempt: u32,
         replay: Option<&Replay>,
-    ) -> impl Future<Output = Result<Self::Request, Setback>> + Send;
+    ) -> impl Future<Output = Result<Self::Request, AttemptError>> + Send;
 
     /// Sends `request` and converts the response to the result of `job`.
     ///
@@ -139,7 +139,7 @@ pub(crate) struct ShimOperator<W> {
     down_delay: Duration,
     /// The worker was unreachable, or has not been contacted yet.
     down: AtomicBool,
-    pub(crate) troubles: Troubles,
+    pub(crate) outages: OutageTracker,
     rejections: Mutex<Rejections>,
     warned_at: Mutex<Option<Instant>>,
     pub(crate) metrics: Metrics,
@@ -157,7 +157,7 @@ impl<W: Worker> ShimOperator<W> {
             retries: config.retries,
             down_delay: Duration::from_millis(u64::from(config.down_delay_ms)),
             down: AtomicBool::new(true),
-            troubles: Troubles::default(),
+            outages: OutageTracker::default(),
             rejections: Mutex::default(),
             warned_at: Mutex::default(),
             metrics: Metrics::new(),
@@ -166,46 +166,52 @@ impl<W: Worker> ShimOperator<W> {
         })
     }
 
-    async fn answer(&self, job: &Event, attempt: u32, replay: Option<&Replay>) -> Result<NewEvent, Setback> {
+    async fn forward(&self, job: &Event, attempt: u32, replay: Option<&Replay>) -> Result<NewEvent, AttemptError> {
         check_schema(job, &self.job_schema)?;
-        if let Err(reason) = self.worker.is_well().await {
-            self.miss_worker(&reason);
-            return Err(Setback::postponed(self.down_delay, reason));
+        if let Err(reason) = self.worker.check_health().await {
+            self.mark_worker_down(&reason);
+            return Err(AttemptError::postponed(self.down_delay, reason));
         }
         let request = self.worker.request(job, attempt, replay).await?;
-        let postponed = |delay| Setback::postponed(delay, "the worker is in trouble");
-        let visit = self.troubles.visit(job.id, Instant::now()).map_err(postponed)?;
+        let postponed = |delay| AttemptError::postponed(delay, "the shim is backing off after worker failures");
+        let in_flight = self.outages.admit(job.id, Instant::now()).map_err(postponed)?;
         let admitted = self.rejections().admit(job.id, Instant::now());
-        let sent = admitted.map_err(|delay| Setback::postponed(delay, "the worker rejects the shim's credential"))?;
+        let sent =
+            admitted.map_err(|delay| AttemptError::postponed(delay, "the worker rejects the shim's credential"))?;
         match self.call(job, &request).await {
             Ok(result) => {
                 self.accepted(sent, true);
-                visit.answered(Instant::now());
+                in_flight.record_response(Instant::now());
                 Ok(result)
             }
             Err(CallError::Rejected(reason)) => Err(self.rejected(job, sent, reason)),
             Err(CallError::Failed(message)) => {
                 self.accepted(sent, false);
-                visit.answered(Instant::now());
+                in_flight.record_response(Instant::now());
                 Err(JobError::Failed(message).into())
             }
-            Err(CallError::Later { trouble, reason, asked }) => match visit.met(trouble, asked, Instant::now()) {
-                Verdict::Waits(delay) => Err(Setback::postponed(delay, reason)),
-                Verdict::Counts => Err(JobError::retry(asked.unwrap_or(Job::pause_after(attempt)), reason).into()),
-            },
+            Err(CallError::Transient { failure, reason, retry_delay }) => {
+                match in_flight.record_failure(failure, retry_delay, Instant::now()) {
+                    RetryDecision::Postpone(delay) => Err(AttemptError::postponed(delay, reason)),
+                    RetryDecision::UseAttempt => {
+                        Err(JobError::retry(retry_delay.unwrap_or(Job::pause_after(attempt)), reason).into())
+                    }
+                }
+            }
             Err(CallError::Unreachable(reason)) => {
                 let reason = format!("the worker cannot be reached: {reason}");
-                self.miss_worker(&reason);
-                Err(Setback::postponed(self.down_delay, reason))
+                self.mark_worker_down(&reason);
+                Err(AttemptError::postponed(self.down_delay, reason))
             }
             Err(CallError::Lost(reason)) => {
                 let reason = format!("the worker closed the connection: {reason}");
-                self.miss_worker(&reason);
+                self.mark_worker_down(&reason);
                 // The worker died, because of this job or a concurrent one.
-                match visit.met(Trouble::Broken, None, Instant::now()) {
-                    Verdict::Waits(delay) => Err(Setback::postponed(delay.max(self.down_delay), reason)),
-                    Verdict::Counts => {
-                        let delay = self.down_delay.saturating_mul(1 << attempt.saturating_sub(1).min(DOUBLED_MAX));
+                match in_flight.record_failure(TransientFailure::Down, None, Instant::now()) {
+                    RetryDecision::Postpone(delay) => Err(AttemptError::postponed(delay.max(self.down_delay), reason)),
+                    RetryDecision::UseAttempt => {
+                        let delay =
+                            self.down_delay.saturating_mul(1 << attempt.saturating_sub(1).min(DOUBLING_COUNT_MAX));
                         Err(JobError::retry(delay, reason).into())
                     }
                 }
@@ -238,13 +244,13 @@ impl<W: Worker> ShimOperator<W> {
         self.report_credential(None);
     }
 
-    fn rejected(&self, job: &Event, request: Request, reason: String) -> Setback {
+    fn rejected(&self, job: &Event, request: Request, reason: String) -> AttemptError {
         self.metrics.count_credential_rejection();
         let mut rejections = self.rejections();
         let decision = rejections.rejected(request, Instant::now());
         self.report_credential(rejections.is_outage().then_some(&reason));
         match decision {
-            Decision::Wait(delay) => Setback::postponed(delay, reason),
+            Decision::Wait(delay) => AttemptError::postponed(delay, reason),
             Decision::Fail => {
                 let (topic, partition, offset) = (&*job.topic, job.partition, job.offset);
                 tracing::warn!(topic, partition, offset, "job failed: the worker rejects it but accepts other jobs");
@@ -276,12 +282,12 @@ impl<W: Worker> ShimOperator<W> {
     /// How long no jobs should be leased.
     fn pause(&self) -> Option<Duration> {
         let now = Instant::now();
-        self.troubles.rest(now).max(self.rejections().pause(now))
+        self.outages.backoff(now).max(self.rejections().pause(now))
     }
 
-    fn miss_worker(&self, reason: &str) {
+    fn mark_worker_down(&self, reason: &str) {
         if !self.down.swap(true, Ordering::Relaxed) {
-            tracing::warn!(reason, "no jobs are taken until the worker can do them");
+            tracing::warn!(reason, "the worker is unavailable; leasing is paused until it recovers");
         }
     }
 
@@ -289,37 +295,37 @@ impl<W: Worker> ShimOperator<W> {
         if self.replay_safe || replay.effects {
             return Ok(());
         }
-        let reason = "a request to the worker may reach others than the bus: the shim's configuration does not say \
-                      replay_safe, and the replay allows no effects";
+        let reason = "the worker may have external side effects, which this replay does not allow; set replay_safe = \
+         true in the shim's configuration if it has none";
         Err(JobError::failed(reason))
     }
 }
 
 impl<W: Worker> Operator for ShimOperator<W> {
     async fn run(&self, job: &Event, attempt: u32) -> Result<NewEvent, JobError> {
-        self.answer(job, attempt, None).await.map_err(JobError::from)
+        self.forward(job, attempt, None).await.map_err(JobError::from)
     }
 
     fn replays(&self) -> Replays {
         self.replays
     }
 
-    async fn attend(&self, job: &Event, attempt: u32, replay: Option<&Replay>) -> Result<NewEvent, Setback> {
+    async fn dispatch(&self, job: &Event, attempt: u32, replay: Option<&Replay>) -> Result<NewEvent, AttemptError> {
         replay.map_or(Ok(()), |replay| self.check_effects(replay))?;
-        self.answer(job, attempt, replay).await
+        self.forward(job, attempt, replay).await
     }
 
     async fn ready(&self) {
-        while let Some(rest) = self.pause() {
-            sleep(rest).await;
+        while let Some(backoff) = self.pause() {
+            sleep(backoff).await;
         }
         let mut pause = PROBE_PAUSE_MIN;
-        let mut said = String::new();
+        let mut last_reason = String::new();
         while self.down.load(Ordering::Relaxed) {
             match self.worker.probe().await {
                 Ok(()) => {
                     self.down.store(false, Ordering::Relaxed);
-                    tracing::info!("the worker can be reached");
+                    tracing::info!("the worker is reachable");
                     if !self.rejections().is_outage() {
                         self.report_credential(None);
                     }
@@ -329,9 +335,9 @@ impl<W: Worker> Operator for ShimOperator<W> {
                     if matches!(error, CallError::Rejected(_)) {
                         self.metrics.count_credential_rejection();
                         self.report_credential(Some(reason));
-                    } else if reason != said {
-                        tracing::info!(reason, "jobs wait for the worker");
-                        reason.clone_into(&mut said);
+                    } else if reason != last_reason {
+                        tracing::info!(reason, "waiting for the worker");
+                        reason.clone_into(&mut last_reason);
                     }
                     sleep(pause).await;
                     pause = (pause * 2).min(PROBE_PAUSE_MAX);

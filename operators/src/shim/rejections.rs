@@ -71,7 +71,7 @@ pub(crate) enum Decision {
 }
 
 impl Rejections {
-    /// Whether the credential is taken to be bad.
+    /// Whether the credential is considered invalid.
     pub(crate) fn is_outage(&self) -> bool {
         self.streak > 0
     }
@@ -154,7 +154,7 @@ mod tests {
         request_count: u32,
     }
 
-    /// Runs a queue that hands out its oldest due job first, four at a time, for ten minutes.
+    /// Simulates ten minutes of a queue that delivers its oldest due jobs first, four at a time.
     fn run(job_count: u8, is_rejected: impl Fn(u8, Duration, u32) -> bool) -> Run {
         let (mut rejections, start) = (Rejections::default(), Instant::now());
         let mut run = Run { ends: vec![None; job_count.into()], request_count: 0 };

@@ -8,7 +8,7 @@ use reqwest::{
 };
 use serde::Deserialize;
 
-use super::{config::refuse, operator::CallError, troubles::Trouble};
+use super::{config::invalid, operator::CallError, outages::TransientFailure};
 use crate::{ConfigError, grpc::STATUS_NAMES};
 
 /// Longest part of a redirect's target that is logged, in bytes.
@@ -29,9 +29,9 @@ impl FinalStatus {
     pub(crate) fn check(&self) -> Result<(), ConfigError> {
         match self {
             Self::Http(status) if !(300..=599).contains(status) => {
-                refuse("final_statuses", format!("has {status}, not 300 to 599"))
+                invalid("final_statuses", format!("contains {status}; an HTTP status must be 300 to 599"))
             }
-            Self::Grpc(name) if !STATUS_NAMES[1..].contains(&name.as_str()) => refuse(
+            Self::Grpc(name) if !STATUS_NAMES[1..].contains(&name.as_str()) => invalid(
                 "final_statuses",
                 format!("{name:?} is neither a number such as 403 nor a gRPC status such as \"PERMISSION_DENIED\""),
             ),
@@ -47,7 +47,7 @@ pub(crate) fn outage(status: StatusCode, headers: &HeaderMap, final_statuses: &[
         return None;
     }
     let reason = format!("the worker answered {status}");
-    let trouble = match status {
+    let failure = match status {
         // Redirects that get here were not followed. Access proxies send them to their login page.
         301..=303 | 307 | 308 => {
             let target = headers.get(LOCATION).and_then(|location| location.to_str().ok());
@@ -56,13 +56,13 @@ pub(crate) fn outage(status: StatusCode, headers: &HeaderMap, final_statuses: &[
         }
         // 495 and 496 are used by nginx for client certificates.
         401 | 403 | 407 | 495 | 496 | 511 => return Some(CallError::Rejected(reason)),
-        429 | 503 => Trouble::Busy,
-        524 => Trouble::Unsure,
+        429 | 503 => TransientFailure::Busy,
+        524 => TransientFailure::OutcomeUnknown,
         // Those from 520 on are Cloudflare's.
-        502 | 504 | 520..=530 => Trouble::Broken,
+        502 | 504 | 520..=530 => TransientFailure::Down,
         _ => return None,
     };
-    Some(CallError::Later { trouble, reason, asked: retry_after(headers) })
+    Some(CallError::Transient { failure, reason, retry_delay: retry_after(headers) })
 }
 
 /// The query of a login address may hold a token, which must not be logged.

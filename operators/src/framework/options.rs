@@ -63,7 +63,7 @@ impl RunOptions {
             check_topic(topic).map_err(|error| ConfigError::new(key, format!("{:?}: {}", error.name, error.rule)))?;
         }
         if self.jobs_topic == self.results_topic {
-            return Err(ConfigError::new("results_topic", "is the jobs topic"));
+            return Err(ConfigError::new("results_topic", "must differ from jobs_topic"));
         }
         check_tenant("group", &self.group)
             .map_err(|error| ConfigError::new("group", format!("{:?}: {}", error.name, error.rule)))?;
@@ -72,16 +72,16 @@ impl RunOptions {
         if !(1..=PARALLELISM_MAX).contains(&self.parallelism) {
             return Err(ConfigError::new(
                 "parallelism",
-                format!("is {}, not 1 to {PARALLELISM_MAX}", self.parallelism),
+                format!("is {}, must be 1 to {PARALLELISM_MAX}", self.parallelism),
             ));
         }
         let lease_ms = self.lease.as_millis();
-        let (least, most) = (limits::LEASE_MS_MIN, limits::LEASE_MS_MAX);
-        if !(u128::from(least)..=u128::from(most)).contains(&lease_ms) {
-            return Err(ConfigError::new("lease_ms", format!("is {lease_ms}, not {least} to {most}")));
+        let (min, max) = (limits::LEASE_MS_MIN, limits::LEASE_MS_MAX);
+        if !(u128::from(min)..=u128::from(max)).contains(&lease_ms) {
+            return Err(ConfigError::new("lease_ms", format!("is {lease_ms}, must be {min} to {max}")));
         }
         if self.drain > DRAIN_MAX {
-            let reason = format!("is {}, not 0 to {}", self.drain.as_millis(), DRAIN_MAX.as_millis());
+            let reason = format!("is {}, must be 0 to {}", self.drain.as_millis(), DRAIN_MAX.as_millis());
             return Err(ConfigError::new("drain_ms", reason));
         }
         Ok(())
@@ -101,14 +101,17 @@ pub fn check_registration(registration: &wire::OperatorRegistration) -> Result<(
         if known.contains(&value) {
             Ok(())
         } else {
-            Err(ConfigError::new(key, format!("{value:?} is none of {}", known.join(", "))))
+            Err(ConfigError::new(key, format!("is {value:?}, must be one of {}", known.join(", "))))
         }
     };
     one_of("hardware_profile", &registration.hardware_profile, &HARDWARE_PROFILES)?;
     one_of("stage", &registration.stage, &STAGES)?;
     let version = &registration.version;
     if version.is_empty() || version.len() > limits::NAME_SIZE_MAX || version.chars().any(char::is_control) {
-        return Err(ConfigError::new("version", format!("is not 1 to {} bytes of text", limits::NAME_SIZE_MAX)));
+        return Err(ConfigError::new(
+            "version",
+            format!("must be 1 to {} bytes without control characters", limits::NAME_SIZE_MAX),
+        ));
     }
     for schema in &registration.supported_schemas {
         check_schema(schema)
@@ -122,12 +125,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_go_beside_their_jobs() {
+    fn default_options_are_valid() {
         assert!(RunOptions::new("genesis.jobs", "g").check().is_ok());
     }
 
     #[test]
-    fn wrong_options_are_named() {
+    fn invalid_options_are_named_in_the_error() {
         type Change = fn(&mut RunOptions);
         let cases: [(&str, Change); 9] = [
             ("jobs_topic", |o| o.jobs_topic = "a b".into()),
@@ -148,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_registrations_are_named() {
+    fn invalid_registration_fields_are_named_in_the_error() {
         type Change = fn(&mut wire::OperatorRegistration);
         let good = wire::OperatorRegistration {
             operator_id: "op-1".into(),

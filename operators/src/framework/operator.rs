@@ -49,6 +49,21 @@ pub trait Operator: Send + Sync + 'static {
     ///
     /// # Errors
     /// As [`Operator::run`].
+    fn run_replay(
+        &self,
+        job: &Event,
+        attempt: u32,
+        replay: &Replay,
+    ) -> impl Future<Output = Result<NewEvent, JobError>> + Send {
+        #[expect(deprecated, reason = "existing operators override the former name")]
+        self.run_again(job, attempt, replay)
+    }
+
+    /// The former name of [`Operator::run_replay`], which calls it by default.
+    ///
+    /// # Errors
+    /// As [`Operator::run`].
+    #[deprecated(note = "renamed to `run_replay`")]
     fn run_again(
         &self,
         job: &Event,
@@ -58,20 +73,35 @@ pub trait Operator: Send + Sync + 'static {
         self.run(job, attempt)
     }
 
-    /// Called by the run loop for every job. Dispatches to [`Operator::run`], or to [`Operator::run_again`] for a
+    /// Called by the run loop for every job. Dispatches to [`Operator::run`], or to [`Operator::run_replay`] for a
     /// replay job. Override it to postpone jobs when a dependency, such as a backend service, cannot start them.
     ///
     /// # Errors
-    /// As [`Operator::run`], or [`Setback::Postponed`].
+    /// As [`Operator::run`], or [`AttemptError::Postponed`].
+    fn dispatch(
+        &self,
+        job: &Event,
+        attempt: u32,
+        replay: Option<&Replay>,
+    ) -> impl Future<Output = Result<NewEvent, AttemptError>> + Send {
+        #[expect(deprecated, reason = "existing operators override the former name")]
+        self.attend(job, attempt, replay)
+    }
+
+    /// The former name of [`Operator::dispatch`], which calls it by default.
+    ///
+    /// # Errors
+    /// As [`Operator::dispatch`].
+    #[deprecated(note = "renamed to `dispatch`")]
     fn attend(
         &self,
         job: &Event,
         attempt: u32,
         replay: Option<&Replay>,
-    ) -> impl Future<Output = Result<NewEvent, Setback>> + Send {
+    ) -> impl Future<Output = Result<NewEvent, AttemptError>> + Send {
         async move {
             match replay {
-                Some(replay) => Ok(self.run_again(job, attempt, replay).await?),
+                Some(replay) => Ok(self.run_replay(job, attempt, replay).await?),
                 None => Ok(self.run(job, attempt).await?),
             }
         }
@@ -124,10 +154,10 @@ impl JobError {
     }
 }
 
-/// The error of [`Operator::attend`]: the attempt failed, or the job was postponed.
+/// The error of [`Operator::dispatch`]: the attempt failed, or the job was postponed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Setback {
+pub enum AttemptError {
     /// The attempt failed.
     #[error(transparent)]
     Ended(#[from] JobError),
@@ -141,7 +171,7 @@ pub enum Setback {
     },
 }
 
-impl Setback {
+impl AttemptError {
     /// Requeues the job without using an attempt, for redelivery after `delay` at the earliest.
     #[must_use]
     pub fn postponed(delay: Duration, reason: impl Into<String>) -> Self {
@@ -149,11 +179,11 @@ impl Setback {
     }
 }
 
-impl From<Setback> for JobError {
-    fn from(setback: Setback) -> Self {
-        match setback {
-            Setback::Ended(error) => error,
-            Setback::Postponed { delay, reason } => Self::Retry { delay, reason },
+impl From<AttemptError> for JobError {
+    fn from(attempt_error: AttemptError) -> Self {
+        match attempt_error {
+            AttemptError::Ended(error) => error,
+            AttemptError::Postponed { delay, reason } => Self::Retry { delay, reason },
         }
     }
 }
@@ -162,16 +192,16 @@ impl From<Setback> for JobError {
 /// UUID.
 #[must_use]
 pub fn job_id(job: &Event) -> String {
-    let usable = |written: &&str| {
-        let is_text_or_number = written.starts_with(|c: char| c == '"' || c == '-' || c.is_ascii_digit());
-        is_text_or_number && written.len() <= JOB_ID_SIZE_MAX
+    let usable = |raw: &&str| {
+        let is_text_or_number = raw.starts_with(|c: char| c == '"' || c == '-' || c.is_ascii_digit());
+        is_text_or_number && raw.len() <= JOB_ID_SIZE_MAX
     };
     let members = match json::parse(&job.payload) {
         Ok(Document::Object(members)) => members,
         _ => Vec::new(),
     };
-    match members.iter().find(|(name, _)| name == "job_id").map(|(_, written)| *written).filter(usable) {
-        Some(written) => written.to_owned(),
+    match members.iter().find(|(name, _)| name == "job_id").map(|(_, raw)| *raw).filter(usable) {
+        Some(raw) => raw.to_owned(),
         None => format!("\"{}\"", Uuid::from_bytes(job.id)),
     }
 }
@@ -226,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_job_id_is_given_back_as_it_came() {
+    fn the_job_id_is_copied_verbatim() {
         let own = "\"07070707-0707-0707-0707-070707070707\"".to_owned();
         let long = format!("{{\"job_id\":\"{}\"}}", "x".repeat(2_000));
         for (payload, expected) in [
@@ -256,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn every_attempt_makes_the_same_id_and_every_job_another() {
+    fn result_ids_are_stable_across_attempts_and_unique_per_job() {
         let first = job("{}");
         assert_eq!(result_id(&first, "g"), result_id(&job("other payload"), "g"));
         let mut ids = vec![result_id(&first, "g"), result_id(&first, "h")];
@@ -277,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_operator_set_stays() {
+    fn fields_set_by_the_operator_are_kept() {
         let result = finish(NewEvent::new("r"), &job("{}"), "g", "a.result.v1");
         assert_eq!((result.schema.as_str(), &result.key[..]), ("a.result.v1", &b"k"[..]));
         assert_eq!(result.event_type, EventType::JobResult);

@@ -1,4 +1,4 @@
-//! The run loop against a scripted bus.
+//! Tests the run loop against a scripted bus.
 
 use std::{
     collections::VecDeque,
@@ -23,10 +23,10 @@ use super::{
     *,
 };
 
-/// Nothing here takes so long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// For so long it is watched that something does not happen.
-const WATCH: Duration = Duration::from_millis(300);
+/// Generous timeout for operations that should succeed.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long to wait when checking that something does not happen.
+const QUIET_PERIOD: Duration = Duration::from_millis(300);
 const HEARTBEAT: Duration = Duration::from_millis(20);
 
 fn server_error(code: ErrorCode) -> Error {
@@ -37,7 +37,7 @@ fn server_error(code: ErrorCode) -> Error {
 #[derive(Debug, PartialEq)]
 enum End {
     Completed(String),
-    GivenBack(Duration, String),
+    Nacked(Duration, String),
     Postponed(Duration),
     Dropped,
 }
@@ -46,7 +46,7 @@ struct FakeLease {
     event: Event,
     settled: AtomicBool,
     ends: mpsc::UnboundedSender<(u64, End)>,
-    refusals: Mutex<VecDeque<Error>>,
+    publish_errors: Mutex<VecDeque<Error>>,
     lost: watch::Receiver<bool>,
 }
 
@@ -83,15 +83,15 @@ impl Lease for FakeLease {
     async fn complete(&self, topic: &str, result: NewEvent) -> Result<(), Error> {
         assert_eq!(topic, "echo.results");
         assert_eq!(result.id, Some(result_id(&self.event, "echo")));
-        if let Some(error) = self.refusals.lock().unwrap().pop_front() {
+        if let Some(error) = self.publish_errors.lock().unwrap().pop_front() {
             return Err(error);
         }
         self.end(End::Completed(String::from_utf8(result.payload.to_vec()).unwrap()));
         Ok(())
     }
 
-    async fn give_back(&self, delay: Duration, reason: &str) -> Result<(), Error> {
-        self.end(End::GivenBack(delay, reason.to_owned()));
+    async fn nack(&self, delay: Duration, reason: &str) -> Result<(), Error> {
+        self.end(End::Nacked(delay, reason.to_owned()));
         Ok(())
     }
 
@@ -146,7 +146,7 @@ impl Bus for FakeBus {
     }
 }
 
-/// Does what the payload says.
+/// An operator whose behaviour is selected by the payload.
 struct Scripted {
     started: mpsc::UnboundedSender<u64>,
     release: watch::Receiver<bool>,
@@ -168,9 +168,9 @@ impl Operator for Scripted {
         }
     }
 
-    async fn attend(&self, job: &Event, attempt: u32, _: Option<&Replay>) -> Result<NewEvent, Setback> {
+    async fn dispatch(&self, job: &Event, attempt: u32, _: Option<&Replay>) -> Result<NewEvent, AttemptError> {
         if &job.payload[..] == b"closed" {
-            return Err(Setback::postponed(Duration::from_secs(8), "the shop is closed"));
+            return Err(AttemptError::postponed(Duration::from_secs(8), "the shop is closed"));
         }
         Ok(self.run(job, attempt).await?)
     }
@@ -181,7 +181,7 @@ impl Operator for Scripted {
 }
 
 /// An operator that runs on a scripted bus.
-struct Stage {
+struct Harness {
     bus: FakeBus,
     announced: mpsc::UnboundedReceiver<NewEvent>,
     script: mpsc::UnboundedSender<Result<FakeLease, Error>>,
@@ -197,9 +197,9 @@ struct Stage {
     running: JoinHandle<Result<(), crate::Error>>,
 }
 
-impl Stage {
+impl Harness {
     fn open() -> Self {
-        Self::open_with(None, PATIENCE, HEARTBEAT)
+        Self::open_with(None, TIMEOUT, HEARTBEAT)
     }
 
     fn open_with(unknown: Option<&'static str>, drain: Duration, heartbeat: Duration) -> Self {
@@ -251,24 +251,25 @@ impl Stage {
         self.job_with(offset, payload, []);
     }
 
-    fn job_with(&self, offset: u64, payload: &str, refusals: impl IntoIterator<Item = Error>) {
+    fn job_with(&self, offset: u64, payload: &str, publish_errors: impl IntoIterator<Item = Error>) {
         let event = Event { offset, topic: "echo.jobs".into(), payload: payload.to_owned().into(), ..Event::default() };
         let _ = self.script.send(Ok(FakeLease {
             event,
             settled: AtomicBool::new(false),
             ends: self.ends_sender.clone(),
-            refusals: Mutex::new(refusals.into_iter().collect()),
+            publish_errors: Mutex::new(publish_errors.into_iter().collect()),
             lost: self.lost.subscribe(),
         }));
     }
 
     async fn end(&mut self) -> (u64, End) {
-        tokio::time::timeout(PATIENCE, self.ends.recv()).await.expect("a job ends").unwrap()
+        tokio::time::timeout(TIMEOUT, self.ends.recv()).await.expect("a job ends").unwrap()
     }
 
-    /// The next message to the bus: its schema, and whether it says goodbye.
+    /// The schema of the next announcement, and whether it deregisters the operator.
     async fn announcement(&mut self) -> (String, bool) {
-        let event = tokio::time::timeout(PATIENCE, self.announced.recv()).await.expect("something is said").unwrap();
+        let event =
+            tokio::time::timeout(TIMEOUT, self.announced.recv()).await.expect("an announcement arrives").unwrap();
         assert_eq!(&event.key[..], b"echo-1");
         let leaving = match event.schema.as_str() {
             HEARTBEAT_SCHEMA => wire::OperatorHeartbeat::decode(event.payload).unwrap().leaving,
@@ -287,7 +288,7 @@ impl Stage {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, reached).await.expect("it becomes so");
+        tokio::time::timeout(TIMEOUT, reached).await.expect("readiness changes");
     }
 
     async fn stop(self) -> Result<(), crate::Error> {
@@ -301,21 +302,21 @@ fn failure(message: &str) -> End {
 }
 
 #[tokio::test]
-async fn every_job_ends_as_its_operator_says() {
-    let mut stage = Stage::open();
+async fn the_operator_decides_how_each_job_ends() {
+    let mut harness = Harness::open();
     for (offset, payload, end) in [
         (0, "hello", End::Completed("HELLO".into())),
         (1, "fail", failure("no such colour")),
         (2, "panic", failure("the operator panicked: out of paint")),
-        (3, "retry", End::GivenBack(Duration::from_secs(7), "busy".into())),
+        (3, "retry", End::Nacked(Duration::from_secs(7), "busy".into())),
         (4, "closed", End::Postponed(Duration::from_secs(8))),
         (5, "again", End::Completed("AGAIN".into())),
     ] {
-        stage.job(offset, payload);
-        assert_eq!(stage.end().await, (offset, end));
+        harness.job(offset, payload);
+        assert_eq!(harness.end().await, (offset, end));
     }
-    let metrics = stage.metrics.clone();
-    stage.stop().await.unwrap();
+    let metrics = harness.metrics.clone();
+    harness.stop().await.unwrap();
     assert_eq!(metrics.jobs(JobEnd::Done), 2);
     assert_eq!(metrics.jobs(JobEnd::Failed), 2);
     assert_eq!(metrics.jobs(JobEnd::Retried), 2);
@@ -323,72 +324,72 @@ async fn every_job_ends_as_its_operator_says() {
 }
 
 #[tokio::test]
-async fn no_more_jobs_run_at_a_time_than_allowed() {
-    let mut stage = Stage::open();
-    (0..3).for_each(|offset| stage.job(offset, "wait"));
-    assert_eq!(stage.started.recv().await, Some(0));
-    assert_eq!(stage.started.recv().await, Some(1));
-    assert!(tokio::time::timeout(WATCH, stage.started.recv()).await.is_err());
-    assert_eq!(stage.metrics.running(), 2);
-    stage.release.send(true).unwrap();
-    assert_eq!(stage.started.recv().await, Some(2));
+async fn parallelism_is_limited() {
+    let mut harness = Harness::open();
+    (0..3).for_each(|offset| harness.job(offset, "wait"));
+    assert_eq!(harness.started.recv().await, Some(0));
+    assert_eq!(harness.started.recv().await, Some(1));
+    assert!(tokio::time::timeout(QUIET_PERIOD, harness.started.recv()).await.is_err());
+    assert_eq!(harness.metrics.running(), 2);
+    harness.release.send(true).unwrap();
+    assert_eq!(harness.started.recv().await, Some(2));
     for _ in 0..3 {
-        assert_eq!(stage.end().await.1, End::Completed("waited".into()));
+        assert_eq!(harness.end().await.1, End::Completed("waited".into()));
     }
 }
 
 #[tokio::test]
-async fn a_refused_result_becomes_a_failure_and_a_lost_answer_gives_the_job_back() {
-    let mut stage = Stage::open();
+async fn a_rejected_result_fails_the_job_and_a_publish_error_returns_it() {
+    let mut harness = Harness::open();
     let too_large = Error::Invalid { field: "payload".into(), reason: "has 2 bytes, the limit is 1".into() };
-    stage.job_with(0, "x", [too_large]);
-    assert_eq!(stage.end().await, (0, failure("the result is refused: payload has 2 bytes, the limit is 1")));
-    stage.job_with(1, "x", [server_error(ErrorCode::PolicyBlocked), server_error(ErrorCode::PolicyBlocked)]);
-    assert_eq!(stage.end().await, (1, End::Dropped));
-    stage.job_with(2, "x", [server_error(ErrorCode::Overloaded)]);
-    assert_eq!(stage.end().await, (2, End::Dropped));
-    stage.job_with(3, "x", [Error::LeaseLost]);
-    assert_eq!(stage.end().await, (3, End::Dropped));
-    assert_eq!(stage.metrics.jobs(JobEnd::Returned), 2);
-    assert_eq!(stage.metrics.jobs(JobEnd::Lost), 1);
-    stage.stop().await.unwrap();
+    harness.job_with(0, "x", [too_large]);
+    assert_eq!(harness.end().await, (0, failure("the result was rejected: payload has 2 bytes, the limit is 1")));
+    harness.job_with(1, "x", [server_error(ErrorCode::PolicyBlocked), server_error(ErrorCode::PolicyBlocked)]);
+    assert_eq!(harness.end().await, (1, End::Dropped));
+    harness.job_with(2, "x", [server_error(ErrorCode::Overloaded)]);
+    assert_eq!(harness.end().await, (2, End::Dropped));
+    harness.job_with(3, "x", [Error::LeaseLost]);
+    assert_eq!(harness.end().await, (3, End::Dropped));
+    assert_eq!(harness.metrics.jobs(JobEnd::Returned), 2);
+    assert_eq!(harness.metrics.jobs(JobEnd::Lost), 1);
+    harness.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn a_job_keeps_its_attempt_when_the_policy_engine_fails_on_its_result() {
-    let mut stage = Stage::open();
+    let mut harness = Harness::open();
     let refusal = arqon_proto::Judged::engine_failed("out of memory").refusal("results").unwrap();
     let delay = Duration::from_millis(refusal.retry_after_ms.into());
-    stage.job_with(0, "x", [refusal.into()]);
-    assert_eq!(stage.end().await, (0, End::Postponed(delay)));
-    stage.stop().await.unwrap();
+    harness.job_with(0, "x", [refusal.into()]);
+    assert_eq!(harness.end().await, (0, End::Postponed(delay)));
+    harness.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn work_whose_lease_is_lost_is_abandoned() {
-    let mut stage = Stage::open();
-    stage.job(0, "wait");
-    assert_eq!(stage.started.recv().await, Some(0));
-    stage.lost.send(true).unwrap();
-    assert_eq!(stage.end().await, (0, End::Dropped));
-    assert_eq!(stage.metrics.jobs(JobEnd::Lost), 1);
+    let mut harness = Harness::open();
+    harness.job(0, "wait");
+    assert_eq!(harness.started.recv().await, Some(0));
+    harness.lost.send(true).unwrap();
+    assert_eq!(harness.end().await, (0, End::Dropped));
+    assert_eq!(harness.metrics.jobs(JobEnd::Lost), 1);
 }
 
 #[tokio::test]
-async fn a_stop_lets_running_jobs_end_and_says_goodbye_last() {
-    let mut stage = Stage::open();
-    assert_eq!(stage.announcement().await, (REGISTRATION_SCHEMA.into(), false));
-    stage.job(0, "wait");
-    stage.started.recv().await;
-    let release = std::mem::replace(&mut stage.release, watch::Sender::new(false));
-    let (mut ends, mut announced) = (stage.ends, stage.announced);
-    stage.shutdown.send(()).unwrap();
-    // The queue is gone: nothing is leased any more.
-    stage.script.closed().await;
+async fn shutdown_drains_running_jobs_before_deregistering() {
+    let mut harness = Harness::open();
+    assert_eq!(harness.announcement().await, (REGISTRATION_SCHEMA.into(), false));
+    harness.job(0, "wait");
+    harness.started.recv().await;
+    let release = std::mem::replace(&mut harness.release, watch::Sender::new(false));
+    let (mut ends, mut announced) = (harness.ends, harness.announced);
+    harness.shutdown.send(()).unwrap();
+    // The queue is dropped, so leasing has stopped.
+    harness.script.closed().await;
     release.send(true).unwrap();
-    stage.running.await.unwrap().unwrap();
+    harness.running.await.unwrap().unwrap();
     assert_eq!(ends.recv().await, Some((0, End::Completed("waited".into()))));
-    drop(stage.bus);
+    drop(harness.bus);
     let mut last = None;
     while let Some(event) = announced.recv().await {
         last = Some(event);
@@ -397,99 +398,99 @@ async fn a_stop_lets_running_jobs_end_and_says_goodbye_last() {
 }
 
 #[tokio::test]
-async fn a_stop_gives_back_what_does_not_end_in_time() {
-    let mut stage = Stage::open_with(None, WATCH, HEARTBEAT);
-    stage.job(0, "wait");
-    stage.started.recv().await;
+async fn shutdown_returns_jobs_that_outlast_the_drain_time() {
+    let mut harness = Harness::open_with(None, QUIET_PERIOD, HEARTBEAT);
+    harness.job(0, "wait");
+    harness.started.recv().await;
     let started = tokio::time::Instant::now();
-    let (mut ends, script) = (stage.ends, stage.script.clone());
-    stage.shutdown.send(()).unwrap();
-    stage.running.await.unwrap().unwrap();
-    let given_back = End::GivenBack(Duration::ZERO, "its operator stopped".into());
-    assert_eq!(ends.recv().await, Some((0, given_back)));
-    assert!(started.elapsed() >= WATCH, "the drain time");
+    let (mut ends, script) = (harness.ends, harness.script.clone());
+    harness.shutdown.send(()).unwrap();
+    harness.running.await.unwrap().unwrap();
+    let nacked = End::Nacked(Duration::ZERO, "its operator stopped".into());
+    assert_eq!(ends.recv().await, Some((0, nacked)));
+    assert!(started.elapsed() >= QUIET_PERIOD, "the drain time");
     assert!(script.is_closed(), "no more jobs are leased");
-    assert_eq!(stage.metrics.not_ready(), Some("not taking jobs"));
+    assert_eq!(harness.metrics.not_ready(), Some("not taking jobs"));
 }
 
 #[tokio::test]
-async fn an_operator_that_the_bus_forgot_registers_again_and_goes_on() {
-    // No heartbeat comes in between.
-    let mut stage = Stage::open_with(None, PATIENCE, 2 * PATIENCE);
-    assert_eq!(stage.announcement().await.0, REGISTRATION_SCHEMA);
+async fn an_unknown_operator_registers_again() {
+    // The interval is long enough that no heartbeat interferes.
+    let mut harness = Harness::open_with(None, TIMEOUT, 2 * TIMEOUT);
+    assert_eq!(harness.announcement().await.0, REGISTRATION_SCHEMA);
     for _ in 0..6 {
-        stage.script.send(Err(server_error(ErrorCode::TargetNotFound))).map_err(|_| ()).unwrap();
+        harness.script.send(Err(server_error(ErrorCode::TargetNotFound))).map_err(|_| ()).unwrap();
     }
-    stage.job(0, "still here");
-    assert_eq!(stage.announcement().await.0, REGISTRATION_SCHEMA);
-    assert_eq!(stage.end().await, (0, End::Completed("STILL HERE".into())));
-    stage.stop().await.unwrap();
+    harness.job(0, "still here");
+    assert_eq!(harness.announcement().await.0, REGISTRATION_SCHEMA);
+    assert_eq!(harness.end().await, (0, End::Completed("STILL HERE".into())));
+    harness.stop().await.unwrap();
 }
 
 #[tokio::test]
-async fn what_the_bus_refuses_for_good_ends_the_operator_with_its_reason() {
-    let stage = Stage::open_with(Some("echo.results"), PATIENCE, HEARTBEAT);
-    assert!(stage.running.await.unwrap().unwrap_err().to_string().contains("TARGET_NOT_FOUND"));
+async fn permanent_errors_stop_the_operator() {
+    let harness = Harness::open_with(Some("echo.results"), TIMEOUT, HEARTBEAT);
+    assert!(harness.running.await.unwrap().unwrap_err().to_string().contains("TARGET_NOT_FOUND"));
 
-    let stage = Stage::open();
-    stage.script.send(Err(server_error(ErrorCode::AuthorizationDenied))).map_err(|_| ()).unwrap();
-    assert!(stage.running.await.unwrap().unwrap_err().to_string().contains("AUTHORIZATION_DENIED"));
+    let harness = Harness::open();
+    harness.script.send(Err(server_error(ErrorCode::AuthorizationDenied))).map_err(|_| ()).unwrap();
+    assert!(harness.running.await.unwrap().unwrap_err().to_string().contains("AUTHORIZATION_DENIED"));
 
-    let stage = Stage::open();
-    stage.job_with(0, "x", [server_error(ErrorCode::AuthorizationDenied)]);
-    assert!(stage.running.await.unwrap().unwrap_err().to_string().contains("AUTHORIZATION_DENIED"));
+    let harness = Harness::open();
+    harness.job_with(0, "x", [server_error(ErrorCode::AuthorizationDenied)]);
+    assert!(harness.running.await.unwrap().unwrap_err().to_string().contains("AUTHORIZATION_DENIED"));
 
-    let mut stage = Stage::open();
-    stage.announcement().await;
-    *stage.bus.unknown.lock().unwrap() = Some("echo.jobs");
-    stage.script.send(Err(server_error(ErrorCode::TargetNotFound))).map_err(|_| ()).unwrap();
-    assert!(stage.running.await.unwrap().unwrap_err().to_string().contains("TARGET_NOT_FOUND"));
+    let mut harness = Harness::open();
+    harness.announcement().await;
+    *harness.bus.unknown.lock().unwrap() = Some("echo.jobs");
+    harness.script.send(Err(server_error(ErrorCode::TargetNotFound))).map_err(|_| ()).unwrap();
+    assert!(harness.running.await.unwrap().unwrap_err().to_string().contains("TARGET_NOT_FOUND"));
 }
 
 #[tokio::test]
-async fn trouble_with_the_bus_is_waited_out() {
-    let mut stage = Stage::open();
+async fn transient_errors_are_retried() {
+    let mut harness = Harness::open();
     for code in [ErrorCode::Overloaded, ErrorCode::InternalError, ErrorCode::NotLeader] {
-        stage.script.send(Err(server_error(code))).map_err(|_| ()).unwrap();
+        harness.script.send(Err(server_error(code))).map_err(|_| ()).unwrap();
     }
-    stage.job(0, "after");
-    assert_eq!(stage.end().await, (0, End::Completed("AFTER".into())));
+    harness.job(0, "after");
+    assert_eq!(harness.end().await, (0, End::Completed("AFTER".into())));
 }
 
 #[tokio::test]
-async fn heartbeats_go_on_and_a_registration_follows_silence() {
-    let mut stage = Stage::open();
-    assert_eq!(stage.announcement().await.0, REGISTRATION_SCHEMA);
+async fn a_failed_heartbeat_is_followed_by_a_registration() {
+    let mut harness = Harness::open();
+    assert_eq!(harness.announcement().await.0, REGISTRATION_SCHEMA);
     for _ in 0..3 {
-        assert_eq!(stage.announcement().await.0, HEARTBEAT_SCHEMA);
+        assert_eq!(harness.announcement().await.0, HEARTBEAT_SCHEMA);
     }
-    stage.bus.down.store(true, Ordering::SeqCst);
-    stage.until_not_ready(Some("not registered")).await;
-    while stage.announced.try_recv().is_ok() {}
-    stage.bus.down.store(false, Ordering::SeqCst);
-    assert_eq!(stage.announcement().await.0, REGISTRATION_SCHEMA);
-    assert_eq!(stage.announcement().await.0, HEARTBEAT_SCHEMA);
-    stage.until_not_ready(None).await;
+    harness.bus.down.store(true, Ordering::SeqCst);
+    harness.until_not_ready(Some("not registered")).await;
+    while harness.announced.try_recv().is_ok() {}
+    harness.bus.down.store(false, Ordering::SeqCst);
+    assert_eq!(harness.announcement().await.0, REGISTRATION_SCHEMA);
+    assert_eq!(harness.announcement().await.0, HEARTBEAT_SCHEMA);
+    harness.until_not_ready(None).await;
     let mut later = Vec::new();
     for _ in 0..13 {
-        later.push(stage.announcement().await.0);
+        later.push(harness.announcement().await.0);
     }
     assert!(later.iter().any(|schema| schema == REGISTRATION_SCHEMA), "repeated for nodes that never saw it");
 }
 
 #[tokio::test]
 async fn an_operator_that_is_not_ready_holds_no_jobs() {
-    let mut stage = Stage::open();
-    stage.job(0, "first");
-    stage.end().await;
-    stage.ready.send(false).unwrap();
-    // The wait for this one began before.
-    stage.job(1, "second");
-    stage.end().await;
-    stage.job(2, "third");
-    assert!(tokio::time::timeout(WATCH, stage.ends.recv()).await.is_err());
-    assert!(stage.paused.load(Ordering::SeqCst));
-    assert_eq!(stage.metrics.not_ready(), Some("not taking jobs"));
-    stage.ready.send(true).unwrap();
-    assert_eq!(stage.end().await, (2, End::Completed("THIRD".into())));
+    let mut harness = Harness::open();
+    harness.job(0, "first");
+    harness.end().await;
+    harness.ready.send(false).unwrap();
+    // The lease request for this job was already pending.
+    harness.job(1, "second");
+    harness.end().await;
+    harness.job(2, "third");
+    assert!(tokio::time::timeout(QUIET_PERIOD, harness.ends.recv()).await.is_err());
+    assert!(harness.paused.load(Ordering::SeqCst));
+    assert_eq!(harness.metrics.not_ready(), Some("not taking jobs"));
+    harness.ready.send(true).unwrap();
+    assert_eq!(harness.end().await, (2, End::Completed("THIRD".into())));
 }

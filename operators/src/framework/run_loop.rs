@@ -15,14 +15,14 @@ use super::{
     job::{is_fatal, run_job},
     operator::Operator,
     options::{RunOptions, check_registration},
-    presence::Presence,
+    registration::Registrar,
 };
 use crate::Error;
 
 /// Timeout for returning jobs after the drain time has passed.
-const GIVE_BACK_TIMEOUT: Duration = Duration::from_secs(5);
+const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for deregistering, so that an unreachable bus does not delay shutdown.
-const LEAVE_TIMEOUT: Duration = Duration::from_millis(1_500);
+const DEREGISTER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Minimum interval between registrations when the bus does not know the operator.
 const REGISTRATION_PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -44,12 +44,12 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Operator>(
     let mut shutdown = pin!(shutdown.fuse());
 
     let (bus, operator, options) = (Arc::new(bus), Arc::new(operator), Arc::new(options));
-    let presence = Arc::new(Presence::new(bus.clone(), registration, options.metrics.clone()));
+    let registrar = Arc::new(Registrar::new(bus.clone(), registration, options.metrics.clone()));
     let start = async {
         bus.check_topic(&options.jobs_topic).await?;
         bus.check_worker(&options.jobs_topic, &options.group).await?;
         bus.check_topic(&options.results_topic).await?;
-        presence.register().await
+        registrar.register().await
     };
     tokio::select! {
         () = &mut shutdown => return Ok(()),
@@ -57,8 +57,8 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Operator>(
     }
     // Dropping the set stops the heartbeats.
     let mut heartbeats = JoinSet::new();
-    let keeper = presence.clone();
-    heartbeats.spawn(async move { keeper.keep(heartbeat).await });
+    let heartbeat_sender = registrar.clone();
+    heartbeats.spawn(async move { heartbeat_sender.send_heartbeats(heartbeat).await });
 
     let (stop, stopping) = watch::channel(false);
     let mut jobs = JoinSet::new();
@@ -67,7 +67,7 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Operator>(
         queue,
         bus,
         operator: operator.clone(),
-        presence: presence.clone(),
+        registrar: registrar.clone(),
         options: options.clone(),
         pause: PAUSE_MIN,
         registered_at: Instant::now(),
@@ -97,12 +97,12 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Operator>(
     options.metrics.set_leasing(false);
     failure = drain(&mut jobs, &options, stop).await.or(failure);
     // Deregistering counts open leases as failed attempts, so unstarted jobs must be returned first.
-    let _is_released = timeout(LEAVE_TIMEOUT, released).await;
+    let _is_released = timeout(DEREGISTER_TIMEOUT, released).await;
     drop(heartbeats);
-    match timeout(LEAVE_TIMEOUT, presence.leave()).await {
+    match timeout(DEREGISTER_TIMEOUT, registrar.deregister()).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::warn!(%error, "the bus could not be told that this operator leaves"),
-        Err(_) => tracing::warn!("the bus could not be told in time that this operator leaves"),
+        Ok(Err(error)) => tracing::warn!(%error, "cannot deregister the operator"),
+        Err(_) => tracing::warn!("timed out deregistering the operator"),
     }
     failure.map_or(Ok(()), |error| Err(error.into()))
 }
@@ -114,7 +114,7 @@ async fn drain(
     stop: watch::Sender<bool>,
 ) -> Option<arqon_sdk::Error> {
     let mut failure = None;
-    for (limit, last) in [(options.drain, false), (GIVE_BACK_TIMEOUT, true)] {
+    for (limit, last) in [(options.drain, false), (RETURN_TIMEOUT, true)] {
         if last {
             // There are no receivers if all jobs have ended.
             let _ = stop.send(true);
@@ -128,7 +128,10 @@ async fn drain(
             break;
         }
         if last {
-            tracing::warn!(jobs = jobs.len(), "jobs left behind; their leases run out");
+            tracing::warn!(
+                jobs = jobs.len(),
+                "cannot return some jobs before shutdown; they are redelivered when their leases expire"
+            );
         }
     }
     failure
@@ -138,7 +141,7 @@ fn fatal(ended: Result<Result<(), arqon_sdk::Error>, JoinError>) -> Option<arqon
     match ended {
         Ok(result) => result.err(),
         Err(error) => {
-            tracing::error!(%error, "the task of a job ended early; its lease runs out");
+            tracing::error!(%error, "a job's task died; the job is redelivered when its lease expires");
             None
         }
     }
@@ -149,7 +152,7 @@ struct Leasing<B, Q, O> {
     bus: Arc<B>,
     queue: Q,
     operator: Arc<O>,
-    presence: Arc<Presence<B>>,
+    registrar: Arc<Registrar<B>>,
     options: Arc<RunOptions>,
     pause: Duration,
     registered_at: Instant,
@@ -196,7 +199,7 @@ impl<B: Bus, Q: Queue, O: Operator> Leasing<B, Q, O> {
         if error.code() == Some(ErrorCode::TargetNotFound) {
             self.register_again(error).await?;
         } else {
-            tracing::warn!(topic = self.options.jobs_topic, %error, "no jobs can be taken now");
+            tracing::warn!(topic = self.options.jobs_topic, %error, "cannot lease jobs; retrying");
         }
         sleep(self.pause).await;
         self.pause = (self.pause * 2).min(PAUSE_MAX);
@@ -216,7 +219,7 @@ impl<B: Bus, Q: Queue, O: Operator> Leasing<B, Q, O> {
         }
         tracing::info!(%error, "registering again");
         self.registered_at = Instant::now();
-        match self.presence.register().await {
+        match self.registrar.register().await {
             Err(error) if is_fatal(&error) => Err(error),
             // Retried on the next rejection, or by the heartbeat.
             _ => Ok(()),

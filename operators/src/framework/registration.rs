@@ -24,7 +24,7 @@ pub const HEARTBEAT_SCHEMA: &str = "arqonbus.operator.heartbeat.v1";
 const REGISTRATION_EVERY: u64 = 12;
 
 /// Registration and heartbeats of one operator.
-pub(crate) struct Presence<B> {
+pub(crate) struct Registrar<B> {
     bus: Arc<B>,
     registration: wire::OperatorRegistration,
     metrics: Metrics,
@@ -32,7 +32,7 @@ pub(crate) struct Presence<B> {
     uncertain: AtomicBool,
 }
 
-impl<B: Bus> Presence<B> {
+impl<B: Bus> Registrar<B> {
     pub(crate) fn new(bus: Arc<B>, registration: wire::OperatorRegistration, metrics: Metrics) -> Self {
         Self { bus, registration, metrics, uncertain: AtomicBool::new(false) }
     }
@@ -43,7 +43,7 @@ impl<B: Bus> Presence<B> {
     }
 
     /// Tells the bus that this operator takes no more jobs.
-    pub(crate) async fn leave(&self) -> Result<(), Error> {
+    pub(crate) async fn deregister(&self) -> Result<(), Error> {
         self.heartbeat(true).await
     }
 
@@ -66,20 +66,20 @@ impl<B: Bus> Presence<B> {
     }
 
     /// Sends a heartbeat at interval `every` until dropped. Failures are only logged: if they matter, leasing fails.
-    pub(crate) async fn keep(&self, every: Duration) {
+    pub(crate) async fn send_heartbeats(&self, every: Duration) {
         let mut ticks = interval(every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Skip the immediate first tick: a registration was just sent.
         ticks.tick().await;
-        for beat in 1u64.. {
+        for count in 1u64.. {
             ticks.tick().await;
-            let result = if self.uncertain.load(Ordering::Relaxed) || beat % REGISTRATION_EVERY == 0 {
+            let result = if self.uncertain.load(Ordering::Relaxed) || count % REGISTRATION_EVERY == 0 {
                 self.register().await
             } else {
                 self.heartbeat(false).await
             };
             if let Err(error) = result {
-                tracing::warn!(operator = self.registration.operator_id, %error, "heartbeat not written");
+                tracing::warn!(operator = self.registration.operator_id, %error, "heartbeat failed");
             }
         }
     }

@@ -55,7 +55,7 @@ pub(crate) trait Lease: Send + Sync + 'static {
     fn complete(&self, results_topic: &str, result: NewEvent) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Nacks the job after a failed attempt. It is redelivered after `delay` at the earliest.
-    fn give_back(&self, delay: Duration, reason: &str) -> impl Future<Output = Result<(), Error>> + Send;
+    fn nack(&self, delay: Duration, reason: &str) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Returns the job before work on it has started. It is redelivered after `delay` at the earliest.
     fn postpone(&self, delay: Duration) -> impl Future<Output = Result<(), Error>> + Send;
@@ -219,7 +219,7 @@ impl Lease for Job {
         Job::complete(self, results_topic, result).await.map(|_| ())
     }
 
-    async fn give_back(&self, delay: Duration, reason: &str) -> Result<(), Error> {
+    async fn nack(&self, delay: Duration, reason: &str) -> Result<(), Error> {
         self.retry(delay.min(DELAY_MAX), reason).await
     }
 

@@ -95,10 +95,10 @@ impl Metrics {
         // 1 ms to about 35 minutes.
         let duration = Histogram::new(prometheus_client::metrics::histogram::exponential_buckets(0.001, 2.0, 22));
         let heartbeat_failures = Counter::default();
-        registry.register("jobs", "Jobs by how they ended here", jobs.clone());
+        registry.register("jobs", "Jobs finished by this process, by outcome", jobs.clone());
         registry.register("running_jobs", "Jobs running now", running.clone());
-        registry.register("job_duration_seconds", "Time from lease to settlement", duration.clone());
-        registry.register("heartbeat_failures", "Registrations and heartbeats not written", heartbeat_failures.clone());
+        registry.register("job_duration_seconds", "Time from lease to ack or nack", duration.clone());
+        registry.register("heartbeat_failures", "Registrations and heartbeats that failed", heartbeat_failures.clone());
         let credential_rejected = Gauge::<i64, AtomicI64>::default();
         let credential_rejections = Counter::default();
         let help = "1 while the service behind a shim rejects the shim's credential";

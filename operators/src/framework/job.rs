@@ -10,7 +10,7 @@ use tokio::{sync::watch, time::Instant};
 use super::{
     bus::Lease,
     metrics::JobEnd,
-    operator::{JobError, Operator, Setback, finish},
+    operator::{AttemptError, JobError, Operator, finish},
     options::RunOptions,
 };
 
@@ -26,9 +26,9 @@ pub(crate) async fn run_job<O: Operator, L: Lease>(
 ) -> Result<(), Error> {
     let started = Instant::now();
     options.metrics.started();
-    let answer = tokio::select! {
+    let outcome = tokio::select! {
         biased;
-        answer = run_caught(&*operator, &lease) => Ok(answer),
+        outcome = run_caught(&*operator, &lease) => Ok(outcome),
         // A dropped sender means the same as the signal.
         _ = stopping.wait_for(|stop| *stop) => Err(JobEnd::Returned),
         () = lease.lost() => Err(JobEnd::Lost),
@@ -36,22 +36,22 @@ pub(crate) async fn run_job<O: Operator, L: Lease>(
     let job = lease.job();
     let (topic, partition, offset) = (&*job.topic, job.partition, job.offset);
     let attempt = lease.attempt();
-    let (end, fatal) = match answer {
+    let (end, fatal) = match outcome {
         Err(JobEnd::Lost) => (JobEnd::Lost, None),
-        Err(end) => (given_back(lease.give_back(Duration::ZERO, "its operator stopped").await, end), None),
-        Ok(Err(Setback::Ended(JobError::Retry { delay, reason }))) => {
-            tracing::debug!(topic, partition, offset, attempt, reason, "job is to be tried again");
-            (given_back(lease.give_back(delay, &reason).await, JobEnd::Retried), None)
+        Err(end) => (after_return(lease.nack(Duration::ZERO, "its operator stopped").await, end), None),
+        Ok(Err(AttemptError::Ended(JobError::Retry { delay, reason }))) => {
+            tracing::debug!(topic, partition, offset, attempt, reason, "job will be retried");
+            (after_return(lease.nack(delay, &reason).await, JobEnd::Retried), None)
         }
-        Ok(Err(Setback::Postponed { delay, reason })) => {
-            tracing::debug!(topic, partition, offset, attempt, reason, "job has to wait");
-            (given_back(lease.postpone(delay).await, JobEnd::Retried), None)
+        Ok(Err(AttemptError::Postponed { delay, reason })) => {
+            tracing::debug!(topic, partition, offset, attempt, reason, "job postponed");
+            (after_return(lease.postpone(delay).await, JobEnd::Retried), None)
         }
         Ok(Ok(result)) => {
             let end = if outcome_of(&result).is_success() { JobEnd::Done } else { JobEnd::Failed };
             complete(&*operator, &options, &lease, result, end).await
         }
-        Ok(Err(Setback::Ended(JobError::Failed(message)))) => {
+        Ok(Err(AttemptError::Ended(JobError::Failed(message)))) => {
             tracing::debug!(topic, partition, offset, attempt, message, "job failed");
             let result = failure(&*operator, lease.job(), &message);
             complete(&*operator, &options, &lease, result, JobEnd::Failed).await
@@ -76,24 +76,24 @@ fn failure(operator: &impl Operator, job: &Event, message: &str) -> NewEvent {
 }
 
 /// Runs the operator and converts a panic into a failed job.
-async fn run_caught<O: Operator, L: Lease>(operator: &O, lease: &L) -> Result<NewEvent, Setback> {
+async fn run_caught<O: Operator, L: Lease>(operator: &O, lease: &L) -> Result<NewEvent, AttemptError> {
     let job = lease.job();
-    let answer = async { operator.attend(job, lease.attempt(), lease.replay()).await };
+    let outcome = async { operator.dispatch(job, lease.attempt(), lease.replay()).await };
     // The operator is reused after a panic. Where that matters, its own locks are poisoned.
-    AssertUnwindSafe(answer).catch_unwind().await.unwrap_or_else(|panic| {
+    AssertUnwindSafe(outcome).catch_unwind().await.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
         tracing::error!(topic = &*job.topic, partition = job.partition, offset = job.offset, "the operator panicked");
         Err(JobError::failed(format!("the operator panicked: {}", text.unwrap_or("no message"))).into())
     })
 }
 
-fn given_back(outcome: Result<(), Error>, end: JobEnd) -> JobEnd {
+fn after_return(outcome: Result<(), Error>, end: JobEnd) -> JobEnd {
     match outcome {
         Ok(()) => end,
         Err(Error::LeaseLost) => JobEnd::Lost,
         Err(error) => {
             // The lease will expire anyway, and the job is then redelivered.
-            tracing::warn!(%error, "a job could not be given back");
+            tracing::warn!(%error, "cannot return the job to the queue; it is redelivered when its lease expires");
             end
         }
     }
@@ -109,16 +109,16 @@ async fn complete<O: Operator, L: Lease>(
 ) -> (JobEnd, Option<Error>) {
     let finish = |job: &Event, result| finish(result, job, &options.group, &options.result_schema);
     let result = finish(lease.job(), result);
-    let refused = match lease.complete(&options.results_topic, result).await {
-        Err(error) if refuses_result(&error) => error,
-        settled => return judge(lease, settled, end).await,
+    let rejection = match lease.complete(&options.results_topic, result).await {
+        Err(error) if rejects_result(&error) => error,
+        settled => return classify_publish(lease, settled, end).await,
     };
-    let message = format!("the result is refused: {refused}");
+    let message = format!("the result was rejected: {rejection}");
     let result = finish(lease.job(), failure(operator, lease.job(), &message));
-    judge(lease, lease.complete(&options.results_topic, result).await, JobEnd::Failed).await
+    classify_publish(lease, lease.complete(&options.results_topic, result).await, JobEnd::Failed).await
 }
 
-async fn judge(lease: &impl Lease, settled: Result<(), Error>, end: JobEnd) -> (JobEnd, Option<Error>) {
+async fn classify_publish(lease: &impl Lease, settled: Result<(), Error>, end: JobEnd) -> (JobEnd, Option<Error>) {
     match settled {
         Ok(()) => (end, None),
         Err(Error::LeaseLost) => (JobEnd::Lost, None),
@@ -126,11 +126,10 @@ async fn judge(lease: &impl Lease, settled: Result<(), Error>, end: JobEnd) -> (
             (JobEnd::Returned, Some(error))
         }
         Err(error) => {
-            tracing::warn!(%error, "a result could not be published; its job goes back");
-            // The bus asks for a later try, for example after a failure of the policy engine: the job keeps its
-            // attempt.
+            tracing::warn!(%error, "cannot publish the result; the job returns to the queue");
+            // The bus requests a later retry, for example after a policy engine failure. No attempt is used.
             match error.retry_after() {
-                Some(delay) => (given_back(lease.postpone(delay).await, JobEnd::Returned), None),
+                Some(delay) => (after_return(lease.postpone(delay).await, JobEnd::Returned), None),
                 None => (JobEnd::Returned, None),
             }
         }
@@ -138,7 +137,7 @@ async fn judge(lease: &impl Lease, settled: Result<(), Error>, end: JobEnd) -> (
 }
 
 /// Whether the error is specific to this result, so that a different one could be published.
-fn refuses_result(error: &Error) -> bool {
+fn rejects_result(error: &Error) -> bool {
     matches!(error, Error::Invalid { .. })
         || matches!(error.code(), Some(ErrorCode::ValidationError | ErrorCode::PolicyBlocked))
 }

@@ -5,7 +5,7 @@ mod job;
 mod metrics;
 mod operator;
 mod options;
-mod presence;
+mod registration;
 mod run_loop;
 #[cfg(test)]
 mod tests;
@@ -19,9 +19,9 @@ use uuid::Uuid;
 use bus::{SdkBus, SdkQueue};
 pub(crate) use job::outcome_of;
 pub use metrics::{JobEnd, Metrics};
-pub use operator::{JobError, Operator, Setback, failed_result, job_id, result_id};
+pub use operator::{AttemptError, JobError, Operator, failed_result, job_id, result_id};
 pub use options::{DRAIN_MAX, PARALLELISM_MAX, RunOptions, check_registration};
-pub use presence::{HEARTBEAT_SCHEMA, REGISTRATION_SCHEMA};
+pub use registration::{HEARTBEAT_SCHEMA, REGISTRATION_SCHEMA};
 
 use crate::Error;
 

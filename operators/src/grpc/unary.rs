@@ -24,13 +24,13 @@ use crate::shim::{
     client::{ReloadingClient, cause, failed_send},
     compression::decompress,
     operator::CallError,
+    outages::TransientFailure,
     statuses::{FinalStatus, outage},
-    troubles::Trouble,
 };
 
 /// Size of the message prefix: a compression flag and the length.
 const PREFIX_SIZE: usize = 5;
-const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+const TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 /// Tolerance for a worker whose clock runs fast and that cancels the call just before the local deadline.
@@ -50,7 +50,7 @@ pub(crate) enum Failure {
 impl From<Failure> for CallError {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Status(status) => status.judge(),
+            Failure::Status(status) => status.into_call_error(),
             Failure::Call(error) => error,
             Failure::Certificate(reason) => Self::Rejected(reason),
         }
@@ -65,13 +65,13 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Calls `method`, as in `package.Service/Method`. The answer may have `size_max` bytes.
+    /// Calls `method`, given as `package.Service/Method`. The response is limited to `size_max` bytes.
     pub(crate) async fn call(
         &self,
         method: &str,
         mut headers: HeaderMap,
         message: &[u8],
-        patience: Duration,
+        time_limit: Duration,
         size_max: usize,
     ) -> Result<Bytes, Failure> {
         let mut url = self.url.clone();
@@ -80,8 +80,8 @@ impl Service {
         headers.insert(TE, HeaderValue::from_static("trailers"));
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity,deflate,gzip"));
         // The header allows eight digits, which is more than a day in milliseconds.
-        if let Ok(value) = format!("{}m", patience.as_millis()).parse() {
-            headers.insert(TIMEOUT, value);
+        if let Ok(value) = format!("{}m", time_limit.as_millis()).parse() {
+            headers.insert(TIMEOUT_HEADER, value);
         }
         let mut body = BytesMut::with_capacity(PREFIX_SIZE + message.len());
         body.put_u8(0);
@@ -96,29 +96,34 @@ impl Service {
             })?;
             read(response, size_max, &self.final_statuses).await
         };
-        let too_late = || {
-            let reason = format!("the worker did not answer within {} ms", patience.as_millis());
-            Err(Failure::Call(CallError::Later { trouble: Trouble::Unsure, reason, asked: None }))
+        let timed_out = || {
+            let reason = format!("the worker did not answer within {} ms", time_limit.as_millis());
+            Err(Failure::Call(CallError::Transient {
+                failure: TransientFailure::OutcomeUnknown,
+                reason,
+                retry_delay: None,
+            }))
         };
-        match tokio::time::timeout(patience, exchange).await {
-            Err(_) => too_late(),
+        match tokio::time::timeout(time_limit, exchange).await {
+            Err(_) => timed_out(),
             // The worker has cancelled the call because of its deadline.
-            Ok(Err(Failure::Call(CallError::Lost(_)))) if started.elapsed() + SKEW >= patience => too_late(),
-            Ok(answer) => answer,
+            Ok(Err(Failure::Call(CallError::Lost(_)))) if started.elapsed() + SKEW >= time_limit => timed_out(),
+            Ok(response_body) => response_body,
         }
     }
 
     /// Like `call`, for message types known at compile time.
-    pub(crate) async fn ask<T: Message + Default>(
+    pub(crate) async fn call_typed<T: Message + Default>(
         &self,
         method: &str,
         headers: HeaderMap,
         message: &impl Message,
-        patience: Duration,
+        time_limit: Duration,
         size_max: usize,
     ) -> Result<T, Failure> {
-        let answer = self.call(method, headers, &message.encode_to_vec(), patience, size_max).await?;
-        T::decode(answer).map_err(|error| failed(format!("the worker's answer is no message of {method}: {error}")))
+        let response_body = self.call(method, headers, &message.encode_to_vec(), time_limit, size_max).await?;
+        T::decode(response_body)
+            .map_err(|error| failed(format!("the worker's response to {method} cannot be decoded: {error}")))
     }
 }
 
@@ -139,7 +144,10 @@ async fn read(response: Response, size_max: usize, final_statuses: &[FinalStatus
             return Err(Failure::Status(Status::unimplemented()));
         }
         if !head.status.is_success() {
-            return Err(failed(format!("the worker answered {}, which is not gRPC", head.status.as_u16())));
+            return Err(failed(format!(
+                "the worker answered HTTP {} instead of a gRPC response",
+                head.status.as_u16()
+            )));
         }
     }
     let mut data = BytesMut::new();
@@ -147,26 +155,30 @@ async fn read(response: Response, size_max: usize, final_statuses: &[FinalStatus
         let frame = frame.map_err(|error| Failure::Call(CallError::Lost(cause(&error))))?;
         match frame.into_data() {
             Ok(chunk) if data.len() + chunk.len() > PREFIX_SIZE + size_max => {
-                return Err(failed(format!("the worker's answer is larger than {size_max} bytes")));
+                return Err(failed(format!("the worker's response is larger than {size_max} bytes")));
             }
             Ok(chunk) => data.extend_from_slice(&chunk),
             Err(frame) => status = frame.trailers_ref().and_then(Status::read).or(status),
         }
     }
     match status {
-        None => return Err(failed("the worker's answer has no status, and is not gRPC".to_owned())),
+        None => {
+            return Err(failed(
+                "the worker's response has no grpc-status; check that the url points to a gRPC service".to_owned(),
+            ));
+        }
         Some(status) if !status.is_ok() => return Err(Failure::Status(status)),
         Some(_) => {}
     }
     if data.len() < PREFIX_SIZE {
-        return Err(failed("the worker's answer has no message".to_owned()));
+        return Err(failed("the worker's response has no message".to_owned()));
     }
     let (compressed, size) = (data.get_u8(), data.get_u32());
     let encoding = head.headers.get(ENCODING).and_then(|encoding| encoding.to_str().ok());
     match (compressed, encoding) {
-        _ if size as usize != data.len() => Err(failed("the worker's answer is not exactly one message".to_owned())),
+        _ if size as usize != data.len() => Err(failed("the worker's response is not exactly one message".to_owned())),
         (0, _) => Ok(data.freeze()),
         (1, Some(encoding)) => decompress(encoding, &data, size_max).map(Bytes::from).map_err(failed),
-        _ => Err(failed("the worker's answer is compressed, but has no grpc-encoding".to_owned())),
+        _ => Err(failed("the worker's response is compressed, but has no grpc-encoding".to_owned())),
     }
 }
