@@ -1,4 +1,4 @@
-# Sounds go to NVM for their features, and what it finds goes on to BowlNet.
+# Sends audio to NVM for feature extraction, and the features to BowlNet for classification.
 #
 #   input.audio -> nvm.jobs => nvm.results -> bowlnet.jobs
 apiVersion: arqonbus/v1
@@ -21,12 +21,12 @@ spec:
       to: nvm.results
       operator: nvm
 
-    # Only good results are taken: `results: failed` would take the others.
+    # Only successful results are forwarded. Use `results: failed` for the failed ones.
     - name: classify
       from: nvm.results
       to: bowlnet.jobs
       map: |
         {"job_id": data.job_id, "features": data.result}
       schema: arqonbus.bowlnet.job.v1
-      # These jobs need no order or priority. Results do not carry those of the first job.
+      # These jobs need no order or priority. Do not inherit the options of the NVM job.
       job_options: drop

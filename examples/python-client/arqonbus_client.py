@@ -1,12 +1,12 @@
-"""A client of ArqonBus in Python, written from docs/reference/protocol.md and docs/reference/format.md; it needs no packages.
+"""A dependency-free ArqonBus client, written from docs/reference/protocol.md and docs/reference/format.md.
 
     client = Client(["127.0.0.1:7700"], token)
     Producer(client, "greetings").publish([b"hello"])
     for event in client.read("greetings"):
         print(event.offset, event.payload)
 
-Both go on through failures of nodes: each event is written once, and read once and in order. A client does one thing
-at a time; threads have one each.
+Both survive node failures: each event is written exactly once, and read once and in order. A client is not
+thread-safe, so use one per thread.
 """
 
 import argparse
@@ -21,11 +21,11 @@ import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-ANSWER_SECONDS = 10.0  # a node that says nothing for so long is taken for dead
-PATIENCE_SECONDS = 60.0  # then the caller hears of an outage
+RESPONSE_TIMEOUT_SECONDS = 10.0  # a node that is silent for this long is considered dead
+RETRY_TIMEOUT_SECONDS = 60.0  # retries stop after this time, and the error is raised
 WAIT_MS = 5_000  # how long a fetch waits for new events
 
-# Numbers of fields and codes are those of frame.proto. In a Frame:
+# Field numbers of Frame, and error codes, from frame.proto.
 HELLO, ERROR, PRODUCE, PRODUCED, FETCH, DESCRIBE_TOPIC, TOPIC_DESCRIPTION, PING = 2, 4, 5, 6, 7, 9, 10, 18
 RATE_LIMIT_EXCEEDED, NOT_LEADER, STORAGE_FULL, DUPLICATE, UNKNOWN_OUTCOME, OVERLOADED, TOPIC_FULL = (
     4,
@@ -36,24 +36,24 @@ RATE_LIMIT_EXCEEDED, NOT_LEADER, STORAGE_FULL, DUPLICATE, UNKNOWN_OUTCOME, OVERL
     17,
     18,
 )
-# Nothing is wrong with the request: it is sent again, if need be to another node.
-PASSING = {RATE_LIMIT_EXCEEDED, NOT_LEADER, STORAGE_FULL, UNKNOWN_OUTCOME, OVERLOADED, TOPIC_FULL}
+# Transient errors: the request is retried, on another node if necessary.
+RETRYABLE = {RATE_LIMIT_EXCEEDED, NOT_LEADER, STORAGE_FULL, UNKNOWN_OUTCOME, OVERLOADED, TOPIC_FULL}
 
-# Of a batch: magic, version, kind, compression, flags | sizes, count, checksums, epoch | producer | sequence, time,
-# base offset and what else the bus fills in | reserved. The checksum of these bytes follows.
+# Batch header: magic, version, kind, compression, flags | sizes, count, checksums, epoch | producer | sequence, time,
+# base offset and other broker-assigned fields | reserved. The checksum of these bytes follows.
 HEADER = struct.Struct("<4s4B8I16s6Q20x")
 HEADER_SIZE = HEADER.size + 4
-# Of a record: size of the rest, type, flags, schema size, key size, header count, extension size, id.
+# Record header: size of the rest, type, flags, schema size, key size, header count, extension size, id.
 RECORD = struct.Struct("<I2B3HI16s")
 
 
 def varint(value: int) -> bytes:
-    """A number in protobuf: seven bits a byte, the lowest first."""
+    """Encodes a protobuf varint: seven bits per byte, lowest first."""
     return bytes([value]) if value < 128 else bytes([value & 127 | 128]) + varint(value >> 7)
 
 
 def encode(fields: Mapping[int, int | str | bytes]) -> bytes:
-    """A protobuf message."""
+    """Encodes a protobuf message."""
     out = b""
     for number, value in fields.items():
         if isinstance(value, int):
@@ -65,7 +65,7 @@ def encode(fields: Mapping[int, int | str | bytes]) -> bytes:
 
 
 class Message:
-    """A protobuf message that was received: numbers, and everything else as bytes."""
+    """A decoded protobuf message. Varint fields are numbers, and all others are bytes."""
 
     def __init__(self, data: bytes) -> None:
         self.data, self.numbers, self.parts = data, dict[int, int](), dict[int, list[bytes]]()
@@ -74,7 +74,7 @@ class Message:
             if tag & 7 == 0:
                 self.numbers[tag >> 3] = self.varint()
             else:
-                # Fields of a fixed size may come with a later version.
+                # Later protocol versions may add fixed-size fields.
                 size = {1: 8, 5: 4}.get(tag & 7) or self.varint()
                 self.parts.setdefault(tag >> 3, []).append(self.data[:size])
                 self.data = self.data[size:]
@@ -94,8 +94,8 @@ class Message:
         return [Message(part) for part in self.parts.get(field, [])]
 
 
-class Refused(Exception):
-    """The bus answered with an error."""
+class BrokerError(Exception):
+    """An error response from the broker."""
 
     def __init__(self, error: Message) -> None:
         super().__init__(f"{error.text(2)} (code {error.number(1)})")
@@ -104,7 +104,7 @@ class Refused(Exception):
 
 
 class Event(NamedTuple):
-    """One event as it was read."""
+    """An event read from a partition."""
 
     offset: int
     time_ms: int
@@ -118,26 +118,26 @@ class Connection:
     def __init__(self, address: str, token: str, tls: ssl.SSLContext | None) -> None:
         host, _, port = address.rpartition(":")
         host = host.strip("[]")
-        self.socket = socket.create_connection((host, int(port)), ANSWER_SECONDS)
+        self.socket = socket.create_connection((host, int(port)), RESPONSE_TIMEOUT_SECONDS)
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_hostname=host)
-        greeting, _ = self.ask(HELLO, {1: 1, 2: token, 3: "python-client"})
-        for error in greeting.messages(ERROR):
-            raise Refused(error)
+        welcome, _ = self.call(HELLO, {1: 1, 2: token, 3: "python-client"})
+        for error in welcome.messages(ERROR):
+            raise BrokerError(error)
 
-    def ask(self, kind: int, request: Mapping[int, int | str | bytes], body: bytes = b"") -> tuple[Message, bytes]:
-        """Sends a request and returns its answer: header and body."""
+    def call(self, kind: int, request: Mapping[int, int | str | bytes], body: bytes = b"") -> tuple[Message, bytes]:
+        """Sends a request and returns the response's header and body."""
         header = encode({1: 1, kind: encode(request)})
         self.socket.sendall(struct.pack("<II", 4 + len(header) + len(body), len(header)) + header + body)
         while True:
             size, header_size = struct.unpack("<II", self.receive(8))
-            answer, body = Message(self.receive(header_size)), self.receive(size - 4 - header_size)
-            # A node pings a client that asks nothing for a while.
-            if PING not in answer.parts:
-                return answer, body
+            response, body = Message(self.receive(header_size)), self.receive(size - 4 - header_size)
+            # Skip the pings that a node sends to an idle client.
+            if PING not in response.parts:
+                return response, body
 
     def receive(self, size: int) -> bytes:
-        """Exactly so many bytes."""
+        """Reads exactly `size` bytes."""
         received = bytearray()
         while len(received) < size:
             part = self.socket.recv(size - len(received))
@@ -148,7 +148,7 @@ class Connection:
 
 
 class Client:
-    """Finds the leaders of partitions and asks them."""
+    """Routes requests to partition leaders."""
 
     def __init__(self, servers: Sequence[str], token: str, ca_file: str | None = None) -> None:
         self.servers, self.token = list(servers), token
@@ -156,41 +156,41 @@ class Client:
         self.connections: dict[str, Connection] = {}
         self.leaders: dict[tuple[str, int], str] = {}
 
-    def ask(
+    def call(
         self, address: str, kind: int, request: Mapping[int, int | str | bytes], body: bytes
     ) -> tuple[Message, bytes]:
-        """Asks one node. A connection that failed is not used again, since a late answer may come on it."""
+        """Sends a request to one node. A failed connection is discarded, since a late response may arrive on it."""
         connection = self.connections.pop(address, None) or Connection(address, self.token, self.tls)
-        answer, batches = connection.ask(kind, request, body)
+        response, batches = connection.call(kind, request, body)
         self.connections[address] = connection
-        for error in answer.messages(ERROR):
-            raise Refused(error)
-        return answer, batches
+        for error in response.messages(ERROR):
+            raise BrokerError(error)
+        return response, batches
 
     def leader(self, topic: str, partition: int) -> str:
-        """The address of a partition's leader, as one of the servers tells it. Each has its turn."""
+        """Returns the address of a partition's leader. Lookups rotate through the servers."""
         if (topic, partition) not in self.leaders:
             self.servers.append(self.servers.pop(0))
-            answer, _ = self.ask(self.servers[-1], DESCRIBE_TOPIC, {1: topic}, b"")
-            address = answer.messages(TOPIC_DESCRIPTION)[0].messages(3)[partition].text(3)
+            response, _ = self.call(self.servers[-1], DESCRIBE_TOPIC, {1: topic}, b"")
+            address = response.messages(TOPIC_DESCRIPTION)[0].messages(3)[partition].text(3)
             if not address:
                 raise ConnectionError(f"{topic}/{partition} has no leader")
             self.leaders[topic, partition] = address
         return self.leaders[topic, partition]
 
-    def ask_leader(
-        self, kind: int, topic: str, partition: int, more: Mapping[int, int | str | bytes], body: bytes = b""
+    def call_leader(
+        self, kind: int, topic: str, partition: int, fields: Mapping[int, int | str | bytes], body: bytes = b""
     ) -> tuple[Message, bytes]:
-        """Asks until there is an answer. Raises `Refused` when asking again is no use, `OSError` after an outage."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        """Sends a request with retries. Raises `BrokerError` for a permanent error, `OSError` after a long outage."""
+        deadline = time.monotonic() + RETRY_TIMEOUT_SECONDS
         while True:
             delay, hint = 0.1, ""
             try:
-                return self.ask(self.leader(topic, partition), kind, {1: topic, 2: partition, **more}, body)
-            except Refused as refused:
-                if refused.code not in PASSING or refused.field == "producer_epoch" or time.monotonic() > deadline:
+                return self.call(self.leader(topic, partition), kind, {1: topic, 2: partition, **fields}, body)
+            except BrokerError as error:
+                if error.code not in RETRYABLE or error.field == "producer_epoch" or time.monotonic() > deadline:
                     raise
-                delay, hint = max(delay, refused.retry_after_ms / 1000), refused.leader
+                delay, hint = max(delay, error.retry_after_ms / 1000), error.leader
             except OSError:
                 if time.monotonic() > deadline:
                     raise
@@ -200,9 +200,9 @@ class Client:
             time.sleep(delay)
 
     def read(self, topic: str, partition: int = 0, offset: int = 0) -> Iterator[Event]:
-        """The events of a partition from an offset on; waits for more at the end."""
+        """Yields a partition's events starting at `offset`, and waits for more at the end."""
         while True:
-            _, batches = self.ask_leader(FETCH, topic, partition, {3: offset, 5: WAIT_MS})
+            _, batches = self.call_leader(FETCH, topic, partition, {3: offset, 5: WAIT_MS})
             for event in decode(batches):
                 # The first batch may begin before the offset that was asked for.
                 if event.offset >= offset:
@@ -211,43 +211,43 @@ class Client:
 
 
 class Producer:
-    """Writes to one partition. A batch is sent until its outcome is known; the bus writes it once."""
+    """Writes to one partition. A batch is resent until its outcome is known, and the broker deduplicates it."""
 
     def __init__(self, client: Client, topic: str, partition: int = 0) -> None:
         self.client, self.topic, self.partition = client, topic, partition
         self.id = uuid.uuid4().bytes
-        answer, _ = client.ask_leader(PRODUCE, topic, partition, {5: self.id})
-        self.epoch, self.sequence = answer.messages(PRODUCED)[0].number(4), 0
-        self.unsettled: tuple[bytes, int] | None = None
+        response, _ = client.call_leader(PRODUCE, topic, partition, {5: self.id})
+        self.epoch, self.sequence = response.messages(PRODUCED)[0].number(4), 0
+        self.pending: tuple[bytes, int] | None = None
 
     def publish(self, payloads: Sequence[bytes], key: bytes = b"") -> int:
-        """Returns the offset of the first event, -1 where the bus has forgotten it. After an `OSError` the events may be
-        written or not: `settle` asks on."""
-        self.settle()
-        self.unsettled = encode_batch(key, payloads, self.id, self.epoch, self.sequence), len(payloads)
-        return self.settle()
+        """Returns the offset of the first event, or -1 if the broker no longer knows it. After an `OSError` the
+        outcome is unknown: call `flush` to keep retrying."""
+        self.flush()
+        self.pending = encode_batch(key, payloads, self.id, self.epoch, self.sequence), len(payloads)
+        return self.flush()
 
-    def settle(self) -> int:
-        """Sends the batch that has no outcome yet, if there is one; `publish` begins with it."""
-        if not self.unsettled:
+    def flush(self) -> int:
+        """Resends the pending batch, if there is one. `publish` does this first."""
+        if not self.pending:
             return -1
-        batch, count = self.unsettled
+        batch, count = self.pending
         try:
-            answer, _ = self.client.ask_leader(PRODUCE, self.topic, self.partition, {}, batch)
-            offset = answer.messages(PRODUCED)[0].number(1)
-        except Refused as refused:
-            if refused.code not in PASSING:
-                self.unsettled = None
-            if refused.code != DUPLICATE:
+            response, _ = self.client.call_leader(PRODUCE, self.topic, self.partition, {}, batch)
+            offset = response.messages(PRODUCED)[0].number(1)
+        except BrokerError as error:
+            if error.code not in RETRYABLE:
+                self.pending = None
+            if error.code != DUPLICATE:
                 raise
-            offset = refused.duplicates[0].numbers.get(2, -1)
-        self.unsettled = None
+            offset = error.duplicates[0].numbers.get(2, -1)
+        self.pending = None
         self.sequence += count
         return offset
 
 
 def encode_batch(key: bytes, payloads: Sequence[bytes], producer: bytes, epoch: int, sequence: int) -> bytes:
-    """A batch of events without schema and headers. What is 0 at the end of its header is the bus's to fill in."""
+    """Encodes events without schema or headers. The broker fills in the zero fields at the end of the header."""
     records = b""
     for payload in payloads:
         id7 = (time.time_ns() // 1_000_000).to_bytes(6, "big") + b"\x70\x00\x80" + os.urandom(7)
@@ -259,7 +259,7 @@ def encode_batch(key: bytes, payloads: Sequence[bytes], producer: bytes, epoch: 
 
 
 def decode(body: bytes) -> Iterator[Event]:
-    """The events of batches that follow each other."""
+    """Yields the events of consecutive batches."""
     batches = memoryview(body)
     while batches:
         magic, version, _, compression, _, size, stamps_size, _, count, checksum, *rest = HEADER.unpack_from(batches)

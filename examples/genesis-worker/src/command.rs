@@ -16,13 +16,13 @@ use crate::sample::sample;
 #[derive(Debug, Clone, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Args {
-    /// What to do other than serve.
+    /// A subcommand to run instead of the server.
     #[command(subcommand)]
     pub command: Option<Command>,
-    /// Address to serve HTTP on; port 0 takes a free one
+    /// HTTP listen address; port 0 picks a free port
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:3000")]
     pub listen: SocketAddr,
-    /// Round the noise in answers to so many digits after the point [default: as it is]
+    /// Round the noise level in responses to this many decimal places [default: no rounding]
     #[arg(long, value_name = "DIGITS", value_parser = clap::value_parser!(u8).range(0..=9))]
     pub noise_digits: Option<u8>,
     /// Print the address as JSON
@@ -30,47 +30,47 @@ pub struct Args {
     pub json: bool,
 }
 
-/// What to do other than serve.
+/// A subcommand to run instead of the server.
 #[derive(Debug, Clone, clap::Subcommand)]
 pub enum Command {
-    /// Draw sample pictures as PNG files; the same numbers give the same pictures
+    /// Generate sample PNG pictures; the same arguments give the same pictures
     Draw(DrawArgs),
 }
 
 /// Arguments of `genesis-worker draw`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct DrawArgs {
-    /// Directory for the files, made when it is missing
+    /// Output directory, created if missing
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
     /// Number of pictures
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     pub count: u64,
-    /// Number of the set
+    /// Random seed for the set of pictures
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Print one JSON object a picture
+    /// Print one JSON object per picture
     #[arg(long)]
     pub json: bool,
 }
 
-/// Why a command ended.
+/// A command failure.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The address cannot be listened on.
+    /// The address cannot be bound.
     #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// The address asked for.
+        /// The requested address.
         address: SocketAddr,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
     /// Signals, standard output or the listener failed.
     #[error("{action}: {source}")]
     Serve {
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
-        /// What failed.
+        /// The cause.
         source: io::Error,
     },
     /// A picture could not be written.
@@ -78,18 +78,18 @@ pub enum Error {
     Write {
         /// File or directory.
         path: PathBuf,
-        /// What failed.
+        /// The cause.
         reason: String,
     },
 }
 
-/// Does what the arguments say. Serving ends with SIGTERM or SIGINT, after open requests.
+/// Runs the command. The server stops on SIGTERM or SIGINT, after finishing open requests.
 ///
 /// The first line on standard output is `listening on http://ADDRESS`, or with `--json`
-/// `{"listening":"http://ADDRESS","address":"ADDRESS"}`, printed when connections are taken.
+/// `{"listening":"http://ADDRESS","address":"ADDRESS"}`. It is printed once connections are accepted.
 ///
 /// # Errors
-/// [`Error`], one line each.
+/// See [`Error`]. Every message is one line.
 pub async fn run(args: Args) -> Result<(), Error> {
     match args.command {
         Some(Command::Draw(draw)) => draw_samples(&draw),
@@ -99,12 +99,12 @@ pub async fn run(args: Args) -> Result<(), Error> {
 
 async fn listen(address: SocketAddr, noise_digits: Option<u8>, as_json: bool) -> Result<(), Error> {
     let failed = |action| move |source| Error::Serve { action, source };
-    // Signals first: whoever reads the line below may stop us at once.
-    let mut terminate = signal(SignalKind::terminate()).map_err(failed("signals"))?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed("signals"))?;
+    // Install the signal handlers first: a parent process may send a signal as soon as it reads the address.
+    let mut terminate = signal(SignalKind::terminate()).map_err(failed("cannot install signal handlers"))?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed("cannot install signal handlers"))?;
     let listener = TcpListener::bind(address).await;
     let listener = listener.map_err(|source| Error::Listen { address, source })?;
-    let bound = listener.local_addr().map_err(failed("listener"))?;
+    let bound = listener.local_addr().map_err(failed("the listener failed"))?;
     let url = format!("http://{bound}");
     let line =
         if as_json { json!({ "listening": url, "address": bound }).to_string() } else { format!("listening on {url}") };
@@ -117,14 +117,14 @@ async fn listen(address: SocketAddr, noise_digits: Option<u8>, as_json: bool) ->
         tracing::info!("stopping");
     })
     .await
-    .map_err(failed("listener"))
+    .map_err(failed("the listener failed"))
 }
 
 fn print_line(line: &str) -> Result<(), Error> {
     let mut out = io::stdout().lock();
     writeln!(out, "{line}")
         .and_then(|()| out.flush())
-        .map_err(|source| Error::Serve { action: "standard output", source })
+        .map_err(|source| Error::Serve { action: "cannot write to standard output", source })
 }
 
 fn draw_samples(args: &DrawArgs) -> Result<(), Error> {

@@ -1,4 +1,4 @@
-//! Fitting a checkerboard to a picture by exhaustive least squares.
+//! Fits a checkerboard to a picture by exhaustive least squares.
 //!
 //! A checkerboard with cells of side `c` is `mean ± step` with the sign `sx(x) * sy(y)`, two
 //! square waves. For every `c` and every pair of phases the least-squares fit needs only one
@@ -11,39 +11,39 @@
 //!     per phase_x: S = Σx sx line[x], w/c entries of its running sum     w/c
 //! ```
 //!
-//! All candidates together cost about `CELL_PX_MAX * w * h` additions, each on the three
-//! channels at once. Nothing is sampled or guessed, hence the best fit is found under any
-//! noise, and whether it is good enough is a separate question.
+//! All candidates together cost about `CELL_PX_MAX * w * h` additions, each on three channels at once. The search is
+//! exhaustive, so it finds the best fit under any noise. Whether that fit is good enough is checked separately.
 
 use crate::picture::Picture;
 use crate::seed::{AssetType, Seed};
 
-/// Smallest cell that is looked for, in pixels.
+/// Smallest cell size searched, in pixels.
 pub const CELL_PX_MIN: u32 = 2;
-/// Largest cell that is looked for, in pixels.
+/// Largest cell size searched, in pixels.
 pub const CELL_PX_MAX: u32 = 64;
 
 /// The two colours must explain this many times the variance of one residual value. The best
 /// of all candidates on noise alone reaches about 30.
 const SIGNIFICANCE_MIN: f64 = 60.0;
-/// Largest correlation of the residual between neighbouring pixels. Noise has none, whereas
-/// the shapes of any other picture stay behind in the residual.
+/// Maximum correlation of the residual between neighbouring pixels. Noise is uncorrelated, whereas the shapes of any
+/// other picture remain in the residual.
 const RESIDUAL_CORRELATION_MAX: f64 = 0.2;
-/// A residual below this share of the distance of the two colours is let pass even when it is
-/// correlated: softened edges and traces of compression.
+/// A residual below this fraction of the distance between the two colours is accepted even if it is correlated. This
+/// allows for softened edges and compression artifacts.
 const RESIDUAL_SHARE_MAX: f64 = 0.05;
-/// Share of a class at 0 or 255 above which that end counts as cut off.
-const CUT_OFF_SHARE: f64 = 0.01;
+/// A class counts as clipped at 0 or 255 if more than this fraction of its values lies there.
+const CLIPPED_FRACTION: f64 = 0.01;
 
-/// Why a picture has no seed.
+/// The reason a picture is not a checkerboard.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum NotCheckerboard {
-    /// No two colours that stand out.
-    #[error("not a checkerboard: one colour, or two that do not stand out of the noise")]
+    /// There are no two colours that can be distinguished from the noise.
+    #[error("not a checkerboard: one colour, or two that cannot be distinguished from the noise")]
     OneColor,
-    /// What is left over after the best fit has shapes of its own.
+    /// The residual of the best fit still contains shapes.
     #[error(
-        "not a checkerboard: after the best fit (cell {cell_px} px) neighbouring pixels still correlate by {correlation:.2}, noise stays below {RESIDUAL_CORRELATION_MAX}"
+        "not a checkerboard: after the best fit (cell {cell_px} px) neighbouring pixels still correlate by \
+         {correlation:.2}; the limit is {RESIDUAL_CORRELATION_MAX}"
     )]
     Structured {
         /// Cell of the best fit, in pixels.
@@ -55,8 +55,8 @@ pub enum NotCheckerboard {
 
 /// Finds the seed of a noisy checkerboard.
 ///
-/// Cells of [`CELL_PX_MIN`] to [`CELL_PX_MAX`] pixels are found. Where a picture shows too
-/// few edges to tell the cell's size, the smallest that draws the same picture is answered.
+/// Finds cells of [`CELL_PX_MIN`] to [`CELL_PX_MAX`] pixels. If the picture has too few edges to determine the cell
+/// size, returns the smallest size that draws the same picture.
 ///
 /// # Errors
 /// [`NotCheckerboard`] when the best fit does not describe the picture.
@@ -88,9 +88,8 @@ pub fn distill(picture: &Picture) -> Result<Seed, NotCheckerboard> {
     })
 }
 
-/// Red, green, blue and an unused lane, so that one vector instruction adds a pixel. Sums may
-/// wrap on the way: what is compared in the end is at most `PIXELS_MAX * 255 < 2^31`, and
-/// wrapped additions are exact modulo `2^32`.
+/// Red, green, blue and an unused lane, so that one vector instruction adds a pixel. Intermediate sums may wrap: the
+/// final values are at most `PIXELS_MAX * 255 < 2^31`, and wrapping addition is exact modulo `2^32`.
 type Lanes = [i32; 4];
 
 fn add(left: Lanes, right: Lanes) -> Lanes {
@@ -110,7 +109,7 @@ fn edges(cell: usize, phase: usize, len: usize) -> impl Iterator<Item = usize> {
 ///
 /// Here and below a wave is +1 in its last cell, whichever that is: with the running sums `R`
 /// and the edges `e1 < e2 < ... < ek` the signed sum is then
-/// `R(len) - 2 * (R(ek) - R(ek-1) + R(ek-2) - ...)`, one subtraction an edge.
+/// `R(len) - 2 * (R(ek) - R(ek-1) + R(ek-2) - ...)`, one subtraction per edge.
 fn sign_sum(cell: usize, phase: usize, len: usize) -> f64 {
     let alternating = edges(cell, phase, len).fold(0.0, |sum, edge| edge as f64 - sum);
     len as f64 - 2.0 * alternating
@@ -121,7 +120,7 @@ struct Grid {
     cell: usize,
     phase_x: usize,
     phase_y: usize,
-    /// Sum of squares over all values that the two colours take off.
+    /// The sum of squares that the two colours explain.
     explained: f64,
 }
 
@@ -132,11 +131,11 @@ impl Grid {
     }
 }
 
-/// The grid of all cells and phases that explains most. `None` when the picture has one
-/// colour. Of grids that draw the same, the one with the smallest cell and phase.
+/// Finds the cell size and phases that explain the most variance. Ties go to the smallest cell and phase. Returns
+/// `None` if the picture has one colour.
 fn best_grid(picture: &Picture) -> Option<Grid> {
     let (width, height) = (picture.width() as usize, picture.height() as usize);
-    // Whole numbers below 2^53, on which this arithmetic is exact.
+    // All values are integers below 2^53, so this arithmetic is exact.
     let count = (width * height) as f64;
     let columns = column_sums(picture, width, height);
     let below = &columns[height * width..];
@@ -144,7 +143,7 @@ fn best_grid(picture: &Picture) -> Option<Grid> {
 
     let mut best: Option<Grid> = None;
     // The best fit so far as a fraction, so that candidates are compared without division.
-    let (mut best_over, mut best_under) = (0.0, 1.0);
+    let (mut best_numerator, mut best_denominator) = (0.0, 1.0);
     let mut line: Vec<Lanes> = vec![[0; 4]; width];
     let mut running: Vec<Lanes> = vec![[0; 4]; width + 1];
     for cell in CELL_PX_MIN as usize..=(CELL_PX_MAX as usize).min(width.max(height)) {
@@ -159,19 +158,19 @@ fn best_grid(picture: &Picture) -> Option<Grid> {
             let sum_y = sign_sum(cell, phase_y, height);
             for (phase_x, &sum_x) in sums_x.iter().enumerate() {
                 let signs = sum_x * sum_y;
-                let under = count * count - signs * signs;
-                if under == 0.0 {
+                let denominator = count * count - signs * signs;
+                if denominator == 0.0 {
                     continue; // No edge falls into the picture.
                 }
                 let signed = edges(cell, phase_x, width).fold([0; 4], |sum, edge| subtract(running[edge], sum));
                 let signed = subtract(running[width], add(signed, signed));
-                let over: f64 = (0..3)
+                let numerator: f64 = (0..3)
                     .map(|lane| count * f64::from(signed[lane]) - signs * total[lane])
                     .map(|product| product * product)
                     .sum();
-                if over * best_under > best_over * under {
-                    (best_over, best_under) = (over, under);
-                    best = Some(Grid { cell, phase_x, phase_y, explained: over / under / count });
+                if numerator * best_denominator > best_numerator * denominator {
+                    (best_numerator, best_denominator) = (numerator, denominator);
+                    best = Some(Grid { cell, phase_x, phase_y, explained: numerator / denominator / count });
                 }
             }
         }
@@ -247,7 +246,7 @@ impl Classes {
         [0, 1].map(|class| [0, 1, 2].map(|lane| self.histograms[class][lane].color()))
     }
 
-    /// Standard deviation of the noise before values were cut to 0..=255.
+    /// Standard deviation of the noise before values were clipped to 0..=255.
     fn noise_sigma(&self) -> f64 {
         let (squares, count) =
             self.all().map(Histogram::noise).fold((0.0, 0.0), |sum, next| (sum.0 + next.0, sum.1 + next.1));
@@ -304,7 +303,7 @@ impl Histogram {
         sum / self.count().max(1.0)
     }
 
-    /// The value with half of the pixels on either side.
+    /// The median value.
     fn median(&self) -> u8 {
         let half = self.count() / 2.0;
         let mut sum = 0.0;
@@ -321,26 +320,26 @@ impl Histogram {
         values.map(|value| f64::from(self.counts[usize::from(value)]) * (f64::from(value) - center).powi(2)).sum()
     }
 
-    /// Whether noise was cut off at 0 and at 255.
-    fn cut_off(&self) -> (bool, bool) {
-        let limit = self.count() * CUT_OFF_SHARE;
+    /// Whether the values were clipped at 0, and at 255.
+    fn clipped(&self) -> (bool, bool) {
+        let limit = self.count() * CLIPPED_FRACTION;
         (f64::from(self.counts[0]) > limit, f64::from(self.counts[255]) > limit)
     }
 
-    /// The colour under the noise. Cutting moves the mean but not the median, which in turn
-    /// is the less exact where nothing is cut.
+    /// Estimates the colour without noise. Clipping shifts the mean but not the median, while the mean is more precise
+    /// if nothing is clipped.
     fn color(&self) -> u8 {
-        match self.cut_off() {
+        match self.clipped() {
             (false, false) => self.mean().round() as u8,
             _ => self.median(),
         }
     }
 
-    /// Sum of squares of the noise and the number of values that it is over. With one end cut
-    /// off, the half that lies on the other side of the median stands for both.
+    /// The noise's sum of squares, and the number of values in it. If one end is clipped, only the half on the other
+    /// side of the median is used.
     fn noise(&self) -> (f64, f64) {
         let (count, median) = (self.count(), self.median());
-        match self.cut_off() {
+        match self.clipped() {
             (true, false) => (self.squares_about(f64::from(median), median..=255), count / 2.0),
             (false, true) => (self.squares_about(f64::from(median), 0..=median), count / 2.0),
             _ => (self.squares_about(self.mean(), 0..=255), count),

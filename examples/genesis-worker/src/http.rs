@@ -1,8 +1,7 @@
 //! The HTTP service.
 //!
-//! A request takes one of [`REQUESTS_IN_FLIGHT_MAX`] slots before its body is read, and one of
-//! as many cores as the machine has before its picture is fitted. Both are held until the work
-//! ends, even when the client has gone.
+//! A request acquires one of [`REQUESTS_IN_FLIGHT_MAX`] permits before its body is read, and a per-core permit before
+//! its picture is fitted. It holds both until the work ends, even if the client disconnects.
 
 use std::io;
 use std::sync::Arc;
@@ -22,11 +21,11 @@ use crate::message::{BadField, DistillAnswer, DistillRequest};
 
 /// Largest request body, in bytes.
 pub const BODY_SIZE_MAX: usize = 8 << 20;
-/// Most requests whose bodies are held at a time; further ones get 503.
+/// Maximum number of concurrent requests. Further requests get 503.
 pub const REQUESTS_IN_FLIGHT_MAX: usize = 32;
 /// How long a client may take to send its body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long open requests may take to end after the signal to stop.
+/// How long open requests may take to finish on shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Capacity {
@@ -37,9 +36,9 @@ struct Capacity {
 
 /// The routes: `POST /distill` and `GET /healthz`.
 ///
-/// Errors are `{"error": "..."}`: 400 names the field that cannot be understood, 408 a body
-/// that came too slowly, 413 one that is too large, 422 says why the picture is not a
-/// checkerboard, 503 that too many requests are in flight. The noise in answers is rounded to `noise_digits` after the point.
+/// Errors are `{"error": "..."}`, with status 400 for an invalid field, 408 for a slow body, 413 for a body that is too
+/// large, 422 for a picture that is not a checkerboard, and 503 if too many requests are in flight. The noise level in
+/// responses is rounded to `noise_digits` decimal places.
 pub fn router(noise_digits: Option<u8>) -> Router {
     let core_count = std::thread::available_parallelism().map_or(1, usize::from);
     router_with(REQUESTS_IN_FLIGHT_MAX, core_count, noise_digits)
@@ -49,18 +48,18 @@ fn router_with(slot_count: usize, core_count: usize, noise_digits: Option<u8>) -
     let (slots, cores) = (Arc::new(Semaphore::new(slot_count)), Arc::new(Semaphore::new(core_count)));
     let capacity = Arc::new(Capacity { slots, cores, noise_digits });
     Router::new()
-        .route("/distill", post(answer_distill))
+        .route("/distill", post(handle_distill))
         .route("/healthz", get(|| async { "ok\n" }))
         .method_not_allowed_fallback(async || {
-            Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "use POST /distill or GET /healthz")
+            ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "use POST /distill or GET /healthz")
         })
-        .fallback(async || Refusal::new(StatusCode::NOT_FOUND, "no such path, use POST /distill or GET /healthz"))
+        .fallback(async || ApiError::new(StatusCode::NOT_FOUND, "no such path, use POST /distill or GET /healthz"))
         .layer(DefaultBodyLimit::max(BODY_SIZE_MAX))
         .with_state(capacity)
 }
 
-/// Serves until `shutdown` resolves, then takes no more connections, lets open requests end
-/// and returns. Requests that take longer than ten seconds to end are dropped.
+/// Serves until `shutdown` resolves, then stops accepting connections and waits for open requests. Requests that take
+/// more than ten seconds to finish are dropped.
 ///
 /// # Errors
 /// When the listener fails.
@@ -72,7 +71,7 @@ pub async fn serve(
     let (stopping, stopped) = tokio::sync::oneshot::channel();
     let server = axum::serve(listener, router(noise_digits)).with_graceful_shutdown(async move {
         shutdown.await;
-        // The receiver is gone only when the server has ended on its own.
+        // The receiver is dropped only if the server has already stopped.
         let _ = stopping.send(());
     });
     let drained = async {
@@ -84,40 +83,40 @@ pub async fn serve(
     tokio::select! {
         result = server.into_future() => result,
         () = drained => {
-            tracing::warn!("requests still open after the drain time were dropped");
+            tracing::warn!("dropped the requests that were still open after the drain timeout");
             Ok(())
         }
     }
 }
 
-/// An error on its way to the client.
+/// An error response.
 #[derive(Debug)]
-struct Refusal {
+struct ApiError {
     status: StatusCode,
     error: String,
 }
 
-impl Refusal {
+impl ApiError {
     fn new(status: StatusCode, error: impl Into<String>) -> Self {
         Self { status, error: error.into() }
     }
 }
 
-impl From<BadField> for Refusal {
+impl From<BadField> for ApiError {
     fn from(error: BadField) -> Self {
         Self::new(StatusCode::BAD_REQUEST, error.to_string())
     }
 }
 
-impl From<NotCheckerboard> for Refusal {
+impl From<NotCheckerboard> for ApiError {
     fn from(error: NotCheckerboard) -> Self {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, error.to_string())
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        tracing::debug!(status = self.status.as_u16(), error = %self.error, "refused");
+        tracing::debug!(status = self.status.as_u16(), error = %self.error, "request rejected");
         let body = Json(serde_json::json!({ "error": self.error }));
         let mut response = (self.status, body).into_response();
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
@@ -128,27 +127,27 @@ impl IntoResponse for Refusal {
     }
 }
 
-async fn answer_distill(
+async fn handle_distill(
     State(capacity): State<Arc<Capacity>>,
     request: Request,
-) -> Result<Json<DistillAnswer>, Refusal> {
+) -> Result<Json<DistillAnswer>, ApiError> {
     let slot = capacity
         .slots
         .clone()
         .try_acquire_owned()
-        .map_err(|_| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "too many requests in flight, try again"))?;
+        .map_err(|_| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "too many requests in flight, try again"))?;
     let body = tokio::time::timeout(BODY_TIMEOUT, Bytes::from_request(request, &()))
         .await
-        .map_err(|_| Refusal::new(StatusCode::REQUEST_TIMEOUT, "body: came too slowly"))?
+        .map_err(|_| ApiError::new(StatusCode::REQUEST_TIMEOUT, "body: timed out reading it"))?
         .map_err(|rejection| match rejection.status() {
             StatusCode::PAYLOAD_TOO_LARGE => {
-                Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, format!("body: larger than {BODY_SIZE_MAX} bytes"))
+                ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("body: larger than {BODY_SIZE_MAX} bytes"))
             }
-            status => Refusal::new(status, format!("body: {}", rejection.body_text())),
+            status => ApiError::new(status, format!("body: {}", rejection.body_text())),
         })?;
-    let stopped = |_| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "the fit was stopped");
+    let stopped = |_| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "the fitting task failed");
     let core = capacity.cores.clone().acquire_owned().await;
-    let core = core.map_err(|_| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "the worker is stopping"))?;
+    let core = core.map_err(|_| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "the worker is stopping"))?;
     let work = move || {
         let answer = distill_body(&body, capacity.noise_digits);
         drop((core, slot));
@@ -157,7 +156,7 @@ async fn answer_distill(
     tokio::task::spawn_blocking(work).await.map_err(stopped)?.map(Json)
 }
 
-fn distill_body(body: &[u8], noise_digits: Option<u8>) -> Result<DistillAnswer, Refusal> {
+fn distill_body(body: &[u8], noise_digits: Option<u8>) -> Result<DistillAnswer, ApiError> {
     let start = Instant::now();
     let request = DistillRequest::from_json(body)?;
     let picture = request.picture()?;

@@ -1,5 +1,5 @@
-//! A worker of the kind that leaves a notebook as an HTTP service: it distils a picture of a
-//! noisy checkerboard to the few numbers from which the picture can be drawn again.
+//! An example worker, written as an ordinary HTTP service. It distils a picture of a noisy checkerboard to its *seed*:
+//! the parameters needed to redraw the picture.
 //!
 //! ```text
 //!            POST /distill                        draw
@@ -8,9 +8,8 @@
 //!    +----------- rms of the difference = error_rms --------------+
 //! ```
 //!
-//! It knows nothing of the bus: the HTTP shim leases a job, posts its payload here and
-//! publishes the answer. [`DistillAnswer::check`] is how whoever holds the picture finds out
-//! whether an answer is true.
+//! It does not depend on the bus: the HTTP shim leases a job, posts its payload here and publishes the response. A
+//! caller that has the picture can verify a response with [`DistillAnswer::check`].
 
 mod command;
 mod fit;

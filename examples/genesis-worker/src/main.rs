@@ -1,4 +1,4 @@
-//! `genesis-worker`: the HTTP service on its own.
+//! The standalone `genesis-worker` binary.
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use tracing_subscriber::EnvFilter;
 
-/// Distils pictures of noisy checkerboards to the seeds that draw them: POST /distill, GET /healthz.
+/// Example HTTP worker that computes the parameters of a noisy checkerboard picture: POST /distill, GET /healthz.
 #[derive(Debug, Parser)]
 #[command(
     name = "genesis-worker",

@@ -1,4 +1,4 @@
-//! What goes over HTTP: the request of `POST /distill` and its answer.
+//! The request and response of `POST /distill`.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -10,17 +10,16 @@ use crate::seed::{AssetType, Seed, draw};
 
 /// Longest `job_id`, in bytes.
 const JOB_ID_SIZE_MAX: usize = 256;
-/// Difference between two computations of the same error, for the rounding of decimal digits.
+/// Tolerance when comparing two computations of the same error, to allow for decimal rounding.
 const ERROR_RMS_TOLERANCE: f64 = 1e-6;
-/// How browsers begin a picture that was taken from a canvas.
+/// The prefix that browsers add to a picture exported from a canvas.
 const DATA_URL_PREFIX: &str = "data:image/png;base64,";
 
-/// A request that cannot be understood: which field, and why. The field is `body` when the
-/// whole is no JSON object.
+/// An invalid request field. The field is `body` if the request is not a JSON object.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {reason}")]
 pub struct BadField {
-    /// Name of the field as it stands in the request.
+    /// The field's name in the request.
     pub field: String,
     /// What is wrong with it.
     pub reason: String,
@@ -32,14 +31,14 @@ impl BadField {
     }
 }
 
-/// Asks for the seed of a picture.
+/// A request for the seed of a picture.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DistillRequest {
-    /// Given back in the answer. At most 256 bytes.
+    /// Copied to the response. At most 256 bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job_id: Option<String>,
-    /// Base64 (standard alphabet, padded) of a PNG file, or of raw RGBA pixels: four bytes a
-    /// pixel, rows from the top. Alpha is ignored.
+    /// Base64 (standard alphabet, padded) of a PNG file, or of raw RGBA pixels: four bytes per pixel, top row first.
+    /// Alpha is ignored.
     #[serde(rename = "imageData")]
     pub image_data: String,
     /// Width of the picture in pixels.
@@ -52,10 +51,10 @@ pub struct DistillRequest {
 }
 
 impl DistillRequest {
-    /// Makes the request for a PNG file.
+    /// Builds the request for a PNG file.
     ///
     /// # Errors
-    /// [`PictureError`] when the bytes are not a PNG file of a size that is taken.
+    /// [`PictureError`] if the bytes are not a PNG file of a supported size.
     pub fn for_png(job_id: Option<String>, png: &[u8]) -> Result<Self, PictureError> {
         let picture = Picture::from_png(png)?;
         Ok(Self {
@@ -67,8 +66,8 @@ impl DistillRequest {
         })
     }
 
-    /// Reads a request from JSON. Written out by hand because every error has to name its
-    /// field, which a derived reader does not do for a value of the wrong type.
+    /// Parses a request. This is hand-written because every error must name its field, which a derived deserializer
+    /// does not do for a value of the wrong type.
     ///
     /// # Errors
     /// [`BadField`] for the first field that is missing, unknown, or of a wrong type or value.
@@ -103,7 +102,7 @@ impl DistillRequest {
     /// Decodes the picture.
     ///
     /// # Errors
-    /// [`BadField`] naming `imageData`, or `width` or `height` where the picture has others.
+    /// [`BadField`] naming `imageData`, or `width` or `height` if they do not match the picture.
     pub fn picture(&self) -> Result<Picture, BadField> {
         let text = self.image_data.strip_prefix(DATA_URL_PREFIX);
         let bytes = BASE64_STANDARD
@@ -139,7 +138,7 @@ fn read_job_id(value: Value) -> Result<Option<String>, BadField> {
     }
     let job_id = read_text("job_id", value)?;
     if job_id.len() > JOB_ID_SIZE_MAX {
-        let reason = format!("is {} bytes long, at most {JOB_ID_SIZE_MAX}", job_id.len());
+        let reason = format!("is {} bytes long, the limit is {JOB_ID_SIZE_MAX}", job_id.len());
         return Err(BadField::new("job_id", reason));
     }
     Ok(Some(job_id))
@@ -149,7 +148,7 @@ fn read_px(name: &str, value: &Value) -> Result<u32, BadField> {
     value
         .as_u64()
         .and_then(|pixels| u32::try_from(pixels).ok())
-        .ok_or_else(|| BadField::new(name, "must be a whole number of pixels"))
+        .ok_or_else(|| BadField::new(name, "must be a non-negative integer"))
 }
 
 fn read_asset_type(value: Value) -> Result<AssetType, BadField> {
@@ -162,7 +161,7 @@ fn read_asset_type(value: Value) -> Result<AssetType, BadField> {
     }
 }
 
-/// Keeps what a client sent from filling an error message.
+/// Truncates client input for use in an error message.
 fn shorten(text: &str) -> String {
     text.chars().take(40).collect()
 }
@@ -174,20 +173,20 @@ pub struct DistillAnswer {
     /// The `job_id` of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job_id: Option<String>,
-    /// What the picture is drawn from.
+    /// The parameters for redrawing the picture.
     pub seed: Seed,
     /// Root mean square of the difference between the picture and the drawing of its seed,
     /// over all RGB channels, 0 to 255.
     pub error_rms: f64,
 }
 
-/// How an answer turned out not to be true of a picture.
+/// The reason a response does not match its picture.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum FalseAnswer {
     /// The seed is out of range.
     #[error("seed: {0}")]
     Seed(#[from] crate::seed::InvalidSeed),
-    /// The seed is of a picture of another size.
+    /// The seed has a different size than the picture.
     #[error("the seed draws {seed_width}x{seed_height} pixels, the picture has {width}x{height}")]
     Size {
         /// Width of the seed in pixels.
@@ -199,34 +198,33 @@ pub enum FalseAnswer {
         /// Height of the picture in pixels.
         height: u32,
     },
-    /// The redrawn picture differs by more than the answer says.
+    /// The redrawn picture differs by more than the response states.
     #[error("the redrawn picture differs by {found:.3} rms, error_rms says {stated:.3}")]
     Error {
-        /// What the answer says, 0 to 255.
+        /// The error stated in the response, 0 to 255.
         stated: f64,
-        /// What redrawing shows, 0 to 255.
+        /// The measured error, 0 to 255.
         found: f64,
     },
-    /// One single colour would be as good, so the seed says nothing.
+    /// The seed fits no better than a single colour.
     #[error("the redrawn picture differs by {found:.3} rms, no better than one colour would")]
     Vacuous {
-        /// What redrawing shows, 0 to 255.
+        /// The measured error, 0 to 255.
         found: f64,
     },
 }
 
 impl DistillAnswer {
-    /// Distils nothing, only states the error of a seed for a picture of its size.
+    /// Builds the response, measuring the error of `seed` against a picture of the same size.
     pub(crate) fn new(job_id: Option<String>, seed: Seed, picture: &Picture) -> Self {
         let error_rms = rms(&draw(&seed), picture).unwrap_or(f64::from(u8::MAX));
         Self { job_id, seed, error_rms }
     }
 
-    /// Draws the seed and compares it with the picture that the request was about. Answers
-    /// the difference found, as root mean square from 0 to 255.
+    /// Draws the seed and compares it with the request's picture. Returns the root mean square difference, 0 to 255.
     ///
     /// # Errors
-    /// [`FalseAnswer`] when the difference exceeds `error_rms` or the seed says nothing.
+    /// [`FalseAnswer`] if the difference exceeds `error_rms`, or the seed fits no better than a single colour.
     pub fn check(&self, picture: &Picture) -> Result<f64, FalseAnswer> {
         self.seed.check()?;
         let found = rms(&draw(&self.seed), picture).ok_or(FalseAnswer::Size {
@@ -235,9 +233,9 @@ impl DistillAnswer {
             width: picture.width(),
             height: picture.height(),
         })?;
-        // Written so that an `error_rms` that is not a number fails.
-        let holds = found <= self.error_rms + ERROR_RMS_TOLERANCE;
-        if !holds {
+        // Written so that a NaN `error_rms` fails.
+        let is_within_error = found <= self.error_rms + ERROR_RMS_TOLERANCE;
+        if !is_within_error {
             return Err(FalseAnswer::Error { stated: self.error_rms, found });
         }
         if found >= picture.spread() {
@@ -266,9 +264,9 @@ mod tests {
             ("imageData", serde_json::json!(7), "imageData: must be a string"),
             ("imageData", serde_json::json!("%%"), "imageData: not base64"),
             ("imageData", serde_json::json!("AAAA"), "width and height: 1x1"),
-            ("width", serde_json::json!(-1), "width: must be a whole number"),
-            ("width", serde_json::json!(5e9), "width: must be a whole number"),
-            ("height", serde_json::json!("96"), "height: must be a whole"),
+            ("width", serde_json::json!(-1), "width: must be a non-negative integer"),
+            ("width", serde_json::json!(5e9), "width: must be a non-negative integer"),
+            ("height", serde_json::json!("96"), "height: must be a non-negative integer"),
             ("assetType", serde_json::json!("Plasma"), "assetType: \"Plasma\""),
             ("job_id", serde_json::json!(["x"]), "job_id: must be a string"),
             ("job_id", serde_json::json!("x".repeat(300)), "job_id: is 300"),
@@ -305,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_false_answer_does_not_pass_the_check() {
+    fn an_incorrect_response_fails_the_check() {
         let (seed, picture) = sample(1, 2);
         let answer = DistillAnswer::new(None, seed, &picture);
         assert_eq!(answer.check(&picture), Ok(answer.error_rms));

@@ -1,19 +1,19 @@
-//! Pictures in memory, and PNG and raw bytes to and from them.
+//! In-memory pictures, and conversion to and from PNG and raw RGBA.
 
 use std::io::Cursor;
 
 use png::{BitDepth, ColorType, Decoder, Encoder, Limits, Transformations};
 
-/// Shortest side of a picture, in pixels: less holds too little to tell cells from noise.
+/// Minimum side length in pixels. Smaller pictures have too little data to distinguish cells from noise.
 pub const SIDE_PX_MIN: u32 = 8;
 /// Longest side of a picture, in pixels.
 pub const SIDE_PX_MAX: u32 = 2048;
-/// Most pixels in one picture. The sums of [`crate::distill`] stay inside 32 bits below it.
+/// Maximum pixels per picture. It keeps the sums of [`crate::distill`] within 32 bits.
 pub const PIXELS_MAX: u32 = 1 << 21;
-/// What the PNG decoder may allocate, in bytes: `PIXELS_MAX` at 16 bits a channel, twice.
+/// Allocation limit of the PNG decoder, in bytes: twice `PIXELS_MAX` at 16 bits per channel.
 const DECODER_ALLOC_SIZE_MAX: usize = PIXELS_MAX as usize * 8 * 2;
 
-/// Why bytes are not a picture that this crate takes.
+/// An invalid or unsupported picture.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PictureError {
     /// A side is too short or too long, or there are too many pixels.
@@ -33,23 +33,22 @@ pub enum PictureError {
         width: u32,
         /// Height in pixels.
         height: u32,
-        /// Bytes that so many pixels take.
+        /// Expected size in bytes.
         expected: u64,
-        /// Bytes given.
+        /// Actual size in bytes.
         size: usize,
     },
-    /// The PNG decoder or encoder refused.
-    #[error("not a PNG file that can be read: {0}")]
+    /// PNG decoding or encoding failed.
+    #[error("invalid PNG file: {0}")]
     Png(String),
 }
 
-/// An opaque picture of 8 bits a channel. Alpha is dropped when one is read: a checkerboard
-/// has none.
+/// An opaque picture with 8 bits per channel. Alpha is dropped on reading, since a checkerboard has none.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Picture {
     width: u32,
     height: u32,
-    /// Rows from the top, three bytes a pixel.
+    /// Rows from the top, three bytes per pixel.
     rgb: Vec<u8>,
 }
 
@@ -60,7 +59,7 @@ impl std::fmt::Debug for Picture {
 }
 
 impl Picture {
-    /// Whether `bytes` start as a PNG file does.
+    /// Whether `bytes` start with the PNG signature.
     #[must_use]
     pub fn is_png(bytes: &[u8]) -> bool {
         bytes.starts_with(b"\x89PNG\r\n\x1a\n")
@@ -69,14 +68,14 @@ impl Picture {
     /// Reads a PNG file of any colour type and depth.
     ///
     /// # Errors
-    /// [`PictureError::Png`] for damage or another format, [`PictureError::Size`] before any
-    /// pixel is unpacked.
+    /// [`PictureError::Png`] for a corrupt file or another format. [`PictureError::Size`] is detected before any pixel
+    /// is decoded.
     pub fn from_png(bytes: &[u8]) -> Result<Self, PictureError> {
         let png_error = |error: png::DecodingError| PictureError::Png(error.to_string());
         let mut decoder = Decoder::new_with_limits(Cursor::new(bytes), Limits { bytes: DECODER_ALLOC_SIZE_MAX });
         let (width, height) = decoder.read_header_info().map_err(png_error)?.size();
         check_size(width, height)?;
-        // Palettes and depths below 8 bits become 8 bits a channel; of 16 bits the upper 8 are kept.
+        // Expand palettes and lower depths to 8 bits per channel, and keep the upper 8 of 16 bits.
         decoder.set_transformations(Transformations::EXPAND | Transformations::STRIP_16);
         let mut reader = decoder.read_info().map_err(png_error)?;
         let size = reader.output_buffer_size().ok_or(PictureError::Size { width, height })?;
@@ -106,8 +105,7 @@ impl Picture {
         Ok(Self { width, height, rgb })
     }
 
-    /// Makes a picture by asking for the colour of each pixel, `colour(x, y)`, row by row.
-    /// The size must have passed [`check_size`].
+    /// Builds a picture by calling `colour(x, y)` for each pixel, row by row. The size must have passed [`check_size`].
     pub(crate) fn from_fn(width: u32, height: u32, mut colour: impl FnMut(u32, u32) -> [u8; 3]) -> Self {
         let mut rgb = Vec::with_capacity(width as usize * height as usize * 3);
         for y in 0..height {
@@ -130,13 +128,13 @@ impl Picture {
         self.height
     }
 
-    /// Three bytes a pixel, rows from the top.
+    /// Three bytes per pixel, rows from the top.
     #[must_use]
     pub fn rgb(&self) -> &[u8] {
         &self.rgb
     }
 
-    /// Four bytes a pixel, opaque, as [`Picture::from_rgba`] takes them.
+    /// Four bytes per pixel, opaque, as [`Picture::from_rgba`] takes them.
     #[must_use]
     pub fn to_rgba(&self) -> Vec<u8> {
         self.rgb.chunks_exact(3).flat_map(|pixel| [pixel[0], pixel[1], pixel[2], u8::MAX]).collect()
@@ -158,8 +156,8 @@ impl Picture {
         Ok(file)
     }
 
-    /// Root mean square of the difference from the picture's own mean colour, 0 to 255: the
-    /// error that the best picture of one single colour would have.
+    /// Root mean square of the difference from the mean colour, 0 to 255. This is the error of the best single-colour
+    /// approximation.
     #[must_use]
     pub fn spread(&self) -> f64 {
         let pixel_count = (self.rgb.len() / 3) as f64;
@@ -203,14 +201,14 @@ mod tests {
     }
 
     #[test]
-    fn png_and_rgba_give_the_same_picture_back() {
+    fn png_and_rgba_round_trip() {
         let picture = ramp();
         assert_eq!(Picture::from_png(&picture.to_png().unwrap()).unwrap(), picture);
         assert_eq!(Picture::from_rgba(10, 8, &picture.to_rgba()).unwrap(), picture);
     }
 
     #[test]
-    fn sizes_out_of_range_are_refused_before_unpacking() {
+    fn sizes_out_of_range_are_rejected_before_decoding() {
         for (width, height) in [(0, 8), (7, 8), (8, 2049), (2048, 1025), (u32::MAX, 8)] {
             let error = Picture::from_rgba(width, height, &[]).unwrap_err();
             assert_eq!(error, PictureError::Size { width, height });
@@ -220,7 +218,7 @@ mod tests {
         assert_eq!(Picture::from_png(&bomb).unwrap_err(), PictureError::Size { width: 6000, height: 6000 });
     }
 
-    /// A PNG file that another program may have written.
+    /// Encodes a PNG file with any colour type and depth.
     fn png_of(width: u32, height: u32, colour: ColorType, depth: BitDepth, pixels: &[u8]) -> Vec<u8> {
         let mut file = Vec::new();
         let mut encoder = Encoder::new(&mut file, width, height);
@@ -251,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn any_cut_or_flipped_file_is_an_error_or_a_picture_and_never_a_panic() {
+    fn truncated_or_corrupt_files_never_panic() {
         let file = ramp().to_png().unwrap();
         for end in 0..file.len() {
             let _ = Picture::from_png(&file[..end]);

@@ -1,13 +1,13 @@
-//! Checkerboards made from numbers: the same numbers give the same picture on any machine.
+//! Generates sample checkerboards deterministically, with the same result on every machine.
 
 use crate::picture::Picture;
 use crate::seed::{AssetType, Seed, draw};
 
-/// Least distance of the two colours of a sample, on the channel where they differ most.
+/// Minimum difference between a sample's two colours, on the channel where they differ most.
 const CONTRAST_MIN: u8 = 60;
 
-/// Makes the seed of the `index`-th picture of a set, and the picture with its noise: sides of
-/// 64 to 128 pixels, at least two cells along each side, every third picture with strong noise.
+/// Generates the seed and the noisy picture number `index` of a set. Sides are 64 to 128 pixels with at least two cells
+/// each, and every third picture has strong noise.
 #[must_use]
 pub fn sample(set: u64, index: u64) -> (Seed, Picture) {
     let mut random = Random::new(set, index);
@@ -43,8 +43,8 @@ pub fn sample(set: u64, index: u64) -> (Seed, Picture) {
     (seed, picture)
 }
 
-/// Draws a seed with noise of its `noise_sigma` on every channel, cut to 0..=255. The same
-/// arguments give the same bytes.
+/// Draws a seed with noise of `noise_sigma` on every channel, clipped to 0..=255. The same arguments give the same
+/// bytes.
 ///
 /// # Panics
 /// As [`draw`].
@@ -56,15 +56,14 @@ pub fn draw_noisy(seed: &Seed, noise: u64) -> Picture {
     Picture::from_fn(seed.width, seed.height, |_, _| {
         [0; 3].map(|_: u8| {
             let value = values.next().copied().map_or(0.0, f64::from);
-            // The cast cuts to 0..=255.
+            // The cast saturates to 0..=255.
             (value + seed.noise_sigma * random.normal()).round() as u8
         })
     })
 }
 
-/// SplitMix64 (Steele, Lea and Flood, "Fast splittable pseudorandom number generators", 2014).
-/// Written out because committed pictures must come out the same with every version of every
-/// dependency, which crates for random numbers do not promise.
+/// SplitMix64 (Steele, Lea and Flood, "Fast splittable pseudorandom number generators", 2014). Implemented here because
+/// the committed pictures must be reproducible across dependency versions, which random number crates do not guarantee.
 struct Random {
     state: u64,
 }
@@ -96,9 +95,8 @@ impl Random {
         self.next().to_le_bytes()[..3].try_into().unwrap_or([0; 3])
     }
 
-    /// A number with mean 0 and standard deviation 1: the sum of twelve even ones, close to
-    /// the normal distribution up to three deviations and without any function whose last
-    /// digit differs between machines.
+    /// A number with mean 0 and standard deviation 1, computed as the sum of twelve uniform values. It is close to
+    /// normal within three standard deviations, and avoids functions whose last digit differs between machines.
     fn normal(&mut self) -> f64 {
         let sum: u32 = (0..3)
             .map(|_| self.next())
@@ -123,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_noise_has_the_deviation_that_the_seed_says() {
+    fn the_noise_matches_the_seed_s_sigma() {
         let (mut seed, _) = sample(3, 0);
         (seed.color_a, seed.color_b) = ([128; 3], [128; 3]);
         seed.noise_sigma = 20.0;

@@ -1,4 +1,4 @@
-//! The seed: what a checkerboard is made of, and the drawing of it.
+//! The seed, which holds the parameters of a checkerboard, and how it is drawn.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ pub enum AssetType {
     NoisyCheckerboard,
 }
 
-/// All that is needed to draw a checkerboard again, but for its noise.
+/// The parameters needed to redraw a checkerboard, apart from its noise.
 ///
 /// ```text
 ///   phase_x_px
@@ -22,11 +22,10 @@ pub enum AssetType {
 ///   |  | color_a   |   cell_px - phase_x_px columns and cell_px - phase_y_px rows.
 ///   |  |  +--------+   Pixel (x, y) has color_a where
 ///   |  |  | picture    (x + phase_x_px) / cell_px + (y + phase_y_px) / cell_px
-///   +--+--+            is even (whole-number division).
+///   +--+--+            is even (integer division).
 /// ```
 ///
-/// Reading one from JSON refuses unknown fields and values out of range, so that a seed from
-/// elsewhere is safe to draw.
+/// Deserialization rejects unknown fields and out-of-range values, so an untrusted seed is safe to draw.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "Unchecked")]
 pub struct Seed {
@@ -46,11 +45,11 @@ pub struct Seed {
     pub color_a: [u8; 3],
     /// Red, green and blue of its neighbours.
     pub color_b: [u8; 3],
-    /// Standard deviation of the noise on a channel before it was cut to 0..=255.
+    /// Standard deviation of the noise on a channel before clipping to 0..=255.
     pub noise_sigma: f64,
 }
 
-/// A seed whose values are out of range: which field, and what it may be.
+/// A seed field that is out of range.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum InvalidSeed {
     /// Width or height.
@@ -139,7 +138,7 @@ impl Seed {
 /// Draws the picture of a seed without its noise: the same seed gives the same bytes.
 ///
 /// # Panics
-/// When a seed that was put together by hand breaks [`Seed::check`].
+/// If a manually constructed seed fails [`Seed::check`].
 #[must_use]
 pub fn draw(seed: &Seed) -> Picture {
     assert_eq!(seed.check(), Ok(()), "a seed to draw must be valid");
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_out_of_range_is_refused_by_name() {
+    fn an_out_of_range_field_is_named_in_the_error() {
         for (field, value, expected) in [
             ("cell_px", serde_json::json!(0), "cell_px"),
             ("width", serde_json::json!(4_000_000_000u32), "width"),

@@ -1,4 +1,4 @@
-//! The committed pictures are those that `genesis-worker draw` makes, and can be distilled.
+//! The committed pictures match the output of `genesis-worker draw`, and can be distilled.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,14 +12,14 @@ fn assets() -> std::path::PathBuf {
 }
 
 #[test]
-fn the_committed_pictures_are_drawn_again_and_distilled() {
+fn the_committed_pictures_are_reproducible_and_can_be_distilled() {
     let directory = tempfile::tempdir().unwrap();
-    let made = Command::new(env!("CARGO_BIN_EXE_genesis-worker"))
+    let output = Command::new(env!("CARGO_BIN_EXE_genesis-worker"))
         .args(["draw", "--count", "12", "--seed", "1", "--out"])
         .arg(directory.path())
         .output()
         .unwrap();
-    assert!(made.status.success(), "{made:?}");
+    assert!(output.status.success(), "{output:?}");
     let mut size_sum = 0;
     for index in 0..COUNT {
         let name = format!("checkerboard-{index:02}.png");
@@ -43,7 +43,7 @@ fn the_committed_pictures_are_drawn_again_and_distilled() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_made_is_named() {
+fn an_unusable_output_directory_is_named_in_the_error() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let out = file.path().join("pictures");
     let output = Command::new(env!("CARGO_BIN_EXE_genesis-worker")).args(["draw", "--out"]).arg(&out).output().unwrap();

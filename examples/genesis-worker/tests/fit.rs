@@ -1,16 +1,15 @@
-//! What a user of `distill` relies on: the exact grid, true colours, a true statement of the
-//! error, and a refusal of what is no checkerboard.
+//! Tests that `distill` finds the exact grid and accurate colours, reports its error correctly, and rejects other
+//! pictures.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![expect(clippy::unwrap_used, reason = "tests may panic")]
 
-use std::time::Instant;
-
-use genesis_worker::{AssetType, NotCheckerboard, Picture, Seed, distill, draw, draw_noisy, rms};
+use genesis_worker::{
+    AssetType, CELL_PX_MAX, NotCheckerboard, PIXELS_MAX, Picture, SIDE_PX_MAX, Seed, distill, draw, draw_noisy, rms,
+};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-/// A seed with three or more visible cells along each side, hence with a size and phase that
-/// the picture determines.
+/// A seed with at least three visible cells per side, so that the picture determines its cell size and phase.
 fn any_seed() -> impl Strategy<Value = Seed> {
     let contrast = (0..3usize, 40..=255u8, any::<bool>());
     (
@@ -21,7 +20,7 @@ fn any_seed() -> impl Strategy<Value = Seed> {
     )
         .prop_map(|((cell_px, x, y), (more_x, more_y), colors, noise_sigma)| {
             let (color_a, mut color_b, (channel, contrast, up)) = colors;
-            // One channel differs by at least 40, in whichever direction there is room.
+            // One channel differs by at least 40, in a direction that stays within 0..=255.
             let a = color_a[channel];
             color_b[channel] = match (a.checked_add(contrast), a.checked_sub(contrast)) {
                 (Some(b), None) => b,
@@ -72,27 +71,27 @@ proptest! {
             (found.cell_px, found.phase_x_px, found.phase_y_px),
             (seed.cell_px, seed.phase_x_px, seed.phase_y_px)
         );
-        for (found, made) in [(found.color_a, seed.color_a), (found.color_b, seed.color_b)] {
-            for (found, made) in found.iter().zip(made) {
-                prop_assert!(found.abs_diff(made) <= 3, "{found} for {made}");
+        for (found, expected) in [(found.color_a, seed.color_a), (found.color_b, seed.color_b)] {
+            for (found, expected) in found.iter().zip(expected) {
+                prop_assert!(found.abs_diff(expected) <= 3, "{found} for {expected}");
             }
         }
         let noise_error = (found.noise_sigma - seed.noise_sigma).abs();
         prop_assert!(noise_error <= 0.5 + seed.noise_sigma * 0.06, "{}", found.noise_sigma);
-        // The redraw is as far from the picture as the noise is, and no further.
+        // The redrawn picture differs from the original only by the noise.
         let ideal = rms(&draw(&seed), &picture).unwrap();
         let error = rms(&draw(&found), &picture).unwrap();
         prop_assert!(error <= ideal * 1.02 + 0.5, "{error} against {ideal}");
     }
 
     #[test]
-    fn without_noise_the_seed_comes_back_whole(mut seed in any_seed()) {
+    fn without_noise_the_seed_is_recovered_exactly(mut seed in any_seed()) {
         seed.noise_sigma = 0.0;
         prop_assert_eq!(distill(&draw(&seed)), Ok(seed));
     }
 
     #[test]
-    fn noise_alone_is_no_checkerboard(color in any::<[u8; 3]>(), sigma in 0.0..40.0f64, noise in any::<u64>()) {
+    fn pure_noise_is_not_a_checkerboard(color in any::<[u8; 3]>(), sigma in 0.0..40.0f64, noise in any::<u64>()) {
         let seed = Seed {
             asset_type: AssetType::NoisyCheckerboard,
             width: 64, height: 40, cell_px: 8, phase_x_px: 0, phase_y_px: 0,
@@ -128,7 +127,7 @@ fn pictures_with_other_shapes_are_refused() {
 
 #[test]
 fn a_picture_with_few_edges_is_still_drawn_exactly() {
-    // One edge along each side, and cells taller than the picture: many sizes draw the same.
+    // One edge per side, or cells taller than the picture: many cell sizes draw the same picture.
     for (width, height, cell_px, phase_x_px) in [(20, 20, 13, 2), (100, 12, 30, 7), (8, 8, 2, 1)] {
         let seed = Seed {
             asset_type: AssetType::NoisyCheckerboard,
@@ -148,17 +147,19 @@ fn a_picture_with_few_edges_is_still_drawn_exactly() {
     }
 }
 
-/// Not a benchmark, but the line of output tells the time of one fit; the bound is far above
-/// it and only catches a loss of the running sums.
+/// The largest picture with the most extreme colours gives the largest running sums, which must not lose precision.
 #[test]
-fn a_small_picture_takes_little_time() {
-    let (_, picture) = (0..).map(|index| genesis_worker::sample(1, index)).find(|(seed, _)| seed.width > 100).unwrap();
-    let start = Instant::now();
-    let rounds = 20;
-    for _ in 0..rounds {
-        distill(&picture).unwrap();
-    }
-    let each = start.elapsed() / rounds;
-    println!("{picture:?}: {each:?}");
-    assert!(each.as_millis() < 100, "{each:?}");
+fn the_largest_picture_is_fitted_exactly() {
+    let seed = Seed {
+        asset_type: AssetType::NoisyCheckerboard,
+        width: SIDE_PX_MAX,
+        height: PIXELS_MAX / SIDE_PX_MAX,
+        cell_px: CELL_PX_MAX,
+        phase_x_px: 5,
+        phase_y_px: 41,
+        color_a: [255, 255, 0],
+        color_b: [255, 0, 255],
+        noise_sigma: 0.0,
+    };
+    assert_eq!(distill(&draw(&seed)), Ok(seed));
 }

@@ -1,6 +1,6 @@
 //! The worker as a process, over real sockets.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![expect(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -45,10 +45,10 @@ impl Worker {
         .unwrap();
         // The server may answer and close before it has read a body that is too large.
         let _ = stream.write_all(body);
-        read_answer(stream)
+        read_response(stream)
     }
 
-    /// Opens a request and returns once the worker asks for its body.
+    /// Starts a request and returns once the worker sends 100 Continue.
     fn open(&self, body_size: usize) -> TcpStream {
         let mut stream = self.connect();
         write!(
@@ -80,7 +80,7 @@ impl Drop for Worker {
     }
 }
 
-fn read_answer(mut stream: TcpStream) -> (u16, String) {
+fn read_response(mut stream: TcpStream) -> (u16, String) {
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer);
     let answer = String::from_utf8(answer).unwrap();
@@ -95,7 +95,7 @@ fn request(index: u64) -> (Value, Picture) {
 }
 
 #[test]
-fn every_answer_redraws_its_picture_within_the_error_it_states() {
+fn every_response_redraws_its_picture_within_the_stated_error() {
     let worker = Worker::start();
     for index in 0..30 {
         let (body, picture) = request(index);
@@ -108,7 +108,7 @@ fn every_answer_redraws_its_picture_within_the_error_it_states() {
 }
 
 #[test]
-fn junk_gets_one_clear_error_and_the_worker_lives_on() {
+fn invalid_requests_get_a_clear_error_and_the_worker_keeps_running() {
     let worker = Worker::start();
     let (good, _) = request(0);
     let mut plain = good.clone();
@@ -147,10 +147,10 @@ fn junk_gets_one_clear_error_and_the_worker_lives_on() {
     assert_eq!(worker.distill(&good).0, 200);
 }
 
-/// The shim is in the middle of a request when the worker is told to stop: the request is
-/// answered, new ones are not taken, and the process ends well.
+/// A request is in progress when the worker gets SIGTERM. It is answered, new connections are refused, and the process
+/// exits successfully.
 #[test]
-fn an_open_request_is_answered_after_the_signal_to_stop() {
+fn an_open_request_is_answered_during_shutdown() {
     let mut worker = Worker::start();
     let (body, picture) = request(3);
     let body = body.to_string();
@@ -163,17 +163,16 @@ fn an_open_request_is_answered_after_the_signal_to_stop() {
         std::thread::yield_now();
     }
     stream.write_all(rest.as_bytes()).unwrap();
-    let (status, text) = read_answer(stream);
+    let (status, text) = read_response(stream);
     assert_eq!(status, 200, "{text}");
     let answer: DistillAnswer = serde_json::from_str(&text).unwrap();
     answer.check(&picture).unwrap();
     assert!(worker.process.wait().unwrap().success());
 }
 
-/// Clients that open requests and send nothing fill the slots: the next one is told to come
-/// again, and is served once a slot is free.
+/// Clients that never send their body use up the permits. The next client gets 503, and succeeds once a permit is free.
 #[test]
-fn requests_beyond_the_limit_are_pushed_back() {
+fn requests_beyond_the_limit_get_503() {
     let worker = Worker::start();
     let (body, _) = request(0);
     let text = body.to_string();
@@ -182,12 +181,12 @@ fn requests_beyond_the_limit_are_pushed_back() {
     assert_eq!(status, 503, "{answer}");
     let mut stream = open.pop().unwrap();
     stream.write_all(text.as_bytes()).unwrap();
-    assert_eq!(read_answer(stream).0, 200);
+    assert_eq!(read_response(stream).0, 200);
     assert_eq!(worker.distill(&body).0, 200);
 }
 
 #[test]
-fn a_port_in_use_is_one_line_that_names_it() {
+fn a_port_in_use_is_named_in_a_one_line_error() {
     let worker = Worker::start();
     let output =
         Command::new(env!("CARGO_BIN_EXE_genesis-worker")).args(["--listen", &worker.address]).output().unwrap();

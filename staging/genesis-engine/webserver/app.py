@@ -1,4 +1,4 @@
-"""The engine as an HTTP service: POST /distill takes a picture and answers its seed."""
+"""The engine as an HTTP service: POST /distill takes a picture and returns its seed."""
 
 import base64
 import binascii
@@ -20,9 +20,9 @@ app.json.sort_keys = False  # type: ignore[attr-defined]
 
 
 def decode(data: object, width: object, height: object) -> Pixels:
-    """Pixels of a PNG file or of raw RGBA values, in base64. Alpha does not count."""
+    """Decodes a base64 PNG file or raw RGBA pixels. Alpha is ignored."""
     if not isinstance(data, str):
-        raise BadRequest("imageData: must be text")
+        raise BadRequest("imageData: must be a string")
     if not (isinstance(width, int) and isinstance(height, int) and width in SIDES_PX and height in SIDES_PX):
         raise BadRequest(f"width and height: must be {SIDES_PX.start} to {SIDES_PX.stop - 1} pixels")
     if width * height > PIXELS_MAX:
@@ -34,7 +34,7 @@ def decode(data: object, width: object, height: object) -> Pixels:
         with Image.open(io.BytesIO(content), formats=["PNG"]) as image:
             if image.size != (width, height):
                 raise BadRequest(f"width and height: the PNG file has {image.width} and {image.height}")
-            if image.mode.startswith("I"):  # 16 bits of grey, of which the upper 8 count
+            if image.mode.startswith("I"):  # 16-bit greyscale: keep the upper 8 bits
                 return np.repeat((np.asarray(image) >> 8).astype(np.uint8)[..., None], 3, axis=2)
             return np.asarray(image.convert("RGB"))
     except (binascii.Error, UnidentifiedImageError) as error:
@@ -44,8 +44,8 @@ def decode(data: object, width: object, height: object) -> Pixels:
 
 
 @app.post("/distill")
-def answer() -> Seed:
-    """JSON with imageData, width, height and assetType; other members do not matter."""
+def handle_distill() -> Seed:
+    """Takes JSON with imageData, width, height and assetType. Other fields are ignored."""
     job: dict[str, Any] = request.get_json(force=True)
     if not isinstance(job, dict):
         raise BadRequest("body: must be a JSON object")
@@ -55,12 +55,12 @@ def answer() -> Seed:
 
 
 @app.errorhandler(HTTPException)
-def refuse(error: HTTPException) -> tuple[dict[str, str | None], int]:
+def http_error(error: HTTPException) -> tuple[dict[str, str | None], int]:
     return {"error": error.description}, error.code or 500
 
 
 @app.errorhandler(NotCheckerboard)
-def refuse_picture(error: NotCheckerboard) -> tuple[dict[str, str], int]:
+def not_checkerboard(error: NotCheckerboard) -> tuple[dict[str, str], int]:
     return {"error": str(error)}, 422
 
 

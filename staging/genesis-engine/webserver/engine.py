@@ -1,4 +1,4 @@
-"""Finds the few numbers from which the picture of a noisy checkerboard can be drawn again."""
+"""Computes the parameters needed to redraw a picture of a noisy checkerboard."""
 
 from typing import TypedDict
 
@@ -6,13 +6,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 Pixels = NDArray[np.uint8]  # height x width x 3
-Values = NDArray[np.float64]  # sums are exact, as they are whole numbers below 2**53
+Values = NDArray[np.float64]  # sums are exact, as they are integers below 2**53
 
 CELL_PX_MIN, CELL_PX_MAX = 2, 64
 SIGNIFICANCE_MIN = 60.0  # noise alone reaches about 30
-RESIDUAL_CORRELATION_MAX = 0.2  # noise has none, other shapes do
-RESIDUAL_SHARE_MAX = 0.05  # of the distance of the colours: softened edges may stay
-CUT_OFF_SHARE = 0.01  # of the values at 0 or 255
+RESIDUAL_CORRELATION_MAX = 0.2  # noise is uncorrelated, other shapes are not
+RESIDUAL_SHARE_MAX = 0.05  # fraction of the colour distance; allows softened edges
+CLIPPED_FRACTION = 0.01  # fraction of values at 0 or 255 that indicates clipping
 
 
 def fold(values: Values, period: int) -> Values:
@@ -24,7 +24,7 @@ def fold(values: Values, period: int) -> Values:
 
 
 def score(picture: Values, cell: int) -> Values:
-    """How much of the picture two colours explain, as a sum of squares by phase_y and phase_x."""
+    """The sum of squares that two colours explain, indexed by phase_y and phase_x."""
     height, width, _ = picture.shape
     waves = 1.0 - 2.0 * ((np.arange(2 * cell) + np.arange(cell)[:, None]) // cell % 2)
     cells = fold(fold(picture, 2 * cell).swapaxes(0, 1), 2 * cell)
@@ -33,19 +33,19 @@ def score(picture: Values, cell: int) -> Values:
     count = width * height
     over = ((count * sums - signs[..., None] * cells.sum(axis=(0, 1))) ** 2).sum(axis=2)
     under = count**2 - signs**2
-    # It is 0 where no edge falls into the picture.
+    # The denominator is 0 if no edge falls into the picture.
     explained: Values = np.divide(over, under, out=np.zeros_like(over), where=under > 0) / count
     return explained
 
 
 def color_and_noise(values: Pixels) -> tuple[int, float, float]:
-    """The colour under the noise, the sum of the noise's squares, and how many values that is of.
+    """Returns the colour without noise, the noise's sum of squares, and the number of values in that sum.
 
-    Noise that is cut off at one end moves the mean, but not the median; the other half then stands for both.
+    Clipping at one end shifts the mean but not the median. Only the unclipped half is used in that case.
     """
     counts = np.bincount(values, minlength=256)
     median, mean = int(np.searchsorted(counts.cumsum(), len(values) / 2, side="right")), float(values.mean())
-    low, high = counts[[0, 255]] > CUT_OFF_SHARE * len(values)
+    low, high = counts[[0, 255]] > CLIPPED_FRACTION * len(values)
     if low != high:
         noise = (values[values > median] if low else values[values < median]) - float(median)
         return median, float((noise**2).sum()), len(values) / 2
@@ -71,7 +71,7 @@ class NotCheckerboard(ValueError):
 
 
 def distill(pixels: Pixels) -> Seed:
-    """The best of all cells and phases, if it is good enough."""
+    """Finds the best-fitting cell size and phase. Raises `NotCheckerboard` if the fit is poor."""
     height, width, _ = pixels.shape
     picture = pixels.astype(float)
     scores = {cell: score(picture, cell) for cell in range(CELL_PX_MIN, min(CELL_PX_MAX, max(width, height)) + 1)}
@@ -85,12 +85,12 @@ def distill(pixels: Pixels) -> Seed:
     residual = picture - means[is_b.astype(int)]
     variance = float((residual**2).mean())
     if scores[cell].max() < SIGNIFICANCE_MIN * variance:
-        raise NotCheckerboard("not a checkerboard: no two colours stand out of the noise")
+        raise NotCheckerboard("not a checkerboard: the colours cannot be distinguished from the noise")
     beside, below = residual[:, 1:] * residual[:, :-1], residual[1:] * residual[:-1]
     correlation = (beside.sum() + below.sum()) / (beside.size + below.size) / (variance or 1.0)
     distance = float(np.sqrt(((means[0] - means[1]) ** 2).mean()))
     if correlation > RESIDUAL_CORRELATION_MAX and variance**0.5 > RESIDUAL_SHARE_MAX * distance:
-        raise NotCheckerboard(f"not a checkerboard: the best fit (cell {cell} px) leaves other shapes over")
+        raise NotCheckerboard(f"not a checkerboard: other shapes remain after the best fit (cell {cell} px)")
 
     parts = [color_and_noise(pixels[is_b == b, lane]) for b in (False, True) for lane in range(3)]
     colors, squares, counts = zip(*parts, strict=True)
