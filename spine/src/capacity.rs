@@ -8,6 +8,8 @@
 //! Clients may borrow files that logs do not need yet, except a margin for new replicas. Long logs need no more than short
 //! ones: the store closes idle segments and stops mapping them (`arqon_storage::Descriptors`).
 
+pub(crate) mod gate;
+
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering::Relaxed},
@@ -16,7 +18,7 @@ use std::sync::{
 use arqon_proto::limits;
 use arqon_storage::{Descriptors, ProcessLimits};
 
-use crate::gate::Gate;
+use self::gate::Gate;
 
 /// Three descriptors for the segment that is written, and one for an older segment that is read.
 const REPLICA_FILE_COUNT: u64 = 4;

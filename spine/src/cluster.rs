@@ -1,39 +1,45 @@
-//! One node's view of the cluster: membership, leadership and node health.
+//! Keeps the cluster working: membership, leadership and node health.
 //!
 //! ```text
-//!   join.rs        bootstrap, join and rejoin: determines this node's metadata replica
-//!   ready.rs       readiness to serve clients
-//!   report.rs      status reports that nodes exchange
-//!   health.rs      clock and disk health
-//!   slow.rs        slow disk detection
-//!   members.rs     reconciles Raft membership with the metadata
-//!   leadership.rs  returns leadership to the preferred leaders
-//!   leaders.rs     chooses the preferred leaders, so that nodes lead evenly
-//!   upgrade.rs     finalizes a rolling upgrade
-//!   recover.rs     unsafe recovery after permanent loss of a quorum
-//!   token_keys.rs  detects token keys that other nodes have and this one lacks
-//!   halted.rs      replicas that a panic has stopped
+//!   join.rs          bootstrap, join and rejoin: determines this node's metadata replica
+//!   join_handler.rs  answers nodes that join
+//!   ready.rs         readiness to serve clients
+//!   safe_stop.rs     whether this node may be stopped
+//!   report.rs        status reports that nodes exchange
+//!   health.rs        clock and disk health, and the trusted time
+//!   monitor.rs       exchanges health checks, and gives up leadership while unhealthy
+//!   slow_disk.rs     slow disk detection
+//!   token_keys.rs    detects token keys that other nodes have and this one lacks
+//!   members.rs       reconciles Raft membership with the metadata
+//!   balance.rs       chooses the preferred leaders, so that nodes lead evenly
+//!   leadership.rs    returns leadership to the preferred leaders
+//!   recover.rs       unsafe recovery after permanent loss of a quorum
 //! ```
 
-mod halted;
+mod balance;
 mod health;
 mod join;
-mod leaders;
+mod join_handler;
 mod leadership;
 mod members;
+mod monitor;
 mod ready;
 mod recover;
 mod report;
-mod slow;
+mod safe_stop;
+mod slow_disk;
 mod token_keys;
-mod upgrade;
 
-pub(crate) use health::{GetPulse, Health, Pulse};
-pub(crate) use join::{Rejoin, WhoIs, WhoIsByLeader, open_metadata};
-pub(crate) use leaders::GetStanding;
-pub(crate) use members::{LostReplica, Progress, TransferLeader};
-pub(crate) use ready::{Lagging, Ready};
+pub(crate) use balance::Balancer;
+pub(crate) use health::Health;
+pub(crate) use join::open_metadata;
+pub(crate) use join_handler::JoinHandler;
+pub(crate) use leadership::{hand_to, restore_preferred_leaders, track_remote_leaders};
+pub(crate) use members::{Membership, run_upkeep};
+pub(crate) use monitor::HealthMonitor;
+pub(crate) use ready::Readiness;
 pub use recover::{Kept, LostPartition, RecoverError, UnsafeRecovery};
-pub(crate) use report::{GetReport, Report};
+pub(crate) use report::Reports;
+pub(crate) use safe_stop::must_stay;
+pub(crate) use slow_disk::watch_disk;
 pub(crate) use token_keys::TokenKeys;
-pub(crate) use upgrade::format_max;

@@ -43,6 +43,10 @@
 //! ca_file = "ca.pem"
 //! ```
 
+pub(crate) mod certificates;
+pub(crate) mod keys;
+mod tls;
+
 use std::{
     collections::HashSet,
     fmt,
@@ -57,7 +61,7 @@ use arqon_proto::{
 use arqon_storage::Options;
 use serde::{Deserialize, Serialize};
 
-use crate::tls::Tls;
+pub use self::tls::Tls;
 
 /// Shortest cluster secret, in bytes.
 pub const CLUSTER_SECRET_SIZE_MIN: usize = 32;

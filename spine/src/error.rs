@@ -2,6 +2,7 @@
 
 #[expect(clippy::disallowed_types, reason = "the one place that turns errors into codes, and back")]
 mod codes;
+mod start;
 
 use std::fmt::Display;
 
@@ -9,6 +10,8 @@ use arqon_proto::{
     DecodeError, NameError, NodeId,
     wire::{BlockedRecord, Duplicate},
 };
+
+pub use self::start::StartError;
 
 /// Retry delay returned to clients while a node is starting, in milliseconds.
 const STARTING_RETRY_MS: u32 = 200;

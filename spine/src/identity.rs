@@ -6,13 +6,13 @@
 //!     revoked tokens ─────────────┘       │
 //!                                         '──► unknown key: refetch the issuer's keys
 //!   providers.rs   fetches issuer keys, on the metadata leader
-//!   revocations.rs revokes tokens for their tenants
 //!   seen.rs        remembers accepted tokens, to warn about a revocation that matches none
 //! ```
 
 mod providers;
-mod revocations;
 mod seen;
+
+pub(crate) use providers::KeyFetcher;
 
 use std::{
     collections::HashMap,
@@ -26,13 +26,12 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{broker::Broker, error::Error};
-
 use self::seen::Seen;
-pub(crate) use self::{providers::AskProvider, seen::HasSeenToken};
+use crate::{cluster::Health, metadata::MetadataGroup};
 
 /// How long authentication waits for an unknown key to be fetched from its issuer.
 const KEY_PATIENCE: Duration = Duration::from_secs(3);
+
 const WATCH_MS_MAX: u32 = 60_000;
 
 /// Verifies tokens against the current keys and revocations.
@@ -43,17 +42,24 @@ pub(crate) struct Identity {
     /// Per issuer: notified when a client presents a token with an unknown key.
     asked: HashMap<String, Notify>,
     seen: Mutex<Seen>,
+    health: Arc<Health>,
 }
 
 impl Identity {
-    pub(crate) fn new(settings: Verifier) -> Self {
+    pub(crate) fn new(settings: Verifier, health: Arc<Health>) -> Self {
         let asked = settings.issuers().map(|issuer| (issuer.issuer.clone(), Notify::new())).collect();
-        Self { current: watch::Sender::new(Arc::new(settings.clone())), settings, asked, seen: Mutex::default() }
+        Self {
+            current: watch::Sender::new(Arc::new(settings.clone())),
+            settings,
+            asked,
+            seen: Mutex::default(),
+            health,
+        }
     }
 
-    /// Whether a token that was verified earlier has neither expired nor been revoked at `now`, in seconds since 1970.
-    pub(crate) fn is_valid(&self, session: &Session, now: u64) -> bool {
-        self.current.borrow().check(session, now).is_ok()
+    /// Whether a token that was verified earlier has neither expired nor been revoked .
+    pub(crate) fn is_valid(&self, session: &Session) -> bool {
+        self.current.borrow().check(session, self.health.now_seconds()).is_ok()
     }
 
     /// Whether this node has lately accepted a token that `revocation` names.
@@ -62,7 +68,7 @@ impl Identity {
     }
 
     /// Subscribes to the current verifier and its updates.
-    pub(crate) fn watch(&self) -> watch::Receiver<Arc<Verifier>> {
+    fn watch(&self) -> watch::Receiver<Arc<Verifier>> {
         self.current.subscribe()
     }
 
@@ -71,30 +77,28 @@ impl Identity {
             asked.notify_one();
         }
     }
-}
 
-impl Broker {
     /// Verifies `token` and returns its session. Waits briefly if the identity provider may have a new key.
     ///
     /// # Errors
     /// Why the token was rejected. The error never contains the token.
     pub(crate) async fn authenticate(&self, token: &str) -> Result<Session, TokenError> {
-        let mut current = self.identity.watch();
+        let mut current = self.watch();
         let verifier = current.borrow().clone();
         let mut verified = verifier.verify(token, self.health.now_seconds());
         if let Some(issuer) = verified.as_ref().err().and_then(|why| verifier.to_ask_again(token, why)) {
-            self.identity.ask_again(issuer);
+            self.ask_again(issuer);
             // Other changes may come first, such as the keys of another issuer.
             let has_key = |now: &Arc<Verifier>| !now.lacks_key(token, self.health.now_seconds());
             let _ = timeout(KEY_PATIENCE, current.wait_for(has_key)).await;
             verified = current.borrow().verify(token, self.health.now_seconds());
         }
-        verified.inspect(|session| self.identity.seen.lock().unwrap_or_else(PoisonError::into_inner).record(session))
+        verified.inspect(|session| self.seen.lock().unwrap_or_else(PoisonError::into_inner).record(session))
     }
 
     /// Resolves when an authenticated client's latest token is revoked.
     pub(crate) async fn revoked(&self, session: impl Fn() -> Arc<Session>) -> TokenError {
-        let mut current = self.identity.watch();
+        let mut current = self.watch();
         loop {
             let verifier = current.borrow_and_update().clone();
             if let Err(revoked @ TokenError::Revoked) = verifier.check(&session(), self.health.now_seconds()) {
@@ -107,15 +111,15 @@ impl Broker {
     }
 
     /// Keeps the verifier in sync with the metadata while the node runs.
-    pub(crate) async fn follow_identity(self: Arc<Self>) {
-        let mut published = self.metadata.watch();
+    pub(crate) async fn follow(self: Arc<Self>, metadata: MetadataGroup) {
+        let mut published = metadata.watch();
         let (mut keys, mut revocations) = (Arc::default(), Arc::default());
         loop {
             let now = published.borrow_and_update().clone();
             let (keys_now, revocations_now) = (now.state.issuer_keys(), now.state.revocations());
             if !Arc::ptr_eq(&keys, keys_now) || !Arc::ptr_eq(&revocations, revocations_now) {
                 (keys, revocations) = (keys_now.clone(), revocations_now.clone());
-                self.identity.current.send_replace(Arc::new(self.identity.settings.learn(&keys, &revocations)));
+                self.current.send_replace(Arc::new(self.settings.learn(&keys, &revocations)));
             }
             if published.changed().await.is_err() {
                 return;
@@ -124,17 +128,12 @@ impl Broker {
     }
 
     /// Long poll for Shields: returns when the identity state differs from the Shield's copy, or on timeout.
-    ///
-    /// # Errors
-    /// OVERLOADED while this node catches up, because its revocation list may be incomplete.
-    pub(crate) async fn watch_identity(&self, request: wire::WatchIdentity) -> Result<wire::Identity, Error> {
-        self.require_started()?;
-        request.unknown_keys_of.iter().for_each(|issuer| self.identity.ask_again(issuer));
-        let mut current = self.identity.watch();
+    pub(crate) async fn watch_identity(&self, request: wire::WatchIdentity) -> wire::Identity {
+        request.unknown_keys_of.iter().for_each(|issuer| self.ask_again(issuer));
+        let mut current = self.watch();
         let is_other = |verifier: &Arc<Verifier>| verifier.identity().version != request.known;
         let patience = Duration::from_millis(request.wait_ms.min(WATCH_MS_MAX).into());
         let _ = timeout(patience, current.wait_for(is_other)).await;
-        let identity = current.borrow().identity();
-        Ok(identity)
+        current.borrow().identity()
     }
 }

@@ -1,67 +1,55 @@
 //! The broker: topics, partitions and queues built on Raft groups, and a node's network ports.
 //!
+//! Modules import only from those listed below them.
+//!
 //! ```text
-//!   clients     control plane     monitoring            other nodes
-//!      |              |               |                      |
-//!   session.rs    control.rs       admin.rs             arqon_raft::Host
-//!      \______________|_______________/                      |
-//!                 broker.rs  -- metadata/  (topics, placement, lease keys: one Raft group)
-//!                     |      -- identity/  (token authentication)
-//!                     |      -- cluster/   (members, leaders, health), peers.rs (node-to-node RPCs)
-//!                     |      -- operators.rs (operator registry and liveness)
-//!                 replicas.rs
-//!                     |
-//!                 partition/  (produce, fetch, queues: one Raft group each)
-//!                     |
-//!                  state/     (pure: deduplication and queues)
+//!   node        start-up, shutdown, and the wiring of all the rest
+//!   ports       client frames, gRPC control plane, admin HTTP, peer requests: decode, call, encode
+//!   api         every client operation, implemented and authorized once
+//!   identity    token authentication, keys of identity providers
+//!   policies    policy evaluation and the verdict log
+//!   cluster     membership, leadership, health, readiness
+//!   routing     finds a partition's leader and sends requests to it
+//!   replicas    opens and removes the local replicas that the metadata assigns
+//!   partition   one Raft group each: log, queue, consumer groups, circuits
+//!   operators   registry of live operators
+//!   metadata    the cluster-wide Raft group and its state machine: nodes, topics, placement
+//!   state       the pure state machine of a partition
+//!   peer        typed requests to other nodes
+//!   capacity, panics, error, config, extensions, clock
 //! ```
 //!
 //! Start a node from a [`Config`] with [`Node::start`]. [`Tls`] secures the client, control and peer ports.
 //! `arqon_raft` hides openraft from this crate, and `arqon_storage` hides the log files.
 
-mod access;
-mod admin;
-mod broker;
+mod api;
 mod capacity;
-mod certificates;
-mod circuits;
 mod clock;
 mod cluster;
 mod config;
-mod consumers;
-mod control;
 mod error;
 mod extensions;
 #[cfg(test)]
 mod fuzz;
-mod gate;
-mod groups;
 mod identity;
-mod jobs;
-mod keys;
 mod metadata;
-mod metrics;
 mod node;
 mod operators;
 mod panics;
 mod partition;
-mod peers;
+mod peer;
 mod policies;
-mod replays;
+mod ports;
 mod replicas;
-mod services;
-mod session;
+mod routing;
 mod state;
-mod tls;
-mod topics;
-mod verdicts;
 
 pub use clock::Clock;
 pub use cluster::{Kept, LostPartition, RecoverError, UnsafeRecovery};
 pub use config::{
     Auth, AuthKey, Backend, CLUSTER_SECRET_SIZE_MIN, Config, ConfigError, Listen, ListenAddresses, Log, Peer, Secret,
-    Storage,
+    Storage, Tls,
 };
+pub use error::StartError;
 pub use extensions::{Extensions, Judge, Providers};
-pub use node::{Listeners, Node, StartError};
-pub use tls::Tls;
+pub use node::{Listeners, Node};

@@ -1,186 +1,50 @@
 //! A broker node: starts and stops all components in the right order.
 
-use std::{
-    collections::HashMap,
-    io,
-    net::{SocketAddr, TcpListener},
-    sync::{Arc, Mutex, atomic::AtomicBool},
-    time::Duration,
-};
+mod components;
+mod listeners;
+mod operator_tracker;
+mod services;
 
-use arqon_proto::planted::{self, Bug};
-use arqon_proto::{OPERATOR_TOPIC, SYSTEM_TENANT, wire};
+pub use listeners::Listeners;
+
+use std::{sync::Arc, time::Duration};
+
+use arqon_proto::GroupId;
 use arqon_raft::{Host, HostOptions};
 use arqon_storage::{Identity, Store};
 use futures_util::future::BoxFuture;
 use tokio::{
-    sync::{Semaphore, watch},
+    sync::watch,
     task::JoinHandle,
-    time::{Instant, MissedTickBehavior, interval, sleep, timeout},
+    time::{interval, timeout},
 };
 
+use self::components::{Components, Resources};
 use crate::{
-    access::WorkerAccess,
-    admin::{self, Front},
-    broker::Broker,
-    capacity::Capacity,
+    capacity::{Capacity, gate::GatedListener},
     clock::Clock,
-    cluster::{Health, Ready, TokenKeys, open_metadata},
-    config::{Config, ConfigError, ListenAddresses},
-    control,
-    error::{Error, Why},
+    cluster::open_metadata,
+    config::{Config, ListenAddresses, keys::Keys},
+    error::StartError,
     extensions::Extensions,
-    gate::GatedListener,
-    identity,
-    keys::{Keys, Origin},
-    metrics::Metrics,
-    operators::{self, Gone, Operators, Seen},
-    panics::contained,
-    partition::{Ahead, Partition},
-    policies::WATCHING_COUNT_MAX,
-    replicas::Replicas,
-    services::BrokerServices,
-    session,
-    verdicts::VerdictLog,
+    partition::Ahead,
+    ports::{
+        admin::{self, Front},
+        client, control,
+    },
+    routing::Router,
 };
 
 /// How long each step of a shutdown may take.
 const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(10);
 const CLOSED_LOOK_INTERVAL: Duration = Duration::from_secs(1);
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
-/// A tick this late means that the process itself was paused.
-const PAUSE_MIN: Duration = Duration::from_secs(3);
-const FOLLOW_WAIT_MS: u32 = 5_000;
-const FOLLOW_RETRY_DELAY: Duration = Duration::from_millis(200);
-
-/// Why a node does not start: one line.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The configuration is wrong.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// An address cannot be listened on.
-    #[error("listen.{key}: cannot listen on {address}: {source}")]
-    Listen {
-        /// Which port.
-        key: &'static str,
-        /// The address.
-        address: SocketAddr,
-        /// Why.
-        source: io::Error,
-    },
-    /// The data directory cannot be used.
-    #[error("data: {0}")]
-    Storage(#[from] arqon_storage::OpenError),
-    /// The metadata replica cannot be opened.
-    #[error("data: {0}")]
-    Metadata(#[from] arqon_raft::OpenError),
-    /// The metadata replica is quarantined, and no peer is configured to copy it from.
-    #[error(
-        "data: {0}; name the other nodes of its cluster as [[peers]] and it is copied from them; a cluster of this node alone has no other copy but a backup of the data directory"
-    )]
-    MetadataLost(#[source] arqon_raft::OpenError),
-    /// Partition logs exist but the metadata log is missing, and no peer is configured to copy it from.
-    #[error(
-        "data: the log of the metadata is missing beside other data; name the other nodes of its cluster as [[peers]] and it is copied from them; a cluster of this node alone has no other copy but a backup of the data directory"
-    )]
-    MetadataMissing,
-    /// The data directory is empty, `bootstrap` is not set, and no peer is configured.
-    #[error(
-        "bootstrap: the data directory is empty and the configuration names no other node: name those of its cluster as [[peers]], or set bootstrap = true to form a new cluster of this node alone"
-    )]
-    Alone,
-    /// This node was set to bootstrap, but another node already belongs to a cluster of the same name.
-    #[error(
-        "bootstrap: node {node} has called under the name and secret of this cluster, so one stands or is being formed: name its nodes as [[peers]] and leave bootstrap out"
-    )]
-    ClusterStands {
-        /// The node that connected.
-        node: u64,
-    },
-    /// Another running node has this node's id.
-    #[error(
-        "node: node {node} is another one, which runs at {address}: give this one a number of its own and add it with `arqon cluster add-node`"
-    )]
-    NumberTaken {
-        /// The node id.
-        node: u64,
-        /// The other node's address.
-        address: String,
-    },
-    /// The threads that read old data cannot be started.
-    #[error("cannot start a thread: {0}")]
-    Thread(#[source] io::Error),
-}
-
-impl StartError {
-    /// Whether this is a disk I/O error, in which case a retry may succeed.
-    #[must_use]
-    pub fn is_of_disk(&self) -> bool {
-        use arqon_storage::OpenError;
-        match self {
-            Self::Storage(OpenError::Io { .. }) => true,
-            Self::Metadata(arqon_raft::OpenError::Io { source, .. }) => {
-                let opened = source.get_ref().and_then(|inner| inner.downcast_ref());
-                source.raw_os_error().is_some() || matches!(opened, Some(OpenError::Io { .. }))
-            }
-            _ => false,
-        }
-    }
-}
-
-/// Pre-bound listeners, so that a cluster can be configured with ports assigned by the OS.
-#[derive(Debug)]
-pub struct Listeners {
-    client: TcpListener,
-    peer: TcpListener,
-    control: TcpListener,
-    admin: TcpListener,
-}
-
-impl Listeners {
-    /// Binds all four ports.
-    ///
-    /// # Errors
-    /// [`StartError::Listen`] naming key and address.
-    pub fn bind(addresses: &ListenAddresses) -> Result<Self, StartError> {
-        let bind = |key, address: SocketAddr| {
-            let bound = std_listener(address);
-            bound.map_err(|source| StartError::Listen { key, address, source })
-        };
-        Ok(Self {
-            client: bind("client", addresses.client)?,
-            peer: bind("peer", addresses.peer)?,
-            control: bind("control", addresses.control)?,
-            admin: bind("admin", addresses.admin)?,
-        })
-    }
-
-    /// The bound addresses, with the actual ports.
-    ///
-    /// # Errors
-    /// The OS cannot report a socket's local address.
-    pub fn addresses(&self) -> io::Result<ListenAddresses> {
-        Ok(ListenAddresses {
-            client: self.client.local_addr()?,
-            peer: self.peer.local_addr()?,
-            control: self.control.local_addr()?,
-            admin: self.admin.local_addr()?,
-        })
-    }
-}
-
-fn std_listener(address: SocketAddr) -> io::Result<TcpListener> {
-    let listener = TcpListener::bind(address)?;
-    listener.set_nonblocking(true)?;
-    Ok(listener)
-}
 
 /// A running node.
 pub struct Node {
-    broker: Arc<Broker>,
+    components: Components,
+    stopping: watch::Sender<bool>,
     addresses: ListenAddresses,
-    edges: Vec<JoinHandle<()>>,
+    ports: Vec<JoinHandle<()>>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -247,7 +111,7 @@ impl Node {
         Box::pin(async move {
             let certificates = certificates.map(Arc::new);
             certificates.iter().for_each(|certificates| certificates.warn());
-            let origin = Origin { config: config.clone(), certificates: certificates.clone() };
+
             let listen = config.listen_addresses()?;
             let refused = |source| StartError::Listen { key: "client", address: listen.client, source };
             let addresses = listeners.addresses().map_err(refused)?;
@@ -300,58 +164,30 @@ impl Node {
                     return Err(error);
                 }
             };
-            let metrics = Arc::new(Metrics::default());
-            let token_keys = TokenKeys::new(verifier.marks());
-            let replicas = Arc::new(Replicas::new(
-                node,
-                host.clone(),
-                store.clone(),
-                metrics.partitions.clone(),
-                capacity.clone(),
-            ));
-            let broker = Arc::new(Broker {
-                node,
-                cluster: config.cluster,
-                program: config.program,
+            let control_port = GatedListener { gate: capacity.control.clone(), listener: control_port };
+            let resources = Resources {
+                config,
                 configured: nodes,
-                host,
-                store: store.clone(),
+                host: host.clone(),
+                store,
                 metadata,
-                replicas,
                 capacity,
-                operators: Operators::default(),
-                identity: identity::Identity::new(verifier),
-                worker_access: WorkerAccess::new(config.auth.strict_permissions),
-                health: Arc::new(Health::new(node, clock, store.clone(), token_keys)),
-                metrics,
-                extensions,
-                verdicts: VerdictLog::default(),
-                watching: Arc::new(Semaphore::new(WATCHING_COUNT_MAX)),
-                stopping,
-                ready: Ready::new(origin),
-                leaders: Mutex::new(HashMap::new()),
-                moves: Mutex::default(),
-                slow: AtomicBool::default(),
-            });
-            answer_peers(&broker);
-            front.open(broker.clone());
-            let tasks = start_tasks(&broker, ahead, config.storage.metadata_entries_max);
-            let edges = vec![
-                serve_port(
-                    &broker.host,
-                    &broker.stopping,
-                    "client port",
-                    session::serve(broker.clone(), client, certificates.clone()),
-                ),
-                serve_port(
-                    &broker.host,
-                    &broker.stopping,
-                    "control port",
-                    control::serve(broker.clone(), control_port, certificates),
-                ),
+                certificates: certificates.clone(),
+                stopping: stopping.subscribe(),
+            };
+            let components = Components::new(resources, verifier, clock, extensions);
+            components.peer_port.listen();
+            front.open(components.reports.clone(), components.metric_sources());
+            let tasks = components.start_tasks(ahead);
+            let client = client::serve(Arc::new(components.client_port()), client, certificates.clone());
+            let (api, identity) = (components.api.clone(), components.identity.clone());
+            let control = control::serve(api, identity, control_port, certificates, stopping.subscribe());
+            let ports = vec![
+                serve_port(&host, &stopping, "client port", client),
+                serve_port(&host, &stopping, "control port", control),
                 admin,
             ];
-            Ok(Self { broker, addresses, edges, tasks })
+            Ok(Self { components, stopping, addresses, ports, tasks })
         })
     }
 
@@ -364,7 +200,7 @@ impl Node {
     /// Why the node should get no clients now; `None` when it is ready.
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
-        self.broker.not_ready()
+        self.components.readiness.not_ready()
     }
 
     /// Waits for a failure that only a restart fixes, and describes it in one line: a log closed by a failed write or
@@ -373,7 +209,7 @@ impl Node {
         let mut looks = interval(CLOSED_LOOK_INTERVAL);
         loop {
             looks.tick().await;
-            if let Some(reason) = self.broker.closed() {
+            if let Some(reason) = closed(&self.components.router) {
                 return reason;
             }
         }
@@ -386,13 +222,13 @@ impl Node {
             let mut looks = interval(CLOSED_LOOK_INTERVAL);
             loop {
                 looks.tick().await;
-                if let Some(thread) = self.broker.store.panicked_thread() {
+                if let Some(thread) = self.components.resources.store.panicked_thread() {
                     return format!("storage thread {thread:?} panicked");
                 }
             }
         };
         tokio::select! {
-            reason = self.broker.host.supervisor().failed() => reason,
+            reason = self.components.router.host.supervisor().failed() => reason,
             reason = storage => reason,
         }
     }
@@ -401,23 +237,24 @@ impl Node {
     /// data directory.
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let Self { broker, edges, tasks, .. } = self;
-            broker.stopping.send_replace(true);
-            broker.replicas.withhold_jobs().await;
-            join(edges, "clients").await;
+            let Self { components, stopping, ports, tasks, .. } = self;
+            let router = &components.router;
+            stopping.send_replace(true);
+            router.replicas.withhold_jobs().await;
+            join(ports, "clients").await;
             // By now, jobs in responses that never reached their workers have been returned to their queues.
-            broker.replicas.withhold_jobs().await;
+            router.replicas.withhold_jobs().await;
             for task in &tasks {
                 task.abort();
             }
             join(tasks, "tasks").await;
-            if timeout(SHUTDOWN_PATIENCE, broker.replicas.shutdown()).await.is_err() {
+            if timeout(SHUTDOWN_PATIENCE, router.replicas.shutdown()).await.is_err() {
                 tracing::warn!("partitions did not stop in time");
             }
-            if timeout(SHUTDOWN_PATIENCE, broker.host.shutdown()).await.is_err() {
+            if timeout(SHUTDOWN_PATIENCE, router.host.shutdown()).await.is_err() {
                 tracing::warn!("groups did not stop in time");
             }
-            tracing::info!(node = broker.node.0, "node stopped");
+            tracing::info!(node = router.node.0, "node stopped");
         })
     }
 }
@@ -458,149 +295,13 @@ async fn join(tasks: Vec<JoinHandle<()>>, what: &str) {
     }
 }
 
-fn answer_peers(broker: &Arc<Broker>) {
-    let weak = Arc::downgrade(broker);
-    broker.host.on_forward(Arc::new(move |_, kind, body| {
-        let weak = weak.clone();
-        Box::pin(async move {
-            match weak.upgrade() {
-                Some(broker) => broker.answer(&kind, body).await,
-                None => Err("the node is shutting down".to_owned()),
-            }
-        })
-    }));
-}
-
-fn start_tasks(broker: &Arc<Broker>, ahead: Ahead, metadata_entries_max: u64) -> Vec<JoinHandle<()>> {
-    let supervisor = broker.host.supervisor();
-    let services = Arc::new(BrokerServices::new(broker, ahead));
-    let replicas = broker.replicas.clone().run(broker.metadata.clone(), services, broker.stopping.subscribe());
-    vec![
-        supervisor.spawn(
-            "metadata duties",
-            broker.metadata.clone().run_duties(broker.configured.clone(), metadata_entries_max),
-        ),
-        supervisor.spawn("replicas", replicas),
-        supervisor.spawn("leader watch", broker.clone().run_leader_watch()),
-        supervisor.spawn("leader balancing", broker.clone().run_balance()),
-        supervisor.spawn("membership", broker.clone().run_members()),
-        supervisor.spawn("replica upkeep", broker.clone().run_upkeep()),
-        supervisor.spawn("disk watch", broker.clone().run_slow_watch()),
-        supervisor.spawn("node addresses", follow_nodes(broker.clone())),
-        supervisor.spawn("health checks", broker.clone().run_health()),
-        supervisor.spawn("readiness", broker.clone().run_ready()),
-        supervisor.spawn("verdict log", broker.clone().run_verdicts()),
-        supervisor.spawn("certificates", broker.clone().run_certificates()),
-        supervisor.spawn("identity", broker.clone().follow_identity()),
-        supervisor.spawn("identity providers", broker.clone().run_providers()),
-        supervisor.spawn("operator registry", follow_operators(broker.clone())),
-        supervisor.spawn("operator expiry", expire_operators(broker.clone())),
-    ]
-}
-
-/// Gives the transport the addresses of nodes added to the cluster.
-async fn follow_nodes(broker: Arc<Broker>) {
-    let mut published = broker.metadata.watch();
-    let mut known: Arc<[wire::NodeInfo]> = broker.configured.as_slice().into();
-    loop {
-        let nodes = published.borrow_and_update().nodes.clone();
-        if nodes != known {
-            broker.host.set_peers(nodes.iter().map(|info| (info.node.into(), info.peer_address.clone())));
-            known = nodes;
-        }
-        if published.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Tails the operator topic on the local replica, from the beginning.
-async fn follow_operators(broker: Arc<Broker>) {
-    let mut next = 0;
-    // Records up to this offset predate this reader, so their age determines liveness.
-    let mut past_end = None;
-    loop {
-        let Some(partition) = operators_partition(&broker) else {
-            sleep(FOLLOW_RETRY_DELAY).await;
-            continue;
-        };
-        let request = wire::Fetch {
-            topic: OPERATOR_TOPIC.to_owned(),
-            offset: next,
-            wait_ms: FOLLOW_WAIT_MS,
-            any_replica: true,
-            ..Default::default()
-        };
-        let (fetched, batches) = match contained(partition.fetch(request)).await {
-            Ok(answer) => answer,
-            Err(Error { why: Why::OutOfRange { log_start }, .. }) if log_start > next => {
-                next = log_start;
-                continue;
-            }
-            Err(refused) => {
-                tracing::debug!(refused = refused.message, "operators' topic not read");
-                sleep(FOLLOW_RETRY_DELAY).await;
-                continue;
-            }
-        };
-        let past_end = *past_end.get_or_insert(fetched.committed);
-        for batch in &batches {
-            let is_past = batch.header.base_offset.0 < past_end;
-            let left = broker.operators.follow(batch, seen(batch.header.time_ms, broker.health.now_ms(), is_past));
-            take_leases_back(&broker, left).await;
-            next = next.max(batch.header.next_offset().0);
-        }
-    }
-}
-
-fn operators_partition(broker: &Broker) -> Option<Partition> {
-    let published = broker.metadata.published();
-    let topic = published.state.topic(SYSTEM_TENANT, OPERATOR_TOPIC)?;
-    broker.replicas.get(topic.partitions.first()?.group.into())
-}
-
-fn seen(time_ms: u64, now_ms: u64, is_past: bool) -> Seen {
-    let age = if is_past { Duration::from_millis(now_ms.saturating_sub(time_ms)) } else { Duration::ZERO };
-    let now = Instant::now();
-    // The clock may not reach back further than the machine has been up.
-    Seen { at: now.checked_sub(age.min(operators::EXPIRY)).unwrap_or(now), is_fresh: age < operators::EXPIRY, time_ms }
-}
-
-async fn expire_operators(broker: Arc<Broker>) {
-    let mut ticks = interval(EXPIRY_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut last = Instant::now();
-    loop {
-        ticks.tick().await;
-        if planted::has(Bug::TaskPanics) {
-            let published = broker.metadata.published();
-            assert!(published.state.topics().all(|topic| topic.config.name != planted::PANIC_TRIGGER), "planted bug");
-        }
-        let now = Instant::now();
-        let pause = now.saturating_duration_since(last);
-        if pause > PAUSE_MIN {
-            broker.operators.forgive(pause);
-        }
-        last = now;
-        let expired = broker.operators.expire(now);
-        for Gone { key, .. } in &expired {
-            tracing::info!(
-                tenant = key.tenant,
-                operator = key.operator_id,
-                instance = key.instance,
-                "operator expired"
-            );
-        }
-        take_leases_back(&broker, expired).await;
-    }
-}
-
-async fn take_leases_back(broker: &Broker, operators: Vec<Gone>) {
-    for gone in operators {
-        for partition in broker.replicas.open() {
-            if partition.topic().tenant == gone.key.tenant {
-                partition.expire_operator(&gone).await;
-            }
-        }
-    }
+/// Describes, in one line, a failure that a restart can fix: a log closed by a failed write or fsync, or a
+/// quarantined metadata replica, which a restart copies again. Other replica failures would recur after a restart.
+fn closed(router: &Router) -> Option<String> {
+    let given_up = || {
+        let mut quarantined = router.host.quarantined().into_iter();
+        quarantined.find(|(group, _)| *group == GroupId::METADATA).map(|(_, reason)| reason)
+    };
+    let metadata = router.metadata.group().closed().or_else(given_up);
+    metadata.map(|reason| format!("the metadata group: {reason}")).or_else(|| router.replicas.closed())
 }

@@ -12,6 +12,9 @@
 //! Logs are created and removed only after this node has caught up with the metadata, because until then its view of
 //! the placement may be stale. The `placed` watermark is persisted once every replica is open or quarantined.
 
+mod circuits;
+mod replays;
+
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     panic::AssertUnwindSafe,
@@ -29,13 +32,12 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+use self::{circuits::edges_by_topic, replays::replays_by_topic};
 use crate::{
     capacity::Capacity,
-    circuits::edges_by_topic,
-    cluster::LostReplica,
     metadata::{MetadataGroup, MetadataState, replica_on},
     partition::{Edges, Facts, Partition, PartitionMetrics, Replays, Services},
-    replays::replays_by_topic,
+    peer::status::LostReplica,
 };
 
 /// Replicas opened at the same time.

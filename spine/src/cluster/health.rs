@@ -8,82 +8,36 @@
 //! disks that the rest are not a quorum.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use arqon_proto::NodeId;
-use arqon_raft::Group;
 use arqon_storage::{Space, SpaceState, Store};
-use futures_util::future::join_all;
-use prost::Message;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
-use super::{TokenKeys, halted::HaltedReplicas};
+use super::TokenKeys;
 use crate::{
-    broker::Broker,
     clock::{Clock, ClockWatch, ERROR_MS_MAX},
-    peers::{Request, ask_within},
+    peer::status::Pulse,
 };
 
-/// Peer request: health check.
-pub(crate) enum GetPulse {}
-
-impl Request for GetPulse {
-    const KIND: &'static str = "health";
-    type Question = ();
-    type Answer = Pulse;
-}
-
-const INTERVAL: Duration = Duration::from_secs(1);
-const ANSWER_PATIENCE: Duration = Duration::from_millis(900);
 /// How long a node's health report stays valid.
 const NEWS_PATIENCE: Duration = Duration::from_secs(4);
-/// Maximum number of leadership transfers that a node makes at a time.
-const HAND_OVER_COUNT_MAX: usize = 64;
-
-/// A node's response to a health check.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct Pulse {
-    /// Its wall clock, in ms since 1970.
-    #[prost(uint64, tag = "1")]
-    pub wall_ms: u64,
-    /// Its disk should take no new data.
-    #[prost(bool, tag = "2")]
-    pub is_low: bool,
-    /// It knows that its clock is wrong.
-    #[prost(bool, tag = "3")]
-    pub is_off: bool,
-    /// Its disk is slow, or it rejects tokens that other nodes accept.
-    #[prost(bool, tag = "4")]
-    pub is_slow: bool,
-    /// Its keys for tokens.
-    #[prost(fixed64, repeated, tag = "5")]
-    pub token_keys: Vec<u64>,
-    /// Groups whose replica a panic has stopped there.
-    #[prost(uint64, repeated, tag = "6")]
-    pub halted: Vec<u64>,
-    /// The number of partition replicas that it can hold; absent from versions that do not report it.
-    #[prost(uint64, optional, tag = "7")]
-    pub replica_count_max: Option<u64>,
-    /// The process resource limit that determines that number.
-    #[prost(string, tag = "8")]
-    pub replica_limit: String,
-}
 
 /// The latest health report from another node.
 #[derive(Clone, Copy, Debug)]
-struct News {
-    at: Instant,
+pub(super) struct News {
+    pub at: Instant,
     /// Its wall clock at that moment, in ms since 1970.
-    wall_ms: u64,
-    is_low: bool,
-    is_off: bool,
-    is_slow: bool,
+    pub wall_ms: u64,
+    pub is_low: bool,
+    pub is_off: bool,
+    pub is_slow: bool,
 }
 
 impl News {
@@ -110,9 +64,10 @@ pub(crate) struct Health {
     began: Instant,
     /// Whether any other node's disk is nearly full. Usually false, which saves checking each node.
     is_any_low: AtomicBool,
-    lateness_ms: AtomicU64,
+    pub(super) lateness_ms: AtomicU64,
     pub(crate) token_keys: TokenKeys,
-    pub(crate) halted: HaltedReplicas,
+    /// Whether the disk here is slow; see `slow_disk.rs`.
+    pub(super) is_slow: AtomicBool,
 }
 
 impl Health {
@@ -132,7 +87,7 @@ impl Health {
             is_any_low: AtomicBool::new(false),
             lateness_ms: AtomicU64::new(0),
             token_keys,
-            halted: HaltedReplicas::default(),
+            is_slow: AtomicBool::new(false),
         }
     }
 
@@ -186,13 +141,13 @@ impl Health {
         !self.lock_others().get(&node).is_some_and(|news| news.is_off || news.is_low || news.is_slow)
     }
 
-    /// Builds this node's health report. The caller supplies `is_slow`, which is not tracked here.
-    pub(crate) fn pulse(&self, is_slow: bool) -> Pulse {
+    /// Builds this node's health report.
+    pub(crate) fn pulse(&self) -> Pulse {
         Pulse {
             wall_ms: self.clock.now_ms(),
             is_low: self.space().state != SpaceState::Enough,
             is_off: self.is_clock_off(),
-            is_slow: is_slow || self.token_keys.lacking() > 0,
+            is_slow: self.is_slow.load(Relaxed) || self.token_keys.lacking() > 0,
             token_keys: self.token_keys.own(),
             ..Pulse::default()
         }
@@ -246,7 +201,7 @@ impl Health {
     }
 
     /// Records the other nodes' reports and checks the local clock against them.
-    fn take(&self, news: Vec<(NodeId, News)>) {
+    pub(super) fn take(&self, news: Vec<(NodeId, News)>) {
         let (wall_ms, passed_ms) = (self.clock.now_ms(), self.passed_ms());
         let ahead_ms = {
             let mut others = self.lock_others();
@@ -275,114 +230,10 @@ impl Health {
     }
 }
 
-impl Broker {
-    /// Polls the other nodes' clock and disk health and acts on it, until stopped.
-    pub(crate) async fn run_health(self: Arc<Self>) {
-        let mut stopping = self.stopping.subscribe();
-        let mut due = Instant::now();
-        let mut was_off = false;
-        loop {
-            tokio::select! {
-                () = sleep_until(due) => {}
-                _ = stopping.wait_for(|stopping| *stopping) => return,
-            }
-            let late = due.elapsed();
-            self.health.lateness_ms.store(u64::try_from(late.as_millis()).unwrap_or(u64::MAX), Relaxed);
-            due = Instant::now() + INTERVAL;
-            self.note_own_halted();
-            self.capacity.divide_files();
-            let (news, token_keys) = self.ask_health().await.into_iter().unzip();
-            self.health.take(news);
-            self.health.token_keys.take(token_keys);
-            let is_off = self.health.is_clock_off();
-            if is_off || was_off {
-                // Includes groups opened since the last check. A sole voter must remain a candidate.
-                let is_alone = |group: &Group| group.status().voters.len() <= 1;
-                self.groups().iter().for_each(|group| group.stand_for_election(!is_off || is_alone(group)));
-            }
-            was_off = is_off;
-            // Followers with space commit without a leader whose own disk is nearly full.
-            let is_low = self.health.space().state != SpaceState::Enough;
-            if is_off || is_low || self.health.token_keys.lacking() > 0 {
-                self.hand_over().await;
-            }
-        }
-    }
-
-    /// This node's health report.
-    pub(crate) fn pulse(&self) -> Pulse {
-        let limit = self.capacity.replica_limit();
-        Pulse {
-            halted: self.replicas.halted().into_keys().map(|group| group.0).collect(),
-            replica_count_max: Some(limit.count),
-            replica_limit: limit.cause,
-            ..self.health.pulse(self.slow.load(Relaxed))
-        }
-    }
-
-    async fn ask_health(&self) -> Vec<((NodeId, News), (NodeId, Vec<u64>))> {
-        let others = self.others().into_iter().filter(|node| self.host.peer_reachable(*node));
-        let asked = others.map(|node| async move {
-            let began = Instant::now();
-            let pulse = ask_within::<GetPulse>(ANSWER_PATIENCE, &self.host, node, &()).await.ok()?;
-            self.health.halted.note(node, &pulse.halted);
-            self.metadata.admission().note(node, &pulse);
-            let news = News {
-                // Assume that the other node read its clock halfway through the round trip.
-                at: began + began.elapsed() / 2,
-                wall_ms: pulse.wall_ms,
-                is_low: pulse.is_low,
-                is_off: pulse.is_off,
-                is_slow: pulse.is_slow,
-            };
-            Some(((node, news), (node, pulse.token_keys)))
-        });
-        join_all(asked).await.into_iter().flatten().collect()
-    }
-
-    fn groups(&self) -> Vec<Group> {
-        let open = self.replicas.open();
-        std::iter::once(self.metadata.group()).chain(open.iter().map(|partition| partition.group())).cloned().collect()
-    }
-
-    /// Transfers leadership to caught-up replicas on nodes with a correct clock and a healthy disk.
-    pub(crate) async fn hand_over(&self) {
-        let led = self.groups().into_iter().filter(|group| group.status().is_leader);
-        let heirs = |group: &Group| {
-            let mut heirs = group.status().voters;
-            heirs.retain(|node| {
-                *node != self.node
-                    && self.host.peer_reachable(*node)
-                    && self.health.may_lead(*node)
-                    && !self.health.halted.is_halted_on(*node, group.id())
-                    && group.is_caught_up(*node)
-            });
-            heirs
-        };
-        let with_heirs = led.map(|group| (heirs(&group), group)).filter(|(heirs, _)| !heirs.is_empty());
-        for (group, heir) in spread(with_heirs.take(HAND_OVER_COUNT_MAX)) {
-            if let Err(cause) = group.transfer_leader(heir).await {
-                tracing::debug!(group = group.id().0, %cause, "leadership not handed over");
-            }
-        }
-    }
-}
-
-/// Picks a new leader for each group from its candidates, spreading the groups about evenly over the nodes.
-fn spread<T>(groups: impl Iterator<Item = (Vec<NodeId>, T)>) -> Vec<(T, NodeId)> {
-    let mut counts = BTreeMap::<NodeId, usize>::new();
-    let mut given = Vec::new();
-    for (heirs, group) in groups {
-        let fewest = heirs.into_iter().min_by_key(|node| (counts.get(node).copied().unwrap_or_default(), *node));
-        let Some(heir) = fewest else { continue };
-        *counts.entry(heir).or_default() += 1;
-        given.push((group, heir));
-    }
-    given
-}
-
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use arqon_storage::{Identity, MemoryDisk, Options};
 
     use super::*;
@@ -423,22 +274,6 @@ mod tests {
         assert!(health.storage_refusal(&nodes).unwrap().contains("nodes 2, 3 are nearly full"));
         health.take(vec![(NodeId(2), news(false, 0))]);
         assert_eq!(health.storage_refusal(&nodes), None);
-    }
-
-    /// Of what a node leads by its placement every group may have the same two heirs.
-    #[test]
-    fn what_a_node_hands_over_goes_to_all_that_may_have_it() {
-        let nodes = |list: &[u64]| list.iter().copied().map(NodeId).collect::<Vec<_>>();
-        let given_to = |groups: Vec<(Vec<NodeId>, u64)>| -> Vec<(u64, u64)> {
-            spread(groups.into_iter()).into_iter().map(|(group, heir)| (group, heir.0)).collect()
-        };
-        let groups = [3, 7, 11, 15, 19].map(|group| (nodes(&[2, 3]), group));
-        assert_eq!(given_to(groups.to_vec()), [(3, 2), (7, 3), (11, 2), (15, 3), (19, 2)]);
-        // Who may have all of them gets what nobody else may have.
-        let groups =
-            vec![(nodes(&[4]), 1), (nodes(&[4]), 2), (nodes(&[5, 4]), 3), (nodes(&[]), 4), (nodes(&[4, 5]), 5)];
-        assert_eq!(given_to(groups), [(1, 4), (2, 4), (3, 5), (5, 5)]);
-        assert!(given_to(Vec::new()).is_empty());
     }
 
     #[tokio::test]

@@ -33,58 +33,22 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{GroupId, NodeId, ReplicaId, limits, wire};
-use arqon_raft::{ForwardError, Host, OpenError};
+use arqon_raft::{Host, OpenError};
 use arqon_storage::Store;
 use futures_util::future::join_all;
-use prost::Message;
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
-use wire::metadata_command::Command;
 
-use super::GetPulse;
 use crate::{
+    error::StartError,
     metadata::{MetadataGroup, Place},
-    node::StartError,
-    peers::{Body, Numbers, Request, ask, ask_within},
+    peer::{
+        Body, Numbers, Request, ask_within,
+        requests::{Life, Lost, Rejoin, Who, WhoIs},
+    },
 };
-
-/// Peer request: asks what the cluster knows about a node id.
-pub(crate) enum WhoIs {}
-
-impl Request for WhoIs {
-    const KIND: &'static str = "who";
-    type Question = Numbers<1>;
-    type Answer = Who;
-}
-
-/// Like [`WhoIs`], but forwarded on behalf of that node; only the leader answers.
-pub(crate) enum WhoIsByLeader {}
-
-impl Request for WhoIsByLeader {
-    const KIND: &'static str = "who-leader";
-    type Question = Numbers<1>;
-    type Answer = Who;
-}
-
-/// Peer request: replaces a node's lost replicas and returns the id of its new metadata replica.
-pub(crate) enum Rejoin {}
-
-impl Request for Rejoin {
-    const KIND: &'static str = "rejoin";
-    type Question = Lost;
-    type Answer = Numbers<1>;
-}
-
-/// Peer request: returns the id that identifies the process of a starting node.
-enum Life {}
-
-impl Request for Life {
-    const KIND: &'static str = "life";
-    type Question = ();
-    type Answer = Numbers<1>;
-}
 
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
 const ASK_PATIENCE: Duration = Duration::from_secs(2);
@@ -93,47 +57,8 @@ const REJOIN_PATIENCE: Duration = Duration::from_secs(12);
 /// How long a node listens for an existing cluster before it bootstraps alone: two redial intervals, plus time for
 /// the handshake.
 const ALONE_PATIENCE: Duration = Duration::from_millis(2 * limits::REDIAL_MS_MAX + 200);
-/// Timeout for a response from the node that currently uses a node id.
-const HOLDER_PATIENCE: Duration = Duration::from_secs(1);
 /// How often a waiting node reports that it is waiting.
 const WAIT_NEWS_INTERVAL: Duration = Duration::from_secs(30);
-
-/// What the responding node knows about the requesting node.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Who {
-    /// The answering node has no metadata either and would form a cluster.
-    #[prost(bool, tag = "1")]
-    pub fresh: bool,
-    /// A cluster exists, and the remaining fields come from its leader.
-    #[prost(bool, tag = "2")]
-    pub formed: bool,
-    /// The asking node's replica of the metadata group; 0: it is no member.
-    #[prost(uint64, tag = "3")]
-    pub metadata_replica: u64,
-    /// That replica has caught up once.
-    #[prost(bool, tag = "4")]
-    pub seen: bool,
-    /// The address of a running node that responds under this id; empty if there is none.
-    #[prost(string, tag = "5")]
-    pub held_at: String,
-}
-
-/// What a node has lost.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(crate) struct Lost {
-    /// The node that asks.
-    #[prost(uint64, tag = "1")]
-    pub node: u64,
-    /// The id of its previous metadata replica.
-    #[prost(uint64, tag = "2")]
-    pub metadata_replica: u64,
-    /// Whether its partitions are lost too.
-    #[prost(bool, tag = "3")]
-    pub all: bool,
-    /// Identifies the requesting process; 0 from versions that do not send it.
-    #[prost(uint64, tag = "4")]
-    pub life: u64,
-}
 
 /// Determines and opens this node's metadata replica. Waits for as long as it cannot be determined.
 ///
@@ -302,89 +227,5 @@ impl Seeker<'_> {
         let lost = Lost { node: self.node.0, metadata_replica, all, life: self.life };
         let answer = ask_within::<Rejoin>(REJOIN_PATIENCE, self.host, other, &lost).await;
         answer.map(|Numbers([replica])| ReplicaId(replica)).map_err(|cause| cause.to_string())
-    }
-}
-
-impl MetadataGroup {
-    /// Returns what the cluster knows about `node`, or that no cluster exists. Asks the leader if necessary.
-    ///
-    /// # Errors
-    /// A one-line reason why the answer is unavailable right now.
-    pub(crate) async fn who_is(&self, question: Numbers<1>, may_ask: bool) -> Result<Who, String> {
-        let Numbers([node]) = question;
-        let status = self.group().status();
-        let who = match status.leader {
-            Some(_) if status.is_leader => {
-                self.group().confirm_leader().await.map_err(|cause| cause.to_string())?;
-                let published = self.published();
-                if published.state.nodes().is_empty() && self.is_fresh() {
-                    return Ok(Who { fresh: true, ..Who::default() });
-                }
-                let info = published.state.nodes().iter().find(|info| info.node == node);
-                let is_held = info.is_some_and(|info| info.seen) && self.is_held(node.into()).await;
-                Who {
-                    fresh: false,
-                    formed: !published.state.nodes().is_empty(),
-                    metadata_replica: published.state.metadata_replica_of(node).unwrap_or_default(),
-                    seen: info.is_some_and(|info| info.seen),
-                    held_at: if is_held { self.address(node) } else { String::new() },
-                }
-            }
-            Some(leader) if may_ask => {
-                let who = ask::<WhoIsByLeader>(self.host(), leader, &question).await;
-                let who = who.map_err(|cause| cause.to_string())?;
-                // The leader answers for the cluster, but only this node knows whether it is fresh itself.
-                return if who.fresh && !self.is_fresh() { Err("a cluster stands".to_owned()) } else { Ok(who) };
-            }
-            None if self.is_fresh() => Who { fresh: true, ..Who::default() },
-            _ => return Err("no leader of the metadata group is known".to_owned()),
-        };
-        Ok(who)
-    }
-
-    /// Whether a running node responds under this id. A node that is still starting does not handle this request.
-    async fn is_held(&self, node: NodeId) -> bool {
-        ask_within::<GetPulse>(HOLDER_PATIENCE, self.host(), node, &()).await.is_ok()
-    }
-
-    /// Where the cluster reaches a node.
-    fn address(&self, node: u64) -> String {
-        let published = self.published();
-        let info = published.nodes.iter().find(|info| info.node == node);
-        info.map(|info| info.peer_address.clone()).unwrap_or_default()
-    }
-
-    /// Checks that the process requesting the replicas of `node` is the one that the cluster reaches under that id.
-    async fn check_life(&self, node: u64, life: u64) -> Result<(), String> {
-        let taken = || format!("node {node} is another one, which runs at {}", self.address(node));
-        if life == 0 {
-            return if self.is_held(node.into()).await { Err(taken()) } else { Ok(()) };
-        }
-        match ask_within::<Life>(HOLDER_PATIENCE, self.host(), node.into(), &()).await {
-            Ok(answer) if answer == Numbers([life]) => Ok(()),
-            Ok(_) | Err(ForwardError::Refused(_)) => Err(taken()),
-            Err(ForwardError::Unreachable { .. }) => {
-                let address = self.address(node);
-                Err(format!("the others do not reach this node at {address}, where node {node} is for them"))
-            }
-        }
-    }
-
-    /// Replaces a node's lost replicas and returns the id of its new metadata replica.
-    ///
-    /// # Errors
-    /// A one-line reason why the request was rejected.
-    pub(crate) async fn rejoin(&self, lost: Lost) -> Result<Numbers<1>, String> {
-        let Lost { node, metadata_replica, all, life } = lost;
-        self.check_life(node, life).await?;
-        let command = wire::RejoinNodeCommand { node, metadata_replica, all };
-        self.submit(Command::RejoinNode(command)).await.map_err(|refused| refused.message)?;
-        let mut published = self.watch();
-        let is_new = |published: &Arc<crate::metadata::Published>| {
-            published.state.metadata_replica_of(node).is_none_or(|replica| replica != metadata_replica)
-        };
-        let now = published.wait_for(is_new).await.map_err(|cause| cause.to_string())?;
-        let replica = now.state.metadata_replica_of(node).ok_or("the node was removed")?;
-        Ok(Numbers([replica]))
     }
 }

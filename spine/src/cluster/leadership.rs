@@ -1,15 +1,15 @@
 //! Tracks the leaders of partitions that have no local replica, and returns leadership to the preferred leaders.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use arqon_proto::{GroupId, NodeId, wire};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
-use crate::{broker::Broker, metadata::wanted_replicas, partition::Partition};
+use super::{Health, Reports};
+use crate::{metadata::wanted_replicas, partition::Partition, peer::Numbers, routing::Router};
 
 /// How often nodes are asked who leads what, while some topic has no replica here.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,72 +19,85 @@ const BALANCE_COUNT_MAX: usize = 32;
 /// A node gets no leadership back before it has been reachable for this long.
 const BALANCE_PATIENCE: Duration = Duration::from_secs(5);
 
-impl Broker {
-    /// Keeps up with the leaders of partitions that have no replica here, until stopped.
-    pub(crate) async fn run_leader_watch(self: Arc<Self>) {
-        let mut stopping = self.stopping.subscribe();
-        loop {
-            let published = self.metadata.published();
-            let elsewhere = |at: &wire::PartitionPlacement| {
-                (at.replicas.len() > 1 || !at.target.is_empty()) && !at.replicas.iter().any(|at| at.node == self.node.0)
-            };
-            // A replica that is halted or closed does not hear of its leader either.
-            if self.replicas.has_idle() || published.state.topics().any(|topic| topic.partitions.iter().any(elsewhere))
-            {
-                let reports = self.reports().await;
-                let leaders =
-                    reports.iter().flat_map(|(node, report)| report.led.iter().map(|group| (GroupId(*group), *node)));
-                *self.leaders.lock().unwrap_or_else(PoisonError::into_inner) = leaders.collect();
-            }
-            tokio::select! {
-                () = sleep(REPORT_INTERVAL) => {}
-                _ = stopping.wait_for(|stopping| *stopping) => return,
+/// Keeps up with the leaders of partitions that have no replica here, until stopped.
+pub(crate) async fn track_remote_leaders(reports: Arc<Reports>, mut stopping: watch::Receiver<bool>) {
+    let router = &reports.router;
+    loop {
+        let published = router.metadata.published();
+        let elsewhere = |at: &wire::PartitionPlacement| {
+            (at.replicas.len() > 1 || !at.target.is_empty()) && !at.replicas.iter().any(|at| at.node == router.node.0)
+        };
+        // A replica that is halted or closed does not hear of its leader either.
+        if router.replicas.has_idle() || published.state.topics().any(|topic| topic.partitions.iter().any(elsewhere)) {
+            let reports = reports.collect().await;
+            let leaders =
+                reports.iter().flat_map(|(node, report)| report.led.iter().map(|group| (GroupId(*group), *node)));
+            router.set_remote_leaders(leaders.collect());
+        }
+        tokio::select! {
+            () = sleep(REPORT_INTERVAL) => {}
+            _ = stopping.wait_for(|stopping| *stopping) => return,
+        }
+    }
+}
+
+/// Returns leadership of each partition to its preferred leader (the first replica) once that has caught up.
+/// Placement spreads the preferred leaders evenly. Transfers a few at a time, until stopped.
+pub(crate) async fn restore_preferred_leaders(
+    router: Arc<Router>,
+    health: Arc<Health>,
+    mut stopping: watch::Receiver<bool>,
+) {
+    let mut reachable_since: HashMap<NodeId, Instant> = HashMap::new();
+    loop {
+        tokio::select! {
+            () = sleep(BALANCE_INTERVAL) => {}
+            _ = stopping.wait_for(|stopping| *stopping) => return,
+        }
+        reachable_since.retain(|node, _| router.host.peer_reachable(*node));
+        for info in router.nodes().iter().filter(|info| router.host.peer_reachable(info.node.into())) {
+            reachable_since.entry(info.node.into()).or_insert_with(Instant::now);
+        }
+        for (partition, heir) in led_for_others(&router, &health, &reachable_since) {
+            if let Err(cause) = partition.group().transfer_leader(heir).await {
+                tracing::debug!(group = partition.group_id().0, %cause, "leadership not given back");
             }
         }
     }
+}
 
-    /// Returns leadership of each partition to its preferred leader (the first replica) once that has caught up.
-    /// Placement spreads the preferred leaders evenly. Transfers a few at a time, until stopped.
-    pub(crate) async fn run_balance(self: Arc<Self>) {
-        let mut stopping = self.stopping.subscribe();
-        let mut reachable_since: HashMap<NodeId, Instant> = HashMap::new();
-        loop {
-            tokio::select! {
-                () = sleep(BALANCE_INTERVAL) => {}
-                _ = stopping.wait_for(|stopping| *stopping) => return,
+// Partitions led here whose first replica is on another node that could lead them now.
+fn led_for_others(
+    router: &Router,
+    health: &Health,
+    reachable_since: &HashMap<NodeId, Instant>,
+) -> Vec<(Partition, NodeId)> {
+    let published = router.metadata.published();
+    let is_settled = |node: NodeId| reachable_since.get(&node).is_some_and(|since| since.elapsed() >= BALANCE_PATIENCE);
+    let placements = published.state.topics().flat_map(|topic| &topic.partitions);
+    placements
+        .filter_map(|placement| {
+            let heir = NodeId(wanted_replicas(placement).first()?.node);
+            if heir == router.node || !is_settled(heir) || !health.may_lead(heir) {
+                return None;
             }
-            reachable_since.retain(|node, _| self.host.peer_reachable(*node));
-            for info in self.nodes().iter().filter(|info| self.host.peer_reachable(info.node.into())) {
-                reachable_since.entry(info.node.into()).or_insert_with(Instant::now);
+            if router.halted.is_halted_on(heir, GroupId(placement.group)) {
+                return None;
             }
-            for (partition, heir) in self.led_for_others(&reachable_since) {
-                if let Err(cause) = partition.group().transfer_leader(heir).await {
-                    tracing::debug!(group = partition.group_id().0, %cause, "leadership not given back");
-                }
-            }
-        }
-    }
+            let partition = router.replicas.get(GroupId(placement.group))?;
+            let may_move = partition.group().is_ready() && partition.group().is_caught_up(heir);
+            may_move.then_some((partition, heir))
+        })
+        .take(BALANCE_COUNT_MAX)
+        .collect()
+}
 
-    // Partitions led here whose first replica is on another node that could lead them now.
-    fn led_for_others(&self, reachable_since: &HashMap<NodeId, Instant>) -> Vec<(Partition, NodeId)> {
-        let published = self.metadata.published();
-        let is_settled =
-            |node: NodeId| reachable_since.get(&node).is_some_and(|since| since.elapsed() >= BALANCE_PATIENCE);
-        let placements = published.state.topics().flat_map(|topic| &topic.partitions);
-        placements
-            .filter_map(|placement| {
-                let heir = NodeId(wanted_replicas(placement).first()?.node);
-                if heir == self.node || !is_settled(heir) || !self.health.may_lead(heir) {
-                    return None;
-                }
-                if self.health.halted.is_halted_on(heir, GroupId(placement.group)) {
-                    return None;
-                }
-                let partition = self.replicas.get(GroupId(placement.group))?;
-                let may_move = partition.group().is_ready() && partition.group().is_caught_up(heir);
-                may_move.then_some((partition, heir))
-            })
-            .take(BALANCE_COUNT_MAX)
-            .collect()
+/// Transfers leadership of a group led here to the node `to`, at the request of another node.
+pub(crate) async fn hand_to(router: &Router, Numbers([group, to]): Numbers<2>) -> Result<(), String> {
+    let to = NodeId(to);
+    let partition = router.replicas.get(GroupId(group)).ok_or("no replica here")?;
+    if !partition.group().is_caught_up(to) {
+        return Err(format!("node {to} has not caught up"));
     }
+    partition.group().transfer_leader(to).await.map_err(|cause| cause.to_string())
 }

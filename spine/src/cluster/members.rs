@@ -7,46 +7,32 @@
 //!                      lost its data before then would be mistaken for a new node and vote again
 //!                      a replica is quarantined: ReplaceReplica, one at a time
 //!                      a partition is under-replicated: ExtendPartition, one at a time
-//!                      otherwise, if leadership is unbalanced: PreferLeader, a few at a time (leaders.rs)
+//!                      otherwise, if leadership is unbalanced: PreferLeader, a few at a time (balance.rs)
 //! ```
 //!
 //! Every decision depends only on the current metadata and the group's log, so a new leader resumes the work.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, PoisonError},
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
 use arqon_proto::{GroupId, NodeId, ReplicaId, wire};
 use arqon_raft::{Group, MembersStep, WantedMembers};
 use futures_util::{StreamExt, stream};
-use prost::Message;
-use tokio::time::{sleep, timeout};
+use tokio::{sync::watch, time::sleep};
 use wire::metadata_command::Command;
 
-use super::Report;
+use super::{Balancer, Reports};
 use crate::{
-    broker::Broker,
-    error::{Error, Why, error, invalid, not_found},
-    metadata::{MetadataState, Topic, metadata_replica, wanted_replicas},
-    peers::{Numbers, Request, ask},
+    metadata::{MetadataState, metadata_replica, wanted_replicas},
+    peer::status::{LostReplica, Progress, Report},
+    routing::Router,
 };
-
-/// Peer request: asks a group's leader to transfer leadership to a node.
-pub(crate) enum TransferLeader {}
-
-impl Request for TransferLeader {
-    const KIND: &'static str = "transfer-leader";
-    /// The group, and the node.
-    type Question = Numbers<2>;
-    type Answer = ();
-}
 
 /// The phase of a change whose new replica has not answered.
 const WAITS: &str = "waits for the new replica";
-/// How long a node removal waits for the node to stop being a voter.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(20);
 /// Polling intervals while a change is in progress and while idle.
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,33 +40,6 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const CHANGE_COUNT_MAX: usize = 4;
 /// How often the metadata leader checks for replicas to replace or add, and for leadership to rebalance.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a transfer of leadership may take.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(5);
-
-/// A replica that may not be trusted any more.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(crate) struct LostReplica {
-    /// Its group.
-    #[prost(uint64, tag = "1")]
-    pub group: u64,
-    /// Its number.
-    #[prost(uint64, tag = "2")]
-    pub replica: u64,
-}
-
-/// The progress of a replica change.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Progress {
-    /// The group.
-    #[prost(uint64, tag = "1")]
-    pub group: u64,
-    /// One line.
-    #[prost(string, tag = "2")]
-    pub phase: String,
-    /// The lag, in entries, of the new replica that is farthest behind.
-    #[prost(uint64, tag = "3")]
-    pub behind: u64,
-}
 
 /// A group led here whose members are to change.
 struct Change {
@@ -90,11 +49,25 @@ struct Change {
     finish: Option<wire::FinishMoveCommand>,
 }
 
-impl Broker {
+/// Changes the members of the groups led here.
+pub(crate) struct Membership {
+    router: Arc<Router>,
+    /// Progress of the replica reassignments that this node leads.
+    moves: Mutex<HashMap<GroupId, Progress>>,
+}
+
+impl Membership {
+    pub(crate) fn new(router: Arc<Router>) -> Self {
+        Self { router, moves: Mutex::default() }
+    }
+
+    pub(super) fn moves(&self) -> Vec<Progress> {
+        self.moves.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
     /// Changes members until stopped.
-    pub(crate) async fn run_members(self: Arc<Self>) {
-        let mut stopping = self.stopping.subscribe();
-        let mut published = self.metadata.watch();
+    pub(crate) async fn run(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
+        let mut published = self.router.metadata.watch();
         loop {
             let mut state = published.borrow_and_update().clone();
             let mut changes = self.changes(&state.state);
@@ -102,7 +75,7 @@ impl Broker {
             let round = async {
                 if !changes.is_empty() {
                     // Do not act on stale metadata: a replica of an earlier target may be gone.
-                    if !self.metadata.refresh().await {
+                    if !self.router.metadata.refresh().await {
                         return sleep(interval).await;
                     }
                     state = published.borrow_and_update().clone();
@@ -120,18 +93,18 @@ impl Broker {
     }
 
     fn changes(&self, state: &MetadataState) -> Vec<Change> {
-        if self.metadata.is_starting() {
+        if self.router.metadata.is_starting() {
             return Vec::new();
         }
         let nodes = state.nodes().iter().map(|info| NodeId(info.node));
-        let reachable: BTreeSet<NodeId> = nodes.filter(|node| self.host.peer_reachable(*node)).collect();
+        let reachable: BTreeSet<NodeId> = nodes.filter(|node| self.router.host.peer_reachable(*node)).collect();
         let is_reachable = |wanted: &BTreeMap<ReplicaId, NodeId>, group: &Group| {
             let voters = group.voters();
             let mut new = wanted.iter().filter(|(replica, _)| !voters.contains_key(replica));
             new.all(|(_, node)| reachable.contains(node))
         };
         let mut changes = Vec::new();
-        let metadata = self.metadata.group();
+        let metadata = self.router.metadata.group();
         if metadata.is_ready() {
             let voters = metadata.voters();
             let all = state.nodes().iter().map(|info| (ReplicaId(metadata_replica(info)), NodeId(info.node)));
@@ -155,7 +128,7 @@ impl Broker {
             .collect();
         let mut copying_count = 0;
         for placement in state.topics().flat_map(|topic| &topic.partitions) {
-            let Some(partition) = self.replicas.get(GroupId(placement.group)) else { continue };
+            let Some(partition) = self.router.replicas.get(GroupId(placement.group)) else { continue };
             let group = partition.group();
             if !group.is_ready() {
                 continue;
@@ -191,7 +164,7 @@ impl Broker {
             Ok(MembersStep::Done) => {
                 if let Some(finish) = finish {
                     let command = Command::FinishMove(finish);
-                    if let Err(refused) = self.metadata.submit(command).await {
+                    if let Err(refused) = self.router.metadata.submit(command).await {
                         tracing::debug!(group = id.0, refused = refused.message, "move not finished");
                     } else {
                         tracing::info!(group = id.0, "replicas have changed");
@@ -215,167 +188,42 @@ impl Broker {
         moves.retain(|group, _| {
             let is_moving = |at: &wire::PartitionPlacement| at.group == group.0 && !at.target.is_empty();
             let moving = state.topics().flat_map(|topic| &topic.partitions).any(is_moving);
-            moving && self.replicas.get(*group).is_some_and(|partition| partition.group().is_ready())
+            moving && self.router.replicas.get(*group).is_some_and(|partition| partition.group().is_ready())
         });
     }
+}
 
-    /// On the metadata leader: replaces quarantined replicas, extends under-replicated partitions and balances
-    /// leadership, until stopped.
-    pub(crate) async fn run_upkeep(self: Arc<Self>) {
-        let mut stopping = self.stopping.subscribe();
-        loop {
-            tokio::select! {
-                () = sleep(UPKEEP_INTERVAL) => {}
-                _ = stopping.wait_for(|stopping| *stopping) => return,
-            }
-            if !self.metadata.group().is_ready() || self.metadata.is_starting() {
-                continue;
-            }
-            let published = self.metadata.published();
-            let to_extend = published.state.to_extend();
-            if let Some(group) = to_extend {
-                let command = Command::ExtendPartition(wire::ExtendPartitionCommand { group });
-                if let Err(refused) = self.metadata.submit(command).await {
-                    tracing::debug!(refused = refused.message, "partition not extended");
-                }
-            }
-            let reports = self.reports().await;
-            let lost = to_replace(&published.state, &reports);
-            if let Some(lost) = lost {
-                tracing::warn!(group = lost.group, replica = lost.replica, "replacing a quarantined replica");
-                let command = wire::ReplaceReplicaCommand { group: lost.group, replica: lost.replica };
-                if let Err(refused) = self.metadata.submit(Command::ReplaceReplica(command)).await {
-                    tracing::debug!(refused = refused.message, "replica not replaced");
-                }
-            }
-            if to_extend.is_none() && lost.is_none() {
-                self.even_out_leaders().await;
+/// On the metadata leader: replaces quarantined replicas, extends under-replicated partitions and balances
+/// leadership, until stopped.
+pub(crate) async fn run_upkeep(reports: Arc<Reports>, balancer: Arc<Balancer>, mut stopping: watch::Receiver<bool>) {
+    let router = &reports.router;
+    loop {
+        tokio::select! {
+            () = sleep(UPKEEP_INTERVAL) => {}
+            _ = stopping.wait_for(|stopping| *stopping) => return,
+        }
+        if !router.metadata.group().is_ready() || router.metadata.is_starting() {
+            continue;
+        }
+        let published = router.metadata.published();
+        let to_extend = published.state.to_extend();
+        if let Some(group) = to_extend {
+            let command = Command::ExtendPartition(wire::ExtendPartitionCommand { group });
+            if let Err(refused) = router.metadata.submit(command).await {
+                tracing::debug!(refused = refused.message, "partition not extended");
             }
         }
-    }
-
-    /// Makes `to` the partition's preferred leader and transfers leadership to it.
-    ///
-    /// # Errors
-    /// TARGET_NOT_FOUND, VALIDATION_ERROR naming `to`, or NOT_LEADER if it did not take over in time.
-    pub(crate) async fn move_leader(&self, topic: &Topic, partition: u32, to: NodeId) -> Result<(), Error> {
-        let name = format!("{}/{partition}", topic.config.name);
-        let placement = topic.partitions.get(partition as usize).ok_or_else(|| not_found("partition", &name))?;
-        if self.nodes().iter().all(|info| info.node != to.0) {
-            return Err(invalid("to", format!("the cluster has no node {to}")));
-        }
-        if !self.host.peer_reachable(to) {
-            return Err(invalid("to", format!("node {to} cannot be reached")));
-        }
-        let command = wire::PreferLeaderCommand { group: placement.group, node: to.0, pinned: true };
-        self.metadata.submit(Command::PreferLeader(command)).await?;
-        self.metadata.refresh().await;
-        let request = Numbers([placement.group, to.0]);
-        let moved = async {
-            loop {
-                let leader = self.reports().await.into_iter().find(|(_, report)| report.led.contains(&placement.group));
-                match leader {
-                    Some((leader, _)) if leader == to => return,
-                    // The transfer is rejected while the target lags, so it is retried.
-                    Some((leader, _)) => drop(ask::<TransferLeader>(&self.host, leader, &request).await),
-                    None => {}
-                }
-                sleep(BUSY_INTERVAL).await;
-            }
-        };
-        let late = || format!("node {to} has not taken {name} over yet; it will when it has caught up");
-        timeout(TRANSFER_PATIENCE, moved).await.map_err(|_| error(Why::NotLeader(None), late()))
-    }
-
-    pub(crate) async fn hand_to(&self, Numbers([group, to]): Numbers<2>) -> Result<(), String> {
-        let to = NodeId(to);
-        let partition = self.replicas.get(GroupId(group)).ok_or("no replica here")?;
-        if !partition.group().is_caught_up(to) {
-            return Err(format!("node {to} has not caught up"));
-        }
-        partition.group().transfer_leader(to).await.map_err(|cause| cause.to_string())
-    }
-
-    /// The replica changes in progress, according to `reports`.
-    pub(crate) fn move_statuses<'a>(
-        topics: impl Iterator<Item = &'a Arc<Topic>>,
-        reports: &[(NodeId, Report)],
-    ) -> Vec<wire::MoveStatus> {
-        let mut statuses = Vec::new();
-        for topic in topics {
-            for (partition, at) in topic.partitions.iter().enumerate().filter(|(_, at)| !at.target.is_empty()) {
-                let nodes = |list: &[wire::ReplicaNode], other: &[wire::ReplicaNode]| {
-                    let is_new = |at: &&wire::ReplicaNode| other.iter().all(|known| known.replica != at.replica);
-                    list.iter().filter(is_new).map(|at| at.node).collect()
-                };
-                // Replicas of an earlier target, which may have joined already, are removed as well.
-                let were_wanted = [at.replicas.as_slice(), &at.extra].concat();
-                let mut told = reports.iter().flat_map(|(_, report)| &report.moves);
-                let progress = told.find(|progress| progress.group == at.group).cloned().unwrap_or_default();
-                statuses.push(wire::MoveStatus {
-                    tenant: topic.config.tenant.clone(),
-                    topic: topic.config.name.clone(),
-                    partition: partition as u32,
-                    from: nodes(&were_wanted, &at.target),
-                    to: nodes(&at.target, &at.replicas),
-                    phase: progress.phase,
-                    behind: progress.behind,
-                });
+        let reports = reports.collect().await;
+        let lost = to_replace(&published.state, &reports);
+        if let Some(lost) = lost {
+            tracing::warn!(group = lost.group, replica = lost.replica, "replacing a quarantined replica");
+            let command = wire::ReplaceReplicaCommand { group: lost.group, replica: lost.replica };
+            if let Err(refused) = router.metadata.submit(Command::ReplaceReplica(command)).await {
+                tracing::debug!(refused = refused.message, "replica not replaced");
             }
         }
-        statuses
-    }
-
-    /// The group of a partition that a request names.
-    ///
-    /// # Errors
-    /// TARGET_NOT_FOUND naming it.
-    pub(crate) fn group_of(&self, tenant: &str, topic: &str, partition: u32) -> Result<(Arc<Topic>, u64), Error> {
-        self.require_started()?;
-        let published = self.metadata.published();
-        let topic = published.state.topic(tenant, topic).cloned().ok_or_else(|| not_found("topic", topic))?;
-        let placement = topic.partitions.get(partition as usize);
-        let group = placement
-            .map(|at| at.group)
-            .ok_or_else(|| not_found("partition", &format!("{}/{partition}", topic.config.name)))?;
-        Ok((topic, group))
-    }
-
-    /// Carries out a change of the cluster.
-    ///
-    /// # Errors
-    /// What the metadata refuses.
-    pub(crate) async fn change_cluster(&self, command: Command) -> Result<(), Error> {
-        if let Command::RemoveNode(wire::RemoveNodeCommand { node }) = &command
-            && *node == self.node.0
-        {
-            let message = format!("node {node} cannot remove itself: ask another node with --server");
-            return Err(error(Why::Invalid, message).about("node"));
-        }
-        let removed = match &command {
-            Command::RemoveNode(wire::RemoveNodeCommand { node }) => Some(NodeId(*node)),
-            _ => None,
-        };
-        self.metadata.submit(command).await?;
-        // Make the change visible to the next request to this node.
-        self.metadata.refresh().await;
-        if let Some(node) = removed
-            && timeout(LEAVE_PATIENCE, self.left(node)).await.is_err()
-        {
-            let message = format!(
-                "node {node} is no longer in the list of nodes, but its vote still counts for the metadata, as long as no majority \
-                 agrees to go on without it: keep it running, and see to the nodes that are away"
-            );
-            return Err(error(Why::UnknownOutcome, message).about("node"));
-        }
-        Ok(())
-    }
-
-    /// Waits until `node` is no longer a metadata voter. Only then is it safe to stop, because shrinking from two nodes
-    /// to one needs both votes.
-    async fn left(&self, node: NodeId) {
-        while self.metadata.group().voters().values().any(|voter| *voter == node) {
-            sleep(BUSY_INTERVAL).await;
+        if to_extend.is_none() && lost.is_none() {
+            balancer.even_out_leaders().await;
         }
     }
 }

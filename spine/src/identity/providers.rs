@@ -5,25 +5,18 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arqon_proto::{FORMAT_POLICIES, Issuer, limits::ISSUER_ANSWER_SIZE_MAX, usable_keys, wire};
+use arqon_proto::{FORMAT_POLICIES, Issuer, NodeId, limits::ISSUER_ANSWER_SIZE_MAX, usable_keys, wire};
 use futures_util::{FutureExt, future::join_all};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use wire::metadata_command::Command;
 
+use super::Identity;
 use crate::{
-    broker::Broker,
+    cluster::Health,
     extensions::Providers,
-    peers::{Opaque, Request, ask},
+    metadata::MetadataGroup,
+    peer::{Opaque, ask, requests::AskProvider},
 };
-
-/// RPC to the metadata leader: a client presented an unknown key for this issuer.
-pub(crate) enum AskProvider {}
-
-impl Request for AskProvider {
-    const KIND: &'static str = "ask-provider";
-    type Question = Opaque;
-    type Answer = ();
-}
 
 /// Key refresh interval.
 const PAUSE: Duration = Duration::from_secs(600);
@@ -34,10 +27,19 @@ const ANSWER_PATIENCE: Duration = Duration::from_secs(20);
 /// Minimum interval between unknown-key notifications to the leader.
 const TELL_PAUSE: Duration = Duration::from_secs(1);
 
-impl Broker {
+/// Fetches keys while this node leads the metadata, and otherwise reports unknown keys to the leader.
+pub(crate) struct KeyFetcher {
+    pub node: NodeId,
+    pub identity: Arc<Identity>,
+    pub metadata: MetadataGroup,
+    pub health: Arc<Health>,
+    pub providers: Option<Arc<dyn Providers>>,
+}
+
+impl KeyFetcher {
     /// Keeps the keys of all configured issuers fresh, as long as the node runs.
-    pub(crate) async fn run_providers(self: Arc<Self>) {
-        let Some(providers) = &self.extensions.providers else { return };
+    pub(crate) async fn run(self) {
+        let Some(providers) = &self.providers else { return };
         let issuers: Vec<_> = self.identity.settings.issuers().cloned().collect();
         join_all(issuers.iter().map(|issuer| self.follow_provider(issuer, &**providers))).await;
     }
@@ -130,10 +132,5 @@ impl Broker {
         let is_new = known.is_none_or(|known| known.keys != told.keys);
         let command = Command::SetIssuerKeys(wire::SetIssuerKeysCommand { keys: Some(told) });
         self.metadata.submit_once(command).await.map(|()| is_new).map_err(|refused| refused.message)
-    }
-
-    /// Handles another node's report of an unknown key.
-    pub(crate) fn ask_provider(&self, issuer: &Opaque) {
-        self.identity.ask_again(&String::from_utf8_lossy(&issuer.0));
     }
 }

@@ -8,17 +8,6 @@ use std::{
 
 use arqon_proto::{Session, wire};
 
-use crate::peers::Request;
-
-/// Asks a node whether it has accepted a token that a revocation names.
-pub(crate) enum HasSeenToken {}
-
-impl Request for HasSeenToken {
-    const KIND: &'static str = "has-seen-token";
-    type Question = wire::Revocation;
-    type Answer = bool;
-}
-
 /// Entries of one generation. The older of two is dropped when the newer is full.
 const GENERATION_SIZE: usize = 50_000;
 

@@ -17,10 +17,9 @@ use wire::metadata_command::Command;
 use super::MetadataState;
 use crate::{
     capacity::ReplicaLimit,
-    cluster::{GetPulse, Pulse},
     error::{Error, Why, error, invalid},
     panics::contained_now,
-    peers::ask_all,
+    peer::{ask_all, requests::GetPulse, status::Pulse},
 };
 
 /// How long a node whose capacity is unknown may take to report it.

@@ -23,28 +23,13 @@ use super::{
 };
 use crate::{
     clock,
-    cluster::format_max,
     error::{Error, Why, error},
-    peers::{Numbers, Opaque, Request, ask, unanswered},
+    peer::{
+        Numbers, Opaque, ask,
+        requests::{GetCommitted, SubmitCommand, format_max},
+        unanswered,
+    },
 };
-
-/// Peer request: forwards a command to the metadata leader and returns its outcome.
-pub(crate) enum SubmitCommand {}
-
-impl Request for SubmitCommand {
-    const KIND: &'static str = "metadata";
-    type Question = Opaque;
-    type Answer = Opaque;
-}
-
-/// Peer request: asks the metadata leader for the log index that a starting node must apply.
-pub(crate) enum GetCommitted {}
-
-impl Request for GetCommitted {
-    const KIND: &'static str = "metadata-committed";
-    type Question = ();
-    type Answer = Numbers<1>;
-}
 
 /// How long a command may take, elections included.
 const SUBMIT_PATIENCE: Duration = Duration::from_secs(10);

@@ -1,0 +1,114 @@
+//! Every operation that a client can request, implemented and authorized once for all ports.
+//!
+//! An operation takes the caller's session and a request message, checks the permission first, and returns a response
+//! message or an [`Error`](crate::error::Error). It knows nothing about frames or gRPC. The permission that each request
+//! needs is in `arqon_proto::Needs`.
+
+mod access;
+mod circuits;
+mod cluster;
+mod groups;
+mod jobs;
+mod listing;
+mod operators;
+mod policies;
+mod queues;
+mod records;
+mod replays;
+mod tokens;
+mod topics;
+
+pub(crate) use access::{Credentials, authorize};
+pub(crate) use jobs::WorkerConnection;
+pub(crate) use listing::Listing;
+pub(crate) use tokens::Revoked;
+
+use std::sync::Arc;
+
+use crate::{
+    cluster::{Health, Reports},
+    identity::Identity,
+    operators::Operators,
+    policies::Policies,
+    routing::{Router, statuses::PartitionStatuses},
+};
+
+/// The components that the operations are built from.
+pub(crate) struct Dependencies {
+    pub router: Arc<Router>,
+    pub statuses: PartitionStatuses,
+    pub reports: Arc<Reports>,
+    pub operators: Arc<Operators>,
+    pub health: Arc<Health>,
+    pub policies: Arc<Policies>,
+    pub identity: Arc<Identity>,
+    /// The cluster's name.
+    pub cluster: String,
+    /// `auth.strict_permissions` of the configuration.
+    pub strict_permissions: bool,
+}
+
+/// All operations, by subject.
+pub(crate) struct Api {
+    pub topics: topics::TopicApi,
+    pub records: records::RecordApi,
+    pub jobs: jobs::JobApi,
+    pub queues: queues::QueueApi,
+    pub groups: groups::GroupApi,
+    pub circuits: circuits::CircuitApi,
+    pub replays: replays::ReplayApi,
+    pub operators: operators::OperatorApi,
+    pub policies: policies::PolicyApi,
+    pub tokens: tokens::TokenApi,
+    pub cluster: cluster::ClusterApi,
+}
+
+impl Api {
+    pub(crate) fn new(dependencies: Dependencies) -> Self {
+        let Dependencies {
+            router,
+            statuses,
+            reports,
+            operators,
+            health,
+            policies,
+            identity,
+            cluster,
+            strict_permissions,
+        } = dependencies;
+        let access = Arc::new(access::WorkerAccess::new(router.clone(), identity.clone(), strict_permissions));
+        Self {
+            topics: topics::TopicApi {
+                router: router.clone(),
+                statuses: statuses.clone(),
+                reports: reports.clone(),
+                access: access.clone(),
+            },
+            records: records::RecordApi { router: router.clone(), operators: operators.clone() },
+            jobs: jobs::JobApi { router: router.clone(), operators: operators.clone(), access },
+            queues: queues::QueueApi { router: router.clone() },
+            groups: groups::GroupApi { router: router.clone(), statuses: statuses.clone() },
+            circuits: circuits::CircuitApi {
+                router: router.clone(),
+                statuses: statuses.clone(),
+                operators: operators.clone(),
+                health: health.clone(),
+            },
+            replays: replays::ReplayApi {
+                router: router.clone(),
+                statuses: statuses.clone(),
+                operators: operators.clone(),
+                health: health.clone(),
+            },
+            operators: operators::OperatorApi { router: router.clone(), statuses, operators, health: health.clone() },
+            policies: policies::PolicyApi {
+                router: router.clone(),
+                reports: reports.clone(),
+                health: health.clone(),
+                policies,
+            },
+            tokens: tokens::TokenApi { router: router.clone(), health, identity },
+            cluster: cluster::ClusterApi { router, reports, cluster },
+        }
+    }
+}

@@ -1,0 +1,280 @@
+//! Consumer groups and worker groups. Any node accepts a request. It forwards it to the consumer group's coordinator,
+//! which is a partition leader, or for a worker group to the leaders of all partitions of the jobs topic.
+
+use std::sync::Arc;
+
+use arqon_proto::{
+    CONSUMER_TOPIC, FORMAT_CIRCUITS, SYSTEM_TENANT, Session, TopicClass, check_tenant, partition_of, wire,
+};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use wire::{list_offsets::At, reset_consumer_group_request::To};
+
+use super::authorize;
+use crate::{
+    error::{Error, Why, error, invalid, not_found},
+    metadata::{Meant, Topic},
+    routing::{
+        PARTITION_COUNT_MAX, Router,
+        leader_requests::{ChangeConsumers, FindOffset, ForgetGroup, ListConsumers, SyncConsumer},
+        placement,
+        statuses::PartitionStatuses,
+    },
+};
+
+pub(crate) struct GroupApi {
+    pub(super) router: Arc<Router>,
+    pub(super) statuses: PartitionStatuses,
+}
+
+impl GroupApi {
+    /// Forwards a group member's sync request to the coordinator and returns the response.
+    ///
+    /// # Errors
+    /// UPGRADE_UNFINISHED; TARGET_NOT_FOUND and TOPIC_RECREATED; see `Partition::sync_consumer`.
+    pub(crate) async fn sync_consumer(
+        &self,
+        session: &Session,
+        request: wire::ConsumerSync,
+    ) -> Result<wire::ConsumerAssignment, Error> {
+        authorize(session, &request)?;
+        let consumers = self.consumer_topic()?;
+        let tenant = &session.tenant;
+        // Check only the topic id: recovery counts are per partition, and offset commits carry them.
+        let meant = Meant { topic_id: &request.topic_id, partition: u32::MAX, recoveries: 0 };
+        self.router.metadata.published().state.check_meant(tenant, &request.topic, meant)?;
+        let topic = self.read_in_groups(tenant, &request.topic)?;
+        let home = Self::home(&consumers, tenant, &request.group);
+        let request = wire::SyncConsumerRequest {
+            group: home.group,
+            key: Some(key(&topic, &request.group)),
+            partition_count: topic.partitions.len() as u32,
+            sync: Some(request),
+        };
+        self.router.at_leader::<SyncConsumer>(home, &request).await
+    }
+
+    /// The consumer groups of a topic, or the one of that name.
+    ///
+    /// # Errors
+    /// As [`Self::sync_consumer`].
+    pub(crate) async fn list_consumer_groups(
+        &self,
+        session: &Session,
+        request: wire::ListConsumerGroupsRequest,
+    ) -> Result<wire::ListConsumerGroupsResponse, Error> {
+        authorize(session, &request)?;
+        let tenant = &*session.tenant;
+        let consumers = self.consumer_topic()?;
+        let topic = self.read_in_groups(tenant, &request.topic)?;
+        let home = Some(Self::home(&consumers, tenant, &request.group)).filter(|_| !request.group.is_empty());
+        let homes = consumers.partitions.iter().filter(|at| home.is_none_or(|home| home.group == at.group)).cloned();
+        let homes: Vec<wire::PartitionPlacement> = homes.collect();
+        let asked = homes.into_iter().map(|home| {
+            let (tenant, topic_id) = (tenant.to_owned(), topic.uuid());
+            let question = wire::ListConsumersRequest { group: home.group, tenant, topic_id };
+            async move { self.router.at_leader::<ListConsumers>(&home, &question).await }
+        });
+        let known: Vec<_> = stream::iter(asked).buffered(PARTITION_COUNT_MAX).try_collect().await?;
+        let statuses = self.statuses.leader_statuses(&topic).await;
+        let name = |state: &wire::ConsumerGroupState| state.key.as_ref().map_or(String::new(), |key| key.name.clone());
+        let known = known.into_iter().flat_map(|known: wire::ConsumerGroups| known.groups);
+        let wanted = known.filter(|state| request.group.is_empty() || name(state) == request.group);
+        let mut groups: Vec<_> = wanted
+            .map(|state| wire::ConsumerGroupStatus {
+                name: name(&state),
+                partitions: partitions(&topic, &statuses, &state.shares),
+                members: state.members,
+                empty_since_ms: state.empty_since_ms,
+            })
+            .collect();
+        groups.sort_by(|one, other| one.name.cmp(&other.name));
+        let is_silent = |partition: &u32| statuses.iter().all(|status| status.partition != *partition);
+        let silent = (0..topic.partitions.len() as u32).filter(is_silent).collect();
+        Ok(wire::ListConsumerGroupsResponse { groups, silent })
+    }
+
+    /// Resets the offsets of a group that has no members.
+    ///
+    /// # Errors
+    /// Also OFFSET_OUT_OF_RANGE, and VALIDATION_ERROR while the group has members.
+    pub(crate) async fn reset_consumer_group(
+        &self,
+        session: &Session,
+        request: wire::ResetConsumerGroupRequest,
+    ) -> Result<wire::ResetConsumerGroupResponse, Error> {
+        authorize(session, &request)?;
+        let tenant = &*session.tenant;
+        let consumers = self.consumer_topic()?;
+        let topic = self.read_in_groups(tenant, &request.topic)?;
+        check_tenant("group", &request.group).map_err(|cause| invalid("group", cause))?;
+        let to = request.to.ok_or_else(|| invalid("to", "say to where"))?;
+        let partitions = match (request.partition, to) {
+            (Some(partition), _) => vec![partition],
+            (None, To::Offset(_)) if topic.partitions.len() > 1 => {
+                return Err(invalid("partition", "an offset is one of a partition: say which"));
+            }
+            (None, _) => (0..topic.partitions.len() as u32).collect(),
+        };
+        let topic = &topic;
+        let found = partitions.into_iter().map(|partition| async move {
+            let offset = self.offset_at(topic, partition, to).await?;
+            let recoveries = topic.partitions[partition as usize].recoveries;
+            let position = Some(wire::ConsumerPosition { offset, recoveries, ..Default::default() });
+            Ok::<_, Error>(wire::ConsumerCommit { partition, position, ..Default::default() })
+        });
+        let resets: Vec<_> = stream::iter(found).buffered(PARTITION_COUNT_MAX).try_collect().await?;
+        let set = |reset: &wire::ConsumerCommit| wire::ConsumerPartitionStatus {
+            partition: reset.partition,
+            committed: reset.position.clone(),
+            ..Default::default()
+        };
+        let partitions = resets.iter().map(set).collect();
+        self.change_consumers(&consumers, topic, &request.group, resets, false).await?;
+        Ok(wire::ResetConsumerGroupResponse { partitions })
+    }
+
+    /// Deletes a worker group from all partitions of a jobs topic, or a consumer group. Returns the number of
+    /// partitions that had it. See [`crate::partition::Partition::delete_group`].
+    ///
+    /// # Errors
+    /// As that method; TARGET_NOT_FOUND naming the topic or group; VALIDATION_ERROR. If a partition refuses, nothing is
+    /// deleted, unless a worker joins concurrently. Safe to retry.
+    pub(crate) async fn delete(
+        &self,
+        session: &Session,
+        request: wire::DeleteGroupRequest,
+    ) -> Result<wire::DeleteGroupResponse, Error> {
+        authorize(session, &request)?;
+        check_tenant("group", &request.group).map_err(|cause| invalid("group", cause))?;
+        let topic = self.router.own_topic(&session.tenant, &request.topic)?;
+        if topic.config.class != TopicClass::Jobs.name() {
+            let partition_count = self.delete_consumer_group(&topic, &request.group, request.force).await?;
+            return Ok(wire::DeleteGroupResponse { partition_count });
+        }
+        let known_count = self.forget_all(&topic, &request, true).await?;
+        if known_count == 0 {
+            return Err(not_found("group", &request.group).about("group"));
+        }
+        self.forget_all(&topic, &request, false).await?;
+        Ok(wire::DeleteGroupResponse { partition_count: known_count })
+    }
+
+    /// How many partitions know the group.
+    async fn forget_all(
+        &self,
+        topic: &Topic,
+        request: &wire::DeleteGroupRequest,
+        only_check: bool,
+    ) -> Result<u32, Error> {
+        let asked = (0..topic.partitions.len()).map(|partition| async move {
+            let placement = &topic.partitions[partition];
+            let (name, force) = (request.group.clone(), request.force);
+            let request = wire::ForgetGroupRequest { group: placement.group, name, force, only_check };
+            self.router.at_leader::<ForgetGroup>(placement, &request).await
+        });
+        let known: Vec<bool> = stream::iter(asked).buffered(PARTITION_COUNT_MAX).try_collect().await?;
+        Ok(known.into_iter().filter(|known| *known).count() as u32)
+    }
+
+    /// The system topic whose partitions coordinate consumer groups.
+    ///
+    /// # Errors
+    /// UPGRADE_UNFINISHED if the cluster does not have it yet; OVERLOADED while this node catches up.
+    fn consumer_topic(&self) -> Result<Arc<Topic>, Error> {
+        self.router.require_started()?;
+        let published = self.router.metadata.published();
+        published.state.require_format(FORMAT_CIRCUITS)?;
+        published.state.topic(SYSTEM_TENANT, CONSUMER_TOPIC).cloned().ok_or_else(|| not_found("topic", CONSUMER_TOPIC))
+    }
+
+    /// The partition that coordinates a group. Groups with the same name share it, whichever topics they read.
+    fn home<'a>(consumers: &'a Topic, tenant: &str, group: &str) -> &'a wire::PartitionPlacement {
+        let key = format!("{tenant}/{group}");
+        &consumers.partitions[partition_of(key.as_bytes(), consumers.partitions.len() as u32) as usize]
+    }
+
+    /// A topic that consumer groups may read.
+    fn read_in_groups(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
+        let topic = self.router.own_topic(tenant, name)?;
+        if topic.config.class == TopicClass::Jobs.name() {
+            let message = format!("{name} is a queue: its groups are those of its workers, as in `arqon work {name}`");
+            return Err(invalid("topic", message));
+        }
+        Ok(topic)
+    }
+
+    /// Deletes a consumer group and returns the number of committed offsets it had.
+    ///
+    /// # Errors
+    /// VALIDATION_ERROR while it has members and `force` is not set; TARGET_NOT_FOUND.
+    async fn delete_consumer_group(&self, topic: &Topic, group: &str, force: bool) -> Result<u32, Error> {
+        self.change_consumers(&*self.consumer_topic()?, topic, group, Vec::new(), force).await
+    }
+
+    async fn change_consumers(
+        &self,
+        consumers: &Topic,
+        topic: &Topic,
+        group: &str,
+        resets: Vec<wire::ConsumerCommit>,
+        force: bool,
+    ) -> Result<u32, Error> {
+        let home = Self::home(consumers, &topic.config.tenant, group);
+        let request = wire::ChangeConsumersRequest { group: home.group, key: Some(key(topic, group)), resets, force };
+        self.router.at_leader::<ChangeConsumers>(home, &request).await
+    }
+
+    async fn offset_at(&self, topic: &Topic, partition: u32, to: To) -> Result<u64, Error> {
+        let name = format!("{}/{partition}", topic.config.name);
+        let placement = placement(topic, partition)?;
+        let find = |at| wire::FindOffsetRequest {
+            group: placement.group,
+            list: Some(wire::ListOffsets { at: Some(at), ..Default::default() }),
+        };
+        let offset = match to {
+            To::Earliest(_) => return self.router.at_leader::<FindOffset>(placement, &find(At::Earliest(true))).await,
+            To::Latest(_) => return self.router.at_leader::<FindOffset>(placement, &find(At::Latest(true))).await,
+            To::TimeMs(time_ms) => {
+                return self.router.at_leader::<FindOffset>(placement, &find(At::TimeMs(time_ms))).await;
+            }
+            To::Offset(offset) => offset,
+        };
+        let first = self.router.at_leader::<FindOffset>(placement, &find(At::Earliest(true))).await?;
+        let end = self.router.at_leader::<FindOffset>(placement, &find(At::Latest(true))).await?;
+        if (first..=end).contains(&offset) {
+            return Ok(offset);
+        }
+        let message = format!("{name} has offsets from {first} on, and ends at {end}");
+        Err(error(Why::OutOfRange { log_start: first }, message))
+    }
+}
+
+fn key(topic: &Topic, group: &str) -> wire::ConsumerGroupKey {
+    wire::ConsumerGroupKey {
+        tenant: topic.config.tenant.clone(),
+        topic: topic.config.name.clone(),
+        topic_id: topic.uuid(),
+        name: group.to_owned(),
+    }
+}
+
+/// Every partition of the topic, with the group's state for it.
+fn partitions(
+    topic: &Topic,
+    statuses: &[wire::PartitionStatus],
+    shares: &[wire::ConsumerShareState],
+) -> Vec<wire::ConsumerPartitionStatus> {
+    let status = |partition| {
+        let share = shares.iter().find(|share| share.partition == partition).cloned().unwrap_or_default();
+        let leader = statuses.iter().find(|status| status.partition == partition);
+        wire::ConsumerPartitionStatus {
+            partition,
+            owner: share.owner,
+            committed: share.position,
+            log_start: leader.map_or(0, |leader| leader.log_start),
+            end: leader.map_or(0, |leader| leader.committed),
+            moves: share.ends,
+        }
+    };
+    (0..topic.partitions.len() as u32).map(status).collect()
+}

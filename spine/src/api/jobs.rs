@@ -1,0 +1,123 @@
+//! Operations on single jobs: lease, settle, renew, describe and cancel.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use arqon_proto::{GroupId, Session, wire};
+
+use super::{Credentials, access::WorkerAccess, authorize};
+use crate::{
+    error::Error,
+    metadata::Meant,
+    operators::Operators,
+    partition::{Operator, Partition},
+    routing::Router,
+};
+
+/// Number of clients that have connected to this process.
+static CONNECTION_COUNT: AtomicU64 = AtomicU64::new(0);
+
+/// A client connection, as the queues know it.
+pub(crate) struct WorkerConnection {
+    /// Unique in this process, starting at 1.
+    id: u64,
+    /// Partitions to which this connection has reported jobs that workers hold but have not started.
+    reported_to: Mutex<BTreeMap<GroupId, Partition>>,
+}
+
+impl WorkerConnection {
+    pub(crate) fn open() -> Self {
+        Self { id: CONNECTION_COUNT.fetch_add(1, Ordering::Relaxed) + 1, reported_to: Mutex::default() }
+    }
+
+    /// Notifies the queues that the client has disconnected.
+    pub(crate) fn close(&self) {
+        let partitions = std::mem::take(&mut *self.reported_to.lock().unwrap_or_else(PoisonError::into_inner));
+        partitions.into_values().for_each(|partition| partition.disconnected(self.id));
+    }
+}
+
+pub(crate) struct JobApi {
+    pub(super) router: Arc<Router>,
+    pub(super) operators: Arc<Operators>,
+    pub(super) access: Arc<WorkerAccess>,
+}
+
+impl JobApi {
+    /// Answers a request for jobs that only checks the worker's permissions.
+    pub(crate) fn check_worker(&self, session: &Session, request: &wire::Work) -> Result<(), Error> {
+        self.access.check_worker(session, request)
+    }
+
+    /// Admits a request for jobs, and returns its partition and the operator that the worker acts as. The port leases
+    /// the jobs once the client can receive them.
+    pub(crate) fn admit_worker(
+        &self,
+        session: &Session,
+        request: &wire::Work,
+    ) -> Result<(Partition, Option<Operator>), Error> {
+        self.access.authorize_worker(session, request)?;
+        // Look up the partition first: a starting node does not know the operators yet either.
+        let meant = Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
+        let partition = self.router.meant_partition(session, &request.topic, meant).map_err(Error::for_poll)?;
+        if request.operator_id.is_empty() {
+            return Ok((partition, None));
+        }
+        let registration = self.operators.admit(session, &request.operator_id, &request.worker)?;
+        if request.replays() != wire::WorkReplays::None {
+            self.operators.note_replay_worker(&session.tenant, &registration, &request.topic);
+        }
+        let wire::OperatorRegistration { operator_id: id, version, operator_type, .. } = registration;
+        Ok((partition, Some(Operator { id, version, operator_type })))
+    }
+
+    pub(crate) async fn ack(&self, credentials: &Credentials, request: wire::Ack) -> Result<wire::Settled, Error> {
+        let session = self.access.authorize_settlement(credentials, &request)?;
+        self.router.partition(&session, &request.topic, request.partition)?.ack(request).await
+    }
+
+    pub(crate) async fn nack(&self, credentials: &Credentials, request: wire::Nack) -> Result<wire::Settled, Error> {
+        let session = self.access.authorize_settlement(credentials, &request)?;
+        self.router.partition(&session, &request.topic, request.partition)?.nack(request).await
+    }
+
+    pub(crate) async fn renew(
+        &self,
+        credentials: &Credentials,
+        connection: &WorkerConnection,
+        request: wire::Renew,
+    ) -> Result<wire::Settled, Error> {
+        let session = self.access.authorize_settlement(credentials, &request)?;
+        let partition = self.router.partition(&session, &request.topic, request.partition)?;
+        if !request.unstarted.is_empty() {
+            let mut reported_to = connection.reported_to.lock().unwrap_or_else(PoisonError::into_inner);
+            reported_to.entry(partition.group_id()).or_insert_with(|| partition.clone());
+        }
+        partition.renew(request, connection.id).await
+    }
+
+    pub(crate) async fn describe(
+        &self,
+        session: &Session,
+        request: wire::DescribeJob,
+    ) -> Result<wire::JobDescription, Error> {
+        authorize(session, &request)?;
+        let meant = Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
+        self.router.meant_partition(session, &request.topic, meant)?.describe_job(&request).await
+    }
+
+    pub(crate) async fn cancel(
+        &self,
+        session: &Session,
+        request: wire::CancelJob,
+    ) -> Result<wire::JobDescription, Error> {
+        authorize(session, &request)?;
+        let meant = Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
+        self.router.meant_partition(session, &request.topic, meant)?.cancel_job(&request).await
+    }
+}

@@ -1,0 +1,139 @@
+//! Operator operations: list the registered operators, and promote the version that takes a queue's live jobs.
+
+use std::sync::Arc;
+
+use arqon_proto::{FORMAT_OUTCOMES, Need, OPERATOR_TOPIC, SYSTEM_TENANT, Session, Verb, wire};
+use wire::metadata_command::Command;
+
+use super::{Listing, authorize};
+use crate::{
+    cluster::Health,
+    error::{Error, Why, error, invalid},
+    metadata::is_of_one_operator,
+    operators::Operators,
+    routing::{Router, statuses::PartitionStatuses},
+};
+
+pub(crate) struct OperatorApi {
+    pub(super) router: Arc<Router>,
+    pub(super) statuses: PartitionStatuses,
+    pub(super) operators: Arc<Operators>,
+    pub(super) health: Arc<Health>,
+}
+
+impl OperatorApi {
+    pub(crate) async fn list(
+        &self,
+        session: &Session,
+        request: wire::ListOperatorsRequest,
+    ) -> Result<Listing<wire::ListOperatorsResponse>, Error> {
+        authorize(session, &request)?;
+        let is_current = self.receives_heartbeats().await;
+        let operators = self.operators.list(&session.tenant);
+        Ok(Listing { response: wire::ListOperatorsResponse { operators }, is_current })
+    }
+
+    /// Promotes an operator version to take over from other versions, or undoes the last promotion.
+    ///
+    /// # Errors
+    /// VALIDATION_ERROR: that version has no live worker, or there is no promotion to undo; TARGET_NOT_FOUND;
+    /// UPGRADE_UNFINISHED.
+    pub(crate) async fn promote(
+        &self,
+        session: &Session,
+        request: wire::PromoteOperatorRequest,
+    ) -> Result<wire::PromoteOperatorResponse, Error> {
+        authorize(session, &request)?;
+        self.router.metadata.refresh().await;
+        let wire::PromoteOperatorRequest { promotion, undo } = request;
+        let mut promotion = promotion.ok_or_else(|| invalid("promotion", "it is missing"))?;
+        authorize(session, &Need::Topic(Verb::Admin, &promotion.topic))?;
+        self.router.own_topic(&session.tenant, &promotion.topic)?;
+        let published = self.router.metadata.published();
+        let of_tenant =
+            published.state.promotions().filter(|(tenant, _)| *tenant == session.tenant).map(|(_, known)| known);
+        let last = of_tenant.filter(|known| is_of_one_operator(known, &promotion)).last().cloned();
+        if !undo {
+            let (name, version) = (&promotion.operator_type, &promotion.version);
+            if live_operators(&self.operators, &session.tenant, |known| {
+                known.is_named(name) && known.version == *version
+            })
+            .is_empty()
+            {
+                let message =
+                    format!("no worker of {name}@{version} is alive: start one first, or nobody takes the jobs");
+                return Err(error(Why::Invalid, message));
+            }
+            promotion.matches_id = matches_id(&self.router, &self.operators, &session.tenant, name, version)?;
+        }
+        if promotion.matches_id || !promotion.retired_operators.is_empty() {
+            published.state.require_format(FORMAT_OUTCOMES)?;
+        }
+        // Idempotent: a repeated request adds no second promotion, so one undo still reverts it.
+        let is_same = |last: &&wire::Promotion| last.has_effect_of(&promotion);
+        if let Some(made) = last.as_ref().filter(is_same).filter(|_| !undo) {
+            return Ok(wire::PromoteOperatorResponse { promotion: Some(made.clone()) });
+        }
+        let renewed = if undo { Vec::new() } else { published.state.promotions_to_renew(&session.tenant)? };
+        let promotion = wire::Promotion { time_ms: self.health.now_ms(), ..promotion };
+        for promotion in renewed.into_iter().chain([promotion.clone()]) {
+            let command = wire::PromoteCommand { tenant: session.tenant.clone(), promotion: Some(promotion), undo };
+            self.router.metadata.submit(Command::Promote(command)).await?;
+        }
+        self.router.metadata.refresh().await;
+        let promotion = if undo { last.unwrap_or(promotion) } else { promotion };
+        Ok(wire::PromoteOperatorResponse { promotion: Some(promotion) })
+    }
+
+    pub(crate) fn list_promotions(
+        &self,
+        session: &Session,
+        request: wire::ListPromotionsRequest,
+    ) -> Result<wire::ListPromotionsResponse, Error> {
+        authorize(session, &request)?;
+        self.router.require_started()?;
+        let topic = request.topic;
+        let published = self.router.metadata.published();
+        let of_tenant = published.state.promotions().filter(|(tenant, _)| *tenant == session.tenant);
+        let meant = of_tenant.filter(|(_, promotion)| topic.is_empty() || promotion.topic == topic);
+        let visible = meant.filter(|(_, promotion)| Need::AnyOfTopic(&promotion.topic).is_met_by(session));
+        Ok(wire::ListPromotionsResponse { promotions: visible.map(|(_, promotion)| promotion.clone()).collect() })
+    }
+
+    /// Whether heartbeats can be written. Otherwise live operators look expired.
+    async fn receives_heartbeats(&self) -> bool {
+        let Ok(topic) = self.router.own_topic(SYSTEM_TENANT, OPERATOR_TOPIC) else { return false };
+        self.statuses.leader_statuses(&topic).await.len() == topic.partitions.len()
+    }
+}
+
+/// Whether `name` may be an operator id. A live operator of that type and version takes precedence, so that no other
+/// one gets its jobs by choosing the type as its id.
+///
+/// # Errors
+/// UPGRADE_UNFINISHED: it is an id, and a node of the previous release might lead a partition.
+pub(super) fn matches_id(
+    router: &Router,
+    operators: &Operators,
+    tenant: &str,
+    name: &str,
+    version: &str,
+) -> Result<bool, Error> {
+    let named = live_operators(operators, tenant, |known| known.is_named(name) && known.version == version);
+    if named.iter().filter_map(|operator| operator.registration.as_ref()).any(|known| known.operator_type == name) {
+        return Ok(false);
+    }
+    match router.metadata.published().state.require_format(FORMAT_OUTCOMES) {
+        Err(_) if named.is_empty() => Ok(false),
+        upgraded => upgraded.map(|()| true),
+    }
+}
+
+pub(super) fn live_operators(
+    operators: &Operators,
+    tenant: &str,
+    is_meant: impl Fn(&wire::OperatorRegistration) -> bool,
+) -> Vec<wire::OperatorStatus> {
+    let all = operators.list(tenant).into_iter();
+    all.filter(|operator| operator.live && operator.registration.as_ref().is_some_and(&is_meant)).collect()
+}

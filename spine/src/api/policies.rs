@@ -1,0 +1,200 @@
+//! Policy management for tenants: add, remove and list policies, and attach them to topics. Shields
+//! download the policies and report their verdicts here.
+
+use std::{sync::Arc, time::Duration};
+
+use arqon_proto::{
+    FORMAT_POLICIES, Session, limits, pack_module, unpack_module,
+    wire::{self, ListPoliciesResponse, PolicyBinding, PolicyState, metadata_command::Command},
+};
+use prost::Message;
+use ring::digest::{SHA256, digest};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{Listing, authorize, listing::has_current_metadata};
+use crate::{
+    cluster::{Health, Reports},
+    error::{Error, invalid},
+    policies::Policies,
+    routing::Router,
+};
+
+/// How long a policy change waits for every reachable node to apply it.
+const KNOWN_PATIENCE: Duration = Duration::from_secs(5);
+const KNOWN_RETRY_DELAY: Duration = Duration::from_millis(20);
+
+pub(crate) struct PolicyApi {
+    pub(super) router: Arc<Router>,
+    pub(super) reports: Arc<Reports>,
+    pub(super) health: Arc<Health>,
+    pub(super) policies: Arc<Policies>,
+}
+
+impl PolicyApi {
+    /// Validates and stores a policy. The module may be compressed or uncompressed.
+    ///
+    /// # Errors
+    /// POLICY_BLOCKED: the module is unusable; OVERLOADED: the policy engine failed; VALIDATION_ERROR naming the field;
+    /// UPGRADE_UNFINISHED.
+    pub(crate) async fn add(
+        &self,
+        session: &Session,
+        request: wire::AddPolicyRequest,
+    ) -> Result<wire::AddPolicyResponse, Error> {
+        authorize(session, &request)?;
+        let given = request.policy.ok_or_else(|| invalid("policy", "the policy is missing"))?;
+        self.router.metadata.published().state.require_format(FORMAT_POLICIES)?;
+        let too_large = || invalid("module", format!("it is over {} bytes", limits::POLICY_MODULE_SIZE_MAX));
+        let module = unpack_module(&given.module).ok_or_else(too_large)?;
+        let policy = Arc::new(PolicyState {
+            tenant: session.tenant.clone(),
+            module: pack_module(&module).ok_or_else(too_large)?,
+            module_size: module.len() as u64,
+            hash: digest(&SHA256, &module).as_ref().to_vec().into(),
+            time_ms: self.health.now_ms(),
+            ..given
+        });
+        self.policies.load(&policy).await?;
+        let command = wire::AddPolicyCommand { policy: Some((*policy).clone()) };
+        self.change_policies(Command::AddPolicy(command)).await?;
+        Ok(wire::AddPolicyResponse { policy: Some(PolicyState { module: bytes::Bytes::new(), ..(*policy).clone() }) })
+    }
+
+    /// Removes a policy that is no longer attached to any topic.
+    ///
+    /// # Errors
+    /// Any error from the metadata group.
+    pub(crate) async fn remove(
+        &self,
+        session: &Session,
+        request: wire::RemovePolicyRequest,
+    ) -> Result<ListPoliciesResponse, Error> {
+        authorize(session, &request)?;
+        let tenant = &*session.tenant;
+        let command = wire::RemovePolicyCommand { tenant: tenant.to_owned(), name: request.name };
+        self.change_policies(Command::RemovePolicy(command)).await?;
+        Ok(self.of_tenant(tenant))
+    }
+
+    /// Attaches a policy to the topics matching a pattern. It applies to everything published after this returns.
+    ///
+    /// # Errors
+    /// Any error from the metadata group.
+    pub(crate) async fn bind(
+        &self,
+        session: &Session,
+        request: wire::BindPolicyRequest,
+    ) -> Result<ListPoliciesResponse, Error> {
+        authorize(session, &request)?;
+        let tenant = &*session.tenant;
+        let binding = request.binding.unwrap_or_default();
+        let binding = PolicyBinding { tenant: tenant.to_owned(), time_ms: self.health.now_ms(), ..binding };
+        self.change_policies(Command::BindPolicy(wire::BindPolicyCommand { binding: Some(binding) })).await?;
+        Ok(self.of_tenant(tenant))
+    }
+
+    /// Detaches a policy from topics.
+    ///
+    /// # Errors
+    /// Any error from the metadata group.
+    pub(crate) async fn unbind(
+        &self,
+        session: &Session,
+        request: wire::UnbindPolicyRequest,
+    ) -> Result<ListPoliciesResponse, Error> {
+        authorize(session, &request)?;
+        let tenant = &*session.tenant;
+        let wire::UnbindPolicyRequest { pattern, shadow } = request;
+        let command = wire::UnbindPolicyCommand { tenant: tenant.to_owned(), pattern, shadow };
+        self.change_policies(Command::UnbindPolicy(command)).await?;
+        Ok(self.of_tenant(tenant))
+    }
+
+    pub(crate) async fn list(
+        &self,
+        session: &Session,
+        request: wire::ListPoliciesRequest,
+    ) -> Result<Listing<ListPoliciesResponse>, Error> {
+        authorize(session, &request)?;
+        self.router.require_started()?;
+        let is_current = has_current_metadata(&self.router).await;
+        Ok(Listing { response: self.of_tenant(&session.tenant), is_current })
+    }
+
+    /// One of the caller's policies, with its module.
+    pub(crate) fn get(&self, session: &Session, request: wire::GetPolicyRequest) -> Result<PolicyState, Error> {
+        authorize(session, &request)?;
+        self.with_module(&session.tenant, &request.name)
+    }
+
+    /// A policy of any tenant with its module, for a Shield.
+    pub(crate) fn fetch(&self, session: &Session, request: wire::FetchPolicy) -> Result<PolicyState, Error> {
+        authorize(session, &request)?;
+        self.with_module(&request.tenant, &request.name)
+    }
+
+    /// Long poll for Shields: returns all tenants' policies when they differ from the Shield's copy, or on timeout.
+    pub(crate) async fn watch(&self, session: &Session, request: wire::WatchPolicies) -> Result<wire::Policies, Error> {
+        authorize(session, &request)?;
+        let wait = Duration::from_millis(request.wait_ms.min(limits::POLL_WAIT_MS_MAX).into());
+        let deadline = Instant::now() + wait;
+        let mut published = self.router.metadata.watch();
+        let mut seen = published.borrow_and_update().clone();
+        loop {
+            let (policies, bindings) = seen.state.list_policies(None);
+            let listed = wire::Policies { version: 0, policies, bindings };
+            let mark = digest(&SHA256, &listed.encode_to_vec());
+            let version = mark.as_ref().first_chunk().map_or(1, |mark| u64::from_le_bytes(*mark).max(1));
+            if version != request.known {
+                return Ok(wire::Policies { version, ..listed });
+            }
+            loop {
+                if !matches!(timeout_at(deadline, published.changed()).await, Ok(Ok(()))) {
+                    return Ok(wire::Policies { version, ..listed });
+                }
+                let next = published.borrow_and_update().clone();
+                let is_same = next.state.has_same_policies(&seen.state);
+                seen = next;
+                if !is_same {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Logs the verdicts of policies that a Shield has evaluated.
+    pub(crate) fn report_verdicts(
+        &self,
+        session: &Session,
+        request: wire::ReportVerdicts,
+    ) -> Result<wire::VerdictsTaken, Error> {
+        authorize(session, &request)?;
+        self.policies.verdicts.tell(&request.tenant, request.verdicts);
+        Ok(wire::VerdictsTaken {})
+    }
+
+    fn of_tenant(&self, tenant: &str) -> ListPoliciesResponse {
+        let (policies, bindings) = self.router.metadata.published().state.list_policies(Some(tenant));
+        ListPoliciesResponse { policies, bindings }
+    }
+
+    fn with_module(&self, tenant: &str, name: &str) -> Result<PolicyState, Error> {
+        Ok((**self.router.metadata.published().state.policy(tenant, name)?).clone())
+    }
+
+    async fn change_policies(&self, command: Command) -> Result<(), Error> {
+        self.router.metadata.submit(command).await?;
+        self.router.metadata.refresh().await;
+        // Acknowledge only once all reachable nodes have applied the change. An unreachable node soon loses leadership.
+        let applied = self.router.metadata.group().readable().borrow().index.map_or(0, |index| index.0);
+        let deadline = Instant::now() + KNOWN_PATIENCE;
+        while Instant::now() < deadline {
+            let reports = self.reports.collect().await;
+            if reports.iter().all(|(_, report)| report.metadata_applied == 0 || report.metadata_applied >= applied) {
+                return Ok(());
+            }
+            sleep(KNOWN_RETRY_DELAY).await;
+        }
+        Ok(())
+    }
+}

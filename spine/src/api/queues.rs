@@ -1,0 +1,117 @@
+//! Topic-wide operations on a jobs topic: pausing and resuming queues, and managing dead letters.
+
+use std::sync::Arc;
+
+use arqon_proto::{Session, TopicClass, check_tenant, wire};
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::authorize;
+use crate::{
+    error::{Error, invalid},
+    metadata::{Topic, dead_topic},
+    routing::{
+        PARTITION_COUNT_MAX, Router,
+        leader_requests::{Letters, LettersOutcome, PauseQueue},
+        placement,
+    },
+};
+
+pub(crate) struct QueueApi {
+    pub(super) router: Arc<Router>,
+}
+
+impl QueueApi {
+    /// Pauses or resumes a queue on all partitions.
+    ///
+    /// # Errors
+    /// TARGET_NOT_FOUND, VALIDATION_ERROR, UPGRADE_UNFINISHED. Some partitions may already have applied the change;
+    /// the request is safe to retry.
+    pub(crate) async fn pause(
+        &self,
+        session: &Session,
+        request: wire::PauseQueueRequest,
+    ) -> Result<wire::PauseQueueResponse, Error> {
+        authorize(session, &request)?;
+        if !request.group.is_empty() {
+            check_tenant("group", &request.group).map_err(|cause| invalid("group", cause))?;
+        }
+        let topic = self.jobs_topic(&session.tenant, &request.topic)?;
+        let pause = wire::QueuePause { group: request.group.clone(), paused: request.paused };
+        let (topic, pause) = (&topic, &pause);
+        let asked = (0..topic.partitions.len()).map(|partition| async move {
+            let placement = &topic.partitions[partition];
+            let request = wire::PauseRequest { group: placement.group, pause: Some(pause.clone()) };
+            self.router.at_leader::<PauseQueue>(placement, &request).await.map(drop)
+        });
+        stream::iter(asked).buffered(PARTITION_COUNT_MAX).try_collect::<()>().await?;
+        Ok(wire::PauseQueueResponse {})
+    }
+
+    /// Lists a jobs topic's dead letters and which of them are still unhandled.
+    ///
+    /// # Errors
+    /// TARGET_NOT_FOUND; VALIDATION_ERROR if it is not a jobs topic.
+    pub(crate) async fn list_dead_letters(
+        &self,
+        session: &Session,
+        request: wire::ListDeadLettersRequest,
+    ) -> Result<wire::ListDeadLettersResponse, Error> {
+        authorize(session, &request)?;
+        let (tenant, jobs) = (&session.tenant, &request.topic);
+        self.jobs_topic(tenant, jobs)?;
+        let topic = self.router.own_topic(tenant, &dead_topic(jobs))?;
+        let topic = &topic;
+        let asked = (0..topic.partitions.len() as u32).map(|partition| async move {
+            self.ask_letters(topic, partition, wire::DeadLettersRequest::default()).await
+        });
+        let told: Vec<_> = stream::iter(asked).buffered(PARTITION_COUNT_MAX).try_collect().await?;
+        let partitions = told.into_iter().filter_map(|outcome| match outcome {
+            LettersOutcome::Listed(letters) => Some(letters),
+            LettersOutcome::Handled(_) => None,
+        });
+        Ok(wire::ListDeadLettersResponse { topic: topic.config.name.clone(), partitions: partitions.collect() })
+    }
+
+    /// Retries or drops dead letters.
+    ///
+    /// # Errors
+    /// As [`Self::list_dead_letters`]; UPGRADE_UNFINISHED; any error from writing a job.
+    pub(crate) async fn handle_dead_letters(
+        &self,
+        session: &Session,
+        request: wire::HandleDeadLettersRequest,
+    ) -> Result<wire::HandleDeadLettersResponse, Error> {
+        authorize(session, &request)?;
+        let tenant = &*session.tenant;
+        let wire::HandleDeadLettersRequest { topic: jobs, partition, offsets, retry } = request;
+        self.jobs_topic(tenant, &jobs)?;
+        if offsets.is_empty() {
+            return Err(invalid("offsets", "name the dead letters"));
+        }
+        let topic = self.router.own_topic(tenant, &dead_topic(&jobs))?;
+        let request = wire::DeadLettersRequest { group: 0, offsets, retry, jobs_topic: jobs };
+        match self.ask_letters(&topic, partition, request).await? {
+            LettersOutcome::Handled(handled) => Ok(handled),
+            LettersOutcome::Listed(_) => Ok(wire::HandleDeadLettersResponse::default()),
+        }
+    }
+
+    fn jobs_topic(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
+        let topic = self.router.own_topic(tenant, name)?;
+        if topic.config.class != TopicClass::Jobs.name() {
+            return Err(invalid("topic", format!("topic {name:?} holds no jobs")));
+        }
+        Ok(topic)
+    }
+
+    async fn ask_letters(
+        &self,
+        topic: &Topic,
+        partition: u32,
+        request: wire::DeadLettersRequest,
+    ) -> Result<LettersOutcome, Error> {
+        let placement = placement(topic, partition)?;
+        let request = wire::DeadLettersRequest { group: placement.group, ..request };
+        self.router.at_leader::<Letters>(placement, &request).await
+    }
+}

@@ -1,0 +1,314 @@
+//! Replay operations: start a replay over a range of a topic's history, track it and change it.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use arqon_expressions::{Expression, Wants};
+use arqon_proto::{FORMAT_JOBS, Need, Session, TopicClass, Verb, wire};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use wire::{list_offsets::At, metadata_command::Command, replay_point};
+
+use super::{
+    Listing, authorize,
+    listing::has_current_metadata,
+    operators::{live_operators, matches_id},
+};
+use crate::{
+    cluster::Health,
+    error::{Error, Why, error, invalid},
+    metadata::{Topic, has_ended, replay_id, replay_results, replay_spec},
+    operators::Operators,
+    routing::{PARTITION_COUNT_MAX, Router, leader_requests::FindOffset, statuses::PartitionStatuses},
+    state::REPLAY_GROUP,
+};
+
+/// Default size of a replay's retention hold: bytes kept per partition beyond the topic's own retention.
+const HOLD_SIZE_DEFAULT: u64 = 1 << 30;
+/// Characters of the operator, and of its version, in the default name of a replay.
+const NAME_PART_LENGTH_MAX: usize = 80;
+
+pub(crate) struct ReplayApi {
+    pub(super) router: Arc<Router>,
+    pub(super) statuses: PartitionStatuses,
+    pub(super) operators: Arc<Operators>,
+    pub(super) health: Arc<Health>,
+}
+
+impl ReplayApi {
+    /// Starts a replay. Its range is fixed now and excludes jobs published later.
+    ///
+    /// # Errors
+    /// VALIDATION_ERROR naming the field; TARGET_NOT_FOUND; ALREADY_EXISTS; UPGRADE_UNFINISHED; AUTHORIZATION_DENIED.
+    pub(crate) async fn start(
+        &self,
+        session: &Session,
+        request: wire::StartReplayRequest,
+    ) -> Result<wire::Replay, Error> {
+        authorize(session, &request)?;
+        self.router.metadata.refresh().await;
+        let mut spec = request.spec.ok_or_else(|| invalid("spec", "the replay has no settings"))?;
+        let topic = self.router.own_topic(&session.tenant, &spec.source)?;
+        self.router.metadata.published().state.require_format(FORMAT_JOBS)?;
+        if topic.config.class != TopicClass::Jobs.name() {
+            return Err(invalid("source", format!("topic {:?} holds no jobs", spec.source)));
+        }
+        if !spec.filter.is_empty() {
+            Expression::compile(&spec.filter, Wants::Bool)
+                .map_err(|refusal| invalid("filter", format!("the filter, {refusal}")))?;
+        }
+        let results = replay_results(&spec.source);
+        if self
+            .router
+            .own_topic(&session.tenant, &results)
+            .is_ok_and(|left| left.partitions.len() < topic.partitions.len())
+        {
+            let message = format!(
+                "{results:?} is left of an earlier {:?}, and has too few partitions: `arqon topic delete {results}` first",
+                spec.source
+            );
+            return Err(invalid("source", message));
+        }
+        self.forget_outdated_replays(&session.tenant).await?;
+        spec.tenant.clone_from(&session.tenant);
+        spec.matches_id =
+            matches_id(&self.router, &self.operators, &session.tenant, &spec.operator_type, &spec.version)?;
+        let mut trimmed = Vec::new();
+        if spec.ranges.is_empty() {
+            spec.ranges = self.ranges(&topic, request.from.as_ref(), request.to.as_ref()).await?;
+            trimmed = self.trimmed(&topic, &spec.ranges, request.from.as_ref()).await?;
+        } else {
+            spec.ranges = self.kept_ranges(&topic, spec.ranges).await?;
+        }
+        if spec.hold_bytes == 0 {
+            spec.hold_bytes = HOLD_SIZE_DEFAULT;
+        }
+        if spec.name.is_empty() {
+            spec.name = self.free_name(&spec);
+        }
+        let name = spec.name.clone();
+        #[expect(clippy::disallowed_methods, reason = "no two requests may have the same id")]
+        let request_id = Bytes::copy_from_slice(uuid::Uuid::now_v7().as_bytes());
+        let command = wire::StartReplayCommand { spec: Some(spec), time_ms: self.health.now_ms(), request_id };
+        self.router.metadata.submit(Command::StartReplay(command)).await?;
+        self.router.metadata.refresh().await;
+        Ok(wire::Replay { trimmed, ..self.describe_replay(session, &name).await? })
+    }
+
+    pub(crate) async fn list(
+        &self,
+        session: &Session,
+        request: wire::ListReplaysRequest,
+    ) -> Result<Listing<wire::ListReplaysResponse>, Error> {
+        authorize(session, &request)?;
+        self.router.require_started()?;
+        let is_current = has_current_metadata(&self.router).await;
+        let published = self.router.metadata.published();
+        let visible = published.state.replays_of(&session.tenant);
+        let visible = visible.filter(|replay| Need::AnyOfTopic(&replay_spec(replay).source).is_met_by(session));
+        let replays =
+            visible.map(|replay| wire::Replay { state: Some((**replay).clone()), ..Default::default() }).collect();
+        Ok(Listing { response: wire::ListReplaysResponse { replays }, is_current })
+    }
+
+    pub(crate) async fn describe(
+        &self,
+        session: &Session,
+        request: wire::DescribeReplayRequest,
+    ) -> Result<wire::Replay, Error> {
+        authorize(session, &request)?;
+        self.describe_replay(session, &request.name).await
+    }
+
+    /// Pauses, resumes, cancels or deletes a replay.
+    ///
+    /// # Errors
+    /// As [`Self::describe_replay`]; VALIDATION_ERROR for what cannot be done with it now.
+    pub(crate) async fn change(
+        &self,
+        session: &Session,
+        request: wire::ChangeReplayRequest,
+    ) -> Result<wire::Replay, Error> {
+        authorize(session, &request)?;
+        self.router.metadata.refresh().await;
+        let wire::ChangeReplayRequest { name, change } = request;
+        let before = self.router.metadata.published().state.replay(&session.tenant, &name)?.clone();
+        authorize(session, &Need::Topic(Verb::Admin, &replay_spec(&before).source))?;
+        let command = wire::ChangeReplayCommand {
+            tenant: session.tenant.clone(),
+            name: name.clone(),
+            number: before.number,
+            change,
+            time_ms: self.health.now_ms(),
+        };
+        self.router.metadata.submit(Command::ChangeReplay(command)).await?;
+        self.router.metadata.refresh().await;
+        match self.describe_replay(session, &name).await {
+            Err(_) if change == wire::ReplayChange::Delete as i32 => {
+                Ok(wire::Replay { state: Some((*before).clone()), ..Default::default() })
+            }
+            answer => answer,
+        }
+    }
+
+    /// Describes a replay, with per-partition progress as reported by the leaders.
+    ///
+    /// # Errors
+    /// TARGET_NOT_FOUND; AUTHORIZATION_DENIED.
+    async fn describe_replay(&self, session: &Session, name: &str) -> Result<wire::Replay, Error> {
+        let published = self.router.metadata.published();
+        let state = published.state.replay(&session.tenant, name)?.clone();
+        let spec = replay_spec(&state);
+        authorize(session, &Need::AnyOfTopic(&spec.source))?;
+        let (mut progress, mut workers, mut worker_count) = (Vec::new(), BTreeSet::new(), None);
+        if !has_ended(&state)
+            && let Ok(topic) = self.router.own_topic(&session.tenant, &spec.source)
+        {
+            let group = format!("{REPLAY_GROUP}{}", replay_id(&state));
+            for leader in self.statuses.leader_statuses_for(&topic, Some(spec.clone())).await {
+                let job_count = leader.replay.as_ref().map(|outlook| outlook.job_count);
+                let named = leader.replay.into_iter().flat_map(|outlook| outlook.workers);
+                workers.extend(named.map(|worker| (worker.operator_id, worker.instance)));
+                let queue = leader.queues.into_iter().find(|queue| queue.group == group);
+                let first =
+                    spec.ranges.iter().find(|range| range.partition == leader.partition).map_or(0, |at| at.first);
+                let queue = queue.unwrap_or(wire::QueueStatus { next: first, floor: first, ..Default::default() });
+                progress.push(wire::ReplayProgress {
+                    partition: leader.partition,
+                    next: queue.next,
+                    floor: queue.floor,
+                    jobs: queue.jobs,
+                    leased: queue.leased,
+                    pending: queue.pending,
+                    job_count,
+                });
+            }
+            // A new leader has not heard from a worker that is busy, and an older node does not report workers.
+            let all_report = progress.iter().filter(|at| at.job_count.is_some()).count() == topic.partitions.len();
+            let is_known = !workers.is_empty() || (all_report && progress.iter().all(|at| at.leased == 0));
+            worker_count = is_known.then_some(workers.len() as u32);
+        }
+        let operators = live_operators(&self.operators, &session.tenant, |known| {
+            spec.is_for(&known.operator_type, &known.operator_id, &known.version)
+        });
+        Ok(wire::Replay { progress, operators, worker_count, state: Some((*state).clone()), trimmed: Vec::new() })
+    }
+
+    /// The partitions that may have had jobs after `from` which retention has removed.
+    async fn trimmed(
+        &self,
+        topic: &Topic,
+        ranges: &[wire::ReplayRange],
+        from: Option<&wire::ReplayPoint>,
+    ) -> Result<Vec<u32>, Error> {
+        let Some(from) = from.and_then(|from| from.at) else { return Ok(Vec::new()) };
+        let asked = ranges.iter().copied().map(|range| async move {
+            let log_start = self.point(topic, range.partition, None, At::Earliest(true)).await?;
+            let is_trimmed = match from {
+                replay_point::At::Offset(offset) => offset < log_start,
+                replay_point::At::TimeMs(_) => log_start > 0 && range.first <= log_start,
+            };
+            Ok::<_, Error>(is_trimmed.then_some(range.partition))
+        });
+        let asked: Vec<_> = asked.collect();
+        let found: Vec<_> = stream::iter(asked).buffered(PARTITION_COUNT_MAX).try_collect().await?;
+        Ok(found.into_iter().flatten().collect())
+    }
+
+    async fn forget_outdated_replays(&self, tenant: &str) -> Result<(), Error> {
+        let (published, time_ms) = (self.router.metadata.published(), self.health.now_ms());
+        let outdated: Vec<_> = published.state.outdated_replays(tenant, time_ms).cloned().collect();
+        for replay in outdated {
+            let (tenant, name, number) = (tenant.to_owned(), replay_spec(&replay).name.clone(), replay.number);
+            let change = wire::ReplayChange::Delete.into();
+            let command = wire::ChangeReplayCommand { tenant, name, number, change, time_ms };
+            match self.router.metadata.submit(Command::ChangeReplay(command)).await {
+                // Already deleted by a concurrent request.
+                Err(refused) if refused.why == Why::NotFound => {}
+                deleted => deleted?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Generates a descriptive, unique replay name.
+    fn free_name(&self, spec: &wire::ReplaySpec) -> String {
+        let published = self.router.metadata.published();
+        let part = |text: &str| {
+            let allowed = |c: char| if c.is_ascii_alphanumeric() || c == '.' || c == '_' { c } else { '-' };
+            let text: String = text.chars().take(NAME_PART_LENGTH_MAX).map(allowed).collect();
+            text.trim_matches('.').replace("..", "--")
+        };
+        let (operator, version) = (part(&spec.operator_type), part(&spec.version.replace('_', "-")));
+        let names = (1..).map(|number| format!("{operator}-{version}-{number}"));
+        let mut free = names.skip_while(|name| published.state.replay(&spec.tenant, name).is_ok());
+        free.next().unwrap_or_default()
+    }
+
+    async fn ranges(
+        &self,
+        topic: &Topic,
+        from: Option<&wire::ReplayPoint>,
+        to: Option<&wire::ReplayPoint>,
+    ) -> Result<Vec<wire::ReplayRange>, Error> {
+        let asked = (0..topic.partitions.len() as u32).map(|partition| async move {
+            let first = self.point(topic, partition, from, At::Earliest(true)).await?;
+            let end = self.point(topic, partition, to, At::Latest(true)).await?;
+            Ok::<_, Error>(wire::ReplayRange { partition, first, end: end.max(first) })
+        });
+        let ranges: Vec<_> = stream::iter(asked).buffered(PARTITION_COUNT_MAX).try_collect().await?;
+        if ranges.iter().all(|range| range.first >= range.end) {
+            let message = format!(
+                "topic {:?} has no jobs between these points, or retention has removed them",
+                topic.config.name
+            );
+            return Err(invalid("from", message));
+        }
+        Ok(ranges)
+    }
+
+    /// The ranges of a replay that is repeated: all of their jobs must still be there.
+    async fn kept_ranges(
+        &self,
+        topic: &Topic,
+        ranges: Vec<wire::ReplayRange>,
+    ) -> Result<Vec<wire::ReplayRange>, Error> {
+        for range in &ranges {
+            let name = format!("{}/{}", topic.config.name, range.partition);
+            if range.partition as usize >= topic.partitions.len() {
+                return Err(invalid("ranges", format!("{name} does not exist")));
+            }
+            let first = self.point(topic, range.partition, None, At::Earliest(true)).await?;
+            let end = self.point(topic, range.partition, None, At::Latest(true)).await?;
+            if range.first < range.end && (range.first < first || range.end > end) {
+                let message = format!("{name} has jobs {first} to {end}, not {} to {}", range.first, range.end);
+                return Err(error(Why::OutOfRange { log_start: first }, message));
+            }
+        }
+        Ok(ranges)
+    }
+
+    async fn point(
+        &self,
+        topic: &Topic,
+        partition: u32,
+        point: Option<&wire::ReplayPoint>,
+        otherwise: At,
+    ) -> Result<u64, Error> {
+        let placement = &topic.partitions[partition as usize];
+        let find = |at| wire::FindOffsetRequest {
+            group: placement.group,
+            list: Some(wire::ListOffsets { at: Some(at), ..Default::default() }),
+        };
+        match point.and_then(|point| point.at) {
+            None => self.router.at_leader::<FindOffset>(placement, &find(otherwise)).await,
+            Some(replay_point::At::TimeMs(time_ms)) => {
+                self.router.at_leader::<FindOffset>(placement, &find(At::TimeMs(time_ms))).await
+            }
+            Some(replay_point::At::Offset(offset)) => {
+                let first = self.router.at_leader::<FindOffset>(placement, &find(At::Earliest(true))).await?;
+                let end = self.router.at_leader::<FindOffset>(placement, &find(At::Latest(true))).await?;
+                Ok(offset.clamp(first, end))
+            }
+        }
+    }
+}

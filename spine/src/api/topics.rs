@@ -1,0 +1,351 @@
+//! Topic operations: create, delete, list, describe, alter and trim.
+
+use std::{collections::HashSet, sync::Arc, time::Duration};
+
+use arqon_proto::{Need, NodeId, Session, TopicClass, wire};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::{sleep, timeout};
+use wire::{metadata_command::Command, trim_request, trim_topic_request};
+
+use super::{Listing, access::WorkerAccess, authorize, listing::has_current_metadata};
+use crate::{
+    cluster::Reports,
+    error::{Error, Why, error, invalid},
+    metadata::{Topic, has_ended, replay_spec},
+    routing::{PARTITION_COUNT_MAX, Router, leader_requests::Trim, placement, statuses::PartitionStatuses},
+};
+
+/// How long a change of a topic waits for leaders.
+const LEADERS_PATIENCE: Duration = Duration::from_secs(10);
+const LEADERS_POLL_DELAY: Duration = Duration::from_millis(20);
+const LEADERS_POLL_DELAY_MAX: Duration = Duration::from_millis(200);
+
+pub(crate) struct TopicApi {
+    pub(super) router: Arc<Router>,
+    pub(super) statuses: PartitionStatuses,
+    pub(super) reports: Arc<Reports>,
+    pub(super) access: Arc<WorkerAccess>,
+}
+
+impl TopicApi {
+    /// Creates a topic and waits until its partitions are writable.
+    pub(crate) async fn create(
+        &self,
+        session: &Session,
+        request: wire::CreateTopicRequest,
+    ) -> Result<wire::TopicDescription, Error> {
+        authorize(session, &request)?;
+        let config = request.config.ok_or_else(|| invalid("config", "the topic configuration is missing"))?;
+        let topic = self.create_topic(wire::TopicConfig { tenant: session.tenant.clone(), ..config }).await?;
+        Ok(self.description(&topic))
+    }
+
+    /// Like [`Self::create`], but accepts an existing topic regardless of its settings.
+    pub(crate) async fn get_or_create(
+        &self,
+        session: &Session,
+        request: wire::CreateTopic,
+    ) -> Result<wire::TopicDescription, Error> {
+        authorize(session, &request)?;
+        let config = request.config.ok_or_else(|| invalid("config", "the topic configuration is missing"))?;
+        let topic = self.require_topic(session, config).await?;
+        Ok(self.description(&topic))
+    }
+
+    /// Deletes a topic.
+    ///
+    /// # Errors
+    /// Any error from the metadata group.
+    pub(crate) async fn delete(
+        &self,
+        session: &Session,
+        request: wire::DeleteTopicRequest,
+    ) -> Result<wire::DeleteTopicResponse, Error> {
+        authorize(session, &request)?;
+        let (tenant, name) = (session.tenant.clone(), request.topic);
+        self.router.metadata.refresh().await;
+        self.check_unused_by_replays(&tenant, &name)?;
+        let topic_id = self.router.metadata.published().state.topic(&tenant, &name).map_or(0, |topic| topic.id);
+        let command = wire::DeleteTopicCommand { tenant: tenant.clone(), name: name.clone(), topic_id };
+        self.router.metadata.submit(wire::metadata_command::Command::DeleteTopic(command)).await?;
+        let mut published = self.router.metadata.watch();
+        let gone = published.wait_for(|now| now.state.topic(&tenant, &name).is_none_or(|topic| topic.id != topic_id));
+        timeout(LEADERS_PATIENCE, gone).await.map(drop).ok();
+        Ok(wire::DeleteTopicResponse {})
+    }
+
+    /// Lists the topics on which the caller has any permission.
+    pub(crate) async fn list(
+        &self,
+        session: &Session,
+        request: wire::ListTopicsRequest,
+    ) -> Result<Listing<wire::ListTopicsResponse>, Error> {
+        authorize(session, &request)?;
+        self.router.require_started()?;
+        let is_current = has_current_metadata(&self.router).await;
+        let published = self.router.metadata.published();
+        let visible = published
+            .state
+            .topics_of(&session.tenant)
+            .filter(|topic| Need::AnyOfTopic(&topic.config.name).is_met_by(session));
+        let topics = visible.map(|topic| self.description(topic)).collect();
+        Ok(Listing { response: wire::ListTopicsResponse { topics }, is_current })
+    }
+
+    /// Looks up a topic for a client that needs its [`Self::description`] to find the partition leaders.
+    pub(crate) fn find(&self, session: &Session, request: &wire::DescribeTopic) -> Result<Arc<Topic>, Error> {
+        self.access.authorize_describe(session, request)?;
+        self.router.topic(session, &request.topic)
+    }
+
+    /// Describes a topic, with the status of its local replicas and of its leaders.
+    pub(crate) async fn status(
+        &self,
+        session: &Session,
+        request: wire::DescribeTopic,
+    ) -> Result<wire::TopicStatus, Error> {
+        authorize(session, &request)?;
+        let topic = self.router.topic(session, &request.topic)?;
+        let local = topic.partitions.iter().filter_map(|at| self.router.replicas.get(at.group.into()));
+        Ok(wire::TopicStatus {
+            description: Some(self.description(&topic)),
+            partitions: local.map(|partition| partition.full_status()).collect(),
+            leaders: self.statuses.leader_statuses(&topic).await,
+        })
+    }
+
+    /// Changes a topic's settings. If partitions were added, waits until they are writable.
+    ///
+    /// # Errors
+    /// Any error from the metadata group; OVERLOADED if the topic must be empty and its leaders do not confirm that.
+    pub(crate) async fn alter(
+        &self,
+        session: &Session,
+        request: wire::AlterTopicRequest,
+    ) -> Result<wire::TopicDescription, Error> {
+        authorize(session, &request)?;
+        let tenant = session.tenant.clone();
+        let name = request.topic;
+        // The topic may just have been re-created through another node.
+        self.router.metadata.refresh().await;
+        let topic = self.router.own_topic(&tenant, &name)?;
+        let grows = request.partitions.is_some_and(|count| count as usize > topic.partitions.len());
+        let must_be_empty = grows && topic.config.class == TopicClass::Jobs.name();
+        let empty = must_be_empty && self.is_empty(&tenant, &topic).await?;
+        let command = wire::AlterTopicCommand {
+            tenant: tenant.clone(),
+            name: name.clone(),
+            topic_id: topic.id,
+            retention_ms: request.retention_ms,
+            retention_bytes: request.retention_bytes,
+            attempts_max: request.attempts_max,
+            partitions: request.partitions,
+            empty,
+            keeps_unworked: request.keeps_unworked,
+        };
+        self.router.metadata.submit(Command::AlterTopic(command)).await?;
+        // The response must show the current settings, whichever node serves it.
+        self.router.metadata.refresh().await;
+        let altered = async {
+            let mut published = self.router.metadata.watch();
+            let is_known =
+                |topic: &Arc<Topic>| request.partitions.is_none_or(|count| topic.partitions.len() >= count as usize);
+            let known = published.wait_for(|now| now.state.topic(&tenant, &name).is_none_or(is_known)).await;
+            drop(known);
+            if grows {
+                self.wait_for_leaders(&tenant, &name).await;
+            }
+        };
+        timeout(LEADERS_PATIENCE, altered).await.ok();
+        self.router.own_topic(&tenant, &name).map(|topic| self.description(&topic))
+    }
+
+    /// Drops old segments of one or all partitions; see `Partition::trim`. Results are in partition order.
+    ///
+    /// # Errors
+    /// As `Partition::trim`; TARGET_NOT_FOUND; VALIDATION_ERROR naming the missing field.
+    /// If a partition refuses, nothing is dropped, unless its state changes concurrently.
+    pub(crate) async fn trim(
+        &self,
+        session: &Session,
+        request: wire::TrimTopicRequest,
+    ) -> Result<wire::TrimTopicResponse, Error> {
+        authorize(session, &request)?;
+        let topic = self.router.own_topic(&session.tenant, &request.topic)?;
+        let before = match request.before {
+            Some(trim_topic_request::Before::BeforeOffset(offset)) => trim_request::Before::Offset(offset),
+            Some(trim_topic_request::Before::BeforeTimeMs(time_ms)) => trim_request::Before::TimeMs(time_ms),
+            None => return Err(invalid("before", "say before which offset or time")),
+        };
+        let partitions = match (request.partition, before) {
+            (Some(partition), _) => vec![partition],
+            (None, trim_request::Before::TimeMs(_)) => (0..topic.partitions.len() as u32).collect(),
+            (None, trim_request::Before::Offset(_)) => {
+                return Err(invalid("partition", "an offset is one of a partition: say which"));
+            }
+        };
+        self.trim_all(&topic, &partitions, before, true).await?;
+        Ok(wire::TrimTopicResponse { partitions: self.trim_all(&topic, &partitions, before, false).await? })
+    }
+
+    /// A topic as clients see it.
+    pub(crate) fn description(&self, topic: &Topic) -> wire::TopicDescription {
+        let config = &topic.config;
+        let address = |node: u64| self.router.client_address(NodeId(node)).unwrap_or_default();
+        let partition = |(index, placement): (usize, &wire::PartitionPlacement)| {
+            let leader = self.router.leader(placement).map_or(0, |leader| leader.0);
+            // Clients send nothing without an address. This node tells them why the partition is stopped.
+            let contact = if self.router.halted.is_stopped(placement) { self.router.node.0 } else { leader };
+            wire::PartitionDescription {
+                partition: index as u32,
+                leader_node: leader,
+                leader_address: if contact == 0 { String::new() } else { address(contact) },
+                replica_nodes: placement.replicas.iter().map(|at| at.node).collect(),
+                replica_addresses: placement.replicas.iter().map(|at| address(at.node)).collect(),
+                recoveries: placement.recoveries,
+            }
+        };
+        let published = self.router.metadata.published();
+        let artifacts_topic = match config.class == TopicClass::Jobs.name() {
+            true => published.state.artifacts_topic(&config.tenant, &config.name),
+            false => None,
+        };
+        wire::TopicDescription {
+            topic: config.name.clone(),
+            class: config.class.clone(),
+            partitions: topic.partitions.iter().enumerate().map(partition).collect(),
+            replication: config.replication,
+            retention_ms: config.retention_ms,
+            retention_bytes: config.retention_bytes,
+            attempts_max: config.attempts_max,
+            results_topic: config.results_topic.clone(),
+            topic_id: topic.uuid(),
+            identified: topic.is_identified,
+            keeps_unworked: topic.keeps_unworked,
+            first_partition_count: topic.first_partition_count,
+            format: published.state.format(),
+            artifacts_topic: artifacts_topic.map(|topic| topic.config.name.clone()).unwrap_or_default(),
+            artifacts_of: config.artifacts_of.clone(),
+        }
+    }
+
+    /// Creates a topic and waits until its partitions are writable.
+    ///
+    /// # Errors
+    /// Any error from the metadata group; UNKNOWN_OUTCOME if the topic was created but is not visible on this node.
+    /// A slow leader election is not an error.
+    async fn create_topic(&self, config: wire::TopicConfig) -> Result<Arc<Topic>, Error> {
+        let (tenant, name) = (config.tenant.clone(), config.name.clone());
+        #[expect(clippy::disallowed_methods, reason = "no two requests may have the same id")]
+        let request_id = Bytes::copy_from_slice(uuid::Uuid::now_v7().as_bytes());
+        let command = wire::CreateTopicCommand { config: Some(config), request_id };
+        self.router.metadata.submit(wire::metadata_command::Command::CreateTopic(command)).await?;
+        let created = async {
+            let mut published = self.router.metadata.watch();
+            let known = published.wait_for(|published| published.state.topic(&tenant, &name).is_some()).await;
+            drop(known);
+            self.wait_for_leaders(&tenant, &name).await;
+        };
+        timeout(LEADERS_PATIENCE, created).await.ok();
+        self.router.topic_of(&tenant, &name).map_err(|refused| match refused.why {
+            Why::NotFound => {
+                let message =
+                    format!("topic {name:?} was made; this node is behind and does not see it, or it is gone");
+                error(Why::UnknownOutcome, message)
+            }
+            _ => refused,
+        })
+    }
+
+    async fn require_topic(&self, session: &Session, mut config: wire::TopicConfig) -> Result<Arc<Topic>, Error> {
+        let name = config.name.clone();
+        if let Ok(known) = self.router.topic(session, &name) {
+            return Ok(known);
+        }
+        config.tenant.clone_from(&session.tenant);
+        match self.create_topic(config).await {
+            Err(refused) if refused.why == Why::AlreadyExists => {
+                self.router.metadata.refresh().await;
+                self.router.topic(session, &name)
+            }
+            created => created,
+        }
+    }
+
+    /// # Errors
+    /// VALIDATION_ERROR: a replay that has not ended writes its results to the topic, and would wait for ever without it.
+    fn check_unused_by_replays(&self, tenant: &str, topic: &str) -> Result<(), Error> {
+        let published = self.router.metadata.published();
+        let running = published.state.replays_of(tenant).filter(|replay| !has_ended(replay));
+        let Some(user) = running.map(|replay| replay_spec(replay)).find(|spec| spec.results == topic) else {
+            return Ok(());
+        };
+        Err(invalid("name", format!("topic {topic:?} is used by a replay; `arqon replay cancel {}` first", user.name)))
+    }
+
+    /// Whether the jobs topic and its results and dead-letter topics are all empty. A record written right after the
+    /// check is treated as if it had been written before the partitions were added.
+    async fn is_empty(&self, tenant: &str, jobs: &Topic) -> Result<bool, Error> {
+        let dead = format!("{}.dead", jobs.config.name);
+        for name in [&jobs.config.name, &jobs.config.results_topic, &dead] {
+            let Ok(topic) = self.router.own_topic(tenant, name) else { continue };
+            let statuses = self.statuses.leader_statuses(&topic).await;
+            if statuses.iter().any(|status| status.log_start < status.log_end) {
+                return Ok(false);
+            }
+            if statuses.len() < topic.partitions.len() {
+                let message = format!("not every partition of {name:?} has a leader that says whether it is empty");
+                return Err(error(Why::Overloaded, message));
+            }
+        }
+        Ok(true)
+    }
+
+    async fn trim_all(
+        &self,
+        topic: &Topic,
+        partitions: &[u32],
+        before: trim_request::Before,
+        only_check: bool,
+    ) -> Result<Vec<wire::TrimmedPartition>, Error> {
+        let trims = partitions.iter().copied().map(|partition| async move {
+            let placement = placement(topic, partition)?;
+            let request = wire::TrimRequest { group: placement.group, before: Some(before), only_check };
+            let log_start = self.router.at_leader::<Trim>(placement, &request).await?;
+            Ok(wire::TrimmedPartition { partition, log_start })
+        });
+        stream::iter(trims).buffered(PARTITION_COUNT_MAX).try_collect().await
+    }
+
+    // Waits until every partition of the topic and its companion topics has a leader and every
+    // reachable node knows the topic, so that clients can use any node.
+    async fn wait_for_leaders(&self, tenant: &str, name: &str) {
+        let mut delay = LEADERS_POLL_DELAY;
+        loop {
+            let published = self.router.metadata.published();
+            let Some(topic) = published.state.topic(tenant, name) else { return };
+            let dead = format!("{name}.dead");
+            let made = [name, &topic.config.results_topic, &dead].map(|name| published.state.topic(tenant, name));
+            let partitions = made.into_iter().flatten().flat_map(|topic| &topic.partitions);
+            let reports = self.reports.collect().await;
+            // A local replica must know its leader too, because this node describes the topic.
+            let is_heard = |at: &wire::PartitionPlacement| {
+                !at.replicas.iter().any(|replica| replica.node == self.router.node.0)
+                    || self.router.leader(at).is_some()
+            };
+            let led_groups: HashSet<u64> = reports.iter().flat_map(|(_, report)| report.led.iter().copied()).collect();
+            let led = |at: &wire::PartitionPlacement| {
+                (led_groups.contains(&at.group) && is_heard(at)) || self.router.halted.is_stopped(at)
+            };
+            let is_known = reports.iter().all(|(_, report)| report.next_group >= published.state.next_group());
+            let ready = is_known && partitions.into_iter().all(led);
+            if ready {
+                return;
+            }
+            // Back off: each poll queries every node about every partition.
+            sleep(delay).await;
+            delay = (delay * 2).min(LEADERS_POLL_DELAY_MAX);
+        }
+    }
+}

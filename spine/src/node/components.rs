@@ -1,0 +1,247 @@
+//! Builds the components of a node, and starts their background tasks.
+
+use std::{sync::Arc, time::Duration};
+
+use arqon_proto::{Verifier, wire};
+use arqon_raft::Host;
+use arqon_storage::Store;
+use tokio::{sync::watch, task::JoinHandle, time::sleep};
+
+use super::{operator_tracker::OperatorTracker, services::NodeServices};
+use crate::{
+    api::{Api, Dependencies},
+    capacity::Capacity,
+    clock::Clock,
+    cluster::{
+        Balancer, Health, HealthMonitor, JoinHandler, Membership, Readiness, Reports, TokenKeys,
+        restore_preferred_leaders, run_upkeep, track_remote_leaders, watch_disk,
+    },
+    config::{Config, certificates::Certificates, keys::Origin},
+    extensions::{Extensions, Providers},
+    identity::{Identity, KeyFetcher},
+    metadata::MetadataGroup,
+    operators::Operators,
+    partition::{Ahead, PartitionMetrics},
+    policies::Policies,
+    ports::{
+        admin::MetricSources,
+        client::{ClientPort, metrics::Metrics},
+        peer::PeerPort,
+    },
+    replicas::Replicas,
+    routing::{Router, statuses::PartitionStatuses},
+};
+
+/// How often the certificate files are checked.
+const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What a node has opened by the time it knows its place in the cluster.
+pub(super) struct Resources {
+    pub config: Config,
+    /// The nodes listed in the configuration, ordered by id.
+    pub configured: Vec<wire::NodeInfo>,
+    pub host: Host,
+    pub store: Store,
+    pub metadata: MetadataGroup,
+    pub capacity: Arc<Capacity>,
+    pub certificates: Option<Arc<Certificates>>,
+    pub stopping: watch::Receiver<bool>,
+}
+
+/// The components of a running node. Only start-up and shutdown see all of them; each holds just those that it needs.
+pub(super) struct Components {
+    pub resources: Resources,
+    pub router: Arc<Router>,
+    pub readiness: Arc<Readiness>,
+    pub reports: Arc<Reports>,
+    pub identity: Arc<Identity>,
+    pub api: Arc<Api>,
+    pub peer_port: Arc<PeerPort>,
+    health: Arc<Health>,
+    operators: Arc<Operators>,
+    policies: Arc<Policies>,
+    providers: Option<Arc<dyn Providers>>,
+    client_metrics: Arc<Metrics>,
+    partition_metrics: Arc<PartitionMetrics>,
+}
+
+impl Components {
+    pub(super) fn new(resources: Resources, verifier: Verifier, clock: Clock, extensions: Extensions) -> Self {
+        let Resources { config, host, store, metadata, capacity, certificates, stopping, .. } = &resources;
+        let node = config.node_id();
+        let partition_metrics = Arc::<PartitionMetrics>::default();
+        let replicas = Replicas::new(node, host.clone(), store.clone(), partition_metrics.clone(), capacity.clone());
+        let router = Arc::new(Router::new(node, host.clone(), metadata.clone(), Arc::new(replicas)));
+        let health = Arc::new(Health::new(node, clock, store.clone(), TokenKeys::new(verifier.marks())));
+        let identity = Arc::new(Identity::new(verifier, health.clone()));
+        let operators = Arc::<Operators>::default();
+        let policies = Arc::new(Policies::new(extensions.judge));
+        let statuses = PartitionStatuses { router: router.clone(), operators: operators.clone() };
+        let origin = Origin { config: config.clone(), certificates: certificates.clone() };
+        let readiness = Arc::new(Readiness::new(router.clone(), capacity.clone(), origin, stopping.clone()));
+        let reports = Arc::new(Reports {
+            router: router.clone(),
+            health: health.clone(),
+            capacity: capacity.clone(),
+            readiness: readiness.clone(),
+            membership: Arc::new(Membership::new(router.clone())),
+            program: config.program.clone(),
+        });
+        let api = Arc::new(Api::new(Dependencies {
+            router: router.clone(),
+            statuses: statuses.clone(),
+            reports: reports.clone(),
+            operators: operators.clone(),
+            health: health.clone(),
+            policies: policies.clone(),
+            identity: identity.clone(),
+            cluster: config.cluster.clone(),
+            strict_permissions: config.auth.strict_permissions,
+        }));
+        let peer_port = Arc::new(PeerPort {
+            router: router.clone(),
+            statuses,
+            identity: identity.clone(),
+            joins: JoinHandler { metadata: metadata.clone() },
+            reports: reports.clone(),
+            monitor: Arc::new(HealthMonitor {
+                router: router.clone(),
+                health: health.clone(),
+                capacity: capacity.clone(),
+            }),
+            balancer: Arc::new(Balancer { router: router.clone(), health: health.clone() }),
+        });
+        let (providers, client_metrics) = (extensions.providers, Arc::default());
+        Self {
+            resources,
+            router,
+            readiness,
+            reports,
+            identity,
+            api,
+            peer_port,
+            health,
+            operators,
+            policies,
+            providers,
+            client_metrics,
+            partition_metrics,
+        }
+    }
+
+    pub(super) fn client_port(&self) -> ClientPort {
+        ClientPort {
+            node: self.router.node,
+            cluster: self.resources.config.cluster.clone(),
+            api: self.api.clone(),
+            identity: self.identity.clone(),
+            health: self.health.clone(),
+            capacity: self.resources.capacity.clone(),
+            metrics: self.client_metrics.clone(),
+            stopping: self.resources.stopping.clone(),
+        }
+    }
+
+    pub(super) fn metric_sources(&self) -> MetricSources {
+        MetricSources {
+            program: self.resources.config.program.clone(),
+            router: self.router.clone(),
+            store: self.resources.store.clone(),
+            health: self.health.clone(),
+            capacity: self.resources.capacity.clone(),
+            certificates: self.resources.certificates.clone(),
+            operators: self.operators.clone(),
+            clients: self.client_metrics.clone(),
+            partitions: self.partition_metrics.clone(),
+        }
+    }
+
+    /// Spawns the background tasks. If one of them panics, the supervisor fails the node.
+    pub(super) fn start_tasks(&self, ahead: Ahead) -> Vec<JoinHandle<()>> {
+        let Self { resources, router, reports, health, operators, policies, identity, .. } = self;
+        let Resources { config, configured, host, store, metadata, certificates, stopping, .. } = resources;
+        let PeerPort { monitor, balancer, .. } = &*self.peer_port;
+        let services = Arc::new(NodeServices {
+            router: Arc::downgrade(router),
+            operators: operators.clone(),
+            policies: policies.clone(),
+            health: health.clone(),
+            ahead,
+        });
+        let key_fetcher = KeyFetcher {
+            node: router.node,
+            identity: identity.clone(),
+            metadata: metadata.clone(),
+            health: health.clone(),
+            providers: self.providers.clone(),
+        };
+        let tracker = OperatorTracker { router: router.clone(), operators: operators.clone(), health: health.clone() };
+        let verdict_log = {
+            let (policies, router) = (policies.clone(), router.clone());
+            async move { policies.verdicts.run(&router).await }
+        };
+        let supervisor = host.supervisor();
+        vec![
+            supervisor.spawn(
+                "metadata duties",
+                metadata.clone().run_duties(configured.clone(), config.storage.metadata_entries_max),
+            ),
+            supervisor.spawn("replicas", router.replicas.clone().run(metadata.clone(), services, stopping.clone())),
+            supervisor.spawn("leader watch", track_remote_leaders(reports.clone(), stopping.clone())),
+            supervisor
+                .spawn("leader balancing", restore_preferred_leaders(router.clone(), health.clone(), stopping.clone())),
+            supervisor.spawn("membership", reports.membership.clone().run(stopping.clone())),
+            supervisor.spawn("replica upkeep", run_upkeep(reports.clone(), balancer.clone(), stopping.clone())),
+            supervisor.spawn("disk watch", watch_disk(monitor.clone(), store.clone(), stopping.clone())),
+            supervisor.spawn("node addresses", follow_nodes(router.clone(), configured.as_slice().into())),
+            supervisor.spawn("health checks", monitor.clone().run(stopping.clone())),
+            supervisor.spawn("readiness", self.readiness.clone().run(reports.clone())),
+            supervisor.spawn("verdict log", verdict_log),
+            supervisor.spawn(
+                "certificates",
+                watch_certificates(certificates.clone(), host.clone(), health.clone(), stopping.clone()),
+            ),
+            supervisor.spawn("identity", identity.clone().follow(metadata.clone())),
+            supervisor.spawn("identity providers", key_fetcher.run()),
+            supervisor.spawn("operator registry", tracker.clone().follow()),
+            supervisor.spawn("operator expiry", tracker.expire()),
+        ]
+    }
+}
+
+/// Gives the transport the addresses of nodes added to the cluster.
+async fn follow_nodes(router: Arc<Router>, mut known: Arc<[wire::NodeInfo]>) {
+    let mut published = router.metadata.watch();
+
+    loop {
+        let nodes = published.borrow_and_update().nodes.clone();
+        if nodes != known {
+            router.host.set_peers(nodes.iter().map(|info| (info.node.into(), info.peer_address.clone())));
+            known = nodes;
+        }
+        if published.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Watches the certificate files and warns before the certificates expire, until stopped.
+async fn watch_certificates(
+    certificates: Option<Arc<Certificates>>,
+    host: Host,
+    health: Arc<Health>,
+    mut stopping: watch::Receiver<bool>,
+) {
+    let Some(certificates) = certificates else { return };
+
+    loop {
+        if let Some(peer) = certificates.look() {
+            host.set_tls(peer);
+        }
+        certificates.warn_of_end(health.now_seconds());
+        tokio::select! {
+            () = sleep(CERTIFICATE_INTERVAL) => {}
+            _ = stopping.wait_for(|stopping| *stopping) => return,
+        }
+    }
+}

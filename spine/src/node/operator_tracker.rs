@@ -1,0 +1,129 @@
+//! Feeds the operator registry from the operator topic, and ends the leases of operators that expire or leave.
+
+use std::{sync::Arc, time::Duration};
+
+use arqon_proto::{
+    OPERATOR_TOPIC, SYSTEM_TENANT,
+    planted::{self, Bug},
+    wire,
+};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use crate::{
+    cluster::Health,
+    error::{Error, Why},
+    operators::{EXPIRY, Gone, Operators, Seen},
+    panics::contained,
+    partition::Partition,
+    routing::Router,
+};
+
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A tick this late means that the process itself was paused.
+const PAUSE_MIN: Duration = Duration::from_secs(3);
+const FOLLOW_WAIT_MS: u32 = 5_000;
+const FOLLOW_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+#[derive(Clone)]
+pub(super) struct OperatorTracker {
+    pub router: Arc<Router>,
+    pub operators: Arc<Operators>,
+    pub health: Arc<Health>,
+}
+
+impl OperatorTracker {
+    /// Tails the operator topic on the local replica, from the beginning.
+    pub(super) async fn follow(self) {
+        let mut next = 0;
+        // Records up to this offset predate this reader, so their age determines liveness.
+        let mut past_end = None;
+        loop {
+            let Some(partition) = self.operators_partition() else {
+                sleep(FOLLOW_RETRY_DELAY).await;
+                continue;
+            };
+            let request = wire::Fetch {
+                topic: OPERATOR_TOPIC.to_owned(),
+                offset: next,
+                wait_ms: FOLLOW_WAIT_MS,
+                any_replica: true,
+                ..Default::default()
+            };
+            let (fetched, batches) = match contained(partition.fetch(request)).await {
+                Ok(answer) => answer,
+                Err(Error { why: Why::OutOfRange { log_start }, .. }) if log_start > next => {
+                    next = log_start;
+                    continue;
+                }
+                Err(refused) => {
+                    tracing::debug!(refused = refused.message, "operators' topic not read");
+                    sleep(FOLLOW_RETRY_DELAY).await;
+                    continue;
+                }
+            };
+            let past_end = *past_end.get_or_insert(fetched.committed);
+            for batch in &batches {
+                let is_past = batch.header.base_offset.0 < past_end;
+                let left = self.operators.follow(batch, seen(batch.header.time_ms, self.health.now_ms(), is_past));
+                self.take_leases_back(left).await;
+                next = next.max(batch.header.next_offset().0);
+            }
+        }
+    }
+
+    /// Expires operators whose heartbeats have stopped.
+    pub(super) async fn expire(self) {
+        let mut ticks = interval(EXPIRY_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut last = Instant::now();
+        loop {
+            ticks.tick().await;
+            if planted::has(Bug::TaskPanics) {
+                let published = self.router.metadata.published();
+                assert!(
+                    published.state.topics().all(|topic| topic.config.name != planted::PANIC_TRIGGER),
+                    "planted bug"
+                );
+            }
+            let now = Instant::now();
+            let pause = now.saturating_duration_since(last);
+            if pause > PAUSE_MIN {
+                self.operators.forgive(pause);
+            }
+            last = now;
+            let expired = self.operators.expire(now);
+            for Gone { key, .. } in &expired {
+                tracing::info!(
+                    tenant = key.tenant,
+                    operator = key.operator_id,
+                    instance = key.instance,
+                    "operator expired"
+                );
+            }
+            self.take_leases_back(expired).await;
+        }
+    }
+
+    fn operators_partition(&self) -> Option<Partition> {
+        let published = self.router.metadata.published();
+        let topic = published.state.topic(SYSTEM_TENANT, OPERATOR_TOPIC)?;
+        self.router.replicas.get(topic.partitions.first()?.group.into())
+    }
+
+    async fn take_leases_back(&self, operators: Vec<Gone>) {
+        for gone in operators {
+            for partition in self.router.replicas.open() {
+                if partition.topic().tenant == gone.key.tenant {
+                    partition.expire_operator(&gone).await;
+                }
+            }
+        }
+    }
+}
+
+fn seen(time_ms: u64, now_ms: u64, is_past: bool) -> Seen {
+    let age = if is_past { Duration::from_millis(now_ms.saturating_sub(time_ms)) } else { Duration::ZERO };
+    let now = Instant::now();
+    // The clock may not reach back further than the machine has been up.
+    Seen { at: now.checked_sub(age.min(EXPIRY)).unwrap_or(now), is_fresh: age < EXPIRY, time_ms }
+}

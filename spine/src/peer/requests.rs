@@ -1,0 +1,133 @@
+//! The requests that a node sends to a particular other node. `routing/leader_requests.rs` has those that go to
+//! whichever node leads a partition.
+
+use std::time::Duration;
+
+use arqon_proto::{Batch, NodeId, wire};
+use arqon_raft::Host;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use prost::Message;
+
+use super::{
+    Body, Numbers, Opaque, Request, ask_within,
+    status::{Pulse, Report, Standing},
+};
+
+macro_rules! requests {
+    ($($(#[$doc:meta])* $name:ident = $kind:literal: $request:ty => $response:ty;)*) => {$(
+        $(#[$doc])*
+        pub(crate) enum $name {}
+
+        impl Request for $name {
+            const KIND: &'static str = $kind;
+            type Question = $request;
+            type Answer = $response;
+        }
+    )*};
+}
+
+requests! {
+    /// Forwards a command to the metadata leader and returns its outcome.
+    SubmitCommand = "metadata": Opaque => Opaque;
+    /// Asks the metadata leader for the log index that a starting node must apply.
+    GetCommitted = "metadata-committed": () => Numbers<1>;
+    /// Asks what the cluster knows about a node id.
+    WhoIs = "who": Numbers<1> => Who;
+    /// Like [`WhoIs`], but forwarded on behalf of that node; only the leader answers.
+    WhoIsByLeader = "who-leader": Numbers<1> => Who;
+    /// Replaces a node's lost replicas and returns the id of its new metadata replica.
+    Rejoin = "rejoin": Lost => Numbers<1>;
+    /// Returns the id that identifies the process of a starting node.
+    Life = "life": () => Numbers<1>;
+    /// Asks the leader of a group (the first number) to transfer leadership to a node (the second).
+    TransferLeader = "transfer-leader": Numbers<2> => ();
+    /// Health check.
+    GetPulse = "health": () => Pulse;
+    /// Asks for a node's status report.
+    GetReport = "report": () => Report;
+    /// Asks for the status of a node's replicas.
+    GetStanding = "standing": () => Standing;
+    /// Returns the status of those requested partitions that the node leads.
+    GetStatus = "status": wire::StatusRequest => wire::StatusAnswer;
+    /// Tells the metadata leader that a client presented an unknown key for this issuer.
+    AskProvider = "ask-provider": Opaque => ();
+    /// Asks whether a node has accepted a token that a revocation names.
+    HasSeenToken = "has-seen-token": wire::Revocation => bool;
+    /// Forwards a produce request (tenant, request, batch) to a partition leader and returns its client response.
+    RoutedProduce = "produce": Opaque => Opaque;
+    /// Sends the outputs of a circuit edge to the leader of the target partition.
+    Derive = "derive": Outputs => wire::DeriveAnswer;
+}
+
+const REPORT_PATIENCE: Duration = Duration::from_secs(2);
+
+/// The newest format that a node supports, or `None` if it does not respond.
+pub(crate) async fn format_max(host: &Host, node: NodeId) -> Option<u32> {
+    let report = ask_within::<GetReport>(REPORT_PATIENCE, host, node, &()).await.ok()?;
+    Some(report.format_max.max(1))
+}
+
+/// What the responding node knows about the requesting node.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Who {
+    /// The answering node has no metadata either and would form a cluster.
+    #[prost(bool, tag = "1")]
+    pub fresh: bool,
+    /// A cluster exists, and the remaining fields come from its leader.
+    #[prost(bool, tag = "2")]
+    pub formed: bool,
+    /// The asking node's replica of the metadata group; 0: it is no member.
+    #[prost(uint64, tag = "3")]
+    pub metadata_replica: u64,
+    /// That replica has caught up once.
+    #[prost(bool, tag = "4")]
+    pub seen: bool,
+    /// The address of a running node that responds under this id; empty if there is none.
+    #[prost(string, tag = "5")]
+    pub held_at: String,
+}
+
+/// What a node has lost.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Lost {
+    /// The node that asks.
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// The id of its previous metadata replica.
+    #[prost(uint64, tag = "2")]
+    pub metadata_replica: u64,
+    /// Whether its partitions are lost too.
+    #[prost(bool, tag = "3")]
+    pub all: bool,
+    /// Identifies the requesting process; 0 from versions that do not send it.
+    #[prost(uint64, tag = "4")]
+    pub life: u64,
+}
+
+/// A batch produced by an edge, with its destination.
+pub(crate) struct Outputs {
+    pub request: wire::DeriveRequest,
+    pub batch: Batch,
+}
+
+// Layout: request size (4 bytes) | request | batch
+impl Body for Outputs {
+    fn to_bytes(&self) -> Bytes {
+        let request = self.request.encode_to_vec();
+        let mut out = BytesMut::with_capacity(4 + request.len() + self.batch.header.batch_size());
+        out.put_u32_le(request.len() as u32);
+        out.extend_from_slice(&request);
+        self.batch.encode_into(&mut out);
+        out.freeze()
+    }
+
+    fn from_bytes(mut bytes: Bytes) -> Option<Self> {
+        let size = bytes.try_get_u32_le().ok()? as usize;
+        if size > bytes.len() {
+            return None;
+        }
+        let request = wire::DeriveRequest::decode(bytes.split_to(size)).ok()?;
+        let batch = Batch::split_from(&mut bytes).ok()?;
+        Some(Self { request, batch })
+    }
+}

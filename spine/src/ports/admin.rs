@@ -1,0 +1,103 @@
+//! The admin port: read-only metrics and health checks over HTTP. It never exposes payloads.
+
+mod metrics;
+
+pub(crate) use metrics::MetricSources;
+
+use std::sync::{Arc, OnceLock};
+
+use axum::{
+    extract::State,
+    http::{StatusCode, header::CONTENT_TYPE},
+    response::{IntoResponse, Response},
+    routing::get,
+};
+use prometheus_client::{encoding::text, registry::Registry};
+use tokio::sync::watch;
+
+use crate::{
+    capacity::gate::GatedListener,
+    cluster::{Reports, must_stay},
+    routing::{Router, halted::halted_partitions},
+};
+
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+struct Admin {
+    reports: Arc<Reports>,
+    registry: Registry,
+}
+
+/// State behind the admin port: startup progress at first, then the running node.
+pub(crate) struct Front {
+    news: watch::Receiver<String>,
+    admin: OnceLock<Admin>,
+}
+
+impl Front {
+    /// Creates the state for a starting node. The sender takes a one-line description of what startup is waiting for.
+    pub(crate) fn new() -> (Arc<Self>, watch::Sender<String>) {
+        let (sender, news) = watch::channel("the node is starting".to_owned());
+        (Arc::new(Self { news, admin: OnceLock::new() }), sender)
+    }
+
+    /// Switches from reporting startup progress to reporting on the running node.
+    pub(crate) fn open(&self, reports: Arc<Reports>, sources: MetricSources) {
+        self.admin.get_or_init(|| Admin { registry: metrics::registry(sources), reports });
+    }
+
+    fn waits(&self) -> Response {
+        (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", *self.news.borrow())).into_response()
+    }
+}
+
+/// Serves until the node stops.
+pub(crate) async fn serve(front: Arc<Front>, listener: GatedListener, mut stopping: watch::Receiver<bool>) {
+    let router = axum::Router::new()
+        .route("/healthz", get(healthy))
+        .route("/readyz", get(ready))
+        .route("/may-stop", get(may_stop))
+        .route("/metrics", get(show_metrics))
+        .with_state(front);
+    let stopped = async move {
+        stopping.wait_for(|stopping| *stopping).await.ok();
+    };
+    if let Err(error) = axum::serve(listener, router).with_graceful_shutdown(stopped).await {
+        tracing::error!(%error, "the admin port has stopped");
+    }
+}
+
+/// `status`, followed by one line for each partition that a panic has stopped.
+fn with_halted(status: &str, router: &Router) -> String {
+    let halted = halted_partitions(router).into_iter().map(|halted| format!("{halted}\n"));
+    std::iter::once(format!("{status}\n")).chain(halted).collect()
+}
+
+async fn healthy(State(front): State<Arc<Front>>) -> String {
+    front.admin.get().map_or_else(|| "ok\n".to_owned(), |admin| with_halted("ok", &admin.reports.router))
+}
+
+async fn ready(State(front): State<Arc<Front>>) -> Response {
+    let Some(admin) = front.admin.get() else { return front.waits() };
+    match admin.reports.readiness.not_ready() {
+        None => (StatusCode::OK, with_halted("ready", &admin.reports.router)).into_response(),
+        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
+    }
+}
+
+async fn may_stop(State(front): State<Arc<Front>>) -> Response {
+    let Some(admin) = front.admin.get() else { return front.waits() };
+    match must_stay(&admin.reports).await {
+        None => (StatusCode::OK, "this node may be stopped\n".to_owned()).into_response(),
+        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
+    }
+}
+
+async fn show_metrics(State(front): State<Arc<Front>>) -> Response {
+    let Some(admin) = front.admin.get() else { return front.waits() };
+    let mut out = String::new();
+    match text::encode(&mut out, &admin.registry) {
+        Ok(()) => ([(CONTENT_TYPE, OPEN_METRICS)], out).into_response(),
+        Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    }
+}

@@ -1,0 +1,295 @@
+//! Node metrics in Prometheus text format. Offsets and queue state are read at scrape time.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    ops::RangeInclusive,
+    sync::{
+        Arc,
+        atomic::{AtomicI64, AtomicU64, Ordering},
+    },
+};
+
+use arqon_proto::{CLIENT_VERSIONS, PEER_VERSIONS, wire};
+use arqon_storage::{Histogram, LogPosition, Store};
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge, info::Info},
+    registry::{Registry, Unit},
+};
+
+use crate::{
+    capacity::Capacity,
+    cluster::Health,
+    config::certificates::Certificates,
+    operators::Operators,
+    panics::contained_now,
+    partition::PartitionMetrics,
+    ports::client::metrics::Metrics,
+    routing::{Router, halted::halted_partitions},
+};
+
+/// The components whose state is read at scrape time.
+pub(crate) struct MetricSources {
+    /// Version of the binary that runs the node.
+    pub program: String,
+    pub router: Arc<Router>,
+    pub store: Store,
+    pub health: Arc<Health>,
+    pub capacity: Arc<Capacity>,
+    pub certificates: Option<Arc<Certificates>>,
+    pub operators: Arc<Operators>,
+    pub clients: Arc<Metrics>,
+    pub partitions: Arc<PartitionMetrics>,
+}
+
+/// The registry of a node.
+pub(super) fn registry(node: MetricSources) -> Registry {
+    let mut registry = Registry::with_prefix("arqon");
+    node.clients.register(&mut registry);
+    let told = [
+        ("program", node.program.clone()),
+        ("peer_protocol", PEER_VERSIONS.to_string()),
+        ("client_protocol", CLIENT_VERSIONS.to_string()),
+    ];
+    registry.register(
+        "build",
+        "The program that runs here, and the protocols that it speaks",
+        Info::new(told.to_vec()),
+    );
+    registry.register_collector(Box::new(node));
+    registry
+}
+
+impl fmt::Debug for MetricSources {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MetricSources")
+    }
+}
+
+impl Collector for MetricSources {
+    fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
+        let mut out = Out(encoder);
+        out.storage(self)?;
+        out.partitions(&self.partitions)?;
+        out.positions(self)?;
+        out.metadata(self)?;
+        out.health(self)?;
+        out.capacity(self)?;
+        out.halted(self)?;
+        out.gauge("operators_live", "Operators that send heartbeats", self.operators.live_count() as i64)
+    }
+}
+
+/// Limits of the buckets of a histogram, each twice the one before: from 16 us to 67 s.
+const BUCKET_POWERS: RangeInclusive<u32> = 4..=26;
+
+type PartitionLabels = [(&'static str, String); 3];
+
+struct Out<'a>(DescriptorEncoder<'a>);
+
+impl Out<'_> {
+    fn counter(&mut self, name: &str, help: &str, value: &AtomicU64) -> fmt::Result {
+        let counter = ConstCounter::new(value.load(Ordering::Relaxed));
+        counter.encode(self.0.encode_descriptor(name, help, None, MetricType::Counter)?)
+    }
+
+    fn gauge(&mut self, name: &str, help: &str, value: i64) -> fmt::Result {
+        ConstGauge::new(value).encode(self.0.encode_descriptor(name, help, None, MetricType::Gauge)?)
+    }
+
+    /// Emits a gauge in seconds, and in milliseconds under its legacy name.
+    fn time_gauge(&mut self, name: &str, help: &str, value_ms: i64) -> fmt::Result {
+        let encoder = self.0.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?;
+        ConstGauge::new(value_ms as f64 / 1e3).encode(encoder)?;
+        self.gauge(&format!("{name}_ms"), &format!("Deprecated, read arqon_{name}_seconds"), value_ms)
+    }
+
+    /// Always emits every bucket, even empty ones, so that histograms can be aggregated across nodes and over time.
+    fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) -> fmt::Result {
+        let mut counted = histogram.buckets().into_iter().peekable();
+        let mut buckets: Vec<(f64, u64)> = BUCKET_POWERS
+            .map(|power| {
+                let limit_us = 1_u64 << power;
+                let within = std::iter::from_fn(|| counted.next_if(|(limit, _)| *limit <= limit_us));
+                (limit_us as f64 / 1e6, within.map(|(_, count)| count).sum())
+            })
+            .collect();
+        buckets.push((f64::INFINITY, counted.map(|(_, count)| count).sum()));
+        let count = buckets.iter().map(|(_, count)| count).sum();
+        let sum = histogram.sum_us() as f64 / 1e6;
+        let mut encoder = self.0.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Histogram)?;
+        encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
+    }
+
+    fn storage(&mut self, node: &MetricSources) -> fmt::Result {
+        let metrics = node.store.metrics();
+        self.counter("log_appended_entries", "Entries appended to logs", &metrics.appended_count)?;
+        self.counter("log_written_bytes", "Bytes of entries written to segments", &metrics.written_size)?;
+        self.counter("log_flushes", "Flush groups made durable", &metrics.flush_count)?;
+        self.counter("log_segments_created", "Segments created", &metrics.roll_count)?;
+        self.counter("log_segments_recycled", "Of these, in the file of a purged one", &metrics.recycled_count)?;
+        self.gauge("log_pool_bytes", "Bytes of files that wait to be a segment again", load(&metrics.pool_size))?;
+        self.counter("log_damaged_reads", "Reads that met damaged entries", &metrics.damaged_read_count)?;
+        self.gauge("log_damage", "Ranges of damaged entries known of", load(&metrics.damage_count))?;
+        self.counter("log_damage_found", "Ranges of damaged entries found", &metrics.damage_found_count)?;
+        self.counter("log_damage_repaired", "Ranges of damaged entries repaired", &metrics.repaired_count)?;
+        self.counter("log_scrubbed_bytes", "Bytes that the scrubber has checked", &metrics.scrubbed_size)?;
+        self.counter("log_scrub_rounds", "Rounds of the scrubber over all segments", &metrics.scrub_round_count)?;
+        self.gauge("log_queue_entries", "Entries that wait for their flush", load(&metrics.queue_depth))?;
+        self.gauge("log_queue_bytes", "Bytes that wait for their flush", load(&metrics.queue_size))?;
+        self.gauge("log_poisoned", "Logs closed for writing by a failed write or sync", load(&metrics.poisoned_count))?;
+        self.histogram(
+            "log_flush",
+            "From the write of a flush group to the end of its fdatasync",
+            &metrics.flush_latency,
+        )?;
+        self.histogram(
+            "log_append",
+            "From the first append of a flush group to the end of its fdatasync",
+            &metrics.append_latency,
+        )
+    }
+
+    fn health(&mut self, node: &MetricSources) -> fmt::Result {
+        let health = &node.health;
+        let space = health.space();
+        let size = |size: u64| i64::try_from(size).unwrap_or(i64::MAX);
+        self.gauge("disk_free_bytes", "What the disk of the data directory still takes", size(space.free_size))?;
+        self.gauge("disk_reserve_bytes", "Below this much free no new records are taken", size(space.reserve_size))?;
+        if let Some(ends) = node.certificates.as_ref().and_then(|certificates| certificates.ends()) {
+            let help = "When the certificate of this node ends, in seconds since 1970";
+            self.gauge("certificate_expiry_timestamp_seconds", help, size(ends))?;
+        }
+        self.gauge(
+            "token_keys_lacking",
+            "Keys for tokens that most nodes have and this one lacks",
+            health.token_keys.lacking() as i64,
+        )?;
+        self.time_gauge("clock_skew", "How far the clock is ahead of the median of the nodes", health.skew_ms())?;
+        self.gauge(
+            "clock_off",
+            "1 while the clock is so wrong that the node leads nothing",
+            health.is_clock_off().into(),
+        )?;
+        self.time_gauge(
+            "clock_lateness",
+            "How much later than due the node last looked at the clocks",
+            size(health.lateness_ms()),
+        )
+    }
+
+    fn capacity(&mut self, node: &MetricSources) -> fmt::Result {
+        let capacity = &node.capacity;
+        let gauges = [
+            ("replicas", "Partition replicas placed on this node", capacity.replica_count()),
+            ("replicas_max", "Partition replicas that this node can hold", capacity.replica_limit().count),
+            ("connections_max", "Client connections that this node accepts", capacity.clients.count_max()),
+            ("log_open_files", "File descriptors held by logs", capacity.log_file_count()),
+        ];
+        gauges
+            .into_iter()
+            .try_for_each(|(name, help, value)| self.gauge(name, help, value.try_into().unwrap_or(i64::MAX)))
+    }
+
+    fn halted(&mut self, node: &MetricSources) -> fmt::Result {
+        let halted = halted_partitions(&node.router);
+        self.gauge("replicas_stopped", "Replicas here that a panic has stopped", halted.len() as i64)?;
+        let help = "1 for each partition that a panic has stopped on this node";
+        let mut encoder = self.0.encode_descriptor("partition_stopped", help, None, MetricType::Gauge)?;
+        for halted in halted {
+            let labels: PartitionLabels =
+                [("tenant", halted.tenant), ("topic", halted.topic), ("partition", halted.partition.to_string())];
+            ConstGauge::new(1_i64).encode(encoder.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+
+    fn partitions(&mut self, metrics: &PartitionMetrics) -> fmt::Result {
+        self.counter("produce_batches", "Batches committed", &metrics.batch_count)?;
+        self.counter("produce_records", "Records committed", &metrics.record_count)?;
+        self.counter("produce_bytes", "Bytes committed", &metrics.batch_size)?;
+        self.counter("produce_duplicates", "Batches refused as known", &metrics.duplicate_count)?;
+        self.counter("overloaded", "Batches and requests pushed back", &metrics.overloaded_count)?;
+        self.counter("jobs_granted", "Jobs handed out", &metrics.granted_count)?;
+        self.counter("jobs_redelivered", "Jobs handed out again", &metrics.redelivered_count)?;
+        self.counter("jobs_expired", "Leases that ran out", &metrics.expired_count)?;
+        self.counter("jobs_dead", "Jobs moved to a dead-letter topic", &metrics.dead_count)?;
+        self.counter(
+            "jobs_dropped_unworked",
+            "Jobs that a topic's limits dropped before anybody had worked on one",
+            &metrics.dropped_unworked_count,
+        )?;
+        self.gauge("jobs_leased", "Jobs leased now on partitions led here", load_signed(&metrics.leased_count))?;
+        self.histogram("produce_commit", "From the receipt of a batch to its commit", &metrics.produce_latency)?;
+        self.histogram("work", "From a worker's request to its jobs", &metrics.work_latency)
+    }
+
+    fn metadata(&mut self, node: &MetricSources) -> fmt::Result {
+        let log = node.router.metadata.group().log();
+        let after = |position: Option<LogPosition>| position.map_or(0, |position| position.index.0 + 1) as i64;
+        self.gauge("metadata_log_start", "First entry retained of the log of the metadata", after(log.purged()))?;
+        self.gauge("metadata_log_end", "Entry after the last one in the log of the metadata", after(log.last()))
+    }
+
+    fn positions(&mut self, node: &MetricSources) -> fmt::Result {
+        let quarantined = node.router.replicas.quarantined().len() as i64;
+        self.gauge("replicas_quarantined", "Replicas here that may not be trusted any more", quarantined)?;
+        let open = node.router.replicas.open();
+        // A re-created topic may briefly appear twice; the newer one wins.
+        let statuses: BTreeMap<PartitionLabels, wire::PartitionStatus> = open
+            .iter()
+            .filter_map(|partition| {
+                let topic = partition.topic();
+                let labels = [
+                    ("tenant", topic.tenant.clone()),
+                    ("topic", topic.name.clone()),
+                    ("partition", partition.partition().to_string()),
+                ];
+                Some((labels, contained_now(|| Ok(partition.status())).ok()?))
+            })
+            .collect();
+        type Read = fn(&wire::PartitionStatus) -> u64;
+        let gauges: [(&str, &str, Read); 5] = [
+            ("partition_leader", "1 where this node leads the partition", |status| u64::from(status.leader)),
+            ("partition_log_start", "First offset retained", |status| status.log_start),
+            ("partition_log_end", "Offset after the last record in the log", |status| status.log_end),
+            ("partition_bytes", "Bytes of entries in the local log", |status| status.size),
+            ("partition_committed", "Offset after the last record that can be read", |status| status.committed),
+        ];
+        for (name, help, read) in gauges {
+            let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for (labels, status) in &statuses {
+                ConstGauge::new(read(status) as i64).encode(encoder.encode_family(labels)?)?;
+            }
+        }
+        type ReadQueue = fn(&wire::PartitionStatus, &wire::QueueStatus) -> u64;
+        let queue_gauges: [(&str, &str, ReadQueue); 3] = [
+            ("queue_lag", "Jobs committed and not settled", |status, queue| {
+                status.committed.saturating_sub(queue.floor)
+            }),
+            ("queue_leased", "Jobs leased", |_, queue| queue.leased),
+            ("queue_pending", "Jobs that wait for another attempt", |_, queue| queue.pending),
+        ];
+        for (name, help, read) in queue_gauges {
+            let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for (labels, status) in &statuses {
+                for queue in &status.queues {
+                    let [tenant, topic, partition] = labels.clone();
+                    let labels = [tenant, topic, partition, ("group", queue.group.clone())];
+                    ConstGauge::new(read(status, queue) as i64).encode(encoder.encode_family(&labels)?)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn load(value: &AtomicU64) -> i64 {
+    i64::try_from(value.load(Ordering::Relaxed)).unwrap_or(i64::MAX)
+}
+
+fn load_signed(value: &AtomicI64) -> i64 {
+    value.load(Ordering::Relaxed)
+}

@@ -1,0 +1,331 @@
+//! The client port: framed requests over TCP, with optional TLS.
+//!
+//! ```text
+//!   accept -> handshake -> reader loop --produce--> Partition::submit, in order
+//!                             |   \                       | outcome
+//!                             |    '--others--> a task each
+//!                             |                           v
+//!                          Credit ----------> responses wait for credit and memory
+//!                                                         |
+//!                                       writer task <-- queue, bounded
+//! ```
+//!
+//! A Shield multiplexes many clients on one connection. They share only the reader and the writer; see `attached`.
+//!
+//! The port limits outstanding requests, and the memory used by partial frames, pending requests and unsent responses
+//! (per connection and per node; see `budget`). It times out clients that go silent, stall mid-frame or stop reading.
+
+mod attached;
+mod budget;
+mod dispatch;
+pub(crate) mod metrics;
+mod places;
+mod reader;
+mod requests;
+mod writer;
+
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
+
+use arqon_proto::{CLIENT_VERSIONS, Need, NodeId, Session, TOKEN_SIZE_MAX, TokenError, encode_frame_of, limits, wire};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::{mpsc, watch},
+    task::JoinSet,
+    time::{Instant, sleep_until, timeout, timeout_at},
+};
+use tokio_rustls::TlsAcceptor;
+use wire::frame::Body;
+
+use self::{
+    attached::{Attached, Connection, Frames},
+    budget::Budget,
+    metrics::Metrics,
+    places::{Place, Places},
+    reader::{FrameReader, ReadError, Reader},
+    requests::{Requests, overloaded},
+    writer::{Outgoing, Writer},
+};
+use crate::{
+    api::{Api, authorize},
+    capacity::{Capacity, gate::Permit},
+    cluster::Health,
+    config::certificates::Certificates,
+    error::invalid,
+    identity::Identity,
+};
+
+/// Maximum size of the first frame, in bytes. It holds little more than a token.
+const HELLO_SIZE_MAX: usize = TOKEN_SIZE_MAX + (4 << 10);
+/// Capacity of the writer's response queue.
+const ANSWER_COUNT_MAX: usize = 1_024;
+/// An idle client is pinged after this time, and disconnected after twice this time.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// How long a closing session may take to send its pending responses.
+const DRAIN_PATIENCE: Duration = Duration::from_secs(5);
+const HANDSHAKE_PATIENCE: Duration = Duration::from_millis(limits::HANDSHAKE_MS_MAX);
+/// Caps the session length, because a token that never expires would overflow the clock.
+const SESSION_LENGTH_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+
+/// What all sessions share.
+pub(crate) struct ClientPort {
+    pub node: NodeId,
+    pub cluster: String,
+    pub api: Arc<Api>,
+    pub identity: Arc<Identity>,
+    pub health: Arc<Health>,
+    pub capacity: Arc<Capacity>,
+    pub metrics: Arc<Metrics>,
+    pub stopping: watch::Receiver<bool>,
+}
+
+/// Accepts clients until the node stops, then waits for their sessions to drain.
+pub(crate) async fn serve(port: Arc<ClientPort>, listener: TcpListener, certificates: Option<Arc<Certificates>>) {
+    let budget = Arc::new(Budget::new());
+    let places = Arc::new(Places::new());
+    let mut stopping = port.stopping.clone();
+    let gate = &port.capacity.clients;
+    let mut sessions = JoinSet::new();
+    loop {
+        let (stream, from) = tokio::select! {
+            accepted = gate.accept(&listener) => accepted,
+            Some(_) = sessions.join_next() => continue,
+            _ = stopping.wait_for(|stopping| *stopping) => break,
+        };
+        let Some(admission) = gate.enter().await.and_then(|permit| Some((permit, places.enter()?))) else {
+            port.metrics.refused_connections.inc();
+            // Close without an error frame: sending one would use the resources that have run out.
+            continue;
+        };
+        let (port, budget, places) = (port.clone(), budget.clone(), places.clone());
+        let tls = certificates.as_ref().map(|certificates| certificates.client());
+        sessions.spawn(async move {
+            port.metrics.connections.inc();
+            let end = run(&port, &budget, &places, admission, stream, from.ip(), tls.as_ref()).await;
+            port.metrics.connections.dec();
+            tracing::debug!(%from, end, "client session ended");
+        });
+    }
+    drop(listener);
+    while sessions.join_next().await.is_some() {}
+}
+
+// Returns why the session ended, for logging only.
+async fn run(
+    port: &Arc<ClientPort>,
+    budget: &Arc<Budget>,
+    places: &Places,
+    (mut permit, place): (Permit, Place),
+    stream: TcpStream,
+    client: IpAddr,
+    tls: Option<&TlsAcceptor>,
+) -> &'static str {
+    let deadline = Instant::now() + HANDSHAKE_PATIENCE;
+    let (read_half, mut write_half) = match in_time(deadline, &permit, halves(stream, tls)).await {
+        Some(Ok(halves)) => halves,
+        Some(Err(error)) => {
+            port.metrics.refused_handshakes.inc();
+            match error.kind() {
+                io::ErrorKind::InvalidData => tracing::warn!(%client, %error, "no TLS with a client"),
+                // Probably just a port probe.
+                _ => tracing::debug!(%client, %error, "no TLS with a client"),
+            }
+            return "no TLS handshake";
+        }
+        None => return "no handshake in time",
+    };
+    let mut reader = FrameReader::new(read_half, budget.clone());
+    let greeted = in_time(deadline, &permit, handshake(port, &mut reader)).await;
+    let (session, hello, version) = match greeted {
+        Some(Ok(greeted)) => greeted,
+        Some(Err(refused)) => {
+            port.metrics.refused_handshakes.inc();
+            tracing::warn!(%client, reason = refused.message, "a client is refused");
+            let farewell = timeout(HANDSHAKE_PATIENCE, writer::write_error(&mut write_half, 0, refused)).await;
+            return if farewell.is_ok() { "refused" } else { "refused, and it does not read" };
+        }
+        None => return "no handshake in time",
+    };
+    let is_shield = session.is_shield();
+    let is_admitted = permit.authenticate(&session.tenant, !is_shield && port.capacity.is_short_of_files());
+    let Some(_place) = places.settle(place, is_shield).filter(|_| is_admitted) else {
+        port.metrics.refused_connections.inc();
+        let refused = match is_admitted {
+            true => overloaded("this node has as many connections as it takes"),
+            false => overloaded(format!(
+                "this node is close to its limit of {} connections and keeps the rest for other tenants; close some \
+                 connections, or have its open-file limit raised",
+                port.capacity.clients.count_max()
+            )),
+        };
+        timeout(HANDSHAKE_PATIENCE, writer::write_error(&mut write_half, 0, refused.into())).await.ok();
+        return "over the limit";
+    };
+    let (answers, queue) = mpsc::channel(ANSWER_COUNT_MAX);
+    let writer = tokio::spawn(writer::run(write_half, queue, port.metrics.clone(), budget.clone()));
+    let welcome = welcome(port, &session, version);
+    let requests = Requests::new(port.clone(), budget.clone(), session, hello.credit_bytes, answers.clone(), 0);
+    let attached = is_shield.then(|| {
+        reader.share();
+        let (port, budget, answers) = (port.clone(), budget.clone(), answers.clone());
+        Attached::new(Connection { port, budget, answers, version, shield: client })
+    });
+    let mut frames = Frames::Connection(reader, attached);
+    let mut end = "the client is gone";
+    if send(&answers, 0, 0, Body::Welcome(welcome.clone())).await {
+        let (farewell, reason) = receive(port, &requests, &mut frames, &welcome).await;
+        end = reason;
+        if let Some(refused) = farewell {
+            send(&answers, 0, 0, Body::Error(refused)).await;
+        }
+    }
+    // The writer exits after sending the last pending response.
+    drop((requests, frames, answers));
+    let abort = writer.abort_handle();
+    if timeout(DRAIN_PATIENCE, writer).await.is_err() {
+        abort.abort();
+    }
+    end
+}
+
+/// One step of a handshake, unless `deadline` passes or a newer connection needs the permit first.
+async fn in_time<T>(deadline: Instant, permit: &Permit, step: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        biased;
+        done = timeout_at(deadline, step) => done.ok(),
+        () = permit.displaced() => None,
+    }
+}
+
+async fn halves(stream: TcpStream, tls: Option<&TlsAcceptor>) -> io::Result<(Reader, Writer)> {
+    stream.set_nodelay(true)?;
+    let Some(tls) = tls else {
+        let (reader, writer) = stream.into_split();
+        return Ok((Box::new(reader), Box::new(writer)));
+    };
+    let (reader, writer) = tokio::io::split(tls.accept(stream).await?);
+    Ok((Box::new(reader), Box::new(writer)))
+}
+
+async fn send(answers: &mpsc::Sender<Outgoing>, client: u64, request_id: u64, body: Body) -> bool {
+    let frame = wire::Frame { request_id, body: Some(body) };
+    match encode_frame_of(client, &frame, 0) {
+        Ok(head) => timeout(DRAIN_PATIENCE, answers.send(Outgoing::head(head))).await.is_ok_and(|sent| sent.is_ok()),
+        Err(_) => false,
+    }
+}
+
+async fn handshake(port: &ClientPort, reader: &mut FrameReader) -> Result<(Session, wire::Hello, u32), wire::Error> {
+    let received = reader.next(HELLO_SIZE_MAX, HANDSHAKE_PATIENCE).await.map_err(ReadError::into_wire)?;
+    let Some(Body::Hello(hello)) = received.frame.body else {
+        return Err(wire::Error {
+            message: "the first frame must be Hello".to_owned(),
+            exact: 0,
+            ..TokenError::Missing.into()
+        });
+    };
+    let version = CLIENT_VERSIONS.greet(&hello)?;
+    let session = port.identity.authenticate(&hello.token).await?;
+    Ok((session, hello, version))
+}
+
+fn welcome(port: &ClientPort, session: &Session, version: u32) -> wire::Welcome {
+    let lasts = Duration::from_secs(session.expires_at.saturating_sub(port.health.now_seconds()));
+    wire::Welcome {
+        version,
+        cluster: port.cluster.clone(),
+        node: port.node.0,
+        tenant: session.tenant.clone(),
+        frame_size_max: limits::FRAME_SIZE_MAX as u64,
+        payload_size_max: limits::PAYLOAD_SIZE_MAX as u64,
+        // 0 would mean "not reported".
+        token_ms: (lasts.min(SESSION_LENGTH_MAX).as_millis() as u64).max(1),
+    }
+}
+
+/// When the session ends unless it gets another token.
+fn end_of(welcome: &wire::Welcome) -> Instant {
+    Instant::now() + Duration::from_millis(welcome.token_ms)
+}
+
+/// Replaces the session's token.
+async fn renew(
+    port: &ClientPort,
+    requests: &Requests,
+    token: &str,
+    version: u32,
+) -> Result<wire::Welcome, wire::Error> {
+    let session = port.identity.authenticate(token).await?;
+    let before = requests.session();
+    before.check_next(&session)?;
+    if before.is_shield() {
+        // The attached clients stay connected, so the new token must be a Shield's too.
+        authorize(&session, &Need::Shield)?;
+    }
+    let welcome = welcome(port, &session, version);
+    requests.renew(session);
+    Ok(welcome)
+}
+
+// Reads requests until the session ends. Returns the final message for the client and the reason to log.
+async fn receive(
+    port: &ClientPort,
+    requests: &Requests,
+    frames: &mut Frames,
+    welcome: &wire::Welcome,
+) -> (Option<wire::Error>, &'static str) {
+    let mut stopping = port.stopping.clone();
+    let expiry = sleep_until(end_of(welcome));
+    tokio::pin!(expiry);
+    let revoked = port.identity.revoked(|| requests.session());
+    tokio::pin!(revoked);
+    let mut asked = false;
+    loop {
+        let received = tokio::select! {
+            received = frames.next() => received,
+            () = &mut expiry => {
+                return (Some(TokenError::Expired.into()), "the token has expired");
+            }
+            refused = &mut revoked => return (Some(refused.into()), "the token was revoked"),
+            _ = stopping.wait_for(|stopping| *stopping) => return (None, "the node is shutting down"),
+        };
+        let received = match received {
+            Ok(received) => received,
+            Err(ReadError::Closed) => return (None, "the client closed it"),
+            Err(ReadError::Silent) if asked => return (None, "the client is silent"),
+            Err(ReadError::Silent) => {
+                asked = true;
+                if !requests.send(0, Body::Ping(wire::Ping {})).await {
+                    return (None, "the client is gone");
+                }
+                continue;
+            }
+            Err(ReadError::Stalled) => {
+                return (Some(ReadError::Stalled.into_wire()), "the client does not go on with its frame");
+            }
+            Err(refused) => return (Some(refused.into_wire()), "malformed frame"),
+        };
+        asked = false;
+        let request_id = received.frame.request_id;
+        if received.frame.body.is_none() {
+            let refused = invalid("body", "the request is empty or newer than this server").into();
+            if !requests.send(request_id, Body::Error(refused)).await {
+                return (None, "the client is gone");
+            }
+            continue;
+        };
+        if let Some(Body::Hello(hello)) = &received.frame.body {
+            let renewed = Box::pin(renew(port, requests, &hello.token, welcome.version)).await;
+            if let Ok(welcome) = &renewed {
+                expiry.as_mut().reset(end_of(welcome));
+            }
+            let answer = renewed.map_or_else(Body::Error, Body::Welcome);
+            if !requests.send(request_id, answer).await {
+                return (None, "the client is gone");
+            }
+            continue;
+        }
+        if !requests.take(received).await {
+            return (None, "the client is gone");
+        }
+    }
+}

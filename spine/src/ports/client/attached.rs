@@ -1,0 +1,205 @@
+//! Clients multiplexed on a Shield's connection. Each has its own queue and task, so that none blocks another.
+//!
+//! ```text
+//!   reader ─┬─ client 0: the Shield itself
+//!           ├─ client 7 ── queue ── receive ── Requests ─┬─ answers ── writer
+//!           └─ client 8 ── queue ── receive ── Requests ─┘
+//! ```
+
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+
+use arqon_proto::{limits, wire};
+use futures_util::future::BoxFuture;
+use tokio::sync::{
+    Semaphore,
+    mpsc::{self, error::TrySendError},
+};
+use wire::frame::Body;
+
+use super::{
+    ClientPort, SILENCE_MAX,
+    budget::Budget,
+    reader::{FrameReader, ReadError, Received},
+    receive,
+    requests::{Requests, SMALL_SIZE_MAX, overloaded},
+    send, welcome,
+    writer::Outgoing,
+};
+use crate::error::invalid;
+
+/// Maximum total size of large requests queued on one connection, in bytes.
+const QUEUED_SIZE_MAX: usize = 32 << 20;
+
+/// Closed queues are not pruned until there are this many queues.
+const QUEUE_COUNT_LOW: usize = 64;
+
+/// Where the frames of one client come from.
+pub(super) enum Frames {
+    /// The client's own connection. A Shield's connection also carries attached clients.
+    Connection(FrameReader, Option<Attached>),
+    Queue(mpsc::Receiver<Box<Received>>),
+}
+
+impl Frames {
+    /// Returns this client's next frame, dispatching other clients' frames in the meantime.
+    pub(super) async fn next(&mut self) -> Result<Received, ReadError> {
+        match self {
+            Self::Connection(reader, attached) => loop {
+                let received = reader.next(limits::FRAME_SIZE_MAX, SILENCE_MAX).await?;
+                let is_for_others = received.client > 0 || matches!(received.frame.body, Some(Body::Attach(_)));
+                match attached {
+                    Some(attached) if is_for_others => attached.take(received).await,
+                    _ => return Ok(received),
+                }
+            },
+            Self::Queue(queue) => queue.recv().await.map(|received| *received).ok_or(ReadError::Closed),
+        }
+    }
+}
+
+/// Where the frames of each client go, by its number.
+struct Queues {
+    by_client: BTreeMap<u64, mpsc::Sender<Box<Received>>>,
+    /// Queue count at which closed queues are next pruned.
+    look_count: usize,
+}
+
+impl Queues {
+    fn new() -> Self {
+        Self { by_client: BTreeMap::new(), look_count: QUEUE_COUNT_LOW }
+    }
+
+    /// Adds a queue for a client; `None` if there are too many. Sessions end on their own when their tokens expire.
+    fn add(&mut self, client: u64) -> Option<mpsc::Receiver<Box<Received>>> {
+        if self.by_client.len() >= self.look_count {
+            self.by_client.retain(|_, queue| !queue.is_closed());
+            self.look_count = (self.by_client.len() * 2).clamp(QUEUE_COUNT_LOW, limits::SHIELD_CLIENT_COUNT_MAX);
+        }
+        if self.by_client.len() >= limits::SHIELD_CLIENT_COUNT_MAX {
+            return None;
+        }
+        let (queue, frames) = mpsc::channel(limits::CONNECTION_REQUEST_COUNT_MAX);
+        self.by_client.insert(client, queue);
+        Some(frames)
+    }
+}
+
+/// The clients on one connection.
+pub(super) struct Attached {
+    queues: Queues,
+    queued: Arc<Semaphore>,
+    connection: Connection,
+}
+
+/// State shared by the clients on one connection.
+#[derive(Clone)]
+pub(super) struct Connection {
+    pub(super) port: Arc<ClientPort>,
+    pub(super) budget: Arc<Budget>,
+    pub(super) answers: mpsc::Sender<Outgoing>,
+    pub(super) version: u32,
+    pub(super) shield: IpAddr,
+}
+
+impl Attached {
+    pub(super) fn new(connection: Connection) -> Self {
+        Self { queues: Queues::new(), queued: Arc::new(Semaphore::new(QUEUED_SIZE_MAX)), connection }
+    }
+
+    /// Dispatches a frame to its client without waiting for that client.
+    async fn take(&mut self, mut received: Received) {
+        let (client, request_id) = (received.client, received.frame.request_id);
+        match received.frame.body {
+            Some(Body::Attach(attach)) => return self.attach(request_id, attach).await,
+            Some(Body::Detach(_)) => return drop(self.queues.by_client.remove(&client)),
+            _ => {}
+        }
+        if received.size > SMALL_SIZE_MAX {
+            let Ok(memory) = self.queued.clone().try_acquire_many_owned(received.size as u32) else {
+                return self.refuse(client, request_id, "the requests of other clients wait for memory").await;
+            };
+            received.memory = Some(memory);
+        }
+        let Some(queue) = self.queues.by_client.get(&client) else { return self.detach(client).await };
+        match queue.try_send(Box::new(received)) {
+            Ok(()) => {}
+            Err(TrySendError::Full(_)) => self.refuse(client, request_id, "too many requests wait already").await,
+            Err(TrySendError::Closed(_)) => self.detach(client).await,
+        }
+    }
+
+    async fn attach(&mut self, request_id: u64, attach: wire::Attach) {
+        if attach.client == 0 || self.queues.by_client.contains_key(&attach.client) {
+            let refused = invalid("client", "the number is that of another client").into();
+            send(&self.connection.answers, 0, request_id, Body::Error(refused)).await;
+            return;
+        }
+        let Some(frames) = self.queues.add(attach.client) else {
+            return self.refuse(0, request_id, "too many clients share this connection").await;
+        };
+        tokio::spawn(attend(self.connection.clone(), request_id, attach, frames));
+    }
+
+    async fn refuse(&self, client: u64, request_id: u64, why: &str) {
+        send(&self.connection.answers, client, request_id, Body::Error(overloaded(why).into())).await;
+    }
+
+    /// Notifies the Shield that the client is not, or no longer, attached.
+    async fn detach(&mut self, client: u64) {
+        self.queues.by_client.remove(&client);
+        send(&self.connection.answers, client, 0, Body::Detach(wire::Detach {})).await;
+    }
+}
+
+/// Runs an attached client's session, starting with its first frame.
+fn attend(
+    connection: Connection,
+    request_id: u64,
+    attach: wire::Attach,
+    frames: mpsc::Receiver<Box<Received>>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let Connection { port, budget, answers, version, shield } = connection;
+        let client = attach.client;
+        let session = match port.identity.authenticate(&attach.token).await {
+            Ok(session) => session,
+            Err(refused) => {
+                port.metrics.refused_handshakes.inc();
+                tracing::warn!(%shield, program = attach.program, reason = refused.to_string(), "a client is refused");
+                send(&answers, 0, request_id, Body::Error(refused.into())).await;
+                return;
+            }
+        };
+        let welcome = welcome(&port, &session, version);
+        if !send(&answers, 0, request_id, Body::Welcome(welcome.clone())).await {
+            return;
+        }
+        let requests = Requests::new(port.clone(), budget, session, attach.credit_bytes, answers, client);
+        port.metrics.attached_clients.inc();
+        let (farewell, end) = receive(&port, &requests, &mut Frames::Queue(frames), &welcome).await;
+        port.metrics.attached_clients.dec();
+        tracing::debug!(%shield, client, end, "session of a client of a Shield ended");
+        if let Some(refused) = farewell {
+            requests.send(0, Body::Error(refused)).await;
+            requests.finish().await;
+            requests.send(0, Body::Detach(wire::Detach {})).await;
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_whose_sessions_have_ended_take_no_places() {
+        let mut queues = Queues::new();
+        let standing: Vec<_> = (1..=10).map(|client| queues.add(client)).collect();
+        for client in 11..=1_000 {
+            drop(queues.add(client));
+        }
+        assert!(queues.by_client.len() <= QUEUE_COUNT_LOW, "{}", queues.by_client.len());
+        assert!((1..=10).all(|client| queues.by_client.contains_key(&client)));
+        drop(standing);
+    }
+}

@@ -1,0 +1,45 @@
+//! Maps each request frame that needs no flow control to its operation in `api/`.
+
+use arqon_proto::{Need, wire};
+use wire::frame::Body;
+
+use crate::{
+    api::{Api, Credentials, WorkerConnection, authorize},
+    error::{Error, invalid},
+};
+
+pub(super) async fn dispatch(
+    api: &Api,
+    credentials: &Credentials,
+    connection: &WorkerConnection,
+    request: Body,
+) -> Result<Body, Error> {
+    let session = &*credentials.session();
+    match request {
+        Body::ListOffsets(request) => api.records.list_offsets(session, request).await.map(Body::OffsetsListed),
+        Body::Ack(request) => api.jobs.ack(credentials, request).await.map(Body::Settled),
+        Body::Nack(request) => api.jobs.nack(credentials, request).await.map(Body::Settled),
+        Body::Renew(request) => api.jobs.renew(credentials, connection, request).await.map(Body::Settled),
+        Body::DescribeJob(request) => api.jobs.describe(session, request).await.map(Body::JobDescription),
+        Body::CancelJob(request) => api.jobs.cancel(session, request).await.map(Body::JobDescription),
+        Body::ConsumerSync(request) => api.groups.sync_consumer(session, *request).await.map(Body::ConsumerAssignment),
+        Body::CreateTopic(request) => api.topics.get_or_create(session, request).await.map(Body::TopicDescription),
+        Body::PauseQueue(request) => api.queues.pause(session, request).await.map(Body::QueuePaused),
+        Body::ListDeadLetters(request) => {
+            api.queues.list_dead_letters(session, request).await.map(Body::DeadLettersListed)
+        }
+        Body::HandleDeadLetters(request) => {
+            api.queues.handle_dead_letters(session, request).await.map(Body::DeadLettersHandled)
+        }
+        Body::WatchPolicies(request) => api.policies.watch(session, request).await.map(Body::Policies),
+        Body::FetchPolicy(request) => api.policies.fetch(session, request).map(Body::Policy),
+        Body::ReportVerdicts(request) => api.policies.report_verdicts(session, request).map(Body::VerdictsTaken),
+        Body::WatchIdentity(request) => api.tokens.watch_identity(session, request).await.map(Body::Identity),
+        other => {
+            if let Some(need) = Need::of(&other) {
+                authorize(session, &need)?;
+            }
+            Err(invalid("body", "this frame type is not a client request"))
+        }
+    }
+}

@@ -1,0 +1,448 @@
+//! The requests of one session: limits, flow control and responses.
+
+use std::sync::Arc;
+
+use arqon_proto::{Batch, Session, encode_frame_of, limits, wire};
+use bytes::Bytes;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch},
+    time::timeout,
+};
+use wire::frame::Body;
+
+use super::{
+    ClientPort, DRAIN_PATIENCE,
+    budget::{Budget, Room, Share, Turn},
+    dispatch::dispatch,
+    reader::Received,
+    writer::{Held, Outgoing},
+};
+use crate::{
+    api::{Credentials, WorkerConnection},
+    error::{Error, Why, error, invalid},
+    panics::{contained, contained_now},
+    partition::{Partition, Receipt},
+};
+
+/// Maximum flow-control credit that a client may accumulate, in bytes.
+const CREDIT_SIZE_MAX: usize = 1 << 30;
+const RETRY_AFTER_MS: u32 = 20;
+/// Memory overhead charged for each partition write, in bytes.
+const REQUEST_OVERHEAD_SIZE: usize = 1_536;
+/// Other requests and answers without batches are only counted beyond this size, in bytes.
+pub(super) const SMALL_SIZE_MAX: usize = 4 << 10;
+/// The size of a decoded request is at most this many times its size on the wire.
+const DECODED_FACTOR: usize = 8;
+
+type Answer = Result<Reply, Error>;
+
+struct Reply {
+    body: Body,
+    batches: Vec<Batch>,
+    /// Memory and credit, if already reserved.
+    paid: Option<Paid>,
+    /// Delivery receipt, if the response carries jobs.
+    receipt: Option<Receipt>,
+}
+
+impl Reply {
+    fn plain(body: Body) -> Self {
+        Self { body, batches: Vec::new(), paid: None, receipt: None }
+    }
+}
+
+/// Memory permit and flow-control credit for one response.
+struct Paid {
+    room: Option<Room>,
+    credit: Option<OwnedSemaphorePermit>,
+}
+
+/// The requests of one session.
+pub(super) struct Requests {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    port: Arc<ClientPort>,
+    credentials: Credentials,
+    answers: mpsc::Sender<Outgoing>,
+    outstanding: Arc<Semaphore>,
+    share: Share,
+    credit: Option<Credit>,
+    ended: watch::Sender<bool>,
+    connection: WorkerConnection,
+    /// Client id on a Shield's connection; 0 for a direct connection.
+    client: u64,
+}
+
+impl Drop for Requests {
+    fn drop(&mut self) {
+        self.shared.ended.send_replace(true);
+        if !*self.shared.port.stopping.borrow() {
+            self.shared.connection.close();
+        }
+    }
+}
+
+// Flow control: how many response bytes the client is ready to receive.
+struct Credit {
+    available: Arc<Semaphore>,
+    // A response larger than the window is sent once the full window is available; otherwise it would wait forever.
+    window: usize,
+}
+
+// Context needed to send the response to a request.
+struct Ticket {
+    request_id: u64,
+    outstanding: Outstanding,
+}
+
+/// The permits that a request holds until it is answered.
+pub(super) struct Outstanding {
+    _request: OwnedSemaphorePermit,
+    /// Held only by long polls.
+    _wait: Option<Room>,
+}
+
+impl Requests {
+    /// Creates the request handler. `credit_bytes` is the client's initial credit; 0 disables flow control. `client` is
+    /// its id on a multiplexed connection.
+    pub(super) fn new(
+        port: Arc<ClientPort>,
+        budget: Arc<Budget>,
+        session: Session,
+        credit_bytes: u64,
+        answers: mpsc::Sender<Outgoing>,
+        client: u64,
+    ) -> Self {
+        let window = usize::try_from(credit_bytes).unwrap_or(CREDIT_SIZE_MAX).min(CREDIT_SIZE_MAX);
+        let credit = (window > 0).then(|| Credit { available: Arc::new(Semaphore::new(window)), window });
+        let shared = Shared {
+            port,
+            credentials: Credentials::new(session),
+            answers,
+            outstanding: Arc::new(Semaphore::new(limits::CONNECTION_REQUEST_COUNT_MAX)),
+            share: Share::new(budget),
+            credit,
+            ended: watch::Sender::new(false),
+            connection: WorkerConnection::open(),
+            client,
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// What the client may do now.
+    pub(super) fn session(&self) -> Arc<Session> {
+        self.shared.credentials.session()
+    }
+
+    /// Switches to a new token. Requests already accepted continue.
+    pub(super) fn renew(&self, session: Session) {
+        self.shared.credentials.renew(session);
+    }
+
+    /// Sends a frame that needs no memory permit. Returns false if the client has disconnected.
+    pub(super) async fn send(&self, request_id: u64, body: Body) -> bool {
+        self.shared.send_small(request_id, body).await
+    }
+
+    /// Cancels long polls and waits, with a timeout, until all other requests are answered.
+    pub(super) async fn finish(&self) {
+        self.shared.ended.send_replace(true);
+        let all = limits::CONNECTION_REQUEST_COUNT_MAX as u32;
+        let _ = timeout(DRAIN_PATIENCE, self.shared.outstanding.acquire_many(all)).await;
+    }
+
+    /// Accepts one request. Partition writes are queued before this returns; everything else runs in its own task.
+    /// Returns false if the client has disconnected.
+    pub(super) async fn take(&self, received: Received) -> bool {
+        let shared = &self.shared;
+        let Received { frame: wire::Frame { request_id, body: request }, body, size, memory, .. } = received;
+        let Some(request) = request else { return true };
+        shared.port.metrics.requests.inc();
+        match request {
+            Body::Ping(_) => return self.send(request_id, Body::Pong(wire::Pong {})).await,
+            Body::Pong(_) => return true,
+            Body::Credit(credit) => {
+                shared.add_credit(credit.bytes);
+                return true;
+            }
+            _ => {}
+        }
+        let outstanding = match shared.place(matches!(
+            request,
+            Body::Fetch(_) | Body::Work(_) | Body::ConsumerSync(_) | Body::Renew(wire::Renew { wait_ms: 1.., .. })
+        )) {
+            Ok(outstanding) => outstanding,
+            Err(refused) => return self.send(request_id, Body::Error(refused.into())).await,
+        };
+        let ticket = Ticket { request_id, outstanding };
+        match request {
+            Body::Produce(request) => {
+                let received = shared.share.received(size + REQUEST_OVERHEAD_SIZE).await;
+                drop(memory);
+                return shared.clone().take_produce(ticket, request, body, received).await;
+            }
+            _ if !body.is_empty() => {
+                let refused = invalid("body", "only Produce comes with a batch");
+                return shared.answer(ticket, Err(refused)).await;
+            }
+            _ => {}
+        }
+        let decoded_size = if size > SMALL_SIZE_MAX { request.encoded_len() * DECODED_FACTOR } else { 0 };
+        let received = if decoded_size > 0 { shared.share.received(decoded_size).await } else { None };
+        drop(memory);
+        let (shared, is_work) = (shared.clone(), matches!(request, Body::Work(_)));
+        tokio::spawn(async move {
+            let answering = async {
+                let answer = contained(shared.handle(request)).await;
+                drop(received);
+                Box::pin(shared.answer(ticket, answer)).await;
+            };
+            tokio::pin!(answering);
+            tokio::select! {
+                () = &mut answering => return,
+                // Long-polls do not outlive their session.
+                () = shared.end() => {}
+            }
+            if is_work && *shared.port.stopping.borrow() {
+                // During shutdown queues respond immediately, and jobs already leased should still reach their worker.
+                let _ = timeout(DRAIN_PATIENCE, answering).await;
+            }
+        });
+        true
+    }
+}
+
+impl Shared {
+    async fn end(&self) {
+        let _ = self.ended.subscribe().wait_for(|ended| *ended).await;
+    }
+
+    /// Acquires the permits for one more request.
+    fn place(&self, may_wait: bool) -> Result<Outstanding, Error> {
+        let Ok(request) = self.outstanding.clone().try_acquire_owned() else {
+            let count = limits::CONNECTION_REQUEST_COUNT_MAX;
+            return Err(overloaded(format!("{count} requests are outstanding already")));
+        };
+        let wait = if may_wait {
+            let place = self.share.try_wait();
+            Some(place.ok_or_else(|| overloaded("too many fetches and requests for jobs wait already"))?)
+        } else {
+            None
+        };
+        Ok(Outstanding { _request: request, _wait: wait })
+    }
+
+    async fn send_small(&self, request_id: u64, body: Body) -> bool {
+        let frame = wire::Frame { request_id, body: Some(body) };
+        match encode_frame_of(self.client, &frame, 0) {
+            Ok(head) => self.answers.send(Outgoing::head(head)).await.is_ok(),
+            Err(_) => false,
+        }
+    }
+
+    async fn take_produce(
+        self: Arc<Self>,
+        ticket: Ticket,
+        mut request: wire::Produce,
+        body: Bytes,
+        received: Option<Room>,
+    ) -> bool {
+        let (records, session) = (&self.port.api.records, self.credentials.session());
+        if body.is_empty() && !request.producer_id.is_empty() {
+            let opened =
+                contained_now(|| records.open_producer(&session, &request)).map(Body::Produced).map(Reply::plain);
+            return self.answer(ticket, opened).await;
+        }
+        self.port.metrics.received_size.inc_by(body.len() as u64);
+        if self.client == 0 {
+            // Only a Shield is trusted to have evaluated policies.
+            request.judged_by.clear();
+        }
+        match contained_now(|| records.produce(&session, request, body)) {
+            Ok(submitted) => {
+                tokio::spawn(async move {
+                    let answer =
+                        contained(submitted.outcome()).await.map(|produced| Reply::plain(Body::Produced(produced)));
+                    drop(received);
+                    // Tens of thousands of these futures may be pending, so box the response step to keep them small.
+                    Box::pin(self.answer(ticket, answer)).await;
+                });
+                true
+            }
+            Err(refused) => {
+                drop(received);
+                self.answer(ticket, Err(refused)).await
+            }
+        }
+    }
+
+    // Thousands of fetches may long-poll at the end of a log, so keep that future small by boxing
+    // all other handlers.
+    async fn handle(&self, request: Body) -> Answer {
+        match request {
+            Body::Fetch(request) => self.fetch(request).await,
+            Body::Work(request) => Box::pin(self.work(request)).await,
+            Body::DescribeTopic(request) => Box::pin(self.describe_topic(request)).await,
+            other => {
+                Box::pin(dispatch(&self.port.api, &self.credentials, &self.connection, other)).await.map(Reply::plain)
+            }
+        }
+    }
+
+    async fn describe_topic(&self, request: wire::DescribeTopic) -> Answer {
+        let topics = &self.port.api.topics;
+        let topic = topics.find(&self.credentials.session(), &request)?;
+        // Descriptions can be large, so do not build one while an earlier response waits for memory.
+        drop(self.share.turn().await);
+        Ok(Reply::plain(Body::TopicDescription(topics.description(&topic))))
+    }
+
+    async fn fetch(&self, request: wire::Fetch) -> Answer {
+        let partition = self.port.api.records.fetch_source(&self.credentials.session(), &request)?;
+        if self.share.try_turn().is_none() {
+            // Another response is waiting for memory, so do not read from the log until it has finished.
+            let turn = self.share.turn().await;
+            let (fetched, batches) = self.fetch_now(&partition, &request).await?;
+            if !batches.is_empty() || request.wait_ms == 0 {
+                return Box::pin(self.pay_for(&turn, &partition, &request, fetched, batches)).await;
+            }
+        }
+        let (fetched, batches) = partition.fetch(self.sized(&request)).await?;
+        if batches.is_empty() {
+            return Ok(Reply::plain(Body::Fetched(fetched)));
+        }
+        if let Some(turn) = self.share.try_turn() {
+            return Box::pin(self.pay_for(&turn, &partition, &request, fetched, batches)).await;
+        }
+        drop(batches);
+        let turn = self.share.turn().await;
+        let (fetched, batches) = self.fetch_now(&partition, &request).await?;
+        Box::pin(self.pay_for(&turn, &partition, &request, fetched, batches)).await
+    }
+
+    async fn fetch_now(
+        &self,
+        partition: &Partition,
+        request: &wire::Fetch,
+    ) -> Result<(wire::Fetched, Vec<Batch>), Error> {
+        let now = wire::Fetch { wait_ms: 0, ..self.sized(request) };
+        Box::pin(partition.fetch(now)).await
+    }
+
+    // Caps the fetch size at the memory likely to be available.
+    fn sized(&self, request: &wire::Fetch) -> wire::Fetch {
+        let size = match request.bytes_max as usize {
+            0 => limits::FETCH_SIZE_MAX,
+            size => size,
+        };
+        wire::Fetch { bytes_max: size.min(self.share.answer_size_max()) as u32, ..request.clone() }
+    }
+
+    // A response must not hold memory while it waits for a permit or credit, so it is read again
+    // once they are available.
+    async fn pay_for(
+        &self,
+        turn: &Turn<'_>,
+        partition: &Partition,
+        request: &wire::Fetch,
+        fetched: wire::Fetched,
+        batches: Vec<Batch>,
+    ) -> Answer {
+        let (size, memory_size) = (size_of(&batches), memory_size_of(&batches));
+        if let Some(paid) = self.try_pay(turn, size, memory_size) {
+            return Ok(Reply { body: Body::Fetched(fetched), batches, paid: Some(paid), receipt: None });
+        }
+        drop(batches);
+        let paid = self.pay(turn, size, memory_size).await;
+        let again = wire::Fetch { wait_ms: 0, bytes_max: size as u32, ..request.clone() };
+        let (fetched, batches) = partition.fetch(again).await?;
+        Ok(Reply { body: Body::Fetched(fetched), batches, paid: Some(paid), receipt: None })
+    }
+
+    async fn work(&self, request: wire::Work) -> Answer {
+        let session = self.credentials.session();
+        if request.is_permission_check() {
+            self.port.api.jobs.check_worker(&session, &request)?;
+            return Ok(Reply::plain(Body::Leased(wire::Leased::default())));
+        }
+        let (partition, operator) = self.port.api.jobs.admit_worker(&session, &request)?;
+        // A client that does not read gets no more jobs.
+        drop(self.share.turn().await);
+        let (leased, batches, receipt) = partition.hand_out(request, operator).await?;
+        Ok(Reply { body: Body::Leased(leased), batches, paid: None, receipt: Some(receipt) })
+    }
+
+    fn add_credit(&self, bytes: u64) {
+        if let Some(credit) = &self.credit {
+            let room = CREDIT_SIZE_MAX.saturating_sub(credit.available.available_permits());
+            credit.available.add_permits(usize::try_from(bytes).unwrap_or(room).min(room));
+        }
+    }
+
+    fn try_pay(&self, turn: &Turn<'_>, size: usize, memory_size: usize) -> Option<Paid> {
+        let credit = match &self.credit {
+            Some(credit) => Some(credit.available.clone().try_acquire_many_owned(size.min(credit.window) as u32).ok()?),
+            None => None,
+        };
+        Some(Paid { room: Some(self.share.try_room(turn, memory_size)?), credit })
+    }
+
+    // Waits for `size` bytes of credit, then for a memory permit.
+    async fn pay(&self, turn: &Turn<'_>, size: usize, memory_size: usize) -> Paid {
+        let credit = match &self.credit {
+            Some(credit) => credit.available.clone().acquire_many_owned(size.min(credit.window) as u32).await.ok(),
+            None => None,
+        };
+        Paid { room: self.share.room(turn, memory_size).await, credit }
+    }
+
+    // Sends a response once there is credit and memory for its batches. Returns false if the client has disconnected.
+    async fn answer(&self, ticket: Ticket, answer: Answer) -> bool {
+        let Reply { body, batches, paid, receipt } = answer.unwrap_or_else(|refused| {
+            let refused = wire::Error::from(refused);
+            self.port.metrics.refused(refused.code());
+            Reply::plain(Body::Error(refused))
+        });
+        let size = size_of(&batches);
+        let frame = wire::Frame { request_id: ticket.request_id, body: Some(body) };
+        let head = match encode_frame_of(self.client, &frame, size) {
+            Ok(head) => head,
+            Err(cause) => {
+                let refused = error(Why::Internal, format!("the answer does not fit a frame: {cause}"));
+                return self.send_small(ticket.request_id, Body::Error(refused.into())).await;
+            }
+        };
+        drop(frame);
+        let paid = match paid {
+            Some(paid) => paid,
+            None if size > 0 || head.len() > SMALL_SIZE_MAX => {
+                let turn = self.share.turn().await;
+                self.pay(&turn, size, memory_size_of(&batches) + head.len()).await
+            }
+            None => Paid { room: None, credit: None },
+        };
+        if let Some(mut credit) = paid.credit {
+            // The second read may have returned fewer bytes.
+            let surplus = credit.num_permits().saturating_sub(size);
+            drop(credit.split(surplus));
+            credit.forget();
+        }
+        let held = Held { _room: paid.room, _outstanding: Some(ticket.outstanding), receipt };
+        self.answers.send(Outgoing::new(head, batches, held)).await.is_ok()
+    }
+}
+
+/// OVERLOADED, with a short retry delay.
+pub(super) fn overloaded(message: impl std::fmt::Display) -> Error {
+    error(Why::Overloaded, message).retry_after(RETRY_AFTER_MS)
+}
+
+fn size_of(batches: &[Batch]) -> usize {
+    batches.iter().map(|batch| batch.header.batch_size()).sum()
+}
+
+fn memory_size_of(batches: &[Batch]) -> usize {
+    size_of(batches) + size_of_val(batches)
+}

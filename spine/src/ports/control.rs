@@ -1,0 +1,84 @@
+//! The control plane: gRPC with reflection.
+
+mod service;
+
+use std::{future::ready, io, sync::Arc, time::Duration};
+
+use arqon_proto::{
+    limits,
+    wire::{self, control_server},
+};
+use futures_util::{Stream, StreamExt};
+use tokio::{sync::watch, time::timeout};
+use tokio_rustls::server::TlsStream;
+use tonic::transport::Server;
+
+use self::service::Control;
+use crate::{
+    api::Api,
+    capacity::gate::{GatedListener, GatedStream},
+    config::certificates::Certificates,
+    identity::Identity,
+};
+
+/// Request timeout.
+const REQUEST_PATIENCE: Duration = Duration::from_secs(30);
+/// Maximum concurrent requests per connection.
+const REQUEST_COUNT_MAX: u32 = 64;
+const REQUEST_SIZE_MAX: usize = 1 << 20;
+/// Connections that may be in their TLS handshake at a time.
+const HANDSHAKE_COUNT_MAX: usize = 64;
+const HANDSHAKE_PATIENCE: Duration = Duration::from_millis(limits::HANDSHAKE_MS_MAX);
+
+/// Serves until the node stops, with TLS where there are `certificates`.
+pub(crate) async fn serve(
+    api: Arc<Api>,
+    identity: Arc<Identity>,
+    listener: GatedListener,
+    certificates: Option<Arc<Certificates>>,
+    mut stopping: watch::Receiver<bool>,
+) {
+    let stopped = async move {
+        stopping.wait_for(|stopping| *stopping).await.ok();
+    };
+    let incoming = listener.into_stream();
+    let control =
+        control_server::ControlServer::new(Control { api, identity }).max_decoding_message_size(REQUEST_SIZE_MAX);
+    let reflection = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(wire::DESCRIPTORS)
+        .build_v1()
+        .inspect_err(|error| tracing::error!(%error, "no reflection on the control port"))
+        .ok();
+    let router = Server::builder()
+        .timeout(REQUEST_PATIENCE)
+        .max_concurrent_streams(REQUEST_COUNT_MAX)
+        .http2_keepalive_interval(Some(REQUEST_PATIENCE))
+        .add_service(control)
+        .add_optional_service(reflection);
+    let served = match certificates {
+        Some(certificates) => router.serve_with_incoming_shutdown(secured(incoming, certificates), stopped).await,
+        None => router.serve_with_incoming_shutdown(incoming, stopped).await,
+    };
+    if let Err(error) = served {
+        tracing::error!(%error, "the control port has stopped");
+    }
+}
+
+/// The connections of `incoming` that get past their TLS handshake.
+fn secured(
+    incoming: impl Stream<Item = io::Result<GatedStream>>,
+    certificates: Arc<Certificates>,
+) -> impl Stream<Item = io::Result<TlsStream<GatedStream>>> {
+    let shake = move |accepted: io::Result<GatedStream>| {
+        let acceptor = certificates.control();
+        async move {
+            let stream = match accepted {
+                Ok(stream) => stream,
+                Err(error) => return Some(Err(error)),
+            };
+            let shaken = timeout(HANDSHAKE_PATIENCE, acceptor.accept(stream)).await.ok()?;
+            shaken.inspect_err(|error| tracing::debug!(%error, "no TLS with a client of the control port")).ok().map(Ok)
+        }
+    };
+    incoming.map(shake).buffer_unordered(HANDSHAKE_COUNT_MAX).filter_map(ready)
+}

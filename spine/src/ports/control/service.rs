@@ -1,0 +1,155 @@
+//! Maps each gRPC method to its operation in `api/`, and errors to gRPC status codes.
+
+use std::sync::Arc;
+
+use arqon_proto::{
+    Session, code_name,
+    wire::{self, control_server},
+};
+use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
+
+use crate::{
+    api::{Api, Listing, Revoked},
+    identity::Identity,
+};
+
+/// Which field of the request is wrong.
+const FIELD_HEADER: &str = "arqonbus-field";
+/// A more specific error code than the one that starts the message, such as `TOKEN_EXPIRED`.
+const CODE_HEADER: &str = "arqonbus-code";
+/// Why a call that succeeded may not do what the caller expects.
+const WARNING_HEADER: &str = "arqonbus-warning";
+/// Present on a response that may be out of date.
+const STALE_HEADER: &str = "arqonbus-stale";
+
+#[expect(clippy::disallowed_types, reason = "the port for gRPC")]
+fn status(refused: impl Into<wire::Error>) -> Status {
+    use wire::ErrorCode;
+    let refused = refused.into();
+    let code = match refused.code() {
+        ErrorCode::ValidationError => Code::InvalidArgument,
+        ErrorCode::AuthenticationFailed => Code::Unauthenticated,
+        ErrorCode::AuthorizationDenied => Code::PermissionDenied,
+        ErrorCode::PolicyBlocked => Code::FailedPrecondition,
+        ErrorCode::TargetNotFound => Code::NotFound,
+        ErrorCode::AlreadyExists => Code::AlreadyExists,
+        ErrorCode::OffsetOutOfRange => Code::OutOfRange,
+        ErrorCode::NotLeader | ErrorCode::Overloaded | ErrorCode::UnknownOutcome => Code::Unavailable,
+        _ => Code::Internal,
+    };
+    let mut status = Status::new(code, format!("{}: {}", code_name(refused.code()), refused.message));
+    // User-supplied names may not be valid header values; the message still contains them.
+    if !refused.field.is_empty()
+        && let Ok(field) = refused.field.parse()
+    {
+        status.metadata_mut().insert(FIELD_HEADER, field);
+    }
+    if refused.exact() != ErrorCode::Unspecified {
+        status.metadata_mut().insert(CODE_HEADER, MetadataValue::from_static(code_name(refused.exact())));
+    }
+    status
+}
+
+pub(super) struct Control {
+    pub api: Arc<Api>,
+    pub identity: Arc<Identity>,
+}
+
+impl Control {
+    /// Verifies the bearer token, and returns the caller's session and the request message.
+    async fn authenticate<T>(&self, request: Request<T>) -> Result<(Session, T), Status> {
+        let header = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
+        let token =
+            header.and_then(|value| value.split_once(' ')).filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        let session =
+            self.identity.authenticate(token.map_or("", |(_, token)| token.trim())).await.map_err(|error| {
+                let client = request.remote_addr().map(|address| address.ip().to_string()).unwrap_or_default();
+                tracing::warn!(client, reason = error.to_string(), "a client is refused");
+                status(error)
+            })?;
+        Ok((session, request.into_inner()))
+    }
+}
+
+fn listing_response<T>(listing: Listing<T>) -> Response<T> {
+    let mut response = Response::new(listing.response);
+    if !listing.is_current {
+        response.metadata_mut().insert(STALE_HEADER, MetadataValue::from_static("true"));
+    }
+    response
+}
+
+fn revoked_response(Revoked { revocation, is_seen }: Revoked) -> Response<wire::RevokeTokensResponse> {
+    let mut response = Response::new(wire::RevokeTokensResponse { revocation: Some(revocation) });
+    if !is_seen {
+        let warning = "no node has seen such a token since it started; check the tenant and the spelling. \
+                       A subject must equal a token's subject, user name, email address or oid";
+        response.metadata_mut().insert(WARNING_HEADER, MetadataValue::from_static(warning));
+    }
+    response
+}
+
+/// Implements the service from a table. Each section names the function that turns an operation's result into a response.
+macro_rules! service {
+    ($($respond:path {
+        $($method:ident($request:ident) -> $response:ident = $subject:ident.$operation:ident $(.$wait:tt)?;)*
+    })*) => {
+        #[tonic::async_trait]
+        impl control_server::Control for Control {$($(
+            async fn $method(&self, request: Request<wire::$request>) -> Result<Response<wire::$response>, Status> {
+                let (session, request) = self.authenticate(request).await?;
+                self.api.$subject.$operation(&session, request)$(.$wait)?.map($respond).map_err(status)
+            }
+        )*)*}
+    };
+}
+
+service! {
+    Response::new {
+        create_topic(CreateTopicRequest) -> TopicDescription = topics.create.await;
+        delete_topic(DeleteTopicRequest) -> DeleteTopicResponse = topics.delete.await;
+        describe_topic(DescribeTopic) -> TopicStatus = topics.status.await;
+        alter_topic(AlterTopicRequest) -> TopicDescription = topics.alter.await;
+        trim_topic(TrimTopicRequest) -> TrimTopicResponse = topics.trim.await;
+        delete_group(DeleteGroupRequest) -> DeleteGroupResponse = groups.delete.await;
+        list_consumer_groups(ListConsumerGroupsRequest) -> ListConsumerGroupsResponse = groups.list_consumer_groups.await;
+        reset_consumer_group(ResetConsumerGroupRequest) -> ResetConsumerGroupResponse = groups.reset_consumer_group.await;
+        pause_queue(PauseQueueRequest) -> PauseQueueResponse = queues.pause.await;
+        list_dead_letters(ListDeadLettersRequest) -> ListDeadLettersResponse = queues.list_dead_letters.await;
+        handle_dead_letters(HandleDeadLettersRequest) -> HandleDeadLettersResponse = queues.handle_dead_letters.await;
+        start_replay(StartReplayRequest) -> Replay = replays.start.await;
+        describe_replay(DescribeReplayRequest) -> Replay = replays.describe.await;
+        change_replay(ChangeReplayRequest) -> Replay = replays.change.await;
+        promote_operator(PromoteOperatorRequest) -> PromoteOperatorResponse = operators.promote.await;
+        list_promotions(ListPromotionsRequest) -> ListPromotionsResponse = operators.list_promotions;
+        add_policy(AddPolicyRequest) -> AddPolicyResponse = policies.add.await;
+        remove_policy(RemovePolicyRequest) -> ListPoliciesResponse = policies.remove.await;
+        bind_policy(BindPolicyRequest) -> ListPoliciesResponse = policies.bind.await;
+        unbind_policy(UnbindPolicyRequest) -> ListPoliciesResponse = policies.unbind.await;
+        get_policy(GetPolicyRequest) -> PolicyState = policies.get;
+        restore_tokens(RestoreTokensRequest) -> RestoreTokensResponse = tokens.restore.await;
+        apply_circuit(ApplyCircuitRequest) -> ApplyCircuitResponse = circuits.apply.await;
+        delete_circuit(DeleteCircuitRequest) -> CircuitChangeResponse = circuits.delete.await;
+        pause_circuit(PauseCircuitRequest) -> CircuitChangeResponse = circuits.pause.await;
+        resume_circuit(ResumeCircuitRequest) -> CircuitChangeResponse = circuits.resume.await;
+        cluster_status(ClusterStatusRequest) -> ClusterStatusResponse = cluster.status.await;
+        add_node(AddNodeRequest) -> ClusterChangeResponse = cluster.add_node.await;
+        remove_node(RemoveNodeRequest) -> ClusterChangeResponse = cluster.remove_node.await;
+        drain_node(DrainNodeRequest) -> ClusterChangeResponse = cluster.drain_node.await;
+        move_partition(MovePartitionRequest) -> ClusterChangeResponse = cluster.move_partition.await;
+        transfer_leader(TransferLeaderRequest) -> ClusterChangeResponse = cluster.transfer_leader.await;
+        finish_upgrade(FinishUpgradeRequest) -> ClusterChangeResponse = cluster.finish_upgrade.await;
+    }
+    listing_response {
+        list_topics(ListTopicsRequest) -> ListTopicsResponse = topics.list.await;
+        list_replays(ListReplaysRequest) -> ListReplaysResponse = replays.list.await;
+        list_operators(ListOperatorsRequest) -> ListOperatorsResponse = operators.list.await;
+        list_policies(ListPoliciesRequest) -> ListPoliciesResponse = policies.list.await;
+        list_revocations(ListRevocationsRequest) -> ListRevocationsResponse = tokens.list_revocations.await;
+        list_circuits(ListCircuitsRequest) -> ListCircuitsResponse = circuits.list.await;
+        describe_circuit(DescribeCircuitRequest) -> CircuitStatus = circuits.describe.await;
+    }
+    revoked_response {
+        revoke_tokens(RevokeTokensRequest) -> RevokeTokensResponse = tokens.revoke.await;
+    }
+}

@@ -1,0 +1,62 @@
+//! Derives from the metadata which circuit edges each topic's partitions must run.
+
+use std::{collections::HashMap, sync::Arc};
+
+use arqon_proto::{FORMAT_OUTCOMES, wire};
+use wire::CircuitState;
+
+use crate::{
+    metadata::{MetadataState, Topic, current, failed_topic},
+    partition::{EdgeFacts, Edges, LANGUAGE},
+};
+
+/// The edges that read from each topic, keyed by topic number.
+pub(super) fn edges_by_topic(state: &MetadataState) -> HashMap<u64, Arc<Edges>> {
+    let mut by_topic = HashMap::<u64, Vec<EdgeFacts>>::new();
+    for circuit in state.circuits() {
+        for edge in &circuit.edges {
+            if let Some(facts) = facts(state, circuit, edge) {
+                by_topic.entry(edge.from_topic).or_default().push(facts);
+            }
+        }
+    }
+    let next_id = state.next_edge();
+    by_topic.into_iter().map(|(topic, edges)| (topic, Arc::new(Edges { next_id, edges }))).collect()
+}
+
+fn facts(state: &MetadataState, circuit: &CircuitState, edge: &wire::CircuitEdge) -> Option<EdgeFacts> {
+    let topic = |name: &str| state.topic(&circuit.tenant, name);
+    let target = |topic: &Arc<Topic>| wire::EdgeTarget {
+        topic: topic.config.name.clone(),
+        topic_id: topic.uuid(),
+        partition_count: topic.partitions.len() as u32,
+    };
+    let losses = |topic: &Arc<Topic>| topic.partitions.iter().map(|at| u64::from(at.recoveries)).sum::<u64>();
+    let spec = current(circuit).edges.iter().find(|spec| spec.name == edge.name)?;
+    let (from, to) = (topic(&spec.from)?, topic(&spec.to)?);
+    let definition = wire::EdgeDefinition {
+        revision: edge.revision,
+        circuit: circuit.name.clone(),
+        edge: edge.name.clone(),
+        target: Some(target(to)),
+        failed: topic(&failed_topic(&circuit.name)).map(target),
+        // Existing edges switch too, at the entry that the leader of their source writes after the upgrade.
+        language: if state.format() >= FORMAT_OUTCOMES { LANGUAGE } else { 1 },
+        when: spec.when.clone(),
+        map: spec.map.clone(),
+        key: spec.key.clone(),
+        schema: spec.schema.clone(),
+        results: spec.results.clone(),
+        job: spec.job.clone(),
+    };
+    Some(EdgeFacts {
+        id: edge.edge_id,
+        definition,
+        is_earliest: spec.earliest,
+        first_partition_count: edge.first_partition_count,
+        is_paused: edge.paused,
+        resumes: edge.resumes,
+        resume_from: edge.resume_from(),
+        losses: losses(from) + losses(to),
+    })
+}

@@ -1,0 +1,252 @@
+//! Finds topics, partitions and their leaders, and sends requests to those leaders.
+//!
+//! ```text
+//!   api/, cluster/ --> Router --> metadata/                     (topics and their placement)
+//!                         |-----> replicas.rs --> Partition     (a local leader or follower)
+//!                         '-----> peer.rs                       (a leader on another node)
+//! ```
+
+pub(crate) mod forward;
+pub(crate) mod halted;
+pub(crate) mod leader_requests;
+pub(crate) mod statuses;
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use arqon_proto::{GroupId, NodeId, OPERATOR_TOPIC, SYSTEM_TENANT, Session, wire};
+use arqon_raft::Host;
+use tokio::time::{Instant, sleep};
+
+use self::{halted::HaltedReplicas, leader_requests::LeaderRequest};
+use crate::{
+    error::{Error, Why, error, malformed, not_found, not_leader, starting},
+    metadata::{Meant, MetadataGroup, Topic},
+    panics::contained,
+    partition::Partition,
+    peer::{ask, unanswered},
+    replicas::Replicas,
+};
+
+/// Timeout for finding a leader.
+const LEADER_PATIENCE: Duration = Duration::from_secs(10);
+
+const LEADER_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Maximum concurrent requests to a topic's partition leaders.
+pub(crate) const PARTITION_COUNT_MAX: usize = 16;
+
+/// This node's view of where every partition is, and its connections to the other nodes.
+pub(crate) struct Router {
+    pub node: NodeId,
+    pub host: Host,
+    pub metadata: MetadataGroup,
+    pub replicas: Arc<Replicas>,
+    pub halted: HaltedReplicas,
+    /// Leaders of groups with no local replica, as reported by other nodes.
+    remote_leaders: Mutex<HashMap<GroupId, NodeId>>,
+}
+
+impl Router {
+    pub(crate) fn new(node: NodeId, host: Host, metadata: MetadataGroup, replicas: Arc<Replicas>) -> Self {
+        Self { node, host, metadata, replicas, halted: HaltedReplicas::default(), remote_leaders: Mutex::default() }
+    }
+
+    /// Looks up the topic `name` for `session`.
+    ///
+    /// # Errors
+    /// TARGET_NOT_FOUND naming the topic; OVERLOADED while this node's metadata may be incomplete.
+    pub(crate) fn topic(&self, session: &Session, name: &str) -> Result<Arc<Topic>, Error> {
+        self.topic_of(tenant_of(session, name), name)
+    }
+
+    pub(crate) fn topic_of(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
+        let published = self.metadata.published();
+        published.state.topic(tenant, name).cloned().ok_or_else(|| match self.require_started() {
+            Ok(()) => not_found("topic", name),
+            Err(starting) => starting,
+        })
+    }
+
+    /// Like [`Self::topic_of`], but fails while this node catches up, because the topic may be out of date.
+    pub(crate) fn own_topic(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
+        self.require_started()?;
+        self.metadata.published().state.topic(tenant, name).cloned().ok_or_else(|| not_found("topic", name))
+    }
+
+    /// Checks that this node has caught up with the cluster's metadata.
+    ///
+    /// # Errors
+    /// OVERLOADED, with a retry delay, while the node catches up after startup.
+    pub(crate) fn require_started(&self) -> Result<(), Error> {
+        if self.metadata.is_starting() { Err(starting(self.node)) } else { Ok(()) }
+    }
+
+    /// The local replica of a partition.
+    ///
+    /// # Errors
+    /// As [`Self::topic`]; TARGET_NOT_FOUND naming the partition; NOT_LEADER with the leader's address if there is no
+    /// working local replica; INTERNAL_ERROR if panics have halted the partition.
+    pub(crate) fn partition(&self, session: &Session, name: &str, partition: u32) -> Result<Partition, Error> {
+        let topic = self.topic(session, name)?;
+        self.local_partition(&topic, partition)
+    }
+
+    /// Like [`Self::partition`], but also checks the topic id that the client expects.
+    ///
+    /// # Errors
+    /// Also TOPIC_RECREATED.
+    pub(crate) fn meant_partition(&self, session: &Session, name: &str, meant: Meant<'_>) -> Result<Partition, Error> {
+        loop {
+            let topic = self.topic(session, name)?;
+            if topic.is_meant(meant) {
+                return self.local_partition(&topic, meant.partition);
+            }
+            // If the topic has changed in the meantime, the next iteration detects it.
+            self.metadata.published().state.check_meant(tenant_of(session, name), name, meant)?;
+        }
+    }
+
+    pub(crate) fn local_partition(&self, topic: &Topic, partition: u32) -> Result<Partition, Error> {
+        let placement = placement(topic, partition)?;
+        self.require_running(placement)?;
+        self.replicas.get(GroupId(placement.group)).ok_or_else(|| {
+            let elsewhere = self.leader(placement).filter(|leader| *leader != self.node);
+            not_leader(elsewhere.and_then(|leader| self.client_address(leader)))
+        })
+    }
+
+    /// The last known leader of a partition.
+    pub(crate) fn leader(&self, placement: &wire::PartitionPlacement) -> Option<NodeId> {
+        let group = GroupId(placement.group);
+        if self.halted.is_stopped(placement) {
+            return None;
+        }
+        if let Some(partition) = self.replicas.get(group) {
+            return partition.group().leader();
+        }
+        if let [only] = placement.replicas.as_slice()
+            && placement.target.is_empty()
+        {
+            return Some(NodeId(only.node));
+        }
+        self.remote_leaders.lock().unwrap_or_else(PoisonError::into_inner).get(&group).copied()
+    }
+
+    pub(crate) fn set_remote_leaders(&self, leaders: HashMap<GroupId, NodeId>) {
+        *self.remote_leaders.lock().unwrap_or_else(PoisonError::into_inner) = leaders;
+    }
+
+    /// The cluster's nodes, ordered by id.
+    pub(crate) fn nodes(&self) -> Arc<[wire::NodeInfo]> {
+        self.metadata.published().nodes.clone()
+    }
+
+    /// All cluster nodes except this one.
+    pub(crate) fn others(&self) -> Vec<NodeId> {
+        self.nodes().iter().map(|info| NodeId(info.node)).filter(|node| *node != self.node).collect()
+    }
+
+    /// `host:port` of a node's client port.
+    pub(crate) fn client_address(&self, node: NodeId) -> Option<String> {
+        self.nodes().iter().find(|info| info.node == node.0).map(|info| info.client_address.clone())
+    }
+
+    /// # Errors
+    /// [`Why::Halted`] if panics have left the partition without a quorum.
+    pub(crate) fn require_running(&self, placement: &wire::PartitionPlacement) -> Result<(), Error> {
+        if !self.halted.is_stopped(placement) {
+            return Ok(());
+        }
+        let published = self.metadata.published();
+        let index_in = |topic: &Topic| topic.partitions.iter().position(|at| at.group == placement.group);
+        // Without the topic, the caller is about to find that it was deleted.
+        let Some((topic, index)) = published.state.topics().find_map(|topic| Some((topic, index_in(topic)?))) else {
+            return Ok(());
+        };
+        let name = format!("{}/{index}", topic.config.name);
+        let message = format!(
+            "partition {name} is stopped by an internal error (a panic); its data is kept, and an administrator has to restart \
+             the nodes with a fixed version or delete the topic (see `arqon cluster status`)"
+        );
+        let is_whole_topic = topic.partitions.iter().all(|at| self.halted.is_stopped(at));
+        Err(error(Why::Halted { is_whole_topic }, message).about(name))
+    }
+
+    /// Calls the current leader of a partition. Retries for ten seconds if the leader is unknown or unresponsive.
+    ///
+    /// # Errors
+    /// Any error from the leader; NOT_LEADER or UNKNOWN_OUTCOME on timeout.
+    pub(crate) async fn at_leader<R: LeaderRequest>(
+        &self,
+        placement: &wire::PartitionPlacement,
+        question: &R::Question,
+    ) -> Result<R::Outcome, Error> {
+        let deadline = Instant::now() + LEADER_PATIENCE;
+        loop {
+            self.require_running(placement)?;
+            let answer = match self.leader(placement) {
+                None => Err(not_leader(None)),
+                Some(leader) if leader == self.node => self.carry_out::<R>(question).await,
+                Some(leader) => self.ask_leader::<R>(leader, question).await,
+            };
+            match answer {
+                Err(last) if matches!(last.why, Why::NotLeader(_) | Why::UnknownOutcome) => {
+                    if Instant::now() >= deadline {
+                        let message = format!(
+                            "no partition leader responded within {} s; the partition may have lost its quorum (see `arqon \
+             cluster status`): {}",
+                            LEADER_PATIENCE.as_secs(),
+                            last.message
+                        );
+                        return Err(Error { message, ..last });
+                    }
+                    sleep(LEADER_RETRY_DELAY).await;
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    /// Executes a request on the local replica of its partition.
+    pub(crate) async fn carry_out<R: LeaderRequest>(&self, question: &R::Question) -> Result<R::Outcome, Error> {
+        let partition = self.replicas.get(R::group(question)).ok_or_else(|| not_leader(None))?;
+        contained(R::carry_out(&partition, question)).await
+    }
+
+    async fn ask_leader<R: LeaderRequest>(&self, leader: NodeId, question: &R::Question) -> Result<R::Outcome, Error> {
+        let answer = ask::<R>(&self.host, leader, question).await.map_err(unanswered)?;
+        Ok(R::from_answer(answer).ok_or_else(|| malformed(leader))??)
+    }
+}
+
+/// The placement of one partition of `topic`.
+///
+/// # Errors
+/// TARGET_NOT_FOUND naming the partition.
+pub(crate) fn placement(topic: &Topic, partition: u32) -> Result<&wire::PartitionPlacement, Error> {
+    let missing = || not_found("partition", &format!("{}/{partition}", topic.config.name));
+    topic.partitions.get(partition as usize).ok_or_else(missing)
+}
+
+/// Whether more than half of `nodes` are up.
+pub(crate) fn is_majority(nodes: impl ExactSizeIterator<Item = NodeId>, is_up: impl Fn(NodeId) -> bool) -> bool {
+    let count = nodes.len();
+    2 * nodes.filter(|node| is_up(*node)).count() > count
+}
+
+/// Whether a quorum of the partition's replicas, or of those that it is moving to, is up. A leader that has lost its
+/// quorum does not step down, so its word alone does not show that the partition works.
+pub(crate) fn has_quorum(placement: &wire::PartitionPlacement, is_up: impl Fn(NodeId) -> bool) -> bool {
+    [&placement.replicas, &placement.target]
+        .into_iter()
+        .any(|replicas| is_majority(replicas.iter().map(|replica| NodeId(replica.node)), &is_up))
+}
+
+/// The tenant that owns topic `name`: the session's tenant, except for the shared operator topic.
+fn tenant_of<'a>(session: &'a Session, name: &str) -> &'a str {
+    if name == OPERATOR_TOPIC { SYSTEM_TENANT } else { &session.tenant }
+}

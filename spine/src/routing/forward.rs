@@ -1,0 +1,172 @@
+//! Writes that a node makes to a partition led by any node: results, dead letters, verdicts and circuit outputs.
+
+use std::time::Duration;
+
+use arqon_proto::{Batch, DecodeError, GroupId, Offset, decode_frame, encode_frame, wire};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tokio::time::{Instant, sleep};
+use wire::{derive_answer::Answer, frame::Body};
+
+use super::{Router, placement};
+use crate::{
+    error::{Error, Why, error, malformed, not_leader},
+    metadata::Topic,
+    panics::contained,
+    partition::Derived,
+    peer::{
+        Opaque, ask, ask_aside,
+        requests::{Derive, Outputs, RoutedProduce},
+        unanswered,
+    },
+    state::{Before, Misplaced},
+};
+
+/// Timeout for finding a leader.
+const LEADER_PATIENCE: Duration = Duration::from_secs(10);
+
+const LEADER_RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// Sends an edge's outputs to the current leader of the target partition.
+pub(crate) async fn derive(
+    router: &Router,
+    tenant: &str,
+    target: &wire::EdgeTarget,
+    partition: u32,
+    before: Before,
+    batch: Batch,
+) -> Result<Derived, Error> {
+    let topic = router.topic_of(tenant, &target.topic)?;
+    if topic.uuid() != target.topic_id {
+        return Err(error(Why::TopicRecreated, format!("topic {:?} is another one now", target.topic)));
+    }
+    let placement = placement(&topic, partition)?;
+    router.require_running(placement).map_err(Error::retryable)?;
+    let leader = router.leader(placement).ok_or_else(|| not_leader(None))?;
+    let request = wire::DeriveRequest { group: placement.group, previous: before.previous, first: before.is_first };
+    let outputs = Outputs { request, batch };
+    let answer = if leader == router.node {
+        derive_here(router, outputs).await
+    } else {
+        ask_aside::<Derive>(&router.host, leader, &outputs).await.map_err(unanswered)?
+    };
+    Ok(match answer.answer.ok_or_else(|| malformed(leader))? {
+        Answer::Written(offset) => Derived::Written(Offset(offset)),
+        Answer::Known(next) => Derived::Not(Misplaced::Known(next)),
+        Answer::Lost(next) => Derived::Not(Misplaced::Lost(next)),
+        Answer::Differs(next) => Derived::Not(Misplaced::Differs(next)),
+        Answer::Closed(_) => Derived::Not(Misplaced::Closed),
+        Answer::Error(refused) => return Err(refused.into()),
+    })
+}
+
+/// Writes outputs of an edge to a partition that is led here.
+pub(crate) async fn derive_here(router: &Router, Outputs { request, batch }: Outputs) -> wire::DeriveAnswer {
+    let before = Before { previous: request.previous, is_first: request.first };
+    let derived = match router.replicas.get(GroupId(request.group)) {
+        Some(partition) => contained(partition.derive(before, batch)).await,
+        None => Err(not_leader(None)),
+    };
+    let answer = match derived {
+        Ok(Derived::Written(offset)) => Answer::Written(offset.0),
+        Ok(Derived::Not(Misplaced::Known(next))) => Answer::Known(next),
+        Ok(Derived::Not(Misplaced::Lost(next))) => Answer::Lost(next),
+        Ok(Derived::Not(Misplaced::Differs(next))) => Answer::Differs(next),
+        Ok(Derived::Not(Misplaced::Closed)) => Answer::Closed(true),
+        Err(refused) => Answer::Error(refused.into()),
+    };
+    wire::DeriveAnswer { answer: Some(answer) }
+}
+
+/// Writes a batch forwarded by another node to a partition that this node leads.
+///
+/// # Errors
+/// The request is malformed.
+pub(crate) async fn produce_here(router: &Router, question: Opaque) -> Result<Opaque, DecodeError> {
+    let (tenant, request, batch) = decode_produce(question.0)?;
+    let produced = async {
+        let topic = router.topic_of(&tenant, &request.topic)?;
+        let partition = router.local_partition(&topic, request.partition)?;
+        partition.produce(request, batch).await
+    };
+    let body = match contained(produced).await.map_err(Error::retryable) {
+        Ok(produced) => Body::Produced(produced),
+        Err(refused) => Body::Error(refused.into()),
+    };
+    encode_frame(&wire::Frame { request_id: 0, body: Some(body) }, 0).map(Opaque)
+}
+
+/// Produces on the current leader, following at most one leader change.
+pub(crate) async fn produce_anywhere(
+    router: &Router,
+    tenant: String,
+    request: wire::Produce,
+    batch: Batch,
+) -> Result<wire::Produced, Error> {
+    let topic = router.topic_of(&tenant, &request.topic)?;
+    let deadline = Instant::now() + LEADER_PATIENCE;
+    loop {
+        let answer = contained(produce_once(router, &tenant, &topic, &request, &batch)).await;
+        let is_late = Instant::now() >= deadline;
+        match answer {
+            Err(Error { why: Why::NotLeader(_), .. }) if !is_late => sleep(LEADER_RETRY_DELAY).await,
+            answer => return answer.map_err(Error::retryable),
+        }
+    }
+}
+
+async fn produce_once(
+    router: &Router,
+    tenant: &str,
+    topic: &Topic,
+    request: &wire::Produce,
+    batch: &Batch,
+) -> Result<wire::Produced, Error> {
+    let placement = placement(topic, request.partition)?;
+    router.require_running(placement)?;
+    let Some(leader) = router.leader(placement) else {
+        return Err(not_leader(None));
+    };
+    if leader == router.node {
+        return router.local_partition(topic, request.partition)?.produce(request.clone(), batch.clone()).await;
+    }
+    let question = Opaque(encode_produce(tenant, request, batch)?);
+    let answer = ask::<RoutedProduce>(&router.host, leader, &question).await.map_err(unanswered)?;
+    match decode_frame::<wire::Frame>(answer.0).map_err(|_| malformed(leader))?.0.body {
+        Some(Body::Produced(produced)) => Ok(produced),
+        Some(Body::Error(refused)) => Err(refused.into()),
+        _ => Err(malformed(leader)),
+    }
+}
+
+// Layout: tenant size (2 bytes) | tenant | request frame | batch
+fn encode_produce(tenant: &str, request: &wire::Produce, batch: &Batch) -> Result<Bytes, Error> {
+    let frame = wire::Frame { request_id: 0, body: Some(Body::Produce(request.clone())) };
+    let too_large = |cause: DecodeError| error(Why::Invalid, cause);
+    let head = encode_frame(&frame, batch.header.batch_size()).map_err(too_large)?;
+    let mut out = BytesMut::with_capacity(2 + tenant.len() + head.len() + batch.header.batch_size());
+    out.put_u16_le(tenant.len() as u16);
+    out.extend_from_slice(tenant.as_bytes());
+    out.extend_from_slice(&head);
+    batch.encode_into(&mut out);
+    Ok(out.freeze())
+}
+
+fn decode_produce(mut body: Bytes) -> Result<(String, wire::Produce, Batch), DecodeError> {
+    use DecodeError::{Protobuf, Text, Truncated};
+    let have = body.len();
+    let cut = |need| Truncated { what: "forwarded produce", need, have };
+    if have < 2 {
+        return Err(cut(2));
+    }
+    let tenant_size = usize::from(body.get_u16_le());
+    if body.len() < tenant_size {
+        return Err(cut(2 + tenant_size));
+    }
+    let tenant = String::from_utf8(body.split_to(tenant_size).into()).map_err(|_| Text { field: "tenant" })?;
+    let (frame, mut rest) = decode_frame::<wire::Frame>(body)?;
+    let Some(Body::Produce(request)) = frame.body else {
+        return Err(Protobuf { what: "forwarded produce" });
+    };
+    let batch = Batch::split_from(&mut rest)?;
+    Ok((tenant, request, batch))
+}

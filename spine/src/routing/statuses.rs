@@ -1,0 +1,96 @@
+//! Collects the status of a topic's partitions from their leaders.
+
+use std::{sync::Arc, time::Duration};
+
+use arqon_proto::{GroupId, NodeId, wire};
+
+use super::{Router, has_quorum};
+use crate::{
+    error::{Error, Why, error},
+    metadata::Topic,
+    operators::Operators,
+    partition::Partition,
+    peer::{ask_all, requests::GetStatus},
+};
+
+/// Timeout for a node's partition status response.
+const STATUS_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Asks other nodes for the status of the partitions that they lead, and answers for those led here.
+#[derive(Clone)]
+pub(crate) struct PartitionStatuses {
+    pub router: Arc<Router>,
+    pub operators: Arc<Operators>,
+}
+
+impl PartitionStatuses {
+    /// The status of each partition of `topic` as reported by its leader, in partition order. Omits partitions whose
+    /// leader does not respond within a second, and those without a reachable quorum: an isolated leader does not step
+    /// down, so its status may be stale.
+    pub(crate) async fn leader_statuses(&self, topic: &Topic) -> Vec<wire::PartitionStatus> {
+        self.leader_statuses_for(topic, None).await
+    }
+
+    /// As [`Self::leader_statuses`], with each leader's outlook of `replay`.
+    pub(crate) async fn leader_statuses_for(
+        &self,
+        topic: &Topic,
+        replay: Option<wire::ReplaySpec>,
+    ) -> Vec<wire::PartitionStatus> {
+        let groups: Vec<u64> = topic.partitions.iter().map(|at| at.group).collect();
+        let request = wire::StatusRequest { groups, replay };
+        let mut statuses = self.led_statuses(&request).partitions;
+        let holds = |node: &NodeId| topic.partitions.iter().any(|at| at.replicas.iter().any(|at| at.node == node.0));
+        let others = self.router.others().into_iter().filter(holds);
+        let answers = ask_all::<GetStatus>(STATUS_PATIENCE, &self.router.host, others, &request).await;
+        let answered: Vec<u64> = answers.iter().map(|(node, _)| node.0).chain([self.router.node.0]).collect();
+
+        statuses.extend(answers.into_iter().flat_map(|(_, answer)| answer.partitions));
+        statuses.retain(|status| {
+            let placement = topic.partitions.get(status.partition as usize);
+            placement.is_some_and(|placement| has_quorum(placement, |node| answered.contains(&node.0)))
+        });
+        // During a leader change two nodes may respond; the higher term wins.
+        statuses.sort_by_key(|status| (status.partition, std::cmp::Reverse(status.term)));
+        statuses.dedup_by_key(|status| status.partition);
+        statuses
+    }
+
+    /// Upload time of the oldest artifact referenced by the jobs in `jobs` or their results, if there is one.
+    ///
+    /// # Errors
+    /// TARGET_NOT_FOUND if the topic is gone; OVERLOADED if a leader does not respond, which leaves the time unknown.
+    pub(crate) async fn artifacts_needed_ms(&self, tenant: &str, jobs: &str) -> Result<Option<u64>, Error> {
+        self.router.require_started()?;
+        let topics = self.router.metadata.published().state.topics_with_artifacts(tenant, jobs)?;
+        let mut first_ms = None;
+        for topic in topics {
+            let statuses = self.leader_statuses(&topic).await;
+            if statuses.len() < topic.partitions.len() {
+                let message = format!("not every partition of {:?} has a leader that answers", topic.config.name);
+                return Err(error(Why::Overloaded, message));
+            }
+            let named = statuses.iter().map(|status| status.artifacts_ms).filter(|time_ms| *time_ms > 0);
+            first_ms = named.chain(first_ms).min();
+        }
+        Ok(first_ms)
+    }
+
+    pub(crate) fn led_statuses(&self, request: &wire::StatusRequest) -> wire::StatusAnswer {
+        let open = request.groups.iter().filter_map(|group| self.router.replicas.get(GroupId(*group)));
+        let led = open.filter(|partition| partition.group().is_ready());
+        let status = |partition: Partition| wire::PartitionStatus {
+            replay: request.replay.as_ref().map(|spec| self.replay_outlook(&partition, spec)),
+            ..partition.full_status()
+        };
+        wire::StatusAnswer { partitions: led.map(status).collect() }
+    }
+
+    /// What this node knows about a replay, as the leader of one of its partitions.
+    fn replay_outlook(&self, partition: &Partition, spec: &wire::ReplaySpec) -> wire::ReplayOutlook {
+        wire::ReplayOutlook {
+            job_count: partition.replay_job_count(spec),
+            workers: self.operators.replay_workers(spec),
+        }
+    }
+}
