@@ -18,6 +18,6 @@ pub fn json(mut document: Value, changed: Option<bool>) -> Result<(), Failure> {
 ///
 /// # Errors
 /// As [`output::line`].
-pub fn none(reason: impl std::fmt::Display) -> Result<(), Failure> {
+pub fn unchanged(reason: impl std::fmt::Display) -> Result<(), Failure> {
     output::line(format_args!("{reason}; nothing changed"))
 }

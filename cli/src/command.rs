@@ -133,7 +133,7 @@ enum Command {
 }
 
 impl Command {
-    /// Roles start their logs themselves, as their configuration says.
+    /// Whether the command is a long-running role. Those set up logging themselves, from their configuration.
     fn is_role(&self) -> bool {
         matches!(
             self,
@@ -148,7 +148,7 @@ pub fn main() -> ExitCode {
     let cli = Cli::parse();
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) if output::gone(&failure) => ExitCode::SUCCESS,
+        Err(failure) if output::is_closed(&failure) => ExitCode::SUCCESS,
         Err(failure) => {
             eprintln!("arqon: {failure}");
             failure.exit_code()
@@ -167,10 +167,10 @@ fn run(cli: Cli) -> Result<(), Failure> {
         runtime.worker_threads(threads);
     }
     let runtime = runtime.enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
-    // On this thread, which lives as long as the process: children die with it.
+    let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start the async runtime: {error}")))?;
+    // Run on the main thread, because child processes are killed when the thread that spawned them exits.
     let result = runtime.block_on(dispatch(cli.command, cli.log));
-    // A read of standard input cannot be cancelled and must not hold up the end.
+    // A read of standard input cannot be cancelled, and must not delay the exit.
     runtime.shutdown_background();
     result
 }

@@ -1,6 +1,7 @@
 //! Server addresses and credentials for client commands.
 
 use std::ffi::OsString;
+use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,25 +10,24 @@ use arqon_sdk::{Client, Credentials, Options, warn_if_public};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{sleep, timeout};
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
-use wire::control_client::ControlClient;
+use tonic::transport::{Certificate, ClientTlsConfig, Endpoint};
 
 use crate::Failure;
 use crate::local_cluster::CONTROL_STEP;
 
 const SERVER_DEFAULT: &str = "127.0.0.1:7700";
 const CONTROL_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time for a node to connect and check the token. It may wait 3 s for a new key of an identity provider.
+/// The time for a node to connect and check the token. It may wait 3 s for a new key from an identity provider.
 const CONTROL_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The next node is tried as well when one has not answered within this time.
+/// If a node has not responded within this time, the next one is tried in parallel.
 const CONTROL_NEXT_DELAY: Duration = Duration::from_secs(2);
 /// During a call the node is pinged, so that the call fails early when the node freezes.
 const CONTROL_PING_INTERVAL: Duration = Duration::from_secs(3);
 const CONTROL_PING_TIMEOUT: Duration = Duration::from_secs(9);
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The servers to speak to. The token comes from the environment or a file, because a command line
-/// can be read by every user of the machine.
+/// The servers to connect to. The token comes from the environment or a file, because every user of the machine can
+/// read a command line.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Connect {
     /// Comma-separated addresses of nodes (host:port) or Shields (ws://host:port) [env: ARQON_SERVER or ARQONBUS_URL]
@@ -45,7 +45,7 @@ pub struct Connect {
     ca: Option<PathBuf>,
 }
 
-/// Where the control plane is.
+/// The servers to connect to, and their control plane.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ConnectControl {
     #[command(flatten)]
@@ -64,7 +64,7 @@ fn token_variable() -> Option<String> {
     variable(["ARQON_TOKEN", "ARQONBUS_TOKEN"]).map(|token| token.trim().to_owned())
 }
 
-/// Where the token is.
+/// The source of the token.
 enum Token {
     Text(String),
     File(PathBuf),
@@ -81,14 +81,17 @@ impl Connect {
         let given = self.token_file.clone().map(Token::File);
         given.or_else(|| token_variable().map(Token::Text)).or_else(|| file().map(Token::File)).ok_or_else(|| {
             let advice = match std::env::var_os("ARQON_JOB_ID") {
-                Some(_) => "commands of `arqon work` have the worker's with `arqon work --pass-token`",
-                None => "set ARQON_TOKEN (arqon up prints one, arqon token makes one) or give --token-file",
+                Some(_) => "run `arqon work` with --pass-token to give its commands the worker's token",
+                None => {
+                    "set ARQON_TOKEN or pass --token-file (`arqon up` prints a token, and `arqon token` creates \
+                 one)"
+                }
             };
             Failure::usage(format!("no token: {advice}"))
         })
     }
 
-    /// The token as it is now.
+    /// The current token. A token file is read on every call.
     fn token_text(&self) -> Result<String, Failure> {
         let file = match self.token()? {
             Token::Text(text) => return Ok(text),
@@ -97,12 +100,12 @@ impl Connect {
         let problem = |problem: String| Failure::usage(format!("--token-file {}: {problem}", file.display()));
         let text = std::fs::read_to_string(&file).map_err(|error| problem(error.to_string()))?;
         match text.trim() {
-            "" => Err(problem("it is empty".to_owned())),
+            "" => Err(problem("the file is empty".to_owned())),
             token => Ok(token.to_owned()),
         }
     }
 
-    /// An empty ARQON_CA is none, as with the other variables.
+    /// An empty ARQON_CA counts as unset, like the other variables.
     fn ca_file(&self) -> Option<&PathBuf> {
         self.ca.as_ref().filter(|file| !file.as_os_str().is_empty())
     }
@@ -115,17 +118,16 @@ impl Connect {
         Ok(Some(ca))
     }
 
-    /// Connects.
+    /// Connects an SDK client.
     ///
     /// # Errors
-    /// No token, a CA that cannot be used, no server that can be reached, or one that refuses the
-    /// token.
+    /// There is no token, the CA file is invalid, no server is reachable, or a server rejects the token.
     pub async fn client(&self) -> Result<Client, Failure> {
         let (options, credentials) = self.identity()?;
         Ok(Client::connect_with(options, credentials).await?)
     }
 
-    /// Variables with which a command that is started speaks to the same servers as the same client.
+    /// The environment variables that let a child process connect to the same servers with the same credentials.
     fn variables(&self) -> Result<Vec<(&'static str, OsString)>, Failure> {
         let token = match self.token()? {
             Token::Text(text) => ("ARQON_TOKEN", text.into()),
@@ -136,7 +138,7 @@ impl Connect {
     }
 
     fn identity(&self) -> Result<(Options, Credentials), Failure> {
-        // What is wrong with a file is told by the name of its flag.
+        // Check the files here, so that an error names the flag.
         self.ca()?;
         self.token_text()?;
         let credentials = match self.token()? {
@@ -163,7 +165,7 @@ fn options(servers: &str) -> Options {
 }
 
 impl ConnectControl {
-    /// Connects to the clients' side of the same servers.
+    /// Connects an SDK client to the same servers.
     ///
     /// # Errors
     /// As [`Connect::client`].
@@ -176,10 +178,10 @@ impl ConnectControl {
         self.connect.variables()
     }
 
-    /// Connects to the control plane of the first node that can be reached.
+    /// Connects to the control plane of the first reachable node.
     ///
     /// # Errors
-    /// No token, a CA that cannot be used, or no node that can be reached.
+    /// There is no token, the CA file is invalid, or no node is reachable.
     pub async fn control(&self) -> Result<Control, Failure> {
         let addresses = match &self.control {
             Some(addresses) => addresses.clone(),
@@ -188,58 +190,72 @@ impl ConnectControl {
         if let Token::File(file) = self.connect.token()? {
             warn_if_public(&file);
         }
-        Control::connect_trusting(self.connect.ca()?, &addresses, &self.connect.token_text()?).await
+        Control::connect_with_ca(self.connect.ca()?, &addresses, &self.connect.token_text()?).await
     }
 }
 
-/// The control plane beside the client ports `servers`.
+/// Derives the control plane addresses from the client addresses `servers`.
 fn control_addresses(servers: &str) -> Result<String, Failure> {
     let mut out = Vec::new();
     for server in servers.split(',').map(str::trim).filter(|server| !server.is_empty()) {
         let server = server.strip_prefix("tls://").unwrap_or(server);
         if server.contains("://") {
-            let why = "the control plane is not behind the Shield: give a node as --server, or --control";
-            return Err(Failure::usage(format!("{server}: {why}")));
+            let reason = "a Shield has no control plane; pass a node's address to --server, or use --control";
+            return Err(Failure::usage(format!("{server}: {reason}")));
         }
         let address = server.rsplit_once(':').and_then(|(host, port)| {
             let port = port.parse::<u16>().ok()?.checked_add(CONTROL_STEP)?;
             Some(format!("{host}:{port}"))
         });
-        out.push(address.ok_or_else(|| Failure::usage(format!("--server {server:?} is not a host:port")))?);
+        out.push(address.ok_or_else(|| Failure::usage(format!("--server {server:?} must be host:port")))?);
     }
     Ok(out.join(","))
 }
 
-/// A connection to the control plane that shows its token with every call.
+/// A connection to the control plane that can fail over to another node.
 #[derive(Clone, Debug)]
 pub struct Control {
-    client: ControlClient<Channel>,
+    current: arqon_admin::Control,
+    /// What [`Control::reconnect`] needs.
+    addresses: String,
+    ca: Option<Vec<u8>>,
     authorization: MetadataValue<Ascii>,
-    /// The addresses and the CA that it was given, for [`Control::reconnect`].
-    nodes: (String, Option<Vec<u8>>),
+}
+
+impl Deref for Control {
+    type Target = arqon_admin::Control;
+
+    fn deref(&self) -> &Self::Target {
+        &self.current
+    }
+}
+
+impl DerefMut for Control {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.current
+    }
 }
 
 impl Control {
-    /// Connects to the first of `addresses` (`host:port`, divided by commas) that answers and takes the token, without
-    /// TLS.
+    /// Connects, without TLS, to the first of `addresses` (comma-separated `host:port`) that responds and accepts the
+    /// token.
     ///
     /// # Errors
-    /// Why each address failed.
+    /// Every address failed. The error gives the reason for each.
     pub async fn connect(addresses: &str, token: &str) -> Result<Self, Failure> {
-        Self::connect_trusting(None, addresses, token).await
+        Self::connect_with_ca(None, addresses, token).await
     }
 
-    // With TLS when there is a `ca` to trust.
-    async fn connect_trusting(ca: Option<Vec<u8>>, addresses: &str, token: &str) -> Result<Self, Failure> {
+    // Uses TLS if there is a `ca`.
+    async fn connect_with_ca(ca: Option<Vec<u8>>, addresses: &str, token: &str) -> Result<Self, Failure> {
         let authorization = format!("Bearer {token}").parse::<MetadataValue<Ascii>>();
-        let authorization = authorization.map_err(|_| Failure::usage("the token is not one line of ASCII"))?;
+        let authorization = authorization.map_err(|_| Failure::usage("the token must be one line of ASCII"))?;
         Self::connect_first(ca, addresses, authorization).await
     }
 
-    /// Switches to the first node that answers now. Keeps the current one if none does.
+    /// Switches to the first node that responds now. Keeps the current one if none does.
     pub(crate) async fn reconnect(&mut self) {
-        let (addresses, ca) = self.nodes.clone();
-        if let Ok(control) = Self::connect_first(ca, &addresses, self.authorization.clone()).await {
+        if let Ok(control) = Self::connect_first(self.ca.clone(), &self.addresses, self.authorization.clone()).await {
             *self = control;
         }
     }
@@ -250,7 +266,7 @@ impl Control {
         authorization: MetadataValue<Ascii>,
     ) -> Result<Self, Failure> {
         let mut untried = addresses.split(',').map(str::trim).filter(|address| !address.is_empty()).peekable();
-        let (mut probes, mut problems, mut refusals) = (FuturesUnordered::new(), Vec::new(), Vec::new());
+        let (mut probes, mut problems, mut rejections) = (FuturesUnordered::new(), Vec::new(), Vec::new());
         loop {
             if let Some(address) = untried.next() {
                 let probe = Self::probe(endpoint(address, ca.as_deref())?, authorization.clone());
@@ -261,65 +277,57 @@ impl Control {
                 () = sleep(CONTROL_NEXT_DELAY), if untried.peek().is_some() => continue,
             };
             match probed {
-                Some((_, Ok(Ok(control)))) => {
-                    for (address, refused) in &refusals {
-                        eprintln!("arqon: {address} refuses a token that others take, and is passed over: {refused}");
+                Some((_, Ok(Ok(current)))) => {
+                    for (address, error) in &rejections {
+                        eprintln!("arqon: skipping {address}, which rejects a token that other nodes accept: {error}");
                     }
-                    return Ok(Self { nodes: (addresses.to_owned(), ca), ..control });
+                    return Ok(Self { current, addresses: addresses.to_owned(), ca, authorization });
                 }
-                Some((address, Ok(Err(ProbeError::Refused(refused))))) => refusals.push((address, refused)),
-                Some((address, Ok(Err(ProbeError::Unreachable(why))))) => problems.push(format!("{address} ({why})")),
-                Some((address, Err(_))) => problems.push(format!("{address} (it does not answer)")),
+                Some((address, Ok(Err(ProbeError::Rejected(error))))) => rejections.push((address, error)),
+                Some((address, Ok(Err(ProbeError::Unreachable(reason))))) => {
+                    problems.push(format!("{address} ({reason})"))
+                }
+                Some((address, Err(_))) => problems.push(format!("{address} (no response)")),
                 None => break,
             }
         }
-        if let Some((_, refused)) = refusals.into_iter().next() {
-            return Err(refused);
+        if let Some((_, error)) = rejections.into_iter().next() {
+            return Err(error);
         }
         Err(Failure::failed(format!("cannot reach the control plane at {}", problems.join(", "))))
     }
 
-    /// Connects, and checks that the node accepts the token: it verifies that before the request, which names no topic.
-    async fn probe(endpoint: Endpoint, authorization: MetadataValue<Ascii>) -> Result<Self, ProbeError> {
-        let channel = endpoint.connect().await.map_err(|error| ProbeError::Unreachable(innermost(&error)))?;
-        let mut control = Self { client: ControlClient::new(channel), authorization, nodes: Default::default() };
+    /// Connects, and checks that the node accepts the token. The request names no topic and fails, but the node checks
+    /// the token first.
+    async fn probe(
+        endpoint: Endpoint,
+        authorization: MetadataValue<Ascii>,
+    ) -> Result<arqon_admin::Control, ProbeError> {
+        let channel = endpoint.connect().await.map_err(|error| ProbeError::Unreachable(root_cause(&error)))?;
+        let mut control = arqon_admin::Control::new(channel, authorization);
         let request = control.request(wire::DescribeTopic::default());
-        match control.client.describe_topic(request).await {
-            Err(status) if status.code() == tonic::Code::Unauthenticated => Err(ProbeError::Refused(status.into())),
-            // Only errors of the transport have a source.
+        match control.client().describe_topic(request).await {
+            Err(status) if status.code() == tonic::Code::Unauthenticated => Err(ProbeError::Rejected(status.into())),
+            // Only transport errors have a source.
             Err(status) if std::error::Error::source(&status).is_some() => {
-                Err(ProbeError::Unreachable(innermost(&status)))
+                Err(ProbeError::Unreachable(root_cause(&status)))
             }
             _ => Ok(control),
         }
-    }
-
-    /// The generated client.
-    pub fn client(&mut self) -> &mut ControlClient<Channel> {
-        &mut self.client
-    }
-
-    /// A request with the token.
-    pub fn request<T>(&self, message: T) -> tonic::Request<T> {
-        let mut request = tonic::Request::new(message);
-        request.metadata_mut().insert("authorization", self.authorization.clone());
-        request
     }
 }
 
 /// Why a node is not used.
 enum ProbeError {
-    Refused(Failure),
+    Rejected(Failure),
     Unreachable(String),
 }
 
 /// Whether the node marked a listing as possibly out of date. Warns on standard error if so.
 pub(crate) fn warn_if_stale<T>(response: &tonic::Response<T>) -> bool {
-    let is_stale = response.metadata().contains_key("arqonbus-stale");
+    let is_stale = arqon_admin::is_stale(response);
     if is_stale {
-        eprintln!(
-            "arqon: warning: the node cannot reach a quorum; the current state is unknown, and this list may be stale"
-        );
+        eprintln!("arqon: warning: {}", arqon_admin::STALE_WARNING);
     }
     is_stale
 }
@@ -342,8 +350,8 @@ fn endpoint(address: &str, ca: Option<&[u8]>) -> Result<Endpoint, Failure> {
         .timeout(CONTROL_TIMEOUT))
 }
 
-// tonic says "transport error" and keeps the reason inside.
-pub(crate) fn innermost(error: &dyn std::error::Error) -> String {
+// The root cause of an error. tonic only says "transport error", and keeps the reason in the source chain.
+pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(next) = cause.source() {
         cause = next;

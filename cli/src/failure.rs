@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use arqon_admin::ErrorKind;
 use arqon_sdk::wire::ErrorCode;
 
 /// Why a command failed: one line for standard error, and the exit code.
@@ -13,53 +14,53 @@ pub struct Failure {
     missing: Option<Missing>,
 }
 
-/// What is not there, and may come.
+/// What a command needs that is not available yet, but may become so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Missing {
-    /// No server can be reached, or none knows who leads.
+    /// No server is reachable, or none knows the leader.
     Servers,
-    /// What was named, a topic as a rule.
+    /// The named resource, usually a topic, does not exist.
     Target,
 }
 
 impl Failure {
-    /// What was asked for could not be done: exit code 1.
+    /// The operation failed: exit code 1.
     pub fn failed(message: impl std::fmt::Display) -> Self {
         Self { message: one_line(&message.to_string()), code: 1, missing: None }
     }
 
-    /// The command line asks for something that cannot be: exit code 2.
+    /// The command line is invalid: exit code 2.
     pub fn usage(message: impl std::fmt::Display) -> Self {
         Self { message: one_line(&message.to_string()), code: 2, missing: None }
     }
 
-    /// The same failure with its place in front.
+    /// Prefixes the message with the file, line or other location that it is about.
     #[must_use]
-    pub fn at(mut self, place: impl std::fmt::Display) -> Self {
-        self.message = format!("{place}: {}", self.message);
+    pub fn at(mut self, location: impl std::fmt::Display) -> Self {
+        self.message = format!("{location}: {}", self.message);
         self
     }
 
-    /// The same failure with more behind it.
+    /// Appends `text` to the message.
     #[must_use]
     pub fn followed_by(mut self, text: impl std::fmt::Display) -> Self {
         self.message = format!("{}{text}", self.message);
         self
     }
 
-    /// The same failure with an exit code of its own.
+    /// Overrides the exit code.
     #[must_use]
     pub fn with_code(self, code: u8) -> Self {
         Self { code, ..self }
     }
 
-    /// What has to come before the same can succeed; `None`: that would not help.
+    /// What must become available for a retry to succeed. `None` if retrying would not help.
     #[must_use]
     pub fn missing(&self) -> Option<Missing> {
         self.missing
     }
 
-    /// The exit code: 1 failed, 2 usage, or one that a command tells of.
+    /// The exit code: 1 for a failure, 2 for a usage error, or one that the command documents.
     #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(self.code)
@@ -76,14 +77,18 @@ impl From<arqon_sdk::Error> for Failure {
     }
 }
 
+impl From<arqon_admin::Error> for Failure {
+    fn from(error: arqon_admin::Error) -> Self {
+        match error.kind() {
+            ErrorKind::InvalidArgument => Self::usage(error),
+            ErrorKind::Cluster | ErrorKind::Failed => Self::failed(error),
+        }
+    }
+}
+
 impl From<tonic::Status> for Failure {
     fn from(status: tonic::Status) -> Self {
-        let message = status.message();
-        // The Spine's messages begin with the wire's code; others are tonic's own.
-        let coded = message.split_once(": ").is_some_and(|(code, _)| {
-            !code.is_empty() && code.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_')
-        });
-        if coded { Self::failed(message) } else { Self::failed(format!("{}: {message}", status.code().description())) }
+        arqon_admin::Error::from(status).into()
     }
 }
 
@@ -96,16 +101,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_one_line_whatever_it_was_made_of() {
+    fn a_message_is_joined_into_one_line() {
         assert_eq!(Failure::failed("a\n  b\r\n\nc").to_string(), "a; b; c");
         assert_eq!(Failure::failed("x").at("line 3").to_string(), "line 3: x");
-    }
-
-    #[test]
-    fn the_code_of_a_status_is_named_once() {
-        let status = tonic::Status::not_found("TARGET_NOT_FOUND: topic \"x\" does not exist");
-        assert_eq!(Failure::from(status).to_string(), "TARGET_NOT_FOUND: topic \"x\" does not exist");
-        let status = tonic::Status::unavailable("broken pipe");
-        assert!(Failure::from(status).to_string().ends_with(": broken pipe"));
     }
 }

@@ -26,17 +26,19 @@ pub(crate) fn replace_secret(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A failure that names the file.
+/// An I/O error, prefixed with the path.
 pub(crate) fn file_failed(path: &Path, error: &std::io::Error) -> Failure {
     Failure::failed(error).at(path.display())
 }
 
-/// Text as editors save it: UTF-8 with or without a byte order mark, or UTF-16 with one.
+/// Decodes a text file: UTF-8 with or without a byte order mark, or UTF-16 with one.
 pub(crate) fn decode(bytes: &[u8]) -> Result<String, String> {
     let utf_16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
         let text: Result<String, _> = char::decode_utf16(units).collect();
-        text.ok().filter(|_| bytes.len().is_multiple_of(2)).ok_or_else(|| "damaged UTF-16; save it as UTF-8".to_owned())
+        text.ok()
+            .filter(|_| bytes.len().is_multiple_of(2))
+            .ok_or_else(|| "invalid UTF-16; save the file as UTF-8".to_owned())
     };
     match bytes {
         [0xff, 0xfe, rest @ ..] => return utf_16(rest, u16::from_le_bytes),
@@ -46,11 +48,15 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, String> {
     let bytes = bytes.strip_prefix(&[0xef, 0xbb, 0xbf]).unwrap_or(bytes);
     if let Some(at) = bytes.iter().position(|byte| *byte == 0) {
         let line = line_of(bytes, at);
-        return Err(format!("line {line} has a zero byte: this is no text, or UTF-16; save it as UTF-8"));
+        return Err(format!("line {line} contains a zero byte, so the file is binary or UTF-16; save it as UTF-8"));
     }
     std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
         let at = error.valid_up_to();
-        format!("line {} has the byte 0x{:02x}, which is not UTF-8; save it as UTF-8", line_of(bytes, at), bytes[at])
+        format!(
+            "line {} contains the byte 0x{:02x}, which is not valid UTF-8; save the file as UTF-8",
+            line_of(bytes, at),
+            bytes[at]
+        )
     })
 }
 
@@ -110,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_read_as_editors_save_it() {
+    fn decodes_utf_8_and_utf_16() {
         let text = "name: ä\n";
         let utf_16 = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
             std::iter::once(0xfeff).chain(text.encode_utf16()).flat_map(unit).collect()

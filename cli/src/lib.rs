@@ -5,6 +5,7 @@
 //!            ├─ up, demo ── local_cluster                  (roles as children on this machine)
 //!            ├─ cluster, topic, group, circuit ── connect  (gRPC control plane)
 //!            ├─ publish, consume, work ── connect          (frames, through sdk/)
+//!            ├─ trace, replay, topic backup ── libs/admin  (the operations; flags and output are here)
 //!            └─ token, log, doctor                         (no server)
 //! ```
 //!
@@ -22,10 +23,11 @@ mod connect;
 mod failure;
 mod files;
 mod health;
-mod judge;
 mod local_cluster;
 mod logging;
 mod output;
+mod policy_engine;
+mod progress;
 mod providers;
 mod role;
 mod signals;

@@ -28,16 +28,16 @@ use crate::Failure;
 use crate::files::{file_failed, write_secret};
 use crate::time::unix_seconds;
 
-/// Most nodes of a local cluster.
+/// The most nodes in a local cluster.
 pub const NODE_COUNT_MAX: u16 = 9;
-/// The tenant of the tokens made here.
+/// The tenant of the tokens that a local cluster issues.
 pub const TENANT: &str = "local";
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const TOKEN_TTL: Duration = Duration::from_secs(30 * 24 * 3_600);
 const START_COUNT_MAX: usize = 5;
 
-/// A cluster's directory: everything that its processes are started from.
+/// A cluster's directory, with the configuration and keys of all its processes.
 #[derive(Debug)]
 pub struct Layout {
     data: PathBuf,
@@ -46,13 +46,13 @@ pub struct Layout {
     shield: String,
     token: String,
     signing_key: Vec<u8>,
-    fresh: bool,
+    is_new: bool,
 }
 
-/// Where one node is reached, as `host:port`.
+/// The addresses of one node, as `host:port`.
 #[derive(Clone, Debug)]
 pub struct NodeAddresses {
-    /// Frames of clients.
+    /// The client port.
     pub client: String,
     /// The gRPC control plane.
     pub control: String,
@@ -61,29 +61,29 @@ pub struct NodeAddresses {
 }
 
 impl Layout {
-    /// Opens the directory, or lays out a new cluster of `node_count` nodes in it.
-    /// `prefer_default` takes the default ports when they are free.
+    /// Opens the directory, or initializes a new cluster of `node_count` nodes in it. With `prefer_default`, uses the
+    /// default ports if they are free.
     ///
     /// # Errors
     /// The directory holds something else or a cluster of another size, or cannot be written.
     pub fn open(data: &Path, node_count: u16, prefer_default: bool) -> Result<Self, Failure> {
-        make_directory(data)?;
-        // Children and users get the configs' paths from here.
+        create_directory(data)?;
+        // The paths given to child processes and shown to the user are derived from this one.
         let data = data.canonicalize().map_err(|error| file_failed(data, &error))?;
-        let fresh = !data.join("node-1.toml").exists();
-        if fresh {
-            if is_foreign(&data)? {
+        let is_new = !data.join("node-1.toml").exists();
+        if is_new {
+            if has_unrelated_files(&data)? {
                 return Err(Failure::failed(format!(
-                    "{} is not empty and holds no cluster made by arqon up",
+                    "{} is not empty and was not created by `arqon up`; choose another directory",
                     data.display()
                 )));
             }
-            lay_out(&data, node_count, prefer_default)?;
+            initialize(&data, node_count, prefer_default)?;
         }
-        Self::read(data, node_count, fresh)
+        Self::read(data, node_count, is_new)
     }
 
-    fn read(data: PathBuf, node_count: u16, fresh: bool) -> Result<Self, Failure> {
+    fn read(data: PathBuf, node_count: u16, is_new: bool) -> Result<Self, Failure> {
         let mut addresses = Vec::new();
         while let path = data.join(format!("node-{}.toml", addresses.len() + 1))
             && path.exists()
@@ -105,7 +105,7 @@ impl Layout {
         let shield = shield.get("listen").and_then(toml::Value::as_str).unwrap_or_default();
         let shield = format!("ws://{shield}/v1/ws");
         let signing_key = read_text(&data.join("token.pem"))?.into_bytes();
-        let mut layout = Self { data, node_count, addresses, shield, token: String::new(), signing_key, fresh };
+        let mut layout = Self { data, node_count, addresses, shield, token: String::new(), signing_key, is_new };
         layout.token = layout.mint("admin", "admin", &["admin:cluster"])?;
         write_secret(&layout.data.join("token"), layout.token.as_bytes())?;
         let shield = layout.mint("shield", "", &["shield:cluster"])?;
@@ -113,7 +113,7 @@ impl Layout {
         Ok(layout)
     }
 
-    /// A token of this cluster.
+    /// Issues a token signed with this cluster's key.
     ///
     /// # Errors
     /// The cluster's key cannot sign.
@@ -133,19 +133,19 @@ impl Layout {
         signer.mint_with_id(&claims, &Uuid::now_v7().to_string()).map_err(Failure::failed)
     }
 
-    /// The directory, absolute.
+    /// The absolute path of the directory.
     #[must_use]
     pub fn data(&self) -> &Path {
         &self.data
     }
 
-    /// The nodes' client addresses, `host:port`, from node 1 on, divided by commas.
+    /// The nodes' client addresses as comma-separated `host:port`, in node order.
     #[must_use]
     pub fn servers(&self) -> String {
         self.addresses.iter().map(|node| node.client.as_str()).collect::<Vec<_>>().join(",")
     }
 
-    /// The nodes' addresses, from node 1 on.
+    /// The nodes' addresses, in node order.
     #[must_use]
     pub fn addresses(&self) -> &[NodeAddresses] {
         &self.addresses
@@ -177,7 +177,7 @@ impl Layout {
         })
     }
 
-    /// Starts this program as the role that reads `name.toml`.
+    /// Starts this binary in the given role, configured by `name.toml`.
     fn spawn(&self, role: &str, name: &str) -> Result<Process, Failure> {
         let config = self.data.join(format!("{name}.toml"));
         Process::spawn(name, &[role.as_ref(), "--config".as_ref(), config.as_os_str()], &self.log(name))
@@ -189,7 +189,7 @@ impl Layout {
         self.data.join("logs").join(format!("{name}.log"))
     }
 
-    /// Forgets the ports of a cluster that has never run, so that others can be taken.
+    /// Removes the node files of a cluster that has never run, so that it can be initialized with other ports.
     fn discard(&self) -> Result<(), Failure> {
         for node in 1..=self.node_count {
             for path in [self.data.join(format!("node-{node}.toml")), self.log(&format!("node-{node}"))] {
@@ -213,26 +213,26 @@ fn remove(result: std::io::Result<()>, path: &Path) -> Result<(), Failure> {
 #[derive(Debug)]
 pub struct LocalCluster {
     layout: Layout,
-    // `None`: killed and not started again.
+    // `None` for a node that was killed and not restarted.
     nodes: Vec<Option<Process>>,
     shield: Process,
     _lock: File,
 }
 
 impl LocalCluster {
-    /// Starts nodes and Shield, and waits until all are ready. A new cluster whose ports were
-    /// taken by somebody else in the meantime is laid out again.
+    /// Starts the nodes and the Shield, and waits until all are ready. If another process took one of a new cluster's
+    /// ports in the meantime, the cluster is initialized again with other ports.
     ///
     /// # Errors
-    /// The last line that the process at fault logged.
+    /// A process failed to start. The error includes its last log line.
     pub async fn start(data: &Path, node_count: u16, prefer_default: bool) -> Result<Self, Failure> {
         let lock = lock(data)?;
         let mut attempt = 1;
         loop {
             let layout = Layout::open(data, node_count, prefer_default)?;
-            let fresh = layout.fresh;
+            let is_new = layout.is_new;
             match spawn_all(&layout).await {
-                Err(failure) if fresh && attempt < START_COUNT_MAX && failure.to_string().contains("in use") => {
+                Err(failure) if is_new && attempt < START_COUNT_MAX && failure.to_string().contains("in use") => {
                     layout.discard()?;
                     attempt += 1;
                 }
@@ -259,7 +259,7 @@ impl LocalCluster {
     /// Kills node `node` (from 1) with SIGKILL, if it runs.
     ///
     /// # Errors
-    /// There is no such node, or the kernel refuses.
+    /// There is no such node, or the signal cannot be sent.
     pub async fn kill_node(&mut self, node: u64) -> Result<(), Failure> {
         match self.node(node)?.take() {
             Some(mut process) => process.kill().await,
@@ -267,7 +267,7 @@ impl LocalCluster {
         }
     }
 
-    /// Starts a killed node again; [`Self::node_ready`] waits for it.
+    /// Restarts a killed node. [`Self::node_ready`] waits for it.
     ///
     /// # Errors
     /// There is no such node, or it cannot be started.
@@ -277,14 +277,14 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Waits until a node that was started again is ready.
+    /// Waits until a restarted node is ready.
     ///
     /// # Errors
-    /// It does not start: the last line that it logged.
+    /// It failed to start. The error includes its last log line.
     pub async fn node_ready(&mut self, node: u64) -> Result<(), Failure> {
         match self.node(node)? {
             Some(process) => process.ready(READY_TIMEOUT).await.map(drop),
-            None => Err(Failure::failed(format!("node {node} does not run"))),
+            None => Err(Failure::failed(format!("node {node} is not running"))),
         }
     }
 
@@ -294,24 +294,24 @@ impl LocalCluster {
         found.ok_or_else(|| Failure::failed(format!("there is no node {node}")))
     }
 
-    /// Waits until any process ends by itself, which none should: which one, from 0, the Shield
-    /// after the nodes. May be dropped and called again.
-    pub async fn ended(&mut self) -> (usize, Failure) {
+    /// Waits until a process exits unexpectedly, and returns its index (the nodes from 0, then the Shield) and how it
+    /// exited. Cancel-safe.
+    pub async fn exited(&mut self) -> (usize, Failure) {
         let shield = self.nodes.len();
         let mut all: Vec<_> = (self.nodes.iter_mut().enumerate())
             .filter_map(|(index, process)| Some((index, process.as_mut()?)))
             .chain([(shield, &mut self.shield)])
-            .map(|(index, process)| Box::pin(async move { (index, process.ended().await) }))
+            .map(|(index, process)| Box::pin(async move { (index, process.exited().await) }))
             .collect();
         std::future::poll_fn(|context| {
-            let ended = all.iter_mut().map(|ended| ended.as_mut().poll(context));
-            ended.into_iter().find(Poll::is_ready).unwrap_or(Poll::Pending)
+            let exited = all.iter_mut().map(|exited| exited.as_mut().poll(context));
+            exited.into_iter().find(Poll::is_ready).unwrap_or(Poll::Pending)
         })
         .await
     }
 
-    /// Starts the process again that [`Self::ended`] named. Nothing waits until it is ready: a node needs others for that,
-    /// which may have ended as well.
+    /// Restarts the process that [`Self::exited`] returned. Does not wait until it is ready: that needs a quorum, and
+    /// other nodes may have exited too.
     ///
     /// # Errors
     /// It cannot be started.
@@ -323,7 +323,7 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Stops the Shield, then the nodes, one after the other, each handing over what it leads.
+    /// Stops the Shield and then the nodes one at a time, so that each can transfer its leaderships.
     ///
     /// # Errors
     /// The first process that did not stop cleanly; all are stopped nevertheless.
@@ -336,19 +336,20 @@ impl LocalCluster {
     }
 }
 
-/// Takes the directory for this process, until the file is closed.
+/// Locks the directory for this process, until the returned file is closed.
 ///
 /// # Errors
-/// Another process has it, or it cannot be made.
+/// Another process holds the lock, or the directory cannot be created.
 fn lock(data: &Path) -> Result<File, Failure> {
-    make_directory(data)?;
+    create_directory(data)?;
     let directory = File::open(data).map_err(|error| file_failed(data, &error))?;
     match directory.try_lock() {
         Err(TryLockError::WouldBlock) => {
-            let running = "a cluster runs there already: stop that `arqon up` first, or name another directory";
+            let running = "a cluster is already running in this directory; stop that `arqon up` first, or choose another \
+             directory";
             Err(Failure::failed(running).at(data.display()))
         }
-        // Some network file systems lock nothing.
+        // Some network file systems do not support locks.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(directory),
     }
 }
@@ -366,7 +367,7 @@ async fn spawn_all(layout: &Layout) -> Result<(Vec<Process>, Process), Failure> 
     for node in 1..=u64::from(layout.node_count) {
         nodes.push(spawn_node(layout, node)?);
     }
-    // A node is ready when a majority has a leader: all are started before any is waited for.
+    // A node is only ready once a quorum has elected a leader, so start all before waiting for any.
     for node in &mut nodes {
         node.ready(READY_TIMEOUT).await?;
     }
@@ -375,8 +376,8 @@ async fn spawn_all(layout: &Layout) -> Result<(Vec<Process>, Process), Failure> 
     Ok((nodes, shield))
 }
 
-// What is left of an earlier try to lay out a cluster here is not foreign.
-fn is_foreign(data: &Path) -> Result<bool, Failure> {
+// Whether the directory has unrelated files. Leftovers of an earlier attempt to initialize it do not count.
+fn has_unrelated_files(data: &Path) -> Result<bool, Failure> {
     const OWN: [&str; 7] =
         ["cluster.secret", "token.pem", "token.pub.pem", "token", "shield.token", "shield.toml", "logs"];
     let entries = fs::read_dir(data).map_err(|error| file_failed(data, &error))?;
@@ -389,14 +390,14 @@ fn is_foreign(data: &Path) -> Result<bool, Failure> {
     Ok(false)
 }
 
-fn lay_out(data: &Path, node_count: u16, prefer_default: bool) -> Result<(), Failure> {
+fn initialize(data: &Path, node_count: u16, prefer_default: bool) -> Result<(), Failure> {
     let nodes = ports::find(node_count, prefer_default)?;
     let pair = TokenKeyPair::generate().map_err(Failure::failed)?;
     write_secret(&data.join("cluster.secret"), random_hex().as_bytes())?;
     write_secret(&data.join("token.pem"), pair.private_key_pem.as_bytes())?;
     write(&data.join("token.pub.pem"), pair.public_key_pem.as_bytes())?;
     write(&data.join("shield.toml"), shield_config(&nodes).as_bytes())?;
-    // node-1.toml last: with it the directory counts as laid out.
+    // Write node-1.toml last: it marks the directory as initialized.
     for (index, ports) in nodes.iter().enumerate().rev() {
         let text = node_config(index + 1, *ports, &nodes);
         write(&data.join(format!("node-{}.toml", index + 1)), text.as_bytes())?;
@@ -440,9 +441,9 @@ fn random_hex() -> String {
     format!("{}{}", uuid::Uuid::new_v4().simple(), uuid::Uuid::new_v4().simple())
 }
 
-fn make_directory(path: &Path) -> Result<(), Failure> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.map_err(|error| file_failed(path, &error))
+fn create_directory(path: &Path) -> Result<(), Failure> {
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+    created.map_err(|error| file_failed(path, &error))
 }
 
 fn read_text(path: &Path) -> Result<String, Failure> {

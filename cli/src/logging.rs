@@ -36,7 +36,7 @@ impl Level {
     }
 }
 
-/// What the command line says about logs.
+/// The logging flags.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct LogArgs {
     /// Level of logging to standard error; RUST_LOG overrides it
@@ -47,20 +47,20 @@ pub struct LogArgs {
     pub log_json: bool,
 }
 
-/// Starts logging. `configured` is what the role's configuration says, or the command's own
-/// default; the command line and RUST_LOG go before it.
+/// Starts logging. `configured` is the level from the role's configuration, or the command's default. The command line
+/// and RUST_LOG override it.
 pub fn start(args: LogArgs, configured: &str, configured_json: bool) {
     let level = match args.log_level {
         Some(level) => level.name(),
         None => configured,
     };
-    // openraft tells of every election, and calls errors what ends well by itself, as a request that another node must
-    // take; raft/ logs what matters of it.
+    // openraft logs every election, and logs harmless conditions as errors, such as a request that must go to another
+    // node. raft/ logs the events that matter.
     let openraft = if matches!(level, "debug" | "trace") { "warn" } else { "off" };
     let filter = EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| EnvFilter::new(format!("{level},openraft={openraft},h2=warn,hyper=warn,tower=warn")));
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(Repeats::default());
     let logs = logs.with_ansi(std::io::stderr().is_terminal());
-    // A second start within one process, as in tests, keeps the first.
+    // If logging is started twice in one process, as in tests, the first setup stays.
     let _ = if args.log_json || configured_json { logs.json().try_init() } else { logs.try_init() };
 }

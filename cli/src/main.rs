@@ -5,7 +5,7 @@ use std::process::ExitCode;
 #[cfg(feature = "planted")]
 compile_error!("`arqon` is never built with planted bugs: build testing/planted/ instead");
 
-// Nor by way of a crate that it is made of.
+// The feature must not be enabled through a dependency either.
 const _: () = assert!(cfg!(feature = "planted") || !arqon_proto::planted::IS_PLANTED);
 
 fn main() -> ExitCode {

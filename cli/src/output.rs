@@ -11,16 +11,16 @@ use crate::Failure;
 /// Printed in place of a value that could not be determined.
 pub const UNKNOWN: &str = "unknown";
 
-/// Prints one line and flushes it, so that whoever reads a pipe sees it at once.
+/// Prints one line and flushes it, so that the reader of a pipe sees it immediately.
 ///
 /// # Errors
-/// Standard output cannot be written, other than because its reader has left: see [`gone`].
+/// Standard output cannot be written. [`is_closed`] recognizes the error for a closed pipe.
 pub fn line(text: impl std::fmt::Display) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     writeln!(out, "{text}").and_then(|()| out.flush()).map_err(failed)
 }
 
-/// Writes bytes as they are. Whoever reads them may be slow: others go on meanwhile.
+/// Writes raw bytes on a blocking thread, so that a slow reader does not stall other tasks.
 ///
 /// # Errors
 /// As [`line`].
@@ -62,31 +62,30 @@ pub fn table(heading: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
     rows.iter().try_for_each(|row| line(draw(&mut row.iter().map(String::as_str))))
 }
 
-const READER_GONE: &str = "standard output was closed";
+const OUTPUT_CLOSED: &str = "standard output was closed";
 
 fn failed(error: io::Error) -> Failure {
     if error.kind() == io::ErrorKind::BrokenPipe {
-        return Failure::failed(READER_GONE);
+        return Failure::failed(OUTPUT_CLOSED);
     }
     Failure::failed(format!("standard output: {error}"))
 }
 
-/// Waits until the reader of standard output has left, as `head` does after its last line: nothing may come that would meet the
-/// closed pipe. For ever where standard output is none.
-pub async fn reader_left() -> Failure {
+/// Waits until the reader of standard output closes the pipe, as `head` does. An idle command would otherwise not
+/// notice until its next write. Never returns if standard output is not a pipe.
+pub async fn wait_closed() -> Failure {
     #[expect(
         deprecated,
-        reason = "the newer way is unsafe where a file may be closed meanwhile, which this one never is"
+        reason = "the replacement is unsafe because the file could be closed meanwhile; standard output never is"
     )]
     let out = AsyncFd::with_interest(io::stdout(), Interest::ERROR);
     match out {
-        Ok(out) if out.ready(Interest::ERROR).await.is_ok() => Failure::failed(READER_GONE),
+        Ok(out) if out.ready(Interest::ERROR).await.is_ok() => Failure::failed(OUTPUT_CLOSED),
         _ => std::future::pending().await,
     }
 }
 
-/// Whether the command ended because the reader of its output has left, as `head` does: that
-/// is no failure.
-pub fn gone(failure: &Failure) -> bool {
-    failure.to_string() == READER_GONE
+/// Whether the command stopped because the reader closed its output, as `head` does. That counts as success.
+pub fn is_closed(failure: &Failure) -> bool {
+    failure.to_string() == OUTPUT_CLOSED
 }

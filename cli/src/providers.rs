@@ -9,12 +9,12 @@ use futures_util::future::BoxFuture;
 use reqwest::{Certificate, Client, redirect::Policy};
 use serde::Deserialize;
 
-use crate::connect::innermost;
+use crate::connect::root_cause;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Over HTTP, each time with a connection of its own: it is minutes to the next one.
+/// Fetches keys over HTTP. Each fetch opens a new connection, because fetches are minutes apart.
 pub(crate) struct HttpProviders;
 
 impl Providers for HttpProviders {
@@ -28,7 +28,7 @@ impl Providers for HttpProviders {
     }
 }
 
-/// What OpenID Connect Discovery has a provider say of itself.
+/// A provider's OpenID Connect Discovery document.
 #[derive(Deserialize)]
 struct Metadata {
     issuer: String,
@@ -37,33 +37,36 @@ struct Metadata {
 
 async fn keys_url(issuer: &Issuer) -> Result<String, String> {
     let url = format!("{}/.well-known/openid-configuration", issuer.issuer.trim_end_matches('/'));
-    let answer = get(issuer, &url).await?;
+    let body = get(issuer, &url).await?;
     let metadata: Metadata =
-        serde_json::from_slice(&answer).map_err(|_| format!("{url}: it names neither issuer nor jwks_uri"))?;
+        serde_json::from_slice(&body).map_err(|_| format!("{url}: the response has no issuer or no jwks_uri"))?;
     if metadata.issuer != issuer.issuer {
-        return Err(format!("{url}: it is of the issuer {:?}: write that in auth.issuers", metadata.issuer));
+        return Err(format!(
+            "{url}: the provider reports the issuer {:?}; use that value in auth.issuers",
+            metadata.issuer
+        ));
     }
     check_provider_url(&metadata.jwks_uri).map_err(|problem| format!("{url}: jwks_uri: {problem}"))?;
     Ok(metadata.jwks_uri)
 }
 
 async fn get(issuer: &Issuer, url: &str) -> Result<Vec<u8>, String> {
-    let failed = |error: reqwest::Error| format!("{url}: {}", innermost(&error));
+    let failed = |error: reqwest::Error| format!("{url}: {}", root_cause(&error));
     let mut response = client(issuer, url)?.get(url).send().await.map_err(failed)?;
     if response.status().is_redirection() {
-        return Err(format!("{url}: it is elsewhere now: write the new place in auth.issuers"));
+        return Err(format!("{url}: redirects are not followed; put the new URL in auth.issuers"));
     }
     if !response.status().is_success() {
         return Err(format!("{url}: {}", response.status()));
     }
-    let mut answer = Vec::new();
+    let mut body = Vec::new();
     while let Some(part) = response.chunk().await.map_err(failed)? {
-        if answer.len() + part.len() > ISSUER_ANSWER_SIZE_MAX {
-            return Err(format!("{url}: the answer is longer than {ISSUER_ANSWER_SIZE_MAX} bytes"));
+        if body.len() + part.len() > ISSUER_ANSWER_SIZE_MAX {
+            return Err(format!("{url}: the response exceeds the limit of {ISSUER_ANSWER_SIZE_MAX} bytes"));
         }
-        answer.extend_from_slice(&part);
+        body.extend_from_slice(&part);
     }
-    Ok(answer)
+    Ok(body)
 }
 
 fn client(issuer: &Issuer, url: &str) -> Result<Client, String> {
@@ -77,17 +80,17 @@ fn client(issuer: &Issuer, url: &str) -> Result<Client, String> {
         .timeout(TIMEOUT);
     let builder = match &issuer.ca_file {
         Some(file) => {
-            let refused = |problem: String| format!("ca_file {}: {problem}", file.display());
-            let pem = std::fs::read(file).map_err(|error| refused(error.to_string()))?;
-            let trusted = Certificate::from_pem_bundle(&pem).map_err(|error| refused(innermost(&error)))?;
+            let invalid = |problem: String| format!("ca_file {}: {problem}", file.display());
+            let pem = std::fs::read(file).map_err(|error| invalid(error.to_string()))?;
+            let trusted = Certificate::from_pem_bundle(&pem).map_err(|error| invalid(root_cause(&error)))?;
             if trusted.is_empty() {
-                return Err(refused("it holds no certificate in PEM".to_owned()));
+                return Err(invalid("the file contains no PEM certificate".to_owned()));
             }
             builder.tls_certs_only(trusted)
         }
-        // Without this a machine that has no certificates could not even use plain HTTP.
+        // Without this, a machine without root certificates could not even use plain HTTP.
         None if url.starts_with("http://") => builder.tls_certs_only([]),
         None => builder,
     };
-    builder.build().map_err(|error| innermost(&error))
+    builder.build().map_err(|error| root_cause(&error))
 }

@@ -16,7 +16,7 @@ pub struct ConfigArgs {
 }
 
 impl ConfigArgs {
-    /// What is wrong with the configuration.
+    /// A configuration error, prefixed with the file name.
     pub fn failed(&self, error: impl std::fmt::Display) -> Failure {
         Failure::failed(error).at(self.config.display())
     }

@@ -11,7 +11,7 @@ pub struct StopSignals {
 }
 
 impl StopSignals {
-    /// Starts to listen; from here on the signals no longer end the process.
+    /// Installs the handlers. From here on, the signals no longer terminate the process.
     ///
     /// # Errors
     /// The runtime cannot listen for signals.

@@ -2,23 +2,24 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+pub(crate) use arqon_admin::format_time;
 pub(crate) use arqon_proto::quantity::parse_span as parse_duration;
 
-/// For help texts and errors.
-const FORMS: &str = "a time as in 2031-05-01T12:00:00Z, 2031-05-01 14:00+02:00 (UTC without a zone) or @1935403200 (seconds \
-     since 1970), nor a span ago as in 36h";
-/// Numbers from here on are milliseconds since 1970 (September 2001), below it offsets.
+/// The accepted formats, for error messages.
+const FORMATS: &str = "a timestamp such as 2031-05-01T12:00:00Z, 2031-05-01 14:00+02:00 (UTC by default) or @1935403200 (Unix \
+ seconds), or a duration ago such as 36h";
+/// Numbers from this one (September 2001) are Unix milliseconds; smaller ones are offsets.
 const TIME_MS_MIN: u64 = 1_000_000_000_000;
 
-/// Where to begin or end in a partition.
+/// A position in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Point {
     Offset(u64),
-    /// In ms since 1970.
+    /// Unix milliseconds.
     Time(u64),
 }
 
-/// An offset, or a time as [`parse_moment`] reads it.
+/// Parses an offset, or a time as [`parse_past_time`] does.
 ///
 /// # Errors
 /// It is neither.
@@ -26,56 +27,62 @@ pub(crate) fn parse_point(text: &str) -> Result<Point, String> {
     match text.trim().parse::<u64>() {
         Ok(number) if number < TIME_MS_MIN => Ok(Point::Offset(number)),
         _ => {
-            let time = parse_moment(text).map_err(|problem| format!("{problem}, nor an offset"))?;
+            let time = parse_past_time(text).map_err(|problem| format!("{problem}, or an offset"))?;
             Ok(Point::Time(time.duration_since(UNIX_EPOCH).map_or(0, millis)))
         }
     }
 }
 
-/// A time as `date` prints it in its ISO forms, UTC where it names no zone; seconds since 1970 behind an `@`, or milliseconds;
-/// or how long ago it was.
+/// Parses an ISO timestamp as `date` prints it (UTC by default), Unix seconds after an `@`, Unix milliseconds, or a
+/// duration ago.
 ///
 /// # Errors
-/// It is none of them, or before 1970.
-pub(crate) fn parse_moment(text: &str) -> Result<SystemTime, String> {
+/// The text is none of these, or the time is before 1970.
+pub(crate) fn parse_past_time(text: &str) -> Result<SystemTime, String> {
     let text = text.trim();
-    let time = fixed(text).or_else(|| {
+    let time = parse_absolute(text).or_else(|| {
         let span = text.strip_suffix("ago").unwrap_or(text).trim_end();
         humantime::parse_duration(span).ok().and_then(|span| SystemTime::now().checked_sub(span))
     });
-    time.filter(|time| *time >= UNIX_EPOCH).ok_or_else(|| format!("is neither {FORMS}"))
+    time.filter(|time| *time >= UNIX_EPOCH).ok_or_else(|| format!("expected {FORMATS}"))
 }
 
-/// As [`parse_moment`], for times to come: a span would be one ago.
+/// As [`parse_past_time`], for future times. A duration is not accepted, because it would mean a time in the past.
 ///
 /// # Errors
-/// It is no time, or before 1970.
+/// The text is not a timestamp, or the time is before 1970.
 pub(crate) fn parse_time(text: &str) -> Result<SystemTime, String> {
-    let time = fixed(text.trim()).filter(|time| *time >= UNIX_EPOCH);
+    let time = parse_absolute(text.trim()).filter(|time| *time >= UNIX_EPOCH);
     time.ok_or_else(|| {
-        "is no time as in 2031-05-01T12:00:00Z, 2031-05-01 14:00:00+02:00 or @1935403200 (seconds since 1970); \
-         --delay takes a span"
+        "expected a timestamp such as 2031-05-01T12:00:00Z, 2031-05-01 14:00:00+02:00 or @1935403200 (Unix \
+         seconds); for a duration, use --delay"
             .to_owned()
     })
 }
 
-/// A time that does not depend on when it is read.
-fn fixed(text: &str) -> Option<SystemTime> {
+/// Parses an absolute time.
+fn parse_absolute(text: &str) -> Option<SystemTime> {
     let since = match text.strip_prefix('@') {
         Some(seconds) => Duration::try_from_secs_f64(seconds.parse().ok()?).ok()?,
         None => match text.parse::<u64>() {
             Ok(time_ms) if time_ms >= TIME_MS_MIN => Duration::from_millis(time_ms),
-            _ => return in_zone(text),
+            _ => return parse_timestamp(text),
         },
     };
     UNIX_EPOCH.checked_add(since)
 }
 
-/// Milliseconds since 1970 as people read them.
-pub(crate) fn format_time(time_ms: u64) -> String {
-    // What no calendar has is shown as its last second.
-    let last = Duration::from_secs(253_402_300_799);
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(time_ms).min(last)).to_string()
+/// Formats a duration in the units that flags accept, from days to milliseconds: `7d`, `3650d`, `1h 30m`.
+pub(crate) fn format_duration(duration: Duration) -> String {
+    let mut remaining_ms = millis(duration);
+    let mut parts = Vec::new();
+    for (unit, unit_ms) in [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)] {
+        if remaining_ms >= unit_ms {
+            parts.push(format!("{}{unit}", remaining_ms / unit_ms));
+            remaining_ms %= unit_ms;
+        }
+    }
+    if parts.is_empty() { "0s".to_owned() } else { parts.join(" ") }
 }
 
 /// Whole milliseconds, for the wire.
@@ -88,11 +95,11 @@ pub(crate) fn unix_seconds() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// `2031-05-01T12:00:00+02:00` and its like, as RFC 3339, `date` and databases write them.
-fn in_zone(text: &str) -> Option<SystemTime> {
+/// Parses timestamps such as `2031-05-01T12:00:00+02:00`, as RFC 3339, `date` and databases write them.
+fn parse_timestamp(text: &str) -> Option<SystemTime> {
     let text = text.to_ascii_uppercase();
     let text = text.as_str();
-    // The date has a `-` as the offset may have.
+    // Skip the date, whose `-` could be mistaken for the sign of a UTC offset.
     let date_size = "2031-05-01".len();
     let (local, offset) = match text.get(date_size..)?.rfind(['+', '-']) {
         Some(at) => text.split_at(date_size + at),
@@ -127,7 +134,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_read_in_its_zone() {
+    fn durations_are_printed_as_flags_accept_them() {
+        for text in ["0s", "3ms", "1s 500ms", "1h 30m", "7d", "3650d"] {
+            assert_eq!(format_duration(parse_duration(text).unwrap()), text);
+        }
+    }
+
+    #[test]
+    fn timestamps_are_parsed_in_their_time_zone() {
         let noon = UNIX_EPOCH + Duration::from_secs(1_935_403_200);
         for text in [
             "2031-05-01T12:00:00Z",
@@ -144,10 +158,10 @@ mod tests {
             "2031-05-01T12:00Z",
             "@1935403200",
         ] {
-            assert_eq!(parse_moment(text), Ok(noon), "{text}");
+            assert_eq!(parse_past_time(text), Ok(noon), "{text}");
         }
-        assert_eq!(parse_moment("2031-05-01"), Ok(noon - Duration::from_secs(12 * 3_600)));
-        assert_eq!(parse_moment("@1.5"), Ok(UNIX_EPOCH + Duration::from_millis(1_500)));
+        assert_eq!(parse_past_time("2031-05-01"), Ok(noon - Duration::from_secs(12 * 3_600)));
+        assert_eq!(parse_past_time("@1.5"), Ok(UNIX_EPOCH + Duration::from_millis(1_500)));
     }
 
     #[test]
@@ -156,30 +170,30 @@ mod tests {
         assert_eq!(parse_point("1798000000"), Ok(Point::Offset(1_798_000_000)));
         assert_eq!(parse_point("@1798000000"), Ok(Point::Time(1_798_000_000_000)));
         assert_eq!(parse_point("1798000000000"), Ok(Point::Time(1_798_000_000_000)));
-        assert!(parse_moment("1798000000").unwrap_err().contains("@"), "where no offset can stand");
+        assert!(parse_past_time("1798000000").unwrap_err().contains("@"), "a bare number is not a time");
         assert!(parse_point("soon").unwrap_err().contains("offset"));
     }
 
     #[test]
-    fn a_time_to_come_is_no_span() {
-        assert_eq!(parse_time("@1935403200"), parse_moment("2031-05-01T12:00:00Z"));
+    fn a_future_time_cannot_be_a_duration() {
+        assert_eq!(parse_time("@1935403200"), parse_past_time("2031-05-01T12:00:00Z"));
         assert!(parse_time("10m").unwrap_err().contains("--delay"));
         assert_eq!(format_time(1_935_403_200_999), "2031-05-01T12:00:00Z");
         assert_eq!(format_time(u64::MAX), "9999-12-31T23:59:59Z");
     }
 
     #[test]
-    fn a_span_is_so_long_ago() {
+    fn a_duration_means_that_long_ago() {
         for text in ["1h", "60 minutes ago", "3600s"] {
-            let ago = SystemTime::now().duration_since(parse_moment(text).unwrap()).unwrap();
-            // The clock may be set meanwhile.
+            let ago = SystemTime::now().duration_since(parse_past_time(text).unwrap()).unwrap();
+            // The clock may be adjusted in the meantime.
             assert!((3_500..3_700).contains(&ago.as_secs()), "{text}: {ago:?}");
         }
     }
 
     #[test]
-    fn other_texts_are_refused_with_an_example() {
-        for wrong in [
+    fn invalid_times_are_rejected_with_an_example() {
+        for invalid in [
             "yesterday",
             "",
             "@",
@@ -190,8 +204,8 @@ mod tests {
             "2031-05-01T12:00:00Z+01:00",
             "9999999999years",
         ] {
-            assert!(parse_moment(wrong).unwrap_err().contains("2031-05-01T12:00:00Z"), "{wrong}");
+            assert!(parse_past_time(invalid).unwrap_err().contains("2031-05-01T12:00:00Z"), "{invalid}");
         }
-        assert!(parse_moment("2031-05-0é+01:00").is_err());
+        assert!(parse_past_time("2031-05-0é+01:00").is_err());
     }
 }

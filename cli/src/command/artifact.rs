@@ -9,7 +9,7 @@ use self::get::GetArgs;
 use self::put::PutArgs;
 use crate::Failure;
 
-/// What to do with an artifact.
+/// Subcommands of `arqon artifact`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum ArtifactCommand {
     /// Upload a file for a topic's jobs or results, and print its artifact name
@@ -28,10 +28,11 @@ pub enum ArtifactCommand {
     Get(GetArgs),
 }
 
-/// Does what the arguments say.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// The file cannot be read or written, the artifact is gone or damaged, or the cluster cannot be reached or refuses.
+/// The file cannot be read or written, the artifact is missing or corrupt, or the cluster is unreachable or rejects the
+/// request.
 pub async fn artifact(command: ArtifactCommand) -> Result<(), Failure> {
     match command {
         ArtifactCommand::Put(args) => put::put(args).await,
@@ -39,7 +40,7 @@ pub async fn artifact(command: ArtifactCommand) -> Result<(), Failure> {
     }
 }
 
-/// A name on the command line.
+/// Parses an artifact name.
 pub(super) fn parse_name(text: &str) -> Result<Artifact, String> {
     text.trim().parse().map_err(|problem| format!("it {problem}"))
 }

@@ -29,7 +29,7 @@ use crate::Failure;
 use crate::connect::Control;
 use crate::time::format_time as time;
 
-/// What to do with circuits.
+/// Subcommands of `arqon circuit`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum CircuitCommand {
     /// Create or update circuits from a file
@@ -70,10 +70,10 @@ pub enum CircuitCommand {
     Graph(GraphArgs),
 }
 
-/// Does what the arguments say.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// A file is wrong, or the control plane cannot be reached or refuses.
+/// A file is invalid, or the control plane is unreachable or rejects the request.
 pub async fn circuit(command: CircuitCommand) -> Result<(), Failure> {
     match command {
         CircuitCommand::Apply(args) => apply::apply(args).await,
@@ -88,7 +88,7 @@ pub async fn circuit(command: CircuitCommand) -> Result<(), Failure> {
     }
 }
 
-/// The fields of an edge as its manifest has them; empty where they are left out.
+/// The fields of an edge under their manifest names. Omitted fields are empty.
 fn fields(edge: &wire::EdgeSpec) -> [(&'static str, &str); 15] {
     let job = |field: fn(&wire::EdgeJobOptions) -> &str| edge.job.as_ref().map_or("", field);
     [

@@ -31,12 +31,12 @@ use crate::connect::{ConnectControl, Control};
 use crate::{Failure, change, output};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(300);
-/// How often a command without a terminal says what it waits for.
-const NEWS_INTERVAL: Duration = Duration::from_secs(10);
-/// Looks that may fail in a row while leaders change.
+/// How often a command without a terminal prints what it is waiting for.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// How many status requests in a row may fail, for example during a leader election.
 const FAILURE_COUNT_MAX: u32 = 30;
 
-/// What to do with the cluster.
+/// Subcommands of `arqon cluster`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum ClusterCommand {
     /// Show the nodes and the partitions they lead
@@ -69,9 +69,9 @@ pub enum ClusterCommand {
     Recover(RecoverArgs),
 }
 
-/// How to reach the cluster and what to print.
+/// The connection and output flags of these subcommands.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Answer {
+pub struct CommonArgs {
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -79,7 +79,7 @@ pub struct Answer {
     json: bool,
 }
 
-/// Whether to wait for the end of a change.
+/// Whether to wait until a change is complete.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Wait {
     /// Return once the change is committed; follow its progress with `arqon cluster status`
@@ -100,10 +100,10 @@ pub struct PartitionArgs {
     tenant: Option<String>,
 }
 
-/// Does what the arguments say.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn cluster(command: ClusterCommand) -> Result<(), Failure> {
     match command {
         ClusterCommand::Status(args) => status::status(args).await,
@@ -117,39 +117,39 @@ pub async fn cluster(command: ClusterCommand) -> Result<(), Failure> {
     }
 }
 
-/// One line about a change of replicas.
+/// Describes a replica move in one line.
 fn describe(change: &wire::MoveStatus) -> String {
     let nodes = |nodes: &[u64]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    let phase = if change.phase.is_empty() { "waits" } else { &change.phase };
+    let phase = if change.phase.is_empty() { "pending" } else { &change.phase };
     let behind = if change.behind > 0 { format!(", {} entries behind", change.behind) } else { String::new() };
-    let way = match (nodes(&change.from), nodes(&change.to)) {
+    let direction = match (nodes(&change.from), nodes(&change.to)) {
         (from, to) if from.is_empty() => format!("to node {to}"),
         (from, to) if to.is_empty() => format!("off node {from}"),
         (from, to) => format!("from node {from} to node {to}"),
     };
-    format!("{}/{} {way}: {phase}{behind}", change.topic, change.partition)
+    format!("{}/{} {direction}: {phase}{behind}", change.topic, change.partition)
 }
 
-/// Until `left` says that nothing is left to do; what it says is shown on a terminal, and now and then where there is none, so
-/// that a log tells what a script waits for.
+/// Polls the cluster status until `remaining` returns `None`. Otherwise it returns the remaining work, which is shown on a
+/// terminal; without one it is printed periodically, so that a script's log shows what it is waiting for.
 async fn watch(
     control: &mut Control,
-    left: impl Fn(&wire::ClusterStatusResponse) -> Option<String>,
+    remaining: impl Fn(&wire::ClusterStatusResponse) -> Option<String>,
 ) -> Result<(), Failure> {
     let bar = spinner();
     let mut failure_count = 0;
-    let mut told_at = Instant::now();
+    let mut reported_at = Instant::now();
     loop {
         let request = control.request(wire::ClusterStatusRequest {});
         match control.client().cluster_status(request).await {
             Ok(status) => {
                 failure_count = 0;
-                let Some(news) = left(&status.into_inner()) else { break };
-                if bar.is_hidden() && told_at.elapsed() >= NEWS_INTERVAL {
-                    told_at = Instant::now();
-                    eprintln!("arqon: still waiting: {news}");
+                let Some(message) = remaining(&status.into_inner()) else { break };
+                if bar.is_hidden() && reported_at.elapsed() >= REPORT_INTERVAL {
+                    reported_at = Instant::now();
+                    eprintln!("arqon: still waiting: {message}");
                 }
-                bar.set_message(format!("{news} (Ctrl-C leaves; the cluster goes on)"));
+                bar.set_message(format!("{message} (Ctrl-C stops waiting; the change continues)"));
                 bar.tick();
             }
             Err(_) if failure_count < FAILURE_COUNT_MAX => {
@@ -177,21 +177,21 @@ async fn status_before(control: &mut Control) -> Option<wire::ClusterStatusRespo
     control.client().cluster_status(request).await.ok().map(tonic::Response::into_inner)
 }
 
-/// As [`say`], for a request that may have had no effect. Prints `unchanged` instead of `text` in that case.
-fn say_change(
-    answer: &Answer,
+/// As [`print`], for a request that may have had no effect. Prints `unchanged` instead of `text` in that case.
+fn print_change(
+    common: &CommonArgs,
     changed: Option<bool>,
     document: serde_json::Value,
     text: &str,
     unchanged: &str,
 ) -> Result<(), Failure> {
     match changed {
-        _ if answer.json => change::json(document, changed),
-        Some(false) => change::none(unchanged),
+        _ if common.json => change::json(document, changed),
+        Some(false) => change::unchanged(unchanged),
         _ => output::line(text),
     }
 }
 
-fn say(answer: &Answer, document: serde_json::Value, text: String) -> Result<(), Failure> {
-    if answer.json { output::json(&document) } else { output::line(text) }
+fn print(common: &CommonArgs, document: serde_json::Value, text: String) -> Result<(), Failure> {
+    if common.json { output::json(&document) } else { output::line(text) }
 }

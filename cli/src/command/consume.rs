@@ -1,7 +1,7 @@
 //! `arqon consume`: prints the events of a topic.
 
-mod bookmark;
-mod shared;
+mod group;
+mod position_file;
 
 use std::path::PathBuf;
 use std::pin::pin;
@@ -20,14 +20,14 @@ use crate::failure::Missing;
 use crate::signals::StopSignals;
 use crate::time::{Point, parse_point};
 use crate::{Failure, output};
-use bookmark::Bookmark;
+use position_file::PositionFile;
 
-/// After a crash, what was printed in this time is printed again.
-const STORE_INTERVAL: Duration = Duration::from_secs(1);
-/// An offset from here on, and of an event that is not there, may be meant as seconds since 1970 (September 2001).
+/// How often the position is saved. After a crash, the events of the last interval are printed again.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// An out-of-range offset of at least this value (September 2001) was probably meant as Unix seconds.
 const SECONDS_MIN: u64 = 1_000_000_000;
-/// With --wait, so often is looked whether the topic is there.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// With --wait, how often to check whether the topic exists.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `arqon consume`.
 #[derive(Clone, Debug, clap::Args)]
@@ -80,30 +80,30 @@ pub struct ConsumeArgs {
 pub async fn consume(args: ConsumeArgs) -> Result<(), Failure> {
     let mut signals = StopSignals::listen()?;
     if let Some(group) = &args.group {
-        return shared::consume(&args, group, &mut signals).await;
+        return group::consume(&args, group, &mut signals).await;
     }
-    let mut bookmark = match &args.position {
-        Some(path) => Some(Bookmark::open(path, &args.topic)?),
+    let mut position_file = match &args.position {
+        Some(path) => Some(PositionFile::open(path, &args.topic)?),
         None => None,
     };
     let mut consumer = tokio::select! {
-        consumer = when_there(&args, async |from| open(&args, from, bookmark.as_ref()).await) => consumer?,
+        consumer = open_with_retry(&args, async |from| open(&args, from, position_file.as_ref()).await) => consumer?,
         () = signals.wait() => return Ok(()),
-        left = output::reader_left() => return Err(left),
+        left = output::wait_closed() => return Err(left),
     };
-    let printed = print_events(&args, &mut consumer, bookmark.as_mut(), &mut signals).await;
-    let Some(bookmark) = &mut bookmark else { return printed.map_err(Stopped::failure) };
+    let printed = print_events(&args, &mut consumer, position_file.as_mut(), &mut signals).await;
+    let Some(position_file) = &mut position_file else { return printed.map_err(Stopped::failure) };
     match printed {
-        // The last event has not reached its reader: the file stays before it.
+        // The last event did not reach the reader, so the saved position must not advance past it.
         Err(Stopped::Output(failure)) => Err(failure),
         printed => {
-            let stored = bookmark.store(consumer.position());
-            printed.map_err(|stopped| advised(stopped, &args)).and(stored)
+            let stored = position_file.store(consumer.position());
+            printed.map_err(|stopped| with_advice(stopped, &args)).and(stored)
         }
     }
 }
 
-/// Why printing ended before it should.
+/// Why printing ended early.
 enum Stopped {
     Input(arqon_sdk::Error),
     Output(Failure),
@@ -118,56 +118,61 @@ impl Stopped {
     }
 }
 
-/// Opens what is read; with --wait as soon as it is there. `open` is told where to begin, as far as that is known.
-async fn when_there<T>(
+/// Calls `open` with the start position, if one is known. With --wait, retries until the servers and the topic are
+/// available.
+async fn open_with_retry<T>(
     args: &ConsumeArgs,
     open: impl AsyncFn(Option<From>) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let (mut from, mut told) = (args.from, None);
+    let (mut from, mut reported) = (args.from, None);
     loop {
         let opened = open(from).await;
         let missing = opened.as_ref().err().and_then(Failure::missing).filter(|_| args.wait);
         let (Some(missing), Err(failure)) = (missing, &opened) else { return opened };
-        if told.replace(missing) != Some(missing) {
+        if reported.replace(missing) != Some(missing) {
             eprintln!("arqon: waiting: {failure}");
         }
         if missing == Missing::Target && matches!(from, None | Some(From::Latest)) {
-            // All events of a topic that comes now are later than this command.
+            // The topic does not exist yet, so all its events will be newer than this command.
             from = Some(From::Earliest);
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn open(args: &ConsumeArgs, from: Option<From>, bookmark: Option<&Bookmark>) -> Result<Consumer, Failure> {
+async fn open(
+    args: &ConsumeArgs,
+    from: Option<From>,
+    position_file: Option<&PositionFile>,
+) -> Result<Consumer, Failure> {
     let client = args.connect.client().await?;
-    let from = from.unwrap_or(if bookmark.is_some() { From::Earliest } else { From::Latest });
+    let from = from.unwrap_or(if position_file.is_some() { From::Earliest } else { From::Latest });
     let options = ConsumerOptions {
         from,
         partitions: (!args.partitions.is_empty()).then(|| args.partitions.clone()),
         stop_at_end: args.stop_at_end,
         ..ConsumerOptions::default()
     };
-    let opened = match bookmark.and_then(Bookmark::position) {
+    let opened = match position_file.and_then(PositionFile::position) {
         Some(position) => client.consumer_from(position, options).await,
         None => client.consumer(&args.topic, options).await,
     };
-    opened.map_err(|error| advised(Stopped::Input(error), args))
+    opened.map_err(|error| with_advice(Stopped::Input(error), args))
 }
 
-/// A file that no later run can use must not stay without a word.
-fn advised(stopped: Stopped, args: &ConsumeArgs) -> Failure {
+/// Adds advice to an error, in particular when the position file would make every later run fail too.
+fn with_advice(stopped: Stopped, args: &ConsumeArgs) -> Failure {
     match (stopped, &args.position) {
         (Stopped::Input(error), Some(path))
             if matches!(error.code(), Some(ErrorCode::TopicRecreated | ErrorCode::OffsetOutOfRange)) =>
         {
             let path = path.display();
-            Failure::failed(format!("{error}: remove {path} to begin again with what there is now"))
+            Failure::failed(format!("{error}; remove {path} to start over with the retained events"))
         }
         (Stopped::Input(error), None) if error.code() == Some(ErrorCode::OffsetOutOfRange) => match args.from {
-            // As `date +%s` prints them.
+            // Probably the output of `date +%s`.
             Some(From::Offset(number)) if number >= SECONDS_MIN => {
-                Failure::failed(format!("{error}; seconds since 1970 are written @{number}"))
+                Failure::failed(format!("{error}; for Unix seconds, write @{number}"))
             }
             _ => error.into(),
         },
@@ -178,22 +183,22 @@ fn advised(stopped: Stopped, args: &ConsumeArgs) -> Failure {
 async fn print_events(
     args: &ConsumeArgs,
     consumer: &mut Consumer,
-    mut bookmark: Option<&mut Bookmark>,
+    mut position_file: Option<&mut PositionFile>,
     signals: &mut StopSignals,
 ) -> Result<(), Stopped> {
     let mut left = args.limit.unwrap_or(u64::MAX);
-    let mut store_at = Instant::now() + STORE_INTERVAL;
-    let mut reader_left = pin!(output::reader_left());
+    let mut store_at = Instant::now() + SAVE_INTERVAL;
+    let mut output_closed = pin!(output::wait_closed());
     while left > 0 {
         let event = tokio::select! {
             biased;
             () = signals.wait() => break,
-            left = &mut reader_left => return Err(Stopped::Output(left)),
-            () = sleep_until(store_at), if bookmark.is_some() => {
-                if let Some(bookmark) = &mut bookmark {
-                    block_in_place(|| bookmark.store(consumer.position())).map_err(Stopped::Output)?;
+            left = &mut output_closed => return Err(Stopped::Output(left)),
+            () = sleep_until(store_at), if position_file.is_some() => {
+                if let Some(position_file) = &mut position_file {
+                    block_in_place(|| position_file.store(consumer.position())).map_err(Stopped::Output)?;
                 }
-                store_at = Instant::now() + STORE_INTERVAL;
+                store_at = Instant::now() + SAVE_INTERVAL;
                 continue;
             }
             event = consumer.next() => event.map_err(Stopped::Input)?,
@@ -211,7 +216,7 @@ fn print(args: &ConsumeArgs, event: &Event) -> Result<(), Stopped> {
     printed.map_err(Stopped::Output)
 }
 
-/// Reads `--from`.
+/// Parses `--from`.
 pub(super) fn parse_from(text: &str) -> Result<From, String> {
     match text {
         "earliest" => return Ok(From::Earliest),
@@ -221,11 +226,11 @@ pub(super) fn parse_from(text: &str) -> Result<From, String> {
     match parse_point(text) {
         Ok(Point::Offset(offset)) => Ok(From::Offset(offset)),
         Ok(Point::Time(time_ms)) => Ok(From::Time(time_ms)),
-        Err(problem) => Err(format!("{problem}, nor earliest or latest")),
+        Err(problem) => Err(format!("{problem}, or earliest or latest")),
     }
 }
 
-/// The payload as text, and the name of the field that it goes into.
+/// The JSON field name and the text for a payload, which is base64-encoded unless it is UTF-8.
 pub(super) fn printable(payload: &[u8]) -> (&'static str, String) {
     match std::str::from_utf8(payload) {
         Ok(text) => ("payload", text.to_owned()),
@@ -300,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_that_is_no_text_is_base64() {
+    fn a_binary_payload_is_printed_as_base64() {
         let event = Event { payload: vec![0xff, 0].into(), offset: 3, ..Event::default() };
         let document = event_document(&event);
         assert_eq!(document["payload_base64"], "/wA=");

@@ -1,21 +1,20 @@
 //! `arqon dead`: manages dead-lettered jobs. A dead letter is *open* until it is retried or dropped.
 
+mod entry;
 mod handle;
-mod letter;
 mod list;
 mod show;
-pub(super) mod successor;
 
 use arqon_expressions::{Expression, Wants};
 use arqon_sdk::DeadLetters;
 
+use self::entry::DeadLetterEvent;
 use self::handle::HandleArgs;
-use self::letter::Letter;
 use self::list::ListArgs;
 use self::show::ShowArgs;
 use crate::Failure;
 
-/// What to do with dead letters.
+/// Subcommands of `arqon dead`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum DeadCommand {
     /// List the unresolved dead letters of a jobs topic, oldest first in each partition
@@ -41,9 +40,9 @@ pub enum DeadCommand {
     Drop(HandleArgs),
 }
 
-/// Which dead letters.
+/// The flags that select dead letters.
 #[derive(Clone, Debug, clap::Args)]
-struct Choice {
+struct Selection {
     /// Select only dead letters that match this CEL expression (see docs/guides/circuits.md)
     #[arg(long = "where", value_name = "EXPRESSION", value_parser = parse_expression)]
     condition: Option<Expression>,
@@ -53,13 +52,13 @@ struct Choice {
 }
 
 fn parse_expression(text: &str) -> Result<Expression, String> {
-    Expression::compile(text, Wants::Bool).map_err(|refused| refused.to_string())
+    Expression::compile(text, Wants::Bool).map_err(|error| error.to_string())
 }
 
-/// Does what the arguments say.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// The topic has no dead letters, or the cluster cannot be reached or refuses.
+/// The topic has no dead letters, or the cluster is unreachable or rejects the request.
 pub async fn dead(command: DeadCommand) -> Result<(), Failure> {
     match command {
         DeadCommand::List(args) => list::list(args).await,
@@ -69,40 +68,40 @@ pub async fn dead(command: DeadCommand) -> Result<(), Failure> {
     }
 }
 
-impl Choice {
-    /// To be read behind what there was or was not.
-    fn told(&self) -> &'static str {
-        if self.condition.is_some() { " for which --where is true" } else { "" }
+impl Selection {
+    /// A suffix for messages that report a number of dead letters.
+    fn suffix(&self) -> &'static str {
+        if self.condition.is_some() { " that match --where" } else { "" }
     }
 
-    /// Calls `with` for each letter that is meant; tells on standard error of how many nobody can say whether they are.
+    /// Calls `visit` for each selected dead letter. Reports on standard error how many the expression failed on.
     async fn read(
         &self,
         mut letters: DeadLetters,
-        mut with: impl FnMut(Letter) -> Result<(), Failure>,
+        mut visit: impl FnMut(DeadLetterEvent) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let (mut left, mut unclear, mut first) = (self.limit.unwrap_or(u64::MAX), 0, None);
-        while left > 0
-            && let Some(letter) = letters.next().await?.map(Letter)
+        let (mut remaining, mut failed_count, mut first) = (self.limit.unwrap_or(u64::MAX), 0, None);
+        while remaining > 0
+            && let Some(letter) = letters.next().await?.map(DeadLetterEvent)
         {
-            let is_meant = match &self.condition {
-                Some(condition) => condition.run(&letter.subject()).and_then(|value| value.to_bool()),
+            let is_selected = match &self.condition {
+                Some(condition) => condition.run(&letter.expression_input()).and_then(|value| value.to_bool()),
                 None => Ok(true),
             };
-            match is_meant {
+            match is_selected {
                 Ok(true) => {
-                    with(letter)?;
-                    left -= 1;
+                    visit(letter)?;
+                    remaining -= 1;
                 }
                 Ok(false) => {}
                 Err(failed) => {
-                    unclear += 1;
-                    first.get_or_insert_with(|| format!("{}: {failed}", letter.place()));
+                    failed_count += 1;
+                    first.get_or_insert_with(|| format!("{}: {failed}", letter.position()));
                 }
             }
         }
         if let Some(first) = first {
-            eprintln!("arqon: --where fails on some dead letters, which are left out: {unclear}, the first {first}");
+            eprintln!("arqon: skipped {failed_count} dead letters on which --where failed; the first is {first}");
         }
         Ok(())
     }

@@ -17,28 +17,27 @@ mod queue;
 mod replay;
 mod summary;
 mod traffic;
-mod verdict;
+mod verify;
 
-use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arqon_proto::wire;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::ProgressBar;
 use rustix::process::Signal;
 
 use self::pictures::Pictures;
-use self::queue::{Held, Queue};
+use self::queue::{LeasedPartition, Queue};
 use self::summary::Summary;
 use self::traffic::Traffic;
-use self::verdict::Verdict;
+use self::verify::Verification;
 use super::publish::durability_name;
 use crate::connect::{self, Control};
 use crate::files::write_secret;
 use crate::local_cluster::{LocalCluster, Process};
 use crate::signals::StopSignals;
-use crate::{Failure, health, output};
+use crate::{Failure, health, output, progress};
 
 const NODE_COUNT: u16 = 3;
 const PARTITION_COUNT: u32 = 3;
@@ -79,13 +78,12 @@ pub struct DemoArgs {
 /// Runs the demo.
 ///
 /// # Errors
-/// An input that is no picture, a process that does not start, or a job without its one true
-/// result.
+/// An input is not an image, a process fails to start, or a job does not have exactly one correct result.
 pub async fn demo(args: DemoArgs) -> Result<(), Failure> {
     let pictures = Arc::new(Pictures::load(args.input.as_deref())?);
     let folder = tempfile::Builder::new().prefix("arqon-demo-").tempdir().map_err(Failure::failed)?;
     let mut signals = StopSignals::listen()?;
-    let story = Story::new(&args);
+    let reporter = Reporter::new(&args);
     if args.replay {
         let shown = tokio::select! {
             shown = replay::show(args.jobs as usize, pictures, folder.path(), args.json) => shown,
@@ -96,10 +94,10 @@ pub async fn demo(args: DemoArgs) -> Result<(), Failure> {
         });
     }
     let result = tokio::select! {
-        result = run(args.jobs as usize, pictures, folder.path(), &story) => result,
+        result = run(args.jobs as usize, pictures, folder.path(), &reporter) => result,
         () = signals.wait() => return Err(Failure::failed("interrupted")),
     };
-    story.end();
+    reporter.end();
     let kept = |failure: Failure, folder: tempfile::TempDir| {
         Failure::failed(format!("{failure}; logs and data are kept in {}", folder.keep().display()))
     };
@@ -115,29 +113,25 @@ pub async fn demo(args: DemoArgs) -> Result<(), Failure> {
     if summary.passed() {
         return Ok(());
     }
-    Err(kept(Failure::failed("not every job has its one true result"), folder))
+    Err(kept(Failure::failed("not every job has exactly one correct result"), folder))
 }
 
-/// Tells on standard error how the run goes.
-struct Story {
+/// Reports the progress of the run on standard error.
+struct Reporter {
     bar: ProgressBar,
-    told: bool,
+    is_verbose: bool,
 }
 
-impl Story {
+impl Reporter {
     fn new(args: &DemoArgs) -> Self {
-        let target =
-            if std::io::stderr().is_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-        let bar = ProgressBar::with_draw_target(Some(u64::from(args.jobs)), target);
-        let style = ProgressStyle::with_template("{elapsed_precise} [{bar:40}] {pos}/{len} results");
-        bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> "));
-        Self { bar, told: !args.json }
+        let bar = progress::bar(u64::from(args.jobs), "results");
+        Self { bar, is_verbose: !args.json }
     }
 
-    fn tell(&self, text: impl std::fmt::Display) {
+    fn report(&self, text: impl std::fmt::Display) {
         if !self.bar.is_hidden() {
             self.bar.println(text.to_string());
-        } else if self.told {
+        } else if self.is_verbose {
             eprintln!("{text}");
         }
     }
@@ -148,7 +142,7 @@ impl Story {
 }
 
 /// The processes and clients of one run.
-struct Stage {
+struct Environment {
     cluster: LocalCluster,
     worker: Process,
     shim: Process,
@@ -161,9 +155,9 @@ struct Stage {
 #[derive(Debug, PartialEq, Eq)]
 struct Plan {
     jobs: usize,
-    /// Published at once; the rest follows after the kills, which each need fresh jobs.
+    /// The jobs published up front. The rest are held back, because each kill needs new jobs.
     first: usize,
-    /// Published after the node's kill.
+    /// The total published once the node has been killed.
     second: usize,
     node_kill: usize,
     shim_kill: usize,
@@ -171,7 +165,7 @@ struct Plan {
 }
 
 impl Plan {
-    /// At least three jobs: one for each kill, and one that shows the new leader.
+    /// Needs at least three jobs: one for each kill, and one to measure the failover.
     fn new(jobs: usize) -> Self {
         let first = (jobs / 2).min(jobs.saturating_sub(3));
         let second = (jobs * 3 / 4).clamp((first + 2).min(jobs), jobs.saturating_sub(1).max(1));
@@ -186,43 +180,43 @@ impl Plan {
     }
 }
 
-async fn run(jobs: usize, pictures: Arc<Pictures>, folder: &Path, story: &Story) -> Result<Summary, Failure> {
+async fn run(jobs: usize, pictures: Arc<Pictures>, folder: &Path, reporter: &Reporter) -> Result<Summary, Failure> {
     let start = Instant::now();
     let plan = Plan::new(jobs);
-    let mut stage = set_up(&plan, pictures.clone(), folder, story).await?;
-    let bar = tokio::spawn(show_progress(story.bar.clone(), stage.traffic.seen()));
+    let mut env = set_up(&plan, pictures.clone(), folder, reporter).await?;
+    let bar = tokio::spawn(show_progress(reporter.bar.clone(), env.traffic.seen()));
 
-    stage.traffic.publish_to(plan.first).await?;
-    stage.traffic.wait_seen(plan.node_kill).await?;
-    let (node_held, failover) = kill_node(&mut stage, story).await?;
-    stage.traffic.publish_to(plan.second).await?;
+    env.traffic.publish_to(plan.first).await?;
+    env.traffic.wait_seen(plan.node_kill).await?;
+    let (node_leases, failover) = kill_node(&mut env, reporter).await?;
+    env.traffic.publish_to(plan.second).await?;
 
-    stage.traffic.wait_seen(plan.shim_kill).await?;
-    let shim_held = kill_shim(&mut stage, story).await?;
-    stage.traffic.publish_to(plan.jobs).await?;
+    env.traffic.wait_seen(plan.shim_kill).await?;
+    let shim_leases = kill_shim(&mut env, reporter).await?;
+    env.traffic.publish_to(plan.jobs).await?;
 
-    stage.traffic.wait_seen(plan.node_back).await?;
-    stage.cluster.restart_node(node_held.node)?;
-    stage.cluster.node_ready(node_held.node).await?;
-    story.tell(format_args!("node {} is back", node_held.node));
+    env.traffic.wait_seen(plan.node_back).await?;
+    env.cluster.restart_node(node_leases.node)?;
+    env.cluster.node_ready(node_leases.node).await?;
+    reporter.report(format_args!("node {} is back", node_leases.node));
 
-    stage.traffic.wait_seen(plan.jobs).await?;
-    stage.queue.wait_settled(PARTITION_COUNT, SETTLED_TIMEOUT).await?;
+    env.traffic.wait_seen(plan.jobs).await?;
+    env.queue.wait_settled(PARTITION_COUNT, SETTLED_TIMEOUT).await?;
     bar.abort();
-    let verdict = judge(&stage, &pictures, story).await?;
+    let verification = verify_results(&env, &pictures, reporter).await?;
     let summary = Summary {
-        jobs: stage.traffic.published(),
-        verdict,
-        durability: durability_name(stage.traffic.durability()),
-        node_killed: node_held.node,
-        leased_at_node_kill: node_held.leased,
+        jobs: env.traffic.published(),
+        verification,
+        durability: durability_name(env.traffic.durability()),
+        node_killed: node_leases.node,
+        leased_at_node_kill: node_leases.leased,
         failover_ms: failover.as_secs_f64() * 1e3,
-        leased_at_shim_kill: shim_held.leased,
-        publish_ms: stage.traffic.publish_ms(),
-        job_ms: stage.traffic.job_ms(),
+        leased_at_shim_kill: shim_leases.leased,
+        publish_ms: env.traffic.publish_ms(),
+        job_ms: env.traffic.job_ms(),
         seconds: start.elapsed().as_secs_f64(),
     };
-    tear_down(stage).await?;
+    tear_down(env).await?;
     Ok(summary)
 }
 
@@ -232,11 +226,16 @@ async fn show_progress(bar: ProgressBar, mut seen: tokio::sync::watch::Receiver<
     }
 }
 
-async fn set_up(plan: &Plan, pictures: Arc<Pictures>, folder: &Path, story: &Story) -> Result<Stage, Failure> {
+async fn set_up(
+    plan: &Plan,
+    pictures: Arc<Pictures>,
+    folder: &Path,
+    reporter: &Reporter,
+) -> Result<Environment, Failure> {
     let cluster = LocalCluster::start(&folder.join("bus"), NODE_COUNT, false).await?;
     let layout = cluster.layout();
     let pids = cluster.pids().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    story.tell(format_args!("three nodes and a Shield run (processes {pids})"));
+    reporter.report(format_args!("started three nodes and a Shield (processes {pids})"));
 
     let (worker, url) = spawn_worker(&cluster, "genesis-worker", &[]).await?;
     let controls: Vec<&str> = layout.addresses().iter().map(|node| node.control.as_str()).collect();
@@ -247,19 +246,19 @@ async fn set_up(plan: &Plan, pictures: Arc<Pictures>, folder: &Path, story: &Sto
     std::fs::write(&shim_config, shim_toml(&layout.servers(), &url, env!("CARGO_PKG_VERSION")))
         .map_err(Failure::failed)?;
     let shim = spawn_shim(&cluster, "http-shim", &shim_config).await?;
-    story.tell(format_args!("an HTTP worker runs at {url} behind its shim"));
+    reporter.report(format_args!("started an HTTP worker at {url} and its shim"));
 
     let token = layout.mint("demo-client", "client", &["publish:genesis.jobs", "subscribe:genesis.*"])?;
     let client = connect::client(layout.shield(), &token).await?;
     let topics = (JOBS_TOPIC, RESULTS_TOPIC);
     let kinds = pictures.count();
     let traffic = Traffic::start(&client, topics, PARTITION_COUNT, plan.jobs, pictures).await?;
-    story.tell(format_args!("publishing {} jobs from {kinds} pictures over {}", plan.jobs, layout.shield()));
+    reporter.report(format_args!("publishing {} jobs from {kinds} images over {}", plan.jobs, layout.shield()));
     let queue = Queue::new(JOBS_TOPIC, layout.addresses(), layout.token());
-    Ok(Stage { cluster, worker, shim, shim_config, traffic, queue })
+    Ok(Environment { cluster, worker, shim, shim_config, traffic, queue })
 }
 
-/// A worker, and where it listens.
+/// Starts a worker, and returns it with its URL.
 async fn spawn_worker(cluster: &LocalCluster, name: &str, more: &[&str]) -> Result<(Process, String), Failure> {
     let args = [&["genesis-worker", "--listen", "127.0.0.1:0", "--json"], more].concat();
     let mut worker = Process::spawn(name, &args, &cluster.layout().log(name))?;
@@ -302,70 +301,71 @@ async fn spawn_shim(cluster: &LocalCluster, name: &str, config: &Path) -> Result
     let args = ["operator".as_ref(), "http".as_ref(), "--config".as_ref(), config.as_os_str()];
     let mut shim = Process::spawn(name, &args, &cluster.layout().log(name))?;
     let ready = shim.ready(READY_TIMEOUT).await?;
-    // Registered and in touch with the worker: held before that, it would wait for the worker's
-    // answer and lease nothing.
+    // Wait until the shim has registered and reached the worker. If the worker were suspended earlier, the shim would
+    // wait for it and lease nothing.
     let admin = ready["admin"].as_str().unwrap_or_default();
     health::wait_ready(admin, READY_TIMEOUT).await.map_err(Failure::failed)?;
     Ok(shim)
 }
 
-/// Holds the worker, publishes a job, and says where jobs are leased now.
-async fn hold(stage: &mut Stage, partition: u32) -> Result<Held, Failure> {
-    stage.worker.signal(Signal::STOP)?;
-    let held = async {
-        stage.traffic.publish_one(partition).await?;
-        stage.queue.wait_leased(LEASED_TIMEOUT).await
+/// Suspends the worker, publishes a job, and returns the partition with the most leased jobs.
+async fn suspend_worker(env: &mut Environment, partition: u32) -> Result<LeasedPartition, Failure> {
+    env.worker.signal(Signal::STOP)?;
+    let leases = async {
+        env.traffic.publish_one(partition).await?;
+        env.queue.wait_leased(LEASED_TIMEOUT).await
     };
-    let held = held.await;
-    if held.is_err() {
-        stage.worker.signal(Signal::CONT)?;
+    let leases = leases.await;
+    if leases.is_err() {
+        env.worker.signal(Signal::CONT)?;
     }
-    held
+    leases
 }
 
-/// Kills the leader of the partition with most leased jobs; the time until that partition
-/// acknowledges the next job.
-async fn kill_node(stage: &mut Stage, story: &Story) -> Result<(Held, Duration), Failure> {
-    let held = hold(stage, 0).await?;
+/// Kills the leader of the partition with the most leased jobs. Returns the time until that partition acknowledges the
+/// next job.
+async fn kill_node(env: &mut Environment, reporter: &Reporter) -> Result<(LeasedPartition, Duration), Failure> {
+    let leases = suspend_worker(env, 0).await?;
     let start = Instant::now();
-    stage.cluster.kill_node(held.node).await?;
-    stage.worker.signal(Signal::CONT)?;
-    let Held { node, partition, leased } = held;
-    story.tell(format_args!("killed node {node}: it led {JOBS_TOPIC}/{partition}, jobs leased there: {leased}"));
-    stage.traffic.publish_one(partition).await?;
+    env.cluster.kill_node(leases.node).await?;
+    env.worker.signal(Signal::CONT)?;
+    let LeasedPartition { node, partition, leased } = leases;
+    reporter
+        .report(format_args!("killed node {node}, the leader of {JOBS_TOPIC}/{partition}, with {leased} jobs leased"));
+    env.traffic.publish_one(partition).await?;
     let failover = start.elapsed();
-    story.tell(format_args!("{JOBS_TOPIC}/{partition} acknowledges again after {} ms", failover.as_millis()));
-    Ok((held, failover))
+    reporter.report(format_args!("{JOBS_TOPIC}/{partition} accepts jobs again after {} ms", failover.as_millis()));
+    Ok((leases, failover))
 }
 
-/// Kills the shim while it waits for the worker, and starts it again.
-async fn kill_shim(stage: &mut Stage, story: &Story) -> Result<Held, Failure> {
-    let held = hold(stage, 1).await?;
-    stage.shim.kill().await?;
-    stage.worker.signal(Signal::CONT)?;
-    let Held { partition, leased, .. } = held;
-    story.tell(format_args!("killed the shim: jobs leased on {JOBS_TOPIC}/{partition}: {leased}"));
-    stage.shim = spawn_shim(&stage.cluster, "http-shim", &stage.shim_config).await?;
-    story.tell("the shim is back");
-    Ok(held)
+/// Kills the shim while it waits for the worker, and restarts it.
+async fn kill_shim(env: &mut Environment, reporter: &Reporter) -> Result<LeasedPartition, Failure> {
+    let leases = suspend_worker(env, 1).await?;
+    env.shim.kill().await?;
+    env.worker.signal(Signal::CONT)?;
+    let LeasedPartition { partition, leased, .. } = leases;
+    reporter.report(format_args!("killed the shim with {leased} jobs leased on {JOBS_TOPIC}/{partition}"));
+    env.shim = spawn_shim(&env.cluster, "http-shim", &env.shim_config).await?;
+    reporter.report("the shim is back");
+    Ok(leases)
 }
 
-async fn judge(stage: &Stage, pictures: &Pictures, story: &Story) -> Result<Verdict, Failure> {
-    story.tell("reading the results from every replica");
-    let layout = stage.cluster.layout();
+async fn verify_results(env: &Environment, pictures: &Pictures, reporter: &Reporter) -> Result<Verification, Failure> {
+    reporter.report("reading the results from every replica");
+    let layout = env.cluster.layout();
     let client = connect::client(&layout.servers(), layout.token()).await?;
     let mut replicas = Vec::new();
     for node in 1..=u64::from(NODE_COUNT) {
-        replicas.push(verdict::drain(&client, RESULTS_TOPIC, PARTITION_COUNT, node).await?);
+        replicas.push(verify::drain(&client, RESULTS_TOPIC, PARTITION_COUNT, node).await?);
     }
-    Ok(Verdict::of(&replicas, stage.traffic.published(), pictures))
+    Ok(Verification::of(&replicas, env.traffic.published(), pictures))
 }
 
-async fn tear_down(mut stage: Stage) -> Result<(), Failure> {
-    drop(stage.traffic);
-    stage.shim.stop().await?;
-    stage.worker.stop().await?;
-    stage.cluster.stop().await
+async fn tear_down(mut env: Environment) -> Result<(), Failure> {
+    drop(env.traffic);
+    env.shim.stop().await?;
+    env.worker.stop().await?;
+    env.cluster.stop().await
 }
 
 #[cfg(test)]
@@ -376,7 +376,7 @@ mod tests {
     fn every_step_has_the_jobs_that_it_needs() {
         for jobs in (3..200).chain([500, 1_000_000]) {
             let plan = Plan::new(jobs);
-            // One for the node's kill and one to show the new leader; then one for the shim's.
+            // One job for the node kill and one to measure the failover; then one for the shim kill.
             assert!(plan.first + 2 <= plan.second.max(plan.first + 2), "{plan:?}");
             assert!(plan.second < jobs, "{plan:?}");
             assert!(plan.first + 2 < jobs || jobs == 3, "{plan:?}");

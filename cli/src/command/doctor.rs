@@ -17,14 +17,14 @@ const SYNC_COUNT: usize = 200;
 const BLOCK_SIZE: usize = 4 << 10;
 const SYNC_P50_WARN: Duration = Duration::from_millis(5);
 const SYNC_P50_FAIL: Duration = Duration::from_millis(100);
-/// Faster than a device can be: the disk is memory, or it does not sync.
+/// Faster than any real device: the disk is in memory, or it ignores syncs.
 const SYNC_P50_TOO_FAST: Duration = Duration::from_micros(5);
 const SPACE_WARN: u64 = 10 << 30;
 const SPACE_FAIL: u64 = 1 << 30;
 const FILES_WARN: u64 = 65_536;
 const FILES_FAIL: u64 = 1_024;
 const MEMORY_WARN: u64 = 2 << 30;
-/// io_uring as the log uses it.
+/// The oldest kernel with the io_uring features that the log uses.
 const KERNEL_MIN: (u32, u32) = (5, 6);
 const PORTS: [(u16, &str); 5] =
     [(7700, "clients"), (7701, "peers"), (7705, "control plane"), (7710, "Shield"), (7720, "admin")];
@@ -43,13 +43,13 @@ pub struct DoctorArgs {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum Status {
     Ok,
     Warn,
     Fail,
 }
 
-impl Verdict {
+impl Status {
     fn name(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -58,7 +58,7 @@ impl Verdict {
         }
     }
 
-    /// Compares with limits below which it warns or fails.
+    /// Grades `value` against the limits below which the check warns or fails.
     fn at_least(value: u64, warn: u64, fail: u64) -> Self {
         match value {
             value if value < fail => Self::Fail,
@@ -70,13 +70,13 @@ impl Verdict {
 
 struct Check {
     name: &'static str,
-    verdict: Verdict,
+    verdict: Status,
     detail: String,
     measured: serde_json::Value,
 }
 
 impl Check {
-    fn new(name: &'static str, verdict: Verdict, detail: impl Into<String>) -> Self {
+    fn new(name: &'static str, verdict: Status, detail: impl Into<String>) -> Self {
         Self { name, verdict, detail: detail.into(), measured: json!({}) }
     }
 }
@@ -93,7 +93,7 @@ pub async fn doctor(args: DoctorArgs) -> Result<(), Failure> {
     checks.extend([space(&args.dir), files(), memory()]);
     checks.extend(PORTS.iter().map(|&(port, name)| port_free(port, name)));
     let failed: Vec<&str> =
-        checks.iter().filter(|check| check.verdict == Verdict::Fail).map(|check| check.name).collect();
+        checks.iter().filter(|check| check.verdict == Status::Fail).map(|check| check.name).collect();
     if args.json {
         let documents: Vec<_> = checks
             .iter()
@@ -109,7 +109,7 @@ pub async fn doctor(args: DoctorArgs) -> Result<(), Failure> {
             output::line(format_args!("{:<4} {}: {}", check.verdict.name(), check.name, check.detail))?;
         }
     }
-    if failed.is_empty() { Ok(()) } else { Err(Failure::failed(format!("failed: {}", failed.join(", ")))) }
+    if failed.is_empty() { Ok(()) } else { Err(Failure::failed(format!("failed checks: {}", failed.join(", ")))) }
 }
 
 fn kernel() -> Check {
@@ -117,7 +117,7 @@ fn kernel() -> Check {
     let release = uname.release().to_string_lossy().into_owned();
     let mut numbers = release.split(['.', '-']).map_while(|part| part.parse::<u32>().ok());
     let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-    let verdict = if version >= KERNEL_MIN { Verdict::Ok } else { Verdict::Warn };
+    let verdict = if version >= KERNEL_MIN { Status::Ok } else { Status::Warn };
     let mut check = Check::new("kernel", verdict, format!("Linux {release}"));
     check.measured = json!({ "release": release });
     check
@@ -129,16 +129,16 @@ async fn io_uring(folder: &Path) -> Check {
     match Store::open(folder, identity, options) {
         Ok(store) => {
             store.close().await;
-            Check::new("io_uring", Verdict::Ok, "allowed")
+            Check::new("io_uring", Status::Ok, "allowed")
         }
         Err(error) => {
-            let detail = format!("not allowed, the log is written with pwrite and fdatasync: {error}");
-            Check::new("io_uring", Verdict::Warn, detail)
+            let detail = format!("unavailable, so the log falls back to pwrite and fdatasync: {error}");
+            Check::new("io_uring", Status::Warn, detail)
         }
     }
 }
 
-/// Times synced writes over blocks that were written before, as the log does them.
+/// Measures synced writes to preallocated blocks, which is how the log writes.
 fn sync_latency(folder: &Path) -> Result<Check, Failure> {
     let path = folder.join("sync");
     let measure = || {
@@ -161,10 +161,10 @@ fn sync_latency(folder: &Path) -> Result<Check, Failure> {
         |percent: usize| times.get((times.len() * percent / 100).min(times.len() - 1)).copied().unwrap_or_default();
     let (p50, p99) = (at(50), at(99));
     let (verdict, remark) = match p50 {
-        time if time > SYNC_P50_FAIL => (Verdict::Fail, ", too slow for a node"),
-        time if time > SYNC_P50_WARN => (Verdict::Warn, ", slow"),
-        time if time < SYNC_P50_TOO_FAST => (Verdict::Warn, ", so fast that nothing can be synced: is it in memory?"),
-        _ => (Verdict::Ok, ""),
+        time if time > SYNC_P50_FAIL => (Status::Fail, ", too slow for a node"),
+        time if time > SYNC_P50_WARN => (Status::Warn, ", slow"),
+        time if time < SYNC_P50_TOO_FAST => (Status::Warn, ", too fast to be a real sync: is the directory in memory?"),
+        _ => (Status::Ok, ""),
     };
     let detail = format!("fdatasync of 4 KiB p50 {p50:.1?}, p99 {p99:.1?}{remark}");
     let mut check = Check::new("disk", verdict, detail);
@@ -176,20 +176,20 @@ fn space(folder: &Path) -> Check {
     match rustix::fs::statvfs(folder) {
         Ok(disk) => {
             let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-            let verdict = Verdict::at_least(free, SPACE_WARN, SPACE_FAIL);
+            let verdict = Status::at_least(free, SPACE_WARN, SPACE_FAIL);
             let mut check = Check::new("space", verdict, format!("{:.1} GiB free", gib(free)));
             check.measured = json!({ "free_bytes": free });
             check
         }
-        Err(error) => Check::new("space", Verdict::Warn, format!("unknown: {error}")),
+        Err(error) => Check::new("space", Status::Warn, format!("unknown: {error}")),
     }
 }
 
 fn files() -> Check {
     let limit = getrlimit(Resource::Nofile).current;
-    let verdict = limit.map_or(Verdict::Ok, |limit| Verdict::at_least(limit, FILES_WARN, FILES_FAIL));
+    let verdict = limit.map_or(Status::Ok, |limit| Status::at_least(limit, FILES_WARN, FILES_FAIL));
     let shown = limit.map_or_else(|| "unlimited".to_owned(), |limit| limit.to_string());
-    let advice = if verdict == Verdict::Ok { "" } else { ", raise it (ulimit -n 1048576)" };
+    let advice = if verdict == Status::Ok { "" } else { ", raise it (ulimit -n 1048576)" };
     let mut check = Check::new("open files", verdict, format!("limit {shown}{advice}"));
     check.measured = json!({ "limit": limit });
     check
@@ -204,19 +204,19 @@ fn memory() -> Check {
     match available {
         Some(kib) => {
             let bytes = kib << 10;
-            let verdict = Verdict::at_least(bytes, MEMORY_WARN, 0);
+            let verdict = Status::at_least(bytes, MEMORY_WARN, 0);
             let mut check = Check::new("memory", verdict, format!("{:.1} GiB available", gib(bytes)));
             check.measured = json!({ "available_bytes": bytes });
             check
         }
-        None => Check::new("memory", Verdict::Warn, "unknown: /proc/meminfo cannot be read"),
+        None => Check::new("memory", Status::Warn, "unknown: /proc/meminfo cannot be read"),
     }
 }
 
 fn port_free(port: u16, name: &'static str) -> Check {
     let mut check = match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
-        Ok(_) => Check::new("port", Verdict::Ok, format!("{port} ({name}) is free")),
-        Err(error) => Check::new("port", Verdict::Warn, format!("{port} ({name}) is taken: {error}")),
+        Ok(_) => Check::new("port", Status::Ok, format!("{port} ({name}) is free")),
+        Err(error) => Check::new("port", Status::Warn, format!("{port} ({name}) is in use: {error}")),
     };
     check.measured = json!({ "port": port });
     check
@@ -232,12 +232,12 @@ mod tests {
 
     #[test]
     fn limits_warn_before_they_fail() {
-        let verdicts: Vec<_> = [5, 15, 25].iter().map(|&value| Verdict::at_least(value, 20, 10)).collect();
-        assert_eq!(verdicts, [Verdict::Fail, Verdict::Warn, Verdict::Ok]);
+        let verdicts: Vec<_> = [5, 15, 25].iter().map(|&value| Status::at_least(value, 20, 10)).collect();
+        assert_eq!(verdicts, [Status::Fail, Status::Warn, Status::Ok]);
     }
 
     #[test]
-    fn the_disk_is_really_synced() {
+    fn sync_latency_is_measured() {
         let folder = tempfile::tempdir().unwrap();
         let check = sync_latency(folder.path()).unwrap();
         assert!(check.measured["p99_us"].as_u64().unwrap() >= check.measured["p50_us"].as_u64().unwrap());

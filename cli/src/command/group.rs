@@ -18,7 +18,7 @@ use self::reset::ResetArgs;
 use crate::connect::ConnectControl;
 use crate::{Failure, output};
 
-/// What to do with groups.
+/// Subcommands of `arqon group`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum GroupCommand {
     /// List the groups of a topic
@@ -39,7 +39,7 @@ pub enum GroupCommand {
     Delete(DeleteArgs),
 }
 
-/// A group in one partition, as its leader says.
+/// A worker group's progress in one partition, as reported by the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Position {
     partition: u32,
@@ -49,15 +49,15 @@ struct Position {
     end: u64,
     leased: u64,
     pending: u64,
-    /// Bytes of segments that are kept for it.
+    /// The bytes of segments that its retention hold keeps.
     held_size: u64,
-    /// Jobs that wait for earlier ones of their keys.
+    /// Jobs that are waiting for an earlier job with the same key.
     held_count: u64,
     is_paused: bool,
 }
 
 impl Position {
-    /// Jobs from the first unsettled one on.
+    /// The number of jobs from the first unsettled one to the end.
     fn lag(&self) -> u64 {
         self.end.saturating_sub(self.floor)
     }
@@ -78,10 +78,10 @@ impl Position {
     }
 }
 
-/// Does what the arguments say.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn group(command: GroupCommand) -> Result<(), Failure> {
     match command {
         GroupCommand::List(args) => list::list(args).await,
@@ -93,7 +93,7 @@ pub async fn group(command: GroupCommand) -> Result<(), Failure> {
 
 /// The groups of a topic.
 enum Groups {
-    /// Of workers, and the partitions whose leaders did not answer.
+    /// Worker groups, and the partitions whose leaders did not respond.
     Workers(BTreeMap<String, Vec<Position>>, Vec<u32>),
     Consumers(wire::ListConsumerGroupsResponse),
 }
@@ -108,8 +108,8 @@ async fn groups(connect: &ConnectControl, topic: &str) -> Result<Groups, Failure
             control.request(wire::ListConsumerGroupsRequest { topic: topic.to_owned(), group: String::new() });
         return Ok(Groups::Consumers(control.client().list_consumer_groups(request).await?.into_inner()));
     }
-    let is_silent = |partition: &u32| status.leaders.iter().all(|leader| leader.partition != *partition);
-    let silent = description.partitions.iter().map(|at| at.partition).filter(is_silent).collect();
+    let is_unresponsive = |partition: &u32| status.leaders.iter().all(|leader| leader.partition != *partition);
+    let silent = description.partitions.iter().map(|at| at.partition).filter(is_unresponsive).collect();
     Ok(Groups::Workers(positions(&status.leaders), silent))
 }
 
@@ -134,8 +134,8 @@ fn positions(leaders: &[wire::PartitionStatus]) -> BTreeMap<String, Vec<Position
     groups
 }
 
-/// What keeps jobs from the workers of a group.
-fn tell_waiting(group: &str, positions: &[Position]) -> Result<(), Failure> {
+/// Prints why jobs are withheld from a group's workers.
+fn print_waiting(group: &str, positions: &[Position]) -> Result<(), Failure> {
     let paused: Vec<String> = positions.iter().filter(|at| at.is_paused).map(|at| at.partition.to_string()).collect();
     if paused.len() == positions.len() {
         output::line(format_args!("{group} is paused"))?;
@@ -144,21 +144,21 @@ fn tell_waiting(group: &str, positions: &[Position]) -> Result<(), Failure> {
     }
     match positions.iter().map(|at| at.held_count).sum::<u64>() {
         0 => Ok(()),
-        count => output::line(format_args!("{group} has {count} jobs that wait for earlier ones of their keys")),
+        count => output::line(format_args!("{group} has {count} jobs waiting for an earlier job with the same key")),
     }
 }
 
-/// A sum over all partitions, which is unknown if some did not answer.
+/// A sum over all partitions, which is unknown if some did not respond.
 fn total(sum: u64, silent: &[u32]) -> String {
     if silent.is_empty() { sum.to_string() } else { output::UNKNOWN.to_owned() }
 }
 
-fn tell_silent(silent: &[u32]) -> Result<(), Failure> {
+fn print_unresponsive(silent: &[u32]) -> Result<(), Failure> {
     if silent.is_empty() {
         return Ok(());
     }
     let names: Vec<String> = silent.iter().map(ToString::to_string).collect();
-    output::line(format_args!("no leader answers for partitions {}; their state is unknown", names.join(", ")))
+    output::line(format_args!("no leader responded for partitions {}; their state is unknown", names.join(", ")))
 }
 
 #[cfg(test)]
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_of_all_partitions_come_together_under_their_group() {
+    fn positions_are_grouped_by_group_name() {
         let status = |partition, group: &str, floor| wire::PartitionStatus {
             partition,
             committed: 10,

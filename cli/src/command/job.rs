@@ -3,14 +3,14 @@
 mod cancel;
 mod show;
 
+use arqon_admin::trace::EventPosition;
 use arqon_sdk::{Client, JobHandle};
 
 use self::cancel::CancelArgs;
 use self::show::ShowArgs;
-use super::trace::Place;
 use crate::Failure;
 
-/// What to do with a job.
+/// Subcommands of `arqon job`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum JobCommand {
     /// Show a job's state: what it is waiting for, its worker, its failed attempts and its result
@@ -23,10 +23,10 @@ pub enum JobCommand {
     Cancel(CancelArgs),
 }
 
-/// Does what the arguments say.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// There is no such job, or the cluster cannot be reached or refuses.
+/// There is no such job, or the cluster is unreachable or rejects the request.
 pub async fn job(command: JobCommand) -> Result<(), Failure> {
     match command {
         JobCommand::Show(args) => show::show(args).await,
@@ -34,6 +34,6 @@ pub async fn job(command: JobCommand) -> Result<(), Failure> {
     }
 }
 
-fn handle(client: &Client, place: &Place) -> Result<JobHandle, Failure> {
-    Ok(client.job_at(&place.topic, place.partition, place.offset)?)
+fn handle(client: &Client, position: &EventPosition) -> Result<JobHandle, Failure> {
+    Ok(client.job_at(&position.topic, position.partition, position.offset)?)
 }

@@ -14,7 +14,7 @@ use self::dump::DumpArgs;
 use self::inspect::InspectArgs;
 use crate::Failure;
 
-/// What to do with a data directory.
+/// Subcommands of `arqon log`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum LogCommand {
     /// List logs, segments, terms and batches
@@ -33,7 +33,7 @@ pub enum LogCommand {
     Dump(DumpArgs),
 }
 
-/// The directory and the form of the output.
+/// The data directory and the output format.
 #[derive(Clone, Debug, clap::Args)]
 pub struct DirArgs {
     /// Data directory of one node; it is not modified
@@ -44,10 +44,10 @@ pub struct DirArgs {
     json: bool,
 }
 
-/// Does what the arguments say.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// The directory is not one of a node, or acknowledged data in it is damaged.
+/// The directory is not a node's data directory, or acknowledged data in it is corrupt.
 pub fn log(command: LogCommand) -> Result<(), Failure> {
     match command {
         LogCommand::Inspect(args) => inspect::inspect(&args),
@@ -57,18 +57,18 @@ pub fn log(command: LogCommand) -> Result<(), Failure> {
 }
 
 fn open(args: &DirArgs) -> Result<(String, u64, Inspection), Failure> {
-    let place = args.dir.display();
-    let mut inspection = arqon_storage::inspect(&args.dir).map_err(|error| Failure::failed(error).at(place))?;
+    let path = args.dir.display();
+    let mut inspection = arqon_storage::inspect(&args.dir).map_err(|error| Failure::failed(error).at(path))?;
     let unknown = Err("taken".to_owned());
     let identity = std::mem::replace(&mut inspection.identity, unknown);
-    let place = args.dir.display();
+    let path = args.dir.display();
     let (cluster, node) =
-        identity.map_err(|reason| Failure::failed(format!("{place}: not a node's data directory: {reason}")))?;
+        identity.map_err(|reason| Failure::failed(format!("{path}: not a node's data directory: {reason}")))?;
     Ok((cluster, node.0, inspection))
 }
 
-/// What makes `arqon log` fail: files and entries of `log` that are damaged, one line each.
-fn damage_of(log: &LogInspection, check: &LogCheck) -> Vec<String> {
+/// The corrupt files and entries of `log`, one line each. Any of them makes `arqon log` fail.
+fn corruptions(log: &LogInspection, check: &LogCheck) -> Vec<String> {
     let name = log_name(log);
     let files = log.damage.iter().map(|text| format!("{name}: {text}"));
     let faults = check.faults.iter().filter(|fault| fault.is_damage).map(|fault| format!("{name}: {fault}"));
@@ -79,17 +79,17 @@ fn log_name(log: &LogInspection) -> String {
     format!("group {} replica {}", log.group, log.replica)
 }
 
-/// The result of a command that met `count` damaged places.
-fn ended(args: &DirArgs, count: usize) -> Result<(), Failure> {
+/// The result of a command that found `count` corruptions.
+fn finish(args: &DirArgs, count: usize) -> Result<(), Failure> {
     match count {
         0 => Ok(()),
-        1 => Err(Failure::failed(format!("{}: 1 place is damaged", args.dir.display()))),
-        count => Err(Failure::failed(format!("{}: {count} places are damaged", args.dir.display()))),
+        1 => Err(Failure::failed(format!("{}: found 1 corruption", args.dir.display()))),
+        count => Err(Failure::failed(format!("{}: found {count} corruptions", args.dir.display()))),
     }
 }
 
 fn fault_name(fault: &Fault) -> &'static str {
-    if fault.is_damage { "damaged" } else { "not counted" }
+    if fault.is_damage { "corrupt" } else { "torn tail" }
 }
 
 fn fault_document(fault: &Fault) -> Value {

@@ -1,6 +1,6 @@
 //! `arqon node`.
 
-mod anew;
+mod restart;
 
 use std::cell::Cell;
 use std::future;
@@ -11,57 +11,56 @@ use arqon_sdk::warn_if_public;
 use arqon_spine::{Config, Extensions, Node};
 use serde_json::json;
 
-use self::anew::Starts;
-use crate::judge::Overseer;
+use self::restart::Backoff;
 use crate::logging::LogArgs;
+use crate::policy_engine::Overseer;
 use crate::providers::HttpProviders;
 use crate::role::ConfigArgs;
 use crate::signals::StopSignals;
-use crate::version::{self, PROGRAM};
+use crate::version::{self, VERSION};
 use crate::{Failure, health, logging, output};
 
-/// How long a node waits for the rest of its cluster before it says so in its log; it goes on
-/// waiting.
-const READY_TOLD_AFTER: Duration = Duration::from_secs(30);
+/// How long a node waits for its cluster before it logs a warning. It keeps waiting after that.
+const NOT_READY_WARNING_DELAY: Duration = Duration::from_secs(30);
 
-/// Threads that the node of this configuration asks for.
+/// The number of worker threads in the node's configuration.
 ///
 /// # Errors
-/// The configuration is wrong.
+/// The configuration is invalid.
 pub fn threads(args: &ConfigArgs) -> Result<Option<usize>, Failure> {
     Ok(Config::load(&args.config).map_err(|error| args.failed(error))?.threads)
 }
 
-/// Runs a node until SIGINT or SIGTERM. One whose disk fails it is started anew; see [`anew`].
+/// Runs a node until SIGINT or SIGTERM. After a disk failure it restarts itself; see [`restart`].
 ///
 /// # Errors
-/// The configuration is wrong, the node cannot start, or one of its background tasks has died.
+/// The configuration is invalid, the node cannot start, or one of its background tasks has died.
 pub async fn node(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
     let mut config = Config::load(&args.config).map_err(|error| args.failed(error))?;
-    config.program = PROGRAM.to_owned();
+    config.program = VERSION.to_owned();
     logging::start(log, &config.log.level, config.log.json);
     if config.cluster_secret.is_some() {
         warn_if_public(&args.config);
     }
-    tracing::info!(version = version::text(), config = config.redacted(), "node starts");
+    tracing::info!(version = version::text(), config = config.redacted(), "starting the node");
     let mut signals = StopSignals::listen()?;
     let number = config.node;
-    let starts = Starts::of_this_process();
+    let backoff = Backoff::of_this_process();
     let extensions =
         Extensions { judge: Some(Arc::new(Overseer::default())), providers: Some(Arc::new(HttpProviders)) };
-    // It may wait for the cluster for as long as it takes.
+    // Startup may wait for the cluster indefinitely.
     let started = tokio::select! {
         started = Node::start_extended(config, extensions) => started,
         () = signals.wait() => return Ok(()),
     };
     let node = match started {
         Ok(node) => node,
-        // The disk may need longer.
-        Err(error) if starts.is_again() && error.is_of_disk() => {
-            let pause = starts.pause(Duration::ZERO);
-            tracing::error!(%error, seconds = pause.as_secs(), "the node starts itself anew after a pause");
+        // The disk may need more time to recover.
+        Err(error) if backoff.is_restart() && error.is_of_disk() => {
+            let delay = backoff.delay(Duration::ZERO);
+            tracing::error!(%error, seconds = delay.as_secs(), "the node will restart after a delay");
             return tokio::select! {
-                () = tokio::time::sleep(pause) => anew::start(pause),
+                () = tokio::time::sleep(delay) => restart::exec(delay),
                 () = signals.wait() => Ok(()),
             };
         }
@@ -70,7 +69,7 @@ pub async fn node(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
     let addresses = node.addresses();
     let admin = addresses.admin.to_string();
     let ready = async {
-        while let Err(problem) = health::wait_ready(&admin, READY_TOLD_AFTER).await {
+        while let Err(problem) = health::wait_ready(&admin, NOT_READY_WARNING_DELAY).await {
             tracing::warn!(problem, "not ready yet");
         }
     };
@@ -90,28 +89,28 @@ pub async fn node(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
     };
     let closed = async {
         let reason = node.closed().await;
-        let pause = starts.pause(ready_since.get().map_or(Duration::ZERO, |since: Instant| since.elapsed()));
-        tracing::error!(reason, seconds = pause.as_secs(), "the node starts itself anew after a pause");
-        // Its other logs go on until then.
-        tokio::time::sleep(pause).await;
-        pause
+        let delay = backoff.delay(ready_since.get().map_or(Duration::ZERO, |since: Instant| since.elapsed()));
+        tracing::error!(reason, seconds = delay.as_secs(), "the node will restart after a delay");
+        // Its other logs keep working until then.
+        tokio::time::sleep(delay).await;
+        delay
     };
-    let anew = tokio::select! {
+    let restart_delay = tokio::select! {
         failed = serve => return failed,
         reason = node.failed() => Err(reason),
-        pause = closed => Ok(Some(pause)),
+        delay = closed => Ok(Some(delay)),
         () = signals.wait() => Ok(None),
     };
-    let anew = match anew {
-        Ok(anew) => anew,
+    let restart_delay = match restart_delay {
+        Ok(delay) => delay,
         Err(reason) => {
-            tracing::error!(reason, "the node exits because it cannot work any more");
-            // Dropping it would wait for storage threads that may never end.
+            tracing::error!(reason, "the node is exiting after a fatal error");
+            // Dropping it would wait for storage threads that may never finish.
             std::mem::forget(node);
             return Err(Failure::failed(reason));
         }
     };
-    tracing::info!("node stops");
+    tracing::info!("stopping the node");
     node.shutdown().await;
-    anew.map_or(Ok(()), anew::start)
+    restart_delay.map_or(Ok(()), restart::exec)
 }

@@ -8,7 +8,7 @@ use crate::Failure;
 use crate::logging::LogArgs;
 use crate::role::ConfigArgs;
 
-/// What an operator is in front of.
+/// Subcommands of `arqon operator`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum OperatorCommand {
     /// Run the HTTP shim: POST each job to an HTTP worker and publish the response
@@ -22,10 +22,10 @@ pub enum OperatorCommand {
     List(ListArgs),
 }
 
-/// Does what the arguments say.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// The configuration is wrong, or the bus cannot be reached or refuses.
+/// The configuration is invalid, or the cluster is unreachable or rejects the request.
 pub async fn operator(command: OperatorCommand, log: LogArgs) -> Result<(), Failure> {
     match command {
         OperatorCommand::Http(args) => shim::http(args, log).await,

@@ -17,7 +17,7 @@ use self::check::CheckArgs;
 use self::list::ListArgs;
 use crate::Failure;
 
-/// What to do with policies.
+/// Subcommands of `arqon overseer`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum OverseerCommand {
     /// Evaluate a policy against the events in a file, without a cluster
@@ -54,7 +54,7 @@ pub enum OverseerCommand {
     Backtest(BacktestArgs),
 }
 
-/// What a module is given.
+/// The input passed to a policy module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum InputKind {
     /// The whole event, with `payload` as JSON.
@@ -91,10 +91,10 @@ fn verdict_name(verdict: &Verdict) -> &'static str {
     }
 }
 
-/// Does what the arguments say.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// A file is wrong, or the cluster cannot be reached or refuses.
+/// A file is invalid, or the cluster is unreachable or rejects the request.
 pub async fn overseer(command: OverseerCommand) -> Result<(), Failure> {
     match command {
         OverseerCommand::Check(args) => check::check(&args),

@@ -1,8 +1,8 @@
 //! `arqon publish`: each line of the input becomes an event.
 
-mod answers;
 mod input;
-mod wish;
+mod job_options;
+mod results;
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -16,18 +16,18 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio::select;
 
-use self::answers::Answers;
 use self::input::{Format, Input};
-use self::wish::Wishes;
+use self::job_options::JobOptions;
+use self::results::PendingResults;
 use super::artifact::parse_name;
 use crate::connect::Connect;
 use crate::signals::StopSignals;
 use crate::{Failure, output};
 
-/// Events without a receipt at a time.
+/// The most events that may await a receipt.
 const DELIVERIES_MAX: usize = 16_000;
-/// Jobs without a result at a time.
-const ANSWERS_MAX: usize = 10_000;
+/// The most jobs that may await a result.
+const RESULTS_MAX: usize = 10_000;
 
 /// Arguments of `arqon publish`.
 #[derive(Clone, Debug, clap::Args)]
@@ -70,13 +70,13 @@ pub struct PublishArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    wishes: Wishes,
+    job_options: JobOptions,
 }
 
 /// Publishes until the input ends.
 ///
 /// # Errors
-/// The line that is refused or cannot be read; all lines before it are published. With --wait also a job that has failed.
+/// A line is rejected or cannot be read; all lines before it are published. With --wait, also a job that failed.
 pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
     check_schema(&args.schema).map_err(Failure::usage)?;
     let template = template(&args)?;
@@ -84,13 +84,13 @@ pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
     let mut input = Input::open(args.file.as_deref(), format).await?;
     let mut signals = StopSignals::listen()?;
     let client = args.connect.client().await?;
-    if let Some(flag) = args.wishes.first()
+    if let Some(flag) = args.job_options.first()
         && client.describe_topic(&args.topic).await?.class != TopicClass::Jobs.name()
     {
-        return Err(Failure::usage(format!("{flag} is for jobs, and {} holds none", args.topic)));
+        return Err(Failure::usage(format!("{flag} applies only to jobs, and {} is not a jobs topic", args.topic)));
     }
-    if args.wishes.is_in_vain() {
-        eprintln!("arqon: --ttl counts from when a job is written, so these expire before they are due");
+    if args.job_options.expires_before_due() {
+        eprintln!("arqon: --ttl counts from when a job is written, so these jobs will expire before they are due");
     }
     let stopped = || Failure::failed("stopped by a signal");
     for artifact in &args.artifacts {
@@ -100,70 +100,70 @@ pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
         }
     }
     let producer = client.producer(&args.topic, ProducerOptions::default()).await?;
-    let answers = args.wishes.wait.then(|| Answers::new(client, args.wishes.timeout, args.json));
+    let results = args.job_options.wait.then(|| PendingResults::new(client, args.job_options.timeout, args.json));
     let mut run = Run {
         producer,
         waiting: VecDeque::new(),
         published: 0,
-        later: 0,
+        published_after_rejection: 0,
         blocked: 0,
         has_job_id: template.headers.iter().any(|(name, _)| name == JOB_ID_HEADER),
         duplicates: 0,
         last_sent: None,
-        refused: Vec::new(),
+        rejected: Vec::new(),
         json: args.json,
-        answers,
+        results,
     };
-    let tells = args.json || args.wishes.wait;
-    let reader_left = async { if tells { output::reader_left().await } else { pending().await } };
+    let prints_each = args.json || args.job_options.wait;
+    let output_closed = async { if prints_each { output::wait_closed().await } else { pending().await } };
     let result = select! {
         result = async {
-            match args.wishes.job_id {
-                Some(_) => run.only(&mut input, template).await,
+            match args.job_options.job_id {
+                Some(_) => run.publish_single(&mut input, template).await,
                 None => run.input(&mut input, &template).await,
             }
         } => result,
         () = signals.wait() => Err(stopped()),
-        left = reader_left => Err(left),
+        remaining = output_closed => Err(remaining),
     };
-    // What was sent is waited for and told, whatever ended the input; a signal ends that too.
+    // Whatever ended the input, wait for the events in flight and report them. A signal interrupts that too.
     let result = select! {
         settled = run.settle() => result.and(settled),
         () = signals.wait() => result.and(Err(stopped())),
     };
     if let Err(failure) = result {
-        let told = run.told();
-        // Without a word it would pass for the end of a command that has only printed.
-        let is_silent = told.is_empty() && output::gone(&failure);
-        return Err(failure.followed_by(if is_silent { " (0 published)" } else { &told }));
+        let partial_summary = run.partial_summary();
+        // Without a suffix, this would be treated as a harmless closed pipe and exit with 0.
+        let is_silent = partial_summary.is_empty() && output::is_closed(&failure);
+        return Err(failure.followed_by(if is_silent { " (0 published)" } else { &partial_summary }));
     }
-    if let Some(answers) = &mut run.answers {
+    if let Some(results) = &mut run.results {
         select! {
-            drained = answers.drain(0) => drained?,
-            () = signals.wait() => return Err(stopped().followed_by("; the jobs go on")),
+            drained = results.drain(0) => drained?,
+            () = signals.wait() => return Err(stopped().followed_by("; the jobs keep running")),
         }
-        answers.verdict()?;
+        results.check_succeeded()?;
     }
     if run.blocked > 0 {
         let Run { published, blocked, .. } = run;
         return Err(Failure::failed(format!(
-            "POLICY_BLOCKED: {blocked} kept out, {published} published to {}",
+            "POLICY_BLOCKED: {blocked} blocked, {published} published to {}",
             args.topic
         )));
     }
-    if tells {
+    if prints_each {
         return Ok(());
     }
     output::line(format_args!("published {} to {}", run.published - run.duplicates, args.topic))
 }
 
-/// A job whose artifact is not there would fail at each attempt.
+/// Checks that an artifact exists. A job with a missing artifact would fail on every attempt.
 async fn check_artifact(client: &Client, artifact: &Artifact) -> Result<(), Failure> {
     match client.artifact_reader(artifact).await {
         Err(error) if matches!(error.code(), Some(ErrorCode::TargetNotFound | ErrorCode::Damaged)) => {
             Err(Failure::from(error).at("--artifact"))
         }
-        // Others may read what this client may not.
+        // Workers may be allowed to read an artifact that this client may not.
         _ => Ok(()),
     }
 }
@@ -172,22 +172,22 @@ fn template(args: &PublishArgs) -> Result<NewEvent, Failure> {
     let mut event = NewEvent::new(Bytes::new()).schema(args.schema.clone()).key(args.key.clone());
     for header in &args.headers {
         let (name, value) =
-            header.split_once('=').ok_or_else(|| Failure::usage(format!("--header {header:?} is not NAME=VALUE")))?;
+            header.split_once('=').ok_or_else(|| Failure::usage(format!("--header {header:?} must be NAME=VALUE")))?;
         event = event.header(name, value);
     }
     event = args.artifacts.iter().fold(event, NewEvent::artifact);
-    args.wishes.apply(event)
+    args.job_options.apply(event)
 }
 
 struct Run {
     producer: Producer,
     waiting: VecDeque<(u64, Delivery)>,
     published: u64,
-    /// Of these, lines behind the one that was refused.
-    later: u64,
-    /// Lines that were, as ranges in their order.
-    refused: Vec<(u64, u64)>,
-    /// Lines that a policy has kept out; each was named.
+    /// Of the published lines, those after the first rejected line.
+    published_after_rejection: u64,
+    /// The rejected lines, as ordered ranges.
+    rejected: Vec<(u64, u64)>,
+    /// Lines that a policy blocked. Each has been reported.
     blocked: u64,
     has_job_id: bool,
     /// Of the published lines, those whose job id the queue already had.
@@ -196,7 +196,7 @@ struct Run {
     last_sent: Option<u64>,
     json: bool,
     /// With --wait.
-    answers: Option<Answers>,
+    results: Option<PendingResults>,
 }
 
 impl Run {
@@ -208,73 +208,74 @@ impl Run {
         Ok(())
     }
 
-    /// Publishes the one event that the input has.
-    async fn only(&mut self, input: &mut Input, template: NewEvent) -> Result<(), Failure> {
+    /// Publishes the input as a single event.
+    async fn publish_single(&mut self, input: &mut Input, template: NewEvent) -> Result<(), Failure> {
         let Some(payload) = input.next().await? else { return Ok(()) };
         if input.next().await?.is_some() {
-            let problem = "--job-id names one job, and the input has more than one line; nothing was published";
-            return Err(Failure::usage(format!("{problem} (--whole makes one event of it)")));
+            let problem = "--job-id identifies one job, but the input has more than one line; nothing was published";
+            return Err(Failure::usage(format!("{problem} (use --whole to publish the input as one event)")));
         }
         self.send(1, NewEvent { payload, ..template }).await
     }
 
     async fn send(&mut self, number: u64, event: NewEvent) -> Result<(), Failure> {
-        let sent = self.producer.send(event).await.map_err(|refused| self.refuse(number, refused.error))?;
+        let sent = self.producer.send(event).await.map_err(|rejected| self.reject(number, rejected.error))?;
         self.waiting.push_back((number, sent));
         self.last_sent = Some(number);
         self.drain(DELIVERIES_MAX).await?;
-        match &mut self.answers {
-            Some(answers) => answers.drain(ANSWERS_MAX).await,
+        match &mut self.results {
+            Some(results) => results.drain(RESULTS_MAX).await,
             None => Ok(()),
         }
     }
 
-    /// The next payload. What becomes of the events before it is told meanwhile, however slowly the input comes.
+    /// Reads the next payload. Meanwhile reports the outcome of earlier events, however slowly the input arrives.
     async fn read(&mut self, input: &mut Input) -> Result<Option<Bytes>, Failure> {
         let mut payload = pin!(input.next());
         loop {
             select! {
                 payload = &mut payload => return payload,
-                outcome = oldest(&mut self.waiting) => self.tell(outcome)?,
-                ended = next_answer(&mut self.answers) => {
-                    if let Some(answers) = &mut self.answers {
-                        answers.tell(ended)?;
+                outcome = oldest(&mut self.waiting) => self.report(outcome)?,
+                ended = next_result(&mut self.results) => {
+                    if let Some(results) = &mut self.results {
+                        results.report(ended)?;
                     }
                 }
             }
         }
     }
 
-    /// Waits for receipts until at most `left` are missing.
-    async fn drain(&mut self, left: usize) -> Result<(), Failure> {
-        while self.waiting.len() > left {
+    /// Waits until at most `remaining` receipts are outstanding.
+    async fn drain(&mut self, remaining: usize) -> Result<(), Failure> {
+        while self.waiting.len() > remaining {
             let outcome = oldest(&mut self.waiting).await;
-            self.tell(outcome)?;
+            self.report(outcome)?;
         }
         Ok(())
     }
 
-    /// Waits for all receipts, also behind a line that was refused.
+    /// Waits for all receipts, including those after a rejected line.
     async fn settle(&mut self) -> Result<(), Failure> {
         let mut result = Ok(());
         while !self.waiting.is_empty() {
             let outcome = oldest(&mut self.waiting).await;
-            result = result.and(self.tell(outcome));
+            result = result.and(self.report(outcome));
         }
         result
     }
 
-    /// Tells what became of the oldest event without a receipt.
-    fn tell(&mut self, outcome: Result<Receipt, Error>) -> Result<(), Failure> {
+    /// Reports the outcome of the oldest event in flight.
+    fn report(&mut self, outcome: Result<Receipt, Error>) -> Result<(), Failure> {
         let Some((number, _)) = self.waiting.pop_front() else { return Ok(()) };
         let receipt = match outcome {
-            // It says nothing of other lines. Results, though, would no longer stand on the lines of their jobs.
-            Err(error) if error.code() == Some(ErrorCode::PolicyBlocked) && self.answers.is_none() => {
+            // A blocked line does not affect the others. With --wait it is fatal, because results would no longer line
+            // up with their jobs.
+            Err(error) if error.code() == Some(ErrorCode::PolicyBlocked) && self.results.is_none() => {
                 self.blocked += 1;
                 eprintln!("line {number}: {error}");
                 return Ok(());
             }
-            outcome => outcome.map_err(|error| self.refuse(number, error))?,
+            outcome => outcome.map_err(|error| self.reject(number, error))?,
         };
         self.published += 1;
         if self.has_job_id && receipt.was_there() {
@@ -286,49 +287,49 @@ impl Run {
                 );
             }
         }
-        self.later += u64::from(self.refused.first().is_some_and(|(first, _)| *first < number));
-        match &mut self.answers {
-            Some(answers) => answers.add(number, receipt),
+        self.published_after_rejection += u64::from(self.rejected.first().is_some_and(|(first, _)| *first < number));
+        match &mut self.results {
+            Some(results) => results.add(number, receipt),
             None if self.json => return output::json(&receipt_document(number, &receipt)),
             None => {}
         }
         Ok(())
     }
 
-    fn refuse(&mut self, number: u64, error: Error) -> Failure {
-        match self.refused.last_mut() {
+    fn reject(&mut self, number: u64, error: Error) -> Failure {
+        match self.rejected.last_mut() {
             Some((_, last)) if *last + 1 == number => *last = number,
-            _ => self.refused.push((number, number)),
+            _ => self.rejected.push((number, number)),
         }
         Failure::from(error).at(format_args!("line {number}"))
     }
 
-    /// What is published although not all is.
-    fn told(&self) -> String {
+    /// A suffix for an error that says which lines were published.
+    fn partial_summary(&self) -> String {
         let mut parts = Vec::new();
-        if self.published > self.later {
-            parts.push(format!("{} published before", self.published - self.later));
+        if self.published > self.published_after_rejection {
+            parts.push(format!("{} published before", self.published - self.published_after_rejection));
         }
-        if self.later > 0 {
-            parts.push(format!("{} published after it", self.later));
+        if self.published_after_rejection > 0 {
+            parts.push(format!("{} published after it", self.published_after_rejection));
         }
-        if self.refused.iter().map(|(first, last)| last - first + 1).sum::<u64>() > 1 {
+        if self.rejected.iter().map(|(first, last)| last - first + 1).sum::<u64>() > 1 {
             let range =
                 |(first, last): &(u64, u64)| if first == last { first.to_string() } else { format!("{first}-{last}") };
-            let lines: Vec<String> = self.refused.iter().map(range).collect();
+            let lines: Vec<String> = self.rejected.iter().map(range).collect();
             parts.push(format!("no receipt for lines {}", lines.join(", ")));
         }
         if !self.waiting.is_empty() {
             parts.push(format!("{} may or may not be published", self.waiting.len()));
         }
-        if let Some(last) = self.last_sent.filter(|_| self.later > 0) {
+        if let Some(last) = self.last_sent.filter(|_| self.published_after_rejection > 0) {
             parts.push(format!("nothing sent after line {last}"));
         }
         if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
     }
 }
 
-/// What became of the oldest event; for ever under way where there is none. Nothing is lost when the caller stops waiting.
+/// Waits for the outcome of the oldest event in flight, or forever if there is none. Cancel-safe.
 async fn oldest(waiting: &mut VecDeque<(u64, Delivery)>) -> Result<Receipt, Error> {
     match waiting.front_mut() {
         Some((_, delivery)) => delivery.await,
@@ -336,14 +337,14 @@ async fn oldest(waiting: &mut VecDeque<(u64, Delivery)>) -> Result<Receipt, Erro
     }
 }
 
-async fn next_answer(answers: &mut Option<Answers>) -> answers::Ended {
-    match answers {
-        Some(answers) => answers.next().await,
+async fn next_result(results: &mut Option<PendingResults>) -> results::Finished {
+    match results {
+        Some(results) => results.next().await,
         None => pending().await,
     }
 }
 
-/// The name of a durability level as documents show it.
+/// The name of a durability level in JSON output.
 pub(crate) fn durability_name(durability: Durability) -> &'static str {
     match durability {
         Durability::MajorityFsync => "majority-fsync",

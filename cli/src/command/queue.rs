@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::connect::{ConnectControl, Control};
 use crate::{Failure, change, output};
 
-/// What to do with a queue.
+/// Subcommands of `arqon queue`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum QueueCommand {
     /// Stop delivering jobs; workers may finish the jobs they have leased
@@ -38,10 +38,10 @@ pub struct QueueArgs {
     json: bool,
 }
 
-/// Does what the arguments say.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// The topic holds no jobs, or the control plane cannot be reached or refuses.
+/// The topic is not a jobs topic, or the control plane is unreachable or rejects the request.
 pub async fn queue(command: QueueCommand) -> Result<(), Failure> {
     let (args, paused) = match command {
         QueueCommand::Pause(args) => (args, true),
@@ -50,7 +50,7 @@ pub async fn queue(command: QueueCommand) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let group = args.group.clone().unwrap_or_default();
     let before = match leaders(&mut control, &args.topic).await {
-        // Resuming one group fails while all are paused, so that case needs the answer.
+        // Resuming one group fails while all are paused, so that case needs the current status.
         Err(error) if !paused && !group.is_empty() => return Err(error),
         before => before.ok(),
     };
@@ -61,8 +61,10 @@ pub async fn queue(command: QueueCommand) -> Result<(), Failure> {
     let (leaders, is_complete) = before.unwrap_or_default();
     let covers = |leader: &wire::PartitionStatus| leader.paused.iter().any(|name| name.is_empty() || *name == group);
     if !paused && !group.is_empty() && leaders.iter().flat_map(|leader| &leader.paused).any(String::is_empty) {
-        let (topic, all) = (&args.topic, "all groups are paused");
-        return Err(Failure::failed(format!("{group} still waits, for {all}: `arqon queue resume {topic}` ends that")));
+        let topic = &args.topic;
+        return Err(Failure::failed(format!(
+            "{group} is still paused, because all groups are paused; resume them with `arqon queue resume {topic}`"
+        )));
     }
     let changes = |leader: &wire::PartitionStatus| match paused {
         true => !covers(leader),
@@ -73,7 +75,7 @@ pub async fn queue(command: QueueCommand) -> Result<(), Failure> {
         let is_known = leaders.iter().flat_map(|leader| &leader.queues).any(|queue| queue.group == group);
         if paused && is_complete && !is_known {
             eprintln!(
-                "arqon: group {group} has not taken any job yet; `arqon group list {}` shows the groups",
+                "arqon: group {group} has not leased any job yet; `arqon group list {}` shows the groups",
                 args.topic
             );
         } else if !paused && changed == Some(false) {
@@ -85,15 +87,15 @@ pub async fn queue(command: QueueCommand) -> Result<(), Failure> {
     }
     let whose = args.group.map_or_else(|| "all groups".to_owned(), |group| format!("group {group}"));
     match (changed, paused) {
-        (Some(false), true) => change::none(format_args!("{} is already paused for {whose}", args.topic)),
-        (Some(false), false) if group.is_empty() => change::none(format_args!("{} is not paused", args.topic)),
-        (Some(false), false) => change::none(format_args!("{} is not paused for {whose}", args.topic)),
+        (Some(false), true) => change::unchanged(format_args!("{} is already paused for {whose}", args.topic)),
+        (Some(false), false) if group.is_empty() => change::unchanged(format_args!("{} is not paused", args.topic)),
+        (Some(false), false) => change::unchanged(format_args!("{} is not paused for {whose}", args.topic)),
         (_, true) => output::line(format_args!("paused {} for {whose}", args.topic)),
         (_, false) => output::line(format_args!("resumed {} for {whose}", args.topic)),
     }
 }
 
-/// The status of each partition whose leader answers, and whether all of them do.
+/// The status of each partition whose leader responds, and whether all of them do.
 async fn leaders(control: &mut Control, topic: &str) -> Result<(Vec<wire::PartitionStatus>, bool), Failure> {
     let request = control.request(wire::DescribeTopic { topic: topic.to_owned() });
     let status = control.client().describe_topic(request).await?.into_inner();

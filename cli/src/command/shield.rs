@@ -11,7 +11,7 @@ use crate::{Failure, logging, output};
 /// Runs a Shield until SIGINT or SIGTERM.
 ///
 /// # Errors
-/// The configuration is wrong, the Shield cannot start, or one of its background tasks has died.
+/// The configuration is invalid, the Shield cannot start, or one of its background tasks has died.
 pub async fn shield(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
     let config = Config::load(&args.config).map_err(|error| args.failed(error))?;
     logging::start(log, "info", false);
@@ -23,11 +23,11 @@ pub async fn shield(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
     tokio::select! {
         () = signals.wait() => {}
         reason = shield.failed() => {
-            tracing::error!(reason, "the Shield exits because it cannot work any more");
+            tracing::error!(reason, "the Shield is exiting after a fatal error");
             return Err(Failure::failed(reason));
         }
     }
-    tracing::info!("Shield stops");
+    tracing::info!("stopping the Shield");
     shield.shutdown().await;
     Ok(())
 }

@@ -78,10 +78,10 @@ enum Algorithm {
     Es256,
 }
 
-/// Prints a token, makes a key, or takes tokens back.
+/// Issues a token, generates a key, or manages revocations.
 ///
 /// # Errors
-/// The key cannot be read or written, a claim cannot be, or the control plane cannot be reached or refuses.
+/// The key cannot be read or written, a claim is invalid, or the control plane is unreachable or rejects the request.
 pub async fn token(args: TokenArgs) -> Result<(), Failure> {
     match (&args.command, &args.new_key) {
         (Some(command), _) => revoke::run(command.clone()).await,
@@ -94,7 +94,7 @@ fn new_key(path: &Path) -> Result<(), Failure> {
     let public_path = path.with_extension("pub.pem");
     for path in [path, &public_path] {
         if path.exists() {
-            return Err(Failure::failed(format!("{} exists; it is not overwritten", path.display())));
+            return Err(Failure::failed(format!("{} already exists and will not be overwritten", path.display())));
         }
     }
     let pair = TokenKeyPair::generate().map_err(Failure::failed)?;
@@ -111,7 +111,7 @@ fn mint(args: &TokenArgs) -> Result<(), Failure> {
         return Err(Failure::usage("--subject is empty"));
     }
     if let Some(wrong) = args.permissions.iter().find(|text| Permission::parse(text).is_none()) {
-        return Err(Failure::usage(format!("--permission {wrong:?} is not VERB:NAME, as in publish:demo.*")));
+        return Err(Failure::usage(format!("--permission {wrong:?} must be VERB:NAME, such as publish:demo.*")));
     }
     let path = args.key.as_deref().unwrap_or(Path::new(""));
     let pem = std::fs::read(path).map_err(|error| file_failed(path, &error))?;

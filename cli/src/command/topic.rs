@@ -23,8 +23,9 @@ use self::list::ListArgs;
 use self::restore::RestoreArgs;
 use self::trim::TrimArgs;
 use crate::Failure;
+use crate::time::format_duration;
 
-/// What to do with topics.
+/// Subcommands of `arqon topic`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum TopicCommand {
     /// Create a topic; creating X.jobs also creates X.results and X.jobs.dead
@@ -56,17 +57,17 @@ pub enum TopicCommand {
     Delete(DeleteArgs),
 }
 
-/// What the size limit does with jobs that nobody has worked on.
+/// What to do with unprocessed jobs at the size limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Unworked {
+enum UnprocessedJobs {
     Keep,
     Drop,
 }
 
-/// Does what the arguments say.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn topic(command: TopicCommand) -> Result<(), Failure> {
     match command {
         TopicCommand::Create(args) => create::create(args).await,
@@ -80,26 +81,26 @@ pub async fn topic(command: TopicCommand) -> Result<(), Failure> {
     }
 }
 
-/// What becomes of jobs that nobody works on, where a limit may drop them.
-fn unworked(topic: &wire::TopicDescription) -> Option<String> {
+/// Describes what retention does with unprocessed jobs, for a jobs topic with a limit.
+fn unprocessed_jobs(topic: &wire::TopicDescription) -> Option<String> {
     if topic.class != TopicClass::Jobs.name() {
         return None;
     }
-    let age = humantime::format_duration(Duration::from_millis(topic.retention_ms));
+    let age = format_duration(Duration::from_millis(topic.retention_ms));
     let by_age = (topic.retention_ms > 0).then(|| format!("dropped after {age}"));
     let by_size = match (topic.retention_bytes, topic.keeps_unworked) {
         (0, _) => None,
-        (bytes, true) => Some(format!("kept when {bytes} bytes are reached, and new ones refused")),
-        (bytes, false) => Some(format!("dropped when {bytes} bytes are reached")),
+        (bytes, true) => Some(format!("kept at the size limit of {bytes} bytes, where new jobs are rejected")),
+        (bytes, false) => Some(format!("dropped at the size limit of {bytes} bytes")),
     };
-    let fates: Vec<_> = by_age.into_iter().chain(by_size).collect();
-    (!fates.is_empty()).then(|| format!("jobs that nobody has worked on are {}", fates.join("; they are ")))
+    let policies: Vec<_> = by_age.into_iter().chain(by_size).collect();
+    (!policies.is_empty()).then(|| format!("unprocessed jobs are {}", policies.join(", and ")))
 }
 
 fn retention(topic: &wire::TopicDescription) -> String {
-    let time = (topic.retention_ms > 0).then(|| humantime::format_duration(Duration::from_millis(topic.retention_ms)));
+    let time = (topic.retention_ms > 0).then(|| format_duration(Duration::from_millis(topic.retention_ms)));
     match (time, topic.retention_bytes) {
-        (Some(time), 0) => time.to_string(),
+        (Some(time), 0) => time,
         (Some(time), bytes) => format!("{time} or {bytes} bytes"),
         (None, bytes) => format!("{bytes} bytes"),
     }

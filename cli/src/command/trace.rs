@@ -1,25 +1,17 @@
-//! `arqon trace`: shows the lineage of an event: its causes and the events derived from it.
-//!
-//! ```text
-//!   event.rs    reads one event and its cause
-//!   search.rs   finds derived events by their provenance stamps, without an index
-//!   tree.rs     builds the tree, level by level    draw.rs  renders it as text, JSON or DOT
-//!   made.rs     finds the results of one operator version
-//! ```
+//! `arqon trace`: shows the lineage of an event (its causes and the events derived from it), or the results of an
+//! operator.
 
-mod draw;
-mod event;
-mod made;
-mod search;
-mod tree;
+mod operator;
+mod render;
 
 use std::time::SystemTime;
 
+use arqon_admin::trace::{EventPosition, Tree};
+
 use crate::connect::ConnectControl;
-use crate::time::parse_moment;
+use crate::progress::warn;
+use crate::time::parse_past_time;
 use crate::{Failure, output};
-pub(super) use event::{Place, event_at};
-use tree::Tree;
 
 /// Arguments of `arqon trace`.
 #[derive(Clone, Debug, clap::Args)]
@@ -30,7 +22,7 @@ use tree::Tree;
 pub struct TraceArgs {
     /// The event, as TOPIC/PARTITION/OFFSET
     #[arg(required_unless_present = "operator")]
-    event: Option<Place>,
+    event: Option<EventPosition>,
     /// Show only the event's causes
     #[arg(long, conflicts_with_all = ["down", "operator"])]
     up: bool,
@@ -42,7 +34,7 @@ pub struct TraceArgs {
     operator: Option<String>,
     /// With --operator: start at a timestamp (2026-01-31T12:00:00Z, or Unix seconds as @1798000000) or a duration ago
     /// (2h) [default: all retained results]
-    #[arg(long, value_name = "TIME", requires = "operator", value_parser = parse_moment)]
+    #[arg(long, value_name = "TIME", requires = "operator", value_parser = parse_past_time)]
     since: Option<SystemTime>,
     /// Stop after N events
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
@@ -63,33 +55,29 @@ enum Format {
     Dot,
 }
 
-/// Prints the tree that an event belongs to, or what an operator has made.
+/// Prints the lineage of an event, or the results of an operator.
 ///
 /// # Errors
-/// The event is not there any more or cannot be read; the cluster cannot be reached.
+/// The event is no longer retained or cannot be read, or the cluster is unreachable.
 pub async fn trace(args: TraceArgs) -> Result<(), Failure> {
-    let Some(place) = &args.event else {
-        return made::list(&args).await;
+    let Some(position) = &args.event else {
+        return operator::list(&args).await;
     };
     let client = args.connect.client().await?;
-    let Some(event) = event::read(&client, place).await? else {
-        return Err(Failure::failed(format!("{place} is not there: it was not written yet, or is no longer kept")));
-    };
-    let mut tree = Tree::new(event);
+    let mut tree = Tree::read(&client, position).await?;
     if !args.up {
         let mut control = args.connect.control().await?;
-        let ways = search::Ways::ask(&client, &mut control).await?;
-        tree.grow(&client, &ways, args.limit as usize).await?;
+        tree.add_effects(&client, &mut control, args.limit as usize, &warn).await?;
     }
     if !args.down {
-        tree = tree.rooted(&client).await?;
+        tree = tree.with_causes(&client).await;
     }
-    for told in tree.notes() {
-        eprintln!("arqon: {told}");
+    for note in tree.notes() {
+        eprintln!("arqon: {note}");
     }
     match args.format {
-        _ if args.json => output::json(&draw::document(&tree)),
-        Format::Text => draw::text(&tree).iter().try_for_each(output::line),
-        Format::Dot => draw::dot(&tree).iter().try_for_each(output::line),
+        _ if args.json => output::json(&render::document(&tree)),
+        Format::Text => render::text(&tree).iter().try_for_each(output::line),
+        Format::Dot => render::dot(&tree).iter().try_for_each(output::line),
     }
 }

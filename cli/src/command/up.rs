@@ -10,10 +10,10 @@ use crate::local_cluster::{Layout, LocalCluster, NODE_COUNT_MAX};
 use crate::signals::StopSignals;
 use crate::{Failure, output};
 
-/// So many processes may end by themselves within [`RESTARTS_WITHIN`].
+/// The most unexpected exits that are tolerated within [`RESTARTS_WITHIN`].
 const RESTARTS_MAX: usize = 10;
 const RESTARTS_WITHIN: Duration = Duration::from_secs(60);
-const RESTART_PAUSE: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// Arguments of `arqon up`.
 #[derive(Clone, Debug, clap::Args)]
@@ -38,7 +38,7 @@ pub struct UpArgs {
 /// Runs until SIGINT or SIGTERM.
 ///
 /// # Errors
-/// A process does not start, or ends by itself.
+/// A process fails to start, or processes exit too often.
 pub async fn up(args: UpArgs) -> Result<(), Failure> {
     if let (true, Some(data)) = (args.prepare, &args.data) {
         return announce(&Layout::open(data, args.nodes, false)?, &[], args.json);
@@ -64,11 +64,11 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
     result.and(cluster.stop().await)
 }
 
-/// Starts again what ends by itself, as a service manager would, until that happens too often.
+/// Restarts processes that exit, as a service manager would, until that happens too often.
 async fn keep_running(cluster: &mut LocalCluster) -> Failure {
     let mut restarts: VecDeque<Instant> = VecDeque::new();
     loop {
-        let (index, failure) = cluster.ended().await;
+        let (index, failure) = cluster.exited().await;
         if restarts.len() == RESTARTS_MAX && restarts.front().is_some_and(|first| first.elapsed() < RESTARTS_WITHIN) {
             return failure;
         }
@@ -76,8 +76,8 @@ async fn keep_running(cluster: &mut LocalCluster) -> Failure {
             restarts.pop_front();
         }
         restarts.push_back(Instant::now());
-        tracing::warn!("{failure}; starting it again");
-        sleep(RESTART_PAUSE).await;
+        tracing::warn!("{failure}; restarting it");
+        sleep(RESTART_DELAY).await;
         if let Err(failure) = cluster.restart(index) {
             return failure;
         }

@@ -1,9 +1,9 @@
 //! `arqon work`: runs a command for each job of a queue.
 
 mod execution;
+mod idle;
 mod job;
 mod process_group;
-mod quiet;
 mod result_artifacts;
 mod stop;
 
@@ -20,13 +20,13 @@ use tokio::time::sleep;
 use crate::connect::ConnectControl;
 use crate::time::parse_duration;
 use crate::{Failure, output};
-use job::{Outcome, Terms, run_job};
-use quiet::Quiet;
+use idle::IdleTimer;
+use job::{JobSettings, Outcome, run_job};
 pub(super) use result_artifacts::add_to_result;
 use stop::{Signals, Stop};
 
-/// How long the end may wait until jobs are given back. They come again in any case.
-const GIVE_BACK_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long shutdown waits for jobs to be requeued. They are redelivered in any case.
+const REQUEUE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Arguments of `arqon work`.
 #[derive(Clone, Debug, clap::Args)]
@@ -96,7 +96,7 @@ pub struct WorkArgs {
     json: bool,
 }
 
-/// Works until the limit or a signal, then lets running commands end.
+/// Processes jobs until the limit or a signal, then lets running commands finish.
 ///
 /// # Errors
 /// The topic does not exist or its jobs cannot be leased.
@@ -113,7 +113,7 @@ pub async fn work(args: WorkArgs) -> Result<(), Failure> {
 }
 
 async fn worker(client: &Client, args: &WorkArgs) -> Result<Worker, Failure> {
-    // No more are held than may be needed.
+    // Do not lease more jobs than the limit can use.
     let limit = args.limit.unwrap_or(u64::MAX).max(1);
     let options = WorkerOptions {
         group: args.group.clone(),
@@ -128,12 +128,12 @@ async fn worker(client: &Client, args: &WorkArgs) -> Result<Worker, Failure> {
 }
 
 struct Run {
-    terms: Arc<Terms>,
+    settings: Arc<JobSettings>,
     client: Client,
     partition_count: u32,
     worker: Worker,
     jobs: JoinSet<Outcome>,
-    /// Jobs that nobody will work on any more.
+    /// The number of jobs that were acknowledged or dead-lettered.
     ended: u64,
     stop: watch::Sender<Stop>,
 }
@@ -145,40 +145,40 @@ impl Run {
         client.check_worker(&args.topic, &args.group).await?;
         let worker = worker(&client, &args).await?;
         let partition_count = topic.partitions.len() as u32;
-        let terms = Terms { args, results_topic: topic.results_topic, attempts_max: topic.attempts_max };
+        let settings = JobSettings { args, results_topic: topic.results_topic, attempts_max: topic.attempts_max };
         let stop = watch::Sender::new(Stop::No);
-        Ok(Self { terms: Arc::new(terms), client, partition_count, worker, jobs: JoinSet::new(), ended: 0, stop })
+        Ok(Self { settings: Arc::new(settings), client, partition_count, worker, jobs: JoinSet::new(), ended: 0, stop })
     }
 
     async fn until(&mut self, signals: &mut Signals) -> Result<(), Failure> {
-        let limit = self.terms.args.limit.unwrap_or(u64::MAX);
-        let mut quiet = Quiet::new();
+        let limit = self.settings.args.limit.unwrap_or(u64::MAX);
+        let mut idle = IdleTimer::new();
         while self.ended < limit {
-            // No more is started than may still be needed, so that the limit is exact.
+            // Do not start more jobs than are still needed, so that the limit is exact.
             let wanted = self.ended + (self.jobs.len() as u64) < limit
-                && self.jobs.len() < usize::from(self.terms.args.parallelism);
+                && self.jobs.len() < usize::from(self.settings.args.parallelism);
             tokio::select! {
                 () = signals.wait() => return Ok(()),
                 Some(outcome) = self.jobs.join_next() => {
-                    quiet.ended(outcome.as_ref().ok().and_then(|outcome| outcome.again));
-                    self.ended += u64::from(tell(&self.terms.args, outcome)?);
+                    idle.ended(outcome.as_ref().ok().and_then(|outcome| outcome.retry_in));
+                    self.ended += u64::from(report(&self.settings.args, outcome)?);
                 }
-                is_empty = quiet.comes(&self.client, &self.terms.args, self.partition_count),
-                    if self.terms.args.until_empty && self.jobs.is_empty() =>
+                is_empty = idle.wait_empty(&self.client, &self.settings.args, self.partition_count),
+                    if self.settings.args.until_empty && self.jobs.is_empty() =>
                 {
                     if is_empty {
                         return Ok(());
                     }
-                    quiet.ended(None);
+                    idle.ended(None);
                 }
                 job = self.worker.next(), if wanted => match job {
                     Ok(Some(job)) => {
-                        let (terms, stop) = (self.terms.clone(), self.stop.subscribe());
-                        self.jobs.spawn(async move { run_job(job, &terms, stop).await });
+                        let (settings, stop) = (self.settings.clone(), self.stop.subscribe());
+                        self.jobs.spawn(async move { run_job(job, &settings, stop).await });
                     }
                     Ok(None) => return Ok(()),
-                    // The worker goes on by itself once the partition can be asked again.
-                    Err(error) if error.is_transient() => tracing::warn!(%error, "no jobs for now"),
+                    // The worker recovers by itself once the partition is available again.
+                    Err(error) if error.is_transient() => tracing::warn!(%error, "cannot lease jobs; retrying"),
                     Err(error) => return Err(error.into()),
                 },
             }
@@ -186,23 +186,23 @@ impl Run {
         Ok(())
     }
 
-    /// Takes no more jobs and lets the running commands end for a while; one more signal kills them.
+    /// Stops leasing jobs, and gives running commands a grace period to finish. A second signal kills them.
     async fn drain(&mut self, signals: &mut Signals) -> Result<(), Failure> {
-        let args = &self.terms.args;
+        let args = &self.settings.args;
         let mut result = Ok(());
-        let mut unseen = pin!(self.worker.stop(GIVE_BACK_TIMEOUT));
-        let mut patience = pin!(sleep(args.drain.unwrap_or(args.timeout)));
-        let (mut has_unseen, mut is_patient) = (true, true);
-        while has_unseen || !self.jobs.is_empty() {
+        let mut prefetched = pin!(self.worker.stop(REQUEUE_TIMEOUT));
+        let mut grace_period = pin!(sleep(args.drain.unwrap_or(args.timeout)));
+        let (mut has_prefetched, mut in_grace_period) = (true, true);
+        while has_prefetched || !self.jobs.is_empty() {
             tokio::select! {
-                Some(outcome) = self.jobs.join_next() => result = result.and(tell(args, outcome).map(drop)),
-                _ = &mut unseen, if has_unseen => has_unseen = false,
-                () = &mut patience, if is_patient => {
-                    is_patient = false;
+                Some(outcome) = self.jobs.join_next() => result = result.and(report(args, outcome).map(drop)),
+                _ = &mut prefetched, if has_prefetched => has_prefetched = false,
+                () = &mut grace_period, if in_grace_period => {
+                    in_grace_period = false;
                     self.stop.send_replace(Stop::End);
                 }
                 () = signals.wait() => {
-                    (has_unseen, is_patient) = (false, false);
+                    (has_prefetched, in_grace_period) = (false, false);
                     self.stop.send_replace(Stop::Kill);
                 }
             }
@@ -211,9 +211,9 @@ impl Run {
     }
 }
 
-/// Prints what became of a job; says whether anybody will work on it again.
-fn tell(args: &WorkArgs, outcome: Result<Outcome, JoinError>) -> Result<bool, Failure> {
-    let outcome = outcome.map_err(|error| Failure::failed(format!("a job's task ended: {error}")))?;
+/// Prints the outcome of an attempt. Returns whether the job is finished for good.
+fn report(args: &WorkArgs, outcome: Result<Outcome, JoinError>) -> Result<bool, Failure> {
+    let outcome = outcome.map_err(|error| Failure::failed(format!("a job's task failed: {error}")))?;
     let Outcome { partition, offset, attempt, settled, ended, detail, stored, denied, .. } = outcome;
     if args.json {
         output::json(&serde_json::json!({

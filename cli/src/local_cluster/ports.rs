@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use crate::Failure;
 
-/// Where the first node of `arqon up` goes when those ports are free.
+/// The base port of the first node of `arqon up`, if those ports are free.
 pub const BASE_DEFAULT: u16 = 7700;
 /// From the client port to the control plane.
 pub const CONTROL_STEP: u16 = 5;
@@ -70,7 +70,7 @@ impl Ports {
 
     /// Whether all ports are free right now.
     fn free(self) -> bool {
-        // All are held together, so that a port that two steps share would show.
+        // Hold all listeners at once, to detect two steps that share a port.
         let held: Option<Vec<TcpListener>> = STEPS.iter().map(|step| listen(self.base + step)).collect();
         held.is_some()
     }
@@ -84,7 +84,7 @@ fn listen(port: u16) -> Option<TcpListener> {
     TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()
 }
 
-/// Ports for `count` nodes: the default ones when `prefer_default` and all are free, else any.
+/// Finds ports for `count` nodes: the default ones if `prefer_default` is set and all are free, otherwise random ones.
 ///
 /// # Errors
 /// No free ports were found.
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_server_gets_a_port_of_its_own() {
+    fn every_server_gets_a_distinct_port() {
         let nodes = find(5, false).unwrap();
         let all: HashSet<String> = nodes
             .iter()
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_port_is_passed_over() {
+    fn a_port_in_use_is_skipped() {
         let ports = find(1, false).unwrap()[0];
         let _held = TcpListener::bind(ports.control()).unwrap();
         assert!(!ports.free());

@@ -24,20 +24,20 @@ use crate::Failure;
 const READY_LINE_SIZE_MAX: u64 = 64 << 10;
 /// How much of a log's end is shown when its child fails, in bytes.
 const LOG_TAIL_SIZE: u64 = 4 << 10;
-/// How long a child may take to stop after SIGTERM: on a slow disk or a busy machine it takes long to hand over what
-/// it leads and to bring everything to the disk, and a child that is killed has done neither.
+/// How long a child may take to stop after SIGTERM. On a slow disk or a busy machine, transferring leadership and
+/// flushing take long, and killing the child would skip both.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Makes the kernel kill this process when its parent dies.
 ///
 /// # Errors
-/// The parent is not (or no longer) the process `parent`, or the kernel refuses.
+/// `parent` is no longer the parent process, or the system call fails.
 pub fn die_with_parent(parent: u32) -> Result<(), Failure> {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
-        .map_err(|error| Failure::failed(format!("parent-death signal: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot set the parent-death signal: {error}")))?;
     // The parent may have died before the line above.
     let now = rustix::process::getppid().map(|pid| pid.as_raw_nonzero().get().unsigned_abs());
-    if now == Some(parent) { Ok(()) } else { Err(Failure::failed(format!("the parent process {parent} has ended"))) }
+    if now == Some(parent) { Ok(()) } else { Err(Failure::failed(format!("the parent process {parent} has exited"))) }
 }
 
 /// One child. Dropping it kills it.
@@ -50,10 +50,10 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts this program with `args`. Its standard error is appended to `log`.
+    /// Starts this binary with `args`. Its standard error is appended to `log`.
     ///
     /// # Errors
-    /// The log cannot be opened or the process not be started.
+    /// The log cannot be opened, or the process cannot be started.
     pub fn spawn(name: &str, args: &[impl AsRef<OsStr>], log: &Path) -> Result<Self, Failure> {
         let failed = |error: io::Error| Failure::failed(format!("cannot start {name}: {error}"));
         let stderr = open_log(log).map_err(failed)?;
@@ -76,7 +76,7 @@ impl Process {
     /// Waits for the line of JSON that the child prints when it is ready.
     ///
     /// # Errors
-    /// The child ended or was not ready within `limit`: the last line that it logged.
+    /// The child exited or was not ready within `limit`. The error includes its last log line.
     pub async fn ready(&mut self, limit: Duration) -> Result<Value, Failure> {
         let mut text = String::new();
         let read = async {
@@ -96,10 +96,10 @@ impl Process {
         self.child.id()
     }
 
-    /// Sends a signal; a child that has ended is left alone.
+    /// Sends a signal, unless the child has already exited.
     ///
     /// # Errors
-    /// The kernel refuses.
+    /// The system call fails.
     pub fn signal(&self, signal: Signal) -> Result<(), Failure> {
         let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
         let Some(pid) = pid else { return Ok(()) };
@@ -110,7 +110,7 @@ impl Process {
     /// Kills with SIGKILL and waits until the process is gone.
     ///
     /// # Errors
-    /// The kernel refuses.
+    /// The system call fails.
     pub async fn kill(&mut self) -> Result<(), Failure> {
         self.child.kill().await.map_err(|error| Failure::failed(format!("cannot kill {}: {error}", self.name)))
     }
@@ -118,17 +118,17 @@ impl Process {
     /// Stops with SIGTERM, or SIGKILL when that takes too long.
     ///
     /// # Errors
-    /// It did not stop by itself, or ended with an error.
+    /// It had to be killed, or exited with an error.
     pub async fn stop(&mut self) -> Result<(), Failure> {
         if matches!(self.child.try_wait(), Ok(Some(status)) if status.signal() == Some(Signal::KILL.as_raw())) {
-            // Somebody has killed it, and it was to be started again.
+            // It was killed from outside, and had not been restarted yet.
             return Ok(());
         }
         self.signal(Signal::TERM)?;
         match timeout(STOP_TIMEOUT, self.child.wait()).await {
-            // One that has only just begun does not listen for the signal yet, and ends by it.
+            // A child that has only just started has no signal handler yet, and is terminated by the signal.
             Ok(Ok(status)) if status.success() || status.signal() == Some(Signal::TERM.as_raw()) => Ok(()),
-            Ok(Ok(status)) => Err(self.failure(&format!("ended with {status}"))),
+            Ok(Ok(status)) => Err(self.failure(&format!("exited with {status}"))),
             Ok(Err(error)) => Err(self.failure(&error.to_string())),
             Err(_) => {
                 self.kill().await?;
@@ -137,12 +137,12 @@ impl Process {
         }
     }
 
-    /// Waits until the process ends by itself, and says how.
-    pub async fn ended(&mut self) -> Failure {
+    /// Waits until the process exits, and describes how.
+    pub async fn exited(&mut self) -> Failure {
         match self.child.wait().await {
-            // Killed: its log does not say why.
-            Ok(status) if status.code().is_none() => Failure::failed(format!("{} ended with {status}", self.name)),
-            Ok(status) => self.failure(&format!("ended with {status}")),
+            // It was killed by a signal, so its log does not show why.
+            Ok(status) if status.code().is_none() => Failure::failed(format!("{} exited with {status}", self.name)),
+            Ok(status) => self.failure(&format!("exited with {status}")),
             Err(error) => self.failure(&error.to_string()),
         }
     }

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
-/// For so long after a line the same ones are only counted.
+/// For this long after a line is written, its repeats are only counted.
 const PERIOD: Duration = Duration::from_secs(60);
-/// Lines that are remembered; beyond them each is told.
+/// The most distinct lines that are tracked. Further lines are always written.
 const LINE_COUNT_MAX: usize = 1_000;
 
 /// Standard error, without repeated lines.
@@ -22,15 +22,15 @@ pub(super) struct Repeats(Arc<Mutex<Lines>>);
 
 #[derive(Default)]
 struct Lines {
-    /// By what they say.
+    /// Keyed by the hash of the line without its timestamp.
     seen: HashMap<u64, Seen>,
-    /// Whether somebody will tell the counts.
+    /// Whether a thread is running that will write the counts.
     is_watched: bool,
 }
 
 struct Seen {
     since: Instant,
-    /// Those that were not told, and the last of them.
+    /// The number of suppressed repeats. `last` is the most recent one.
     count: u64,
     last: Vec<u8>,
 }
@@ -40,7 +40,7 @@ impl Repeats {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells the counts when their time has come, until there are none.
+    /// Writes the counts as they come due, until none are left.
     fn watch(self) {
         loop {
             thread::sleep(PERIOD / 4);
@@ -55,7 +55,7 @@ impl Repeats {
 }
 
 impl Lines {
-    /// Whether to write this line, which is remembered.
+    /// Records a line, and returns whether to write it.
     fn is_new(&mut self, line: &[u8], now: Instant) -> bool {
         let mut hash = DefaultHasher::new();
         without_time(line).hash(&mut hash);
@@ -76,7 +76,7 @@ impl Lines {
         true
     }
 
-    /// The last of each line whose time is over, with the number of those that were not told.
+    /// For each line whose period has elapsed, its last repeat with the number of suppressed repeats.
     fn due(&mut self, now: Instant) -> Vec<u8> {
         let mut out = Vec::new();
         for seen in self.seen.values_mut().filter(|seen| seen.count > 0 && now >= seen.since + PERIOD) {
@@ -87,7 +87,7 @@ impl Lines {
     }
 }
 
-/// Both as text and as JSON a line begins with its time.
+/// In both text and JSON format, a line starts with its timestamp.
 fn without_time(line: &[u8]) -> &[u8] {
     let end = line.iter().position(|byte| matches!(byte, b' ' | b','));
     &line[end.unwrap_or(0)..]
@@ -101,9 +101,9 @@ fn with_count(line: &[u8], count: u64) -> Vec<u8> {
     }
 }
 
-/// For one event, which comes in one piece.
+/// The writer for one log event, which arrives in a single `write`.
 pub(super) struct Line<'a> {
-    /// `None`: every one is written.
+    /// `None` if repeats are not suppressed.
     repeats: Option<&'a Repeats>,
 }
 
@@ -134,7 +134,7 @@ impl<'a> MakeWriter<'a> for Repeats {
         Line { repeats: Some(self) }
     }
 
-    /// Who asks for details wants them all.
+    /// Debug and trace lines are never suppressed.
     fn make_writer_for(&'a self, of: &Metadata<'_>) -> Line<'a> {
         Line { repeats: (*of.level() <= Level::INFO).then_some(self) }
     }
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_that_comes_again_is_counted() {
+    fn a_repeated_line_is_counted() {
         let (mut lines, start) = (Lines::default(), Instant::now());
         let after = |seconds| start + Duration::from_secs(seconds);
         assert!(lines.is_new(b"10:00:00Z  WARN refused client=a\n", start));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_stays_one() {
+    fn a_json_line_stays_valid_with_a_count() {
         let (mut lines, start) = (Lines::default(), Instant::now());
         assert!(lines.is_new(b"{\"timestamp\":\"1\",\"level\":\"WARN\"}\n", start));
         assert!(!lines.is_new(b"{\"timestamp\":\"2\",\"level\":\"WARN\"}\n", start));

@@ -1,11 +1,11 @@
-//! Files and pipes that are too large for an event.
+//! `arqon artifact`: files and pipes that are too large for an event.
 
 use std::fs;
 
 use crate::running::{Cluster, arqon, documents, fail, run, succeed};
 
 #[test]
-fn a_command_gets_the_file_that_its_job_names() {
+fn a_command_can_download_the_artifact_of_its_job() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "demo.jobs"]), b"");
@@ -15,7 +15,7 @@ fn a_command_gets_the_file_that_its_job_names() {
     fs::write(&source, &content).unwrap();
     let name = succeed(&mut cluster.arqon(&["artifact", "put", "demo.jobs", source.to_str().unwrap()]), b"");
     let piped = succeed(&mut cluster.arqon(&["artifact", "put", "demo.jobs", "-"]), &content);
-    assert_eq!(piped, name, "the same content has one name");
+    assert_eq!(piped, name, "identical content gets the same name");
 
     succeed(&mut cluster.arqon(&["publish", "demo.jobs", "--artifact", &name]), b"count\n");
     let exec = "echo $ARQON_JOB_ARTIFACTS";
@@ -39,7 +39,7 @@ fn a_command_gets_the_file_that_its_job_names() {
 }
 
 #[test]
-fn a_command_with_the_workers_token_answers_with_an_artifact_that_its_result_names() {
+fn a_command_with_pass_token_uploads_an_artifact_that_its_result_references() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "demo.jobs"]), b"");
@@ -49,7 +49,7 @@ fn a_command_with_the_workers_token_answers_with_an_artifact_that_its_result_nam
     let exec = format!(
         "{program} artifact get $ARQON_JOB_ARTIFACTS | tr a-z A-Z | {program} artifact put demo.jobs - >&2 && printf there"
     );
-    // The command learns of the token and of the server from the worker's flags as well.
+    // The token and the server are passed on even if the worker got them from flags.
     let token = folder.path().join("token");
     fs::write(&token, cluster.text("token")).unwrap();
     let (token, server) = (token.to_str().unwrap(), cluster.text("server"));
@@ -71,7 +71,7 @@ fn a_command_with_the_workers_token_answers_with_an_artifact_that_its_result_nam
 }
 
 #[test]
-fn what_is_larger_than_the_limit_is_refused_before_it_takes_the_room_of_others() {
+fn an_artifact_over_the_size_limit_is_rejected_before_it_evicts_others() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "demo.jobs"]), b"");

@@ -1,4 +1,4 @@
-//! What `arqon work` makes of jobs when it comes and goes, and when they fail.
+//! How `arqon work` counts attempts when workers restart and when jobs fail.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,13 +8,13 @@ use std::time::Duration;
 use super::running::{Cluster, eventually, fail, succeed};
 use super::topics::content;
 
-/// Nothing takes so long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Generous, even for a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The story: each deploy stops the workers of a queue and starts new ones, some are killed. A job has as many attempts as
-/// commands were run for it, and only one for which all were run is dead-lettered.
+/// Each deploy stops a queue's workers and starts new ones, and some are killed. A job uses one attempt per command
+/// that ran for it, and is only dead-lettered once all its attempts have run.
 #[test]
-fn workers_that_come_and_go_use_up_the_attempts_that_they_begin() {
+fn restarting_workers_use_only_the_attempts_that_they_start() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("data"));
     succeed(&mut cluster.arqon(&["topic", "create", "a.jobs", "--attempts-max", "3"]), b"");
@@ -22,25 +22,25 @@ fn workers_that_come_and_go_use_up_the_attempts_that_they_begin() {
     succeed(&mut cluster.arqon(&["publish", "a.jobs"]), jobs.as_bytes());
     for _ in 0..6 {
         let args = ["work", "a.jobs", "--group", "g", "--limit", "1", "--parallelism", "4", "--exec", "cat"];
-        let told = succeed(&mut cluster.arqon(&args), b"");
-        assert!(told.contains("attempt 1: done"), "{told}");
+        let reported = succeed(&mut cluster.arqon(&args), b"");
+        assert!(reported.contains("attempt 1: done"), "{reported}");
     }
-    // These end with their worker, which is killed or told to stop at once.
-    let begun = folder.path().join("begun");
+    // These commands run until their worker exits. The worker is killed or stopped immediately.
+    let started = folder.path().join("begun");
     let wait = "while kill -0 $PPID 2>/dev/null; do sleep 0.05; done; exit 1";
-    let exec = format!("echo $ARQON_JOB_OFFSET $ARQON_JOB_ATTEMPT >> {}; {wait}", begun.display());
+    let exec = format!("echo $ARQON_JOB_OFFSET $ARQON_JOB_ATTEMPT >> {}; {wait}", started.display());
     let lines =
-        || -> Vec<String> { fs::read_to_string(&begun).unwrap_or_default().lines().map(str::to_owned).collect() };
+        || -> Vec<String> { fs::read_to_string(&started).unwrap_or_default().lines().map(str::to_owned).collect() };
     for round in 1..=8 {
         let args = ["work", "a.jobs", "--group", "g", "--lease", "1s", "--parallelism", "1", "--exec", &exec];
         let mut worker = cluster.arqon(&args).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-        eventually("a command runs", PATIENCE, || lines().len() >= round);
+        eventually("a command runs", TIMEOUT, || lines().len() >= round);
         if round % 2 == 0 {
             worker.kill().unwrap();
         }
         let pid = rustix::process::Pid::from_child(&worker);
-        eventually("the worker ends", PATIENCE, || {
-            // The first signal lets the commands end, which these never do; the next one kills them.
+        eventually("the worker exits", TIMEOUT, || {
+            // The first signal waits for the commands, which never finish here. The second kills them.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
             worker.try_wait().unwrap().is_some()
         });
@@ -54,11 +54,11 @@ fn workers_that_come_and_go_use_up_the_attempts_that_they_begin() {
     }
     let args = ["work", "a.jobs", "--group", "g", "--parallelism", "4", "--exec", "cat"];
     let mut worker = cluster.arqon(&args).stdout(Stdio::null()).spawn().unwrap();
-    eventually("every job has its result", PATIENCE, || content(&cluster, "a.results").len() == 30);
+    eventually("every job has its result", TIMEOUT, || content(&cluster, "a.results").len() == 30);
     worker.kill().unwrap();
     worker.wait().unwrap();
     for letter in content(&cluster, "a.jobs.dead") {
-        // A first crash on the last attempt earns one more.
+        // A first crash on the last attempt grants one extra attempt.
         assert!((3..=4).contains(&counts[&letter["cause"]["offset"].to_string()]), "{letter}");
         let reason = letter["headers"]["arqonbus-dead-reason"].as_str().unwrap();
         assert!(reason.contains("fell silent") || reason.contains("dropped by its worker"), "{reason}");
@@ -84,7 +84,7 @@ fn only_the_job_that_kills_its_worker_is_dead_lettered() {
     let args = ["work", "a.jobs", "--group", "g", "--lease", "3s", "--parallelism", "5", "--exec", &exec];
     let start = || cluster.arqon(&args).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let mut worker = start();
-    eventually("every job has its result", PATIENCE, || {
+    eventually("every job has its result", TIMEOUT, || {
         if worker.try_wait().unwrap().is_some() {
             worker = start();
         }
@@ -98,7 +98,7 @@ fn only_the_job_that_kills_its_worker_is_dead_lettered() {
 }
 
 #[test]
-fn a_dead_letter_says_how_the_command_failed_each_time() {
+fn a_dead_letter_records_the_failure_of_each_attempt() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "a.jobs", "--attempts-max", "2"]), b"");
@@ -106,14 +106,15 @@ fn a_dead_letter_says_how_the_command_failed_each_time() {
     let exec = "read job; [ $job = good ] && exit; echo no paint in attempt $ARQON_JOB_ATTEMPT >&2; kill -9 $$";
     let args = ["work", "a.jobs", "--group", "g", "--retry-delay", "10ms", "--exec", exec];
     let mut worker = cluster.arqon(&args).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    eventually("both jobs have a result", PATIENCE, || content(&cluster, "a.results").len() == 2);
+    eventually("both jobs have a result", TIMEOUT, || content(&cluster, "a.results").len() == 2);
     worker.kill().unwrap();
     worker.wait().unwrap();
     let letter = &content(&cluster, "a.jobs.dead")[0];
     let reason = letter["headers"]["arqonbus-dead-reason"].as_str().unwrap();
     for attempt in 1..=2 {
-        let said = format!("attempt {attempt}: the command failed: signal: 9 (SIGKILL): no paint in attempt {attempt}");
-        assert!(reason.contains(&said), "{reason}");
+        let expected =
+            format!("attempt {attempt}: the command failed: signal: 9 (SIGKILL): no paint in attempt {attempt}");
+        assert!(reason.contains(&expected), "{reason}");
     }
     let results = content(&cluster, "a.results");
     assert!(results.iter().any(|result| result["payload"].as_str().unwrap().contains(reason)), "{results:?}");
@@ -121,22 +122,20 @@ fn a_dead_letter_says_how_the_command_failed_each_time() {
 }
 
 #[test]
-fn whoever_makes_a_topic_of_jobs_is_told_what_becomes_of_those_that_nobody_works_on() {
+fn topic_commands_show_what_retention_does_with_unprocessed_jobs() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     let create = |more: &[&str]| succeed(cluster.arqon(&["topic", "create"]).args(more), b"");
-    assert!(create(&["a.jobs"]).contains("nobody has worked on are dropped after 7days"));
-    assert!(!create(&["a.events"]).contains("nobody"));
+    assert!(create(&["a.jobs"]).contains("unprocessed jobs are dropped after 7d"));
+    assert!(!create(&["a.events"]).contains("unprocessed"));
     let limited = ["b.jobs", "--retention", "0s", "--retention-bytes", "5000000"];
-    assert!(create(&limited).contains("kept when 5000000 bytes are reached, and new ones refused"));
+    assert!(create(&limited).contains("kept at the size limit of 5000000 bytes, where new jobs are rejected"));
     let describe = || succeed(&mut cluster.arqon(&["topic", "describe", "b.jobs"]), b"");
-    assert!(describe().contains("kept when 5000000 bytes are reached"));
+    assert!(describe().contains("kept at the size limit of 5000000 bytes"));
     succeed(&mut cluster.arqon(&["topic", "alter", "b.jobs", "--unworked-jobs", "drop"]), b"");
-    assert!(describe().contains("dropped when 5000000 bytes are reached"));
-    assert!(
-        create(&["c.jobs", "--retention-bytes", "5000000", "--unworked-jobs", "drop"]).contains("; they are dropped")
-    );
-    let refused = fail(&mut cluster.arqon(&["topic", "create", "b.events", "--unworked-jobs", "drop"]), b"", 2);
-    assert!(refused.contains("--unworked-jobs"), "{refused}");
+    assert!(describe().contains("dropped at the size limit of 5000000 bytes"));
+    assert!(create(&["c.jobs", "--retention-bytes", "5000000", "--unworked-jobs", "drop"]).contains(", and dropped"));
+    let rejected = fail(&mut cluster.arqon(&["topic", "create", "b.events", "--unworked-jobs", "drop"]), b"", 2);
+    assert!(rejected.contains("--unworked-jobs"), "{rejected}");
     cluster.stop();
 }

@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 use crate::running::{Cluster, arqon, documents, eventually, fail, succeed};
 use crate::topics::content;
 
-/// The least that a segment may be told to have.
+/// The smallest allowed segment size.
 const SMALL: &str = "4096";
 
 fn publish(cluster: &Cluster, topic: &str, range: Range<u32>) {
-    // Wide enough that fifty of them are more than two small segments.
+    // Large enough that fifty events fill more than two small segments.
     let lines: String = range.clone().map(|number| format!("event {number:0200}\n")).collect();
     let key = format!("key-{}", range.start);
     succeed(&mut cluster.arqon(&["publish", topic, "--key", &key, "--schema", "a.b.v1"]), lines.as_bytes());
@@ -28,7 +28,7 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     fs::write(path, bytes).unwrap();
 }
 
-/// A directory with a backup, or for one.
+/// A backup directory.
 struct Backup(PathBuf);
 
 impl Backup {
@@ -54,9 +54,9 @@ impl Backup {
         self.0.join(segment["file"].as_str().unwrap())
     }
 
-    /// The files of all partitions, each with what tells it from another one of that name.
+    /// The files of all partitions, with their inode numbers to detect replaced files.
     fn files(&self) -> Vec<(PathBuf, u64)> {
-        // One without events has no directory.
+        // A partition without events has no directory.
         let folders = (0..3).filter_map(|number| fs::read_dir(self.0.join(format!("partition-{number}"))).ok());
         let entries = folders.flatten().map(|entry| entry.unwrap());
         let mut files: Vec<_> = entries.map(|entry| (entry.path(), entry.metadata().unwrap().ino())).collect();
@@ -64,23 +64,23 @@ impl Backup {
         files
     }
 
-    /// Runs `arqon topic backup`; its document.
+    /// Runs `arqon topic backup`, and returns its JSON output.
     fn run(&self, cluster: &Cluster, topic: &str) -> Value {
         let args = ["topic", "backup", topic, "--out", &self.text(), "--segment-size", SMALL, "--json"];
         documents(&mut cluster.arqon(&args), b"").remove(0)
     }
 
-    /// The error of one that must end with `code`.
-    fn refused(&self, cluster: &Cluster, topic: &str, code: i32) -> String {
+    /// Runs a backup that must exit with `code`, and returns its error.
+    fn rejected(&self, cluster: &Cluster, topic: &str, code: i32) -> String {
         fail(&mut cluster.arqon(&["topic", "backup", topic, "--out", &self.text()]), b"", code)
     }
 
-    /// Runs `arqon topic restore`; its document.
+    /// Runs `arqon topic restore`, and returns its JSON output.
     fn restore(&self, cluster: &Cluster, name: &str) -> Value {
         documents(&mut cluster.arqon(&["topic", "restore", &self.text(), "--as", name, "--json"]), b"").remove(0)
     }
 
-    /// The error of one that must not make the topic.
+    /// Runs a restore that must fail without creating the topic, and returns its error.
     fn not_restored(&self, cluster: &Cluster, name: &str) -> String {
         let error = fail(&mut cluster.arqon(&["topic", "restore", &self.text(), "--as", name]), b"", 1);
         fail(&mut cluster.arqon(&["topic", "describe", name]), b"", 1);
@@ -88,10 +88,10 @@ impl Backup {
     }
 }
 
-/// The story: a topic is backed up, used, and backed up again to the same place, which takes what is
-/// new; each time it is made again of the backup under another name.
+/// A topic is backed up, written to, and backed up incrementally to the same directory. After each backup it is
+/// restored under another name.
 #[test]
-fn a_backup_brings_back_every_event_in_its_place() {
+fn a_restore_reproduces_every_event_at_its_offset() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     let backup = Backup(folder.path().join("backups/a"));
@@ -100,26 +100,26 @@ fn a_backup_brings_back_every_event_in_its_place() {
         publish(&cluster, "a.events", start..start + 100);
     }
     succeed(&mut cluster.arqon(&["publish", "a.events", "--whole"]), &[0xff, b'\n', 0]);
-    let told = backup.run(&cluster, "a.events");
-    assert_eq!((&told["events"], &told["segments_kept"]), (&401.into(), &0.into()));
+    let reported = backup.run(&cluster, "a.events");
+    assert_eq!((&reported["events"], &reported["segments_kept"]), (&401.into(), &0.into()));
     let before = content(&cluster, "a.events");
     assert_eq!(backup.restore(&cluster, "b.events")["written"], 401);
     assert_eq!(content(&cluster, "b.events"), before);
 
-    as_written_by_name(&backup);
+    remove_topic_id(&backup);
     publish(&cluster, "a.events", 400..450);
     let old: Vec<Vec<Value>> = (0..3).map(|partition| backup.segments(partition)).collect();
-    let told = backup.run(&cluster, "a.events");
-    assert_eq!(told["events"], 451);
+    let reported = backup.run(&cluster, "a.events");
+    assert_eq!(reported["events"], 451);
     let changed: Vec<usize> = (0..3).filter(|partition| backup.segments(*partition) != old[*partition]).collect();
     assert_eq!(changed.len(), 1, "all new events have one key");
     let now = backup.segments(changed[0]);
-    // At most the last one, which was not full, is written again.
+    // At most the last segment, which was not full, is rewritten.
     let kept = old[changed[0]].len().saturating_sub(1);
     assert_eq!(now[..kept], old[changed[0]][..kept]);
     let before = content(&cluster, "a.events");
-    let told = backup.restore(&cluster, "b.events");
-    assert_eq!((&told["events"], &told["written"]), (&451.into(), &50.into()));
+    let reported = backup.restore(&cluster, "b.events");
+    assert_eq!((&reported["events"], &reported["written"]), (&451.into(), &50.into()));
     assert_eq!(content(&cluster, "b.events"), before);
     assert_eq!(backup.restore(&cluster, "b.events")["written"], 0, "a second restore writes nothing");
     assert_eq!(content(&cluster, "b.events").len(), 451);
@@ -128,8 +128,8 @@ fn a_backup_brings_back_every_event_in_its_place() {
 
     // Without anything new, nothing changes.
     let (manifest, files) = (backup.manifest(), backup.files());
-    let told = backup.run(&cluster, "a.events");
-    assert_eq!((&told["events"], &told["segments_written"]), (&451.into(), &0.into()));
+    let reported = backup.run(&cluster, "a.events");
+    assert_eq!((&reported["events"], &reported["segments_written"]), (&451.into(), &0.into()));
     assert_eq!((backup.manifest(), backup.files()), (manifest, files));
 
     // Another topic's events are not mixed with those of the backup.
@@ -140,10 +140,10 @@ fn a_backup_brings_back_every_event_in_its_place() {
     cluster.stop();
 }
 
-/// The story: the power goes while the last segment is written, and again when it has its name and the
-/// manifest does not list it yet; then a disk flips a bit. The backup goes on each time.
+/// Power is lost while the last segment is written, and again after it is renamed but before the manifest lists it.
+/// Then the disk flips a bit. The backup resumes each time.
 #[test]
-fn a_backup_that_was_interrupted_or_damaged_goes_on_with_what_stands() {
+fn an_interrupted_or_damaged_backup_resumes_from_its_intact_segments() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     let backup = Backup(folder.path().join("a"));
@@ -172,10 +172,10 @@ fn a_backup_that_was_interrupted_or_damaged_goes_on_with_what_stands() {
         change(&last);
         let error = backup.not_restored(&cluster, "b.events");
         assert!(error.contains("manifest.json") && error.contains("not finished"), "{error}");
-        let told = backup.run(&cluster, "a.events");
-        assert_eq!((&told["segments_kept"], &told["segments_written"]), (&(count - 1).into(), &1.into()));
-        assert_eq!((&told["events"], &told["damaged"]), (&250.into(), &json!([])));
-        assert_eq!(backup.files()[..count - 1], files[..count - 1], "what stood was not touched");
+        let reported = backup.run(&cluster, "a.events");
+        assert_eq!((&reported["segments_kept"], &reported["segments_written"]), (&(count - 1).into(), &1.into()));
+        assert_eq!((&reported["events"], &reported["damaged"]), (&250.into(), &json!([])));
+        assert_eq!(backup.files()[..count - 1], files[..count - 1], "intact segments were not touched");
         assert_eq!(backup.files().len(), count, "nothing of the interrupted run is left");
         assert_eq!(backup.segments(0), segments);
     };
@@ -187,7 +187,7 @@ fn a_backup_that_was_interrupted_or_damaged_goes_on_with_what_stands() {
     backup.restore(&cluster, "b.events");
     assert_eq!(content(&cluster, "b.events"), before);
 
-    // Damage is named, and nothing is published of the backup.
+    // The damaged file is named, and nothing is restored.
     let damaged = backup.path(&segments[1]);
     let name = damaged.display().to_string();
     let changes: [fn(&mut Vec<u8>); 3] = [
@@ -202,9 +202,9 @@ fn a_backup_that_was_interrupted_or_damaged_goes_on_with_what_stands() {
         let error = backup.not_restored(&cluster, "c.events");
         assert!(error.contains(&name), "{error}");
         let args = ["topic", "backup", "a.events", "--out", &backup.text()];
-        let told = succeed(&mut cluster.arqon(&args), b"");
-        assert!(told.contains(&format!("written again: {name}")), "{told}");
-        assert!(told.contains(&format!("{} kept, 1 written", count - 1)), "{told}");
+        let reported = succeed(&mut cluster.arqon(&args), b"");
+        assert!(reported.contains(&format!("rewriting {name}")), "{reported}");
+        assert!(reported.contains(&format!("{} kept, 1 written", count - 1)), "{reported}");
         assert_eq!(backup.segments(0), segments);
     }
     fs::remove_file(&damaged).unwrap();
@@ -212,7 +212,7 @@ fn a_backup_that_was_interrupted_or_damaged_goes_on_with_what_stands() {
     assert_eq!(backup.run(&cluster, "a.events")["damaged"], json!([segments[1]["file"]]));
     backup.edit_manifest(|manifest| drop(manifest["partitions"][0]["segments"].as_array_mut().unwrap().remove(1)));
     let error = backup.not_restored(&cluster, "c.events");
-    assert!(error.contains(segments[2]["file"].as_str().unwrap()) && error.contains("begins at offset"), "{error}");
+    assert!(error.contains(segments[2]["file"].as_str().unwrap()) && error.contains("starts at offset"), "{error}");
     backup.edit_manifest(|manifest| {
         manifest["partitions"][0]["segments"].as_array_mut().unwrap().insert(1, segments[1].clone());
     });
@@ -226,7 +226,7 @@ fn size(path: &Path) -> u64 {
 }
 
 #[test]
-fn a_directory_is_the_backup_of_one_topic_alone() {
+fn a_directory_holds_the_backup_of_only_one_topic() {
     let folder = tempfile::tempdir().unwrap();
     let bus = folder.path().join("bus");
     let cluster = Cluster::start(1, &bus);
@@ -237,11 +237,11 @@ fn a_directory_is_the_backup_of_one_topic_alone() {
     }
     backup.run(&cluster, "a.events");
     let manifest = backup.manifest();
-    let refused = |error: String, parts: &[&str]| {
+    let rejected = |error: String, parts: &[&str]| {
         assert!(parts.iter().all(|part| error.contains(part)), "{error}");
         assert_eq!(backup.manifest(), manifest);
     };
-    refused(backup.refused(&cluster, "b.events", 2), &["--out", "topic a.events", "not of topic b.events"]);
+    rejected(backup.rejected(&cluster, "b.events", 2), &["--out", "topic a.events", "not of topic b.events"]);
 
     let key = bus.join("token.pem").display().to_string();
     let args = ["token", "--key", &key, "--tenant", "other", "--subject", "x", "--role", "admin"];
@@ -253,39 +253,39 @@ fn a_directory_is_the_backup_of_one_topic_alone() {
     };
     succeed(&mut as_other(&["topic", "create", "a.events"]), b"");
     let error = fail(&mut as_other(&["topic", "backup", "a.events", "--out", &backup.text()]), b"", 2);
-    refused(error, &["--out", "of tenant local in cluster local", "of tenant other"]);
+    rejected(error, &["--out", "of tenant local in cluster local", "of tenant other"]);
 
-    // A topic that was made anew under the name is another one, whether it is behind the backup or not.
+    // A re-created topic is a different topic, whether or not it is shorter than the backup.
     succeed(&mut cluster.arqon(&["topic", "delete", "a.events"]), b"");
     succeed(&mut cluster.arqon(&["topic", "create", "a.events"]), b"");
     publish(&cluster, "a.events", 0..49);
-    refused(backup.refused(&cluster, "a.events", 2), &["--out", "a topic a.events that was deleted"]);
-    // A cluster that tells no ids leaves it to the events.
-    as_written_by_name(&backup);
+    rejected(backup.rejected(&cluster, "a.events", 2), &["--out", "a topic a.events that was deleted"]);
+    // Without a topic ID, the difference is detected from the events.
+    remove_topic_id(&backup);
     let manifest = backup.manifest();
-    let refused = |error: String, parts: &[&str]| {
+    let rejected = |error: String, parts: &[&str]| {
         assert!(parts.iter().all(|part| error.contains(part)), "{error}");
         assert_eq!(backup.manifest(), manifest);
     };
-    refused(
-        backup.refused(&cluster, "a.events", 1),
+    rejected(
+        backup.rejected(&cluster, "a.events", 1),
         &["a.events/0", "ends at offset 49 and the backup at 50", "--out"],
     );
     publish(&cluster, "a.events", 49..60);
-    refused(backup.refused(&cluster, "a.events", 1), &["a.events/0", "other events than the backup", "--out"]);
+    rejected(backup.rejected(&cluster, "a.events", 1), &["a.events/0", "differs from the backup", "--out"]);
     cluster.stop();
 }
 
-/// The backup as a program wrote it that knew topics by their names alone.
-fn as_written_by_name(backup: &Backup) {
+/// Converts the backup to format version 3, which has no topic ID.
+fn remove_topic_id(backup: &Backup) {
     backup.edit_manifest(|manifest| {
         assert!(manifest.as_object_mut().unwrap().remove("topic_id").is_some());
         manifest["version"] = 3.into();
     });
 }
 
-/// The backup as a program of format `version` wrote it: one file a partition.
-fn as_written_before(backup: &Backup, old: &Backup, version: u32) {
+/// Copies the backup into the legacy format `version`, with one file per partition.
+fn convert_to_legacy(backup: &Backup, old: &Backup, version: u32) {
     fs::create_dir(&old.0).unwrap();
     let mut manifest = backup.manifest();
     let members = manifest.as_object_mut().unwrap();
@@ -321,7 +321,7 @@ fn as_written_before(backup: &Backup, old: &Backup, version: u32) {
 }
 
 #[test]
-fn backups_of_older_programs_are_restored_and_those_of_newer_ones_are_refused() {
+fn legacy_backups_are_restored_and_newer_formats_are_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     let backup = Backup(folder.path().join("a"));
@@ -331,11 +331,11 @@ fn backups_of_older_programs_are_restored_and_those_of_newer_ones_are_refused() 
     backup.run(&cluster, "a.events");
     for version in [1, 2] {
         let old = Backup(folder.path().join(format!("old-{version}")));
-        as_written_before(&backup, &old, version);
+        convert_to_legacy(&backup, &old, version);
         let name = format!("restored-{version}.events");
         assert_eq!(old.restore(&cluster, &name)["written"], 300);
         assert_eq!(content(&cluster, &name), before);
-        let error = old.refused(&cluster, "a.events", 2);
+        let error = old.rejected(&cluster, "a.events", 2);
         assert!(error.contains("--out") && error.contains(&format!("format version {version}")), "{error}");
         let largest =
             (0..2).map(|number| old.0.join(format!("partition-{number}.batches"))).max_by_key(|path| size(path));
@@ -345,21 +345,21 @@ fn backups_of_older_programs_are_restored_and_those_of_newer_ones_are_refused() 
         assert!(error.contains(&path.display().to_string()) && error.contains("byte 0 is damaged"), "{error}");
     }
     backup.edit_manifest(|manifest| manifest["version"] = 5.into());
-    for error in [backup.not_restored(&cluster, "newer.events"), backup.refused(&cluster, "a.events", 1)] {
+    for error in [backup.not_restored(&cluster, "newer.events"), backup.rejected(&cluster, "a.events", 1)] {
         assert!(error.contains("manifest.json") && error.contains("version 5"), "{error}");
     }
     cluster.stop();
 }
 
-/// A job with a time stands twice in the log, and the second place counts: a new topic has to know that they are one.
+/// A scheduled job is in the log twice, and the second copy counts. The restored topic must treat both as one job.
 #[test]
-fn a_restored_job_that_had_waited_for_its_time_is_done_once() {
+fn a_restored_scheduled_job_runs_once() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("data"));
     succeed(&mut cluster.arqon(&["topic", "create", "a.jobs"]), b"");
     let results = succeed(&mut cluster.arqon(&["publish", "a.jobs", "--delay", "100ms"]), b"one\ntwo\n");
     assert!(results.contains("published 2"), "{results}");
-    eventually("both are written again", Duration::from_secs(60), || {
+    eventually("both jobs are rewritten when due", Duration::from_secs(60), || {
         succeed(&mut cluster.arqon(&["consume", "a.jobs", "--from", "earliest", "--stop-at-end"]), b"").lines().count()
             == 4
     });
@@ -367,8 +367,8 @@ fn a_restored_job_that_had_waited_for_its_time_is_done_once() {
     succeed(&mut cluster.arqon(&["topic", "backup", "a.jobs", "--out", &backup]), b"");
     succeed(&mut cluster.arqon(&["topic", "restore", &backup, "--as", "b.jobs"]), b"");
     let work = ["work", "b.jobs", "--group", "g", "--exec", "cat", "--until-empty"];
-    let told = succeed(&mut cluster.arqon(&work), b"");
-    assert_eq!(told.lines().filter(|line| line.ends_with(": done")).count(), 2, "{told}");
+    let reported = succeed(&mut cluster.arqon(&work), b"");
+    assert_eq!(reported.lines().filter(|line| line.ends_with(": done")).count(), 2, "{reported}");
     cluster.stop();
 }
 

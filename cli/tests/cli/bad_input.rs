@@ -1,4 +1,4 @@
-//! Whatever a user gets wrong is answered with one line that names it, and the right exit code.
+//! Every user error produces one line that names the problem, and the right exit code.
 
 use std::fs;
 use std::net::TcpListener;
@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::running::{Cluster, arqon, documents, fail, run, succeed};
 use arqon_proto::{TokenAlgorithm, TokenKeyPair, TokenSigner};
 
-/// A configuration of one node on ports that the system chooses.
+/// A single-node configuration on ephemeral ports.
 fn node_config(folder: &Path, rest: &str) -> String {
     let pair = TokenKeyPair::generate().unwrap();
     fs::write(folder.join("token.pub.pem"), pair.public_key_pem).unwrap();
@@ -26,9 +26,9 @@ fn listen(client: &str) -> String {
 }
 
 #[test]
-fn without_a_server() {
+fn errors_without_a_server_name_the_cause() {
     let folder = tempfile::tempdir().unwrap();
-    // Below the ports that others are given: nobody listens there.
+    // Below the ports that are handed out, so nothing listens there.
     let closed = "127.0.0.1:9".to_owned();
     let notes = folder.path().join("notes.png");
     fs::write(&notes, "no picture").unwrap();
@@ -42,7 +42,7 @@ fn without_a_server() {
         (&["topic", "list", "--server", "127.0.0.1:1"], 1, &["cannot reach the control plane", "127.0.0.1:6"]),
         (&["topic", "list", "--server", "ws://127.0.0.1:7710"], 2, &["ws://127.0.0.1:7710", "--control"]),
         (&["publish", "a.b", "--schema", "nope"], 2, &["schema \"nope\"", "version"]),
-        (&["demo", "--input", &input], 1, &["notes.png", "not a picture"]),
+        (&["demo", "--input", &input], 1, &["notes.png", "not a usable image"]),
         (&["demo", "--input", "/nonexistent"], 1, &["/nonexistent"]),
         (&["log", "verify", &input], 1, &[&input]),
         (&["node", "--config", "/nonexistent.toml"], 1, &["/nonexistent.toml"]),
@@ -61,7 +61,7 @@ fn without_a_server() {
 }
 
 #[test]
-fn a_key_that_nobody_knows() {
+fn an_unknown_config_key_is_named() {
     let folder = tempfile::tempdir().unwrap();
     let path = node_config(folder.path(), "colour = \"red\"");
     let error = fail(&mut arqon(&["node", "--config", &path]), b"", 1);
@@ -70,7 +70,7 @@ fn a_key_that_nobody_knows() {
 }
 
 #[test]
-fn a_port_in_use() {
+fn a_port_in_use_is_named() {
     let folder = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
@@ -79,9 +79,9 @@ fn a_port_in_use() {
     assert!(error.contains(&address) && error.contains("in use"), "{error}");
 }
 
-/// It may be one of a cluster that has lost its disk.
+/// The node may belong to an existing cluster and have lost its disk.
 #[test]
-fn an_empty_data_directory_and_nobody_to_ask() {
+fn an_empty_data_directory_without_peers_requires_bootstrap() {
     let folder = tempfile::tempdir().unwrap();
     let path = node_config(folder.path(), &listen("127.0.0.1:0"));
     let error = fail(&mut arqon(&["node", "--config", &path]), b"", 1);
@@ -89,7 +89,7 @@ fn an_empty_data_directory_and_nobody_to_ask() {
 }
 
 #[test]
-fn a_data_directory_of_somebody_else() {
+fn a_foreign_data_directory_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     let data = Path::new(&cluster.text("data")).join("node-1");
@@ -114,13 +114,13 @@ fn a_data_directory_of_somebody_else() {
 }
 
 #[test]
-fn a_data_directory_of_a_newer_program() {
+fn a_data_directory_of_a_newer_version_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let bus = folder.path().join("bus");
     Cluster::start(1, &bus).stop();
     let identity = bus.join("node-1").join("identity");
     let mut bytes = fs::read(&identity).unwrap();
-    // docs/reference/format.md, sealed blocks: the version stands at byte 8, the CRC-32 in the last four.
+    // docs/reference/format.md, sealed blocks: the version is at byte 8, and the CRC-32 is in the last four bytes.
     bytes[8] = 9;
     let end = bytes.len() - 4;
     let crc = crc32fast::hash(&bytes[..end]).to_le_bytes();
@@ -133,7 +133,7 @@ fn a_data_directory_of_a_newer_program() {
 }
 
 #[test]
-fn against_a_cluster() {
+fn errors_from_a_cluster_include_their_code() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     let error = fail(&mut cluster.arqon(&["publish", "no.such"]), b"x\n", 1);
@@ -143,7 +143,7 @@ fn against_a_cluster() {
     let error = fail(&mut cluster.arqon(&["topic", "create", "a b"]), b"", 1);
     assert!(error.contains("VALIDATION_ERROR") && error.contains("a b"), "{error}");
 
-    // What stands before and after an oversized line is told apart.
+    // The lines before an oversized line are published, and those after it are not.
     succeed(&mut cluster.arqon(&["topic", "create", "a.events"]), b"");
     let error = fail(&mut cluster.arqon(&["topic", "create", "a.events"]), b"", 1);
     assert!(error.contains("ALREADY_EXISTS") && error.contains("a.events"), "{error}");

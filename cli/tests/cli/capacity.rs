@@ -29,7 +29,7 @@ impl Setup {
         Self { config: data.join("node-1.toml"), token, greedy_token }
     }
 
-    /// Runs the node with a hard limit of `file_count` and a soft limit that it could not work with.
+    /// Runs the node with a hard limit of `file_count`, and a soft limit that is too low for it.
     fn node(&self, file_count: u32) -> Command {
         let script = format!("ulimit -S -n 32 && ulimit -H -n {file_count} && exec \"$0\" node --config \"$1\"");
         let mut command = Command::new("sh");
@@ -44,7 +44,7 @@ fn client(node: &Value, token: &str, args: &[&str]) -> Command {
     command
 }
 
-/// The response of the admin port; empty while it does not listen.
+/// The response of the admin port, or an empty string while it is not listening.
 fn get(node: &Value, path: &str) -> String {
     let mut response = String::new();
     if let Ok(mut stream) = TcpStream::connect(node["admin"].as_str().unwrap()) {
@@ -55,7 +55,7 @@ fn get(node: &Value, path: &str) -> String {
 }
 
 #[test]
-fn a_node_refuses_what_it_cannot_hold_and_keeps_serving() {
+fn a_node_rejects_replicas_over_its_file_limit_and_keeps_serving() {
     let folder = tempfile::tempdir().unwrap();
     let setup = Setup::new(folder.path());
     let (role, node) = Role::start(&mut setup.node(256));
@@ -81,10 +81,10 @@ fn a_node_refuses_what_it_cannot_hold_and_keeps_serving() {
     assert!(get(&node, "/readyz").ends_with("\r\nready\n"));
     drop((flood, role));
 
-    // With a lower limit it opens the oldest replicas and says what is wrong. It prints nothing, as it is not ready.
+    // With a lower limit it opens the oldest replicas and reports the problem. It prints nothing, as it is not ready.
     let _role = Role::spawn(&mut setup.node(160));
     let complaint = "the node has 27 partition replicas but can hold 8 under the open-file limit of 160";
-    eventually("the node explains itself", TIMEOUT, || get(&node, "/readyz").contains(complaint));
+    eventually("the node reports the problem", TIMEOUT, || get(&node, "/readyz").contains(complaint));
     succeed(&mut own(&["publish", "mine"]), b"and again\n");
     assert!(run(&mut greedy(&["topic", "delete", "many", "--yes"]), b"").status.success());
     eventually("the node is ready", TIMEOUT, || get(&node, "/readyz").ends_with("\r\nready\n"));

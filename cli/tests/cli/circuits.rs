@@ -1,4 +1,4 @@
-//! `arqon circuit`: the examples with their workers, a circuit's life, and what is said of a wrong file.
+//! `arqon circuit`: the examples with their workers, a circuit's lifecycle, and errors for invalid files.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
-/// The payloads of the first `count` events of a topic, as soon as there are so many.
+/// Waits for the first `count` events of a topic, and returns their payloads.
 fn payloads(cluster: &Cluster, topic: &str, count: usize) -> Vec<Value> {
     documents(&mut cluster.arqon(&["consume", topic, "--from", "earliest", "--limit", &count.to_string()]), b"")
 }
@@ -25,7 +25,7 @@ fn edge(cluster: &Cluster, circuit: &str, name: &str) -> Value {
     edges.iter().find(|edge| edge["name"] == name).unwrap_or_else(|| panic!("{described}")).clone()
 }
 
-/// As docs/guides/circuits.md tells it.
+/// Follows docs/guides/circuits.md.
 #[test]
 fn the_examples_run_with_their_workers() {
     let folder = tempfile::tempdir().unwrap();
@@ -82,7 +82,7 @@ spec:
       when: data.price >= 100
 ";
 
-/// A circuit is made, changed, held up, taken back and deleted, and no order is lost or doubled meanwhile.
+/// A circuit is created, changed, paused, rolled back and deleted, and no order is lost or duplicated.
 #[test]
 fn a_circuit_changes_while_events_flow() {
     let folder = tempfile::tempdir().unwrap();
@@ -104,8 +104,11 @@ fn a_circuit_changes_while_events_flow() {
     order(2, 150);
     assert_eq!(ids(1), [2]);
 
-    let told = apply(&ORDERS.replace(">= 100", ">= 10"));
-    assert!(told.contains("- when: data.price >= 100") && told.contains("+ when: data.price >= 10"), "{told}");
+    let reported = apply(&ORDERS.replace(">= 100", ">= 10"));
+    assert!(
+        reported.contains("- when: data.price >= 100") && reported.contains("+ when: data.price >= 10"),
+        "{reported}"
+    );
     order(3, 50);
     assert_eq!(ids(2), [2, 3]);
 
@@ -113,22 +116,22 @@ fn a_circuit_changes_while_events_flow() {
     order(4, 50);
     assert_eq!(edge(&cluster, "orders", "large")["paused"], true);
     succeed(&mut cluster.arqon(&["circuit", "resume", "orders", "large"]), b"");
-    assert_eq!(ids(3), [2, 3, 4], "what came meanwhile is derived");
+    assert_eq!(ids(3), [2, 3, 4], "events that arrived during the pause are processed");
 
-    let told = apply(&format!("{ORDERS}      start: earliest\n").replace(">= 100", ">= 10"));
-    assert!(told.contains("warning: edge \"large\" has begun"), "{told}");
+    let reported = apply(&format!("{ORDERS}      start: earliest\n").replace(">= 100", ">= 10"));
+    assert!(reported.contains("warning: edge \"large\" has begun"), "{reported}");
 
     let error = fail(&mut cluster.arqon(&["circuit", "rollback", "orders", "--to", "9"]), b"", 1);
     assert!(error.contains("no revision 9; there are 1 to 3"), "{error}");
-    let told = succeed(&mut cluster.arqon(&["circuit", "rollback", "orders", "--to", "1"]), b"");
-    assert!(told.contains("revision 4"), "{told}");
+    let reported = succeed(&mut cluster.arqon(&["circuit", "rollback", "orders", "--to", "1"]), b"");
+    assert!(reported.contains("revision 4"), "{reported}");
     let history = succeed(&mut cluster.arqon(&["circuit", "history", "orders"]), b"");
-    assert!(history.starts_with("revision 4") && history.contains("as in revision 1"), "{history}");
+    assert!(history.starts_with("revision 4") && history.contains("rollback to revision 1"), "{history}");
     order(5, 50);
     order(6, 150);
     assert_eq!(ids(4), [2, 3, 4, 6]);
 
-    // No JSON: the expression fails on it, the others go on.
+    // The expression fails on an event that is not JSON. Later events are still processed.
     succeed(&mut cluster.arqon(&["publish", "a.orders"]), b"free\n");
     order(7, 150);
     assert_eq!(ids(5), [2, 3, 4, 6, 7]);
@@ -150,11 +153,11 @@ fn a_circuit_changes_while_events_flow() {
 }
 
 #[test]
-fn a_wrong_file_changes_nothing_and_is_named_with_its_place() {
+fn an_invalid_file_changes_nothing_and_the_error_has_its_location() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("orders.yaml");
     let path = file.display().to_string();
-    // Whatever can be seen without a server needs none.
+    // Errors that can be found locally need no server.
     for (text, parts) in [
         (ORDERS.replace("when:", "whem:"), &["orders.yaml:10:7: ", "\"when\""] as &[&str]),
         (ORDERS.replace(">= 100", ">= ("), &["orders.yaml:10:", "edge \"large\", when: "]),
@@ -173,7 +176,7 @@ fn a_wrong_file_changes_nothing_and_is_named_with_its_place() {
     for topic in ["a.orders", "a.large"] {
         succeed(&mut cluster.arqon(&["topic", "create", topic]), b"");
     }
-    // The first circuit is good.
+    // The first circuit is valid.
     let second = ORDERS.replace("name: orders", "name: others").replace("a.large", "a.small");
     fs::write(&file, format!("{ORDERS}---\n{second}")).unwrap();
     let error = fail(&mut cluster.arqon(&["circuit", "apply", "-f", &path]), b"", 1);
@@ -183,7 +186,7 @@ fn a_wrong_file_changes_nothing_and_is_named_with_its_place() {
     cluster.stop();
 }
 
-/// An edge of a circuit of its own.
+/// A circuit with one edge.
 fn circuit(name: &str, from: &str, to: &str) -> String {
     let text = ORDERS.replace("name: orders", &format!("name: {name}"));
     format!("---\n{}", text.replace("a.orders", from).replace("a.large", to))
@@ -208,8 +211,8 @@ fn circuits_of_a_file_are_checked_together() {
         names.map(str::to_owned).collect()
     };
 
-    let circle = [circuit("x", "a.one", "a.two"), circuit("y", "a.two", "b.three"), circuit("z", "b.three", "a.one")];
-    let error = fail(&mut apply(&circle), b"", 1);
+    let cycle = [circuit("x", "a.one", "a.two"), circuit("y", "a.two", "b.three"), circuit("z", "b.three", "a.one")];
+    let error = fail(&mut apply(&cycle), b"", 1);
     assert!(error.contains("orders.yaml:32:11: ") && error.contains("a.one -> a.two -> b.three"), "{error}");
     assert_eq!(names(), [""; 0]);
 
@@ -217,14 +220,14 @@ fn circuits_of_a_file_are_checked_together() {
     let mut command = arqon(&["token", "--key", &key, "--tenant", "local", "--subject", "x"]);
     command.args(["admin:*", "subscribe:*", "publish:a.*"].iter().flat_map(|permission| ["--permission", permission]));
     let token = succeed(&mut command, b"");
-    let error = fail(apply(&circle[..2]).env("ARQON_TOKEN", token.trim()), b"", 1);
+    let error = fail(apply(&cycle[..2]).env("ARQON_TOKEN", token.trim()), b"", 1);
     assert!(error.contains("AUTHORIZATION_DENIED") && error.contains("b.three"), "{error}");
     assert_eq!(names(), [""; 0]);
 
-    // The second one reads what comes to be with the first.
-    succeed(&mut apply(&[circle[0].clone(), circuit("y", "x.failed", "b.three")]), b"");
+    // The second circuit reads a topic that the first one creates.
+    succeed(&mut apply(&[cycle[0].clone(), circuit("y", "x.failed", "b.three")]), b"");
     assert_eq!(names(), ["x", "y"]);
-    // And writes where the first one no longer reads.
+    // The second circuit writes to a topic whose edge the first one redirects, so there is no cycle.
     succeed(&mut apply(&[circuit("x", "a.one", "b.three"), circuit("y", "a.two", "a.one")]), b"");
     cluster.stop();
 }
@@ -286,7 +289,7 @@ fn an_edge_keeps_or_sets_job_options_and_apply_warns_when_it_drops_them() {
     let failed = events(&cluster, "c.failed", 1).remove(0);
     assert_eq!(failed["headers"]["arqonbus-failed-reason"], "priority: 12 is not from -9 to 9");
 
-    // The urgent job goes first, and the second job of the key is held back although the worker has room for it.
+    // The urgent job runs first. The key's second job is held back, although the worker has capacity for it.
     let ran = folder.path().join("ran");
     let work = |count: &str| {
         let exec = format!("cat >> {}", ran.display());
@@ -321,13 +324,13 @@ fn numbers_pass_two_edges_unchanged_and_counters_survive_a_pause() {
     };
     assert_eq!([changed(&["pause", "c"]), changed(&["pause", "c"])], [true, false]);
     succeed(&mut cluster.arqon(&publish), br#"{"v": [8]}"#);
-    // `--from` is for stopped edges, and must not skip what a paused one has yet to do.
+    // `--from` is for stopped edges, and must not skip the backlog of a paused one.
     assert_eq!([changed(&["resume", "c", "--from", "latest"]), changed(&["resume", "c"])], [true, false]);
     eventually("both events are counted", Duration::from_secs(60), || edge(&cluster, "c", "one")["derived"] == 2);
     cluster.stop();
 }
 
-/// An isolated leader does not step down, and used to report that its edges run with no lag.
+/// An isolated leader does not step down, and must not report that its edges are running with no lag.
 #[test]
 fn status_is_unknown_without_a_quorum() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Tokens in files: commands that run for long outlive them.
+//! Token files: long-running commands pick up rotated tokens.
 
 use std::fs::{self, Permissions};
 use std::io::Write;
@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use crate::running::{Cluster, arqon, eventually, fail, run, succeed};
 
-/// What takes longer never comes.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Generous, even for a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Has `arqon token` put a token that is good for `ttl` into `file`.
+/// Runs `arqon token` to write a token that is valid for `ttl` into `file`.
 fn renew(data: &Path, file: &Path, ttl: &str) {
     let (key, out) = (data.join("token.pem").display().to_string(), file.display().to_string());
     let who = ["--tenant", "local", "--subject", "ada", "--role", "admin"];
@@ -21,7 +21,7 @@ fn renew(data: &Path, file: &Path, ttl: &str) {
 }
 
 #[test]
-fn commands_outlive_the_token_that_they_began_with() {
+fn commands_keep_running_after_their_first_token_expires() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("bus");
     let cluster = Cluster::start(1, &data);
@@ -40,12 +40,12 @@ fn commands_outlive_the_token_that_they_began_with() {
     let worker = start(&["work", "a.jobs", "--group", "g", "--exec", "cat", "--limit", "1"]);
     let mut publisher = start(&["publish", "a.events"]);
     publisher.stdin.as_mut().unwrap().write_all(b"early\n").unwrap();
-    eventually("the first event is there", PATIENCE, || {
+    eventually("the first event is there", TIMEOUT, || {
         let args = ["consume", "a.events", "--from", "earliest", "--stop-at-end"];
         succeed(&mut cluster.arqon(&args), b"") == "early\n"
     });
     renew(&data, &file, "1h");
-    eventually("the first token ends", PATIENCE, || {
+    eventually("the first token expires", TIMEOUT, || {
         let output = run(cluster.arqon(&["topic", "list"]).env("ARQON_TOKEN", &first), b"");
         String::from_utf8_lossy(&output.stderr).contains("the token has expired")
     });
@@ -62,7 +62,7 @@ fn commands_outlive_the_token_that_they_began_with() {
 }
 
 #[test]
-fn a_token_file_is_named_when_it_is_no_good_or_anybody_can_read_it() {
+fn an_invalid_or_world_readable_token_file_is_reported() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("bus");
     let cluster = Cluster::start_new(1, &data);
@@ -73,16 +73,16 @@ fn a_token_file_is_named_when_it_is_no_good_or_anybody_can_read_it() {
         command.env("ARQON_SERVER", cluster.text("server"));
         command
     };
-    assert!(fail(&mut list(&path), b"", 2).contains(&path), "there is none");
+    assert!(fail(&mut list(&path), b"", 2).contains(&path), "the file does not exist");
     fs::write(&file, "\n").unwrap();
-    assert!(fail(&mut list(&path), b"", 2).contains("ada.token: it is empty"));
+    assert!(fail(&mut list(&path), b"", 2).contains("ada.token: the file is empty"));
     renew(&data, &file, "1h");
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     assert_eq!(run(&mut list(&path), b"").stderr, b"");
     fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
     let output = run(&mut list(&path), b"");
-    let told = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.success() && told.contains("every user") && told.contains(&path), "{told}");
+    let reported = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success() && reported.contains("every user") && reported.contains(&path), "{reported}");
     let signing = data.join("token.pem");
     fs::set_permissions(&signing, Permissions::from_mode(0o644)).unwrap();
     let who = ["--tenant", "local", "--subject", "ada"];

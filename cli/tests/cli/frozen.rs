@@ -8,7 +8,7 @@ use crate::running::{arqon, fail, own_host};
 const CA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/frozen.ca.pem");
 
 #[test]
-fn commands_with_tls_go_on_to_the_server_after_a_frozen_one() {
+fn commands_with_tls_try_the_next_server_after_a_frozen_one() {
     let host = own_host();
     let _frozen = [7800, 7805].map(|port| TcpListener::bind((host, port)).unwrap());
     let servers = format!("{host}:7800,{host}:7700");

@@ -1,5 +1,5 @@
-//! The bus as programs in other languages meet it: the client in `examples/python-client`, `/metrics` as Prometheus
-//! reads it, the `.proto` files as protoc does.
+//! Interoperability with other languages: the client in `examples/python-client`, `/metrics` as parsed by Prometheus,
+//! and the `.proto` files as compiled by protoc.
 
 #[path = "../../../testing/support/skip.rs"]
 mod skip;
@@ -20,7 +20,7 @@ fn project() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// `python3`, if it has the module. `./test` installs what is asked for here.
+/// `python3`, if it has the module. `./test` installs the modules that these tests need.
 fn python(module: &str) -> Option<Command> {
     let found = Command::new("python3").args(["-c", &format!("import {module}")]).output();
     if found.is_ok_and(|output| output.status.success()) {
@@ -30,14 +30,14 @@ fn python(module: &str) -> Option<Command> {
     None
 }
 
-/// The samples of a page: name and labels, each once, with the value.
+/// The samples of a metrics page, keyed by name and labels. Fails on a duplicate series.
 fn samples(url: &str) -> BTreeMap<(String, BTreeMap<String, String>), f64> {
     let mut python = Command::new("python3");
     let text = succeed(python.arg(project().join("cli/tests/cli/metrics.py")).arg(url), b"");
     let read: Vec<(String, BTreeMap<String, String>, f64)> = serde_json::from_str(&text).unwrap();
     let count = read.len();
     let samples: BTreeMap<_, _> = read.into_iter().map(|(name, labels, value)| ((name, labels), value)).collect();
-    assert_eq!(samples.len(), count, "a series of {url} is there twice");
+    assert_eq!(samples.len(), count, "{url} has a duplicate series");
     samples
 }
 
@@ -52,7 +52,7 @@ fn prometheus_reads_the_metrics_of_every_role() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_new(1, folder.path());
     let node = format!("{}/metrics", cluster.text("console"));
-    // Before there is anything to count, the buckets are those of later.
+    // The histogram buckets are the same before and after the first observation.
     let buckets =
         |url: &str| -> BTreeSet<_> { samples(url).into_keys().filter(|(name, _)| name.ends_with("_bucket")).collect() };
     let empty = buckets(&node);
@@ -60,7 +60,7 @@ fn prometheus_reads_the_metrics_of_every_role() {
     succeed(&mut cluster.arqon(&["publish", "a.jobs"]), b"job\n");
     assert_eq!(buckets(&node), empty);
 
-    // A worker that takes the job and never answers.
+    // A worker that accepts the job and never responds.
     let worker = TcpListener::bind("127.0.0.1:0").unwrap();
     let config = folder.path().join("shim.toml");
     std::fs::write(folder.path().join("shim.token"), cluster.text("token")).unwrap();
@@ -87,7 +87,7 @@ fn prometheus_reads_the_metrics_of_every_role() {
 }
 
 #[test]
-fn protoc_takes_the_proto_files() {
+fn protoc_compiles_the_proto_files() {
     let run = |mut protoc: Command| {
         let folder = project().join("proto/proto");
         let mut files: Vec<_> =
@@ -104,7 +104,7 @@ fn protoc_takes_the_proto_files() {
     }
 }
 
-/// The client in Python, with a cluster's addresses.
+/// The Python client, connected to a cluster.
 struct Client {
     child: Child,
     lines: std::io::Lines<BufReader<ChildStdout>>,
@@ -124,7 +124,7 @@ impl Client {
     }
 
     fn line(&mut self) -> String {
-        self.lines.next().expect("the client goes on").unwrap()
+        self.lines.next().expect("the client is still running").unwrap()
     }
 }
 
@@ -135,7 +135,7 @@ impl Drop for Client {
     }
 }
 
-/// Each node dies while the client writes and reads. What it was writing then is sent again, and must stand once.
+/// Each node is killed while the client writes and reads. Writes in flight are retried, and must be stored once.
 #[test]
 fn the_python_client_writes_and_reads_once_and_in_order_through_killed_nodes() {
     const ROUND: usize = 50;
@@ -146,7 +146,7 @@ fn the_python_client_writes_and_reads_once_and_in_order_through_killed_nodes() {
     let cluster = Cluster::start(3, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "a.events", "--replication", "3"]), b"");
     let are_up = || {
-        // Nothing comes while the node that is asked is away.
+        // There is no output while the queried node is down.
         let output = cluster.arqon(&["cluster", "status", "--json"]).output().unwrap();
         let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         let nodes = status["nodes"].as_array().cloned().unwrap_or_default();
@@ -167,7 +167,7 @@ fn the_python_client_writes_and_reads_once_and_in_order_through_killed_nodes() {
             assert_eq!(publisher.line(), number.to_string());
         }
         written += 2 * ROUND;
-        eventually("the return of the node", Duration::from_secs(60), are_up);
+        eventually("the node rejoins", Duration::from_secs(60), are_up);
     }
     for number in 0..written {
         assert_eq!(reader.line(), format!("{number} {number}"));

@@ -1,6 +1,6 @@
-//! The built binary, as its users meet it.
+//! End-to-end tests of the built binary.
 
-#![expect(clippy::unwrap_used, reason = "a test ends at the first thing that fails")]
+#![expect(clippy::unwrap_used, reason = "a test fails at the first error")]
 
 mod artifacts;
 mod attempts;
@@ -8,11 +8,12 @@ mod backups;
 mod bad_input;
 mod capacity;
 mod circuits;
+mod consumer_groups;
 mod credentials;
 mod frozen;
 mod languages;
 mod manual;
-mod members;
+mod membership;
 mod outcomes;
 mod permissions;
 mod pipes;
@@ -23,7 +24,6 @@ mod reading;
 mod replays;
 mod running;
 mod samples;
-mod sharing;
-mod stopping;
 mod topics;
 mod tour;
+mod worker_shutdown;

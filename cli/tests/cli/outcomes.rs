@@ -1,4 +1,4 @@
-//! Commands agree on how a job ended, and say when a request had no effect.
+//! Commands agree on a job's outcome, and report when a request had no effect.
 
 use std::time::Duration;
 

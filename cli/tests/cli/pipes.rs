@@ -1,4 +1,4 @@
-//! `arqon` between other programs: in pipes that stay open, that close early, and as a service that comes first.
+//! `arqon` in shell pipelines: pipes that stay open or close early, and a service that starts before its topic exists.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::running::{Cluster, arqon, documents, fail, run, succeed};
 
-/// A command whose pipes are in the hands of the test.
+/// A command whose standard streams the test controls.
 struct Piped {
     child: Child,
     input: ChildStdin,
@@ -37,7 +37,7 @@ impl Piped {
         self.errors.next().unwrap().unwrap()
     }
 
-    /// Waits for the end; the pipes to it are still open.
+    /// Waits for the exit, while the pipes to it stay open.
     fn code(&mut self) -> i32 {
         self.child.wait().unwrap().code().unwrap()
     }
@@ -55,9 +55,9 @@ fn count(cluster: &Cluster, topic: &str) -> usize {
     succeed(&mut cluster.arqon(&args), b"").lines().count()
 }
 
-/// The story: `tail -f log | arqon publish --json` for days.
+/// As in `tail -f log | arqon publish --json`, running for days.
 #[test]
-fn each_line_of_an_endless_pipe_is_told_of_at_once() {
+fn each_line_of_an_open_pipe_gets_its_receipt_immediately() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "a.events"]), b"");
@@ -76,9 +76,9 @@ fn each_line_of_an_endless_pipe_is_told_of_at_once() {
     cluster.stop();
 }
 
-/// As `arqon consume | head -1` and `arqon publish --json | head -1`, with nothing more to come.
+/// As in `arqon consume | head -1` and `arqon publish --json | head -1`, with no further events.
 #[test]
-fn a_command_ends_when_nobody_reads_on() {
+fn a_command_exits_when_its_output_is_closed() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "a.events"]), b"");
@@ -86,44 +86,45 @@ fn a_command_ends_when_nobody_reads_on() {
     for more in [&["--from", "earliest"][..], &["--group", "g"]] {
         let mut consume = Piped::start(&mut cluster.arqon(&[&["consume", "a.events"], more].concat()));
         assert_eq!(consume.line(), "one");
-        consume.output = BufReader::new(run_nothing()).lines();
+        consume.output = BufReader::new(empty_pipe()).lines();
         assert_eq!(consume.code(), 0, "{more:?}");
     }
 
     let mut publish = Piped::start(&mut cluster.arqon(&["publish", "a.events", "--json"]));
     publish.input.write_all(b"two\n").unwrap();
     publish.line();
-    publish.output = BufReader::new(run_nothing()).lines();
+    publish.output = BufReader::new(empty_pipe()).lines();
     let error = publish.error();
     assert!(error.contains("1 published before"), "{error}");
     assert_eq!(publish.code(), 1, "not all of the input is published");
 
-    // What was on its way is counted as well.
+    // Events in flight are counted too.
     let lines: String = (0..20_000).map(|number| format!("{number}\n")).collect();
     let mut publish = Piped::start(&mut cluster.arqon(&["publish", "a.events", "--json"]));
-    publish.output = BufReader::new(run_nothing()).lines();
+    publish.output = BufReader::new(empty_pipe()).lines();
     let _ = publish.input.write_all(lines.as_bytes());
     let error = publish.error();
-    let told: usize = error.split_once('(').map_or(0, |(_, told)| told.split(' ').next().unwrap().parse().unwrap());
-    assert_eq!(count(&cluster, "a.events"), 2 + told, "{error}");
+    let reported: usize =
+        error.split_once('(').map_or(0, |(_, reported)| reported.split(' ').next().unwrap().parse().unwrap());
+    assert_eq!(count(&cluster, "a.events"), 2 + reported, "{error}");
     cluster.stop();
 }
 
 /// A pipe that replaces, and so closes, another one.
-fn run_nothing() -> ChildStdout {
+fn empty_pipe() -> ChildStdout {
     Command::new("true").stdout(Stdio::piped()).spawn().unwrap().stdout.unwrap()
 }
 
-/// The story: a service starts before whoever makes its topic.
+/// A service starts before its topic is created.
 #[test]
-fn a_reader_waits_for_its_topic() {
+fn consume_with_wait_waits_for_its_topic() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     for more in [&[][..], &["--group", "g"]] {
         let topic = format!("a{}.events", more.len());
         let mut consume = Piped::start(&mut cluster.arqon(&[&["consume", &topic, "--wait"], more].concat()));
-        let told = consume.error();
-        assert!(told.contains("waiting") && told.contains(&topic), "{told}");
+        let reported = consume.error();
+        assert!(reported.contains("waiting") && reported.contains(&topic), "{reported}");
         succeed(&mut cluster.arqon(&["topic", "create", &topic]), b"");
         succeed(&mut cluster.arqon(&["publish", &topic]), b"first\n");
         assert_eq!(consume.line(), "first", "{more:?}");
@@ -133,7 +134,7 @@ fn a_reader_waits_for_its_topic() {
 }
 
 #[test]
-fn what_is_published_is_what_was_meant() {
+fn jsonl_input_is_validated_before_anything_is_published() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "a.events"]), b"");
@@ -154,43 +155,43 @@ fn what_is_published_is_what_was_meant() {
     cluster.stop();
 }
 
-/// The story: the disk of the only node is full, and somebody wonders why nothing happens.
+/// The disk of the only node is full, and the user needs to know why the command hangs.
 #[test]
-fn a_publish_that_waits_says_for_what() {
+fn a_blocked_publish_reports_what_it_is_waiting_for() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "a.events"]), b"");
     cluster.stop();
     let config = folder.path().join("node-1.toml");
     let text = fs::read_to_string(&config).unwrap();
-    // No disk has so much.
+    // More than any disk has.
     fs::write(&config, format!("{text}\n[storage]\nreserve_bytes = \"1000000TB\"\nreserve_percent_max = 100\n"))
         .unwrap();
     let cluster = Cluster::start(1, folder.path());
     let mut publish = Piped::start(&mut cluster.arqon(&["publish", "a.events"]));
     publish.input.write_all(b"one\n").unwrap();
-    let told = publish.error();
-    assert!(told.contains("STORAGE_FULL") && told.contains("a.events"), "{told}");
+    let reported = publish.error();
+    assert!(reported.contains("STORAGE_FULL") && reported.contains("a.events"), "{reported}");
     cluster.stop();
 }
 
-/// The names of files are bytes; and a directory has one cluster at a time.
+/// File names are arbitrary bytes.
 #[test]
-fn a_cluster_has_its_directory_to_itself_whatever_that_is_called() {
+fn non_utf_8_paths_work_and_a_directory_holds_one_cluster_at_a_time() {
     let folder = tempfile::tempdir().unwrap();
-    let place = |name: &[u8]| folder.path().join(OsStr::from_bytes(name));
-    let bus = place(b"caf\xe9");
+    let path_of = |name: &[u8]| folder.path().join(OsStr::from_bytes(name));
+    let bus = path_of(b"caf\xe9");
     let cluster = Cluster::start_new(1, &bus);
     let error = fail(arqon(&["up", "--nodes", "1", "--data"]).arg(&bus), b"", 1);
-    assert!(error.contains("runs there already"), "{error}");
+    assert!(error.contains("already running"), "{error}");
 
     succeed(&mut cluster.arqon(&["topic", "create", "a.events"]), b"");
-    let (input, position, copy) = (place(b"gr\xfc\xdfe"), place(b"\xff"), place(b"\xfe"));
+    let (input, position, copy) = (path_of(b"gr\xfc\xdfe"), path_of(b"\xff"), path_of(b"\xfe"));
     fs::write(&input, "one\ntwo\n").unwrap();
     succeed(cluster.arqon(&["publish", "a.events", "--file"]).arg(&input), b"");
-    let night =
+    let consume_new =
         |path: &Path| succeed(cluster.arqon(&["consume", "a.events", "--stop-at-end", "--position"]).arg(path), b"");
-    assert_eq!([night(&position), night(&position)], ["one\ntwo\n", ""]);
+    assert_eq!([consume_new(&position), consume_new(&position)], ["one\ntwo\n", ""]);
     succeed(cluster.arqon(&["topic", "backup", "a.events", "--out"]).arg(&copy), b"");
     succeed(cluster.arqon(&["topic", "restore", "--as", "b.events"]).arg(&copy), b"");
     assert_eq!(count(&cluster, "b.events"), 2);

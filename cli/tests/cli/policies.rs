@@ -1,4 +1,4 @@
-//! Policies are tried on files, as people have them, without a cluster.
+//! `arqon overseer`: policies evaluated against files, and bound to topics.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ const PULSE_LIMITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../shield/overs
 const STORAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../shield/overseer/tests/policies/storage.tar.gz");
 
 #[test]
-fn check_judges_a_file_as_an_editor_saves_it() {
+fn check_reads_utf_8_and_utf_16_files() {
     let text = "\u{feff}{\"device\":\"speaker\",\"volts\":1,\"amperes\":0.1,\"seconds\":1}\r\n\
         {\"topic\":\"rig.jobs\",\"offset\":7,\"payload\":\"{}\"}\r\n";
     let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -20,16 +20,16 @@ fn check_judges_a_file_as_an_editor_saves_it() {
 }
 
 #[test]
-fn a_module_that_can_judge_nothing_blocks_each_line() {
+fn an_unusable_module_blocks_every_line() {
     let output = run(&mut arqon(&["overseer", "check", "none.wasm", "--json", "-"]), b"{}\n{}\n");
     assert_eq!(output.status.code(), Some(1));
-    let told: Vec<Value> = output.stdout.split(|byte| *byte == b'\n').flat_map(serde_json::from_slice).collect();
-    assert!(told.len() == 2 && told.iter().all(|line| line["verdict"] == "BLOCK"), "{told:?}");
+    let reported: Vec<Value> = output.stdout.split(|byte| *byte == b'\n').flat_map(serde_json::from_slice).collect();
+    assert!(reported.len() == 2 && reported.iter().all(|line| line["verdict"] == "BLOCK"), "{reported:?}");
     assert!(String::from_utf8(output.stderr).unwrap().contains("arqon: none.wasm: "));
 }
 
 #[test]
-fn a_bound_policy_keeps_events_out_and_is_tried_on_those_that_are_there() {
+fn a_bound_policy_blocks_events_and_can_be_backtested() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     let (small, large) = (&br#"{"bucket":"notes","size":1}"#[..], &br#"{"bucket":"notes","size":99}"#[..]);
@@ -43,13 +43,15 @@ fn a_bound_policy_keeps_events_out_and_is_tried_on_those_that_are_there() {
     let held = documents(&mut cluster.arqon(&["overseer", "backtest", "files", "--json"]), b"");
     assert_eq!(held[0]["verdicts"], json!({"ALLOW": 2, "BLOCK": 1}));
 
-    // A new version is asked as the one before it, and lines far behind a blocked one are published.
+    // A replacement keeps the previous input setting, and lines long after a blocked one are still published.
     succeed(&mut cluster.arqon(&["overseer", "add", STORAGE]), b"");
     let mut lines = vec![small; 20_000];
     (lines[1], lines[18_999]) = (large, large);
     let error = String::from_utf8(run(&mut cluster.arqon(&["publish", "files"]), &lines.join(&b'\n')).stderr).unwrap();
-    for told in ["line 2: POLICY_BLOCKED", "line 19000: POLICY_BLOCKED", "notes may hold 10 bytes", "19998 published"] {
-        assert!(error.contains(told), "{error}");
+    for reported in
+        ["line 2: POLICY_BLOCKED", "line 19000: POLICY_BLOCKED", "notes may hold 10 bytes", "19998 published"]
+    {
+        assert!(error.contains(reported), "{error}");
     }
 
     let error = fail(&mut cluster.arqon(&["topic", "delete", "overseer.quarantine", "--yes"]), b"", 1);

@@ -1,4 +1,4 @@
-//! What docs/guides/queues.md tells those who publish jobs and look after them.
+//! The job features that docs/guides/queues.md describes.
 
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 
 use crate::running::{Cluster, arqon, documents, eventually, fail, run, succeed};
 
-/// A command that runs beside the test until that ends.
-struct Beside(Child);
+/// A command that runs in the background until the test ends.
+struct Background(Child);
 
-impl Beside {
+impl Background {
     fn start(command: &mut Command, input: &[u8]) -> Self {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         child.stdin.take().unwrap().write_all(input).unwrap();
@@ -19,7 +19,7 @@ impl Beside {
     }
 }
 
-impl Drop for Beside {
+impl Drop for Background {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -61,7 +61,7 @@ fn jobs_that_would_expire_before_they_are_due_get_a_warning() {
 }
 
 #[test]
-fn jobs_come_at_their_time_by_priority_and_in_order() {
+fn jobs_are_delivered_by_due_time_priority_and_key_order() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "demo.jobs"]), b"");
@@ -70,34 +70,34 @@ fn jobs_come_at_their_time_by_priority_and_in_order() {
     publish(&cluster, &["--priority", "-3"], "low\n");
     publish(&cluster, &[], "plain\n");
     publish(&cluster, &["--priority", "high", "--delay", "1ms"], "high\n");
-    // What had to wait takes another offset when its time has come: only receipts tell where a job is.
+    // A delayed job takes another offset when it comes due, so only the receipts give a job's position.
     let keyed = publish(&cluster, &["--key", "k", "--in-order"], "first\nsecond\n");
     let [first, second] = [0, 1].map(|at| keyed[at]["offset"].as_u64().unwrap());
     let text = succeed(&mut cluster.arqon(&["topic", "describe", "demo.jobs"]), b"");
-    assert!(text.contains("scheduled jobs: ") && text.contains("the first for 20"), "{text}");
+    assert!(text.contains("scheduled jobs: ") && text.contains("next due at 20"), "{text}");
     eventually("the delay is over", Duration::from_secs(60), || show(&cluster, 3)["state"] == "waiting");
 
-    // One holds the first of its key: the second waits for it, and is counted.
+    // A worker holds the key's first job. The second waits for it, and is counted.
     assert_eq!(work(&cluster, "2", "cat").len(), 2);
     assert_eq!(results(&cluster), ["high", "plain"]);
-    // As long as its worker lives, which the test kills in the end.
+    // The command runs as long as its worker, which the test kills at the end.
     let exec = "while kill -0 $PPID; do sleep 0.1; done";
     let slow = ["work", "demo.jobs", "--group", "g", "--parallelism", "3", "--exec", exec];
-    let _slow = Beside::start(&mut cluster.arqon(&slow), b"");
+    let _slow = Background::start(&mut cluster.arqon(&slow), b"");
     eventually("a worker has the first of the key", Duration::from_secs(60), || {
         show(&cluster, first)["state"] == "running"
     });
     eventually("and another job", Duration::from_secs(60), || show(&cluster, 1)["state"] == "running");
     assert_eq!(show(&cluster, second)["state"], "waiting");
     let text = succeed(&mut cluster.arqon(&["group", "describe", "demo.jobs", "g"]), b"");
-    assert!(text.contains("g has 1 jobs that wait for earlier ones of their keys"), "{text}");
+    assert!(text.contains("g has 1 jobs waiting for an earlier job with the same key"), "{text}");
     let far = show(&cluster, 0);
     assert_eq!((&far["state"], &far["due_ms"]), (&json!("scheduled"), &json!(far_seconds * 1_000)));
     cluster.stop();
 }
 
 #[test]
-fn whoever_publishes_can_wait_cancel_and_submit_again() {
+fn a_producer_can_wait_cancel_and_resubmit() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "demo.jobs"]), b"");
@@ -112,35 +112,35 @@ fn whoever_publishes_can_wait_cancel_and_submit_again() {
 
     let exec = "read name; [ $name = bad ] && echo '{\"error\": \"no such name\"}' || echo $name | tr a-z A-Z";
     let worker = ["work", "demo.jobs", "--group", "g", "--parallelism", "4", "--exec", exec];
-    let _worker = Beside::start(&mut cluster.arqon(&worker), b"");
+    let _worker = Background::start(&mut cluster.arqon(&worker), b"");
     let wait = ["publish", "demo.jobs", "--wait"];
     assert_eq!(succeed(&mut cluster.arqon(&wait), b"ada\ngrace\nmary\n"), "ADA\nGRACE\nMARY\n");
     let output = run(&mut cluster.arqon(&wait), b"ada\nbad\nmary\n");
     assert_eq!(String::from_utf8(output.stdout).unwrap(), "ADA\n{\"error\": \"no such name\"}\nMARY\n");
     let error = fail(&mut cluster.arqon(&wait), b"ada\nbad\nmary\n", 1);
-    assert!(error.contains("1 of 3 jobs have no good result") && error.contains("line 2, demo.jobs/0/"), "{error}");
+    assert!(error.contains("1 of 3 jobs did not succeed") && error.contains("line 2, demo.jobs/0/"), "{error}");
     let shield = cluster.text("shield");
     let through = ["publish", "demo.jobs", "--wait", "--server", &shield, "--json"];
-    let told = documents(&mut cluster.arqon(&through), b"joan\n").remove(0);
-    assert_eq!((&told["state"], &told["result"]["payload"]), (&json!("done"), &json!("JOAN\n")));
-    let done = told["offset"].to_string();
+    let reported = documents(&mut cluster.arqon(&through), b"joan\n").remove(0);
+    assert_eq!((&reported["state"], &reported["result"]["payload"]), (&json!("done"), &json!("JOAN\n")));
+    let done = reported["offset"].to_string();
     let error = fail(&mut cluster.arqon(&["job", "cancel", &format!("demo.jobs/0/{done}")]), b"", 1);
-    assert!(error.contains("done already"), "{error}");
+    assert!(error.contains("already finished"), "{error}");
 
     succeed(&mut cluster.arqon(&["queue", "pause", "demo.jobs"]), b"");
     let error = fail(&mut cluster.arqon(&[&wait[..], &["--timeout", "50ms"]].concat()), b"late\n", 1);
-    assert!(error.contains("no result in time"), "{error}");
+    assert!(error.contains("timed out waiting for the result"), "{error}");
     let text = succeed(&mut cluster.arqon(&["topic", "describe", "demo.jobs"]), b"");
     assert!(text.contains("all groups are paused"), "{text}");
     let error = fail(&mut cluster.arqon(&["queue", "resume", "demo.jobs", "--group", "g"]), b"", 1);
     assert!(error.contains("arqon queue resume demo.jobs"), "{error}");
     succeed(&mut cluster.arqon(&["queue", "resume", "demo.jobs"]), b"");
-    eventually("the job goes on", Duration::from_secs(60), || results(&cluster).last().unwrap() == "LATE\n");
+    eventually("the job runs", Duration::from_secs(60), || results(&cluster).last().unwrap() == "LATE\n");
     cluster.stop();
 }
 
 #[test]
-fn a_program_in_rust_submits_pauses_and_has_dead_letters_tried_again() {
+fn the_rust_sdk_submits_pauses_and_retries_dead_letters() {
     use arqon_sdk::{Client, NewEvent, Options, wire::JobState};
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
@@ -166,7 +166,7 @@ fn a_program_in_rust_submits_pauses_and_has_dead_letters_tried_again() {
 }
 
 #[test]
-fn dead_letters_are_listed_tried_again_and_dropped() {
+fn dead_letters_are_listed_retried_and_dropped() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "demo.jobs", "--attempts-max", "1"]), b"");
@@ -174,19 +174,20 @@ fn dead_letters_are_listed_tried_again_and_dropped() {
     work(&cluster, "3", "read x; echo the shop is closed >&2; exit 3");
     let list =
         |args: &[&str]| documents(&mut cluster.arqon(&[&["dead", "list", "demo.jobs", "--json"], args].concat()), b"");
-    eventually("three are given up", Duration::from_secs(60), || list(&[]).len() == 3);
+    eventually("three jobs are dead-lettered", Duration::from_secs(60), || list(&[]).len() == 3);
     let reason = "event.headers['arqonbus-dead-reason'].contains('shop is closed')";
     assert_eq!((list(&["--where", reason]).len(), list(&["--where", reason, "--limit", "2"]).len()), (3, 2));
-    let dear = list(&["--where", "data.price > 100"]);
-    assert_eq!((dear.len(), &dear[0]["job"]), (1, &json!("demo.jobs/0/1")));
-    let text = succeed(&mut cluster.arqon(&["dead", "show", "demo.jobs", &format!("0/{}", dear[0]["offset"])]), b"");
+    let expensive = list(&["--where", "data.price > 100"]);
+    assert_eq!((expensive.len(), &expensive[0]["job"]), (1, &json!("demo.jobs/0/1")));
+    let text =
+        succeed(&mut cluster.arqon(&["dead", "show", "demo.jobs", &format!("0/{}", expensive[0]["offset"])]), b"");
     assert!(text.contains("open") && text.contains("attempt 1: ") && text.contains("{\"price\": 500}"), "{text}");
 
     let retry = ["dead", "retry", "demo.jobs", "--where", "data.price > 100"];
     let output = run(&mut cluster.arqon(&retry), b"");
     let error = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{error}");
-    assert!(error.contains("1 dead letter: --yes is needed") && error.contains("payload is not JSON"), "{error}");
+    assert!(error.contains("1 dead letter: --yes is required") && error.contains("payload is not JSON"), "{error}");
     assert_eq!(list(&[]).len(), 3, "nothing was changed");
     let done = |args: &[&str]| {
         documents(&mut cluster.arqon(&[args, &["--yes", "--json"]].concat()), b"").remove(0)["count"].clone()
@@ -201,8 +202,8 @@ fn dead_letters_are_listed_tried_again_and_dropped() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_by_the_name_of_its_flag() {
-    let refused = |args: &[&str]| {
+fn invalid_job_options_are_rejected_with_the_flag_name() {
+    let rejected = |args: &[&str]| {
         let output = run(&mut arqon(args), b"");
         assert_eq!(output.status.code(), Some(2), "{args:?}");
         String::from_utf8(output.stderr).unwrap()
@@ -211,7 +212,7 @@ fn what_cannot_be_is_refused_by_the_name_of_its_flag() {
     for (args, parts) in [
         (&["--delay", "soon"][..], ["--delay", "90s"]),
         (&["--delay", "2years"], ["--delay", "more than a year"]),
-        (&["--at", "10m"], ["--at", "--delay takes a span"]),
+        (&["--at", "10m"], ["--at", "for a duration, use --delay"]),
         (&["--at", "9031-05-01"], ["--at", "more than a year ahead"]),
         (&["--at", "@7", "--delay", "1s"], ["--at", "--delay"]),
         (&["--priority", "urgent"], ["--priority", "high, low"]),
@@ -219,7 +220,7 @@ fn what_cannot_be_is_refused_by_the_name_of_its_flag() {
         (&["--timeout", "1s"], ["--timeout", "--wait"]),
         (&["--in-order"], ["--in-order", "--key"]),
     ] {
-        let error = refused(&[&publish, args].concat());
+        let error = rejected(&[&publish, args].concat());
         assert!(parts.iter().all(|part| error.contains(part)), "{args:?}: {error}");
     }
     for args in [
@@ -228,14 +229,14 @@ fn what_cannot_be_is_refused_by_the_name_of_its_flag() {
         &["dead", "retry", "demo.jobs", "--where", "data.price >"],
         &["queue", "pause", "demo.jobs", "--group", ""],
     ] {
-        assert!(refused(args).starts_with("error: "), "{args:?}");
+        assert!(rejected(args).starts_with("error: "), "{args:?}");
     }
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "demo.jobs"]), b"");
     succeed(&mut cluster.arqon(&["topic", "create", "demo.events"]), b"");
     let error = fail(&mut cluster.arqon(&["publish", "demo.events", "--delay", "1s"]), b"x\n", 2);
-    assert!(error.contains("--delay is for jobs, and demo.events holds none"), "{error}");
+    assert!(error.contains("--delay applies only to jobs, and demo.events is not a jobs topic"), "{error}");
     let error = fail(&mut cluster.arqon(&["publish", "demo.jobs", "--job-id", "a"]), b"x\ny\n", 2);
     assert!(error.contains("--job-id") && error.contains("nothing was published"), "{error}");
     let error = fail(&mut cluster.arqon(&["job", "show", "demo.jobs/0/0"]), b"", 1);
@@ -244,22 +245,22 @@ fn what_cannot_be_is_refused_by_the_name_of_its_flag() {
 }
 
 #[test]
-fn results_of_a_deleted_queue_answer_no_job_of_the_next_one_of_its_name() {
+fn results_of_a_deleted_queue_do_not_match_jobs_of_a_re_created_one() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
-    let told = |args: &[&str]| succeed(&mut cluster.arqon(args), b"");
-    told(&["topic", "create", "demo.jobs"]);
+    let reported = |args: &[&str]| succeed(&mut cluster.arqon(args), b"");
+    reported(&["topic", "create", "demo.jobs"]);
     publish(&cluster, &[], "old\n");
     work(&cluster, "1", "cat");
-    told(&["topic", "delete", "demo.jobs", "--yes"]);
-    told(&["topic", "create", "demo.jobs"]);
+    reported(&["topic", "delete", "demo.jobs", "--yes"]);
+    reported(&["topic", "create", "demo.jobs"]);
 
-    let _worker = Beside::start(&mut cluster.arqon(&["work", "demo.jobs", "--group", "g", "--exec", "cat"]), b"");
+    let _worker = Background::start(&mut cluster.arqon(&["work", "demo.jobs", "--group", "g", "--exec", "cat"]), b"");
     let answer = succeed(&mut cluster.arqon(&["publish", "demo.jobs", "--wait", "--delay", "100ms"]), b"new\n");
     assert_eq!(answer.trim(), "new");
-    let down = told(&["trace", "demo.jobs/0/0", "--down"]);
+    let down = reported(&["trace", "demo.jobs/0/0", "--down"]);
     assert!(down.contains("demo.results/0/1") && !down.contains("demo.results/0/0"), "{down}");
-    let up = told(&["trace", "demo.results/0/0", "--up"]);
+    let up = reported(&["trace", "demo.results/0/0", "--up"]);
     assert!(up.starts_with("demo.results/0/0"), "{up}");
     cluster.stop();
 }

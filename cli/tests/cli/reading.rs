@@ -1,4 +1,4 @@
-//! Scripts that read a topic again and again, and topics that are deleted under them.
+//! Scripts that resume from a position file, and topic deletion.
 
 use std::fs;
 
@@ -6,15 +6,15 @@ use serde_json::json;
 
 use crate::running::{Cluster, documents, fail, succeed};
 
-/// The story: a script runs every night and takes what has come since the night before. The topic gets more partitions; one
-/// night somebody deletes it and makes it again.
+/// A nightly script reads the events since its last run. The topic gains partitions, and is later deleted and
+/// re-created.
 #[test]
-fn a_script_that_runs_every_night_takes_each_event_once() {
+fn a_position_file_delivers_each_event_once() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     let file = folder.path().join("a.position");
     let path = file.display().to_string();
-    let night = |more: &[&str]| {
+    let consume_new = |more: &[&str]| {
         let args = [&["consume", "a.events", "--position", &path, "--stop-at-end"], more].concat();
         let mut lines: Vec<String> = succeed(&mut cluster.arqon(&args), b"").lines().map(ToOwned::to_owned).collect();
         lines.sort();
@@ -23,13 +23,17 @@ fn a_script_that_runs_every_night_takes_each_event_once() {
     let publish = |text: &str| succeed(&mut cluster.arqon(&["publish", "a.events"]), text.as_bytes());
     succeed(&mut cluster.arqon(&["topic", "create", "a.events", "--partitions", "2"]), b"");
     publish("a\nb\nc\n");
-    assert_eq!(night(&[]), ["a", "b", "c"], "there is no file yet");
-    assert_eq!(night(&[]), [""; 0]);
+    assert_eq!(consume_new(&[]), ["a", "b", "c"], "there is no file yet");
+    assert_eq!(consume_new(&[]), [""; 0]);
     publish("d\ne\nf\n");
-    assert_eq!(night(&["--limit", "2"]).len() + night(&["--from", "earliest"]).len(), 3, "the file counts");
+    assert_eq!(
+        consume_new(&["--limit", "2"]).len() + consume_new(&["--from", "earliest"]).len(),
+        3,
+        "the file overrides --from"
+    );
     succeed(&mut cluster.arqon(&["topic", "alter", "a.events", "--partitions", "5"]), b"");
     publish("1\n2\n3\n4\n5\n6\n7\n8\n");
-    assert_eq!(night(&[]), ["1", "2", "3", "4", "5", "6", "7", "8"]);
+    assert_eq!(consume_new(&[]), ["1", "2", "3", "4", "5", "6", "7", "8"]);
 
     let before = fs::read(&file).unwrap();
     succeed(&mut cluster.arqon(&["topic", "delete", "a.events"]), b"");
@@ -39,13 +43,13 @@ fn a_script_that_runs_every_night_takes_each_event_once() {
     assert!(error.contains("TOPIC_RECREATED") && error.contains(&format!("remove {path}")), "{error}");
     assert_eq!(fs::read(&file).unwrap(), before);
     fs::remove_file(&file).unwrap();
-    assert_eq!(night(&[]), ["new"; 45]);
+    assert_eq!(consume_new(&[]), ["new"; 45]);
     cluster.stop();
 }
 
-/// Results and dead letters outlive their jobs topic, unless told otherwise; what another jobs topic needs stays.
+/// Results and dead letters outlive their jobs topic, unless `--all` is given.
 #[test]
-fn a_deletion_says_what_it_leaves_and_takes_all_when_told() {
+fn topic_delete_reports_what_it_keeps_and_all_deletes_it() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     let topics = || {
@@ -59,13 +63,13 @@ fn a_deletion_says_what_it_leaves_and_takes_all_when_told() {
     succeed(&mut cluster.arqon(&["topic", "create", "a.jobs"]), b"");
     succeed(&mut cluster.arqon(&["publish", "a.jobs"]), b"one\ntwo\n");
     succeed(&mut cluster.arqon(&["work", "a.jobs", "--group", "g", "--limit", "2", "--exec", "cat"]), b"");
-    let told = succeed(&mut cluster.arqon(&["topic", "delete", "a.jobs"]), b"");
-    assert_eq!(told, "deleted a.jobs\nleft: a.results (2 events), a.jobs.dead (0 events)\n");
+    let reported = succeed(&mut cluster.arqon(&["topic", "delete", "a.jobs"]), b"");
+    assert_eq!(reported, "deleted a.jobs\nkept: a.results (2 events), a.jobs.dead (0 events)\n");
     assert_eq!(topics(), ["a.jobs.dead", "a.results"]);
 
     succeed(&mut cluster.arqon(&["topic", "create", "a.jobs"]), b"");
-    let told = &documents(&mut cluster.arqon(&["topic", "delete", "a.jobs", "--all", "--yes", "--json"]), b"")[0];
-    assert_eq!((&told["deleted"], &told["left"]), (&json!(true), &json!([])));
+    let reported = &documents(&mut cluster.arqon(&["topic", "delete", "a.jobs", "--all", "--yes", "--json"]), b"")[0];
+    assert_eq!((&reported["deleted"], &reported["left"]), (&json!(true), &json!([])));
     assert_eq!(topics(), [""; 0]);
     let error = fail(&mut cluster.arqon(&["topic", "delete", "a.jobs"]), b"", 1);
     assert!(error.contains("TARGET_NOT_FOUND") && error.contains("a.jobs"), "{error}");

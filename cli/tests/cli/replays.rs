@@ -1,4 +1,4 @@
-//! `arqon replay`: jobs of the past through another version of a worker.
+//! `arqon replay`: past jobs replayed on another version of a worker.
 
 use std::fs;
 use std::path::Path;
@@ -10,9 +10,12 @@ use serde_json::{Value, json};
 use crate::running::{Cluster, Role, arqon, documents, fail, run, succeed};
 
 #[test]
-fn the_demo_of_a_replay_ends_as_it_is_told() {
-    let told = documents(&mut arqon(&["demo", "--replay", "--jobs", "20", "--json"]), b"").remove(0);
-    assert_eq!((&told["jobs"], &told["replayed"], &told["by_new_version"]), (&20.into(), &20.into(), &3.into()));
+fn the_replay_demo_promotes_the_new_version() {
+    let reported = documents(&mut arqon(&["demo", "--replay", "--jobs", "20", "--json"]), b"").remove(0);
+    assert_eq!(
+        (&reported["jobs"], &reported["replayed"], &reported["by_new_version"]),
+        (&20.into(), &20.into(), &3.into())
+    );
 }
 
 /// A genesis worker of `version` behind its shim.
@@ -22,7 +25,7 @@ fn worker(cluster: &Cluster, folder: &Path, version: &str, config: &str) -> [Rol
 
 fn worker_with_id(cluster: &Cluster, folder: &Path, id: &str, version: &str, config: &str) -> [Role; 2] {
     let mut command = arqon(&["genesis-worker", "--listen", "127.0.0.1:0", "--json"]);
-    // This one answers otherwise.
+    // Version 3 produces different results.
     command.args(["--noise-digits", "0"].iter().filter(|_| version == "3"));
     let (worker, listening) = Role::start(&mut command);
     let path = folder.join(format!("shim-{id}.toml"));
@@ -42,12 +45,12 @@ fn wait_done(cluster: &Cluster, replay: &str) {
     assert_eq!(status["phase"], "done");
 }
 
-/// Four pictures, one a line.
+/// Four image jobs, one per line.
 fn pictures() -> String {
     let assets = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("examples/assets");
     let job = |index: u32| {
         let picture = fs::read(assets.join(format!("checkerboard-0{index}.png"))).unwrap();
-        // The header of a PNG file has them.
+        // Width and height are in the PNG header.
         let [width, height] = [16, 20].map(|at| u32::from_be_bytes(picture[at..at + 4].try_into().unwrap()));
         let picture = base64::prelude::BASE64_STANDARD.encode(picture);
         format!("{}\n", json!({ "job_id": index.to_string(), "imageData": picture, "width": width, "height": height }))
@@ -55,9 +58,9 @@ fn pictures() -> String {
     (0..4).map(job).collect()
 }
 
-/// The story: the candidate is named as its own baseline. All that it changes is then what "the old version" changes too.
+/// The candidate is given as its own baseline, so all its changes would look like noise of the old version.
 #[test]
-fn only_the_version_that_made_the_old_results_tells_their_noise() {
+fn a_baseline_counts_only_if_its_version_produced_the_original_results() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     let arqon = |line: &str| cluster.arqon(&line.split(' ').collect::<Vec<_>>());
@@ -67,16 +70,19 @@ fn only_the_version_that_made_the_old_results_tells_their_noise() {
     let _new = worker(&cluster, folder.path(), "3", "replays = \"only\"\nreplay_safe = true\n");
     let start = "replay start --source genesis.jobs --operator genesis@3 --wait --json --name";
     succeed(&mut arqon(&format!("{start} wrong --baseline 3")), b"");
-    let refused = run(&mut arqon("replay promote wrong --retire 1"), b"");
-    let told = String::from_utf8(refused.stderr).unwrap();
-    assert!(told.contains("not promoted") && told.contains("the baseline tells nothing of 4 jobs"), "{told}");
+    let rejected = run(&mut arqon("replay promote wrong --retire 1"), b"");
+    let reported = String::from_utf8(rejected.stderr).unwrap();
+    assert!(
+        reported.contains("cannot promote") && reported.contains("the baseline does not apply to 4 jobs"),
+        "{reported}"
+    );
 
     let replays = documents(&mut arqon(&format!("{start} right --baseline")), b"");
     assert_eq!((&replays[1]["operator"], &replays[1]["phase"]), (&json!("genesis@1"), &json!("done")));
     let manifest = documents(&mut arqon("replay diff right --manifest"), b"").remove(0);
     assert_eq!((&manifest["old_versions"], &manifest["baseline"]), (&json!(["1"]), &json!("1")));
 
-    // A script that is run twice has promoted once.
+    // Promoting twice has the effect of promoting once.
     for _ in 0..2 {
         succeed(&mut arqon("replay promote right --retire 1 --if data.newly_failing==0"), b"");
     }
@@ -86,7 +92,7 @@ fn only_the_version_that_made_the_old_results_tells_their_noise() {
 
     let again = |more: &str| run(&mut arqon(&format!("replay run genesis.replays/0/0 --wait{more}")), b"");
     let same = again("");
-    assert!(same.status.success() && String::from_utf8(same.stdout).unwrap().contains("the same jobs and results"));
+    assert!(same.status.success() && String::from_utf8(same.stdout).unwrap().contains("jobs and results match"));
     assert_eq!(again(" --operator genesis@1").status.code(), Some(3));
     cluster.stop();
 }
@@ -125,7 +131,7 @@ fn an_operator_is_replayed_and_promoted_by_its_id() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     let arqon = |line: &str| cluster.arqon(&line.split(' ').collect::<Vec<_>>());
-    let makers = |topic: &str| {
+    let producers = |topic: &str| {
         let results = documents(&mut arqon(&format!("consume {topic} --from earliest --stop-at-end --json")), b"");
         results.iter().map(|result| result["cause"]["operator_id"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
@@ -138,20 +144,20 @@ fn an_operator_is_replayed_and_promoted_by_its_id() {
         succeed(&mut arqon("publish genesis.jobs --wait --job-id once"), jobs.lines().next().unwrap().as_bytes());
     }
 
-    // Version 1 is alive, but takes no replays.
+    // Version 1 is running, but accepts no replays.
     let (_, error) = outcome(&mut arqon("replay start --source genesis.jobs --operator g1 --name idle"));
-    assert!(error.contains("g1@1 is alive, but no worker of it takes replays"), "{error}");
+    assert!(error.contains("g1@1 is running, but none of its workers accepts replays"), "{error}");
     assert_eq!(documents(&mut arqon("replay status idle --json"), b"")[0]["live_operators"], 0);
     let pause = || documents(&mut arqon("replay pause idle --json"), b"").remove(0)["changed"].clone();
     assert_eq!([pause(), pause()], [true, false]);
 
     let started = run(&mut arqon("replay start --source genesis.jobs --operator g2@2 --name r"), b"");
     let [printed, error] = [started.stdout, started.stderr].map(|text| String::from_utf8(text).unwrap());
-    assert!(printed.contains("gives 5 jobs"), "duplicates are not counted: {printed}");
-    assert!(error.contains("no worker of g2@2 is alive") && error.contains("other@2 of type genesis"), "{error}");
+    assert!(printed.contains("started: 5 jobs"), "duplicates are not counted: {printed}");
+    assert!(error.contains("no worker of g2@2 is running") && error.contains("other@2 of type genesis"), "{error}");
     let _new = worker(&cluster, folder.path(), "2", CANDIDATE);
     wait_done(&cluster, "r");
-    assert_eq!(makers("genesis.replays.results"), ["g2"; 5]);
+    assert_eq!(producers("genesis.replays.results"), ["g2"; 5]);
 
     let (code, error) = outcome(&mut arqon("replay promote r --retire v1"));
     assert!(code == Some(1) && error.contains("\"v1\" is not a known version"), "{error}");
@@ -167,18 +173,18 @@ fn an_operator_is_replayed_and_promoted_by_its_id() {
         json!(["g1@1"])
     );
     succeed(&mut arqon("publish genesis.jobs --wait"), jobs.as_bytes());
-    assert_eq!(makers("genesis.results")[5..], ["g2"; 4]);
+    assert_eq!(producers("genesis.results")[5..], ["g2"; 4]);
 
     // The new version agrees with itself, which proves nothing.
     succeed(&mut arqon("replay start --source genesis.jobs --operator g2 --from 7 --name own --wait"), b"");
     let (code, error) = outcome(&mut arqon("replay promote own --retire 1"));
-    assert!(code == Some(1) && error.contains("made the old results of 4 jobs itself"), "{error}");
+    assert!(code == Some(1) && error.contains("itself produced the original results of 4 jobs"), "{error}");
     cluster.stop();
 }
 
-/// Each of these would leave a replay waiting for ever for a place for its results.
+/// Each of the rejected operations would leave a replay waiting forever for a topic to store its results in.
 #[test]
-fn the_results_of_replays_keep_their_place_and_go_with_their_queue() {
+fn the_replay_results_topic_is_protected_and_deleted_with_its_queue() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     let arqon = |line: &str| cluster.arqon(&line.split(' ').collect::<Vec<_>>());
@@ -204,7 +210,7 @@ fn the_results_of_replays_keep_their_place_and_go_with_their_queue() {
     cluster.stop();
 }
 
-/// The same jobs give the same answers, and say so by their digests, whoever starts them again.
+/// The same jobs give the same results, and the digests show it.
 #[test]
 fn a_replay_is_repeated_from_its_manifest() {
     let folder = tempfile::tempdir().unwrap();
@@ -212,7 +218,8 @@ fn a_replay_is_repeated_from_its_manifest() {
     succeed(&mut cluster.arqon(&["topic", "create", "genesis.jobs"]), b"");
     let jobs = pictures();
     succeed(&mut cluster.arqon(&["publish", "genesis.jobs"]), format!("{jobs}{{}}\n").as_bytes());
-    // Another group is quicker with other answers, and one job is called off: neither is a difference between versions.
+    // Another group finishes first with different results, and one job is cancelled. Neither is a difference between
+    // versions.
     succeed(&mut cluster.arqon(&["work", "genesis.jobs", "--group", "audit", "--exec", "wc -c", "--limit", "4"]), b"");
     succeed(&mut cluster.arqon(&["job", "cancel", "genesis.jobs/0/4"]), b"");
     let _old = worker(&cluster, folder.path(), "1", "");
@@ -221,11 +228,11 @@ fn a_replay_is_repeated_from_its_manifest() {
 
     let _new = worker(&cluster, folder.path(), "2", "replays = \"only\"\nreplay_safe = true\n");
     let start = ["replay", "start", "--source", "genesis.jobs", "--operator", "genesis@2", "--name", "first"];
-    let told = succeed(&mut cluster.arqon(&start), b"");
-    assert!(told.contains("gives 4 jobs of genesis.jobs to genesis@2"), "{told}");
+    let reported = succeed(&mut cluster.arqon(&start), b"");
+    assert!(reported.contains("started: 4 jobs from genesis.jobs on genesis@2"), "{reported}");
     wait_done(&cluster, "first");
-    let told = succeed(&mut cluster.arqon(&["replay", "diff", "first"]), b"");
-    assert!(told.contains('4') && !told.contains("differ in"), "{told}");
+    let reported = succeed(&mut cluster.arqon(&["replay", "diff", "first"]), b"");
+    assert!(reported.contains('4') && !reported.contains("differ in"), "{reported}");
     assert_eq!(run(&mut cluster.arqon(&["replay", "diff", "first", "--group", "audit"]), b"").status.code(), Some(3));
     assert!(fail(&mut cluster.arqon(&["replay", "diff", "first", "--group", "adit"]), b"", 2).contains("\"audit\""));
     for (form, part) in
@@ -249,12 +256,12 @@ fn a_replay_is_repeated_from_its_manifest() {
         &mut cluster.arqon(&["consume", "genesis.results", "--from", "earliest", "--stop-at-end", "--json"]),
         b"",
     );
-    assert_eq!(live.len(), 9, "a replay leaves the results of live jobs alone");
+    assert_eq!(live.len(), 9, "a replay does not write to the live results topic");
     cluster.stop();
 }
 
 #[test]
-fn what_cannot_be_replayed_is_named() {
+fn invalid_replay_requests_are_rejected_with_the_reason() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     for topic in ["a.jobs", "a.events"] {
@@ -281,27 +288,30 @@ fn what_cannot_be_replayed_is_named() {
         assert!(error.contains("\"nothing\""), "{verb}: {error}");
     }
     let file = folder.path().join("manifest.json");
-    for (text, part) in [("", "no manifest"), ("{\"replay\": 1}", "no manifest")] {
+    for (text, part) in [("", "not a valid"), ("{\"replay\": 1}", "not a valid")] {
         fs::write(&file, text).unwrap();
         let error = fail(&mut cluster.arqon(&["replay", "run", &file.display().to_string()]), b"", 1);
         assert!(error.contains(part) && error.contains("manifest.json"), "{error}");
     }
-    // Nobody works on it: it waits, can be ended, and its name is free again.
+    // A replay without workers waits. It can be cancelled and deleted, which frees its name.
     let wait = ["replay", "start", "--source", "a.jobs", "--operator", "x@2", "--name", "idle"];
     for _ in 0..2 {
         succeed(&mut cluster.arqon(&wait), b"");
         assert!(fail(&mut cluster.arqon(&wait), b"", 1).contains("idle"));
         let promoted = run(&mut cluster.arqon(&["replay", "promote", "idle", "--retire", "1"]), b"");
-        assert!(String::from_utf8_lossy(&promoted.stderr).contains("not promoted: its replay is not done"));
+        assert!(String::from_utf8_lossy(&promoted.stderr).contains("cannot promote x@2: its replay is not done"));
         assert_eq!(promoted.status.code(), Some(1));
         succeed(&mut cluster.arqon(&["replay", "cancel", "idle"]), b"");
         let lenient = ["replay", "promote", "idle", "--retire", "1", "--if", "data.newly_failing == 0"];
-        let refused = run(&mut cluster.arqon(&lenient), b"");
-        let told = String::from_utf8(refused.stderr).unwrap();
-        assert!(!refused.status.success() && told.contains("was cancelled") && told.contains("0 of"), "{told}");
+        let rejected = run(&mut cluster.arqon(&lenient), b"");
+        let reported = String::from_utf8(rejected.stderr).unwrap();
+        assert!(
+            !rejected.status.success() && reported.contains("was cancelled") && reported.contains("0 of"),
+            "{reported}"
+        );
         succeed(&mut cluster.arqon(&["replay", "delete", "idle"]), b"");
     }
-    // Another topic of the name has other jobs.
+    // A re-created topic has different jobs, so the replay is gone.
     succeed(&mut cluster.arqon(&wait), b"");
     succeed(&mut cluster.arqon(&["topic", "delete", "a.jobs", "--all", "--yes"]), b"");
     succeed(&mut cluster.arqon(&["topic", "create", "a.jobs"]), b"");

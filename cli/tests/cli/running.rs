@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// `arqon` without anything of the caller's environment that it would read.
+/// `arqon`, without the environment variables that it would inherit and read.
 pub fn arqon(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_arqon"));
     for name in [
@@ -28,12 +28,12 @@ pub fn arqon(args: &[&str]) -> Command {
     command
 }
 
-/// Runs with `input` on standard input until the end.
+/// Runs to completion with `input` on standard input.
 pub fn run(command: &mut Command, input: &[u8]) -> Output {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let input = input.to_vec();
-    // A command that refuses its arguments never reads: the pipe may break.
+    // A command that rejects its arguments never reads, so the pipe may break.
     let feed = std::thread::spawn(move || drop(stdin.write_all(&input)));
     let output = child.wait_with_output().unwrap();
     feed.join().unwrap();
@@ -73,7 +73,7 @@ impl Role {
         Self(command.stdout(Stdio::null()).spawn().unwrap())
     }
 
-    /// With the document that it prints when it is ready.
+    /// Waits until it is ready, and returns the JSON document that it prints then.
     pub fn start(command: &mut Command) -> (Self, Value) {
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
@@ -89,28 +89,28 @@ impl Drop for Role {
     }
 }
 
-/// Whoever listens here has the address to itself; no server of these tests is given the port.
+/// Listening on this port reserves a loopback address. No server in these tests uses the port.
 const HOST_PORT: u16 = 7699;
 
-/// A loopback address that no other test is given, whatever runs beside this process. Nor do outgoing connections take
-/// its ports: they leave from 127.0.0.1.
+/// A loopback address that no other test uses, even in another process. Outgoing connections do not take its ports
+/// either, because they use 127.0.0.1.
 pub fn own_host() -> Ipv4Addr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let found = (0..1_000).find_map(|_| {
-        // Processes begin at places of their own, between 127.1.0.0 and 127.254.255.255.
+        // Each process starts at a different address, between 127.1.0.0 and 127.254.255.255.
         let number = std::process::id().wrapping_mul(64).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
         let [_, high, middle, low] = (number % (254 << 16) + (1 << 16)).to_be_bytes();
         let host = Ipv4Addr::new(127, high, middle, low);
         let held = TcpListener::bind((host, HOST_PORT)).ok()?;
-        // For as long as this process lives.
+        // Hold the reservation until this process exits.
         std::mem::forget(held);
         Some(host)
     });
     found.unwrap()
 }
 
-/// Writes the configurations of a new cluster and moves it to an address of its own, so that its ports are free again
-/// and again: those of 127.0.0.1 may be another's by the time that a process is started for the second time.
+/// Writes the configuration of a new cluster, on its own loopback address. On 127.0.0.1, another test could take a port
+/// before a process is restarted.
 fn prepare(node_count: u32, data: &Path) {
     let mut command = arqon(&["up", "--prepare", "--json", "--nodes", &node_count.to_string(), "--data"]);
     succeed(command.arg(data), b"");
@@ -140,8 +140,8 @@ impl Cluster {
         Self::up(node_count, data)
     }
 
-    /// Starts them as a user does, on the default ports when they are free. Once a process has ended its ports may be
-    /// another's, so that this is for tests that start nothing again.
+    /// Starts the nodes as a user does, on the default ports if they are free. Another test may take the ports of a
+    /// process that has exited, so this is only for tests that restart nothing.
     pub fn start_new(node_count: u32, data: &Path) -> Self {
         Self::up(node_count, data)
     }
@@ -162,7 +162,7 @@ impl Cluster {
         command
     }
 
-    /// A member of the document.
+    /// A string field of the ready document.
     pub fn text(&self, name: &str) -> String {
         self.document[name].as_str().unwrap().to_owned()
     }

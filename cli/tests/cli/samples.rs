@@ -1,4 +1,4 @@
-//! The sample configurations in `staging/` are accepted by the programs that they are for.
+//! The sample configurations in `staging/` are valid.
 
 use std::path::PathBuf;
 

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::running::{Cluster, arqon, documents, fail, run, succeed};
 
-/// What a command line that cannot be understood is answered with.
+/// The error for an invalid command line.
 fn usage(args: &[&str]) -> String {
     let output = run(&mut arqon(args), b"");
     let stderr = String::from_utf8(output.stderr).unwrap();
@@ -13,7 +13,7 @@ fn usage(args: &[&str]) -> String {
 }
 
 #[test]
-fn a_flag_that_is_wrong_is_named() {
+fn an_invalid_flag_is_named() {
     for (args, parts) in [
         (&["topic", "alter", "a"] as &[&str], &["--retention", "--partitions"] as &[&str]),
         (&["topic", "alter", "a", "--partitions", "0"], &["--partitions"]),
@@ -40,8 +40,8 @@ fn a_topic_is_altered_and_trimmed_while_it_is_used() {
     succeed(&mut cluster.arqon(&["topic", "create", "a.events"]), b"");
     succeed(&mut cluster.arqon(&["publish", "a.events"]), b"one\ntwo\n");
     let args = ["topic", "alter", "a.events", "--retention", "1h", "--retention-bytes", "5000000", "--partitions", "3"];
-    let told = succeed(&mut cluster.arqon(&args), b"");
-    assert_eq!(told, "a.events has 3 partitions, keeps 1h or 5000000 bytes\n");
+    let reported = succeed(&mut cluster.arqon(&args), b"");
+    assert_eq!(reported, "a.events: 3 partitions, retention 1h or 5000000 bytes\n");
     let described = &documents(&mut cluster.arqon(&["topic", "describe", "a.events", "--json"]), b"")[0];
     assert_eq!((&described["retention_ms"], &described["retention_bytes"]), (&3_600_000.into(), &5_000_000.into()));
     assert_eq!(described["leaders"].as_array().unwrap().len(), 3);
@@ -49,7 +49,7 @@ fn a_topic_is_altered_and_trimmed_while_it_is_used() {
     let error = fail(&mut cluster.arqon(&["topic", "alter", "a.events", "--partitions", "2"]), b"", 1);
     assert!(error.contains("VALIDATION_ERROR") && error.contains("never fewer"), "{error}");
 
-    // The segment that is written stays: nothing goes of a small topic, and the answer says so.
+    // The active segment is never deleted, so a small topic loses nothing, and the output shows that.
     let args = ["topic", "trim", "a.events", "--before-time", "0s", "--json"];
     let trimmed = &documents(&mut cluster.arqon(&args), b"")[0];
     assert_eq!(trimmed["partitions"][0]["log_start"], 0);
@@ -63,11 +63,11 @@ fn a_topic_is_altered_and_trimmed_while_it_is_used() {
     assert!(error.contains("holds jobs"), "{error}");
     succeed(&mut cluster.arqon(&["work", "a.jobs", "--group", "g", "--limit", "1", "--exec", "cat"]), b"");
     let described = succeed(&mut cluster.arqon(&["topic", "describe", "a.jobs"]), b"");
-    assert!(described.contains("queue g: 0 events from offset 1 on, 0 bytes"), "{described}");
+    assert!(described.contains("queue g: 0 events from offset 1, 0 bytes"), "{described}");
     cluster.stop();
 }
 
-/// A group that nobody works in any more is found, looked at and deleted; the jobs stay.
+/// A group without workers is listed, described and deleted. Its jobs are kept.
 #[test]
 fn a_group_is_listed_described_and_deleted() {
     let folder = tempfile::tempdir().unwrap();
@@ -82,21 +82,21 @@ fn a_group_is_listed_described_and_deleted() {
     let described = succeed(&mut cluster.arqon(&["group", "describe", "a.jobs", "g"]), b"");
     assert!(described.starts_with("PARTITION") && described.contains("LAG"), "{described}");
     let error = fail(&mut cluster.arqon(&["group", "describe", "a.jobs", "h"]), b"", 1);
-    assert!(error.contains("\"h\"") && error.contains("it has g"), "{error}");
+    assert!(error.contains("\"h\"") && error.contains("its groups: g"), "{error}");
     let none = &documents(&mut cluster.arqon(&["group", "list", "a.events", "--json"]), b"")[0];
     assert_eq!(none["groups"], Value::Array(Vec::new()));
 
     let error = fail(&mut cluster.arqon(&["group", "delete", "a.jobs", "g"]), b"g\n", 2);
     assert!(error.contains("--yes") && error.contains("nothing was changed"), "{error}");
-    let told = succeed(&mut cluster.arqon(&["group", "delete", "a.jobs", "g", "--yes"]), b"");
-    assert_eq!(told, "deleted group g of a.jobs in 1 partitions\n");
+    let reported = succeed(&mut cluster.arqon(&["group", "delete", "a.jobs", "g", "--yes"]), b"");
+    assert_eq!(reported, "deleted group g of a.jobs in 1 partitions\n");
     let error = fail(&mut cluster.arqon(&["group", "delete", "a.jobs", "g", "--yes"]), b"", 1);
     assert!(error.contains("TARGET_NOT_FOUND") && error.contains("group \"g\""), "{error}");
     assert_eq!(content(&cluster, "a.jobs").len(), 3, "the jobs stay");
     cluster.stop();
 }
 
-/// Everything in a topic but what the bus sets anew, in order.
+/// The events of a topic in order, without the fields that a restore changes.
 pub fn content(cluster: &Cluster, topic: &str) -> Vec<Value> {
     let args = ["consume", topic, "--from", "earliest", "--stop-at-end", "--json"];
     let mut events = documents(&mut cluster.arqon(&args), b"");
@@ -104,7 +104,7 @@ pub fn content(cluster: &Cluster, topic: &str) -> Vec<Value> {
         let event = event.as_object_mut().unwrap();
         ["topic", "time_ms", "producer_id", "sequence"].iter().for_each(|name| drop(event.remove(*name)));
     }
-    let place = |event: &Value| (event["partition"].as_u64(), event["offset"].as_u64());
-    events.sort_by_key(place);
+    let position = |event: &Value| (event["partition"].as_u64(), event["offset"].as_u64());
+    events.sort_by_key(position);
     events
 }

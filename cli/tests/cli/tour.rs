@@ -16,7 +16,7 @@ fn events_and_jobs_survive_a_restart() {
     assert!(receipts.iter().all(|receipt| receipt["durability"] == "majority-fsync"), "{receipts:?}");
     assert_eq!(receipts[0]["partition"], receipts[1]["partition"], "one key, one partition");
 
-    // Through the Shield, with a schema and bytes that are no text.
+    // Through the Shield, with a schema and a binary payload.
     let shield = cluster.text("shield");
     let args = ["publish", "demo.events", "--server", &shield, "--whole", "--schema", "demo.bytes.v1"];
     succeed(&mut cluster.arqon(&args), &[0xff, b'\n', 0]);
@@ -32,7 +32,7 @@ fn events_and_jobs_survive_a_restart() {
     assert_eq!(events[0]["payload"], "one");
     assert_eq!(events[1]["payload"], "two");
     assert_eq!((&events[2]["payload_base64"], &events[2]["schema"]), (&"/woA".into(), &"demo.bytes.v1".into()));
-    // Plain output is the payload, and a position is exclusive of what lies before it.
+    // Plain output is the payload, and `--from` skips the events before the offset.
     let partition = events[0]["partition"].to_string();
     let offset = events[1]["offset"].to_string();
     let args = ["consume", "demo.events", "--partition", &partition, "--from", &offset, "--limit", "1"];
@@ -41,7 +41,7 @@ fn events_and_jobs_survive_a_restart() {
 }
 
 #[test]
-fn a_command_works_a_queue() {
+fn a_command_processes_the_jobs_of_a_queue() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "demo.jobs"]), b"");
@@ -50,7 +50,7 @@ fn a_command_works_a_queue() {
     assert_eq!(names, ["demo.jobs", "demo.jobs.dead", "demo.results"]);
     succeed(&mut cluster.arqon(&["publish", "demo.jobs"]), b"ada\ngrace\n");
 
-    // The first attempt of the second job fails; the job comes back.
+    // The first attempt of the second job fails, and the job is redelivered.
     let exec = "if [ $ARQON_JOB_OFFSET = 1 ] && [ $ARQON_JOB_ATTEMPT = 1 ]; then exit 3; fi; tr a-z A-Z";
     let args =
         ["work", "demo.jobs", "--group", "upper", "--limit", "2", "--retry-delay", "50ms", "--exec", exec, "--json"];
@@ -67,10 +67,10 @@ fn a_command_works_a_queue() {
 
     let status = &documents(&mut cluster.arqon(&["cluster", "status", "--json"]), b"")[0];
     assert_eq!((&status["leaderless_count"], &status["nodes"][0]["reachable"]), (&0.into(), &true.into()));
-    let told = succeed(&mut arqon(&["--version"]), b"");
-    let version = told.split_whitespace().nth(1).unwrap();
-    assert_eq!(status["nodes"][0]["program"], version, "a node tells the version of its program");
-    assert!(told.contains("between nodes: protocol versions 1 to 2") && version.contains('-'), "{told}");
+    let reported = succeed(&mut arqon(&["--version"]), b"");
+    let version = reported.split_whitespace().nth(1).unwrap();
+    assert_eq!(status["nodes"][0]["program"], version, "a node reports the version of its binary");
+    assert!(reported.contains("between nodes: protocol versions 1 to 2") && version.contains('-'), "{reported}");
     assert!(succeed(&mut cluster.arqon(&["topic", "describe", "demo.jobs"]), b"").contains("upper: settled to 2"));
     succeed(&mut cluster.arqon(&["topic", "delete", "demo.jobs"]), b"");
     fail(&mut cluster.arqon(&["topic", "describe", "demo.jobs"]), b"", 1);
@@ -78,7 +78,7 @@ fn a_command_works_a_queue() {
 }
 
 #[test]
-fn a_token_allows_what_it_says_and_no_more() {
+fn a_token_grants_only_its_permissions() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "a.events"]), b"");
@@ -137,18 +137,18 @@ fn the_log_can_be_read_without_its_node() {
     let at = position(&bytes, b"event number 500").unwrap();
     bytes[at] ^= 1;
     std::fs::write(&segment, bytes).unwrap();
-    let place = segment.strip_prefix(&data).unwrap().display().to_string();
+    let relative_path = segment.strip_prefix(&data).unwrap().display().to_string();
     for command in [vec!["verify"], vec!["inspect"], vec!["dump"], vec!["dump", "--json"]] {
         let mut args = vec!["log", command[0], &data];
         args.extend(&command[1..]);
         let output = arqon(&args).output().unwrap();
         assert_eq!(output.status.code(), Some(1), "{command:?}");
         let (text, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        assert!(error.contains("1 place is damaged"), "{command:?}: {error}");
-        assert!(text.contains(&place) && text.contains("byte"), "{command:?} names file and byte: {text}");
+        assert!(error.contains("found 1 corruption"), "{command:?}: {error}");
+        assert!(text.contains(&relative_path) && text.contains("byte"), "{command:?} names file and byte: {text}");
     }
 
-    // The segment is gone altogether.
+    // The segment is missing entirely.
     std::fs::remove_file(&segment).unwrap();
     let output = arqon(&["log", "verify", &data, "--json"]).output().unwrap();
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -166,9 +166,9 @@ fn segment_with(logs: &serde_json::Value, data: &str, text: &[u8]) -> std::path:
     paths.find(|path| position(&std::fs::read(path).unwrap(), text).is_some()).unwrap()
 }
 
-/// The first that is started again cannot be ready before the other one.
+/// The first restarted node cannot become ready until the second one is running too.
 #[test]
-fn a_majority_that_is_killed_is_started_again() {
+fn a_killed_quorum_is_restarted() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(3, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "a.events", "--replication", "3"]), b"");
@@ -188,17 +188,17 @@ fn nothing_is_left_behind_when_arqon_up_is_killed() {
     assert_eq!(pids.len(), 4);
     assert!(pids.iter().all(|pid| is_running(*pid)));
     cluster.kill();
-    eventually("the end of all processes", Duration::from_secs(60), || pids.iter().all(|pid| !is_running(*pid)));
+    eventually("all processes exit", Duration::from_secs(60), || pids.iter().all(|pid| !is_running(*pid)));
 }
 
 #[test]
-fn a_node_that_dies_is_started_again() {
+fn a_node_that_dies_is_restarted() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(3, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "a.events"]), b"");
     let pid = rustix::process::Pid::from_raw(cluster.pids()[0]).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
-    eventually("the return of node 1", Duration::from_secs(30), || {
+    eventually("node 1 rejoins", Duration::from_secs(30), || {
         let output = cluster.arqon(&["cluster", "status", "--json"]).output().unwrap();
         let status: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         status["answered_by"] == 1 && status["leaderless_count"] == 0
@@ -217,7 +217,7 @@ fn prepare_writes_everything_and_starts_nothing() {
     for name in ["node-1.toml", "node-2.toml", "node-3.toml", "shield.toml", "token"] {
         assert!(folder.path().join(name).exists(), "{name}");
     }
-    // The same directory again is the same cluster, and another size is refused.
+    // Preparing the same directory again gives the same cluster, and a different size is rejected.
     let mut command = arqon(&["up", "--nodes", "3", "--prepare", "--json", "--data"]);
     assert_eq!(documents(command.arg(folder.path()), b"")[0]["server"], document["server"]);
     let error = fail(arqon(&["up", "--nodes", "1", "--prepare", "--data"]).arg(folder.path()), b"", 1);

@@ -1,1 +1,24 @@
-//! Administrative operations that run on the client: tracing, replay comparison and promotion, and topic backups.
+//! Administrative operations that run on the client, for the `arqon` CLI and other front ends.
+//!
+//! ```text
+//!   trace    the lineage of an event: its causes and the events derived from it
+//!   replay   compares the results of a replay with the original ones, and promotes the new version
+//!   backup   copies a topic to a directory, and restores it
+//! ```
+//!
+//! An operation takes an [`arqon_sdk::Client`], a [`Control`] or both, and returns a typed result or an [`Error`]. It
+//! prints nothing: warnings and progress go to a [`ProgressFn`]. Messages refer to an option by its CLI flag, such as
+//! `--group`.
+
+pub mod backup;
+mod control;
+mod error;
+mod progress;
+pub mod replay;
+mod time;
+pub mod trace;
+
+pub use control::{Control, STALE_WARNING, is_stale};
+pub use error::{Error, ErrorKind};
+pub use progress::{Progress, ProgressFn};
+pub use time::{CLOCK_SKEW_MS, format_time};

@@ -22,10 +22,10 @@ pub struct GetArgs {
     connect: Connect,
 }
 
-/// Gets one artifact.
+/// Downloads one artifact.
 ///
 /// # Errors
-/// It is gone or damaged, the file cannot be written, or the cluster cannot be reached or refuses.
+/// It is missing or corrupt, the file cannot be written, or the cluster is unreachable or rejects the request.
 pub async fn get(args: GetArgs) -> Result<(), Failure> {
     let mut signals = StopSignals::listen()?;
     let client = args.connect.client().await?;
@@ -37,7 +37,7 @@ pub async fn get(args: GetArgs) -> Result<(), Failure> {
     };
     tokio::select! {
         got = get => got,
-        () = signals.wait() => Err(Failure::failed("stopped by a signal: this is not the whole artifact")),
+        () = signals.wait() => Err(Failure::failed("stopped by a signal; the download is incomplete")),
     }
 }
 

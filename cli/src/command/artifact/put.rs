@@ -11,7 +11,7 @@ use crate::connect::Connect;
 use crate::signals::StopSignals;
 use crate::{Failure, output};
 
-/// Read at once, in bytes.
+/// The bytes per read.
 const READ_SIZE: usize = 256 << 10;
 
 /// Arguments of `arqon artifact put`.
@@ -28,10 +28,10 @@ pub struct PutArgs {
     json: bool,
 }
 
-/// Puts one artifact.
+/// Uploads one artifact.
 ///
 /// # Errors
-/// The content cannot be read, or the cluster cannot be reached or refuses; there is no artifact then.
+/// The content cannot be read, or the cluster is unreachable or rejects the request. No artifact is created then.
 pub async fn put(args: PutArgs) -> Result<(), Failure> {
     let mut signals = StopSignals::listen()?;
     let client = args.connect.client().await?;
@@ -43,7 +43,7 @@ pub async fn put(args: PutArgs) -> Result<(), Failure> {
     };
     let artifact = tokio::select! {
         artifact = put => artifact?,
-        () = signals.wait() => return Err(Failure::failed("stopped by a signal: there is no artifact")),
+        () = signals.wait() => return Err(Failure::failed("stopped by a signal; no artifact was created")),
     };
     add_to_result(&artifact)?;
     if args.json {

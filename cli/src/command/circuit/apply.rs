@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use arqon_proto::wire::ApplyCircuitRequest;
 use tonic::{Code, Status};
 
-use super::manifest::{Declared, parse};
+use super::manifest::{DeclaredCircuit, parse};
 use super::plan::Plan;
 use super::source::Source;
 use crate::connect::ConnectControl;
 use crate::{Failure, output};
 
-/// The field that a refusal is about, beside its status.
+/// The response header that names the field a rejection is about.
 const FIELD_HEADER: &str = "arqonbus-field";
 
 /// Arguments of `arqon circuit apply`.
@@ -30,19 +30,19 @@ pub struct ApplyArgs {
     json: bool,
 }
 
-/// Makes the circuits of files, or their next revisions.
+/// Creates or updates the circuits in the files.
 ///
 /// # Errors
-/// A file is wrong, with the place; nothing is changed then. The control plane cannot be reached or refuses.
+/// A file is invalid, in which case nothing is changed; or the control plane is unreachable or rejects the request.
 pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
-    let mut circuits: Vec<(Source, Declared)> = Vec::new();
+    let mut circuits: Vec<(Source, DeclaredCircuit)> = Vec::new();
     for path in &args.files {
         let source = Source::read(path)?;
         for circuit in parse(&source)? {
             if let Some((first, known)) = circuits.iter().find(|(_, known)| known.name == circuit.name) {
                 let problem =
-                    format!("circuit {:?} stands at {}:{} too", circuit.name, first.name, known.place("name"));
-                return Err(source.failure(circuit.place("name"), problem));
+                    format!("circuit {:?} is also defined at {}:{}", circuit.name, first.name, known.location("name"));
+                return Err(source.failure(circuit.location("name"), problem));
             }
             circuits.push((source.clone(), circuit));
         }
@@ -52,7 +52,8 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
     for (source, circuit) in &circuits {
         let (name, edges) = (circuit.name.clone(), circuit.edges.clone());
         let request = ApplyCircuitRequest { name, edges, ..Default::default() };
-        let plan = Plan::new(&mut control, request, &plans).await.map_err(|status| refused(source, circuit, status))?;
+        let plan =
+            Plan::new(&mut control, request, &plans).await.map_err(|status| rejected(source, circuit, status))?;
         plans.push(plan);
     }
     for (plan, (source, circuit)) in plans.iter().zip(&circuits) {
@@ -61,7 +62,7 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
         }
         let revision = match args.dry_run {
             true => None,
-            false => Some(plan.carry_out(&mut control).await.map_err(|status| refused(source, circuit, status))?),
+            false => Some(plan.apply(&mut control).await.map_err(|status| rejected(source, circuit, status))?),
         };
         match revision {
             _ if args.json => output::json(&plan.document(revision))?,
@@ -74,15 +75,15 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
     if args.dry_run && !args.json { output::line("nothing was changed") } else { Ok(()) }
 }
 
-/// What the server refuses, at the place in the file that it is about.
-fn refused(source: &Source, circuit: &Declared, status: Status) -> Failure {
+/// Converts the server's rejection into an error at the relevant location in the file.
+fn rejected(source: &Source, circuit: &DeclaredCircuit, status: Status) -> Failure {
     let field = status.metadata().get(FIELD_HEADER).and_then(|field| field.to_str().ok());
-    let place = field.map_or_else(String::new, |field| format!(":{}", circuit.place(field)));
+    let location = field.map_or_else(String::new, |field| format!(":{}", circuit.location(field)));
     let code = status.code();
     let failure = Failure::from(status);
     match code {
-        Code::InvalidArgument => failure.at(format_args!("{}{place}", source.name)),
-        Code::AlreadyExists => Failure::failed(format!("{failure}: apply again to see what has changed")),
+        Code::InvalidArgument => failure.at(format_args!("{}{location}", source.name)),
+        Code::AlreadyExists => Failure::failed(format!("{failure}; run apply again to see what has changed")),
         _ => failure.at(format_args!("circuit {:?}", circuit.name)),
     }
 }
@@ -92,17 +93,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_server_refuses_is_found_in_the_file() {
+    fn a_server_rejection_is_located_in_the_file() {
         let text = "apiVersion: arqonbus/v1\nkind: Circuit\nmetadata: {name: x}\nspec:\n  edges:\n  - {name: one, from: a, to: b}\n";
         let source = Source { name: "x.yaml".into(), text: text.into() };
         let circuit = parse(&source).unwrap().remove(0);
-        let told = |field: &'static str| {
+        let describe_error = |field: &'static str| {
             let mut status = Status::invalid_argument("VALIDATION_ERROR: no");
             status.metadata_mut().insert(FIELD_HEADER, field.parse().unwrap());
-            refused(&source, &circuit, status).to_string()
+            rejected(&source, &circuit, status).to_string()
         };
-        assert_eq!(told("edges.one.to"), "x.yaml:6:30: VALIDATION_ERROR: no");
-        assert_eq!(told("edges"), "x.yaml:6:5: VALIDATION_ERROR: no");
-        assert_eq!(told("name"), "x.yaml:3:18: VALIDATION_ERROR: no");
+        assert_eq!(describe_error("edges.one.to"), "x.yaml:6:30: VALIDATION_ERROR: no");
+        assert_eq!(describe_error("edges"), "x.yaml:6:5: VALIDATION_ERROR: no");
+        assert_eq!(describe_error("name"), "x.yaml:3:18: VALIDATION_ERROR: no");
     }
 }

@@ -24,10 +24,11 @@ pub struct DeleteArgs {
 /// Deletes a circuit.
 ///
 /// # Errors
-/// Not confirmed, or the control plane cannot be reached or refuses.
+/// The user did not confirm, or the control plane is unreachable or rejects the request.
 pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
     if !args.yes {
-        let prompt = "Its revisions and how far it was are forgotten; its topics stay.\nType the name of the circuit to delete it";
+        let prompt = "This deletes the circuit's revisions and offsets, and keeps its topics.\nType the name of the \
+         circuit to delete it";
         let typed = confirm::ask(prompt, "--yes")?;
         if typed != args.circuit {
             let problem = format!("not confirmed: {typed:?} is not the name of the circuit; nothing was changed");
@@ -40,5 +41,5 @@ pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
     if args.json {
         return output::json(&json!({ "circuit": args.circuit, "deleted": true }));
     }
-    output::line(format_args!("deleted {}; its topics stay, {0}.failed too", args.circuit))
+    output::line(format_args!("deleted {}; its topics, including {0}.failed, were kept", args.circuit))
 }

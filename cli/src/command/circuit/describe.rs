@@ -19,10 +19,10 @@ pub struct DescribeArgs {
     json: bool,
 }
 
-/// Prints how each edge is.
+/// Prints the state of each edge.
 ///
 /// # Errors
-/// There is no such circuit, or the control plane cannot be reached or refuses.
+/// There is no such circuit, or the control plane is unreachable or rejects the request.
 pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let request = control.request(wire::DescribeCircuitRequest { name: args.circuit });
@@ -34,7 +34,7 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
         document["edges"] = edges.iter().map(|(spec, edge)| document_of(spec, edge)).collect();
         return output::json(&document);
     }
-    output::line(format_args!("{}: revision {} of {}", circuit.name, circuit.revision, time(circuit.time_ms)))?;
+    output::line(format_args!("{}: revision {}, applied {}", circuit.name, circuit.revision, time(circuit.time_ms)))?;
     let rows: Vec<Vec<String>> = edges.iter().map(|(spec, edge)| row(spec, edge)).collect();
     output::table(&["EDGE", "FROM", "TO", "STATE", "LAG", "PER SECOND", "DERIVED", "FAILED"], &rows)?;
     let notes = edges.iter().flat_map(|(spec, edge)| notes(spec, edge));
@@ -45,12 +45,12 @@ fn row(spec: &wire::EdgeSpec, edge: &wire::EdgeStatus) -> Vec<String> {
     let (from, to) = (spec.from.clone(), spec.to.clone());
     if !spec.operator.is_empty() {
         let live = edge.operators.iter().filter(|operator| operator.live).count();
-        let state = format!("{live} {} at work", spec.operator);
+        let state = format!("{live} {} running", spec.operator);
         return [spec.name.clone(), from, to, state].into_iter().chain(["-"; 4].map(str::to_owned)).collect();
     }
     let rate = format!("{:.1}", edge.per_second);
     let numbers = [edge.lag.to_string(), rate, edge.derived.to_string(), edge.failed.to_string()];
-    // Sums over only some partitions would pass for totals.
+    // A sum over only some partitions would be mistaken for the total.
     let numbers = numbers.map(|number| if edge.silent.is_empty() { number } else { output::UNKNOWN.to_owned() });
     [spec.name.clone(), from, to, state(edge).to_owned()].into_iter().chain(numbers).collect()
 }
@@ -60,39 +60,39 @@ fn state(edge: &wire::EdgeStatus) -> &'static str {
         _ if edge.stopped => "stopped",
         _ if edge.paused => "paused",
         _ if !edge.silent.is_empty() => output::UNKNOWN,
-        true => "runs",
-        false => "see below",
+        true => "running",
+        false => "blocked",
     }
 }
 
-/// What the table has no room for.
+/// Problems and operators of an edge, printed below the table.
 fn notes(spec: &wire::EdgeSpec, edge: &wire::EdgeStatus) -> Vec<String> {
     let silent =
         [(&spec.from, &edge.silent), (&spec.to, &edge.silent_targets)].into_iter().flat_map(|(topic, silent)| {
-            silent.iter().map(move |partition| format!("no leader answers for {topic}/{partition}"))
+            silent.iter().map(move |partition| format!("no leader responded for {topic}/{partition}"))
         });
     let operators = edge.operators.iter().map(|operator| {
         let known = operator.registration.clone().unwrap_or_default();
         let state = if operator.live { "live" } else { "expired" };
         format!("operator {} {}, {state}", known.operator_id, known.version)
     });
-    let notes = joined(&edge.problems).into_iter().chain(silent).chain(operators);
-    // Those of a declared edge begin with its name.
+    let notes = merged(&edge.problems).into_iter().chain(silent).chain(operators);
+    // The problems of an operator edge already start with its name.
     let own = format!("edge {:?}: ", spec.name);
     notes.map(|note| format!("{}: {}", spec.name, note.strip_prefix(&own).unwrap_or(&note))).collect()
 }
 
-/// `topic/partition: problem`, each problem once with all its places.
-fn joined(problems: &[String]) -> Vec<String> {
+/// Merges `topic/partition: problem` lines, so that each problem is listed once with all its partitions.
+fn merged(problems: &[String]) -> Vec<String> {
     let mut known: Vec<(&str, String)> = Vec::new();
     for problem in problems {
-        let (place, what) = problem.split_once(": ").unwrap_or(("", problem));
+        let (location, what) = problem.split_once(": ").unwrap_or(("", problem));
         match known.iter_mut().find(|(known, _)| *known == what) {
-            Some((_, places)) => *places += &format!(", {place}"),
-            None => known.push((what, place.to_owned())),
+            Some((_, locations)) => *locations += &format!(", {location}"),
+            None => known.push((what, location.to_owned())),
         }
     }
-    known.into_iter().map(|(what, places)| format!("{places}: {what}")).collect()
+    known.into_iter().map(|(what, locations)| format!("{locations}: {what}")).collect()
 }
 
 fn document_of(spec: &wire::EdgeSpec, edge: &wire::EdgeStatus) -> Value {
@@ -115,11 +115,7 @@ fn document_of(spec: &wire::EdgeSpec, edge: &wire::EdgeStatus) -> Value {
     document["failed"] = json!(edge.failed);
     document["partitions_without_answer"] = json!(edge.silent);
     document["target_partitions_without_answer"] = json!(edge.silent_targets);
-    document["state"] = json!(match state(edge) {
-        "runs" => "running",
-        "see below" => "blocked",
-        other => other,
-    });
+    document["state"] = json!(state(edge));
     document
 }
 
@@ -128,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_holds_an_edge_up_is_told_with_its_name() {
+    fn problems_are_listed_with_the_edge_name() {
         let spec = wire::EdgeSpec { name: "one".into(), from: "a".into(), to: "b".into(), ..Default::default() };
         let edge = wire::EdgeStatus {
             lag: 4,
@@ -139,14 +135,14 @@ mod tests {
         assert_eq!(row(&spec, &edge), ["one", "a", "b", "unknown", "unknown", "unknown", "unknown", "unknown"]);
         assert_eq!(document_of(&spec, &edge)["state"], "unknown");
         let answered = wire::EdgeStatus { silent: Vec::new(), ..edge.clone() };
-        assert_eq!(row(&spec, &answered), ["one", "a", "b", "see below", "4", "0.0", "0", "0"]);
-        assert_eq!(notes(&spec, &edge), ["one: a/0, a/1: b/0 is full", "one: no leader answers for a/2"]);
+        assert_eq!(row(&spec, &answered), ["one", "a", "b", "blocked", "4", "0.0", "0", "0"]);
+        assert_eq!(notes(&spec, &edge), ["one: a/0, a/1: b/0 is full", "one: no leader responded for a/2"]);
         let spec = wire::EdgeSpec { operator: "nvm".into(), ..spec };
         let registration =
             wire::OperatorRegistration { operator_id: "x".into(), version: "1".into(), ..Default::default() };
         let operator = wire::OperatorStatus { registration: Some(registration), live: true, last_heartbeat_ms: 0 };
         let edge = wire::EdgeStatus { operators: vec![operator], ..Default::default() };
-        assert_eq!(row(&spec, &edge)[3], "1 nvm at work");
+        assert_eq!(row(&spec, &edge)[3], "1 nvm running");
         assert_eq!(notes(&spec, &edge), ["one: operator x 1, live"]);
     }
 }

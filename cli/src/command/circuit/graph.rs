@@ -34,23 +34,23 @@ pub struct GraphArgs {
     connect: ConnectControl,
 }
 
-/// What leads from one topic to another.
+/// A connection from one topic to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Link {
     from: String,
     to: String,
-    /// Edges, or who works there.
+    /// The edge's name, and its operator if it has one.
     label: String,
-    /// Workers make the events.
+    /// Whether workers produce the target's events.
     is_work: bool,
-    /// Expressions, one a line.
+    /// The edge's expressions, one per line.
     details: String,
 }
 
 /// Prints the graph of one or all circuits.
 ///
 /// # Errors
-/// There is no such circuit, or the control plane cannot be reached or refuses.
+/// There is no such circuit, or the control plane is unreachable or rejects the request.
 pub async fn graph(args: GraphArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let request = control.request(ListCircuitsRequest {});
@@ -60,7 +60,7 @@ pub async fn graph(args: GraphArgs) -> Result<(), Failure> {
         circuits.retain(|circuit| circuit.name == *name);
         if circuits.is_empty() {
             let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-            return Err(Failure::failed(format!("there is no circuit {name:?}; there are {known}")));
+            return Err(Failure::failed(format!("circuit {name:?} does not exist; existing circuits: {known}")));
         }
     }
     let links = links(&circuits);
@@ -72,7 +72,7 @@ pub async fn graph(args: GraphArgs) -> Result<(), Failure> {
     if text.is_empty() { Ok(()) } else { output::line(text.trim_end()) }
 }
 
-/// The edges of circuits; a name stands with that of its circuit where there are several.
+/// One link per edge. If there are several circuits, labels include the circuit's name.
 fn links(circuits: &[Circuit]) -> Vec<Link> {
     let link = |circuit: &Circuit, edge: &EdgeSpec| {
         let name = if circuits.len() > 1 { format!("{}/{}", circuit.name, edge.name) } else { edge.name.clone() };
@@ -89,29 +89,29 @@ fn links(circuits: &[Circuit]) -> Vec<Link> {
     circuits.iter().flat_map(|circuit| circuit.edges.iter().map(move |edge| link(circuit, edge))).collect()
 }
 
-/// Each topic once, below what leads to it.
+/// An indented tree that expands each topic once, below its first source.
 fn text(links: &[Link]) -> String {
-    let is_begin = |link: &&Link| links.iter().all(|other| other.to != link.from);
+    let is_root = |link: &&Link| links.iter().all(|other| other.to != link.from);
     let mut out = String::new();
-    let mut told = BTreeSet::new();
-    for begin in links.iter().filter(is_begin) {
-        if told.insert(&*begin.from) {
-            out += &format!("{}\n", begin.from);
-            follow(links, &begin.from, 1, &mut told, &mut out);
+    let mut visited = BTreeSet::new();
+    for root in links.iter().filter(is_root) {
+        if visited.insert(&*root.from) {
+            out += &format!("{}\n", root.from);
+            follow(links, &root.from, 1, &mut visited, &mut out);
         }
     }
     out
 }
 
-fn follow<'a>(links: &'a [Link], from: &str, depth: usize, told: &mut BTreeSet<&'a str>, out: &mut String) {
+fn follow<'a>(links: &'a [Link], from: &str, depth: usize, visited: &mut BTreeSet<&'a str>, out: &mut String) {
     for link in links.iter().filter(|link| link.from == from) {
         let arrow = if link.is_work { "=>" } else { "->" };
-        let is_new = told.insert(&link.to);
-        let leads_on = links.iter().any(|next| next.from == link.to);
-        let above = if is_new || !leads_on { "" } else { ", see above" };
+        let is_new = visited.insert(&link.to);
+        let has_successors = links.iter().any(|next| next.from == link.to);
+        let above = if is_new || !has_successors { "" } else { ", see above" };
         *out += &format!("{}{arrow} {}  ({}{above})\n", "   ".repeat(depth), link.to, link.label);
         if is_new {
-            follow(links, &link.to, depth + 1, told, out);
+            follow(links, &link.to, depth + 1, visited, out);
         }
     }
 }
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn each_topic_stands_below_what_leads_to_it() {
+    fn each_topic_is_indented_below_its_source() {
         let work = Link { is_work: true, ..link("w.jobs", "w.results", "work: nvm") };
         let links = [link("a", "w.jobs", "in"), work, link("w.results", "c", "out"), link("b", "w.jobs", "too")];
         let expected = "\
@@ -151,7 +151,7 @@ b
     }
 
     #[test]
-    fn dot_has_names_quoted() {
+    fn names_are_escaped_in_dot() {
         assert!(dot(&[link("a", "b", "x\"y\\")]).contains(r#""a" -> "b" [label="x\"y\\"];"#));
     }
 }

@@ -20,10 +20,10 @@ pub struct HistoryArgs {
     json: bool,
 }
 
-/// Prints the revisions that are kept, the newest first, each with what it changed.
+/// Prints the retained revisions, newest first, each with its changes.
 ///
 /// # Errors
-/// There is no such circuit, or the control plane cannot be reached or refuses.
+/// There is no such circuit, or the control plane is unreachable or rejects the request.
 pub async fn history(args: HistoryArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let request = control.request(wire::DescribeCircuitRequest { name: args.circuit.clone() });
@@ -42,9 +42,9 @@ pub async fn history(args: HistoryArgs) -> Result<(), Failure> {
 fn lines(before: Option<&CircuitRevision>, after: &CircuitRevision) -> Vec<String> {
     let origin = match after.rollback_to {
         0 => String::new(),
-        older => format!(", as in revision {older}"),
+        older => format!(", rollback to revision {older}"),
     };
-    let title = format!("revision {} of {}{origin}", after.revision, time(after.time_ms));
+    let title = format!("revision {}, applied {}{origin}", after.revision, time(after.time_ms));
     let changes = changes(before.map_or(&[], |before| &before.edges), &after.edges);
     let changes = changes.iter().flat_map(Change::lines).map(|line| format!("  {line}"));
     std::iter::once(title).chain(changes).collect()

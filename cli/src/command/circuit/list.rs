@@ -20,7 +20,7 @@ pub struct ListArgs {
 /// Prints the circuits of the token's tenant.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let request = control.request(wire::ListCircuitsRequest {});

@@ -10,16 +10,16 @@ use arqon_proto::{
 use serde::{Deserialize, Deserializer};
 use serde_saphyr::{Error, Spanned};
 
-use super::source::{Place, Source};
+use super::source::{Location, Source};
 use crate::Failure;
 
 const API_VERSION: &str = "arqonbus/v1";
 const KIND: &str = "Circuit";
 
-/// A value with its place.
+/// A string with its location in the file.
 type Text = Spanned<String>;
 
-/// What a document says it is, whatever else stands in it.
+/// The kind and version of a document, ignoring all other fields.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Head {
@@ -56,57 +56,57 @@ struct Edge {
     name: Text,
     from: Text,
     to: Text,
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "required_value")]
     when: Option<Text>,
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "required_value")]
     map: Option<Text>,
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "required_value")]
     key: Option<Text>,
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "required_value")]
     schema: Option<Text>,
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "required_value")]
     results: Option<Text>,
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "required_value")]
     start: Option<Text>,
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "required_value")]
     operator: Option<Text>,
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "required_value")]
     job_options: Option<Text>,
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "required_value")]
     order: Option<Text>,
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "required_value")]
     priority: Option<Text>,
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "required_value")]
     delay: Option<Text>,
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "required_value")]
     ttl: Option<Text>,
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "required_value")]
     job_id: Option<Text>,
 }
 
-/// A field without a value is a mistake, not a field that was left out.
-fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Text>, D::Error> {
+/// Deserializes an optional field, but treats a field without a value as an error rather than as omitted.
+fn required_value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Text>, D::Error> {
     Text::deserialize(deserializer).map(Some)
 }
 
-/// A circuit of a file.
+/// A circuit as declared in a file.
 #[derive(Clone, Debug)]
-pub(super) struct Declared {
+pub(super) struct DeclaredCircuit {
     pub name: String,
     pub edges: Vec<EdgeSpec>,
-    name_at: Place,
-    edges_at: Place,
-    /// By edge and field, as the server names them: `edges.x.when`.
-    fields_at: BTreeMap<String, Place>,
+    name_at: Location,
+    edges_at: Location,
+    /// Keyed by the server's path for the field, such as `edges.x.when`.
+    fields_at: BTreeMap<String, Location>,
 }
 
-impl Declared {
-    /// Where what the server calls `field` stands.
-    pub fn place(&self, field: &str) -> Place {
+impl DeclaredCircuit {
+    /// The location of `field`, given as the server's path for it.
+    pub fn location(&self, field: &str) -> Location {
         match field {
             "edges" => self.edges_at,
             field => {
-                // A field that the author has left out is missed in its edge.
+                // An omitted field is reported at its edge.
                 let edge = field.rsplit_once('.').map(|(edge, _)| format!("{edge}.name"));
                 let at = self.fields_at.get(field).or_else(|| self.fields_at.get(&edge?));
                 at.copied().unwrap_or(self.name_at)
@@ -118,62 +118,63 @@ impl Declared {
 /// The circuits in a file.
 ///
 /// # Errors
-/// The first thing that is wrong, with its place.
-pub(super) fn parse(source: &Source) -> Result<Vec<Declared>, Failure> {
-    // No snippets: an error is one line. An unknown tag is a `!` that was meant as "not".
+/// The first error, with its location.
+pub(super) fn parse(source: &Source) -> Result<Vec<DeclaredCircuit>, Failure> {
+    // No snippets, because an error is one line. An unknown tag is probably a `!` that was meant as "not".
     let options = || serde_saphyr::options! { with_snippet: false, reject_unsupported_tags: true };
-    let told = |error| told(source, &error);
-    let heads: Vec<Head> = serde_saphyr::from_multiple_with_options(&source.text, options()).map_err(told)?;
+    let parse_error = |error| parse_error(source, &error);
+    let heads: Vec<Head> = serde_saphyr::from_multiple_with_options(&source.text, options()).map_err(parse_error)?;
     heads.iter().try_for_each(|head| check_head(source, head))?;
     if heads.is_empty() {
-        return Err(Failure::failed("no circuit stands in it").at(&source.name));
+        return Err(Failure::failed("the file contains no circuit").at(&source.name));
     }
-    let documents: Vec<Document> = serde_saphyr::from_multiple_with_options(&source.text, options()).map_err(told)?;
+    let documents: Vec<Document> =
+        serde_saphyr::from_multiple_with_options(&source.text, options()).map_err(parse_error)?;
     documents.into_iter().map(|document| declared(source, document)).collect()
 }
 
 fn check_head(source: &Source, head: &Head) -> Result<(), Failure> {
-    // Where the kind is another one, the version is that of the other kind.
+    // Check the kind first: another kind has its own versions.
     for (field, found, wanted) in [("kind", &head.kind, KIND), ("apiVersion", &head.api_version, API_VERSION)] {
         let Some(found) = found else { continue };
         let advice = match &*found.value {
             found if found == wanted => continue,
-            found if found.eq_ignore_ascii_case(wanted) => format!("write it {wanted}"),
-            found if found.eq_ignore_ascii_case("topic") => "`arqon topic create` makes topics".to_owned(),
-            _ => format!("a circuit has {wanted}"),
+            found if found.eq_ignore_ascii_case(wanted) => format!("spell it {wanted}"),
+            found if found.eq_ignore_ascii_case("topic") => "topics are created with `arqon topic create`".to_owned(),
+            _ => format!("expected {wanted}"),
         };
-        return Err(source.failure(place(found), format!("{field}: {:?}: {advice}", found.value)));
+        return Err(source.failure(location(found), format!("{field}: {:?}: {advice}", found.value)));
     }
     Ok(())
 }
 
-fn place<T>(value: &Spanned<T>) -> Place {
-    Place { line: value.referenced.line(), column: value.referenced.column() }
+fn location<T>(value: &Spanned<T>) -> Location {
+    Location { line: value.referenced.line(), column: value.referenced.column() }
 }
 
-fn declared(source: &Source, document: Document) -> Result<Declared, Failure> {
+fn declared(source: &Source, document: Document) -> Result<DeclaredCircuit, Failure> {
     let Document { metadata, spec, .. } = document;
-    let mut declared = Declared {
-        name_at: place(&metadata.name),
-        edges_at: place(&spec.edges),
+    let mut declared = DeclaredCircuit {
+        name_at: location(&metadata.name),
+        edges_at: location(&spec.edges),
         name: metadata.name.value,
         edges: Vec::new(),
         fields_at: BTreeMap::new(),
     };
     check_tenant("name", &declared.name).map_err(|problem| source.failure(declared.name_at, problem))?;
     if spec.edges.value.is_empty() {
-        return Err(source.failure(declared.edges_at, "edges: a circuit has at least one edge"));
+        return Err(source.failure(declared.edges_at, "edges: a circuit needs at least one edge"));
     }
     for edge in spec.edges.value {
         let edge = edge.value;
         let name = edge.name.value.clone();
         if let Some(first) = declared.fields_at.get(&format!("edges.{name}.name")) {
-            let problem = format!("edge {name:?}: the edge in line {} has this name too", first.line);
-            return Err(source.failure(place(&edge.name), problem));
+            let problem = format!("edge {name:?}: the name is already used on line {}", first.line);
+            return Err(source.failure(location(&edge.name), problem));
         }
         check(source, &edge)?;
         for (field, value) in edge.fields() {
-            declared.fields_at.insert(format!("edges.{name}.{field}"), place(value));
+            declared.fields_at.insert(format!("edges.{name}.{field}"), location(value));
         }
         declared.edges.push(edge.spec());
     }
@@ -181,7 +182,7 @@ fn declared(source: &Source, document: Document) -> Result<Declared, Failure> {
 }
 
 impl Edge {
-    /// The fields that are given.
+    /// The fields that are present.
     fn fields(&self) -> impl Iterator<Item = (&'static str, &Text)> {
         let options = [
             ("when", &self.when),
@@ -203,7 +204,7 @@ impl Edge {
     }
 
     fn spec(self) -> EdgeSpec {
-        // The line end behind a block is no part of an expression.
+        // The newline that ends a YAML block is not part of the expression.
         let text = |value: Option<Text>| value.map_or_else(String::new, |text| text.value.trim_end().to_owned());
         let job = EdgeJobOptions {
             others: text(self.job_options),
@@ -231,35 +232,37 @@ impl Edge {
 
 fn check(source: &Source, edge: &Edge) -> Result<(), Failure> {
     edge.fields().try_for_each(|(field, value)| {
-        let (place, problem) = match check_field(edge, field, value) {
+        let (location, problem) = match check_field(edge, field, value) {
             Ok(None) => return Ok(()),
             Ok(Some(wants)) => match check_expression(source, value, wants) {
                 Ok(()) => return Ok(()),
-                Err(refused) => refused,
+                Err(rejected) => rejected,
             },
-            Err(problem) => (place(value), problem),
+            Err(problem) => (location(value), problem),
         };
-        Err(source.failure(place, format!("edge {:?}, {field}: {problem}", edge.name.value)))
+        Err(source.failure(location, format!("edge {:?}, {field}: {problem}", edge.name.value)))
     })
 }
 
-/// What the field is to give, if it is an expression.
+/// Checks one field. If it is an expression, returns the type that it must evaluate to.
 fn check_field(edge: &Edge, field: &str, value: &Text) -> Result<Option<Wants>, String> {
     let value = &*value.value;
     if value.trim().is_empty() {
-        return Err("it is empty; leave the line out, or say what it is".to_owned());
+        return Err("the value is empty; provide one or remove the line".to_owned());
     }
     let named = |checked: Result<(), NameError>| checked.map(|()| None).map_err(|problem| problem.to_string());
     let one_of = |choices: &[&str]| match choices.contains(&value) {
         true => Ok(None),
-        false => Err(format!("{value:?} is none of {}", choices.join(", "))),
+        false => Err(format!("{value:?} must be one of {}", choices.join(", "))),
     };
     match field {
         "name" => named(check_tenant("name", value)),
         "from" | "to" => named(check_topic(value)),
         "operator" => Ok(None),
         _ if edge.operator.is_some() => {
-            Err("workers make the events of an edge with an operator; it has name, from, to and operator".to_owned())
+            Err("an edge with an operator allows only name, from, to and operator, because workers produce its \
+             events"
+                .to_owned())
         }
         "schema" => named(check_schema(value)),
         "results" => one_of(&["good", "failed", "all"]),
@@ -272,16 +275,16 @@ fn check_field(edge: &Edge, field: &str, value: &Text) -> Result<Option<Wants>, 
     }
 }
 
-/// The place of what is wrong is that in the file, where it can be found.
-fn check_expression(source: &Source, value: &Text, wants: Wants) -> Result<(), (Place, String)> {
-    let Err(refusal) = Expression::compile(value.value.trim_end(), wants) else { return Ok(()) };
-    let at = Place { line: refusal.line.into(), column: refusal.column.into() };
-    let found = span(value).and_then(|span| source.place_within(span, &value.value, at));
-    let (place, reason) = match found {
-        Some(place) => (place, refusal.reason),
-        None => (place(value), refusal.to_string()),
+/// Compiles an expression. An error is located at the offending character in the file, if that can be determined.
+fn check_expression(source: &Source, value: &Text, wants: Wants) -> Result<(), (Location, String)> {
+    let Err(error) = Expression::compile(value.value.trim_end(), wants) else { return Ok(()) };
+    let at = Location { line: error.line.into(), column: error.column.into() };
+    let found = span(value).and_then(|span| source.location_within(span, &value.value, at));
+    let (location, reason) = match found {
+        Some(location) => (location, error.reason),
+        None => (location(value), error.to_string()),
     };
-    Err((place, format!("{reason}{}", comment_hint(source, value).unwrap_or_default())))
+    Err((location, format!("{reason}{}", comment_hint(source, value).unwrap_or_default())))
 }
 
 fn span(value: &Text) -> Option<std::ops::Range<usize>> {
@@ -290,48 +293,48 @@ fn span(value: &Text) -> Option<std::ops::Range<usize>> {
     Some(usize::try_from(start).ok()?..usize::try_from(start + size).ok()?)
 }
 
-/// YAML cuts a value off at a `#` behind a blank.
+/// A hint for a value that YAML cut off at a `#` after a space.
 fn comment_hint(source: &Source, value: &Text) -> Option<&'static str> {
     let rest = source.text.get(span(value)?.end..)?.lines().next()?;
     let is_cut = rest.starts_with([' ', '\t']) && rest.trim_start().starts_with('#');
-    is_cut.then_some("; YAML takes what follows the `#` for a comment: write the expression below `|`")
+    is_cut.then_some("; YAML treats the text after `#` as a comment: write the expression as a `|` block")
 }
 
-/// What the parser found, in the words of this manifest.
-fn told(source: &Source, error: &Error) -> Failure {
+/// Rewords a YAML parser error in terms of the manifest.
+fn parse_error(source: &Source, error: &Error) -> Failure {
     let error = error.without_snippet();
     let Some(at) = error.location().filter(|at| at.line() > 0) else {
         return Failure::failed(error).at(&source.name);
     };
-    let at = Place { line: at.line(), column: at.column() };
+    let at = Location { line: at.line(), column: at.column() };
     // The parser may stop at the end of the line before.
     let indents_with_tab = |line: &str| line[..line.len() - line.trim_start().len()].contains('\t');
     let lines = source.text.lines().enumerate().skip(at.line as usize - 1).take(2);
     let tab = lines.filter(|(_, line)| indents_with_tab(line)).map(|(index, _)| index as u64 + 1).next();
-    // Between braces they do no harm.
+    // Tabs are allowed in JSON.
     let is_json = source.text.trim_start().starts_with('{');
     if let (Some(line), Error::ExternalMessage { .. }, false) = (tab, error, is_json) {
-        return source.failure(Place { line, column: 1 }, "a tab indents this line; YAML wants spaces");
+        return source.failure(Location { line, column: 1 }, "this line is indented with a tab; YAML requires spaces");
     }
     let problem = match error {
         Error::SerdeUnknownField { field, expected, .. } => unknown(field, expected),
         Error::SerdeMissingField { field, .. } => format!("{field:?} is missing here"),
-        Error::DuplicateMappingKey { key: Some(key), .. } => format!("{key:?} stands here for the second time"),
-        Error::NullIntoString { .. } => "the field has no value; leave the line out, or say what it is".to_owned(),
+        Error::DuplicateMappingKey { key: Some(key), .. } => format!("duplicate field {key:?}"),
+        Error::NullIntoString { .. } => "the field has no value; provide one or remove the line".to_owned(),
         Error::Unexpected { expected: "mapping start", .. } if at.line == 1 => {
-            format!("this is no circuit, which begins with `apiVersion: {API_VERSION}`")
+            format!("not a circuit; a circuit starts with `apiVersion: {API_VERSION}`")
         }
-        Error::Unexpected { expected: "mapping start", .. } => "fields are expected here, as in `name: x`".to_owned(),
-        Error::Unexpected { expected: "sequence start", .. } => "a list is expected here, as in `- name: x`".to_owned(),
-        Error::Unexpected { expected: "string scalar", .. } => "a text is expected here".to_owned(),
+        Error::Unexpected { expected: "mapping start", .. } => "expected fields, such as `name: x`".to_owned(),
+        Error::Unexpected { expected: "sequence start", .. } => "expected a list, such as `- name: x`".to_owned(),
+        Error::Unexpected { expected: "string scalar", .. } => "expected a string".to_owned(),
         other => {
             let text = other.to_string();
-            let place = format!(" at line {}, column {}", at.line, at.column);
-            match text.strip_suffix(&place).unwrap_or(&text) {
+            let location = format!(" at line {}, column {}", at.line, at.column);
+            match text.strip_suffix(&location).unwrap_or(&text) {
                 text if text.ends_with("did not find expected key") => {
-                    "a field is expected here; is the line indented as those above it?".to_owned()
+                    "expected a field; check that the line is indented like those above it".to_owned()
                 }
-                "simple key expected ':'" => "a `:` is missing in this line".to_owned(),
+                "simple key expected ':'" => "a `:` is missing on this line".to_owned(),
                 text => text.to_owned(),
             }
         }
@@ -342,7 +345,7 @@ fn told(source: &Source, error: &Error) -> Failure {
         && !matches!(error, Error::SerdeUnknownField { .. } | Error::DuplicateMappingKey { .. });
     let advice = match is_of_expression {
         true => {
-            format!("; YAML has a meaning of its own for some characters: write `{field}: |`, and the expression below")
+            format!("; some characters are special in YAML: write `{field}: |` and put the expression on the next line")
         }
         false => String::new(),
     };
@@ -350,10 +353,11 @@ fn told(source: &Source, error: &Error) -> Failure {
 }
 
 fn unknown(field: &str, expected: &[&str]) -> String {
-    let likeness = |known: &&&str| (strsim::jaro_winkler(&field.to_lowercase(), &known.to_lowercase()) * 1000.0) as u32;
-    match expected.iter().max_by_key(likeness).filter(|known| likeness(known) >= 800) {
-        Some(near) => format!("there is no field {field:?}; is {near:?} meant?"),
-        None => format!("there is no field {field:?} here, only {}", expected.join(", ")),
+    let similarity =
+        |known: &&&str| (strsim::jaro_winkler(&field.to_lowercase(), &known.to_lowercase()) * 1000.0) as u32;
+    match expected.iter().max_by_key(similarity).filter(|known| similarity(known) >= 800) {
+        Some(near) => format!("unknown field {field:?}; did you mean {near:?}?"),
+        None => format!("unknown field {field:?}; expected one of {}", expected.join(", ")),
     }
 }
 
@@ -368,12 +372,12 @@ mod tests {
         Source { name: "x.yaml".into(), text: text.into() }
     }
 
-    fn refusal(text: &str) -> String {
+    fn error(text: &str) -> String {
         parse(&source(text)).unwrap_err().to_string()
     }
 
     #[test]
-    fn a_circuit_is_read_with_the_places_of_its_fields() {
+    fn a_circuit_is_parsed_with_the_locations_of_its_fields() {
         let text = format!("{HEAD}{EDGE}    when: |\n      data.ok\n    start: earliest\n---\n{HEAD}{EDGE}");
         let circuits = parse(&source(&text)).unwrap();
         assert_eq!(circuits.len(), 2);
@@ -386,11 +390,11 @@ mod tests {
             ..Default::default()
         };
         assert_eq!((&*circuits[0].name, &circuits[0].edges), ("x", &vec![expected]));
-        let place = |line, column| Place { line, column };
-        assert_eq!(circuits[0].place("edges.one.to"), place(9, 9));
-        assert_eq!(circuits[0].place("edges.one.when"), place(11, 7));
-        assert_eq!(circuits[0].place("edges.one.key"), place(7, 11), "left out: its edge");
-        assert_eq!(circuits[1].place("name"), place(17, 9));
+        let location = |line, column| Location { line, column };
+        assert_eq!(circuits[0].location("edges.one.to"), location(9, 9));
+        assert_eq!(circuits[0].location("edges.one.when"), location(11, 7));
+        assert_eq!(circuits[0].location("edges.one.key"), location(7, 11), "an omitted field is located at its edge");
+        assert_eq!(circuits[1].location("name"), location(17, 9));
         let json = r#"{"apiVersion":"arqonbus/v1","kind":"Circuit","metadata":{"name":"x"},
             "spec":{"edges":[{"name":"one","from":"a","to":"b"}]}}"#;
         assert_eq!(parse(&source(json)).unwrap()[0].edges[0].to, "b");
@@ -399,12 +403,12 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_wrong_is_named_with_its_place() {
+    fn every_error_has_a_location() {
         let with = |rest: &str| format!("{HEAD}{EDGE}{rest}");
         for (text, parts) in [
             (with("    whem: data.ok\n"), &["x.yaml:10:5: ", "\"whem\"", "\"when\""] as &[&str]),
             (with("    colour: red\n"), &["x.yaml:10:5: ", "\"colour\"", "operator"]),
-            (with("    to: c\n"), &["x.yaml:10:5: ", "\"to\"", "second"]),
+            (with("    to: c\n"), &["x.yaml:10:5: ", "\"to\"", "duplicate"]),
             (with("    when:\n"), &["x.yaml:10:", "no value"]),
             (with("    when: ''\n"), &["x.yaml:10:11: ", "edge \"one\", when", "empty"]),
             (with("    when: !data.ok\n"), &["x.yaml:10:", "when: |"]),
@@ -423,15 +427,15 @@ mod tests {
             (with("  - name: two\n    from: a\n"), &["x.yaml:10:5: ", "\"to\" is missing"]),
             (format!("{HEAD}  - one\n"), &["x.yaml:7:5: ", "name: x"]),
             (HEAD.replace("edges:", "edges: []"), &["x.yaml:6:10: ", "at least one edge"]),
-            (with("").replace("kind: Circuit", "kind: circuit"), &["x.yaml:2:7: ", "write it Circuit"]),
+            (with("").replace("kind: Circuit", "kind: circuit"), &["x.yaml:2:7: ", "spell it Circuit"]),
             (with("").replace("kind: Circuit", "Kind: Circuit"), &["x.yaml:2:1: ", "\"Kind\"", "\"kind\""]),
             (with("").replace("arqonbus/v1", "v1"), &["x.yaml:1:13: ", "arqonbus/v1"]),
             (with("").replace("  name: x\n", "  name: x\n  labels: {}\n"), &["x.yaml:5:3: ", "\"labels\"", "name"]),
             ("kind: Topic\nname: a\n".into(), &["x.yaml:1:7: ", "\"Topic\"", "arqon topic create"]),
-            ("hello\n".into(), &["x.yaml:1:1: ", "no circuit", "apiVersion: arqonbus/v1"]),
+            ("hello\n".into(), &["x.yaml:1:1: ", "not a circuit", "apiVersion: arqonbus/v1"]),
             ("# nothing\n".into(), &["x.yaml: ", "no circuit"]),
         ] {
-            let error = refusal(&text);
+            let error = error(&text);
             assert!(parts.iter().all(|part| error.contains(part)), "{error} should have {parts:?}");
         }
     }

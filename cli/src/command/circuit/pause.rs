@@ -23,7 +23,7 @@ pub struct PauseArgs {
 /// Pauses a circuit, or one of its edges.
 ///
 /// # Errors
-/// There is no such circuit or edge, or the control plane cannot be reached or refuses.
+/// There is no such circuit or edge, or the control plane is unreachable or rejects the request.
 pub async fn pause(args: PauseArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let edge = args.edge.unwrap_or_default();

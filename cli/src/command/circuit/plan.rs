@@ -8,7 +8,7 @@ use super::{edge_document, fields};
 use crate::connect::Control;
 use crate::{Failure, output};
 
-/// An edge that is not as before.
+/// A change to one edge.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Change<'a> {
     Added(&'a EdgeSpec),
@@ -16,7 +16,7 @@ pub(super) enum Change<'a> {
     Removed(&'a EdgeSpec),
 }
 
-/// What is to be done to get from the edges `before` to those `after`. Their order means nothing.
+/// The changes from the edges `before` to the edges `after`. The order of edges is ignored.
 pub(super) fn changes<'a>(before: &'a [EdgeSpec], after: &'a [EdgeSpec]) -> Vec<Change<'a>> {
     let named = |edges: &'a [EdgeSpec], name: &str| edges.iter().find(|edge| edge.name == name);
     let kept = after.iter().filter_map(|after| match named(before, &after.name) {
@@ -24,16 +24,16 @@ pub(super) fn changes<'a>(before: &'a [EdgeSpec], after: &'a [EdgeSpec]) -> Vec<
         Some(before) if before == after => None,
         Some(before) => Some(Change::Changed { before, after }),
     });
-    let gone = before.iter().filter(|before| named(after, &before.name).is_none()).map(Change::Removed);
-    kept.chain(gone).collect()
+    let removed = before.iter().filter(|before| named(after, &before.name).is_none()).map(Change::Removed);
+    kept.chain(removed).collect()
 }
 
 impl Change<'_> {
-    /// As a reader of differences expects it.
+    /// The change in diff notation.
     pub fn lines(&self) -> Vec<String> {
         let title = |sign: char, edge: &EdgeSpec| format!("{sign} {}: {} -> {}", edge.name, edge.from, edge.to);
         let given = |sign: &str, field: &str, value: &str| {
-            // An expression of several lines stands below its name, as in the manifest.
+            // A multi-line expression goes below its field name, as in the manifest.
             let value = if value.contains('\n') { format!("\n{value}") } else { format!(" {value}") };
             format!("{sign} {field}:{}", value.replace('\n', "\n        "))
                 .lines()
@@ -50,14 +50,14 @@ impl Change<'_> {
             Self::Changed { before, after } => {
                 let pairs = fields(before).into_iter().zip(fields(after)).filter(|(before, after)| before != after);
                 let lines = pairs.flat_map(|((field, before), (_, after))| {
-                    let gone = (!before.is_empty()).then(|| given("  -", field, before));
-                    let come = (!after.is_empty()).then(|| given("  +", field, after));
-                    gone.into_iter().chain(come).flatten()
+                    let removed = (!before.is_empty()).then(|| given("  -", field, before));
+                    let added = (!after.is_empty()).then(|| given("  +", field, after));
+                    removed.into_iter().chain(added).flatten()
                 });
                 let is_moved = (&before.from, &before.to) != (&after.from, &after.to);
-                let start = if after.earliest { "with the first event that is kept" } else { "with the next event" };
-                let anew = is_moved.then(|| format!("    (between other topics it begins anew, {start})"));
-                std::iter::once(format!("~ {}", after.name)).chain(lines).chain(anew).collect()
+                let start = if after.earliest { "the oldest retained event" } else { "the next event" };
+                let restart_note = is_moved.then(|| format!("    (its topics changed, so it restarts from {start})"));
+                std::iter::once(format!("~ {}", after.name)).chain(lines).chain(restart_note).collect()
             }
         }
     }
@@ -76,7 +76,7 @@ impl Change<'_> {
     }
 }
 
-/// A change of one circuit that the server would carry out.
+/// A change to one circuit that the server has validated.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     request: ApplyCircuitRequest,
@@ -86,33 +86,33 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Has the server check a request that is carried out after those of the plans `earlier`, and compares.
+    /// Validates a request with a dry run on the server, assuming that the `earlier` plans are applied first.
     ///
     /// # Errors
-    /// As the change itself.
+    /// The server rejects the change.
     pub async fn new(control: &mut Control, request: ApplyCircuitRequest, earlier: &[Self]) -> Result<Self, Status> {
         let circuit =
             |plan: &Self| Circuit { name: plan.name().into(), edges: plan.after.clone(), ..Default::default() };
         let earlier = earlier.iter().map(circuit).collect();
-        let asked = ApplyCircuitRequest { dry_run: true, earlier, ..request.clone() };
-        let asked = control.request(asked);
-        let answer = control.client().apply_circuit(asked).await?.into_inner();
+        let dry_run_request = ApplyCircuitRequest { dry_run: true, earlier, ..request.clone() };
+        let dry_run_request = control.request(dry_run_request);
+        let response = control.client().apply_circuit(dry_run_request).await?.into_inner();
         let has_job_options = |edges: &[EdgeSpec]| edges.iter().any(|edge| edge.job.is_some());
-        if has_job_options(&request.edges) && !answer.circuit.iter().any(|circuit| has_job_options(&circuit.edges)) {
+        if has_job_options(&request.edges) && !response.circuit.iter().any(|circuit| has_job_options(&circuit.edges)) {
             return Err(Status::failed_precondition(
                 "the server is too old for job options on edges; upgrade the cluster",
             ));
         }
-        Ok(Self::of(request, answer))
+        Ok(Self::of(request, response))
     }
 
-    fn of(request: ApplyCircuitRequest, answer: ApplyCircuitResponse) -> Self {
-        let ApplyCircuitResponse { circuit, before, mut warnings } = answer;
+    fn of(request: ApplyCircuitRequest, response: ApplyCircuitResponse) -> Self {
+        let ApplyCircuitResponse { circuit, before, mut warnings } = response;
         let after = circuit.map_or_else(Vec::new, |circuit| circuit.edges);
         let paused = before.iter().flat_map(|before| &before.paused);
-        let stays = |name: &&String| after.iter().any(|edge| edge.name == **name);
-        warnings.extend(paused.filter(stays).map(|name| format!("edge {name:?} is paused, and stays so")));
-        // Whoever changes the circuit between the two has done so for a reason that this plan does not know.
+        let is_kept = |name: &&String| after.iter().any(|edge| edge.name == **name);
+        warnings.extend(paused.filter(is_kept).map(|name| format!("edge {name:?} is paused and will stay paused")));
+        // If another client changes the circuit after the dry run, this plan must not overwrite that change.
         let expected_revision = Some(before.as_ref().map_or(0, |before| before.revision));
         Self { request: ApplyCircuitRequest { expected_revision, ..request }, before, after, warnings }
     }
@@ -135,31 +135,31 @@ impl Plan {
             Some(before) if self.is_empty() => {
                 output::line(format_args!("{name}: unchanged, revision {}", before.revision))?;
             }
-            Some(before) => output::line(format_args!("{name}: changes revision {}", before.revision))?,
+            Some(before) => output::line(format_args!("{name}: changes to revision {}", before.revision))?,
             None => output::line(format_args!("{name}: new"))?,
         }
         self.changes().iter().flat_map(Change::lines).try_for_each(|line| output::line(format_args!("  {line}")))?;
         self.warnings.iter().try_for_each(|warning| output::line(format_args!("  warning: {warning}")))
     }
 
-    /// Does it, unless there is nothing to do; the revision that holds then.
+    /// Applies the plan, unless it is empty. Returns the resulting revision.
     ///
     /// # Errors
-    /// As the server says.
-    pub async fn carry_out(&self, control: &mut Control) -> Result<u64, Status> {
+    /// The server rejects the change.
+    pub async fn apply(&self, control: &mut Control) -> Result<u64, Status> {
         if let (Some(before), true) = (&self.before, self.is_empty()) {
             return Ok(before.revision);
         }
         let request = control.request(self.request.clone());
-        let answer = control.client().apply_circuit(request).await?.into_inner();
-        Ok(answer.circuit.map_or(0, |circuit| circuit.revision))
+        let response = control.client().apply_circuit(request).await?.into_inner();
+        Ok(response.circuit.map_or(0, |circuit| circuit.revision))
     }
 
     pub fn is_empty(&self) -> bool {
         self.before.is_some() && self.changes().is_empty()
     }
 
-    /// With the revision that holds, or `None` where nothing was done.
+    /// `revision` is the resulting revision, or `None` for a dry run.
     pub fn document(&self, revision: Option<u64>) -> Value {
         let before = self.before.as_ref().map(|before| before.revision);
         json!({
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_names_what_is_added_changed_and_removed() {
+    fn a_diff_lists_added_changed_and_removed_edges() {
         let before = [edge("one", "b", "data.ok"), edge("two", "b", ""), edge("three", "b", "x")];
         let after = [edge("three", "b", "x"), edge("one", "b", "data.ok\n&& data.new"), edge("four", "c", "data.y")];
         let expected = "\
@@ -199,21 +199,21 @@ mod tests {
     when: data.y
 - two: a -> b";
         assert_eq!(lines(&before, &after), expected);
-        assert_eq!(lines(&before[..2], &[before[1].clone(), before[0].clone()]), "", "the order means nothing");
+        assert_eq!(lines(&before[..2], &[before[1].clone(), before[0].clone()]), "", "the order of edges is ignored");
     }
 
     #[test]
-    fn an_edge_that_leads_elsewhere_begins_anew() {
+    fn an_edge_with_new_topics_restarts() {
         let text = lines(&[edge("one", "b", "")], &[edge("one", "c", "")]);
-        assert!(text.contains("- to: b") && text.contains("+ to: c") && text.contains("begins anew"), "{text}");
+        assert!(text.contains("- to: b") && text.contains("+ to: c") && text.contains("restarts from"), "{text}");
     }
 
     #[test]
-    fn what_is_applied_is_bound_to_the_revision_that_was_compared() {
+    fn a_plan_applies_only_to_the_revision_it_was_computed_from() {
         let before = Circuit { name: "x".into(), revision: 7, edges: vec![edge("one", "b", "")], ..Default::default() };
         let request = ApplyCircuitRequest { name: "x".into(), ..Default::default() };
-        let answer = |before| ApplyCircuitResponse { before, ..Default::default() };
-        let expected = |before| Plan::of(request.clone(), answer(before)).request.expected_revision;
+        let response = |before| ApplyCircuitResponse { before, ..Default::default() };
+        let expected = |before| Plan::of(request.clone(), response(before)).request.expected_revision;
         assert_eq!((expected(None), expected(Some(before))), (Some(0), Some(7)));
     }
 }

@@ -6,7 +6,7 @@ use super::{circuit_document, edges_before};
 use crate::connect::ConnectControl;
 use crate::{Failure, output};
 
-/// Where an edge that has stopped goes on.
+/// Where a stopped edge restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Start {
     /// The offset where the edge stopped
@@ -34,10 +34,10 @@ pub struct ResumeArgs {
     json: bool,
 }
 
-/// Has a circuit go on, or one of its edges.
+/// Resumes a circuit, or one of its edges.
 ///
 /// # Errors
-/// There is no such circuit or edge, or the control plane cannot be reached or refuses.
+/// There is no such circuit or edge, or the control plane is unreachable or rejects the request.
 pub async fn resume(args: ResumeArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let from = match args.from {
@@ -47,7 +47,7 @@ pub async fn resume(args: ResumeArgs) -> Result<(), Failure> {
     };
     let edge = args.edge.unwrap_or_default();
     let before = edges_before(&mut control, &args.circuit, &edge).await?;
-    // An edge may have stopped in a partition that does not answer.
+    // An edge may have stopped in a partition whose leader does not respond.
     let may_have_stopped = before.iter().any(|edge| edge.stopped || !edge.silent.is_empty());
     let is_changed = may_have_stopped || before.iter().any(|edge| edge.paused);
     let request =
@@ -59,8 +59,8 @@ pub async fn resume(args: ResumeArgs) -> Result<(), Failure> {
         return output::json(&document);
     }
     let mut what = match (is_changed, edge.is_empty()) {
-        (true, true) => "all edges go on".to_owned(),
-        (true, false) => format!("{edge} goes on"),
+        (true, true) => "resumed all edges".to_owned(),
+        (true, false) => format!("resumed {edge}"),
         (false, true) => "nothing changed, no edge was paused or stopped".to_owned(),
         (false, false) => format!("nothing changed, {edge} was not paused or stopped"),
     };

@@ -24,10 +24,10 @@ pub struct RollbackArgs {
     json: bool,
 }
 
-/// Makes a new revision of an older one.
+/// Creates a new revision with the edges of an earlier one.
 ///
 /// # Errors
-/// That revision is not kept, or the control plane cannot be reached or refuses.
+/// That revision is no longer retained, or the control plane is unreachable or rejects the request.
 pub async fn rollback(args: RollbackArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let request = ApplyCircuitRequest { name: args.circuit, rollback_to: args.to, ..Default::default() };
@@ -35,12 +35,14 @@ pub async fn rollback(args: RollbackArgs) -> Result<(), Failure> {
     if !args.json {
         plan.print()?;
     }
-    let revision = if args.dry_run { None } else { Some(plan.carry_out(&mut control).await?) };
+    let revision = if args.dry_run { None } else { Some(plan.apply(&mut control).await?) };
     match revision {
         _ if args.json => output::json(&plan.document(revision)),
-        Some(revision) if !plan.is_empty() => {
-            output::line(format_args!("{} is as in revision {} again, revision {revision}", plan.name(), args.to))
-        }
+        Some(revision) if !plan.is_empty() => output::line(format_args!(
+            "rolled {} back to revision {}; it is now at revision {revision}",
+            plan.name(),
+            args.to
+        )),
         Some(_) => Ok(()),
         None => output::line("nothing was changed"),
     }

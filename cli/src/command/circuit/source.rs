@@ -14,21 +14,21 @@ const SIZE_MAX: usize = 4 << 20;
 
 /// Line and column, in characters, both from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct Location {
     pub line: u64,
     pub column: u64,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.line, self.column)
     }
 }
 
-/// A file as it was read.
+/// The contents of a manifest file.
 #[derive(Clone, Debug)]
 pub(super) struct Source {
-    /// As errors show it.
+    /// The name to show in errors.
     pub name: String,
     pub text: String,
 }
@@ -37,12 +37,12 @@ impl Source {
     /// Reads a file, or standard input where `path` is `-`.
     ///
     /// # Errors
-    /// It cannot be read, is too long, or is no text.
+    /// It cannot be read, is too large, or is not text.
     pub fn read(path: &Path) -> Result<Self, Failure> {
         let is_input = path.as_os_str() == "-";
         let name = if is_input { "standard input".to_owned() } else { path.display().to_string() };
         if !is_input && path.is_dir() {
-            return Err(Failure::failed("this is a directory; name a file in it").at(name));
+            return Err(Failure::failed("expected a file, found a directory").at(name));
         }
         let mut bytes = Vec::new();
         let limit = SIZE_MAX as u64 + 1;
@@ -52,50 +52,54 @@ impl Source {
         };
         read.map_err(|error| Failure::failed(error).at(&name))?;
         if bytes.len() > SIZE_MAX {
-            return Err(Failure::failed(format!("longer than {SIZE_MAX} bytes: this is no circuit")).at(name));
+            return Err(Failure::failed(format!("the file exceeds the limit of {SIZE_MAX} bytes")).at(name));
         }
         let text = decode(&bytes).map_err(|problem| Failure::failed(problem).at(&name))?;
         Ok(Self { name, text })
     }
 
-    /// A failure at a place of this file.
-    pub fn failure(&self, place: Place, problem: impl fmt::Display) -> Failure {
-        Failure::failed(problem).at(format_args!("{}:{place}", self.name))
+    /// An error at a location in this file.
+    pub fn failure(&self, location: Location, problem: impl fmt::Display) -> Failure {
+        Failure::failed(problem).at(format_args!("{}:{location}", self.name))
     }
 
-    /// Where the byte at `offset` stands.
-    pub fn place(&self, offset: usize) -> Place {
+    /// The location of the byte at `offset`.
+    pub fn location(&self, offset: usize) -> Location {
         let before = &self.text[..offset];
         let line_start = before.rfind('\n').map_or(0, |at| at + 1);
-        Place { line: before.matches('\n').count() as u64 + 1, column: before[line_start..].chars().count() as u64 + 1 }
+        Location {
+            line: before.matches('\n').count() as u64 + 1,
+            column: before[line_start..].chars().count() as u64 + 1,
+        }
     }
 
-    /// Where a character of a value stands that was read from the bytes `span`; it is given by its place in the value.
-    /// `None`: the value is written with escapes that are not followed.
-    pub fn place_within(&self, span: Range<usize>, value: &str, at: Place) -> Option<Place> {
-        // However YAML folds and indents lines, the characters between the blanks stay.
+    /// Maps the location `at` within a parsed `value` to its location in the file, where the value occupies the bytes
+    /// `span`. Returns `None` if the value uses escapes that this does not handle.
+    pub fn location_within(&self, span: Range<usize>, value: &str, at: Location) -> Option<Location> {
+        // YAML folding and indentation only change whitespace, so match the other characters one by one.
         let source = self.text.get(span.clone())?;
         let wanted: Vec<char> = value.chars().filter(|c| !c.is_whitespace()).collect();
-        let spellings = [Some(plain(source)), single_quoted(source), double_quoted(source)];
-        let spelled = spellings.into_iter().flatten().find(|spelled| spelled.iter().map(|(_, c)| c).eq(&wanted))?;
+        let candidates = [Some(plain(source)), single_quoted(source), double_quoted(source)];
+        let characters =
+            candidates.into_iter().flatten().find(|characters| characters.iter().map(|(_, c)| c).eq(&wanted))?;
         let lines_before = value.split('\n').take(at.line.saturating_sub(1) as usize).flat_map(str::chars);
         let line = value.split('\n').nth(at.line.saturating_sub(1) as usize).unwrap_or_default();
         let before = lines_before.chain(line.chars().take(at.column.saturating_sub(1) as usize));
         let index = before.filter(|c| !c.is_whitespace()).count();
-        let offset = match (spelled.get(index), spelled.last()) {
+        let offset = match (characters.get(index), characters.last()) {
             (Some((offset, _)), _) => *offset,
-            // Behind the last one.
+            // Just after the last character.
             (None, Some((offset, last))) => offset + last.len_utf8(),
             (None, None) => 0,
         };
-        Some(self.place(span.start + offset))
+        Some(self.location(span.start + offset))
     }
 }
 
-/// The characters between blanks, each with its place in the source.
-type Spelling = Vec<(usize, char)>;
+/// The non-whitespace characters of a value, each with its byte offset in the source.
+type Characters = Vec<(usize, char)>;
 
-fn plain(source: &str) -> Spelling {
+fn plain(source: &str) -> Characters {
     source.char_indices().filter(|(_, c)| !c.is_whitespace()).collect()
 }
 
@@ -103,7 +107,7 @@ fn between(source: &str, quote: char) -> Option<&str> {
     source.strip_prefix(quote)?.strip_suffix(quote)
 }
 
-fn single_quoted(source: &str) -> Option<Spelling> {
+fn single_quoted(source: &str) -> Option<Characters> {
     let mut out = Vec::new();
     let mut rest = between(source, '\'')?.char_indices();
     while let Some((at, c)) = rest.next() {
@@ -116,7 +120,7 @@ fn single_quoted(source: &str) -> Option<Spelling> {
     Some(out)
 }
 
-fn double_quoted(source: &str) -> Option<Spelling> {
+fn double_quoted(source: &str) -> Option<Characters> {
     let mut out = Vec::new();
     let mut rest = between(source, '"')?.char_indices();
     while let Some((at, c)) = rest.next() {
@@ -135,7 +139,7 @@ fn double_quoted(source: &str) -> Option<Spelling> {
 mod tests {
     use super::*;
 
-    /// Where the `?` of an expression stands, however YAML has it written.
+    /// Locates the `?` of an expression in each YAML scalar style.
     #[test]
     fn a_character_of_a_value_is_found_in_the_file() {
         let cases = [
@@ -150,20 +154,20 @@ mod tests {
         for (before, source, value) in cases {
             let source = Source { name: "a.yaml".into(), text: format!("{before}{source}\n") };
             let span = before.len()..source.text.len() - 1;
-            let at = Source { name: String::new(), text: value.into() }.place(value.find('?').unwrap());
-            let expected = source.place(source.text.find('?').unwrap());
-            assert_eq!(source.place_within(span, value, at), Some(expected), "{}", source.text);
+            let at = Source { name: String::new(), text: value.into() }.location(value.find('?').unwrap());
+            let expected = source.location(source.text.find('?').unwrap());
+            assert_eq!(source.location_within(span, value, at), Some(expected), "{}", source.text);
         }
     }
 
     #[test]
-    fn the_end_of_a_value_is_behind_its_last_character() {
+    fn the_end_of_a_value_is_after_its_last_character() {
         let source = Source { name: "a.yaml".into(), text: "when: a ==\n".into() };
         assert_eq!(
-            source.place_within(6..10, "a ==", Place { line: 1, column: 5 }),
-            Some(Place { line: 1, column: 11 })
+            source.location_within(6..10, "a ==", Location { line: 1, column: 5 }),
+            Some(Location { line: 1, column: 11 })
         );
         let source = Source { name: "a.yaml".into(), text: "when: \"\\x41 ==\"\n".into() };
-        assert_eq!(source.place_within(6..15, "A ==", Place { line: 1, column: 3 }), None);
+        assert_eq!(source.location_within(6..15, "A ==", Location { line: 1, column: 3 }), None);
     }
 }

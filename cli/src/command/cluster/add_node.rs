@@ -3,7 +3,7 @@
 use arqon_proto::wire;
 use serde_json::json;
 
-use super::{Answer, Wait, say_change, status_before, watch};
+use super::{CommonArgs, Wait, print_change, status_before, watch};
 use crate::Failure;
 
 /// Arguments of `arqon cluster add-node`.
@@ -23,36 +23,36 @@ pub struct AddNodeArgs {
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
-    answer: Answer,
+    common: CommonArgs,
 }
 
-/// Adds a node that is starting.
+/// Adds a node that is starting up.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn add_node(args: AddNodeArgs) -> Result<(), Failure> {
-    let AddNodeArgs { node, client, peer, control_address, wait, answer } = args;
-    let mut control = answer.connect.control().await?;
-    let is_it = |known: &wire::NodeStatus| known.info.as_ref().is_some_and(|info| info.node == node);
-    let changed = status_before(&mut control).await.map(|before| !before.nodes.iter().any(is_it));
+    let AddNodeArgs { node, client, peer, control_address, wait, common } = args;
+    let mut control = common.connect.control().await?;
+    let matches = |known: &wire::NodeStatus| known.info.as_ref().is_some_and(|info| info.node == node);
+    let changed = status_before(&mut control).await.map(|before| !before.nodes.iter().any(matches));
     let info =
         wire::NodeInfo { node, client_address: client, peer_address: peer, control_address, ..Default::default() };
     let request = control.request(wire::AddNodeRequest { info: Some(info) });
     control.client().add_node(request).await?;
     if !wait.detach {
-        let is_in = |status: &wire::ClusterStatusResponse| {
-            let known = status.nodes.iter().find(|known| is_it(known));
+        let join_progress = |status: &wire::ClusterStatusResponse| {
+            let known = status.nodes.iter().find(|known| matches(known));
             match known {
                 Some(known) if known.voter => None,
-                Some(known) if !known.reachable => Some(format!("node {node} cannot be reached yet; start it")),
-                // It says itself what it waits for, and what there is to do.
+                Some(known) if !known.reachable => Some(format!("node {node} is not reachable yet; start it")),
+                // The node's own problem report says what it is waiting for and what to do.
                 Some(wire::NodeStatus { problems, .. }) if !problems.is_empty() => Some(problems.join("; ")),
-                _ => Some(format!("node {node} copies the metadata")),
+                _ => Some(format!("node {node} is replicating the metadata")),
             }
         };
-        watch(&mut control, is_in).await?;
+        watch(&mut control, join_progress).await?;
     }
     let (text, unchanged) =
         (format!("node {node} is in the cluster"), format!("node {node} is already in the cluster"));
-    say_change(&answer, changed, json!({ "node": node, "added": true }), &text, &unchanged)
+    print_change(&common, changed, json!({ "node": node, "added": true }), &text, &unchanged)
 }

@@ -3,30 +3,31 @@
 use arqon_proto::wire;
 use serde_json::json;
 
-use super::{Answer, say_change, status_before};
+use super::{CommonArgs, print_change, status_before};
 use crate::Failure;
 
 /// Arguments of `arqon cluster finish-upgrade`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct FinishUpgradeArgs {
     #[command(flatten)]
-    answer: Answer,
+    common: CommonArgs,
 }
 
-/// Lets the cluster use what came with the newest program.
+/// Enables the features of the newest version.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses; the nodes that hold the upgrade up are named.
+/// The control plane is unreachable or rejects the request. The error names the nodes that block the upgrade.
 pub async fn finish_upgrade(args: FinishUpgradeArgs) -> Result<(), Failure> {
-    let mut control = args.answer.connect.control().await?;
+    let mut control = args.common.connect.control().await?;
     let changed = status_before(&mut control).await.map(|before| before.format < before.format_newest);
     let request = control.request(wire::FinishUpgradeRequest {});
     control.client().finish_upgrade(request).await.map_err(|status| match status.code() {
         tonic::Code::Unimplemented => Failure::failed(
-            "UPGRADE_UNFINISHED: the node that was asked runs an older program; `arqon cluster status` shows which nodes do",
+            "UPGRADE_UNFINISHED: the queried node runs an older version; `arqon cluster status` shows the version \
+             of each node",
         ),
         _ => status.into(),
     })?;
     let unchanged = "the upgrade is finished: the cluster already uses the newest format";
-    say_change(&args.answer, changed, json!({ "finished": true }), "the upgrade is finished", unchanged)
+    print_change(&args.common, changed, json!({ "finished": true }), "the upgrade is finished", unchanged)
 }

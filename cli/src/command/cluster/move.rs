@@ -3,7 +3,7 @@
 use arqon_proto::wire;
 use serde_json::json;
 
-use super::{Answer, PartitionArgs, Wait, describe, say, watch};
+use super::{CommonArgs, PartitionArgs, Wait, describe, print, watch};
 use crate::Failure;
 
 /// Arguments of `arqon cluster move`.
@@ -23,16 +23,16 @@ pub struct MoveArgs {
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
-    answer: Answer,
+    common: CommonArgs,
 }
 
 /// Moves a replica of a partition.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn move_partition(args: MoveArgs) -> Result<(), Failure> {
-    let MoveArgs { partition: PartitionArgs { topic, partition, tenant }, from, to, cancel, wait, answer } = args;
-    let mut control = answer.connect.control().await?;
+    let MoveArgs { partition: PartitionArgs { topic, partition, tenant }, from, to, cancel, wait, common } = args;
+    let mut control = common.connect.control().await?;
     let request = control.request(wire::MovePartitionRequest {
         tenant: tenant.clone().unwrap_or_default(),
         topic: topic.clone(),
@@ -44,17 +44,17 @@ pub async fn move_partition(args: MoveArgs) -> Result<(), Failure> {
     control.client().move_partition(request).await?;
     if !wait.detach {
         let is_done = |status: &wire::ClusterStatusResponse| {
-            let is_it = |change: &&wire::MoveStatus| {
+            let matches = |change: &&wire::MoveStatus| {
                 change.topic == topic
                     && change.partition == partition
                     && tenant.as_ref().is_none_or(|tenant| change.tenant == *tenant)
             };
-            status.moves.iter().find(is_it).map(describe)
+            status.moves.iter().find(matches).map(describe)
         };
         watch(&mut control, is_done).await?;
     }
-    let done = if cancel { "is where it was" } else { "has moved" };
+    let done = if cancel { "stays on its original nodes" } else { "has moved" };
     let done = if wait.detach && !cancel { "is moving" } else { done };
     let document = json!({ "topic": topic, "partition": partition, "from": from, "to": to, "cancelled": cancel });
-    say(&answer, document, format!("{topic}/{partition} {done}"))
+    print(&common, document, format!("{topic}/{partition} {done}"))
 }

@@ -30,13 +30,13 @@ pub struct RecoverArgs {
     json: bool,
 }
 
-/// Shows what would be lost and, when that is confirmed, goes on without it.
+/// Shows what would be lost and, once that is confirmed, reconfigures this node without the lost ones.
 ///
 /// # Errors
-/// The configuration or an argument is wrong, the node runs, nobody confirmed, or the disk failed.
+/// The configuration or an argument is invalid, the node is running, the user did not confirm, or the disk failed.
 pub async fn recover(args: RecoverArgs) -> Result<(), Failure> {
-    let place = args.config.display();
-    let config = Config::load(&args.config).map_err(|error| Failure::failed(error).at(place))?;
+    let path = args.config.display();
+    let config = Config::load(&args.config).map_err(|error| Failure::failed(error).at(path))?;
     let recovery = UnsafeRecovery::plan(&config, args.lost.iter().copied().collect(), args.keep);
     let recovery = recovery.map_err(Failure::failed)?;
     if !args.json {
@@ -46,7 +46,7 @@ pub async fn recover(args: RecoverArgs) -> Result<(), Failure> {
     let given = match args.confirm {
         Some(given) => given,
         None => {
-            let prompt = "Type the name of the cluster to go on without the lost nodes";
+            let prompt = "Type the name of the cluster to continue without the lost nodes";
             confirm::ask(prompt, &format!("--confirm {}", config.cluster))?
         }
     };
@@ -61,47 +61,51 @@ pub async fn recover(args: RecoverArgs) -> Result<(), Failure> {
         return output::json(&document);
     }
     output::line(if is_keeper {
-        "done. Start this node; empty the data directories of the lost nodes before they come back, and add them with \
-         `arqon cluster add-node`"
+        "recovery complete. Start this node. Wipe the data directories of the lost nodes before they return, and \
+         add them with `arqon cluster add-node`"
     } else {
-        "done. Start this node when the one that keeps the metadata runs"
+        "recovery complete. Start this node once the node that keeps the metadata is running"
     })
 }
 
 fn show(recovery: &UnsafeRecovery, lost: &[u64]) -> Result<(), Failure> {
     let nodes = lost.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     output::line(format_args!(
-        "Without nodes {nodes}, {} partitions have lost their majority. Commands and events that only the lost nodes \
-         had are gone:",
+        "Without nodes {nodes}, {} partitions have lost their quorum. Metadata changes and events that only those \
+         nodes had are lost:",
         recovery.partitions().len()
     ))?;
     let rows: Vec<Vec<String>> = recovery
         .partitions()
         .iter()
         .map(|lost| {
-            let [kept, risk] = fate(lost);
+            let [kept, risk] = loss_columns(lost);
             vec![format!("{}/{}/{}", lost.tenant, lost.topic, lost.partition), lost.keeper.to_string(), kept, risk]
         })
         .collect();
     output::table(&["PARTITION", "NODE", "KEPT", "MAY BE LOST"], &rows)
 }
 
-fn fate(lost: &LostPartition) -> [String; 2] {
+fn loss_columns(lost: &LostPartition) -> [String; 2] {
     match lost.kept {
         _ if lost.is_empty => ["nothing".to_owned(), "everything".to_owned()],
         None => ["see that node".to_owned(), "see that node".to_owned()],
         Some(kept) => {
-            let doubtful = if kept.certain < kept.end {
-                format!(" ({} to {} perhaps never acknowledged)", kept.certain, kept.end.0 - 1)
+            let uncertain = if kept.certain < kept.end {
+                format!(" ({} to {} may never have been acknowledged)", kept.certain, kept.end.0 - 1)
             } else {
                 String::new()
             };
             let damaged = if kept.end < kept.log_end {
-                format!(" ({} is damaged; `arqon log dump` shows those behind it, to {})", kept.end, kept.log_end.0 - 1)
+                format!(
+                    " ({} is corrupt; `arqon log dump` shows the later events, up to {})",
+                    kept.end,
+                    kept.log_end.0 - 1
+                )
             } else {
                 String::new()
             };
-            [format!("{} to {}{doubtful}", kept.start, kept.end), format!("from offset {} on{damaged}", kept.end)]
+            [format!("{} to {}{uncertain}", kept.start, kept.end), format!("from offset {}{damaged}", kept.end)]
         }
     }
 }

@@ -3,7 +3,7 @@
 use arqon_proto::wire;
 use serde_json::json;
 
-use super::{Answer, WATCH_INTERVAL, say, spinner};
+use super::{CommonArgs, WATCH_INTERVAL, print, spinner};
 use crate::Failure;
 
 /// Arguments of `arqon cluster remove-node`.
@@ -12,22 +12,22 @@ pub struct RemoveNodeArgs {
     /// Node ID
     node: u64,
     #[command(flatten)]
-    answer: Answer,
+    common: CommonArgs,
 }
 
-/// Removes a node that has no replicas any more.
+/// Removes a node that has no replicas left.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn remove_node(args: RemoveNodeArgs) -> Result<(), Failure> {
-    let RemoveNodeArgs { node, answer } = args;
-    let mut control = answer.connect.control().await?;
+    let RemoveNodeArgs { node, common } = args;
+    let mut control = common.connect.control().await?;
     let request = control.request(wire::RemoveNodeRequest { node });
     let bar = spinner();
-    bar.set_message(format!("node {node} leaves the metadata"));
+    bar.set_message(format!("removing node {node} from the metadata group"));
     bar.enable_steady_tick(WATCH_INTERVAL);
     let done = control.client().remove_node(request).await;
     bar.finish_and_clear();
     done?;
-    say(&answer, json!({ "node": node, "removed": true }), format!("node {node} is removed; stop it"))
+    print(&common, json!({ "node": node, "removed": true }), format!("removed node {node}; you can stop it now"))
 }

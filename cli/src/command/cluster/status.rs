@@ -19,10 +19,10 @@ pub struct StatusArgs {
     json: bool,
 }
 
-/// Prints the nodes, what they lead and what changes.
+/// Prints the nodes, their leader and replica counts, and the changes in progress.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn status(args: StatusArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let request = control.request(wire::ClusterStatusRequest {});
@@ -59,38 +59,40 @@ pub async fn status(args: StatusArgs) -> Result<(), Failure> {
             ]
         })
         .collect();
-    output::table(&["NODE", "STATE", "LEADS", "REPLICAS", "CLIENTS AT", "PROGRAM", "PROBLEMS"], &rows)?;
-    if let Some(news) = upgrade(&status) {
-        output::line(news)?;
+    output::table(&["NODE", "STATE", "LEADERS", "REPLICAS", "ADDRESS", "VERSION", "PROBLEMS"], &rows)?;
+    if let Some(message) = upgrade(&status) {
+        output::line(message)?;
     }
     status.moves.iter().try_for_each(|change| output::line(describe(change)))?;
     status.unsafe_recoveries.iter().try_for_each(|recovery| {
         let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(recovery.time_ms));
         let lost = recovery.lost.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         output::line(format_args!(
-            "{time}: went on without nodes {lost}; {} partitions may lack events",
+            "{time}: unsafe recovery without nodes {lost}; {} partitions may have lost events",
             recovery.groups.len()
         ))
     })
 }
 
-/// What is to be done for an upgrade that is not finished, and which nodes hold it up.
+/// For an unfinished upgrade, the next step or the nodes that block it.
 fn upgrade(status: &wire::ClusterStatusResponse) -> Option<String> {
     if status.format >= status.format_newest {
         return None;
     }
-    let held_up = status.nodes.iter().filter(|node| node.format_max < status.format_newest).map(|node| {
+    let blockers = status.nodes.iter().filter(|node| node.format_max < status.format_newest).map(|node| {
         let number = node.info.as_ref().map_or(0, |info| info.node);
         if node.reachable {
-            format!("node {number} runs an older program")
+            format!("node {number} runs an older version")
         } else {
-            format!("node {number} does not answer")
+            format!("node {number} is unreachable")
         }
     });
-    let held_up: Vec<_> = held_up.collect();
-    Some(match held_up.is_empty() {
-        true => "the upgrade is not finished: all nodes run the new program; `arqon cluster finish-upgrade`".to_owned(),
-        false => format!("the upgrade is not finished: {}", held_up.join(", ")),
+    let blockers: Vec<_> = blockers.collect();
+    Some(match blockers.is_empty() {
+        true => {
+            "the upgrade is not finished: all nodes run the new version; run `arqon cluster finish-upgrade`".to_owned()
+        }
+        false => format!("the upgrade is not finished: {}", blockers.join(", ")),
     })
 }
 

@@ -3,7 +3,7 @@
 use arqon_proto::wire;
 use serde_json::json;
 
-use super::{Answer, PartitionArgs};
+use super::{CommonArgs, PartitionArgs};
 use crate::{Failure, change, output};
 
 /// Arguments of `arqon cluster transfer-leader`.
@@ -15,16 +15,16 @@ pub struct TransferLeaderArgs {
     #[arg(long, value_name = "NODE")]
     to: u64,
     #[command(flatten)]
-    answer: Answer,
+    common: CommonArgs,
 }
 
-/// Gives leadership of a partition to a node.
+/// Transfers leadership of a partition to a node.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn transfer_leader(args: TransferLeaderArgs) -> Result<(), Failure> {
-    let TransferLeaderArgs { partition: PartitionArgs { topic, partition, tenant }, to, answer } = args;
-    let mut control = answer.connect.control().await?;
+    let TransferLeaderArgs { partition: PartitionArgs { topic, partition, tenant }, to, common } = args;
+    let mut control = common.connect.control().await?;
     let tenant = tenant.unwrap_or_default();
     // Only the topics of the token's own tenant can be described.
     let mut changed = None;
@@ -38,9 +38,9 @@ pub async fn transfer_leader(args: TransferLeaderArgs) -> Result<(), Failure> {
     control.client().transfer_leader(request).await?;
     let document = json!({ "topic": topic, "partition": partition, "leader_node": to });
     match changed {
-        _ if answer.json => change::json(document, changed),
+        _ if common.json => change::json(document, changed),
         Some(false) => output::line(format_args!(
-            "{topic}/{partition} is already led by node {to}, its preferred leader from now on"
+            "{topic}/{partition} is already led by node {to}, which is now its preferred leader"
         )),
         _ => output::line(format_args!("{topic}/{partition} is led by node {to}")),
     }

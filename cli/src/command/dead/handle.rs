@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use arqon_proto::{limits::LETTER_COUNT_MAX, wire};
 use serde_json::json;
 
-use super::{Choice, letter};
+use super::{Selection, entry};
 use crate::connect::ConnectControl;
 use crate::{Failure, change, confirm, output};
 
@@ -15,7 +15,7 @@ pub struct HandleArgs {
     /// Name of the jobs topic
     topic: String,
     #[command(flatten)]
-    choice: Choice,
+    selection: Selection,
     /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
@@ -26,27 +26,28 @@ pub struct HandleArgs {
     json: bool,
 }
 
-/// Has the dead letters that are meant tried again, or drops them.
+/// Retries or drops the selected dead letters.
 ///
 /// # Errors
-/// Not confirmed, the topic holds no jobs, or the cluster cannot be reached or refuses: it may be run again then.
+/// The user did not confirm, the topic is not a jobs topic, or the cluster is unreachable or rejects the request. It is
+/// safe to run the command again.
 pub async fn handle(args: HandleArgs, retry: bool) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let letters = letter::open(&args.connect, &mut control, &args.topic).await?;
-    let (mut meant, mut count): (BTreeMap<u32, Vec<u64>>, u64) = (BTreeMap::new(), 0);
-    let chosen = args.choice.read(letters, |letter| {
-        meant.entry(letter.0.partition).or_default().push(letter.0.offset);
+    let letters = entry::open(&args.connect, &mut control, &args.topic).await?;
+    let (mut selected, mut count): (BTreeMap<u32, Vec<u64>>, u64) = (BTreeMap::new(), 0);
+    let chosen = args.selection.read(letters, |letter| {
+        selected.entry(letter.0.partition).or_default().push(letter.0.offset);
         count += 1;
         Ok(())
     });
     chosen.await?;
     let counted = if count == 1 { "1 dead letter".to_owned() } else { format!("{count} dead letters") };
     if count > 0 && !args.yes {
-        let what = if retry { "Try again" } else { "Drop" };
-        confirm::agreed(&format!("{what} {counted} of {}?", args.topic)).map_err(|refused| refused.at(&counted))?;
+        let what = if retry { "Retry" } else { "Drop" };
+        confirm::confirm(&format!("{what} {counted} of {}?", args.topic)).map_err(|error| error.at(&counted))?;
     }
     let mut done = 0;
-    for (partition, offsets) in meant {
+    for (partition, offsets) in selected {
         for offsets in offsets.chunks(LETTER_COUNT_MAX) {
             let request = wire::HandleDeadLettersRequest {
                 topic: args.topic.clone(),
@@ -57,8 +58,9 @@ pub async fn handle(args: HandleArgs, retry: bool) -> Result<(), Failure> {
             let request = control.request(request);
             match control.client().handle_dead_letters(request).await {
                 Ok(handled) => done += u64::from(handled.into_inner().count),
-                Err(refused) => {
-                    return Err(Failure::from(refused).followed_by(format!(" ({done} of {count} were done before)")));
+                Err(error) => {
+                    return Err(Failure::from(error)
+                        .followed_by(format!(" ({done} of {count} were processed before this error)")));
                 }
             }
         }
@@ -70,8 +72,8 @@ pub async fn handle(args: HandleArgs, retry: bool) -> Result<(), Failure> {
         );
     }
     if done == 0 {
-        return change::none(format_args!("{} has no open dead letters{}", args.topic, args.choice.told()));
+        return change::unchanged(format_args!("{} has no open dead letters{}", args.topic, args.selection.suffix()));
     }
-    let what = if retry { "tried again" } else { "dropped" };
-    output::line(format_args!("{what}: {done} dead letters of {}{}", args.topic, args.choice.told()))
+    let what = if retry { "retried" } else { "dropped" };
+    output::line(format_args!("{what} {done} dead letters of {}{}", args.topic, args.selection.suffix()))
 }

@@ -2,13 +2,13 @@
 
 use serde_json::json;
 
-use super::{Choice, letter};
+use super::{Selection, entry};
 use crate::command::consume::event_document;
 use crate::connect::ConnectControl;
 use crate::time::format_time;
 use crate::{Failure, output};
 
-/// Characters of a reason in the table.
+/// The most characters of a reason in the table.
 const REASON_SIZE: usize = 100;
 
 /// Arguments of `arqon dead list`.
@@ -17,7 +17,7 @@ pub struct ListArgs {
     /// Name of the jobs topic
     topic: String,
     #[command(flatten)]
-    choice: Choice,
+    selection: Selection,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document per dead letter
@@ -28,25 +28,25 @@ pub struct ListArgs {
 /// Prints open dead letters.
 ///
 /// # Errors
-/// The topic holds no jobs, or the cluster cannot be reached or refuses.
+/// The topic is not a jobs topic, or the cluster is unreachable or rejects the request.
 pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let letters = letter::open(&args.connect, &mut control, &args.topic).await?;
+    let letters = entry::open(&args.connect, &mut control, &args.topic).await?;
     let mut rows = Vec::new();
-    let listed = args.choice.read(letters, |letter| {
+    let listed = args.selection.read(letters, |letter| {
         if args.json {
             let mut document = event_document(&letter.0);
             document["job"] = json!(letter.job());
             return output::json(&document);
         }
         let reason: String = letter.last_reason().chars().take(REASON_SIZE).collect();
-        rows.push(vec![letter.place(), format_time(letter.0.time_ms), letter.job(), reason]);
+        rows.push(vec![letter.position(), format_time(letter.0.time_ms), letter.job(), reason]);
         Ok(())
     });
     listed.await?;
     match rows.len() {
         _ if args.json => Ok(()),
-        0 => output::line(format_args!("{} has no open dead letters{}", args.topic, args.choice.told())),
-        _ => output::table(&["LETTER", "SINCE", "JOB", "LAST REASON"], &rows),
+        0 => output::line(format_args!("{} has no open dead letters{}", args.topic, args.selection.suffix())),
+        _ => output::table(&["DEAD LETTER", "SINCE", "JOB", "LAST REASON"], &rows),
     }
 }

@@ -2,14 +2,13 @@
 
 use std::str::FromStr;
 
+use arqon_admin::trace::{self, DeadLetter, find_retry};
 use arqon_proto::wire;
 use arqon_sdk::DeadLetters;
 use serde_json::json;
 
-use super::successor::{Stored, successor_of};
-use super::{Letter, letter};
+use super::{DeadLetterEvent, entry};
 use crate::command::consume::{event_document, printable};
-use crate::command::trace;
 use crate::connect::ConnectControl;
 use crate::time::format_time;
 use crate::{Failure, output};
@@ -21,7 +20,7 @@ pub struct ShowArgs {
     topic: String,
     /// Position of the dead letter, as shown by `arqon dead list`
     #[arg(value_name = "PARTITION/OFFSET")]
-    letter: Place,
+    letter: PartitionOffset,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -30,57 +29,58 @@ pub struct ShowArgs {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct PartitionOffset {
     partition: u32,
     offset: u64,
 }
 
-impl FromStr for Place {
+impl FromStr for PartitionOffset {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let place = text.split_once('/').and_then(|(partition, offset)| {
+        let position = text.split_once('/').and_then(|(partition, offset)| {
             Some(Self { partition: partition.parse().ok()?, offset: offset.parse().ok()? })
         });
-        place.ok_or("a dead letter is named as PARTITION/OFFSET, as in 0/17")
+        position.ok_or("expected PARTITION/OFFSET, such as 0/17")
     }
 }
 
 /// Prints one dead letter.
 ///
 /// # Errors
-/// There is none at this place, or the cluster cannot be reached or refuses.
+/// There is none at this position, or the cluster is unreachable or rejects the request.
 pub async fn show(args: ShowArgs) -> Result<(), Failure> {
-    let Place { partition, offset } = args.letter;
+    let PartitionOffset { partition, offset } = args.letter;
     let mut control = args.connect.control().await?;
-    let wire::ListDeadLettersResponse { topic, partitions } = letter::listed(&mut control, &args.topic).await?;
+    let wire::ListDeadLettersResponse { topic, partitions } = entry::listed(&mut control, &args.topic).await?;
     let missing = || Failure::failed(format!("{} has no dead letter {partition}/{offset}", args.topic));
-    let has_it = |at: &wire::DeadLetters| at.partition == partition && (at.log_start..at.end).contains(&offset);
-    let handled = partitions.into_iter().find(has_it).ok_or_else(missing)?.handled;
+    let contains_offset =
+        |at: &wire::DeadLetters| at.partition == partition && (at.log_start..at.end).contains(&offset);
+    let handled = partitions.into_iter().find(contains_offset).ok_or_else(missing)?.handled;
     let is_open = !handled.iter().any(|range| (range.first..range.first + u64::from(range.count)).contains(&offset));
     let partitions = vec![wire::DeadLetters { partition, log_start: offset, end: offset + 1, handled: Vec::new() }];
     let client = args.connect.client().await?;
     let mut one = DeadLetters::new(client.clone(), wire::ListDeadLettersResponse { topic, partitions });
-    let letter = one.next().await?.map(Letter).ok_or_else(missing)?;
-    let successor = match letter.job().parse::<trace::Place>() {
+    let letter = one.next().await?.map(DeadLetterEvent).ok_or_else(missing)?;
+    let retry_job = match letter.job().parse::<trace::EventPosition>() {
         Ok(job) if !is_open => {
-            let place = trace::Place { topic: letter.0.topic.to_string(), partition, offset };
-            let found = successor_of(&client, &Stored { place, time_ms: letter.0.time_ms }, &job).await;
-            found.inspect_err(|error| eprintln!("arqon: cannot look for its retry: {error}")).ok().flatten()
+            let position = trace::EventPosition { topic: letter.0.topic.to_string(), partition, offset };
+            let found = find_retry(&client, &DeadLetter { position, time_ms: letter.0.time_ms }, &job).await;
+            found.inspect_err(|error| eprintln!("arqon: cannot find its retry: {error}")).ok().flatten()
         }
         _ => None,
     };
     if args.json {
         let mut document = event_document(&letter.0);
         (document["job"], document["open"]) = (json!(letter.job()), json!(is_open));
-        document["retried_as"] = json!(successor.map(|job| job.to_string()));
+        document["retried_as"] = json!(retry_job.map(|job| job.to_string()));
         return output::json(&document);
     }
-    let state = if is_open { "open" } else { "tried again or dropped" };
-    output::line(format_args!("{}: {state}, since {}", letter.place(), format_time(letter.0.time_ms)))?;
+    let state = if is_open { "open" } else { "retried or dropped" };
+    output::line(format_args!("{}: {state}, since {}", letter.position(), format_time(letter.0.time_ms)))?;
     output::line(format_args!("job: {}", letter.job()))?;
-    if let Some(successor) = successor {
-        output::line(format_args!("retried as {successor}"))?;
+    if let Some(retry_job) = retry_job {
+        output::line(format_args!("retried as {retry_job}"))?;
     }
     if !letter.0.key.is_empty() {
         output::line(format_args!("key: {}", printable(&letter.0.key).1))?;

@@ -11,9 +11,9 @@ use crate::files::file_failed;
 
 /// Schema of the jobs.
 pub const JOB_SCHEMA: &str = "arqonbus.genesis.job.v1";
-/// Pictures of one run.
+/// The most images in one run.
 const PICTURE_COUNT_MAX: usize = 10_000;
-/// Largest file that is read, in bytes; base64 makes a third more of it.
+/// The largest file that is read, in bytes. Base64 adds a third to it.
 const FILE_SIZE_MAX: u64 = limits::PAYLOAD_SIZE_MAX as u64;
 
 macro_rules! asset {
@@ -22,7 +22,7 @@ macro_rules! asset {
     };
 }
 
-// In the binary, so that it runs where there is no checkout.
+// Embedded in the binary, so that the demo runs without a checkout.
 const ASSETS: [(&str, &[u8]); 12] = [
     asset!("checkerboard-00.png"),
     asset!("checkerboard-01.png"),
@@ -43,16 +43,16 @@ struct Source {
     request: DistillRequest,
 }
 
-/// What the jobs are made of: job `index` has picture `index % count`.
+/// The images of the jobs: job `index` uses image `index % count`.
 pub struct Pictures {
     sources: Vec<Source>,
 }
 
 impl Pictures {
-    /// Every file of `folder` in the order of their names, or the pictures of this program.
+    /// Loads every file in `folder` in name order, or else the built-in images.
     ///
     /// # Errors
-    /// The first file that is not a picture or makes a job that is too large.
+    /// A file is not an image, or would make its job too large.
     pub fn load(folder: Option<&Path>) -> Result<Self, Failure> {
         let Some(folder) = folder else {
             let sources = ASSETS.iter().map(|(name, png)| source(Path::new(name), png));
@@ -61,7 +61,7 @@ impl Pictures {
         let sources: Vec<Source> =
             files(folder)?.iter().map(|path| source(path, &read(path)?)).collect::<Result<_, _>>()?;
         if sources.is_empty() {
-            return Err(Failure::failed("holds no pictures").at(folder.display()));
+            return Err(Failure::failed("the directory contains no images").at(folder.display()));
         }
         Ok(Self { sources })
     }
@@ -109,7 +109,8 @@ fn files(folder: &Path) -> Result<Vec<PathBuf>, Failure> {
             paths.push(path);
         }
         if paths.len() > PICTURE_COUNT_MAX {
-            return Err(Failure::failed(format!("holds more than {PICTURE_COUNT_MAX} files")).at(folder.display()));
+            return Err(Failure::failed(format!("the directory contains more than {PICTURE_COUNT_MAX} files"))
+                .at(folder.display()));
         }
     }
     paths.sort();
@@ -119,7 +120,7 @@ fn files(folder: &Path) -> Result<Vec<PathBuf>, Failure> {
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let size = path.metadata().map_err(|error| file_failed(path, &error))?.len();
     if size > FILE_SIZE_MAX {
-        return Err(Failure::failed(format!("has {size} bytes, too large for a job: the limit is {FILE_SIZE_MAX}"))
+        return Err(Failure::failed(format!("the file has {size} bytes, the limit for a job is {FILE_SIZE_MAX}"))
             .at(path.display()));
     }
     std::fs::read(path).map_err(|error| file_failed(path, &error))
@@ -128,11 +129,11 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
 fn source(path: &Path, png: &[u8]) -> Result<Source, Failure> {
     let failed = |problem: String| Failure::failed(problem).at(path.display());
     let request = DistillRequest::for_png(Some(job_id(0)), png);
-    let request = request.map_err(|error| failed(format!("not a picture that can be used: {error}")))?;
+    let request = request.map_err(|error| failed(format!("not a usable image: {error}")))?;
     let size = serde_json::to_vec(&request).map_err(Failure::failed)?.len();
     if size > limits::PAYLOAD_SIZE_MAX {
         let limit = limits::PAYLOAD_SIZE_MAX;
-        return Err(failed(format!("makes a job of {size} bytes, the limit is {limit}")));
+        return Err(failed(format!("its job would have {size} bytes, the limit is {limit}")));
     }
     let picture = Picture::from_png(png).map_err(|error| failed(error.to_string()))?;
     Ok(Source { picture, request })
@@ -143,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pictures_of_the_program_make_jobs() {
+    fn the_built_in_images_make_valid_jobs() {
         let pictures = Pictures::load(None).unwrap();
         assert_eq!(pictures.count(), 12);
         let job = pictures.job(13).unwrap();
@@ -153,10 +154,10 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_picture_is_named() {
+    fn a_file_that_is_not_an_image_is_named_in_the_error() {
         let folder = tempfile::tempdir().unwrap();
         let error = Pictures::load(Some(folder.path())).err().unwrap();
-        assert!(error.to_string().contains("no pictures"), "{error}");
+        assert!(error.to_string().contains("no images"), "{error}");
         std::fs::write(folder.path().join("a.png"), ASSETS[0].1).unwrap();
         assert_eq!(Pictures::load(Some(folder.path())).unwrap().count(), 1);
         std::fs::write(folder.path().join("notes.txt"), "hello").unwrap();

@@ -9,13 +9,13 @@ use crate::Failure;
 use crate::connect::Control;
 use crate::local_cluster::NodeAddresses;
 
-const PAUSE: Duration = Duration::from_millis(10);
-/// One node may be down while the others are asked.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// One node may be down while the others are queried.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Who leads one partition of the queue, and how many jobs are leased there.
+/// The leader of one partition of the queue, and the number of jobs leased there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct LeasedPartition {
     /// The leader.
     pub node: u64,
     /// Partition.
@@ -33,7 +33,7 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// A queue on `topic`; connects when it is first asked.
+    /// A queue on `topic`. It connects on first use.
     pub fn new(topic: &str, nodes: &[NodeAddresses], token: &str) -> Self {
         let controls = nodes.iter().map(|_| None).collect();
         Self { topic: topic.to_owned(), nodes: nodes.to_vec(), token: token.to_owned(), controls }
@@ -43,20 +43,20 @@ impl Queue {
     async fn led(&mut self) -> Vec<(u64, wire::PartitionStatus)> {
         let mut led = Vec::new();
         for index in 0..self.nodes.len() {
-            let asked = tokio::time::timeout(ASK_TIMEOUT, self.ask(index)).await;
-            match asked.unwrap_or_else(|_| Err(Failure::failed("no answer"))) {
+            let queried = tokio::time::timeout(QUERY_TIMEOUT, self.query(index)).await;
+            match queried.unwrap_or_else(|_| Err(Failure::failed("no response"))) {
                 Ok(partitions) => {
                     let node = index as u64 + 1;
                     led.extend(partitions.into_iter().filter(|status| status.leader).map(|status| (node, status)));
                 }
-                // Down, as a node may be in this demo: the next question connects anew.
+                // The node may be down in this demo. The next query reconnects.
                 Err(_) => self.controls[index] = None,
             }
         }
         led
     }
 
-    async fn ask(&mut self, index: usize) -> Result<Vec<wire::PartitionStatus>, Failure> {
+    async fn query(&mut self, index: usize) -> Result<Vec<wire::PartitionStatus>, Failure> {
         let slot = &mut self.controls[index];
         let control = match slot {
             Some(control) => control,
@@ -66,33 +66,32 @@ impl Queue {
         Ok(control.client().describe_topic(request).await?.into_inner().partitions)
     }
 
-    /// Waits until jobs are leased, and says where most are.
+    /// Waits until jobs are leased, and returns the partition with the most.
     ///
     /// # Errors
-    /// None are within `limit`.
-    pub async fn wait_leased(&mut self, limit: Duration) -> Result<Held, Failure> {
+    /// No job is leased within `limit`.
+    pub async fn wait_leased(&mut self, limit: Duration) -> Result<LeasedPartition, Failure> {
         let deadline = Instant::now() + limit;
         loop {
-            let held = self.led().await.into_iter().map(|(node, status)| Held {
+            let leases = self.led().await.into_iter().map(|(node, status)| LeasedPartition {
                 node,
                 partition: status.partition,
                 leased: status.queues.iter().map(|queue| queue.leased).sum(),
             });
-            match held.max_by_key(|held| held.leased) {
-                Some(held) if held.leased > 0 => return Ok(held),
+            match leases.max_by_key(|leases| leases.leased) {
+                Some(leases) if leases.leased > 0 => return Ok(leases),
                 _ if Instant::now() >= deadline => {
                     return Err(Failure::failed(format!("no job of {} was leased within {limit:?}", self.topic)));
                 }
-                _ => sleep(PAUSE).await,
+                _ => sleep(POLL_INTERVAL).await,
             }
         }
     }
 
-    /// Waits until every job of all `partition_count` partitions is settled, so that no result
-    /// can still be on its way.
+    /// Waits until every job in all `partition_count` partitions is settled, so that no result is still in flight.
     ///
     /// # Errors
-    /// Some are not within `limit`.
+    /// Some jobs are not settled within `limit`.
     pub async fn wait_settled(&mut self, partition_count: u32, limit: Duration) -> Result<(), Failure> {
         let deadline = Instant::now() + limit;
         loop {
@@ -107,7 +106,7 @@ impl Queue {
                     self.topic
                 )));
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -2,22 +2,22 @@
 
 use serde_json::{Value, json};
 
-use super::verdict::Verdict;
+use super::verify::Verification;
 
-/// What happened.
+/// The outcome of a run.
 #[derive(Debug)]
 pub struct Summary {
     /// Jobs that were acknowledged.
     pub jobs: usize,
     /// What the replicas hold.
-    pub verdict: Verdict,
-    /// Weakest promise of an acknowledgement.
+    pub verification: Verification,
+    /// The weakest durability of any acknowledgement.
     pub durability: &'static str,
     /// Node that was killed.
     pub node_killed: u64,
-    /// Jobs that it had leased out then.
+    /// The jobs leased on it at that time.
     pub leased_at_node_kill: u64,
-    /// From its kill to the next acknowledged job on a partition that it led.
+    /// From the kill to the next acknowledged job on a partition that it led.
     pub failover_ms: f64,
     /// Jobs leased when the shim was killed.
     pub leased_at_shim_kill: u64,
@@ -30,16 +30,16 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Whether every job has its one true result, and something was redelivered.
+    /// Whether every job has exactly one correct result, and at least one job was redelivered.
     #[must_use]
     pub fn passed(&self) -> bool {
-        let verdict = &self.verdict;
-        verdict.lost == 0
-            && verdict.duplicates == 0
-            && verdict.failed == 0
-            && verdict.results == self.jobs
-            && verdict.redelivered >= 1
-            && verdict.replicas_agree
+        let verification = &self.verification;
+        verification.lost == 0
+            && verification.duplicates == 0
+            && verification.failed == 0
+            && verification.results == self.jobs
+            && verification.redelivered >= 1
+            && verification.replicas_agree
     }
 
     /// The document of `--json`.
@@ -48,12 +48,12 @@ impl Summary {
         json!({
             "passed": self.passed(),
             "jobs": self.jobs,
-            "results": self.verdict.results,
-            "lost": self.verdict.lost,
-            "duplicates": self.verdict.duplicates,
-            "redelivered": self.verdict.redelivered,
-            "failed": self.verdict.failed,
-            "replicas_agree": self.verdict.replicas_agree,
+            "results": self.verification.results,
+            "lost": self.verification.lost,
+            "duplicates": self.verification.duplicates,
+            "redelivered": self.verification.redelivered,
+            "failed": self.verification.failed,
+            "replicas_agree": self.verification.replicas_agree,
             "node_killed": self.node_killed,
             "leased_at_node_kill": self.leased_at_node_kill,
             "failover_ms": round(self.failover_ms),
@@ -65,15 +65,15 @@ impl Summary {
             "job_p50_ms": round(self.job_ms.0),
             "job_p99_ms": round(self.job_ms.1),
             "seconds": round(self.seconds),
-            "errors": self.verdict.errors,
+            "errors": self.verification.errors,
         })
     }
 
     /// The lines for a terminal.
     #[must_use]
     pub fn text(&self) -> String {
-        let verdict = &self.verdict;
-        let agree = if verdict.replicas_agree { "all three replicas agree" } else { "the replicas differ" };
+        let verification = &self.verification;
+        let agree = if verification.replicas_agree { "all three replicas agree" } else { "the replicas differ" };
         let mut text = format!(
             "jobs         {}\nresults      {} ({agree}, each redrawn from its seed)\nlost         {}\n\
              duplicates   {}\nfailed       {}\nredelivered  {}\nerrors       {}\n\
@@ -81,12 +81,12 @@ impl Summary {
              shim killed  (jobs leased: {})\ndurability   {}\n\
              publish      p50 {:.1} ms, p99 {:.1} ms\njob          p50 {:.1} ms, p99 {:.1} ms\ntime         {:.1} s\n",
             self.jobs,
-            verdict.results,
-            verdict.lost,
-            verdict.duplicates,
-            verdict.failed,
-            verdict.redelivered,
-            verdict.errors.len(),
+            verification.results,
+            verification.lost,
+            verification.duplicates,
+            verification.failed,
+            verification.redelivered,
+            verification.errors.len(),
             self.node_killed,
             self.leased_at_node_kill,
             self.failover_ms,
@@ -98,10 +98,10 @@ impl Summary {
             self.job_ms.1,
             self.seconds,
         );
-        for error in &verdict.errors {
+        for error in &verification.errors {
             text.push_str(&format!("  error: {error}\n"));
         }
-        text.push_str(if self.passed() { "\nEvery job has its one result." } else { "\nFAILED" });
+        text.push_str(if self.passed() { "\nEvery job has exactly one result." } else { "\nFAILED" });
         text
     }
 }
@@ -117,7 +117,7 @@ mod tests {
     fn good() -> Summary {
         Summary {
             jobs: 3,
-            verdict: Verdict { results: 3, redelivered: 1, replicas_agree: true, ..Verdict::default() },
+            verification: Verification { results: 3, redelivered: 1, replicas_agree: true, ..Verification::default() },
             durability: "majority-fsync",
             node_killed: 2,
             leased_at_node_kill: 4,
@@ -130,26 +130,26 @@ mod tests {
     }
 
     #[test]
-    fn only_a_flawless_run_passes() {
+    fn a_run_with_any_defect_fails() {
         assert!(good().passed());
-        let flaws: [fn(&mut Summary); 6] = [
-            |summary| summary.verdict.lost = 1,
-            |summary| summary.verdict.duplicates = 1,
-            |summary| summary.verdict.failed = 1,
-            |summary| summary.verdict.results = 2,
-            |summary| summary.verdict.redelivered = 0,
-            |summary| summary.verdict.replicas_agree = false,
+        let defects: [fn(&mut Summary); 6] = [
+            |summary| summary.verification.lost = 1,
+            |summary| summary.verification.duplicates = 1,
+            |summary| summary.verification.failed = 1,
+            |summary| summary.verification.results = 2,
+            |summary| summary.verification.redelivered = 0,
+            |summary| summary.verification.replicas_agree = false,
         ];
-        for flaw in flaws {
+        for defect in defects {
             let mut summary = good();
-            flaw(&mut summary);
+            defect(&mut summary);
             assert!(!summary.passed(), "{summary:?}");
             assert_eq!(summary.document()["passed"], false);
         }
     }
 
     #[test]
-    fn the_document_has_what_scripts_ask_for() {
+    fn the_json_document_has_the_documented_fields() {
         let document = good().document();
         for name in ["jobs", "results", "lost", "duplicates", "redelivered", "failed", "node_killed", "failover_ms"] {
             assert!(document[name].is_number(), "{name}");

@@ -13,18 +13,18 @@ use tokio::time::timeout;
 use super::pictures::{Pictures, job_index};
 use crate::Failure;
 
-/// Jobs on their way without a receipt, at most.
+/// The most jobs that are sent and not yet acknowledged.
 const IN_FLIGHT_MAX: usize = 32;
-/// The run is given up when no result comes for this long.
+/// The run is aborted if no result arrives for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Longest time that is told apart, in microseconds.
+/// The largest latency that the histogram distinguishes, in microseconds.
 const TIME_US_MAX: u64 = 3_600_000_000;
 
-/// Times in microseconds.
-pub struct Times(Histogram<u64>);
+/// A histogram of latencies, in microseconds.
+pub struct Latencies(Histogram<u64>);
 
-impl Times {
+impl Latencies {
     fn new() -> Result<Self, Failure> {
         Histogram::new_with_max(TIME_US_MAX, 3).map(Self).map_err(Failure::failed)
     }
@@ -33,19 +33,19 @@ impl Times {
         self.0.saturating_record(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
     }
 
-    /// The time within which `quantile` (0 to 1) of all lie, in milliseconds.
+    /// The latency at `quantile` (0 to 1), in milliseconds.
     pub fn ms(&self, quantile: f64) -> f64 {
         self.0.value_at_quantile(quantile) as f64 / 1e3
     }
 }
 
-/// What publisher and watcher share.
+/// The state shared by the publisher and the task that watches the results.
 struct Shared {
     /// When each job was sent.
     sent: Vec<Option<Instant>>,
     /// Whether a result of the job was seen.
     seen: Vec<bool>,
-    job_times: Times,
+    job_times: Latencies,
 }
 
 /// A client that publishes jobs and counts the results that it sees.
@@ -56,7 +56,7 @@ pub struct Traffic {
     shared: Arc<Mutex<Shared>>,
     seen: watch::Receiver<usize>,
     watcher: JoinHandle<Result<(), Failure>>,
-    publish_times: Times,
+    publish_times: Latencies,
     published: usize,
     weakest: Durability,
 }
@@ -69,7 +69,7 @@ impl Traffic {
     /// Opens producers of `jobs_topic` and starts to watch `results_topic`.
     ///
     /// # Errors
-    /// The topics cannot be reached.
+    /// The topics are unavailable.
     pub async fn start(
         client: &Client,
         (jobs_topic, results_topic): (&str, &str),
@@ -84,13 +84,13 @@ impl Traffic {
         }
         let consumer = client.consumer(results_topic, ConsumerOptions { from: From::Earliest, ..Default::default() });
         let mut consumer = consumer.await?;
-        let shared = Shared { sent: vec![None; job_count], seen: vec![false; job_count], job_times: Times::new()? };
+        let shared = Shared { sent: vec![None; job_count], seen: vec![false; job_count], job_times: Latencies::new()? };
         let shared = Arc::new(Mutex::new(shared));
         let (count, seen) = watch::channel(0);
         let watched = shared.clone();
         let watcher = tokio::spawn(async move {
             while let Some(event) = consumer.next().await? {
-                if note_result(&watched, &event.payload) {
+                if record_result(&watched, &event.payload) {
                     count.send_modify(|count| *count += 1);
                 }
             }
@@ -102,13 +102,13 @@ impl Traffic {
             shared,
             seen,
             watcher,
-            publish_times: Times::new()?,
+            publish_times: Latencies::new()?,
             published: 0,
             weakest: Durability::MajorityFsync,
         })
     }
 
-    /// Publishes jobs until `count` are published, over all partitions in turn.
+    /// Publishes jobs round-robin over the partitions, until `count` are published in total.
     ///
     /// # Errors
     /// A job is not acknowledged.
@@ -121,7 +121,7 @@ impl Traffic {
                 receipts.spawn(async move { delivery.await.map(|receipt| (receipt.durability, start.elapsed())) });
             } else if let Some(receipt) = receipts.join_next().await {
                 let (durability, time) = receipt.map_err(Failure::failed)??;
-                self.note_receipt(durability, time);
+                self.record_receipt(durability, time);
             }
         }
         Ok(())
@@ -134,7 +134,7 @@ impl Traffic {
     pub async fn publish_one(&mut self, partition: u32) -> Result<(), Failure> {
         let (start, delivery) = self.send(partition as usize % self.producers.len()).await?;
         let receipt = delivery.await?;
-        self.note_receipt(receipt.durability, start.elapsed());
+        self.record_receipt(receipt.durability, start.elapsed());
         Ok(())
     }
 
@@ -150,14 +150,14 @@ impl Traffic {
         Ok((start, delivery))
     }
 
-    fn note_receipt(&mut self, durability: Durability, time: Duration) {
+    fn record_receipt(&mut self, durability: Durability, time: Duration) {
         self.publish_times.record(time);
         if durability != Durability::MajorityFsync {
             self.weakest = durability;
         }
     }
 
-    /// The number of jobs whose result has been seen, to be watched.
+    /// A receiver for the number of jobs whose result has been seen.
     pub fn seen(&self) -> watch::Receiver<usize> {
         self.seen.clone()
     }
@@ -165,7 +165,7 @@ impl Traffic {
     /// Waits until `count` jobs have a result.
     ///
     /// # Errors
-    /// No result came for a minute, or the results cannot be read.
+    /// No result arrived for a minute, or the results cannot be read.
     pub async fn wait_seen(&mut self, count: usize) -> Result<(), Failure> {
         while *self.seen.borrow_and_update() < count {
             match timeout(STALL_TIMEOUT, self.seen.changed()).await {
@@ -181,7 +181,7 @@ impl Traffic {
                     let (seen, seconds) = (*self.seen.borrow(), STALL_TIMEOUT.as_secs());
                     let published = self.published;
                     return Err(Failure::failed(format!(
-                        "no result came for {seconds} s: {seen} of {published} jobs have one"
+                        "no result arrived for {seconds} s; {seen} of {published} jobs have one"
                     )));
                 }
             }
@@ -194,7 +194,7 @@ impl Traffic {
         self.published
     }
 
-    /// The weakest promise that any job was acknowledged with.
+    /// The weakest durability that any job was acknowledged with.
     pub fn durability(&self) -> Durability {
         self.weakest
     }
@@ -222,8 +222,8 @@ struct Identified {
     job_id: String,
 }
 
-/// Notes a result; whether it is the first of its job.
-fn note_result(shared: &Mutex<Shared>, payload: &[u8]) -> bool {
+/// Records a result, and returns whether it is the first for its job.
+fn record_result(shared: &Mutex<Shared>, payload: &[u8]) -> bool {
     let Ok(result) = serde_json::from_slice::<Identified>(payload) else { return false };
     let Some(index) = job_index(&result.job_id) else { return false };
     let mut shared = lock(shared);

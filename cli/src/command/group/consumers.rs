@@ -5,10 +5,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use arqon_proto::wire;
 use serde_json::{Value, json};
 
-use super::{tell_silent, total};
+use super::{print_unresponsive, total};
 use crate::{Failure, output};
 
-/// Digits of a member's id that tell it from others of the same name.
+/// The digits of a member's ID that are shown, to distinguish members with the same name.
 const ID_SIZE: usize = 8;
 
 fn id(bytes: &[u8]) -> String {
@@ -16,7 +16,7 @@ fn id(bytes: &[u8]) -> String {
     digits.chars().take(ID_SIZE).collect()
 }
 
-/// Events that the group has not committed; `None` where it has not begun.
+/// The number of events that the group has not committed. `None` if it has no committed offset.
 fn lag(at: &wire::ConsumerPartitionStatus) -> Option<u64> {
     at.committed.as_ref().map(|position| at.end.saturating_sub(position.offset))
 }
@@ -25,7 +25,7 @@ fn total_lag(group: &wire::ConsumerGroupStatus) -> u64 {
     group.partitions.iter().filter_map(lag).sum()
 }
 
-/// Whoever reads a partition: name and id.
+/// The name and ID of the member that a partition is assigned to.
 fn owner(group: &wire::ConsumerGroupStatus, at: &wire::ConsumerPartitionStatus) -> Option<String> {
     let member = group.members.iter().find(|member| !at.owner.is_empty() && member.id == at.owner)?;
     Some(format!("{} ({})", member.client, id(&member.id)))
@@ -61,7 +61,7 @@ pub(super) fn list(topic: &str, groups: &wire::ListConsumerGroupsResponse, as_js
     };
     let rows: Vec<Vec<String>> = groups.groups.iter().map(row).collect();
     output::table(&["GROUP", "MEMBERS", "PARTITIONS", "LAG"], &rows)?;
-    tell_silent(&groups.silent)
+    print_unresponsive(&groups.silent)
 }
 
 pub(super) fn describe(
@@ -97,7 +97,7 @@ pub(super) fn describe(
     let or_none = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
     let row = |at: &wire::ConsumerPartitionStatus| {
         let owner = owner(group, at).unwrap_or_else(|| "-".to_owned());
-        let owner = if at.moves { format!("{owner}, gives it back") } else { owner };
+        let owner = if at.moves { format!("{owner}, being revoked") } else { owner };
         let [end, lag] = match silent.contains(&at.partition) {
             true => [output::UNKNOWN; 2].map(str::to_owned),
             false => [at.end.to_string(), or_none(lag(at))],
@@ -105,17 +105,18 @@ pub(super) fn describe(
         vec![at.partition.to_string(), or_none(committed(at)), end, lag, owner]
     };
     let rows: Vec<Vec<String>> = group.partitions.iter().map(row).collect();
-    output::table(&["PARTITION", "COMMITTED", "END", "LAG", "READ BY"], &rows)?;
+    output::table(&["PARTITION", "COMMITTED", "END", "LAG", "OWNER"], &rows)?;
     let reading = group.partitions.iter().map(|at| &at.owner).collect::<std::collections::BTreeSet<_>>();
     let idle = group.members.iter().filter(|member| !reading.contains(&member.id)).count();
     if idle > 0 {
-        output::line(format_args!("{idle} more members wait for a partition"))?;
+        output::line(format_args!("{idle} more members have no partition assigned"))?;
     }
     for at in group.partitions.iter().filter(|at| committed(at).is_some_and(|offset| offset < at.log_start)) {
         output::line(format_args!(
-            "partition {}: what came before offset {} was deleted before the group had read it; `arqon group reset {topic} {} --to earliest --partition {}`",
+            "partition {}: events before offset {} were deleted before the group read them; run `arqon group \
+             reset {topic} {} --to earliest --partition {}`",
             at.partition, at.log_start, group.name, at.partition
         ))?;
     }
-    tell_silent(silent)
+    print_unresponsive(silent)
 }

@@ -29,10 +29,10 @@ pub struct DeleteArgs {
 /// Deletes a group.
 ///
 /// # Errors
-/// Not confirmed, or the control plane cannot be reached or refuses.
+/// The user did not confirm, or the control plane is unreachable or rejects the request.
 pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
     if !args.yes {
-        let prompt = format!("Type the name of the group to forget how far it is in {}", args.topic);
+        let prompt = format!("Type the name of the group to delete it and its offsets in {}", args.topic);
         let typed = confirm::ask(&prompt, "--yes")?;
         if typed != args.group {
             return Err(Failure::failed(format!(

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Groups, Position, consumers, groups, tell_silent, tell_waiting};
+use super::{Groups, Position, consumers, groups, print_unresponsive, print_waiting};
 use crate::connect::ConnectControl;
 use crate::{Failure, output};
 
@@ -20,14 +20,14 @@ pub struct DescribeArgs {
     json: bool,
 }
 
-/// Prints how far a group is in each partition.
+/// Prints a group's progress in each partition.
 ///
 /// # Errors
-/// There is no such group, or the control plane cannot be reached or refuses.
+/// There is no such group, or the control plane is unreachable or rejects the request.
 pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     let unknown = |known: Vec<String>| {
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-        Failure::failed(format!("{} has no group {:?}; it has {known}", args.topic, args.group))
+        Failure::failed(format!("{} has no group {:?}; its groups: {known}", args.topic, args.group))
     };
     let (mut groups, silent) = match groups(&args.connect, &args.topic).await? {
         Groups::Workers(groups, silent) => (groups, silent),
@@ -42,8 +42,8 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
         None if silent.is_empty() => return Err(unknown(groups.into_keys().collect())),
         None => {
             let (topic, group) = (&args.topic, &args.group);
-            let problem = format!("it is unknown whether {topic} has a group {group:?}");
-            return Err(Failure::failed(format!("{problem}: no leader answers for partitions {silent:?}")));
+            let problem = format!("cannot determine whether {topic} has a group {group:?}");
+            return Err(Failure::failed(format!("{problem}: no leader responded for partitions {silent:?}")));
         }
     };
     if args.json {
@@ -62,7 +62,7 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     let unknown_row =
         |partition: &u32| [partition.to_string()].into_iter().chain([output::UNKNOWN; 7].map(str::to_owned)).collect();
     let rows: Vec<Vec<String>> = positions.iter().map(row).chain(silent.iter().map(unknown_row)).collect();
-    output::table(&["PARTITION", "SETTLED TO", "NEXT", "END", "LAG", "LEASED", "PENDING", "HOLDS BYTES"], &rows)?;
-    tell_waiting(&args.group, &positions)?;
-    tell_silent(&silent)
+    output::table(&["PARTITION", "SETTLED TO", "NEXT", "END", "LAG", "LEASED", "PENDING", "RETAINED BYTES"], &rows)?;
+    print_waiting(&args.group, &positions)?;
+    print_unresponsive(&silent)
 }

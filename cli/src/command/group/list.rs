@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Groups, Position, consumers, groups, tell_silent, tell_waiting, total};
+use super::{Groups, Position, consumers, groups, print_unresponsive, print_waiting, total};
 use crate::connect::ConnectControl;
 use crate::{Failure, output};
 
@@ -21,7 +21,7 @@ pub struct ListArgs {
 /// Prints the groups of a topic.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let (groups, silent) = match groups(&args.connect, &args.topic).await? {
         Groups::Workers(groups, silent) => (groups, silent),
@@ -51,7 +51,7 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
         std::iter::once(name.clone()).chain(numbers).collect()
     };
     let rows: Vec<Vec<String>> = groups.iter().map(row).collect();
-    output::table(&["GROUP", "PARTITIONS", "LAG", "LEASED", "PENDING", "HOLDS BYTES"], &rows)?;
-    groups.iter().try_for_each(|(name, at)| tell_waiting(name, at))?;
-    tell_silent(&silent)
+    output::table(&["GROUP", "PARTITIONS", "LAG", "LEASED", "PENDING", "RETAINED BYTES"], &rows)?;
+    groups.iter().try_for_each(|(name, at)| print_waiting(name, at))?;
+    print_unresponsive(&silent)
 }

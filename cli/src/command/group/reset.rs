@@ -30,10 +30,10 @@ pub struct ResetArgs {
     json: bool,
 }
 
-/// Sets where a group goes on.
+/// Resets the committed offsets of a consumer group.
 ///
 /// # Errors
-/// The group has members, or the control plane cannot be reached or refuses.
+/// The group has members, or the control plane is unreachable or rejects the request.
 pub async fn reset(args: ResetArgs) -> Result<(), Failure> {
     let to = match args.to {
         From::Earliest => To::Earliest(true),
@@ -68,9 +68,9 @@ pub async fn reset(args: ResetArgs) -> Result<(), Failure> {
         return change::json(json!({ "topic": args.topic, "group": args.group, "partitions": partitions }), changed);
     }
     let rows: Vec<_> = partitions.iter().map(|at| vec![at.partition.to_string(), offset(at).to_string()]).collect();
-    output::table(&["PARTITION", "GOES ON AT"], &rows)?;
+    output::table(&["PARTITION", "OFFSET"], &rows)?;
     if changed == Some(false) {
-        return change::none(format_args!("group {} is already at these offsets", args.group));
+        return change::unchanged(format_args!("group {} is already at these offsets", args.group));
     }
     Ok(())
 }

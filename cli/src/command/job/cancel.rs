@@ -3,7 +3,7 @@
 use arqon_sdk::wire::JobState;
 use serde_json::json;
 
-use super::{Place, handle};
+use super::{EventPosition, handle};
 use crate::connect::Connect;
 use crate::{Failure, change, output};
 
@@ -11,7 +11,7 @@ use crate::{Failure, change, output};
 #[derive(Clone, Debug, clap::Args)]
 pub struct CancelArgs {
     /// The job, as TOPIC/PARTITION/OFFSET
-    job: Place,
+    job: EventPosition,
     /// Reason to record in the job's result
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     reason: String,
@@ -25,7 +25,7 @@ pub struct CancelArgs {
 /// Cancels a job.
 ///
 /// # Errors
-/// It is done already, there is no such job, or the cluster cannot be reached or refuses.
+/// The job has already finished or does not exist, or the cluster is unreachable or rejects the request.
 pub async fn cancel(args: CancelArgs) -> Result<(), Failure> {
     let client = args.connect.client().await?;
     let job = handle(&client, &args.job)?;
@@ -36,8 +36,8 @@ pub async fn cancel(args: CancelArgs) -> Result<(), Failure> {
     }
     match cancelled {
         true if args.json => Ok(()),
-        true if had_ended => change::none(format_args!("{} is already cancelled", args.job)),
+        true if had_ended => change::unchanged(format_args!("{} is already cancelled", args.job)),
         true => output::line(format_args!("cancelled {}", args.job)),
-        false => Err(Failure::failed(format!("{} was done already", args.job))),
+        false => Err(Failure::failed(format!("cannot cancel {}: the job has already finished", args.job))),
     }
 }

@@ -1,12 +1,12 @@
 //! `arqon job show`.
 
+use arqon_admin::trace::{find_dead_letter, find_retry};
 use arqon_sdk::wire::{JobDescription, JobProgress, JobState};
 use arqon_sdk::{Client, Event, JobOutcome, Outcome};
 use serde_json::{Value, json};
 
-use super::{Place, handle};
+use super::{EventPosition, handle};
 use crate::command::consume::{event_document, printable};
-use crate::command::dead::successor::{letter_of, successor_of};
 use crate::connect::Connect;
 use crate::time::format_time;
 use crate::{Failure, output};
@@ -15,7 +15,7 @@ use crate::{Failure, output};
 #[derive(Clone, Debug, clap::Args)]
 pub struct ShowArgs {
     /// The job, as TOPIC/PARTITION/OFFSET
-    job: Place,
+    job: EventPosition,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document
@@ -23,10 +23,10 @@ pub struct ShowArgs {
     json: bool,
 }
 
-/// Prints how a job is, with its result once it is done.
+/// Prints a job's state, and its result if it has finished.
 ///
 /// # Errors
-/// There is no such job, or the cluster cannot be reached or refuses.
+/// There is no such job, or the cluster is unreachable or rejects the request.
 pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     let client = args.connect.client().await?;
     let job = handle(&client, &args.job)?;
@@ -35,29 +35,29 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     let outcome = match is_over {
         true => match job.result().await {
             Ok(outcome) => Some(outcome),
-            // Whoever may publish jobs may not read results by that.
+            // Permission to publish jobs does not imply permission to read results.
             Err(error) => {
-                eprintln!("arqon: its result cannot be read: {error}");
+                eprintln!("arqon: cannot read the job's result: {error}");
                 None
             }
         },
         false => None,
     };
     let result = outcome.as_ref().and_then(JobOutcome::result);
-    let place = Place { topic: known.topic.clone(), partition: known.partition, offset: known.offset };
+    let position = EventPosition { topic: known.topic.clone(), partition: known.partition, offset: known.offset };
     let mut retry = Retry::default();
     if result.is_some_and(|result| result.outcome() == Outcome::DeadLettered)
-        && let Err(error) = retry.find(&client, &place).await
+        && let Err(error) = retry.find(&client, &position).await
     {
-        eprintln!("arqon: cannot look for its dead letter and retry: {error}");
+        eprintln!("arqon: cannot find its dead letter and retry: {error}");
     }
     if args.json {
         return output::json(&document(&known, result, &retry));
     }
-    output::line(format_args!("{place}: {}", sentence(&known, outcome.as_ref())))?;
-    if place != args.job {
+    output::line(format_args!("{position}: {}", state_text(&known, outcome.as_ref())))?;
+    if position != args.job {
         output::line(format_args!(
-            "{} is the same job: submitted with its id, or written again at its time",
+            "{} is the same job: a duplicate with the same job ID, or the copy written when it came due",
             args.job
         ))?;
     }
@@ -68,8 +68,8 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     if let Some(letter) = &retry.letter {
         output::line(format_args!("dead letter: {letter}"))?;
     }
-    if let Some(successor) = &retry.successor {
-        output::line(format_args!("retried as {successor}"))?;
+    if let Some(retry_job) = &retry.retry_job {
+        output::line(format_args!("retried as {retry_job}"))?;
     }
     match result {
         Some(result) => output::line(format_args!("result: {}", printable(&result.payload).1)),
@@ -78,19 +78,19 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     }
 }
 
-/// What followed a dead-lettered job.
+/// The dead letter and the retry of a dead-lettered job.
 #[derive(Default)]
 struct Retry {
-    letter: Option<Place>,
-    successor: Option<Place>,
+    letter: Option<EventPosition>,
+    retry_job: Option<EventPosition>,
 }
 
 impl Retry {
-    /// Keeps the letter even if the search for the successor fails.
-    async fn find(&mut self, client: &Client, job: &Place) -> Result<(), Failure> {
-        let Some(letter) = letter_of(client, job).await? else { return Ok(()) };
-        self.letter = Some(letter.place.clone());
-        self.successor = successor_of(client, &letter, job).await?;
+    /// Keeps the dead letter even if the search for the retry fails.
+    async fn find(&mut self, client: &Client, job: &EventPosition) -> Result<(), Failure> {
+        let Some(letter) = find_dead_letter(client, job).await? else { return Ok(()) };
+        self.letter = Some(letter.position.clone());
+        self.retry_job = find_retry(client, &letter, job).await?;
         Ok(())
     }
 }
@@ -112,16 +112,16 @@ fn name(state: JobState) -> &'static str {
     }
 }
 
-fn sentence(job: &JobDescription, end: Option<&JobOutcome>) -> String {
+fn state_text(job: &JobDescription, end: Option<&JobOutcome>) -> String {
     let state = match job.state() {
-        JobState::Gone => "no longer kept".to_owned(),
+        JobState::Gone => "no longer retained".to_owned(),
         JobState::Scheduled => format!("scheduled for {}", format_time(job.due_ms)),
         JobState::Waiting if job.groups.iter().any(|group| group.awaits_key) => {
-            "waits for an earlier job of its key".to_owned()
+            "waiting for an earlier job with the same key".to_owned()
         }
-        JobState::Waiting => "waits for a worker".to_owned(),
+        JobState::Waiting => "waiting for a worker".to_owned(),
         JobState::Running => "running".to_owned(),
-        JobState::Retrying => "waits for its next attempt".to_owned(),
+        JobState::Retrying => "waiting for its next attempt".to_owned(),
         JobState::Ending if job.groups.iter().any(|group| group.awaits_release) => {
             "cancelled, but its worker has not released it yet".to_owned()
         }
@@ -184,7 +184,7 @@ fn document(job: &JobDescription, result: Option<&Event>, retry: &Retry) -> Valu
         "groups": groups,
         "outcome": result.map(|result| result.outcome().as_str()),
         "dead_letter": retry.letter.as_ref().map(ToString::to_string),
-        "retried_as": retry.successor.as_ref().map(ToString::to_string),
+        "retried_as": retry.retry_job.as_ref().map(ToString::to_string),
         "error": result.and_then(Event::job_error),
         "result": result.map_or(Value::Null, event_document),
     })

@@ -10,10 +10,10 @@ use base64::prelude::BASE64_STANDARD;
 use prost::Message as _;
 use serde_json::{Value, json};
 
-use super::{DirArgs, damage_of, ended, fault_document, fault_name, kind_name, open};
+use super::{DirArgs, corruptions, fault_document, fault_name, finish, kind_name, open};
 use crate::{Failure, output};
 
-/// The last millisecond that has a date with a year of four digits.
+/// The last millisecond of the year 9999.
 const DATE_MS_MAX: u64 = 253_402_300_799_999;
 
 /// Arguments of `arqon log dump`.
@@ -42,7 +42,7 @@ struct Printer {
 /// Prints the entries of the logs in order.
 ///
 /// # Errors
-/// The directory is not one of a node, or what was looked at is damaged.
+/// The directory is not a node's data directory, or the entries that were read are corrupt.
 pub fn dump(args: &DumpArgs) -> Result<(), Failure> {
     let (_, _, inspection) = open(&args.dir)?;
     let wanted = |log: &&LogInspection| args.group.is_none_or(|group| log.group.0 == group);
@@ -52,7 +52,7 @@ pub fn dump(args: &DumpArgs) -> Result<(), Failure> {
     }
     let (json, left) = (args.dir.json, args.limit.unwrap_or(u64::MAX));
     let mut printer = Printer { json, from: args.from.unwrap_or(0), left };
-    let mut damage_count = 0;
+    let mut corruption_count = 0;
     for log in logs {
         let mut result = Ok(());
         let check = log.check(|_, batch| {
@@ -68,12 +68,12 @@ pub fn dump(args: &DumpArgs) -> Result<(), Failure> {
                 output::line(format_args!("group {} {}: {fault}", log.group, fault_name(fault)))?;
             }
         }
-        damage_count += damage_of(log, &check).len();
+        corruption_count += corruptions(log, &check).len();
         if printer.left == 0 {
             break;
         }
     }
-    ended(&args.dir, damage_count)
+    finish(&args.dir, corruption_count)
 }
 
 impl Printer {
@@ -97,13 +97,13 @@ impl Printer {
             Ok::<_, DecodeError>(())
         });
         result?;
-        // The bytes are as they were written, and yet no records: a bug of whoever wrote them.
+        // The checksums match but the records cannot be decoded, which is a bug in the producer.
         read.or_else(|error| {
             self.print(log, batch, vec![field("kind", "data"), field("unreadable", error.to_string())])
         })
     }
 
-    /// Prints one line: the place of `batch`, then `fields`.
+    /// Prints one line: the position of `batch`, then `fields`.
     fn print(&mut self, log: &LogInspection, batch: &Batch, fields: Vec<Field>) -> Result<(), Failure> {
         self.left -= 1;
         let header = &batch.header;
@@ -124,12 +124,12 @@ fn field(name: &str, value: impl Into<Value>) -> Field {
     (name.to_owned(), value.into())
 }
 
-/// `name value` for each field; what is a word or a number stands bare, all else in quotes.
+/// Formats each field as `name value`. Keywords and numbers are bare; other values are quoted.
 fn text_line(fields: &[Field]) -> String {
     let word = |(name, value): &Field| match (name.as_str(), value) {
         ("time_ms", value) => format!("time {}", date(value.as_u64().unwrap_or_default())),
         ("kind", Value::String(text)) => text.clone(),
-        // Of this program's making, but for names in it: nothing in a line may begin another.
+        // The text is generated here but contains user-supplied names, so it is escaped to stay on one line.
         ("text", Value::String(text)) => text.escape_default().to_string().replace("\\\"", "\""),
         ("type" | "id" | "producer_id" | "unreadable", Value::String(text)) => format!("{name} {text}"),
         (_, value) => format!("{name} {value}"),
@@ -144,7 +144,7 @@ fn date(ms: u64) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
 }
 
-/// `bytes` as text where they are text, under a name that says which.
+/// A field with `bytes` as text, or `NAME_base64` if they are not UTF-8.
 fn printable(name: &str, bytes: &[u8]) -> Field {
     match std::str::from_utf8(bytes) {
         Ok(text) => field(name, text),
@@ -152,7 +152,7 @@ fn printable(name: &str, bytes: &[u8]) -> Field {
     }
 }
 
-/// Record `number` of a data batch. Fields that are empty are left out, but for the payload.
+/// The fields of record `number` of a data batch. Empty fields are omitted, except for the payload.
 fn event_fields(batch: &Batch, number: u32, record: &RecordRef<'_>) -> Vec<Field> {
     let header = &batch.header;
     let mut fields = vec![
@@ -199,7 +199,7 @@ fn type_name(number: u8) -> String {
         .map_or_else(|_| number.to_string(), |kind| kind.as_str_name().trim_start_matches("EVENT_TYPE_").to_lowercase())
 }
 
-/// What a control or Raft entry says.
+/// Decodes a control or Raft entry for display.
 fn internal_text(group: GroupId, batch: &Batch) -> String {
     let bytes = batch.records.as_ref();
     let text = match batch.header.kind {
@@ -210,7 +210,7 @@ fn internal_text(group: GroupId, batch: &Batch) -> String {
     text.unwrap_or_else(|error| format!("{error}: {}", BASE64_STANDARD.encode(bytes)))
 }
 
-/// A command of the metadata, without the secret of a lease key.
+/// Formats a metadata command, omitting the secret of a lease key.
 fn metadata_text(command: &wire::MetadataCommand) -> String {
     match &command.command {
         Some(wire::metadata_command::Command::AddLeaseKey(key)) => format!("AddLeaseKey {{ key_id: {} }}", key.key_id),
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_one_line_each_whatever_they_hold() {
+    fn each_event_is_printed_on_one_line() {
         let batch = batch();
         let mut lines = Vec::new();
         records(&batch, |number, record| {

@@ -6,7 +6,7 @@ use arqon_proto::{BatchKind, Header};
 use arqon_storage::{BatchInspection, LogCheck, LogInspection, SegmentInspection};
 use serde_json::{Value, json};
 
-use super::{DirArgs, damage_of, ended, fault_document, fault_name, kind_name, log_name, open};
+use super::{DirArgs, corruptions, fault_document, fault_name, finish, kind_name, log_name, open};
 use crate::{Failure, output};
 
 /// Arguments of `arqon log inspect`.
@@ -19,7 +19,7 @@ pub struct InspectArgs {
     batches: bool,
 }
 
-/// What one segment adds up to, and the lines or documents of its batches.
+/// The totals of one segment, and the lines or documents of its batches.
 #[derive(Default)]
 struct Totals {
     batches: u64,
@@ -55,14 +55,14 @@ impl Totals {
 /// Lists what a data directory holds.
 ///
 /// # Errors
-/// The directory is not one of a node, or acknowledged data in it is damaged.
+/// The directory is not a node's data directory, or acknowledged data in it is corrupt.
 pub fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     let (cluster, node, inspection) = open(&args.dir)?;
     let json = args.dir.json;
     if !json {
         output::line(format_args!("node {node} of cluster {cluster}, {} logs", inspection.logs.len()))?;
     }
-    let (mut logs, mut damage_count) = (Vec::new(), 0);
+    let (mut logs, mut corruption_count) = (Vec::new(), 0);
     for log in &inspection.logs {
         let mut totals: Vec<_> = log.segments.iter().map(|_| Totals::default()).collect();
         let check = log.check(|number, batch| {
@@ -73,7 +73,7 @@ pub fn inspect(args: &InspectArgs) -> Result<(), Failure> {
             }
             ControlFlow::Continue(())
         });
-        damage_count += damage_of(log, &check).len();
+        corruption_count += corruptions(log, &check).len();
         let segments = log.segments.iter().zip(&totals);
         if json {
             let documents: Vec<_> = segments.map(|(segment, totals)| segment_document(segment, totals)).collect();
@@ -97,7 +97,7 @@ pub fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     if json {
         output::json(&json!({ "cluster": cluster, "node": node, "logs": logs }))?;
     }
-    ended(&args.dir, damage_count)
+    finish(&args.dir, corruption_count)
 }
 
 fn log_summary(log: &LogInspection) -> String {
@@ -112,10 +112,10 @@ fn log_summary(log: &LogInspection) -> String {
         text.push_str(&format!(", committed {} in term {}", committed.index, committed.term));
     }
     for problem in &log.damage {
-        text.push_str(&format!("; damaged: {problem}"));
+        text.push_str(&format!("; corrupt: {problem}"));
     }
     if log.sync_failed {
-        text.push_str("; a sync has failed");
+        text.push_str("; an fsync failed");
     }
     text
 }
@@ -175,7 +175,7 @@ fn segment_document(segment: &SegmentInspection, totals: &Totals) -> Value {
     document
 }
 
-/// Byte, header and what is wrong of a batch; none at a byte that begins no batch.
+/// The byte position, header and corruption of a batch. The error is for a position at which no batch starts.
 fn parts(batch: &BatchInspection) -> Result<(u64, &Header, Option<&str>), (u64, &str)> {
     match batch {
         BatchInspection::Whole { at, batch } => Ok((*at, &batch.header, None)),
@@ -195,7 +195,7 @@ fn batch_line(batch: &BatchInspection) -> String {
             header.record_count,
             header.batch_size(),
             header.time_ms,
-            reason.map(|reason| format!("  DAMAGED: {reason}")).unwrap_or_default(),
+            reason.map(|reason| format!("  CORRUPT: {reason}")).unwrap_or_default(),
         ),
         Err((at, reason)) => format!("byte {at}: {reason}"),
     }

@@ -4,13 +4,13 @@ use std::ops::ControlFlow;
 
 use serde_json::json;
 
-use super::{DirArgs, damage_of, ended, log_name, open};
+use super::{DirArgs, corruptions, finish, log_name, open};
 use crate::{Failure, output};
 
-/// Checks all that a data directory holds.
+/// Verifies all logs in a data directory.
 ///
 /// # Errors
-/// The directory is not one of a node, or acknowledged data in it is damaged.
+/// The directory is not a node's data directory, or acknowledged data in it is corrupt.
 pub fn verify(args: &DirArgs) -> Result<(), Failure> {
     let (cluster, node, inspection) = open(args)?;
     let (mut batches, mut records, mut bytes) = (0, 0, 0);
@@ -20,7 +20,7 @@ pub fn verify(args: &DirArgs) -> Result<(), Failure> {
         batches += check.batch_count;
         records += check.record_count;
         bytes += check.size;
-        damage.extend(damage_of(log, &check));
+        damage.extend(corruptions(log, &check));
         let torn = check.faults.iter().filter(|fault| !fault.is_damage);
         tails.extend(torn.map(|fault| format!("{}: {fault}", log_name(log))));
     }
@@ -32,8 +32,8 @@ pub fn verify(args: &DirArgs) -> Result<(), Failure> {
     } else {
         let count = inspection.logs.len();
         output::line(format_args!("{count} logs, {batches} batches, {records} records, {bytes} bytes checked"))?;
-        tails.iter().try_for_each(|text| output::line(format_args!("not counted: {text}")))?;
-        damage.iter().try_for_each(|text| output::line(format_args!("damaged: {text}")))?;
+        tails.iter().try_for_each(|text| output::line(format_args!("torn tail: {text}")))?;
+        damage.iter().try_for_each(|text| output::line(format_args!("corrupt: {text}")))?;
     }
-    ended(args, damage.len())
+    finish(args, damage.len())
 }

@@ -19,7 +19,7 @@ pub struct ListArgs {
 /// Prints the operators that have registered.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let request = control.request(wire::ListOperatorsRequest {});

@@ -12,13 +12,13 @@ use crate::role::ConfigArgs;
 use crate::signals::StopSignals;
 use crate::{Failure, logging, output};
 
-/// A shim that is not ready after this time prints why, so that a script that waits for its first line goes on.
+/// A shim that is not ready after this time prints why, so that a script waiting for its first line can continue.
 const NOT_READY_DELAY: Duration = Duration::from_secs(3);
 
 /// Runs the HTTP shim until SIGINT or SIGTERM.
 ///
 /// # Errors
-/// The configuration is wrong, or the bus refuses the operator.
+/// The configuration is invalid, or the cluster rejects the operator.
 pub async fn http(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
     let config = HttpShimConfig::load(&args.config).map_err(|error| args.failed(error))?;
     let (mut signals, operator) = start(&config, &args, log)?;
@@ -30,7 +30,7 @@ pub async fn http(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
 /// Runs the gRPC shim until SIGINT or SIGTERM.
 ///
 /// # Errors
-/// As [`http`], or the service has not the method that is configured.
+/// As [`http`], or the service does not have the configured method.
 pub async fn grpc(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
     let config = GrpcShimConfig::load(&args.config).map_err(|error| args.failed(error))?;
     let (mut signals, operator) = start(&config, &args, log)?;
@@ -39,7 +39,7 @@ pub async fn grpc(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
     run(shim.run(async move { signals.wait().await }), report).await
 }
 
-/// What all shims do first. Gives the operator's name back.
+/// Sets up logging and signals for a shim, and returns the operator's ID.
 fn start(config: &ShimConfig, args: &ConfigArgs, log: LogArgs) -> Result<(StopSignals, String), Failure> {
     logging::start(log, "info", false);
     if config.token.is_some() {

@@ -36,21 +36,23 @@ pub struct AddArgs {
     json: bool,
 }
 
-/// Adds a policy, or puts it in the place of the one of its name.
+/// Adds a policy, or replaces the policy with the same name.
 ///
 /// # Errors
-/// The file cannot be read, or the control plane cannot be reached or refuses the module.
+/// The file cannot be read, or the control plane is unreachable or rejects the module.
 pub async fn add(args: AddArgs) -> Result<(), Failure> {
     let name = match &args.name {
         Some(name) => name.clone(),
         None => name_of(&args.file)?,
     };
     let module = std::fs::read(&args.file).map_err(|error| file_failed(&args.file, &error))?;
-    let module = pack_module(&module).ok_or_else(|| Failure::failed("it is too large").at(args.file.display()))?;
+    let module =
+        pack_module(&module).ok_or_else(|| Failure::failed("the module is too large").at(args.file.display()))?;
     let mut control = args.connect.control().await?;
     let request = control.request(wire::ListPoliciesRequest {});
     let listed = control.client().list_policies(request).await?.into_inner();
-    // A `deny` that is asked in another way than it expects finds nothing, and lets everything pass.
+    // Keep the settings of the policy being replaced: a `deny` rule that gets the wrong input matches nothing and
+    // allows everything.
     let before = listed.policies.into_iter().find(|policy| policy.name == name).unwrap_or_default();
     let policy = wire::PolicyState {
         name: name.clone(),
@@ -66,21 +68,21 @@ pub async fn add(args: AddArgs) -> Result<(), Failure> {
         return change::json(policy_document(&added), Some(changed));
     }
     if !changed {
-        return change::none(format_args!("{name} already has this module and these settings"));
+        return change::unchanged(format_args!("{name} already has this module and these settings"));
     }
-    let (did, input) = (if before.name.is_empty() { "added" } else { "replaced" }, input_name(&added));
+    let (verb, input) = (if before.name.is_empty() { "added" } else { "replaced" }, input_name(&added));
     let bound = listed.bindings.iter().filter(|binding| binding.policy == name);
     let next = match bound.map(|binding| binding.pattern.as_str()).collect::<Vec<_>>().as_slice() {
-        [] => format!("`arqon overseer bind {name} TOPIC` has it judge a topic"),
+        [] => format!("attach it to a topic with `arqon overseer bind {name} TOPIC`"),
         patterns => format!("it is bound to {}", patterns.join(", ")),
     };
-    output::line(format_args!("{did} {name}, whose input is the {input}; {next}"))
+    output::line(format_args!("{verb} {name} (input: {input}); {next}"))
 }
 
 fn name_of(file: &Path) -> Result<String, Failure> {
     let stem = file.file_stem().and_then(|stem| stem.to_str()).filter(|stem| *stem != "-");
     stem.map(|stem| stem.trim_end_matches(".tar").to_owned())
-        .ok_or_else(|| Failure::usage("the file has no name that a policy could have: give --name"))
+        .ok_or_else(|| Failure::usage("cannot derive a policy name from the file name; pass --name"))
 }
 
 /// Arguments of `arqon overseer remove`.
@@ -95,10 +97,10 @@ pub struct RemoveArgs {
     json: bool,
 }
 
-/// Removes a policy that judges no topic any more.
+/// Removes a policy that is not bound to any topic.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn remove(args: RemoveArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let request = control.request(wire::RemovePolicyRequest { name: args.policy.clone() });

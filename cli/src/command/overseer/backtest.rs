@@ -15,7 +15,7 @@ use crate::connect::ConnectControl;
 use crate::files::file_failed;
 use crate::{Failure, output};
 
-/// Events at fault that are shown.
+/// The most events with a verdict other than ALLOW that are shown.
 const EXAMPLE_COUNT: usize = 20;
 
 /// Arguments of `arqon overseer backtest`.
@@ -45,17 +45,17 @@ pub struct BacktestArgs {
     json: bool,
 }
 
-/// What was found.
+/// The results of a backtest.
 #[derive(Default)]
-struct Found {
+struct Report {
     counts: BTreeMap<&'static str, u64>,
     examples: Vec<Value>,
     first_ms: Option<u64>,
-    /// Kept out at the time: nobody has these events.
-    refused: u64,
+    /// Events that were blocked or quarantined at publish time, and so are not in the topic.
+    rejected_count: u64,
 }
 
-/// Judges what a topic holds, and changes nothing.
+/// Evaluates a policy against the events in a topic, without changing anything.
 ///
 /// # Errors
 /// The topic or the policy does not exist, the module is unusable, or the policy engine failed.
@@ -64,22 +64,22 @@ pub async fn backtest(args: BacktestArgs) -> Result<(), Failure> {
     let client = args.connect.client().await?;
     let options = ConsumerOptions { from: args.from, stop_at_end: true, ..ConsumerOptions::default() };
     let mut consumer = client.consumer(&args.topic, options).await?;
-    let mut found = Found::default();
+    let mut report = Report::default();
     let mut left = args.limit.unwrap_or(u64::MAX);
     while left > 0
         && let Some(event) = consumer.next().await?
     {
-        found.first_ms.get_or_insert(event.time_ms);
-        block_in_place(|| found.judge(&policy, &event))?;
+        report.first_ms.get_or_insert(event.time_ms);
+        block_in_place(|| report.evaluate(&policy, &event))?;
         left -= 1;
     }
     let since_ms = match args.from {
         From::Time(since_ms) => Some(since_ms),
         From::Earliest => None,
-        From::Latest | From::Offset(_) => found.first_ms,
+        From::Latest | From::Offset(_) => report.first_ms,
     };
-    found.refused = refused_then(&client, &args.topic, since_ms).await?;
-    found.print(&args, &name, policy.hash())
+    report.rejected_count = count_rejected(&client, &args.topic, since_ms).await?;
+    report.print(&args, &name, policy.hash())
 }
 
 async fn policy(args: &BacktestArgs) -> Result<(String, Policy), Failure> {
@@ -96,14 +96,16 @@ async fn policy(args: &BacktestArgs) -> Result<(String, Policy), Failure> {
         None => {
             let listed = control.request(wire::ListPoliciesRequest {});
             let bindings = control.client().list_policies(listed).await?.into_inner().bindings;
-            let deciding = bindings.iter().filter(|binding| !binding.shadow);
-            let bound = closest(deciding, &args.topic).map(|binding| binding.policy.clone());
-            bound.ok_or_else(|| Failure::usage(format!("no policy judges {}: name one with --policy", args.topic)))?
+            let enforced = bindings.iter().filter(|binding| !binding.shadow);
+            let bound = closest(enforced, &args.topic).map(|binding| binding.policy.clone());
+            bound.ok_or_else(|| {
+                Failure::usage(format!("no policy is bound to {}; specify one with --policy", args.topic))
+            })?
         }
     };
     let request = control.request(wire::GetPolicyRequest { name: name.clone() });
     let known = control.client().get_policy(request).await?.into_inner();
-    let module = unpack_module(&known.module).ok_or_else(|| Failure::failed("the policy's module is damaged"))?;
+    let module = unpack_module(&known.module).ok_or_else(|| Failure::failed("the policy's module is corrupt"))?;
     let input = match known.input() {
         wire::PolicyInput::Event => Input::Event,
         wire::PolicyInput::Payload => Input::Payload,
@@ -113,11 +115,11 @@ async fn policy(args: &BacktestArgs) -> Result<(String, Policy), Failure> {
     Ok((name, policy.map_err(Failure::failed)?))
 }
 
-impl Found {
-    fn judge(&mut self, policy: &Policy, event: &arqon_sdk::Event) -> Result<(), Failure> {
+impl Report {
+    fn evaluate(&mut self, policy: &Policy, event: &arqon_sdk::Event) -> Result<(), Failure> {
         let mut headers: Vec<_> = event.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
         headers.sort_unstable();
-        let asked = Event {
+        let input_event = Event {
             topic: &event.topic,
             time_ms: event.time_ms,
             event_type: event.r#type,
@@ -127,7 +129,7 @@ impl Found {
             payload: &event.payload,
         };
         let judgement = policy
-            .try_judge(&event.tenant_id, &asked)
+            .try_judge(&event.tenant_id, &input_event)
             .map_err(|error| Failure::failed(error).at(format_args!("event {}/{}", event.partition, event.offset)))?;
         let verdict = verdict_name(&judgement.verdict);
         *self.counts.entry(verdict).or_default() += 1;
@@ -151,16 +153,19 @@ impl Found {
                 "hash": hash,
                 "events": total,
                 "verdicts": self.counts,
-                "cannot_be_judged": self.refused,
+                "cannot_be_judged": self.rejected_count,
                 "examples": self.examples,
             }));
         }
-        output::line(format_args!("{total} events of {} judged by {policy}", args.topic))?;
+        output::line(format_args!("{total} events of {} evaluated with {policy}", args.topic))?;
         for (verdict, count) in &self.counts {
             output::line(format_args!("{count:>10}  {verdict}"))?;
         }
-        if self.refused > 0 {
-            output::line(format_args!("{:>10}  were kept out at the time, and cannot be judged", self.refused))?;
+        if self.rejected_count > 0 {
+            output::line(format_args!(
+                "{:>10}  were rejected at publish time and cannot be evaluated",
+                self.rejected_count
+            ))?;
         }
         for example in &self.examples {
             let reasons = example["reasons"].as_array().into_iter().flatten().filter_map(Value::as_str);
@@ -173,8 +178,8 @@ impl Found {
     }
 }
 
-/// Events that policies have kept out of the topic since then.
-async fn refused_then(client: &Client, topic: &str, since_ms: Option<u64>) -> Result<u64, Failure> {
+/// The number of events that policies have blocked or quarantined for the topic since `since_ms`.
+async fn count_rejected(client: &Client, topic: &str, since_ms: Option<u64>) -> Result<u64, Failure> {
     let from = since_ms.map_or(From::Earliest, From::Time);
     let options = ConsumerOptions { from, stop_at_end: true, ..ConsumerOptions::default() };
     let opened: Result<Consumer, _> = client.consumer(VERDICTS_TOPIC, options).await;
@@ -185,10 +190,10 @@ async fn refused_then(client: &Client, topic: &str, since_ms: Option<u64>) -> Re
     };
     let mut count = 0;
     while let Some(event) = verdicts.next().await? {
-        let Ok(told) = serde_json::from_slice::<Value>(&event.payload) else { continue };
-        let is_refusal = matches!(told["verdict"].as_str(), Some("BLOCK" | "QUARANTINE"));
-        if told["topic"] == topic && is_refusal && told["shadow"] != true {
-            count += told["events"].as_u64().unwrap_or(0);
+        let Ok(record) = serde_json::from_slice::<Value>(&event.payload) else { continue };
+        let is_rejection = matches!(record["verdict"].as_str(), Some("BLOCK" | "QUARANTINE"));
+        if record["topic"] == topic && is_rejection && record["shadow"] != true {
+            count += record["events"].as_u64().unwrap_or(0);
         }
     }
     Ok(count)

@@ -25,28 +25,28 @@ pub struct BindArgs {
     json: bool,
 }
 
-/// Has a policy judge topics.
+/// Attaches a policy to topics.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn bind(args: BindArgs) -> Result<(), Failure> {
     let BindArgs { policy, pattern, shadow, connect, json } = args;
     let mut control = connect.control().await?;
     let binding = wire::PolicyBinding { pattern, policy, shadow, ..Default::default() };
-    let is_it = |known: &&wire::PolicyBinding| (&known.pattern, known.shadow) == (&binding.pattern, shadow);
+    let matches = |known: &&wire::PolicyBinding| (&known.pattern, known.shadow) == (&binding.pattern, shadow);
     let request = control.request(wire::ListPoliciesRequest {});
     let before = control.client().list_policies(request).await.ok().map(|listed| listed.into_inner().bindings);
-    let changed = before.map(|before| before.iter().find(is_it).is_none_or(|old| old.policy != binding.policy));
+    let changed = before.map(|before| before.iter().find(matches).is_none_or(|old| old.policy != binding.policy));
     let request = control.request(wire::BindPolicyRequest { binding: Some(binding.clone()) });
     let listed = control.client().bind_policy(request).await?.into_inner();
     if json {
-        return change::json(binding_document(listed.bindings.iter().find(is_it).unwrap_or(&binding)), changed);
+        return change::json(binding_document(listed.bindings.iter().find(matches).unwrap_or(&binding)), changed);
     }
     if changed == Some(false) {
-        return change::none(format_args!("{} is already bound to {}", binding.policy, binding.pattern));
+        return change::unchanged(format_args!("{} is already bound to {}", binding.policy, binding.pattern));
     }
-    let does = if shadow { "watches" } else { "judges" };
-    output::line(format_args!("{} {does} {} from now on", binding.policy, binding.pattern))
+    let mode = if shadow { " in shadow mode" } else { "" };
+    output::line(format_args!("bound {} to {}{mode}", binding.policy, binding.pattern))
 }
 
 /// Arguments of `arqon overseer unbind`.
@@ -65,10 +65,10 @@ pub struct UnbindArgs {
     json: bool,
 }
 
-/// Ends that a policy judges topics.
+/// Detaches a policy from topics.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn unbind(args: UnbindArgs) -> Result<(), Failure> {
     let UnbindArgs { pattern, shadow, connect, json } = args;
     let mut control = connect.control().await?;
@@ -77,5 +77,5 @@ pub async fn unbind(args: UnbindArgs) -> Result<(), Failure> {
     if json {
         return output::json(&json!({ "topics": pattern, "shadow": shadow, "unbound": true }));
     }
-    output::line(format_args!("no policy is bound to {pattern} any more"))
+    output::line(format_args!("removed the policy binding for {pattern}"))
 }

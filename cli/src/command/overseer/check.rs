@@ -46,15 +46,15 @@ pub fn check(args: &CheckArgs) -> Result<(), Failure> {
     };
     let (mut counts, mut payload_count) = ([0_usize; 4], 0_usize);
     for line in lines(&text) {
-        let given = line.read();
-        payload_count += usize::from(!given.is_event);
+        let parsed = line.read();
+        payload_count += usize::from(!parsed.is_event);
         let judgement = match &policy {
             Ok(policy) => policy
-                .try_judge(&given.tenant, &given.event())
+                .try_judge(&parsed.tenant, &parsed.event())
                 .map_err(|error| Failure::failed(error).at(format_args!("line {}", line.number)))?,
             Err(reason) => Judgement { verdict: Verdict::Block, reasons: vec![reason.clone()], fuel: 0 },
         };
-        counts[place(&judgement.verdict)] += 1;
+        counts[verdict_index(&judgement.verdict)] += 1;
         if args.json { print_document(line.number, &judgement)? } else { print(line.number, &judgement)? }
     }
     let [allowed, redacted, blocked, quarantined] = counts;
@@ -63,7 +63,7 @@ pub fn check(args: &CheckArgs) -> Result<(), Failure> {
         (payloads, count) if payloads == count => format!("{count} payloads"),
         (payloads, count) => format!("{} events and {payloads} payloads", count - payloads),
     };
-    eprintln!("{read}: {allowed} allowed, {redacted} redacted, {blocked} blocked, {quarantined} in quarantine");
+    eprintln!("{read}: {allowed} allowed, {redacted} redacted, {blocked} blocked, {quarantined} quarantined");
     policy.map(drop).map_err(|reason| Failure::failed(reason).at(args.policy.display()))
 }
 
@@ -77,7 +77,7 @@ fn read(file: &Path) -> Result<String, Failure> {
     decode(&bytes).map_err(|problem| Failure::failed(problem).at(file.display()))
 }
 
-fn place(verdict: &Verdict) -> usize {
+fn verdict_index(verdict: &Verdict) -> usize {
     match verdict {
         Verdict::Allow => 0,
         Verdict::Redact(_) => 1,
@@ -97,10 +97,10 @@ fn print_document(number: usize, judgement: &Judgement) -> Result<(), Failure> {
 }
 
 fn print(number: usize, judgement: &Judgement) -> Result<(), Failure> {
-    let mut said = judgement.reasons.join("; ");
+    let mut details = judgement.reasons.join("; ");
     if let Verdict::Redact(payload) = &judgement.verdict {
-        let between = if said.is_empty() { "" } else { "; " };
-        said = format!("{said}{between}{}", printable(payload).1);
+        let between = if details.is_empty() { "" } else { "; " };
+        details = format!("{details}{between}{}", printable(payload).1);
     }
-    output::line(format!("{number}  {}  {said}", verdict_name(&judgement.verdict)).trim_end())
+    output::line(format!("{number}  {}  {details}", verdict_name(&judgement.verdict)).trim_end())
 }

@@ -14,14 +14,14 @@ use crate::time::unix_seconds;
 
 /// One event of a file.
 pub(super) struct Line<'a> {
-    /// Of the line in which it begins, from 1.
+    /// The line on which it starts, from 1.
     pub number: usize,
     text: &'a str,
 }
 
-/// What stands in a line.
-pub(super) struct Given {
-    /// `false`: it is the payload of an event that has nothing else.
+/// A parsed line.
+pub(super) struct ParsedLine {
+    /// `false` if the line is a bare payload.
     pub is_event: bool,
     pub tenant: String,
     topic: String,
@@ -33,7 +33,7 @@ pub(super) struct Given {
     payload: Vec<u8>,
 }
 
-/// What `arqon consume --json` prints. A document with another member is a payload.
+/// The output of `arqon consume --json`. A document with any other field is a bare payload.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Printed<'a> {
@@ -55,7 +55,7 @@ struct Printed<'a> {
     cause: IgnoredAny,
 }
 
-/// The events of a text: one a line, each over several lines, or in an array.
+/// Splits a text into events. They may be one per line, span several lines, or be the elements of an array.
 pub(super) fn lines(text: &str) -> Vec<Line<'_>> {
     let (mut found, mut at, mut number) = (Vec::new(), 0, 1);
     while at < text.len() {
@@ -78,7 +78,7 @@ pub(super) fn lines(text: &str) -> Vec<Line<'_>> {
     found
 }
 
-/// The lines over which one document goes that begins here.
+/// The lines of the JSON document that starts here.
 fn document(text: &str) -> Option<&str> {
     let mut documents = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
     documents.next()?.ok()?;
@@ -87,7 +87,7 @@ fn document(text: &str) -> Option<&str> {
     end.trim().is_empty().then(|| &text[..document.len() + end.len()])
 }
 
-/// The events of an array. One that stands in a line may be a payload, unless it has nothing but events.
+/// The elements of an array of events. A single-line array counts as one payload, unless all its elements are events.
 fn members(text: &str) -> Option<Vec<&str>> {
     let members: Vec<&RawValue> = serde_json::from_str(text).ok()?;
     let members: Vec<&str> = members.into_iter().map(RawValue::get).collect();
@@ -95,10 +95,10 @@ fn members(text: &str) -> Option<Vec<&str>> {
     is_list.then_some(members)
 }
 
-fn printed(text: &str) -> Option<Given> {
+fn printed(text: &str) -> Option<ParsedLine> {
     let printed: Printed<'_> = serde_json::from_str(text).ok()?;
     let payload = match (printed.payload, printed.payload_base64) {
-        // Text is what the payload says, as it is printed.
+        // A JSON string holds the payload's text, as `arqon consume` prints it.
         (Some(payload), None) => match serde_json::from_str::<String>(payload.get()) {
             Ok(text) => text.into_bytes(),
             Err(_) => payload.get().as_bytes().to_vec(),
@@ -107,7 +107,7 @@ fn printed(text: &str) -> Option<Given> {
         _ => return None,
     };
     let event_type = format!("EVENT_TYPE_{}", printed.r#type.to_uppercase());
-    Some(Given {
+    Some(ParsedLine {
         is_event: true,
         tenant: printed.tenant,
         topic: printed.topic,
@@ -128,8 +128,8 @@ fn now_ms() -> u64 {
 }
 
 impl Line<'_> {
-    pub(super) fn read(&self) -> Given {
-        printed(self.text).unwrap_or_else(|| Given {
+    pub(super) fn read(&self) -> ParsedLine {
+        printed(self.text).unwrap_or_else(|| ParsedLine {
             is_event: false,
             tenant: String::new(),
             topic: String::new(),
@@ -143,7 +143,7 @@ impl Line<'_> {
     }
 }
 
-impl Given {
+impl ParsedLine {
     pub(super) fn event(&self) -> Event<'_> {
         Event {
             topic: &self.topic,
@@ -162,15 +162,15 @@ mod tests {
     use super::*;
 
     fn payloads(text: &str) -> Vec<(usize, bool, String)> {
-        let told = lines(text).into_iter().map(|line| {
-            let given = line.read();
-            (line.number, given.is_event, String::from_utf8(given.payload).unwrap())
+        let rows = lines(text).into_iter().map(|line| {
+            let parsed = line.read();
+            (line.number, parsed.is_event, String::from_utf8(parsed.payload).unwrap())
         });
-        told.collect()
+        rows.collect()
     }
 
     #[test]
-    fn events_and_payloads_are_told_apart() {
+    fn events_and_bare_payloads_are_distinguished() {
         let printed = r#"{"topic":"a","offset":3,"key":"k","payload":"{\"size\":3}"}"#;
         let written = r#"{"payload":{"size":3.0}}"#;
         let encoded = r#"{"payload_base64":"e30="}"#;
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_may_go_over_several_lines_and_stand_in_an_array() {
+    fn documents_may_span_lines_or_be_array_elements() {
         let numbers = |text| payloads(text).into_iter().map(|(number, ..)| number).collect::<Vec<_>>();
         assert_eq!(numbers("{\n  \"a\": 1\n}\n{\"a\": 2}\n"), [1, 4]);
         assert_eq!(numbers("\n[\n  {\"a\": 1},\n  {\n    \"a\": 2 }\n]\n"), [3, 4]);

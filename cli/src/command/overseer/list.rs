@@ -17,10 +17,10 @@ pub struct ListArgs {
     json: bool,
 }
 
-/// Prints the policies of the token's tenant, and what they judge.
+/// Prints the policies of the token's tenant, and their bindings.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let request = control.request(wire::ListPoliciesRequest {});
@@ -32,7 +32,7 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
         let bindings: Vec<_> = listed.bindings.iter().map(binding_document).collect();
         return output::json(&json!({ "policies": policies, "bindings": bindings }));
     }
-    let judged = |policy: &wire::PolicyState, shadow: bool| {
+    let bound_patterns = |policy: &wire::PolicyState, shadow: bool| {
         let bound = listed.bindings.iter().filter(|binding| binding.policy == policy.name && binding.shadow == shadow);
         let patterns: Vec<_> = bound.map(|binding| binding.pattern.as_str()).collect();
         if patterns.is_empty() { "-".to_owned() } else { patterns.join(", ") }
@@ -46,12 +46,12 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
             entrypoint.to_owned(),
             input_name(policy).to_owned(),
             time(policy.time_ms),
-            judged(policy, false),
-            judged(policy, true),
+            bound_patterns(policy, false),
+            bound_patterns(policy, true),
         ]
     };
     let rows: Vec<Vec<String>> = listed.policies.iter().map(row).collect();
-    output::table(&["POLICY", "SHA-256", "ENTRYPOINT", "INPUT", "ADDED", "JUDGES", "WATCHES"], &rows)
+    output::table(&["POLICY", "SHA-256", "ENTRYPOINT", "INPUT", "ADDED", "ENFORCED ON", "SHADOW ON"], &rows)
 }
 
 pub(super) fn policy_document(policy: &wire::PolicyState) -> Value {

@@ -15,16 +15,16 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::Failure;
 
-/// One byte more than a payload may have is read, so that an endless line fills no memory.
+/// At most one byte more than the payload limit is read, so that an endless line cannot exhaust memory.
 const READ_SIZE_MAX: usize = limits::PAYLOAD_SIZE_MAX + 1;
 
 /// How long the rest of an oversized payload is read to report its size. The input may be endless.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Read at a time, if there is so much: each reading costs a way to another thread and back.
+/// The read buffer is large, because each read is a round trip to a blocking thread.
 const BUFFER_SIZE: usize = 256 << 10;
 
-/// What the lines are.
+/// The input format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Format {
     /// One payload per line, with any content
@@ -35,38 +35,41 @@ pub(super) enum Format {
     Whole,
 }
 
-/// How a file begins that is not simply bytes with line ends between them.
+/// A byte order mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mark {
+enum ByteOrderMark {
     Utf8,
     Utf16Le,
     Utf16Be,
 }
 
-const MARKS: [(&[u8], Mark); 3] =
-    [(b"\xef\xbb\xbf", Mark::Utf8), (b"\xff\xfe", Mark::Utf16Le), (b"\xfe\xff", Mark::Utf16Be)];
+const MARKS: [(&[u8], ByteOrderMark); 3] = [
+    (b"\xef\xbb\xbf", ByteOrderMark::Utf8),
+    (b"\xff\xfe", ByteOrderMark::Utf16Le),
+    (b"\xfe\xff", ByteOrderMark::Utf16Be),
+];
 
-/// The payloads, one after the other.
+/// Reads the payloads in order.
 pub(super) struct Input {
     reader: Box<dyn AsyncBufRead + Send + Unpin>,
     format: Format,
-    mark: Option<Mark>,
-    /// Of the line that was read last, from 1.
+    mark: Option<ByteOrderMark>,
+    /// The number of the last line read, from 1.
     number: u64,
 }
 
 impl Input {
-    /// Opens a file, or standard input. JSON is read to its end and checked here.
+    /// Opens a file, or standard input. JSON input is validated in full here.
     ///
     /// # Errors
-    /// It cannot be read, or a line is no JSON.
+    /// The input cannot be read, or a line is not valid JSON.
     pub(super) async fn open(path: Option<&Path>, format: Format) -> Result<Self, Failure> {
         let Some(path) = path else { return Self::new(stdin(), format).checked().await };
         let failed = |error| Failure::failed(error).at(path.display());
         let mut file = File::open(path).await.map_err(failed)?;
         let metadata = file.metadata().await.map_err(failed)?;
         if metadata.is_dir() {
-            return Err(Failure::failed("this is a directory; name a file in it").at(path.display()));
+            return Err(Failure::failed("expected a file, found a directory").at(path.display()));
         }
         if format == Format::Whole && metadata.is_file() && metadata.len() > limits::PAYLOAD_SIZE_MAX as u64 {
             return Err(too_large(metadata.len() as usize).at(path.display()));
@@ -84,13 +87,14 @@ impl Input {
         Self { reader: Box::new(BufReader::with_capacity(BUFFER_SIZE, reader)), format, mark: None, number: 0 }
     }
 
-    /// JSON that comes but once waits in a file until all of it is checked.
+    /// Validates JSON input that can only be read once, spooling it to a temporary file.
     async fn checked(mut self) -> Result<Self, Failure> {
         if self.format != Format::Jsonl {
             return Ok(self);
         }
-        let failed =
-            |error: io::Error| Failure::failed(format!("the input cannot be kept until it is checked: {error}"));
+        let failed = |error: io::Error| {
+            Failure::failed(format!("cannot write the input to a temporary file for validation: {error}"))
+        };
         let mut kept = BufWriter::new(File::from_std(tempfile::tempfile().map_err(failed)?));
         while let Some(mut line) = self.line().await.map_err(unsent)? {
             self.check(&line).map_err(unsent)?;
@@ -106,7 +110,7 @@ impl Input {
     /// The next payload.
     ///
     /// # Errors
-    /// The input cannot be read, or is not what it should be.
+    /// The input cannot be read, or is invalid.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         if self.format == Format::Whole {
             if self.number > 0 {
@@ -129,22 +133,22 @@ impl Input {
         Ok(None)
     }
 
-    /// The number of the line that [`Input::next`] gave.
+    /// The number of the line that [`Input::next`] last returned.
     pub(super) fn number(&self) -> u64 {
         self.number
     }
 
-    /// The next line, without its end and without a byte order mark, in UTF-8 if it was in UTF-16.
+    /// The next line, without its line ending or a byte order mark. UTF-16 is converted to UTF-8.
     async fn line(&mut self) -> Result<Option<Vec<u8>>, Failure> {
         let mut line = Vec::new();
         if self.number == 0 {
             (self.mark, line) = read_mark(&mut self.reader).await.map_err(unreadable)?;
         }
         let is_there = match self.mark {
-            Some(Mark::Utf16Le) => self.wide_line(&mut line, u16::from_le_bytes).await?,
-            Some(Mark::Utf16Be) => self.wide_line(&mut line, u16::from_be_bytes).await?,
+            Some(ByteOrderMark::Utf16Le) => self.utf_16_line(&mut line, u16::from_le_bytes).await?,
+            Some(ByteOrderMark::Utf16Be) => self.utf_16_line(&mut line, u16::from_be_bytes).await?,
             _ => {
-                // With room for the line's end.
+                // Allow for the line ending.
                 let mut limited = (&mut self.reader).take(READ_SIZE_MAX as u64 + 1);
                 limited.read_until(b'\n', &mut line).await.map_err(unreadable)? > 0
             }
@@ -165,15 +169,15 @@ impl Input {
             return Err(failure.at(format_args!("line {}", self.number)));
         }
         if let Some(name) = wide(&line).filter(|_| self.number == 1) {
-            let advice = format!("`iconv -f {name} -t UTF-8` converts it, --whole publishes it as it is");
-            return Err(Failure::failed(format!("the input is UTF-16 without a byte order mark: {advice}")));
+            let advice = format!("convert it with `iconv -f {name} -t UTF-8`, or publish it unchanged with --whole");
+            return Err(Failure::failed(format!("the input is UTF-16 without a byte order mark; {advice}")));
         }
         Ok(Some(line))
     }
 
     /// The error for an oversized payload that starts with `read`. Skips the rest of it to report its true size.
     async fn measure(&mut self, read: &[u8]) -> Failure {
-        let is_utf_16 = matches!(self.mark, Some(Mark::Utf16Le | Mark::Utf16Be));
+        let is_utf_16 = matches!(self.mark, Some(ByteOrderMark::Utf16Le | ByteOrderMark::Utf16Be));
         let (mut size, mut last, deadline) = (read.len(), read.last().copied(), Instant::now() + MEASURE_TIMEOUT);
         while !is_utf_16
             && Instant::now() < deadline
@@ -191,8 +195,8 @@ impl Input {
         Failure::failed(too_large(size).to_string().replacen("has", "has at least", 1))
     }
 
-    /// Reads a line of UTF-16, with its end. Gives whether there was one.
-    async fn wide_line(&mut self, line: &mut Vec<u8>, unit: fn([u8; 2]) -> u16) -> Result<bool, Failure> {
+    /// Reads a line of UTF-16, including its line ending. Returns whether there was one.
+    async fn utf_16_line(&mut self, line: &mut Vec<u8>, unit: fn([u8; 2]) -> u16) -> Result<bool, Failure> {
         let mut units = Vec::new();
         while units.len() <= READ_SIZE_MAX && units.last() != Some(&u16::from(b'\n')) {
             if self.reader.fill_buf().await.map_err(unreadable)?.is_empty() {
@@ -207,13 +211,13 @@ impl Input {
     }
 
     fn damaged(&self) -> Failure {
-        Failure::failed("damaged UTF-16; save the input as UTF-8").at(format_args!("line {}", self.number + 1))
+        Failure::failed("invalid UTF-16; save the input as UTF-8").at(format_args!("line {}", self.number + 1))
     }
 
-    /// Whether the line that was read last is a document. `false`: it is blank.
+    /// Validates the last line read as JSON. Returns `false` if it is blank.
     fn check(&self, line: &[u8]) -> Result<bool, Failure> {
-        let refused = |problem: String| Err(Failure::failed(problem).at(format_args!("line {}", self.number)));
-        let Ok(text) = std::str::from_utf8(line) else { return refused("not UTF-8".to_owned()) };
+        let rejected = |problem: String| Err(Failure::failed(problem).at(format_args!("line {}", self.number)));
+        let Ok(text) = std::str::from_utf8(line) else { return rejected("not UTF-8".to_owned()) };
         if text.trim().is_empty() {
             return Ok(false);
         }
@@ -222,15 +226,15 @@ impl Input {
             Err(error) => {
                 let problem = error.to_string();
                 let problem = problem.split(" at line ").next().unwrap_or_default();
-                refused(format!("no JSON: {problem} at column {}", error.column()))
+                rejected(format!("invalid JSON: {problem} at column {}", error.column()))
             }
         }
     }
 }
 
-/// Reads a byte order mark, or gives what was read of the line instead. A byte at a time: in a pipe that stays open a short
-/// line does not wait for the next one.
-async fn read_mark(reader: &mut (impl AsyncBufRead + Unpin)) -> io::Result<(Option<Mark>, Vec<u8>)> {
+/// Reads a byte order mark, or else returns the bytes consumed from the line. It reads one byte at a time, so that a
+/// short line in an open pipe is not held back until the next one arrives.
+async fn read_mark(reader: &mut (impl AsyncBufRead + Unpin)) -> io::Result<(Option<ByteOrderMark>, Vec<u8>)> {
     let mut start = Vec::new();
     while let Some(byte) = reader.fill_buf().await?.first() {
         start.push(*byte);
@@ -246,7 +250,8 @@ async fn read_mark(reader: &mut (impl AsyncBufRead + Unpin)) -> io::Result<(Opti
     Ok((None, start))
 }
 
-/// Which UTF-16 this is, if it is Latin text, cut at the first byte of a line's end or behind the second.
+/// Detects Latin text in UTF-16 without a byte order mark, and returns the encoding. The line may have been cut before
+/// or after the zero byte of its line ending.
 fn wide(line: &[u8]) -> Option<&'static str> {
     let is_zero = |first: usize| line.iter().skip(first).step_by(2).all(|byte| *byte == 0);
     let is_text = |first: usize| line.iter().skip(first).step_by(2).all(|byte| *byte != 0);
@@ -283,7 +288,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lines_lose_only_their_ends() {
+    async fn only_line_endings_are_stripped() {
         assert_eq!(payloads(b"one\r\n\nthree\nlast", Format::Lines).await.unwrap(), ["one", "", "three", "last"]);
         assert_eq!(payloads(b"\n", Format::Lines).await.unwrap(), [""]);
         assert_eq!(payloads(b"", Format::Lines).await.unwrap(), [""; 0]);
@@ -310,7 +315,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn text_is_read_as_editors_save_it() {
+    async fn byte_order_marks_select_the_encoding() {
         let text = "Größe\r\n\n👩 10\u{20ac}\n";
         let wide = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
         let (little, big) = (wide(u16::to_le_bytes), wide(u16::to_be_bytes));
@@ -326,7 +331,7 @@ mod tests {
             let error = payloads(input, Format::Lines).await.unwrap_err().to_string();
             assert!(error.contains("UTF-16"), "{error}");
         }
-        // What only begins like a mark is part of the line, and bytes stay bytes.
+        // A partial byte order mark is part of the line, and binary data is unchanged.
         for line in [&b"\xef\xbbx"[..], b"\xef", b"\xff\xff", b"\x00\x01\x02", b"a\0b"] {
             assert_eq!(payloads(&[line, b"\nx"].concat(), Format::Lines).await.unwrap(), [line, b"x"]);
         }
@@ -334,11 +339,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_line_that_is_no_json_is_named() {
+    async fn invalid_json_is_reported_with_its_line() {
         assert_eq!(payloads(b"{\"a\": 1}\r\n\n[2]\n  \n", Format::Jsonl).await.unwrap(), ["{\"a\": 1}", "[2]"]);
         for (wrong, part) in [
-            (&b"{}\n\n{\"a\": 1,}\n{}"[..], "line 3: no JSON: key must be a string at column 9"),
-            (b"{}\n{} {}\n", "line 2: no JSON"),
+            (&b"{}\n\n{\"a\": 1,}\n{}"[..], "line 3: invalid JSON: key must be a string at column 9"),
+            (b"{}\n{} {}\n", "line 2: invalid JSON"),
             (b"{}\n\"\xe4\"\n", "line 2: not UTF-8"),
         ] {
             let error = payloads(wrong, Format::Jsonl).await.unwrap_err().to_string();

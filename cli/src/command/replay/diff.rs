@@ -2,15 +2,16 @@
 
 use std::io::IsTerminal;
 
+use arqon_admin::replay::{self, Manifest};
 use arqon_compare::{html, junit, markdown, terminal};
 use serde_json::json;
 
-use super::compare::CompareArgs;
-use super::manifest::Manifest;
+use super::compare::{CompareArgs, warn_about_rules};
+use crate::progress::warn;
 use crate::{Failure, output};
 
-/// Exit code of a comparison that found something.
-pub(super) const DIFFERS: u8 = 3;
+/// The exit code for a comparison that found differences.
+pub(super) const EXIT_CODE_DIFFERENCES: u8 = 3;
 
 /// Arguments of `arqon replay diff`.
 #[derive(Clone, Debug, clap::Args)]
@@ -18,16 +19,16 @@ pub struct DiffArgs {
     #[command(flatten)]
     compare: CompareArgs,
     #[command(flatten)]
-    form: Form,
+    format: ReportFormat,
     /// Publish the replay's manifest to the topic X.replays
     #[arg(long)]
     record: bool,
 }
 
-/// One of them, or a screen for people.
+/// The report format. Without any of these flags, the report is formatted for a terminal.
 #[derive(Clone, Debug, clap::Args)]
 #[group(multiple = false)]
-struct Form {
+struct ReportFormat {
     /// Print one JSON document
     #[arg(long)]
     json: bool,
@@ -45,33 +46,35 @@ struct Form {
     manifest: bool,
 }
 
-/// Prints what differs.
+/// Compares a replay and prints the report.
 ///
 /// # Errors
-/// Something does, with an exit code of its own; or the results cannot be compared.
+/// There are differences (exit code [`EXIT_CODE_DIFFERENCES`]), or the results cannot be compared.
 pub async fn diff(args: DiffArgs) -> Result<(), Failure> {
-    let compared = args.compare.compare(false).await?;
-    // The terminal report has the warnings itself.
-    if args.form.json || args.form.junit || args.form.markdown || args.form.html || args.form.manifest {
-        compared.warn_about_rules();
+    let options = args.compare.options()?;
+    let mut control = args.compare.connect.control().await?;
+    let client = args.compare.connect.client().await?;
+    let compared = replay::diff(&client, &mut control, &args.compare.name, options, &warn).await?;
+    // The terminal report already includes these warnings.
+    if args.format.json || args.format.junit || args.format.markdown || args.format.html || args.format.manifest {
+        warn_about_rules(&compared);
     }
     let (summary, about) = (&compared.summary, &compared.about);
-    if args.record || args.form.manifest {
-        let client = args.compare.connect.client().await?;
+    if args.record || args.format.manifest {
         let manifest = Manifest::of(&client, &compared).await?;
         if args.record {
-            let place = manifest.record(&client, &compared.replay).await?;
-            eprintln!("arqon: the manifest is event {place}");
+            let position = manifest.record(&client, &compared.replay).await?;
+            eprintln!("arqon: manifest recorded at {position}");
         }
-        if args.form.manifest {
+        if args.format.manifest {
             return output::json(&serde_json::to_value(&manifest).map_err(Failure::failed)?);
         }
     }
-    let form = &args.form;
-    if form.json {
+    let format = &args.format;
+    if format.json {
         output::json(&json!({ "about": about, "summary": summary }))?;
     } else {
-        let text = match (form.junit, form.markdown, form.html) {
+        let text = match (format.junit, format.markdown, format.html) {
             (true, ..) => junit(summary, about),
             (_, true, _) => markdown(summary, about),
             (_, _, true) => html(summary, about),
@@ -80,11 +83,11 @@ pub async fn diff(args: DiffArgs) -> Result<(), Failure> {
         output::line(text.trim_end())?;
     }
     let (all, failing) = (summary.counts.jobs, summary.counts.only_new_failing);
-    let differs = |message: String| Err(Failure::failed(message).with_code(DIFFERS));
+    let differs = |message: String| Err(Failure::failed(message).with_code(EXIT_CODE_DIFFERENCES));
     match (summary.counts.differing(), summary.counts.inconclusive().or_else(|| about.incomplete.clone())) {
         (0, Some(reason)) => Err(Failure::failed(reason)),
         (0, None) if failing == 0 => Ok(()),
-        (0, None) => differs(format!("{failing} of {all} jobs have no old result and failed in the new version")),
-        (differing, _) => differs(format!("{differing} of {all} jobs came out otherwise")),
+        (0, None) => differs(format!("{failing} of {all} jobs have no original result and failed in the new version")),
+        (differing, _) => differs(format!("{differing} of {all} jobs have different results")),
     }
 }

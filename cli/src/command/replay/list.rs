@@ -1,10 +1,12 @@
 //! `arqon replay list`.
 
+use arqon_admin::replay::Replay;
 use arqon_proto::wire;
 use serde_json::json;
 
-use super::Known;
+use super::document;
 use crate::connect::ConnectControl;
+use crate::progress::warn;
 use crate::{Failure, output};
 
 /// Arguments of `arqon replay list`.
@@ -17,36 +19,36 @@ pub struct ListArgs {
     json: bool,
 }
 
-/// Prints the replays of the token's tenant, and the versions that have taken over.
+/// Prints the replays and promotions of the token's tenant.
 ///
 /// # Errors
-/// The control plane cannot be reached.
+/// The control plane is unreachable.
 pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let mut replays = Known::all(&mut control).await?;
+    let mut replays = Replay::list(&mut control, &warn).await?;
     let request = control.request(wire::ListPromotionsRequest::default());
     let promotions = control.client().list_promotions(request).await?.into_inner().promotions;
     if args.json {
-        // The list has neither progress nor workers. A replay that was deleted meanwhile stays as it was listed.
+        // The listing has neither progress nor workers. A replay that was deleted in the meantime is shown as listed.
         for replay in replays.iter_mut().filter(|replay| !replay.has_ended()) {
-            if let Ok(described) = Known::find(&mut control, &replay.spec.name).await {
+            if let Ok(described) = Replay::describe(&mut control, &replay.spec.name).await {
                 *replay = described;
             }
         }
         return output::json(&json!({
-            "replays": replays.iter().map(Known::document).collect::<Vec<_>>(),
+            "replays": replays.iter().map(document).collect::<Vec<_>>(),
             "promotions": promotions.iter().map(promotion_document).collect::<Vec<_>>(),
         }));
     }
     for replay in &replays {
         let (name, phase) = (&replay.spec.name, replay.phase());
-        output::line(format_args!("{name:<24} {phase:<10} {} for {}", replay.spec.source, replay.operator()))?;
+        output::line(format_args!("{name:<24} {phase:<10} {} on {}", replay.spec.source, replay.operator()))?;
     }
     for promotion in &promotions {
         output::line(promotion_text(promotion))?;
     }
     if replays.is_empty() && promotions.is_empty() {
-        eprintln!("arqon: there are no replays; `arqon replay start` makes one");
+        eprintln!("arqon: there are no replays; start one with `arqon replay start`");
     }
     Ok(())
 }
@@ -67,7 +69,7 @@ pub(super) fn promotion_text(promotion: &wire::Promotion) -> String {
     let wire::Promotion { topic, operator_type, version, retires, .. } = promotion;
     let others = retired_operators(promotion);
     let others = if others.is_empty() { String::new() } else { format!(" ({})", others.join(", ")) };
-    format!("{operator_type}@{version} works on {topic} instead of {}{others}", retires.join(", "))
+    format!("{operator_type}@{version} is promoted on {topic}; retired: version {}{others}", retires.join(", "))
 }
 
 fn retired_operators(promotion: &wire::Promotion) -> Vec<String> {

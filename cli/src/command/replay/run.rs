@@ -3,18 +3,19 @@
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
+use arqon_admin::replay::{
+    self, DiffOptions, Manifest, list_operators, live_versions, resolve_operator, split_operator,
+};
+use arqon_admin::trace::read_payload;
 use arqon_compare::terminal;
 use serde_json::json;
 
-use super::compare::{Criteria, compare, read};
-use super::diff::DIFFERS;
-use super::manifest::Manifest;
-use super::operator::{live_versions, resolve, split};
-use super::operators;
-use super::start::{start_all, tell};
+use super::compare::{read_text, warn_about_rules};
+use super::diff::EXIT_CODE_DIFFERENCES;
+use super::start::{print_started, start_all};
 use super::wait::until_done;
-use crate::command::trace::event_at;
 use crate::connect::ConnectControl;
+use crate::progress::warn;
 use crate::{Failure, confirm, output};
 
 /// Arguments of `arqon replay run`.
@@ -39,52 +40,52 @@ pub struct RunArgs {
     json: bool,
 }
 
-/// Starts the replay of a manifest once more.
+/// Repeats the replay that a manifest describes.
 ///
 /// # Errors
-/// It is no manifest, its jobs are no longer kept, or it was waited for and came out otherwise.
+/// The manifest is invalid, its jobs are no longer retained, or with `--wait` the results differ from the manifest's.
 pub async fn run(args: RunArgs) -> Result<(), Failure> {
     let path = &args.manifest;
     let text = if path.exists() {
-        read(path)?.into_bytes()
+        read_text(path)?.into_bytes()
     } else {
         let client = args.connect.client().await?;
-        event_at(&client, &path.to_string_lossy())
+        read_payload(&client, &path.to_string_lossy())
             .await
             .map_err(|failure| Failure::failed(format!("{path:?} is neither a file nor an event: {failure}")))?
     };
     let mut manifest: Manifest = serde_json::from_slice(&text)
-        .map_err(|error| Failure::failed(format!("it is no manifest of a replay: {error}")).at(path.display()))?;
+        .map_err(|error| Failure::failed(format!("not a valid replay manifest: {error}")).at(path.display()))?;
     if let Some(operator) = args.operator {
-        let (name, version) = resolve(&operator, &operators(&mut args.connect.control().await?).await?)?;
+        let (name, version) = resolve_operator(&operator, &list_operators(&mut *args.connect.control().await?).await?)?;
         manifest.operator = format!("{name}@{version}");
     }
     if manifest.allow_effects {
         confirm_effects(&manifest, args.yes)?;
     }
-    let origin = format!("the rules of {}", path.display());
-    let criteria =
-        Criteria { rules: manifest.rules.clone(), origin, group: manifest.group.clone(), is_for_promotion: false };
-    // Before any work is done for them.
-    criteria.parsed()?;
-    // The old version may be gone for good by now. Its noise changes no digest.
+    let rules_origin = format!("the rules of {}", path.display());
+    let options = DiffOptions { rules: manifest.rules.clone(), rules_origin, group: manifest.group.clone() };
+    // Reject invalid rules before any job is replayed.
+    options.parse_rules()?;
+    // The old version may no longer be running. The digests do not depend on a baseline.
     let baseline = match &manifest.baseline {
-        Some(version) if args.wait && is_alive(&args.connect, &manifest.operator, version).await? => {
+        Some(version) if args.wait && is_running(&args.connect, &manifest.operator, version).await? => {
             Some(version.clone())
         }
         _ => None,
     };
-    let started = |replay: &_| if args.json && args.wait { Ok(()) } else { tell(replay, args.json) };
+    let started = |replay: &_| if args.json && args.wait { Ok(()) } else { print_started(replay, args.json) };
     let replays = start_all(&args.connect, manifest.request()?, baseline, started).await?;
     if !args.wait {
         return Ok(());
     }
     until_done(&args.connect, &replays).await?;
-    let compared = compare(&args.connect, &replays[0].spec.name, criteria).await?;
-    let now = Manifest::of(&args.connect.client().await?, &compared).await?;
+    let (mut control, client) = (args.connect.control().await?, args.connect.client().await?);
+    let compared = replay::diff(&client, &mut control, &replays[0].spec.name, options, &warn).await?;
+    let now = Manifest::of(&client, &compared).await?;
     let (same_inputs, same_outputs) = (now.inputs == manifest.inputs, now.outputs == manifest.outputs);
     if args.json {
-        compared.warn_about_rules();
+        warn_about_rules(&compared);
         output::json(&json!({
             "manifest": now,
             "same_inputs": same_inputs,
@@ -96,33 +97,38 @@ pub async fn run(args: RunArgs) -> Result<(), Failure> {
     }
     let earlier = &manifest.replay;
     match (same_inputs, same_outputs) {
-        (false, _) => Err(Failure::failed(format!("it had other jobs than {earlier}: their digest is {}", now.inputs))),
-        (_, false) => {
-            let other = format!("it has other results than {earlier}: their digest is {}", now.outputs);
-            Err(Failure::failed(other).with_code(DIFFERS))
+        (false, _) => {
+            Err(Failure::failed(format!("the jobs differ from those of {earlier}: their digest is {}", now.inputs)))
         }
-        _ if compared.success_count == 0 => Err(Failure::failed(format!("no job succeeded, as in {earlier}"))),
+        (_, false) => {
+            let other = format!("the results differ from those of {earlier}: their digest is {}", now.outputs);
+            Err(Failure::failed(other).with_code(EXIT_CODE_DIFFERENCES))
+        }
+        _ if compared.success_count == 0 => {
+            Err(Failure::failed(format!("the results match those of {earlier}, but no job succeeded")))
+        }
         _ if args.json => Ok(()),
-        _ => output::line(format_args!("\nthe same jobs and results as in {earlier}: {}", now.outputs)),
+        _ => output::line(format_args!("\njobs and results match {earlier}: {}", now.outputs)),
     }
 }
 
 fn confirm_effects(manifest: &Manifest, is_confirmed: bool) -> Result<(), Failure> {
-    let told = format!("the manifest allows effects: workers of {} may reach others than the bus", manifest.operator);
-    // Scripts were never asked.
+    let message = format!("the manifest allows workers of {} to cause external side effects", manifest.operator);
+    // Without a terminal there is no prompt, so that scripts keep working.
     if is_confirmed || !std::io::stdin().is_terminal() {
-        eprintln!("arqon: {told}");
+        eprintln!("arqon: {message}");
         return Ok(());
     }
-    confirm::agreed(&format!("{told}."))
+    confirm::confirm(&format!("{message}."))
 }
 
-/// Whether another version of that operator has live workers.
-async fn is_alive(connect: &ConnectControl, operator: &str, version: &str) -> Result<bool, Failure> {
-    let is_alive =
-        live_versions(&operators(&mut connect.control().await?).await?, &split(operator)?.0).contains(version);
-    if !is_alive {
-        eprintln!("arqon: version {version} is not seen to be alive: there is no baseline this time");
+/// Whether `version` of that operator has live workers. Prints a warning if not.
+async fn is_running(connect: &ConnectControl, operator: &str, version: &str) -> Result<bool, Failure> {
+    let is_running =
+        live_versions(&list_operators(&mut *connect.control().await?).await?, &split_operator(operator)?.0)
+            .contains(version);
+    if !is_running {
+        eprintln!("arqon: no running worker of version {version} was found; replaying without a baseline");
     }
-    Ok(is_alive)
+    Ok(is_running)
 }

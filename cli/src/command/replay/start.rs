@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
+use arqon_admin::CLOCK_SKEW_MS;
+use arqon_admin::replay::{Replay, list_operators, live_versions, publish_times, resolve_operator, waiting_reason};
 use arqon_expressions::{Expression, Wants};
 use arqon_proto::quantity::parse_size;
 use arqon_proto::wire::{self, replay_point};
 use arqon_sdk::{Client, From};
 use tokio::time::sleep;
 
-use super::operator::{live_versions, resolve, why_unserved};
-use super::results::{CLOCKS_APART_MS, times};
 use super::wait::until_done;
-use super::{Known, operators, status};
+use super::{document, status};
 use crate::connect::ConnectControl;
 use crate::time::{Point, format_time, parse_point};
 use crate::{Failure, output};
 
-/// So late a node may hear of a worker that has just registered.
+/// How long a node may take to learn of a worker that has just registered.
 const REGISTRATION_LAG: Duration = Duration::from_millis(500);
 
 /// Arguments of `arqon replay start`.
@@ -42,7 +42,7 @@ pub struct StartArgs {
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true, value_parser = parse_filter)]
     filter: String,
     /// Replay a deterministic sample of the jobs, e.g. 5%
-    #[arg(long, value_name = "PERCENT", value_parser = parse_share)]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_sample)]
     sample: Option<u32>,
     /// Jobs per second: a number, `original` for the original publish rate, or `max`
     #[arg(long, value_name = "N|original|max", default_value = "max", value_parser = parse_rate)]
@@ -80,19 +80,21 @@ fn to_wire(point: Point) -> wire::ReplayPoint {
 
 fn parse_filter(text: &str) -> Result<String, String> {
     if !text.is_empty() {
-        Expression::compile(text, Wants::Bool).map_err(|refusal| refusal.to_string())?;
+        Expression::compile(text, Wants::Bool).map_err(|error| error.to_string())?;
     }
     Ok(text.to_owned())
 }
 
-/// Of a million jobs.
-fn parse_share(text: &str) -> Result<u32, String> {
+/// Parses a percentage into jobs per million.
+fn parse_sample(text: &str) -> Result<u32, String> {
     let percent = text.trim().trim_end_matches('%').trim_end().parse::<f64>().ok();
     if let Some(percent) = percent.filter(|percent| *percent > 0.0 && *percent <= 1.0 && !text.contains('%')) {
-        eprintln!("arqon: --sample {text} is taken as {percent}% of the jobs");
+        eprintln!("arqon: --sample {text} is interpreted as {percent}% of the jobs");
     }
     let share = percent.filter(|percent| *percent > 0.0 && *percent <= 100.0).map(|percent| (percent * 1e4).round());
-    share.map(|share| (share as u32).max(1)).ok_or_else(|| "is no share of the jobs, as in 5%".to_owned())
+    share
+        .map(|share| (share as u32).max(1))
+        .ok_or_else(|| "expected a percentage above 0 and up to 100, such as 5%".to_owned())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,18 +110,18 @@ fn parse_rate(text: &str) -> Result<Rate, String> {
         "original" => Ok(Rate::Original),
         number => match number.parse() {
             Ok(rate) if rate > 0 => Ok(Rate::PerSecond(rate)),
-            _ => Err("is neither a whole number of jobs a second, nor `original`, nor `max`".to_owned()),
+            _ => Err("expected a whole number of jobs per second, `original` or `max`".to_owned()),
         },
     }
 }
 
-/// Starts a replay, and one of the old version beside it if that is wanted.
+/// Starts a replay, and its baseline if requested.
 ///
 /// # Errors
-/// What the control plane refuses.
+/// The control plane rejects the request.
 pub async fn start(args: StartArgs) -> Result<(), Failure> {
-    let known = operators(&mut args.connect.control().await?).await?;
-    let (operator_type, version) = resolve(&args.operator, &known)?;
+    let known = list_operators(&mut *args.connect.control().await?).await?;
+    let (operator_type, version) = resolve_operator(&args.operator, &known)?;
     let rate = match args.rate {
         Rate::Max => 0,
         Rate::PerSecond(rate) => rate,
@@ -143,52 +145,52 @@ pub async fn start(args: StartArgs) -> Result<(), Failure> {
         ..Default::default()
     };
     let request = wire::StartReplayRequest { spec: Some(spec), from: args.from.map(to_wire), to: args.to.map(to_wire) };
-    // Whoever waits for JSON gets it at the end.
+    // With `--wait`, JSON is only printed at the end.
     let replays = start_all(&args.connect, request, baseline, |replay| match (args.json, args.wait) {
         (true, true) => Ok(()),
-        (json, _) => tell(replay, json),
+        (json, _) => print_started(replay, json),
     });
     let replays = replays.await?;
     if let (Some(Point::Time(from_ms)), true) = (args.from, replays[0].trimmed.is_empty()) {
-        note_retention(&args.connect, &replays[0], from_ms).await;
+        warn_about_retention(&args.connect, &replays[0], from_ms).await;
     }
     if !args.wait {
         return Ok(());
     }
-    until_done(&args.connect, &replays).await?.iter().try_for_each(|replay| status::tell(replay, None, args.json))
+    until_done(&args.connect, &replays).await?.iter().try_for_each(|replay| status::print(replay, None, args.json))
 }
 
-/// The one version of an operator, beside `version`, that has live workers.
+/// The only other version of an operator that has live workers.
 fn other_version(known: &[wire::OperatorStatus], operator_type: &str, version: &str) -> Result<String, Failure> {
     let mut others = live_versions(known, operator_type);
     others.remove(version);
     let found = match others.len() {
-        0 => format!("no other version of {operator_type} is seen to be alive"),
+        0 => format!("no other running version of {operator_type} was found"),
         1 => return Ok(others.pop_first().unwrap_or_default()),
-        _ => format!("the versions {:?} of {operator_type} are alive", Vec::from_iter(others)),
+        _ => format!("versions {:?} of {operator_type} are running", Vec::from_iter(others)),
     };
-    Err(Failure::usage(format!("--baseline needs the old version, as in --baseline 1: {found}")))
+    Err(Failure::usage(format!("--baseline needs the old version, such as --baseline 1: {found}")))
 }
 
-/// Starts the replay, then the old version's, and shows each to `started`.
+/// Starts the replay and then its baseline, and passes each to `started`.
 pub(super) async fn start_all(
     connect: &ConnectControl,
     request: wire::StartReplayRequest,
     baseline: Option<String>,
-    started: impl Fn(&Known) -> Result<(), Failure>,
-) -> Result<Vec<Known>, Failure> {
+    started: impl Fn(&Replay) -> Result<(), Failure>,
+) -> Result<Vec<Replay>, Failure> {
     let mut control = connect.control().await?;
     let mut start = async |request| {
-        let asked = control.request(request);
-        let mut replay: Known = control.client().start_replay(asked).await?.into_inner().into();
+        let request = control.request(request);
+        let mut replay: Replay = control.client().start_replay(request).await?.into_inner().into();
         if !replay.has_workers() && !replay.has_ended() {
             sleep(REGISTRATION_LAG).await;
-            if let Ok(again) = Known::find(&mut control, &replay.spec.name).await {
-                replay = Known { trimmed: replay.trimmed, ..again };
+            if let Ok(refreshed) = Replay::describe(&mut control, &replay.spec.name).await {
+                replay = Replay { trimmed: replay.trimmed, ..refreshed };
             }
         }
         if !replay.has_workers()
-            && let Some(reason) = why_unserved(&replay, &operators(&mut control).await.unwrap_or_default())
+            && let Some(reason) = waiting_reason(&replay, &list_operators(&mut control).await.unwrap_or_default())
         {
             eprintln!("arqon: replay {} is waiting: {reason}", replay.spec.name);
         }
@@ -201,18 +203,19 @@ pub(super) async fn start_all(
     let Some(version) = baseline else { return Ok(vec![replay]) };
     let name = replay.spec.name.clone();
     let spec = wire::ReplaySpec { name: format!("{name}.baseline"), version, baseline: name, ..replay.spec.clone() };
-    let again = start(wire::StartReplayRequest { spec: Some(spec), ..Default::default() }).await;
-    let alone = |refused: Failure| refused.at(format_args!("replay {} runs without its baseline", replay.spec.name));
-    let again = again.map_err(alone)?;
-    Ok(vec![replay, again])
+    let baseline = start(wire::StartReplayRequest { spec: Some(spec), ..Default::default() }).await;
+    let context =
+        |error: Failure| error.at(format_args!("replay {} started, but its baseline did not", replay.spec.name));
+    let baseline = baseline.map_err(context)?;
+    Ok(vec![replay, baseline])
 }
 
 /// Points out a `--from` that the topic will not be able to serve once retention removes its first jobs.
-async fn note_retention(connect: &ConnectControl, replay: &Known, from_ms: u64) {
+async fn warn_about_retention(connect: &ConnectControl, replay: &Replay, from_ms: u64) {
     let source = &replay.spec.source;
     let Some(topic) = async { connect.client().await.ok()?.describe_topic(source).await.ok() }.await else { return };
     if topic.retention_ms > 0
-        && replay.state.created_ms.saturating_sub(from_ms) > topic.retention_ms.saturating_add(CLOCKS_APART_MS)
+        && replay.state.created_ms.saturating_sub(from_ms) > topic.retention_ms.saturating_add(CLOCK_SKEW_MS)
     {
         let kept_from = format_time(replay.state.created_ms - topic.retention_ms);
         eprintln!(
@@ -221,20 +224,20 @@ async fn note_retention(connect: &ConnectControl, replay: &Known, from_ms: u64) 
     }
 }
 
-/// The warning for a range that starts before the oldest job that is kept.
-async fn incomplete_range(connect: &ConnectControl, replay: &Known) -> String {
-    // Reading the topic takes a permission that starting a replay does not.
-    let oldest = async { times(&connect.client().await.ok()?, &replay.spec).await.ok()?[0] }.await;
-    let start = oldest.map_or_else(|| "the oldest job that is kept".to_owned(), format_time);
+/// The warning for a range that starts before the oldest retained job.
+async fn incomplete_range(connect: &ConnectControl, replay: &Replay) -> String {
+    // Reading the topic needs a permission that starting a replay does not.
+    let oldest = async { publish_times(&connect.client().await.ok()?, &replay.spec).await.ok()?[0] }.await;
+    let start = oldest.map_or_else(|| "the oldest retained job".to_owned(), format_time);
     let (source, partitions) = (&replay.spec.source, &replay.trimmed);
     format!(
         "the range may be incomplete: retention has removed older jobs of {source} (partitions {partitions:?}); the replay starts at {start}"
     )
 }
 
-pub(super) fn tell(replay: &Known, json: bool) -> Result<(), Failure> {
+pub(super) fn print_started(replay: &Replay, json: bool) -> Result<(), Failure> {
     if json {
-        let mut document = replay.document();
+        let mut document = document(replay);
         document["trimmed_partitions"] = replay.trimmed.clone().into();
         return output::json(&document);
     }
@@ -246,14 +249,14 @@ pub(super) fn tell(replay: &Known, json: bool) -> Result<(), Failure> {
         None => ("up to ", replay.spec.ranges.iter().map(|range| range.end - range.first).sum()),
     };
     output::line(format_args!(
-        "replay {} gives {some}{count} jobs of {} to {}",
+        "replay {} started: {some}{count} jobs from {} on {}",
         replay.spec.name,
         replay.spec.source,
         replay.operator()
     ))
 }
 
-/// Jobs a second, over the time in which those of the range were published.
+/// The mean rate, in jobs per second, at which the jobs in the range were published.
 async fn original_rate(args: &StartArgs) -> Result<u32, Failure> {
     let client = args.connect.client().await?;
     let mut spec = wire::ReplaySpec { source: args.source.clone(), ..Default::default() };
@@ -263,7 +266,7 @@ async fn original_rate(args: &StartArgs) -> Result<u32, Failure> {
         spec.ranges.push(wire::ReplayRange { partition, first, end: end.max(first) });
     }
     let count: u64 = spec.ranges.iter().map(|range| range.end - range.first).sum();
-    let [first_ms, last_ms] = times(&client, &spec).await?.map(Option::unwrap_or_default);
+    let [first_ms, last_ms] = publish_times(&client, &spec).await?.map(Option::unwrap_or_default);
     let seconds = (last_ms.saturating_sub(first_ms) as f64 / 1e3).max(1.0);
     Ok((count as f64 / seconds).ceil().clamp(1.0, f64::from(u32::MAX)) as u32)
 }
@@ -291,12 +294,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_and_rates_are_read_as_people_write_them() {
+    fn parses_percentages_and_rates() {
         assert_eq!(
-            [parse_share("5%"), parse_share("0.5"), parse_share("100 %")],
+            [parse_sample("5%"), parse_sample("0.5"), parse_sample("100 %")],
             [Ok(50_000), Ok(5_000), Ok(1_000_000)]
         );
-        assert!(parse_share("0").is_err() && parse_share("101%").is_err() && parse_share("half").is_err());
+        assert!(parse_sample("0").is_err() && parse_sample("101%").is_err() && parse_sample("half").is_err());
         assert_eq!([parse_rate("max"), parse_rate("40")], [Ok(Rate::Max), Ok(Rate::PerSecond(40))]);
         assert!(parse_rate("0").is_err());
     }

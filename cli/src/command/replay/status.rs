@@ -2,18 +2,21 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use arqon_admin::replay::{Replay, waiting_reason};
 use arqon_proto::wire::ReplayPhase;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::{Known, operator::why_unserved, wait::until_done};
+use super::{document, wait::until_done};
 use crate::connect::ConnectControl;
+use crate::progress::warn;
+use crate::time::format_duration;
 use crate::{Failure, output};
 
-/// For so long a running replay is watched for its rate.
-const WATCH_TIME: Duration = Duration::from_secs(1);
-/// Fewer jobs in that time tell too little.
-const WATCHED_COUNT_MIN: u64 = 10;
+/// How long a running replay is observed to measure its rate.
+const SAMPLE_TIME: Duration = Duration::from_secs(1);
+/// With fewer jobs in that time, the measured rate is too imprecise.
+const SAMPLE_JOB_COUNT_MIN: u64 = 10;
 
 /// Arguments of `arqon replay status`.
 #[derive(Clone, Debug, clap::Args)]
@@ -30,124 +33,130 @@ pub struct StatusArgs {
     json: bool,
 }
 
-/// Prints how far a replay is, how fast, and how long it will take.
+/// Prints a replay's progress, rate and estimated remaining time.
 ///
 /// # Errors
-/// There is no such replay, or the control plane cannot be reached.
+/// The replay does not exist, or the control plane is unreachable.
 pub async fn status(args: StatusArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let first = Known::find(&mut control, &args.name).await?;
+    let first = Replay::describe(&mut control, &args.name).await?;
     if args.wait {
-        let baseline = first.baseline(&Known::all(&mut control).await?).cloned();
+        let baseline = first.baseline(&Replay::list(&mut control, &warn).await?).cloned();
         let replays: Vec<_> = [first].into_iter().chain(baseline).collect();
-        return tell(&until_done(&args.connect, &replays).await?[0], None, args.json);
+        return print(&until_done(&args.connect, &replays).await?[0], None, args.json);
     }
     if first.state.phase() != ReplayPhase::Running || !first.has_workers() {
-        return tell(&first, None, args.json);
+        return print(&first, None, args.json);
     }
     let began = Instant::now();
-    sleep(WATCH_TIME).await;
-    let replay = Known::find(&mut control, &args.name).await?;
-    tell(&replay, Pace::between(&first, &replay, began.elapsed()), args.json)
+    sleep(SAMPLE_TIME).await;
+    let replay = Replay::describe(&mut control, &args.name).await?;
+    print(&replay, Throughput::between(&first, &replay, began.elapsed()), args.json)
 }
 
-/// How fast a replay goes.
+/// The throughput of a replay.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
+pub(super) struct Throughput {
     jobs_per_second: f64,
-    /// Of all that it has to do.
-    share_per_second: f64,
+    /// The fraction of the whole replay that is completed per second.
+    fraction_per_second: f64,
 }
 
-impl Pace {
-    /// Pauses and times without a worker count in the mean, so the present tells better what is left.
-    fn between(before: &Known, now: &Known, time: Duration) -> Option<Self> {
-        let ((jobs_before, done_before), (jobs, done)) = (before.done(), now.done());
+impl Throughput {
+    /// The current rate. It predicts the remaining time better than the mean, which includes pauses and time without
+    /// workers.
+    fn between(before: &Replay, now: &Replay, time: Duration) -> Option<Self> {
+        let ((jobs_before, done_before), (jobs, done)) = (before.completion(), now.completion());
         let (count, seconds) = (jobs.saturating_sub(jobs_before), time.as_secs_f64());
         let is_known = before.unknown_partitions().is_empty() && now.unknown_partitions().is_empty();
-        let tells = is_known && count >= WATCHED_COUNT_MIN && done > done_before && !now.has_ended();
-        tells
-            .then(|| Self { jobs_per_second: count as f64 / seconds, share_per_second: (done - done_before) / seconds })
+        let is_measurable = is_known && count >= SAMPLE_JOB_COUNT_MIN && done > done_before && !now.has_ended();
+        is_measurable.then(|| Self {
+            jobs_per_second: count as f64 / seconds,
+            fraction_per_second: (done - done_before) / seconds,
+        })
     }
 
-    fn mean(replay: &Known, now: SystemTime) -> Self {
+    fn mean(replay: &Replay, now: SystemTime) -> Self {
         let now_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         let until_ms = if replay.has_ended() { replay.state.ended_ms } else { now_ms };
         let seconds = until_ms.saturating_sub(replay.state.created_ms).max(1) as f64 / 1e3;
-        let (jobs, done) = replay.done();
-        Self { jobs_per_second: jobs as f64 / seconds, share_per_second: done / seconds }
+        let (jobs, done) = replay.completion();
+        Self { jobs_per_second: jobs as f64 / seconds, fraction_per_second: done / seconds }
     }
 
-    /// `None` where it does not go on.
-    fn seconds_left(self, replay: &Known) -> Option<u64> {
-        let goes_on = replay.state.phase() == ReplayPhase::Running
+    /// `None` if the replay is not making progress.
+    fn seconds_left(self, replay: &Replay) -> Option<u64> {
+        let is_advancing = replay.state.phase() == ReplayPhase::Running
             && replay.has_workers()
             && replay.unknown_partitions().is_empty();
-        let left = || ((1.0 - replay.done().1) / self.share_per_second).ceil() as u64;
-        (goes_on && self.share_per_second > 0.0).then(left)
+        let left = || ((1.0 - replay.completion().1) / self.fraction_per_second).ceil() as u64;
+        (is_advancing && self.fraction_per_second > 0.0).then(left)
     }
 }
 
-/// With its pace at present, if that is known.
-pub(super) fn tell(replay: &Known, present: Option<Pace>, json: bool) -> Result<(), Failure> {
+/// Prints the status, with the current rate if that is known and otherwise the mean rate.
+pub(super) fn print(replay: &Replay, current: Option<Throughput>, json: bool) -> Result<(), Failure> {
     if !json {
-        return output::line(text(replay, present, SystemTime::now()));
+        return output::line(text(replay, current, SystemTime::now()));
     }
-    let pace = present.unwrap_or_else(|| Pace::mean(replay, SystemTime::now()));
-    let mut document = replay.document();
-    document["jobs_per_second"] = json!(pace.jobs_per_second);
-    document["seconds_left"] = json!(pace.seconds_left(replay));
+    let throughput = current.unwrap_or_else(|| Throughput::mean(replay, SystemTime::now()));
+    let mut document = document(replay);
+    document["jobs_per_second"] = json!(throughput.jobs_per_second);
+    document["seconds_left"] = json!(throughput.seconds_left(replay));
     output::json(&document)
 }
 
-fn text(replay: &Known, present: Option<Pace>, now: SystemTime) -> String {
-    let (jobs, done) = replay.done();
-    let pace = present.unwrap_or_else(|| Pace::mean(replay, now));
-    let when = if present.is_some() { "now" } else { "since it was started" };
-    let digits = if pace.jobs_per_second < 10.0 { 2 } else { 0 };
+fn text(replay: &Replay, current: Option<Throughput>, now: SystemTime) -> String {
+    let (jobs, done) = replay.completion();
+    let throughput = current.unwrap_or_else(|| Throughput::mean(replay, now));
+    let when = if current.is_some() { "now" } else { "on average" };
+    let digits = if throughput.jobs_per_second < 10.0 { 2 } else { 0 };
     let mut lines =
-        vec![format!("{} ({}): {} for {}", replay.spec.name, replay.phase(), replay.spec.source, replay.operator())];
+        vec![format!("{} ({}): {} on {}", replay.spec.name, replay.phase(), replay.spec.source, replay.operator())];
     let unknown = replay.unknown_partitions();
     if unknown.is_empty() {
-        lines.push(format!("  {jobs} jobs handed out, {:.1} % done", done * 100.0));
-        lines.push(format!("  {:.digits$} jobs a second {when}", pace.jobs_per_second));
+        lines.push(format!("  {jobs} jobs delivered, {:.1}% done", done * 100.0));
+        lines.push(format!("  {:.digits$} jobs/s {when}", throughput.jobs_per_second));
     } else if replay.has_ended() {
         lines.push(format!(
-            "  progress unknown: it was cancelled; `arqon replay diff {}` counts its results",
+            "  progress unknown: the replay was cancelled; `arqon replay diff {}` counts its results",
             replay.spec.name
         ));
     } else {
-        lines.push(format!("  progress unknown: no leader answers for partitions {unknown:?}"));
+        lines.push(format!("  progress unknown: no leader responded for partitions {unknown:?}"));
     }
-    if let Some(left) = pace.seconds_left(replay) {
-        lines.push(format!("  about {} left", humantime::format_duration(Duration::from_secs(left))));
+    if let Some(left) = throughput.seconds_left(replay) {
+        lines.push(format!("  about {} left", format_duration(Duration::from_secs(left))));
     }
     if replay.is_cut_short() {
-        lines.push("  cut short: some jobs were no longer kept; --hold-bytes keeps more".to_owned());
+        lines.push("  incomplete: retention removed some of its jobs; use a larger --hold-bytes".to_owned());
     }
     if !replay.has_ended() {
         let (operator, live_count) = (replay.operator(), replay.operators.len());
-        lines.push(match (why_unserved(replay, &[]), replay.worker_count) {
+        lines.push(match (waiting_reason(replay, &[]), replay.worker_count) {
             (Some(reason), _) => format!("  {reason}"),
             (None, Some(count)) => format!("  {count} live workers of {operator}"),
             (None, None) => {
-                format!("  {live_count} processes of {operator} are alive; how many take its jobs is unknown")
+                format!(
+                    "  {live_count} processes of {operator} are running; it is unknown how many accept this \
+                 replay's jobs"
+                )
             }
         });
     } else if jobs == 0 && unknown.is_empty() && !replay.spec.filter.is_empty() {
-        lines.push(format!("  the filter was true of no job: {}", replay.spec.filter));
+        lines.push(format!("  no job matched the filter: {}", replay.spec.filter));
     }
     lines.join("\n")
 }
 
 #[cfg(test)]
 mod tests {
-    use arqon_proto::wire::{Replay, ReplayPart, ReplayProgress, ReplayRange, ReplaySpec, ReplayState};
+    use arqon_proto::wire::{self, ReplayPart, ReplayProgress, ReplayRange, ReplaySpec, ReplayState};
 
     use super::*;
 
-    /// Of two partitions with 100 jobs each the first is done, and the second so far.
-    fn replay(done: u64, job_count_max: u64) -> Known {
+    /// A replay of two partitions with 100 jobs each. The first is finished, and the second has completed `done` jobs.
+    fn replay(done: u64, job_count_max: u64) -> Replay {
         let range = |partition| ReplayRange { partition, first: 100, end: 200 };
         let spec = ReplaySpec {
             operator_type: "genesis".into(),
@@ -159,7 +168,7 @@ mod tests {
         let part = ReplayPart { partition: 0, done: true, jobs: 100, cut_short: false };
         let state = ReplayState { spec: Some(spec), parts: vec![part], created_ms: 1_000, ..Default::default() };
         let progress = ReplayProgress { partition: 1, floor: 100 + done, jobs: done, ..Default::default() };
-        Known::from(Replay {
+        Replay::from(wire::Replay {
             state: Some(state),
             progress: vec![progress],
             operators: vec![Default::default()],
@@ -168,32 +177,32 @@ mod tests {
     }
 
     #[test]
-    fn progress_counts_partitions_that_are_done_and_those_that_run() {
-        let told = |replay: &Known| text(replay, None, UNIX_EPOCH + Duration::from_secs(31));
-        let text = told(&replay(50, 0));
-        assert!(text.contains("150 jobs handed out, 75.0 % done"), "{text}");
-        assert!(text.contains("5.00 jobs a second since") && text.contains("about 10s left"), "{text}");
-        let text = told(&Known { operators: Vec::new(), ..replay(50, 0) });
-        assert!(text.contains("no worker of genesis@2 is alive") && !text.contains("left"), "{text}");
+    fn progress_includes_finished_and_running_partitions() {
+        let message = |replay: &Replay| text(replay, None, UNIX_EPOCH + Duration::from_secs(31));
+        let text = message(&replay(50, 0));
+        assert!(text.contains("150 jobs delivered, 75.0% done"), "{text}");
+        assert!(text.contains("5.00 jobs/s on average") && text.contains("about 10s left"), "{text}");
+        let text = message(&Replay { operators: Vec::new(), ..replay(50, 0) });
+        assert!(text.contains("no worker of genesis@2 is running") && !text.contains("left"), "{text}");
     }
 
     #[test]
-    fn a_silent_partition_makes_the_progress_unknown() {
-        let text = text(&Known { progress: Vec::new(), ..replay(50, 0) }, None, UNIX_EPOCH + Duration::from_secs(31));
-        assert!(text.contains("progress unknown: no leader answers for partitions [1]"), "{text}");
+    fn an_unresponsive_partition_makes_the_progress_unknown() {
+        let text = text(&Replay { progress: Vec::new(), ..replay(50, 0) }, None, UNIX_EPOCH + Duration::from_secs(31));
+        assert!(text.contains("progress unknown: no leader responded for partitions [1]"), "{text}");
         assert!(!text.contains("% done") && !text.contains("left"), "{text}");
     }
 
     #[test]
-    fn a_limit_brings_the_end_nearer() {
-        assert_eq!(replay(10, 40).done().1, 0.75);
+    fn progress_is_relative_to_the_job_limit() {
+        assert_eq!(replay(10, 40).completion().1, 0.75);
     }
 
     #[test]
-    fn an_hour_without_a_worker_does_not_count_for_what_is_left() {
+    fn idle_time_does_not_affect_the_estimate() {
         let now = replay(50, 0);
-        let present = Pace::between(&replay(25, 0), &now, Duration::from_secs(1));
-        let text = text(&now, present, UNIX_EPOCH + Duration::from_secs(3_600));
-        assert!(text.contains("25 jobs a second now") && text.contains("about 2s left"), "{text}");
+        let current = Throughput::between(&replay(25, 0), &now, Duration::from_secs(1));
+        let text = text(&now, current, UNIX_EPOCH + Duration::from_secs(3_600));
+        assert!(text.contains("25 jobs/s now") && text.contains("about 2s left"), "{text}");
     }
 }

@@ -2,24 +2,23 @@
 
 use std::time::Duration;
 
+use arqon_admin::replay::{Replay, waiting_reason};
 use arqon_proto::wire;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use super::Known;
-use super::operator::why_unserved;
 use crate::Failure;
 use crate::connect::ConnectControl;
 
-const LOOK_PAUSE: Duration = Duration::from_millis(250);
-/// How often it is reported that no worker takes the jobs.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often to warn that no worker accepts the jobs.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The replays when they are done.
+/// Waits until all replays are done, and returns their final state.
 ///
 /// # Errors
-/// One is cancelled or deleted, or the token is refused.
-pub(super) async fn until_done(connect: &ConnectControl, replays: &[Known]) -> Result<Vec<Known>, Failure> {
+/// A replay is cancelled or deleted, or the token is rejected.
+pub(super) async fn until_done(connect: &ConnectControl, replays: &[Replay]) -> Result<Vec<Replay>, Failure> {
     let mut done = Vec::new();
     for replay in replays {
         let (ended, name) = (until_ended(connect, replay).await?, &replay.spec.name);
@@ -31,36 +30,38 @@ pub(super) async fn until_done(connect: &ConnectControl, replays: &[Known]) -> R
     Ok(done)
 }
 
-async fn until_ended(connect: &ConnectControl, replay: &Known) -> Result<Known, Failure> {
-    let (name, mut is_told) = (&replay.spec.name, false);
+async fn until_ended(connect: &ConnectControl, replay: &Replay) -> Result<Replay, Failure> {
+    let (name, mut is_reported) = (&replay.spec.name, false);
     let mut control = connect.control().await?;
-    let (mut is_fresh, mut warn_at) = (true, Instant::now() + WARNING_INTERVAL);
+    let (mut is_new_connection, mut warn_at) = (true, Instant::now() + WARNING_INTERVAL);
     loop {
         let request = control.request(wire::DescribeReplayRequest { name: name.clone() });
-        match control.client().describe_replay(request).await.map(|answer| Known::from(answer.into_inner())) {
+        match control.client().describe_replay(request).await.map(|response| Replay::from(response.into_inner())) {
             Ok(now) if now.state.number != replay.state.number => {
-                return Err(Failure::failed(format!("replay {name} was deleted, and another one has its name")));
+                return Err(Failure::failed(format!("replay {name} was deleted, and another replay now has its name")));
             }
             Ok(now) if now.has_ended() => return Ok(now),
             Ok(now) => {
-                (is_fresh, is_told) = (false, false);
-                if let Some(reason) = why_unserved(&now, &[]).filter(|_| warn_at <= Instant::now()) {
+                (is_new_connection, is_reported) = (false, false);
+                if let Some(reason) = waiting_reason(&now, &[]).filter(|_| warn_at <= Instant::now()) {
                     eprintln!("arqon: replay {name} is waiting: {reason}");
                     warn_at = Instant::now() + WARNING_INTERVAL;
                 }
             }
-            Err(refused) if matches!(refused.code(), Code::NotFound | Code::PermissionDenied) => {
-                return Err(refused.into());
+            Err(error) if matches!(error.code(), Code::NotFound | Code::PermissionDenied) => {
+                return Err(error.into());
             }
-            // A new connection shows the token that its file has by now.
-            Err(refused) if refused.code() == Code::Unauthenticated && is_fresh => return Err(refused.into()),
-            Err(lost) => match connect.control().await {
-                Ok(other) => (control, is_fresh) = (other, true),
-                Err(refused) if lost.code() == Code::Unauthenticated => return Err(refused),
-                Err(away) if !std::mem::replace(&mut is_told, true) => eprintln!("arqon: {away}; waiting for it"),
+            // A new connection rereads the token file, so the error is only final on a new connection.
+            Err(error) if error.code() == Code::Unauthenticated && is_new_connection => return Err(error.into()),
+            Err(status) => match connect.control().await {
+                Ok(other) => (control, is_new_connection) = (other, true),
+                Err(error) if status.code() == Code::Unauthenticated => return Err(error),
+                Err(connect_error) if !std::mem::replace(&mut is_reported, true) => {
+                    eprintln!("arqon: {connect_error}; retrying")
+                }
                 Err(_) => {}
             },
         }
-        sleep(LOOK_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

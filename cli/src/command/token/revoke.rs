@@ -6,10 +6,10 @@ use arqon_proto::wire;
 use serde_json::{Value, json};
 
 use crate::connect::ConnectControl;
-use crate::time::{format_time, parse_moment, parse_time};
+use crate::time::{format_time, parse_past_time, parse_time};
 use crate::{Failure, output};
 
-/// What to do with tokens that were given out.
+/// Subcommands of `arqon token`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum TokenCommand {
     /// Revoke tokens and close the connections that use them
@@ -27,10 +27,10 @@ pub enum TokenCommand {
     Restore(RestoreArgs),
 }
 
-/// Which tokens.
+/// The flags that select tokens.
 #[derive(Clone, Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-pub struct Which {
+pub struct Selector {
     /// The token with this ID
     #[arg(long, value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     id: Option<String>,
@@ -39,8 +39,8 @@ pub struct Which {
     subject: Option<String>,
 }
 
-impl Which {
-    fn shown(&self) -> String {
+impl Selector {
+    fn description(&self) -> String {
         match (&self.id, &self.subject) {
             (Some(id), _) => format!("the token {id}"),
             (None, subject) => format!("the tokens of {}", subject.as_deref().unwrap_or_default()),
@@ -48,9 +48,9 @@ impl Which {
     }
 }
 
-/// Whose, and where to ask.
+/// The tenant, connection and output flags of these subcommands.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Place {
+pub struct CommonArgs {
     /// Tenant of the tokens [default: the tenant of the caller's token]
     #[arg(long)]
     tenant: Option<String>,
@@ -65,41 +65,41 @@ pub struct Place {
 #[derive(Clone, Debug, clap::Args)]
 pub struct RevokeArgs {
     #[command(flatten)]
-    which: Which,
+    selector: Selector,
     /// With --subject: revoke only tokens issued up to this time [default: now]
-    #[arg(long, value_name = "TIME", value_parser = parse_moment, conflicts_with = "id")]
+    #[arg(long, value_name = "TIME", value_parser = parse_past_time, conflicts_with = "id")]
     before: Option<SystemTime>,
     /// When the last of the tokens expires; the revocation is kept until then [default: in 366 days]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     expires: Option<SystemTime>,
     #[command(flatten)]
-    place: Place,
+    common: CommonArgs,
 }
 
 /// Arguments of `arqon token revoked`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ListArgs {
     #[command(flatten)]
-    place: Place,
+    common: CommonArgs,
 }
 
 /// Arguments of `arqon token restore`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RestoreArgs {
     #[command(flatten)]
-    which: Which,
+    selector: Selector,
     #[command(flatten)]
-    place: Place,
+    common: CommonArgs,
 }
 
-/// Does what the arguments say.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn run(command: TokenCommand) -> Result<(), Failure> {
     match command {
         TokenCommand::Revoke(args) => revoke(args).await,
-        TokenCommand::Revoked(args) => list(args.place).await,
+        TokenCommand::Revoked(args) => list(args.common).await,
         TokenCommand::Restore(args) => restore(args).await,
     }
 }
@@ -108,11 +108,11 @@ async fn revoke(args: RevokeArgs) -> Result<(), Failure> {
     let seconds = |time: Option<SystemTime>| {
         time.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map_or(0, |since| since.as_secs())
     };
-    let mut control = args.place.connect.control().await?;
+    let mut control = args.common.connect.control().await?;
     let request = control.request(wire::RevokeTokensRequest {
-        tenant: args.place.tenant.unwrap_or_default(),
-        id: args.which.id.clone().unwrap_or_default(),
-        subject: args.which.subject.clone().unwrap_or_default(),
+        tenant: args.common.tenant.unwrap_or_default(),
+        id: args.selector.id.clone().unwrap_or_default(),
+        subject: args.selector.subject.clone().unwrap_or_default(),
         before: seconds(args.before),
         until: seconds(args.expires),
     });
@@ -120,42 +120,42 @@ async fn revoke(args: RevokeArgs) -> Result<(), Failure> {
     let warning = response.metadata().get("arqonbus-warning").and_then(|text| text.to_str().ok()).map(str::to_owned);
     let revocation = response.into_inner().revocation.unwrap_or_default();
     if let Some(warning) = &warning {
-        eprintln!("arqon: warning: revoking {} may have no effect: {warning}", args.which.shown());
+        eprintln!("arqon: warning: revoking {} may have no effect: {warning}", args.selector.description());
     }
-    if args.place.json {
+    if args.common.json {
         let mut document = document(&revocation);
         document["warning"] = warning.into();
         return output::json(&document);
     }
-    let issued = match args.which.subject {
+    let issued = match args.selector.subject {
         Some(_) => format!(" issued up to {}", format_time(revocation.before * 1_000)),
         None => String::new(),
     };
-    output::line(format_args!("revoked {}{issued}, in tenant {}", args.which.shown(), revocation.tenant))
+    output::line(format_args!("revoked {}{issued}, in tenant {}", args.selector.description(), revocation.tenant))
 }
 
 async fn restore(args: RestoreArgs) -> Result<(), Failure> {
-    let mut control = args.place.connect.control().await?;
-    let shown = args.which.shown();
+    let mut control = args.common.connect.control().await?;
+    let description = args.selector.description();
     let request = control.request(wire::RestoreTokensRequest {
-        tenant: args.place.tenant.unwrap_or_default(),
-        id: args.which.id.clone().unwrap_or_default(),
-        subject: args.which.subject.clone().unwrap_or_default(),
+        tenant: args.common.tenant.unwrap_or_default(),
+        id: args.selector.id.clone().unwrap_or_default(),
+        subject: args.selector.subject.clone().unwrap_or_default(),
     });
     control.client().restore_tokens(request).await?;
-    if args.place.json {
-        return output::json(&json!({ "restored": true, "id": args.which.id, "subject": args.which.subject }));
+    if args.common.json {
+        return output::json(&json!({ "restored": true, "id": args.selector.id, "subject": args.selector.subject }));
     }
-    output::line(format_args!("restored {shown}"))
+    output::line(format_args!("restored {description}"))
 }
 
-async fn list(place: Place) -> Result<(), Failure> {
-    let mut control = place.connect.control().await?;
-    let request = control.request(wire::ListRevocationsRequest { tenant: place.tenant.unwrap_or_default() });
+async fn list(common: CommonArgs) -> Result<(), Failure> {
+    let mut control = common.connect.control().await?;
+    let request = control.request(wire::ListRevocationsRequest { tenant: common.tenant.unwrap_or_default() });
     let response = control.client().list_revocations(request).await?;
     crate::connect::warn_if_stale(&response);
     let revocations = response.into_inner().revocations;
-    if place.json {
+    if common.json {
         return output::json(&Value::from(revocations.iter().map(document).collect::<Vec<_>>()));
     }
     let row = |revocation: &wire::Revocation| {
@@ -169,7 +169,7 @@ async fn list(place: Place) -> Result<(), Failure> {
         ]
     };
     let rows: Vec<_> = revocations.iter().map(row).collect();
-    output::table(&["ID", "SUBJECT", "ISSUED UP TO", "REMEMBERED UNTIL", "BY"], &rows)
+    output::table(&["ID", "SUBJECT", "ISSUED UP TO", "KEPT UNTIL", "BY"], &rows)
 }
 
 fn document(revocation: &wire::Revocation) -> Value {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use arqon_proto::{quantity::parse_size, wire};
 
-use super::{Unworked, description, retention, unworked};
+use super::{UnprocessedJobs, description, retention, unprocessed_jobs};
 use crate::connect::ConnectControl;
 use crate::time::{millis, parse_duration};
 use crate::{Failure, change, output};
@@ -29,7 +29,7 @@ pub struct AlterArgs {
     partitions: Option<u32>,
     /// What to do with unprocessed jobs at the size limit: `drop` deletes them, `keep` rejects new jobs instead
     #[arg(long, value_name = "WHAT")]
-    unworked_jobs: Option<Unworked>,
+    unworked_jobs: Option<UnprocessedJobs>,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -37,10 +37,10 @@ pub struct AlterArgs {
     json: bool,
 }
 
-/// Changes settings.
+/// Changes the settings of a topic.
 ///
 /// # Errors
-/// Nothing to change is named, or the control plane cannot be reached or refuses.
+/// No setting is given, or the control plane is unreachable or rejects the request.
 pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     let change = wire::AlterTopicRequest {
         topic: args.topic,
@@ -48,11 +48,12 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         retention_bytes: args.retention_bytes,
         attempts_max: args.attempts_max,
         partitions: args.partitions,
-        keeps_unworked: args.unworked_jobs.map(|unworked| unworked == Unworked::Keep),
+        keeps_unworked: args.unworked_jobs.map(|unprocessed_jobs| unprocessed_jobs == UnprocessedJobs::Keep),
     };
     if change == (wire::AlterTopicRequest { topic: change.topic.clone(), ..Default::default() }) {
         return Err(Failure::usage(
-            "nothing to change: name --retention, --retention-bytes, --attempts-max, --partitions or --unworked-jobs",
+            "nothing to change: specify --retention, --retention-bytes, --attempts-max, --partitions or \
+             --unworked-jobs",
         ));
     }
     let mut control = args.connect.control().await?;
@@ -69,19 +70,19 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     }
     let attempts = match topic.attempts_max {
         0 => String::new(),
-        count => format!(", {count} attempts"),
+        count => format!(", at most {count} attempts per job"),
     };
     output::line(format_args!(
-        "{} has {} partitions, keeps {}{attempts}",
+        "{}: {} partitions, retention {}{attempts}",
         topic.topic,
         topic.partitions.len(),
         retention(&topic)
     ))?;
-    if let Some(fate) = unworked(&topic) {
-        output::line(fate)?;
+    if let Some(policy) = unprocessed_jobs(&topic) {
+        output::line(policy)?;
     }
     if changed == Some(false) {
-        return change::none(format_args!("{} already has these settings", topic.topic));
+        return change::unchanged(format_args!("{} already has these settings", topic.topic));
     }
     Ok(())
 }

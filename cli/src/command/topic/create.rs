@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use arqon_proto::{quantity::parse_size, wire};
 
-use super::{Unworked, description, unworked};
+use super::{UnprocessedJobs, description, unprocessed_jobs};
 use crate::connect::ConnectControl;
 use crate::time::{millis, parse_duration};
 use crate::{Failure, output};
@@ -31,7 +31,7 @@ pub struct CreateArgs {
     attempts_max: Option<u32>,
     /// What to do with unprocessed jobs at the size limit: `drop` deletes them, `keep` rejects new jobs instead
     #[arg(long, value_name = "WHAT", default_value = "keep")]
-    unworked_jobs: Unworked,
+    unworked_jobs: UnprocessedJobs,
     /// Use this topic to store the artifacts of TOPIC's jobs and results; the first `arqon artifact put` also creates
     /// such a topic
     #[arg(long, value_name = "TOPIC", default_value = "", hide_default_value = true)]
@@ -43,7 +43,7 @@ pub struct CreateArgs {
     json: bool,
 }
 
-/// On the wire 0 selects a default, so it is refused here. The server checks the upper limits.
+/// On the wire 0 selects a default, so it is rejected here. The server checks the upper limits.
 fn parse_count(text: &str) -> Result<u32, String> {
     match text.parse::<u32>() {
         Ok(0) => Err("the minimum is 1".to_owned()),
@@ -51,10 +51,10 @@ fn parse_count(text: &str) -> Result<u32, String> {
     }
 }
 
-/// Makes a topic.
+/// Creates a topic.
 ///
 /// # Errors
-/// An argument does not fit the topic, or the control plane cannot be reached or refuses.
+/// An argument does not apply to the topic, or the control plane is unreachable or rejects the request.
 pub async fn create(args: CreateArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let replication = match args.replication {
@@ -75,13 +75,13 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
         artifacts_of: args.artifacts_of,
         ..Default::default()
     };
-    if args.unworked_jobs == Unworked::Drop && !config.name.ends_with(".jobs") {
-        return Err(Failure::usage("--unworked-jobs is for topics of jobs, as in demo.jobs"));
+    if args.unworked_jobs == UnprocessedJobs::Drop && !config.name.ends_with(".jobs") {
+        return Err(Failure::usage("--unworked-jobs applies only to jobs topics, such as demo.jobs"));
     }
     let name = config.name.clone();
     let request = control.request(wire::CreateTopicRequest { config: Some(config) });
     let mut topic = control.client().create_topic(request).await?.into_inner();
-    if args.unworked_jobs == Unworked::Drop {
+    if args.unworked_jobs == UnprocessedJobs::Drop {
         let change = wire::AlterTopicRequest { topic: name, keeps_unworked: Some(false), ..Default::default() };
         let request = control.request(change);
         topic = control.client().alter_topic(request).await?.into_inner();
@@ -90,14 +90,14 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
         return output::json(&description(&topic));
     }
     output::line(format_args!(
-        "created {} ({}, {} partitions, {} copies)",
+        "created {} ({}, {} partitions, replication factor {})",
         topic.topic,
         topic.class,
         topic.partitions.len(),
         topic.replication
     ))?;
-    match unworked(&topic) {
-        Some(fate) => output::line(fate),
+    match unprocessed_jobs(&topic) {
+        Some(policy) => output::line(policy),
         None => Ok(()),
     }
 }

@@ -26,41 +26,41 @@ pub struct DeleteArgs {
     json: bool,
 }
 
-/// A topic with what is in it.
+/// A topic and what it contains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Holding {
+struct TopicContents {
     topic: String,
-    /// `None`: not all leaders answer.
+    /// `None` if some leaders did not respond.
     events: Option<u64>,
     groups: Vec<String>,
     /// Another jobs topic that needs it.
     used_by: Option<String>,
 }
 
-impl Holding {
+impl TopicContents {
     fn new(status: &wire::TopicStatus) -> Self {
         let topic = status.description.clone().unwrap_or_default();
-        let is_whole = status.leaders.len() == topic.partitions.len();
+        let is_complete = status.leaders.len() == topic.partitions.len();
         let count = status.leaders.iter().map(|at| at.committed.saturating_sub(at.log_start)).sum();
         let mut groups: Vec<String> =
             status.leaders.iter().flat_map(|at| &at.queues).map(|queue| queue.group.clone()).collect();
         groups.sort();
         groups.dedup();
-        Self { topic: topic.topic, events: is_whole.then_some(count), groups, used_by: None }
+        Self { topic: topic.topic, events: is_complete.then_some(count), groups, used_by: None }
     }
 
-    /// As in `demo.jobs (12 events; the groups a, b)`.
+    /// For example, `demo.jobs (12 events; groups a, b)`.
     fn text(&self) -> String {
         let events = match self.events {
             Some(count) => format!("{count} events"),
-            None => "its events".to_owned(),
+            None => "event count unknown".to_owned(),
         };
         let groups = match self.groups.as_slice() {
             [] => String::new(),
-            [group] => format!("; the group {group}"),
-            groups => format!("; the groups {}", groups.join(", ")),
+            [group] => format!("; group {group}"),
+            groups => format!("; groups {}", groups.join(", ")),
         };
-        let user = self.used_by.as_ref().map(|user| format!("; {user} needs it")).unwrap_or_default();
+        let user = self.used_by.as_ref().map(|user| format!("; used by {user}")).unwrap_or_default();
         format!("{} ({events}{groups}{user})", self.topic)
     }
 
@@ -69,53 +69,57 @@ impl Holding {
     }
 }
 
-fn listed(topics: &[Holding]) -> String {
-    topics.iter().map(Holding::text).collect::<Vec<_>>().join(", ")
+fn listed(topics: &[TopicContents]) -> String {
+    topics.iter().map(TopicContents::text).collect::<Vec<_>>().join(", ")
 }
 
-/// Deletes the topic, and with `--all` what belongs to it.
+/// Deletes the topic, and with `--all` its companion topics.
 ///
 /// # Errors
-/// Not confirmed, or the control plane cannot be reached or refuses.
+/// The user did not confirm, or the control plane is unreachable or rejects the request.
 pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let (topic, companions) = look(&mut control, &args.topic).await?;
-    let (with_it, left): (Vec<_>, Vec<_>) =
+    let (topic, companions) = describe_with_companions(&mut control, &args.topic).await?;
+    let (also_deleted, kept): (Vec<_>, Vec<_>) =
         companions.into_iter().partition(|companion| args.all && companion.used_by.is_none());
-    // Scripts were never asked.
+    // Without a terminal there is no prompt, so that scripts keep working.
     if !args.yes && std::io::stdin().is_terminal() {
-        confirmed(&topic, &with_it, &left)?;
+        confirm_deletion(&topic, &also_deleted, &kept)?;
     }
-    // The bus keeps what a jobs topic needs for as long as there is one.
-    for name in std::iter::once(&topic).chain(&with_it).map(|holding| &holding.topic) {
+    // The jobs topic goes first, because the cluster refuses to delete a topic that a jobs topic needs.
+    for name in std::iter::once(&topic).chain(&also_deleted).map(|contents| &contents.topic) {
         let request = control.request(wire::DeleteTopicRequest { topic: name.clone() });
         control.client().delete_topic(request).await?;
     }
     if args.json {
-        let documents = |topics: &[Holding]| topics.iter().map(Holding::document).collect::<Vec<_>>();
+        let documents = |topics: &[TopicContents]| topics.iter().map(TopicContents::document).collect::<Vec<_>>();
         return output::json(&json!({
             "topic": args.topic,
             "deleted": true,
             "events": topic.events,
             "groups": topic.groups,
-            "also_deleted": documents(&with_it),
-            "left": documents(&left),
+            "also_deleted": documents(&also_deleted),
+            "left": documents(&kept),
         }));
     }
     output::line(format_args!("deleted {}", args.topic))?;
-    with_it.iter().try_for_each(|holding| output::line(format_args!("deleted {}", holding.topic)))?;
-    match left.as_slice() {
+    also_deleted.iter().try_for_each(|contents| output::line(format_args!("deleted {}", contents.topic)))?;
+    match kept.as_slice() {
         [] => Ok(()),
-        left => output::line(format_args!("left: {}", listed(left))),
+        kept => output::line(format_args!("kept: {}", listed(kept))),
     }
 }
 
-/// Asks for the name, having said what goes and what stays.
-fn confirmed(topic: &Holding, with_it: &[Holding], left: &[Holding]) -> Result<(), Failure> {
-    let all: Vec<Holding> = std::iter::once(topic).chain(with_it).cloned().collect();
-    let mut prompt = format!("This deletes {}; positions stored in it mean nothing then.\n", listed(&all));
-    if !left.is_empty() {
-        prompt += &format!("It leaves {}.\n", listed(left));
+/// Shows what will be deleted and kept, and asks for the topic's name as confirmation.
+fn confirm_deletion(
+    topic: &TopicContents,
+    also_deleted: &[TopicContents],
+    kept: &[TopicContents],
+) -> Result<(), Failure> {
+    let all: Vec<TopicContents> = std::iter::once(topic).chain(also_deleted).cloned().collect();
+    let mut prompt = format!("This deletes {} and invalidates any saved offsets.\n", listed(&all));
+    if !kept.is_empty() {
+        prompt += &format!("It keeps {}.\n", listed(kept));
     }
     let typed = confirm::ask(&format!("{prompt}Type the name of the topic to delete it"), "--yes")?;
     if typed == topic.topic {
@@ -124,11 +128,14 @@ fn confirmed(topic: &Holding, with_it: &[Holding], left: &[Holding]) -> Result<(
     Err(Failure::failed(format!("not confirmed: {typed:?} is not the name of the topic; nothing was changed")))
 }
 
-/// The topic, and those that were made with it.
-async fn look(control: &mut Control, name: &str) -> Result<(Holding, Vec<Holding>), Failure> {
+/// Describes the topic and the companion topics that were created with it.
+async fn describe_with_companions(
+    control: &mut Control,
+    name: &str,
+) -> Result<(TopicContents, Vec<TopicContents>), Failure> {
     let status = describe(control, name).await?;
     let description = status.description.clone().unwrap_or_default();
-    let topic = Holding { topic: name.to_owned(), ..Holding::new(&status) };
+    let topic = TopicContents { topic: name.to_owned(), ..TopicContents::new(&status) };
     if description.class != TopicClass::Jobs.name() {
         return Ok((topic, Vec::new()));
     }
@@ -137,15 +144,15 @@ async fn look(control: &mut Control, name: &str) -> Result<(Holding, Vec<Holding
     let mut companions = Vec::new();
     let manifests = format!("{}.replays", name.strip_suffix(".jobs").unwrap_or(name));
     let replayed = format!("{manifests}.results");
-    // A replay makes both: one with only that name is somebody's own.
+    // A replay creates both topics. If only `X.replays` exists, it is an unrelated topic of the user's.
     let replays = all.iter().any(|topic| topic.topic == replayed).then_some([replayed, manifests]);
     let own = [description.results_topic, dead_topic(name), description.artifacts_topic];
     for companion in own.into_iter().chain(replays.into_iter().flatten()) {
         if all.iter().all(|topic| topic.topic != companion) {
             continue;
         }
-        let holding = Holding::new(&describe(control, &companion).await?);
-        companions.push(Holding { used_by: user(&all, &companion, name), ..holding });
+        let contents = TopicContents::new(&describe(control, &companion).await?);
+        companions.push(TopicContents { used_by: user(&all, &companion, name), ..contents });
     }
     Ok((topic, companions))
 }
@@ -174,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_another_jobs_topic_needs_is_known() {
+    fn finds_another_jobs_topic_that_uses_a_companion() {
         let jobs = |name: &str, results: &str| wire::TopicDescription {
             topic: name.into(),
             class: "jobs".into(),
@@ -188,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_is_told_only_when_all_leaders_have_answered() {
+    fn the_event_count_is_unknown_unless_all_leaders_respond() {
         let at = |partition| wire::PartitionStatus {
             partition,
             log_start: 5,
@@ -203,7 +210,7 @@ mod tests {
         };
         let status =
             |leaders| wire::TopicStatus { description: Some(description.clone()), leaders, ..Default::default() };
-        assert_eq!(Holding::new(&status(vec![at(0), at(1)])).text(), "a.jobs (8 events; the group g)");
-        assert_eq!(Holding::new(&status(vec![at(0)])).events, None);
+        assert_eq!(TopicContents::new(&status(vec![at(0), at(1)])).text(), "a.jobs (8 events; group g)");
+        assert_eq!(TopicContents::new(&status(vec![at(0)])).events, None);
     }
 }

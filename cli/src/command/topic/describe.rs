@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use arqon_proto::wire;
 use serde_json::{Value, json};
 
-use super::{description, retention, unworked};
+use super::{description, retention, unprocessed_jobs};
 use crate::connect::ConnectControl;
 use crate::time::format_time;
 use crate::{Failure, output};
@@ -25,39 +25,39 @@ pub struct DescribeArgs {
 /// Prints a topic, its partitions and its queues.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let request = control.request(wire::DescribeTopic { topic: args.topic });
     let status = control.client().describe_topic(request).await?.into_inner();
     let topic = status.description.clone().unwrap_or_default();
-    let is_silent = |partition: &u32| status.leaders.iter().all(|leader| leader.partition != *partition);
-    let silent: Vec<u32> = topic.partitions.iter().map(|at| at.partition).filter(is_silent).collect();
+    let is_unresponsive = |partition: &u32| status.leaders.iter().all(|leader| leader.partition != *partition);
+    let unresponsive: Vec<u32> = topic.partitions.iter().map(|at| at.partition).filter(is_unresponsive).collect();
     if args.json {
         let mut document = description(&topic);
         document["replicas_here"] = status.partitions.iter().map(partition_status).collect();
         document["leaders"] = status.leaders.iter().map(partition_status).collect();
-        document["partitions_without_answer"] = json!(silent);
+        document["partitions_without_answer"] = json!(unresponsive);
         return output::json(&document);
     }
     output::line(format_args!(
-        "{}: {}, {} copies, retention {}",
+        "{}: {}, replication factor {}, retention {}",
         topic.topic,
         topic.class,
         topic.replication,
         retention(&topic)
     ))?;
     if !topic.results_topic.is_empty() {
-        output::line(format_args!("results go to {}", topic.results_topic))?;
+        output::line(format_args!("results topic: {}", topic.results_topic))?;
     }
-    if let Some(fate) = unworked(&topic) {
-        output::line(fate)?;
+    if let Some(policy) = unprocessed_jobs(&topic) {
+        output::line(policy)?;
     }
     let rows: Vec<Vec<String>> = topic
         .partitions
         .iter()
         .map(|partition| {
-            // What only the leader knows, or else what the replica on the node asked knows.
+            // Prefer the leader's status, and fall back to the replica on the node that was queried.
             let known = |statuses: &[wire::PartitionStatus]| {
                 statuses.iter().find(|status| status.partition == partition.partition).cloned()
             };
@@ -67,7 +67,7 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
             };
             vec![
                 partition.partition.to_string(),
-                match silent.contains(&partition.partition) {
+                match unresponsive.contains(&partition.partition) {
                     true => output::UNKNOWN.to_owned(),
                     false => partition.leader_node.to_string(),
                 },
@@ -81,10 +81,10 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
         })
         .collect();
     output::table(&["PARTITION", "LEADER", "NODES", "START", "END", "BYTES", "QUEUES", "RETENTION HELD BY"], &rows)?;
-    for partition in &silent {
+    for partition in &unresponsive {
         let is_local = status.partitions.iter().any(|replica| replica.partition == *partition);
         let stale = if is_local { "; its figures are from a replica and may be stale" } else { "" };
-        output::line(format_args!("partition {partition}: no leader answers{stale}"))?;
+        output::line(format_args!("partition {partition}: no leader responded{stale}"))?;
     }
     if let Some(scheduled) = scheduled(&status.leaders) {
         output::line(scheduled)?;
@@ -97,7 +97,7 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     }
     for status in status.leaders.iter().filter(|status| status.dropped_unworked > 0) {
         output::line(format_args!(
-            "partition {}: {} jobs were dropped before anybody had worked on them",
+            "partition {}: retention dropped {} unprocessed jobs",
             status.partition, status.dropped_unworked
         ))?;
     }
@@ -105,12 +105,12 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     refusing.try_for_each(|status| output::line(&status.refuses))
 }
 
-/// How many jobs wait for their time, and for how long.
+/// The number of scheduled jobs, and when the first is due.
 fn scheduled(leaders: &[wire::PartitionStatus]) -> Option<String> {
     let waiting = || leaders.iter().filter(|status| status.scheduled > 0);
     let first_ms = waiting().map(|status| status.due_ms).min()?;
     let (count, first) = (waiting().map(|status| status.scheduled).sum::<u64>(), format_time(first_ms));
-    Some(format!("scheduled jobs: {count}, the first for {first}"))
+    Some(format!("scheduled jobs: {count}, next due at {first}"))
 }
 
 fn queues(status: &wire::PartitionStatus) -> String {
@@ -119,22 +119,26 @@ fn queues(status: &wire::PartitionStatus) -> String {
     }
     let show = |queue: &wire::QueueStatus| {
         let wire::QueueStatus { group, floor, leased, pending, .. } = queue;
-        let held = if queue.held > 0 { format!(", held for their keys {}", queue.held) } else { String::new() };
+        let held = if queue.held > 0 {
+            format!(", waiting for an earlier job with the same key {}", queue.held)
+        } else {
+            String::new()
+        };
         let paused = if queue.paused { ", paused" } else { "" };
         format!("{group}: settled to {floor}, leased {leased}, waiting {pending}{held}{paused}")
     };
     status.queues.iter().map(show).collect::<Vec<_>>().join("; ")
 }
 
-/// Who keeps old events here, and how much.
+/// The retention holds on a partition, and how much data each retains.
 fn holders(status: &wire::PartitionStatus) -> String {
     if status.holders.is_empty() {
         return "-".to_owned();
     }
     let show = |holder: &wire::RetentionHolder| {
-        let whose = format!("{} {}", holder.kind, holder.name);
-        let whose = whose.trim_end();
-        format!("{whose}: {} events from offset {} on, {} bytes", holder.records, holder.floor, holder.size)
+        let label = format!("{} {}", holder.kind, holder.name);
+        let label = label.trim_end();
+        format!("{label}: {} events from offset {}, {} bytes", holder.records, holder.floor, holder.size)
     };
     status.holders.iter().map(show).collect::<Vec<_>>().join("; ")
 }

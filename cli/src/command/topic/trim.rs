@@ -7,7 +7,7 @@ use serde_json::json;
 use wire::trim_topic_request::Before;
 
 use crate::connect::ConnectControl;
-use crate::time::{millis, parse_moment};
+use crate::time::{millis, parse_past_time};
 use crate::{Failure, change, output};
 
 /// Arguments of `arqon topic trim`.
@@ -22,7 +22,7 @@ pub struct TrimArgs {
     #[arg(long, value_name = "OFFSET", requires = "partition", conflicts_with = "before_time")]
     before: Option<u64>,
     /// Delete events older than a duration (36h) or a timestamp (2026-01-31T12:00:00Z, or Unix seconds as @1798000000)
-    #[arg(long, value_name = "TIME", value_parser = parse_moment, required_unless_present = "before")]
+    #[arg(long, value_name = "TIME", value_parser = parse_past_time, required_unless_present = "before")]
     before_time: Option<SystemTime>,
     #[command(flatten)]
     connect: ConnectControl,
@@ -31,15 +31,15 @@ pub struct TrimArgs {
     json: bool,
 }
 
-/// Drops old segments.
+/// Deletes old segments.
 ///
 /// # Errors
-/// The control plane cannot be reached or refuses.
+/// The control plane is unreachable or rejects the request.
 pub async fn trim(args: TrimArgs) -> Result<(), Failure> {
-    let since_1970 = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, millis);
+    let unix_ms = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, millis);
     let before = match (args.before, args.before_time) {
         (Some(offset), _) => Some(Before::BeforeOffset(offset)),
-        (None, time) => time.map(|time| Before::BeforeTimeMs(since_1970(time))),
+        (None, time) => time.map(|time| Before::BeforeTimeMs(unix_ms(time))),
     };
     let mut control = args.connect.control().await?;
     let request = control.request(wire::DescribeTopic { topic: args.topic.clone() });
@@ -60,7 +60,7 @@ pub async fn trim(args: TrimArgs) -> Result<(), Failure> {
         output::line(format_args!("{}/{} starts at offset {}", args.topic, at.partition, at.log_start))
     })?;
     if changed == Some(false) {
-        return change::none("only whole segments are dropped, and none ends before that point");
+        return change::unchanged("only whole segments are deleted, and none ends before that point");
     }
     Ok(())
 }

@@ -20,33 +20,33 @@ use tokio::time::sleep;
 use super::process_group::ProcessGroup;
 use super::stop::{Stop, stopped};
 
-/// Read at once, in bytes.
+/// The bytes per read.
 const READ_SIZE: usize = 16 << 10;
-/// What is told of the end of standard error, in bytes.
+/// How much of the end of standard error is included in a failure reason, in bytes.
 const TAIL_SIZE: usize = 800;
 
 /// Why a command has no result.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Failed {
-    /// What was wrong with it, in one line.
+    /// The command failed. The reason is one line.
     Command(String),
-    /// It was ended because its worker has to stop.
+    /// It was terminated because the worker is shutting down.
     Stopped,
-    /// It was ended because its job was cancelled or its lease was lost.
+    /// It was terminated because its job was cancelled or its lease was lost.
     Lost,
 }
 
 /// How the wait for a command ends.
 enum End {
     Exit(io::Result<ExitStatus>),
-    TooLong,
-    TooMuch,
+    TimedOut,
+    OutputTooLarge,
     Stopped,
     Lost,
 }
 
-/// Gives `input` to `command` and waits for its end: its standard output, or why it failed. Standard error is passed on.
-/// What the command leaves in the background is not waited for.
+/// Runs `command` with `input` on standard input, and returns its standard output. Standard error is forwarded.
+/// Background processes that the command leaves behind are not waited for.
 pub(super) async fn run(
     mut command: Command,
     input: &[u8],
@@ -71,36 +71,36 @@ pub(super) async fn run(
     let end = tokio::select! {
         biased;
         status = child.wait() => End::Exit(status),
-        () = printed.read() => End::TooMuch,
+        () = printed.read() => End::OutputTooLarge,
         never = feed => match never {},
-        () = sleep(limit) => End::TooLong,
+        () = sleep(limit) => End::TimedOut,
         () = stopped(stop, Stop::End) => End::Stopped,
         () = lost => End::Lost,
     };
     printed.read_rest();
     let output = std::mem::take(&mut printed.output);
-    let said = last_lines(&printed.tail);
-    printed.leave();
+    let stderr_tail = last_lines(&printed.tail);
+    printed.detach();
     if let End::Exit(_) = end {
         group.release();
     } else {
         group.end(child, stopped(stop, Stop::Kill)).await;
     }
-    let too_much = || {
+    let too_large = || {
         let (limit, advice) = (limits::PAYLOAD_SIZE_MAX, "store large output as an artifact (arqon artifact put)");
         format!("the command printed more than {limit} bytes, the limit of a payload; {advice}")
     };
     let problem = match end {
         End::Stopped => return Err(Failed::Stopped),
         End::Lost => return Err(Failed::Lost),
-        End::TooLong => format!("the command took longer than {} s", limit.as_secs_f64()),
-        End::TooMuch => too_much(),
-        End::Exit(_) if output.len() > limits::PAYLOAD_SIZE_MAX => too_much(),
+        End::TimedOut => format!("the command took longer than {} s", limit.as_secs_f64()),
+        End::OutputTooLarge => too_large(),
+        End::Exit(_) if output.len() > limits::PAYLOAD_SIZE_MAX => too_large(),
         End::Exit(Ok(status)) if status.success() => return Ok(output),
         End::Exit(Ok(status)) => describe(status),
         End::Exit(Err(error)) => format!("the command: {error}"),
     };
-    Err(Failed::Command(if said.is_empty() { problem } else { format!("{problem}: {said}") }))
+    Err(Failed::Command(if stderr_tail.is_empty() { problem } else { format!("{problem}: {stderr_tail}") }))
 }
 
 /// What a command has printed so far.
@@ -113,7 +113,7 @@ struct Printed {
 }
 
 impl Printed {
-    /// Reads until the output is too long, or else for ever: the end of the command counts, not that of its pipes.
+    /// Returns only if the output is too large. The command's exit ends the wait, not the closing of its pipes.
     async fn read(&mut self) {
         let (mut out, mut err) = (vec![0; READ_SIZE], vec![0; READ_SIZE]);
         let (mut out_is_open, mut err_is_open) = (true, true);
@@ -127,21 +127,21 @@ impl Printed {
                 count = self.stderr.read(&mut err), if err_is_open => {
                     let count = count.unwrap_or(0);
                     err_is_open = count > 0;
-                    pass_on(&mut self.tail, &err[..count]);
+                    forward_stderr(&mut self.tail, &err[..count]);
                 }
                 else => std::future::pending().await,
             }
         }
     }
 
-    /// Reads what lies in the pipes now, and nothing that is written after the end of the command.
+    /// Reads what is buffered in the pipes now, but nothing that is written after the command exited.
     fn read_rest(&mut self) {
         self.output.extend(read_now(&self.stdout));
-        pass_on(&mut self.tail, &read_now(&self.stderr));
+        forward_stderr(&mut self.tail, &read_now(&self.stderr));
     }
 
-    /// Whoever still has the pipes, in the background, may go on writing.
-    fn leave(self) {
+    /// Keeps draining the pipes, so that background processes that hold them can go on writing.
+    fn detach(self) {
         async fn read_all(mut pipe: impl AsyncRead + Unpin, mut with: impl FnMut(&[u8])) {
             let mut bytes = vec![0; READ_SIZE];
             while let Ok(count @ 1..) = pipe.read(&mut bytes).await {
@@ -149,7 +149,7 @@ impl Printed {
             }
         }
         tokio::spawn(read_all(self.stdout, |_| {}));
-        tokio::spawn(read_all(self.stderr, |bytes| pass_on(&mut Vec::new(), bytes)));
+        tokio::spawn(read_all(self.stderr, |bytes| forward_stderr(&mut Vec::new(), bytes)));
     }
 }
 
@@ -168,14 +168,14 @@ fn read_now(pipe: &impl AsFd) -> Vec<u8> {
     bytes
 }
 
-fn pass_on(tail: &mut Vec<u8>, bytes: &[u8]) {
-    // Nobody may be there to read it.
+fn forward_stderr(tail: &mut Vec<u8>, bytes: &[u8]) {
+    // Standard error may be closed.
     let _ = io::stderr().write_all(bytes);
     tail.extend(bytes);
     tail.drain(..tail.len().saturating_sub(TAIL_SIZE));
 }
 
-/// The end of what a command said, in one line.
+/// The end of the command's standard error, as one line.
 fn last_lines(tail: &[u8]) -> String {
     let text = String::from_utf8_lossy(tail);
     let lines = text.lines().map(|line| line.trim().replace(char::is_control, " "));
@@ -198,7 +198,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     async fn sh_until(script: &str, limit: Duration, stop: &watch::Sender<Stop>) -> Result<String, Failed> {
         let mut command = Command::new("sh");
@@ -208,7 +208,7 @@ mod tests {
     }
 
     async fn sh(script: &str) -> Result<String, Failed> {
-        sh_until(script, PATIENCE, &watch::Sender::new(Stop::No)).await
+        sh_until(script, TIMEOUT, &watch::Sender::new(Stop::No)).await
     }
 
     async fn problem(script: &str) -> String {
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_command_prints_is_its_result_and_what_it_complains_of_its_reason() {
+    async fn stdout_is_the_result_and_stderr_is_the_failure_reason() {
         assert_eq!(sh("tr a-z A-Z").await.unwrap(), "JOB");
         assert_eq!(sh("exit 0").await.unwrap(), "");
         let failed = problem("echo out; echo no such colour >&2; echo ' giving up ' >&2; exit 3").await;
@@ -234,7 +234,7 @@ mod tests {
         Pid::from_raw(std::fs::read_to_string(file).ok()?.trim().parse().ok()?)
     }
 
-    /// A zombie, until whoever adopts it looks, does nothing any more.
+    /// Whether a process is running. A zombie that has not been reaped yet is not.
     fn runs(pid: Pid) -> bool {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
         stat.is_ok_and(|stat| !stat.contains(") Z "))
@@ -246,15 +246,15 @@ mod tests {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(PATIENCE, held).await.expect("it becomes so");
+        timeout(TIMEOUT, held).await.expect("the condition becomes true");
     }
 
-    /// Were it waited for, this would take an hour; were it read to its end, it would never be over.
+    /// Waiting for the first background process would take an hour, and the output of the second never ends.
     #[tokio::test]
-    async fn what_goes_on_in_the_background_is_not_waited_for() {
+    async fn background_processes_are_not_waited_for() {
         let shown = sh("sleep 3600 & echo $!").await.unwrap();
         let agent = Pid::from_raw(shown.trim().parse().unwrap()).unwrap();
-        test_kill_process(agent).expect("the agent goes on");
+        test_kill_process(agent).expect("the background process keeps running");
         kill_process(agent, Signal::KILL).unwrap();
         let shown = sh("echo $$; (while echo more; do sleep 0.001; done) & exit 0").await.unwrap();
         let group = Pid::from_raw(shown.lines().next().unwrap().parse().unwrap()).unwrap();
@@ -262,19 +262,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_that_takes_too_long_ends_with_all_that_it_started_and_may_clean_up() {
+    async fn a_timeout_terminates_the_command_and_its_children_gracefully() {
         let folder = tempfile::tempdir().unwrap();
         let [child, cleaned] = ["child", "cleaned"].map(|name| folder.path().join(name));
         let clean = format!("trap 'sleep 0.1; touch {}; exit' TERM", cleaned.display());
-        // The shell itself ends at once; its child takes its time.
+        // The shell exits immediately; its child needs time to clean up.
         let script = format!("sh -c \"{clean}; echo \\$\\$ > {}; while :; do sleep 0.01; done\"; :", child.display());
-        let given_up = sh_until(&script, Duration::from_secs(2), &watch::Sender::new(Stop::No)).await;
-        assert_eq!(given_up, Err(Failed::Command("the command took longer than 2 s".to_owned())));
-        assert!(cleaned.exists() && !runs(pid_in(&child).unwrap()), "it is over when the job is given back");
+        let timed_out = sh_until(&script, Duration::from_secs(2), &watch::Sender::new(Stop::No)).await;
+        assert_eq!(timed_out, Err(Failed::Command("the command took longer than 2 s".to_owned())));
+        assert!(cleaned.exists() && !runs(pid_in(&child).unwrap()), "the child has exited before the job is requeued");
     }
 
     #[tokio::test]
-    async fn a_stop_ends_commands_and_a_second_one_kills_those_that_do_not_want_to() {
+    async fn a_second_stop_kills_commands_that_ignore_sigterm() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("pid");
         let script = format!("trap '' TERM; sleep 3600 & echo $! > {}; wait", file.display());
@@ -284,7 +284,7 @@ mod tests {
             stop.send_replace(Stop::End);
             stop.send_replace(Stop::Kill);
         };
-        let (ended, ()) = tokio::join!(sh_until(&script, PATIENCE, &stop), stopping);
+        let (ended, ()) = tokio::join!(sh_until(&script, TIMEOUT, &stop), stopping);
         assert_eq!(ended, Err(Failed::Stopped));
         eventually(|| !runs(pid_in(&file).unwrap())).await;
     }

@@ -7,40 +7,40 @@ use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use tokio::process::Child;
 use tokio::time::sleep;
 
-/// What is left of a group so long after it was asked to end is killed.
+/// The time between SIGTERM and SIGKILL.
 const KILL_AFTER: Duration = Duration::from_secs(5);
-/// Nobody tells when the last process of a group is gone.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// There is no notification when the last process of a group exits, so this is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Killed when dropped.
 pub(super) struct ProcessGroup(Option<Pid>);
 
 impl ProcessGroup {
-    /// The one that `child` leads.
+    /// The process group that `child` leads.
     pub(super) fn of(child: &Child) -> Self {
         Self(child.id().and_then(|id| Pid::from_raw(id.cast_signed())))
     }
 
-    /// Its leader has ended; what that has left in the background may go on.
+    /// Lets the remaining background processes keep running, after the leader has exited.
     pub(super) fn release(mut self) {
         self.0 = None;
     }
 
-    /// Asks all of it to end, and kills what has not done so after [`KILL_AFTER`] or when `hurry` comes.
-    pub(super) async fn end(mut self, mut child: Child, hurry: impl Future<Output = ()>) {
+    /// Sends SIGTERM to the group, and SIGKILL after [`KILL_AFTER`] or as soon as `kill_now` completes.
+    pub(super) async fn end(mut self, mut child: Child, kill_now: impl Future<Output = ()>) {
         let Some(group) = self.0 else { return };
-        // It may have ended.
+        // The group may already be gone.
         let _ = kill_process_group(group, Signal::TERM);
         let gone = async {
             let _ = child.wait().await;
             while is_running(group) {
-                sleep(LOOK_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         tokio::select! {
             () = gone => self.0 = None,
             () = sleep(KILL_AFTER) => {}
-            () = hurry => {}
+            () = kill_now => {}
         }
     }
 }
@@ -53,15 +53,15 @@ impl Drop for ProcessGroup {
     }
 }
 
-/// Whether a process of `group` does anything. One that has ended stays in the group until it is waited for, which may
-/// be never where the first process of a container is no init.
+/// Whether `group` has a process that is not a zombie. A zombie stays in its group until it is reaped, which may be
+/// never if a container's first process is not an init.
 fn is_running(group: Pid) -> bool {
     if test_kill_process_group(group).is_err() {
         return false;
     }
     let Ok(processes) = fs::read_dir("/proc") else { return true };
     let is_member = |stat: &str| {
-        // PID (NAME) STATE PARENT GROUP, and the name may have anything in it.
+        // The format is PID (NAME) STATE PARENT GROUP, and NAME may contain any character.
         let mut fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields).split(' ');
         let (state, id) = (fields.next(), fields.nth(1).and_then(|id| id.parse().ok()));
         id == Some(group.as_raw_nonzero().get()) && state != Some("Z")

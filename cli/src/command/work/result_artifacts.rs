@@ -10,16 +10,16 @@ use tokio::process::Command;
 use crate::Failure;
 use crate::command::artifact::parse_name;
 
-/// Has the path of a file with one name a line.
+/// The environment variable with the path of a file that has one artifact name per line.
 const VARIABLE: &str = "ARQON_RESULT_ARTIFACTS";
 
-/// The file of one command, which goes when this is dropped.
+/// The file for one command. It is deleted on drop.
 pub(super) struct ResultArtifacts(Option<NamedTempFile>);
 
 impl ResultArtifacts {
-    /// Tells `command` of a new file.
-    pub(super) fn offer(command: &mut Command) -> Self {
-        // Most commands put nothing, and work as well where no file can be written.
+    /// Creates a file, and passes its path to `command`.
+    pub(super) fn create_for(command: &mut Command) -> Self {
+        // Most commands upload nothing, so they can run even if the file cannot be created.
         let file = tempfile::Builder::new().prefix("arqon-result-").tempfile();
         let file = file.inspect_err(|error| tracing::debug!(%error, "no file for {VARIABLE}")).ok();
         match &file {
@@ -29,8 +29,8 @@ impl ResultArtifacts {
         Self(file)
     }
 
-    /// Names in `result` what the command has written there.
-    pub(super) fn name_in(&self, result: NewEvent) -> Result<NewEvent, String> {
+    /// Adds the artifacts that the command listed in the file to `result`.
+    pub(super) fn attach_to(&self, result: NewEvent) -> Result<NewEvent, String> {
         let Some(file) = &self.0 else { return Ok(result) };
         let text = fs::read_to_string(file.path()).map_err(|error| format!("{VARIABLE}: {error}"))?;
         let mut artifacts: Vec<Artifact> = Vec::new();
@@ -44,18 +44,18 @@ impl ResultArtifacts {
     }
 }
 
-/// Has the result of the job name `artifact`, where this program runs for one.
+/// Adds `artifact` to the job's result, if this process is running under `arqon work`.
 ///
 /// # Errors
 /// The file cannot be written.
 pub(in crate::command) fn add_to_result(artifact: &Artifact) -> Result<(), Failure> {
     let Some(path) = std::env::var_os(VARIABLE).filter(|path| !path.is_empty()) else { return Ok(()) };
     let written = OpenOptions::new().append(true).open(path).and_then(|mut file| {
-        // In one piece, since others may write at the same time.
+        // Use a single write, because other processes may append concurrently.
         file.write_all(format!("{artifact}\n").as_bytes())
     });
     match written {
-        // The job has ended, and this goes on in the background.
+        // The job has finished, and this is a leftover background process.
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         written => written.map_err(|error| Failure::failed(error).at(VARIABLE)),
     }

@@ -8,25 +8,25 @@ use tokio::sync::watch;
 use crate::Failure;
 use crate::signals::StopSignals;
 
-/// What running commands hear of a stop.
+/// The stage of a shutdown, as seen by running commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
 pub(super) enum Stop {
-    /// Nothing: they may end by themselves.
+    /// They may run to completion.
     No,
-    /// They are asked to end.
+    /// They receive SIGTERM.
     End,
-    /// They are killed.
+    /// They receive SIGKILL.
     Kill,
 }
 
-/// Returns when running commands are to hear `least`, or more.
+/// Waits until the shutdown has reached at least the stage `least`.
 pub(super) async fn stopped(stop: &mut watch::Receiver<Stop>, least: Stop) {
-    // Without its sender the process is about to end as well.
+    // If the sender is gone, the process is about to exit anyway.
     let _ = stop.wait_for(|stop| *stop >= least).await;
 }
 
-/// The signals that stop every command, and those that come with a terminal: a worker that ended of these at once would
-/// leave its running commands behind.
+/// SIGINT and SIGTERM, and also the terminal's SIGHUP and SIGQUIT: exiting immediately on those would orphan the
+/// running commands.
 pub(super) struct Signals {
     usual: StopSignals,
     hangup: Option<Signal>,
@@ -55,7 +55,7 @@ async fn next(signal: &mut Option<Signal>) {
     }
 }
 
-/// Whether this process was started to outlive the signal, as with `nohup`.
+/// Whether this process was started with the signal ignored, as by `nohup`.
 fn is_ignored(kind: SignalKind) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());

@@ -1,0 +1,114 @@
+//! The results of published jobs, in input order.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use arqon_sdk::{Client, Error, JobOutcome, Receipt};
+use serde_json::{Value, json};
+use tokio::task::{JoinError, JoinHandle};
+use tokio::time::timeout;
+
+use super::receipt_document;
+use crate::command::consume::{event_document, printable};
+use crate::{Failure, output};
+
+/// The outcome of waiting for one job. `None` means that the wait timed out.
+pub(super) type Finished = Result<Result<Option<JobOutcome>, Error>, JoinError>;
+
+struct Waiting {
+    number: u64,
+    receipt: Receipt,
+    outcome: JoinHandle<Result<Option<JobOutcome>, Error>>,
+}
+
+/// Waits for results.
+pub(super) struct PendingResults {
+    client: Client,
+    wait_timeout: Option<Duration>,
+    json: bool,
+    waiting: VecDeque<Waiting>,
+    ended_count: u64,
+    failed_count: u64,
+    /// The error of the first job that failed.
+    problem: Option<String>,
+}
+
+impl PendingResults {
+    pub(super) fn new(client: Client, wait_timeout: Option<Duration>, json: bool) -> Self {
+        Self { client, wait_timeout, json, waiting: VecDeque::new(), ended_count: 0, failed_count: 0, problem: None }
+    }
+
+    /// Starts waiting for the result of the job from line `number`.
+    pub(super) fn add(&mut self, number: u64, receipt: Receipt) {
+        let (job, wait_timeout) = (self.client.job(&receipt), self.wait_timeout);
+        let outcome = tokio::spawn(async move {
+            match wait_timeout {
+                Some(wait_timeout) => timeout(wait_timeout, job.result()).await.ok().transpose(),
+                None => job.result().await.map(Some),
+            }
+        });
+        self.waiting.push_back(Waiting { number, receipt, outcome });
+    }
+
+    /// Waits for the outcome of the oldest job. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Finished {
+        match self.waiting.front_mut() {
+            Some(waiting) => (&mut waiting.outcome).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Prints what [`PendingResults::next`] returned.
+    pub(super) fn report(&mut self, ended: Finished) -> Result<(), Failure> {
+        let Some(Waiting { number, receipt, .. }) = self.waiting.pop_front() else { return Ok(()) };
+        let outcome = ended.map_err(Failure::failed)?;
+        self.ended_count += 1;
+        let result = outcome.as_ref().ok().and_then(Option::as_ref).and_then(JobOutcome::result);
+        let (state, problem) = match &outcome {
+            Ok(Some(JobOutcome::Result(result))) => ("done", result.job_error()),
+            Ok(Some(JobOutcome::Settled)) => ("done", None),
+            Ok(Some(JobOutcome::Gone)) => ("gone", Some("the job is no longer retained".to_owned())),
+            Ok(None) => ("unfinished", Some("timed out waiting for the result; the job keeps running".to_owned())),
+            Err(error) => ("unknown", Some(error.to_string())),
+        };
+        if problem.is_some() {
+            self.failed_count += 1;
+        }
+        if self.json {
+            let mut document = receipt_document(number, &receipt);
+            document["state"] = json!(state);
+            document["outcome"] = json!(result.map(|result| result.outcome().as_str()));
+            document["error"] = json!(problem);
+            document["result"] = result.map_or(Value::Null, event_document);
+            output::json(&document)?;
+        } else {
+            // One line per job, so that the output lines up with the input.
+            let text = result.map_or_else(String::new, |result| printable(&result.payload).1);
+            output::line(text.strip_suffix('\n').unwrap_or(&text))?;
+        }
+        let location = || format!("line {number}, {}/{}/{}", receipt.topic, receipt.partition, receipt.offset);
+        self.problem = self.problem.take().or_else(|| problem.map(|problem| format!("{}: {problem}", location())));
+        Ok(())
+    }
+
+    /// Waits until at most `remaining` results are outstanding.
+    pub(super) async fn drain(&mut self, remaining: usize) -> Result<(), Failure> {
+        while self.waiting.len() > remaining {
+            let ended = self.next().await;
+            self.report(ended)?;
+        }
+        Ok(())
+    }
+
+    /// # Errors
+    /// Not all jobs have succeeded.
+    pub(super) fn check_succeeded(&self) -> Result<(), Failure> {
+        let Some(problem) = &self.problem else { return Ok(()) };
+        let (failed, all) = (self.failed_count, self.ended_count);
+        Err(Failure::failed(if all == 1 {
+            problem.clone()
+        } else {
+            format!("{failed} of {all} jobs did not succeed: {problem}")
+        }))
+    }
+}

@@ -1,0 +1,60 @@
+//! `arqon trace --operator`: prints the results of an operator.
+
+use std::ops::ControlFlow;
+use std::time::UNIX_EPOCH;
+
+use arqon_admin::trace::{Event, OperatorQuery, operator_results};
+use arqon_proto::Outcome;
+use serde_json::json;
+
+use super::{TraceArgs, render};
+use crate::time::millis;
+use crate::{Failure, output};
+
+/// Prints the results of an operator, oldest first in each partition.
+///
+/// # Errors
+/// A topic cannot be read.
+pub(super) async fn list(args: &TraceArgs) -> Result<(), Failure> {
+    let operator = args.operator.as_deref().unwrap_or_default();
+    let since_ms = args.since.and_then(|since| since.duration_since(UNIX_EPOCH).ok()).map(millis);
+    let query = OperatorQuery { operator: operator.to_owned(), since_ms, limit: args.limit };
+    let client = args.connect.client().await?;
+    let mut control = args.connect.control().await?;
+    let mut printed = Ok(());
+    let visit = |event: Event| {
+        printed = print(&event, args.json);
+        if printed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    };
+    let count = operator_results(&client, &mut control, &query, visit).await?;
+    printed?;
+    if count == args.limit {
+        eprintln!("arqon: stopped after {count} results; raise --limit to see more");
+    } else if count == 0 {
+        eprintln!("arqon: no results of operator {operator:?} were found; `arqon operator list` shows the operators");
+    }
+    Ok(())
+}
+
+fn print(event: &Event, json: bool) -> Result<(), Failure> {
+    let cause = event.cause.clone().unwrap_or_default();
+    let (position, cause_position) =
+        (event.position.to_string(), event.cause_position().map(|position| position.to_string()));
+    if json {
+        return output::json(&json!({
+            "event": position,
+            "time_ms": event.time_ms,
+            "cause": cause_position,
+            "operator_id": cause.operator_id,
+            "operator_version": cause.operator_version,
+            "attempt": cause.attempt,
+            "outcome": event.outcome.map(Outcome::as_str),
+        }));
+    }
+    let failure = event.failure().map(|outcome| format!("  {outcome}")).unwrap_or_default();
+    output::line(format!(
+        "{position}  {}  {}{failure}",
+        cause_position.unwrap_or_default(),
+        render::producer_name(&cause)
+    ))
+}

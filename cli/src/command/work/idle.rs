@@ -1,0 +1,91 @@
+//! `--until-empty`: detects that no more jobs are currently pending.
+
+use std::time::Duration;
+
+use arqon_proto::wire;
+use arqon_sdk::{Client, From, Job};
+use tokio::time::{Instant, sleep_until};
+
+use super::WorkArgs;
+use crate::Failure;
+
+/// The queue counts as empty after this long without a job.
+const IDLE_TIME: Duration = Duration::from_secs(2);
+/// Servers that take longer than this to respond may have jobs that they could not deliver.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// How often to print what the worker is waiting for.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Tracks when the queue counts as empty, unless a job arrives first.
+pub(super) struct IdleTimer {
+    at: Instant,
+    /// When the worker last printed what it is waiting for.
+    reported_at: Option<Instant>,
+}
+
+impl IdleTimer {
+    pub(super) fn new() -> Self {
+        Self { at: Instant::now() + IDLE_TIME, reported_at: None }
+    }
+
+    /// Restarts the timer after an attempt. `retry_in` is the delay before the job's retry, if there is one.
+    pub(super) fn ended(&mut self, retry_in: Option<Duration>) {
+        self.at = self.at.max(Instant::now() + retry_in.unwrap_or_default() + IDLE_TIME);
+    }
+
+    /// Waits for the timer, then returns whether the queue is empty. It is not if more jobs may arrive or the cluster
+    /// is unavailable.
+    pub(super) async fn wait_empty(&mut self, client: &Client, args: &WorkArgs, partition_count: u32) -> bool {
+        sleep_until(self.at).await;
+        let started = Instant::now();
+        for partition in 0..partition_count {
+            if client.list_offsets(&args.topic, partition, From::Latest).await.is_err() {
+                return false;
+            }
+        }
+        if started.elapsed() >= RESPONSE_TIME_MAX {
+            return false;
+        }
+        let remaining = match remaining(args, partition_count).await {
+            Ok(remaining) => remaining,
+            Err(failure) => {
+                eprintln!("arqon: not waiting for jobs that other workers may have leased: {failure}");
+                return true;
+            }
+        };
+        if let Some(remaining) = &remaining
+            && self.reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL)
+        {
+            eprintln!("arqon: waiting for {remaining}");
+            self.reported_at = Some(Instant::now());
+        }
+        remaining.is_none()
+    }
+}
+
+/// Describes the jobs that may still be delivered to this worker, according to the partition leaders.
+async fn remaining(args: &WorkArgs, partition_count: u32) -> Result<Option<String>, Failure> {
+    let mut control = args.connect.control().await?;
+    let request = control.request(wire::DescribeTopic { topic: args.topic.clone() });
+    let leaders = control.client().describe_topic(request).await?.into_inner().leaders;
+    if leaders.len() < partition_count as usize {
+        return Ok(Some("a partition without a leader".to_owned()));
+    }
+    let queues = leaders.iter().flat_map(|leader| &leader.queues);
+    let queues = queues.filter(|queue| queue.group == args.group && !queue.paused);
+    let (leased, pending) =
+        queues.fold((0, 0), |(leased, pending), queue| (leased + queue.leased, pending + queue.pending));
+    Ok(match (leased, pending) {
+        (0, 0) => None,
+        (0, pending) => Some(format!("{pending} jobs awaiting a retry")),
+        (leased, 0) => Some(format!("{leased} jobs leased to other workers")),
+        (leased, pending) => Some(format!("{leased} jobs leased to other workers and {pending} awaiting a retry")),
+    })
+}
+
+/// The longest delay before a job that failed in this attempt is retried.
+pub(super) fn retry_delay_max(attempt: u32, retry_delay: Option<Duration>) -> Duration {
+    // The delay sent to the broker has random jitter, so allow for that.
+    retry_delay.unwrap_or_else(|| Job::pause_after(attempt) * 3 / 2)
+}

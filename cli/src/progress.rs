@@ -1,0 +1,44 @@
+//! Shows the progress and warnings of `arqon_admin` operations on standard error.
+
+use std::io::IsTerminal;
+use std::sync::{Mutex, PoisonError};
+
+use arqon_admin::Progress;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+
+/// Prints warnings, and ignores other progress.
+pub(crate) fn warn(progress: Progress) {
+    if let Progress::Warning(warning) = progress {
+        eprintln!("arqon: warning: {warning}");
+    }
+}
+
+/// Shows one progress bar for each phase of an operation, and prints its warnings.
+pub(crate) struct Bars(Mutex<ProgressBar>);
+
+impl Bars {
+    pub(crate) fn new() -> Self {
+        Self(Mutex::new(ProgressBar::hidden()))
+    }
+
+    pub(crate) fn show(&self, progress: Progress) {
+        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match progress {
+            Progress::Verifying { bytes } => *current = bar(bytes, "bytes verified"),
+            Progress::Copying { events } => *current = bar(events, "events"),
+            Progress::Advanced(count) => current.inc(count),
+            Progress::PhaseFinished => current.finish_and_clear(),
+            Progress::Warning(_) | Progress::RewritingSegment(_) => warn(progress),
+        }
+    }
+}
+
+/// A progress bar on standard error, which is hidden unless that is a terminal.
+pub(crate) fn bar(length: u64, unit: &str) -> ProgressBar {
+    let is_terminal = std::io::stderr().is_terminal();
+    let target = if is_terminal { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
+    let bar = ProgressBar::with_draw_target(Some(length), target);
+    let style = ProgressStyle::with_template(&format!("{{elapsed_precise}} [{{bar:40}}] {{pos}}/{{len}} {unit}"));
+    bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> "));
+    bar
+}

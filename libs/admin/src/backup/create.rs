@@ -1,0 +1,203 @@
+//! Copies a topic into a backup directory.
+//!
+//! A segment is added to the manifest only once its contents and file name are durable. Running a backup again
+//! therefore resumes an interrupted one, or extends a finished one with newer events.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use arqon_proto::TopicClass;
+use arqon_sdk::Client;
+use tokio::task::block_in_place;
+
+use super::existing::{self, Damaged, Verification, sync_dir};
+use super::manifest::{Manifest, Partition, partition_dir_name};
+use super::segment::Writer;
+use super::topic::TopicClient;
+use crate::{Error, Progress, ProgressFn};
+
+/// What to back up, and where.
+#[derive(Clone, Debug)]
+pub struct BackupOptions {
+    /// The name of the topic.
+    pub topic: String,
+    /// The backup directory. It is created if missing; an existing backup of the topic is continued.
+    pub dir: PathBuf,
+    /// The size, in bytes, at which a partition's next file is started.
+    pub segment_size: u64,
+}
+
+/// The contents of the directory after a backup.
+#[derive(Clone, Debug)]
+pub struct BackupReport {
+    /// The number of events, including those of earlier runs.
+    pub events: u64,
+    /// The total size of the segments.
+    pub bytes: u64,
+    /// The number of segments that this run did not touch.
+    pub segments_kept: usize,
+    /// The number of segments that this run wrote.
+    pub segments_written: usize,
+    /// The files that were damaged or missing and have been rewritten, relative to the directory.
+    pub damaged_files: Vec<String>,
+    /// The partitions, as listed in the manifest.
+    pub partitions: Vec<Partition>,
+}
+
+/// Copies the events that are committed when it starts and are not yet in the directory.
+///
+/// # Errors
+/// The directory holds another backup or cannot be written, or the topic cannot be read.
+pub async fn backup(client: &Client, options: &BackupOptions, progress: ProgressFn<'_>) -> Result<BackupReport, Error> {
+    let dir = options.dir.as_path();
+    let topic = client.describe_topic(&options.topic).await?;
+    let welcome = client.welcome().await?;
+    let _lock = existing::lock(dir)?;
+    let mut manifest = existing::open(dir, &topic, &welcome)?;
+    manifest.update(&topic, &welcome);
+    let source = TopicClient::new(client, &topic);
+    let mut spans = Vec::new();
+    for partition in &manifest.partitions {
+        let start = source.start(partition.partition).await?;
+        let end = source.end(partition.partition).await?;
+        spans.push((start, end.max(start)));
+    }
+
+    // Verify the whole existing backup before changing anything.
+    progress(Progress::Verifying { bytes: manifest.bytes() });
+    let (mut damaged, mut missing) = (Vec::new(), 0);
+    for (partition, &(start, end)) in manifest.partitions.iter().zip(&spans) {
+        let mut found = block_in_place(|| {
+            Verification::verify_partition(dir, partition, |size| progress(Progress::Advanced(size)))
+        });
+        found.check(&source, partition, (start, end)).await?;
+        missing += end - partition.end_offset().unwrap_or(start);
+        missing += found.damaged.iter().map(|damaged| damaged.segment.records()).sum::<u64>();
+        damaged.append(&mut found.damaged);
+    }
+    progress(Progress::PhaseFinished);
+    for partition in &manifest.partitions {
+        existing::remove_leftovers(dir, partition)?;
+    }
+    damaged.iter().for_each(|damaged| progress(Progress::RewritingSegment(damaged.problem.clone())));
+
+    // From here on, the manifest identifies this topic and the current state of its partitions.
+    manifest.identify(&topic);
+    for (partition, &span) in (0..).zip(&spans).filter(|_| topic.class == TopicClass::Jobs.name()) {
+        match source.cancelled(partition, span).await? {
+            Some(offsets) => manifest.add_cancelled(partition, offsets),
+            None => progress(Progress::Warning(format!(
+                "the server of {} is too old to list cancelled jobs, so a restore would run them; back up again \
+                 after the upgrade",
+                source.location(partition)
+            ))),
+        }
+    }
+    manifest.store(dir)?;
+    progress(Progress::Copying { events: missing });
+    let mut run = Run { source, dir, segment_size: options.segment_size, manifest, written: BTreeSet::new(), progress };
+    for damaged in &damaged {
+        run.rewrite_segment(damaged).await?;
+    }
+    for (partition, (_, end)) in (0..).zip(spans) {
+        run.extend_partition(partition, end).await?;
+    }
+    run.manifest.finished = true;
+    run.manifest.store(dir)?;
+    progress(Progress::PhaseFinished);
+    Ok(BackupReport {
+        events: run.manifest.records(),
+        bytes: run.manifest.bytes(),
+        segments_kept: run.manifest.segments().count() - run.written.len(),
+        segments_written: run.written.len(),
+        damaged_files: damaged.into_iter().map(|damaged| damaged.segment.file).collect(),
+        partitions: run.manifest.partitions,
+    })
+}
+
+/// The state of one backup run.
+struct Run<'a> {
+    source: TopicClient<'a>,
+    dir: &'a Path,
+    segment_size: u64,
+    manifest: Manifest,
+    /// The partition and first offset of each segment that this run wrote.
+    written: BTreeSet<(u32, u64)>,
+    progress: ProgressFn<'a>,
+}
+
+impl Run<'_> {
+    /// Replaces a damaged segment with a fresh copy from the topic.
+    async fn rewrite_segment(&mut self, damaged: &Damaged) -> Result<(), Error> {
+        let (partition, end) = (damaged.partition, damaged.segment.end_offset);
+        self.create_partition_dir(partition)?;
+        let writer = Writer::create(self.dir, partition, damaged.segment.first_offset)?;
+        // Write one file regardless of its size, so that the manifest never has a gap.
+        let writer = self.copy(partition, writer, end, u64::MAX).await?;
+        if !writer.matches(&damaged.segment) {
+            let problem =
+                format!("the events before offset {end} differ from those that were backed up ({})", damaged.problem);
+            let advice = "this is a different topic with the same name; choose another directory with --out";
+            return Err(Error::failed(format!("{problem}: {advice}")).at(self.source.location(partition)));
+        }
+        self.commit_segment(partition, writer)
+    }
+
+    /// Copies one partition from the end of the backup up to offset `end`.
+    async fn extend_partition(&mut self, partition: u32, end: u64) -> Result<(), Error> {
+        let last = self.manifest.partitions[partition as usize].segments.last().cloned();
+        let start = match &last {
+            Some(last) => last.end_offset,
+            // Retention may have dropped events while other partitions were copied.
+            None => self.source.start(partition).await?,
+        };
+        if start >= end {
+            return Ok(());
+        }
+        self.create_partition_dir(partition)?;
+        let writer = match &last {
+            Some(last) if last.bytes < self.segment_size => {
+                block_in_place(|| Writer::extend(self.dir, partition, last))?
+            }
+            _ => Writer::create(self.dir, partition, start)?,
+        };
+        let writer = self.copy(partition, writer, end, self.segment_size).await?;
+        self.commit_segment(partition, writer)
+    }
+
+    /// Copies up to offset `end`, committing each segment as it fills. Returns the last writer, which is not committed.
+    async fn copy(&mut self, partition: u32, mut writer: Writer, end: u64, segment_size: u64) -> Result<Writer, Error> {
+        let location = self.source.location(partition);
+        while writer.end_offset() < end {
+            let offset = writer.end_offset();
+            let batches = self.source.fetch(partition, offset, 0).await?;
+            if batches.is_empty() {
+                return Err(Error::failed(format!("{location} returned no events at offset {offset}, before its end")));
+            }
+            for batch in batches.iter().take_while(|batch| batch.header.base_offset.0 < end) {
+                if writer.bytes() >= segment_size {
+                    let next = Writer::create(self.dir, partition, writer.end_offset())?;
+                    self.commit_segment(partition, std::mem::replace(&mut writer, next))?;
+                }
+                writer.add(batch).map_err(|error| error.at(&location))?;
+                (self.progress)(Progress::Advanced(u64::from(batch.header.record_count)));
+            }
+        }
+        Ok(writer)
+    }
+
+    /// Makes a segment durable, and only then lists it in the manifest.
+    fn commit_segment(&mut self, partition: u32, writer: Writer) -> Result<(), Error> {
+        let segment = block_in_place(|| writer.finish())?;
+        self.written.insert((partition, segment.first_offset));
+        self.manifest.add_segment(partition, segment);
+        block_in_place(|| self.manifest.store(self.dir))
+    }
+
+    fn create_partition_dir(&self, partition: u32) -> Result<(), Error> {
+        let folder = self.dir.join(partition_dir_name(partition));
+        let created = fs::create_dir_all(&folder).and_then(|()| sync_dir(self.dir));
+        created.map_err(|error| Error::failed(error).at(folder.display()))
+    }
+}

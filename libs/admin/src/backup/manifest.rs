@@ -1,0 +1,439 @@
+//! The on-disk layout of a backup.
+//!
+//! ```text
+//!   DIR/manifest.json                           lists the complete segments; replaced after each one
+//!   DIR/partition-0/00000000000000000000.seg    data batches of partition 0 as on the wire, back to back
+//!                  /00000000000000120000.seg    those from offset 120000 on
+//!   DIR/partition-1/...
+//! ```
+//!
+//! A `NAME.tmp` file next to any of these is an incomplete write. Batches keep their headers (with the original
+//! timestamps and offsets), their provenance stamps and their records. Each batch carries its own checksums
+//! (docs/reference/format.md), and the manifest holds a SHA-256 of each segment.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{ErrorKind, Read};
+use std::path::Path;
+
+use arqon_proto::wire;
+use arqon_sdk::OutputFile;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::legacy::{self, LegacyManifest};
+use crate::Error;
+
+pub(super) const MANIFEST_NAME: &str = "manifest.json";
+const FORMAT: &str = "arqonbus-topic-backup";
+const VERSION: u32 = 4;
+/// The format version without a topic ID. It is still written for clusters that report no topic IDs.
+const VERSION_WITHOUT_TOPIC_ID: u32 = 3;
+/// A manifest takes about 400 bytes per segment, so this allows for tens of terabytes.
+const MANIFEST_SIZE_MAX: u64 = 256 << 20;
+
+/// The contents of `manifest.json`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Manifest {
+    pub format: String,
+    pub version: u32,
+    /// The producer ID of a restore is derived from this, so that a restore can be rerun.
+    pub id: String,
+    /// Empty if the backup was only ever taken through a Shield, which does not report the cluster name.
+    pub cluster: String,
+    pub tenant: String,
+    pub topic: String,
+    /// In hexadecimal. A re-created topic has a different ID. Absent until a cluster has reported one.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub topic_id: String,
+    pub class: String,
+    pub retention_ms: u64,
+    pub retention_bytes: u64,
+    pub attempts_max: u32,
+    /// The replication factor. It is 0 in a legacy manifest, which selects the default.
+    pub replication: u32,
+    /// The results topic of a jobs topic. Empty for other topics, and in a legacy manifest, which selects the default
+    /// name.
+    pub results_topic: String,
+    /// Whether a run has completed. It stays true, because later runs only add to the backup.
+    pub finished: bool,
+    pub partitions: Vec<Partition>,
+}
+
+/// One partition of a backup. Each segment starts where the previous one ends.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Partition {
+    pub partition: u32,
+    /// The partition's number of unsafe recoveries from a lost quorum, at the start of the last run.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub recoveries: u32,
+    pub segments: Vec<Segment>,
+    /// The offsets of the jobs that were cancelled at the start of the last run. An older binary, which would run them,
+    /// rejects a manifest with this field.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub cancelled: BTreeSet<u64>,
+}
+
+/// One file of batches. The times are Unix milliseconds; both are 0 if there are no batches.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Segment {
+    /// Relative to the backup directory.
+    pub file: String,
+    /// The offset of the first record.
+    pub first_offset: u64,
+    /// The offset after the last record.
+    pub end_offset: u64,
+    pub batches: u64,
+    pub bytes: u64,
+    pub first_time_ms: u64,
+    pub last_time_ms: u64,
+    /// In hexadecimal.
+    pub sha256: String,
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
+}
+
+/// The directory of a partition's segments.
+pub(super) fn partition_dir_name(partition: u32) -> String {
+    format!("partition-{partition}")
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// A segment's file name within its partition's directory.
+pub(super) fn segment_name(first_offset: u64) -> String {
+    format!("{first_offset:020}.seg")
+}
+
+/// A segment's path relative to the backup directory.
+pub(super) fn segment_file(partition: u32, first_offset: u64) -> String {
+    format!("{}/{}", partition_dir_name(partition), segment_name(first_offset))
+}
+
+/// Names a topic with its tenant and cluster, for messages.
+pub(super) fn qualified_name(topic: &str, tenant: &str, cluster: &str) -> String {
+    match cluster {
+        "" => format!("topic {topic} of tenant {tenant}"),
+        cluster => format!("topic {topic} of tenant {tenant} in cluster {cluster}"),
+    }
+}
+
+impl Segment {
+    /// The number of records. Offsets have no gaps.
+    pub(super) fn records(&self) -> u64 {
+        self.end_offset - self.first_offset
+    }
+}
+
+impl Partition {
+    pub(super) fn records(&self) -> u64 {
+        self.segments.iter().map(Segment::records).sum()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.bytes).sum()
+    }
+
+    /// The offset of the first record; 0 if there is none.
+    pub(super) fn first_offset(&self) -> u64 {
+        self.segments.first().map_or(0, |segment| segment.first_offset)
+    }
+
+    /// The offset after the last record, or `None` if there are no segments yet.
+    pub(super) fn end_offset(&self) -> Option<u64> {
+        self.segments.last().map(|segment| segment.end_offset)
+    }
+}
+
+impl Manifest {
+    /// The manifest of an empty backup.
+    pub(super) fn new(topic: &wire::TopicDescription, welcome: &wire::Welcome) -> Self {
+        let mut manifest = Self {
+            format: FORMAT.to_owned(),
+            version: VERSION_WITHOUT_TOPIC_ID,
+            id: Uuid::new_v4().to_string(),
+            cluster: String::new(),
+            tenant: welcome.tenant.clone(),
+            topic: topic.topic.clone(),
+            topic_id: String::new(),
+            class: String::new(),
+            retention_ms: 0,
+            retention_bytes: 0,
+            attempts_max: 0,
+            replication: 0,
+            results_topic: String::new(),
+            finished: false,
+            partitions: Vec::new(),
+        };
+        manifest.update(topic, welcome);
+        manifest
+    }
+
+    /// Copies the topic's current settings, and adds its new partitions.
+    pub(super) fn update(&mut self, topic: &wire::TopicDescription, welcome: &wire::Welcome) {
+        if self.cluster.is_empty() {
+            self.cluster.clone_from(&welcome.cluster);
+        }
+        self.class.clone_from(&topic.class);
+        self.retention_ms = topic.retention_ms;
+        self.retention_bytes = topic.retention_bytes;
+        self.attempts_max = topic.attempts_max;
+        self.replication = topic.replication;
+        self.results_topic.clone_from(&topic.results_topic);
+        let known = self.partitions.len();
+        let added = (0..).take(topic.partitions.len()).skip(known);
+        self.partitions.extend(added.map(|partition| Partition { partition, ..Partition::default() }));
+    }
+
+    /// Records the topic's ID, if the cluster reports one, and its recovery counts. See [`Manifest::id_matches`].
+    pub(super) fn identify(&mut self, topic: &wire::TopicDescription) {
+        if !topic.topic_id.is_empty() {
+            self.topic_id = hex(&topic.topic_id);
+            self.version = VERSION;
+        }
+        for (partition, now) in self.partitions.iter_mut().zip(&topic.partitions) {
+            partition.recoveries = now.recoveries;
+        }
+    }
+
+    /// Records cancelled jobs, in addition to those that the topic has dropped since an earlier run.
+    pub(super) fn add_cancelled(&mut self, partition: u32, offsets: Vec<u64>) {
+        self.partitions[partition as usize].cancelled.extend(offsets);
+    }
+
+    /// Whether `topic` can be the one that was backed up. It is not if both IDs are known and differ.
+    pub(super) fn id_matches(&self, topic: &wire::TopicDescription) -> bool {
+        self.topic_id.is_empty() || topic.topic_id.is_empty() || self.topic_id == hex(&topic.topic_id)
+    }
+
+    /// Whether the topic name, tenant and cluster match. An unknown cluster name matches any.
+    pub(super) fn belongs_to(&self, topic: &str, welcome: &wire::Welcome) -> bool {
+        let is_known = !self.cluster.is_empty() && !welcome.cluster.is_empty();
+        self.topic == topic && self.tenant == welcome.tenant && (!is_known || self.cluster == welcome.cluster)
+    }
+
+    /// Whether it is in a legacy format, with one file per partition.
+    pub(super) fn is_legacy(&self) -> bool {
+        self.version < VERSION_WITHOUT_TOPIC_ID
+    }
+
+    pub(super) fn segments(&self) -> impl Iterator<Item = &Segment> {
+        self.partitions.iter().flat_map(|partition| &partition.segments)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.partitions.iter().map(Partition::bytes).sum()
+    }
+
+    pub(super) fn records(&self) -> u64 {
+        self.segments().map(Segment::records).sum()
+    }
+
+    /// Adds a segment, replacing the one with the same first offset if there is one.
+    pub(super) fn add_segment(&mut self, partition: u32, segment: Segment) {
+        let segments = &mut self.partitions[partition as usize].segments;
+        match segments.binary_search_by_key(&segment.first_offset, |other| other.first_offset) {
+            Ok(at) => segments[at] = segment,
+            Err(at) => segments.insert(at, segment),
+        }
+    }
+
+    /// Atomically and durably replaces the manifest in `dir`.
+    ///
+    /// # Errors
+    /// The directory cannot be written.
+    pub(super) fn store(&self, dir: &Path) -> Result<(), Error> {
+        let path = dir.join(MANIFEST_NAME);
+        let text = serde_json::to_string_pretty(self).map_err(Error::failed)?;
+        let stored = OutputFile::create_exclusive(&path).and_then(|file| file.commit_with(text.as_bytes()));
+        stored.map_err(|error| Error::failed(error).at(path.display()))
+    }
+
+    /// The manifest in `dir`, if there is one.
+    ///
+    /// # Errors
+    /// It cannot be read, its version is unsupported, or its segments are not contiguous.
+    pub(super) fn read(dir: &Path) -> Result<Option<Self>, Error> {
+        let path = dir.join(MANIFEST_NAME);
+        let failed = |problem: String| Error::failed(problem).at(path.display());
+        let mut text = String::new();
+        let read = File::open(&path).and_then(|file| file.take(MANIFEST_SIZE_MAX).read_to_string(&mut text));
+        match read {
+            Ok(_) => {}
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(failed(error.to_string())),
+        }
+        // Read the version first, because another version may have different fields.
+        #[derive(Deserialize)]
+        struct Version {
+            format: String,
+            version: u32,
+        }
+        let Version { format, version } =
+            serde_json::from_str(&text).map_err(|error| failed(format!("not a backup manifest: {error}")))?;
+        let parsed = match version {
+            VERSION_WITHOUT_TOPIC_ID..=VERSION if format == FORMAT => {
+                serde_json::from_str::<Self>(&text).map_err(|error| error.to_string())
+            }
+            legacy::VERSION_MIN..=legacy::VERSION_MAX if format == FORMAT => LegacyManifest::parse(&text),
+            _ => Err(format!("format {format:?} version {version} is not supported by this version of ArqonBus")),
+        };
+        let checked = parsed.and_then(|manifest| manifest.check().map(|()| manifest));
+        checked.map(Some).map_err(failed)
+    }
+
+    /// The manifest of a backup that can be restored. With `allow_unfinished`, an unfinished backup is accepted too.
+    ///
+    /// # Errors
+    /// As [`Manifest::read`], or the backup was not finished.
+    pub(super) fn read_restorable(dir: &Path, allow_unfinished: bool) -> Result<Self, Error> {
+        let problem = match Self::read(dir)? {
+            Some(manifest) if manifest.finished || allow_unfinished => return Ok(manifest),
+            Some(manifest) => format!(
+                "the backup of {} was not finished: run the backup again to resume it, or restore what it has \
+                 with --unfinished",
+                manifest.topic
+            ),
+            None => "file not found: the directory is not a backup, or the backup was not finished".to_owned(),
+        };
+        Err(Error::failed(problem).at(dir.join(MANIFEST_NAME).display()))
+    }
+
+    /// Checks that partitions and segments are correctly named, ordered and contiguous.
+    fn check(&self) -> Result<(), String> {
+        let in_order = self.partitions.iter().zip(0..).all(|(partition, number)| partition.partition == number);
+        if self.partitions.is_empty() || !in_order {
+            return Err("its partitions are not numbered from 0".to_owned());
+        }
+        for Partition { partition, segments, .. } in &self.partitions {
+            let mut end: Option<u64> = None;
+            for segment in segments {
+                let (file, first) = (&segment.file, segment.first_offset);
+                let name =
+                    if self.is_legacy() { legacy::file_name(*partition) } else { segment_file(*partition, first) };
+                if *file != name {
+                    return Err(format!("segment {file:?} should be named {name}"));
+                }
+                if segment.end_offset < first || (segment.end_offset == first && !self.is_legacy()) {
+                    return Err(format!("{file} has the invalid end offset {}", segment.end_offset));
+                }
+                if let Some(end) = end.filter(|end| *end != first) {
+                    return Err(format!("{file} starts at offset {first}, but the previous segment ends at {end}"));
+                }
+                end = Some(segment.end_offset);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn segment(first_offset: u64, end_offset: u64) -> Segment {
+        Segment {
+            file: segment_file(0, first_offset),
+            first_offset,
+            end_offset,
+            batches: 1,
+            bytes: 200,
+            first_time_ms: 1,
+            last_time_ms: 2,
+            sha256: "00".into(),
+        }
+    }
+
+    fn welcome(cluster: &str, tenant: &str) -> wire::Welcome {
+        wire::Welcome { cluster: cluster.into(), tenant: tenant.into(), ..Default::default() }
+    }
+
+    fn topic(partitions: usize) -> wire::TopicDescription {
+        let partitions = vec![wire::PartitionDescription::default(); partitions];
+        wire::TopicDescription { topic: "a.events".into(), partitions, ..Default::default() }
+    }
+
+    fn manifest(segments: Vec<Segment>) -> Manifest {
+        let mut manifest = Manifest::new(&topic(1), &welcome("east", "acme"));
+        manifest.partitions[0].segments = segments;
+        manifest
+    }
+
+    #[test]
+    fn a_manifest_round_trips() {
+        let folder = tempfile::tempdir().unwrap();
+        assert_eq!(Manifest::read(folder.path()).unwrap(), None);
+        let mut stored = manifest(vec![segment(5, 9)]);
+        stored.add_segment(0, segment(9, 12));
+        stored.add_segment(0, segment(9, 14));
+        stored.update(&topic(2), &welcome("east", "acme"));
+        stored.store(folder.path()).unwrap();
+        let read = Manifest::read(folder.path()).unwrap().unwrap();
+        assert_eq!(read, stored);
+        assert_eq!((read.records(), read.partitions[0].end_offset()), (9, Some(14)));
+        assert_eq!((read.partitions.len(), read.partitions[1].end_offset()), (2, None));
+
+        let error = Manifest::read_restorable(folder.path(), false).unwrap_err().to_string();
+        assert!(error.contains("a.events was not finished"), "{error}");
+        Manifest { finished: true, ..stored }.store(folder.path()).unwrap();
+        Manifest::read_restorable(folder.path(), false).unwrap();
+    }
+
+    #[test]
+    fn an_invalid_segment_list_is_rejected_with_the_file_name() {
+        let folder = tempfile::tempdir().unwrap();
+        let elsewhere = Segment { file: "../../etc/passwd".into(), ..segment(0, 4) };
+        for (segments, part) in [
+            (vec![segment(0, 4), segment(5, 6)], "partition-0/00000000000000000005.seg starts at offset 5"),
+            (vec![segment(0, 4), segment(3, 6)], "partition-0/00000000000000000003.seg starts at offset 3"),
+            (vec![segment(4, 4)], "partition-0/00000000000000000004.seg has the invalid end offset 4"),
+            (vec![elsewhere], "should be named partition-0/00000000000000000000.seg"),
+        ] {
+            manifest(segments).store(folder.path()).unwrap();
+            let error = Manifest::read(folder.path()).unwrap_err().to_string();
+            assert!(error.contains("manifest.json") && error.contains(part), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_topic_is_matched_by_id_once_the_cluster_reports_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let with_id = |id: &'static [u8]| wire::TopicDescription { topic_id: id.into(), ..topic(1) };
+        let mut by_name = manifest(Vec::new());
+        by_name.identify(&topic(1));
+        assert_eq!(by_name.version, VERSION_WITHOUT_TOPIC_ID, "older binaries can still continue it");
+        assert!(by_name.id_matches(&with_id(b"first")));
+        by_name.store(folder.path()).unwrap();
+        let mut known = Manifest::read(folder.path()).unwrap().unwrap();
+        known.identify(&with_id(b"first"));
+        known.store(folder.path()).unwrap();
+        let known = Manifest::read(folder.path()).unwrap().unwrap();
+        assert_eq!(known.version, VERSION);
+        assert!(
+            known.id_matches(&with_id(b"first"))
+                && known.id_matches(&topic(1))
+                && !known.id_matches(&with_id(b"other"))
+        );
+    }
+
+    #[test]
+    fn a_backup_belongs_to_one_topic_tenant_and_cluster() {
+        let ours = manifest(Vec::new());
+        assert!(ours.belongs_to("a.events", &welcome("east", "acme")));
+        assert!(ours.belongs_to("a.events", &welcome("", "acme")), "a Shield does not report its cluster");
+        assert!(!ours.belongs_to("b.events", &welcome("east", "acme")));
+        assert!(!ours.belongs_to("a.events", &welcome("east", "other")));
+        assert!(!ours.belongs_to("a.events", &welcome("west", "acme")));
+        let mut by_shield = Manifest::new(&topic(1), &welcome("", "acme"));
+        assert!(by_shield.belongs_to("a.events", &welcome("west", "acme")));
+        by_shield.update(&topic(1), &welcome("west", "acme"));
+        assert!(!by_shield.belongs_to("a.events", &welcome("east", "acme")), "the cluster name is recorded once known");
+    }
+}

@@ -1,0 +1,245 @@
+//! Rewrites the headers of restored jobs so that they mean in the new topic what they meant in the old one.
+//!
+//! | in the backup | in the restored topic |
+//! |---|---|
+//! | a delay or TTL, relative to when the job was published | an absolute due or expiry time |
+//! | a scheduled job, and the copies written when it came due | one job id for all, and the copies are expired, so it runs once |
+//! | a cancelled job | expired, so that no worker starts it before the restore has cancelled it |
+//! | a job id that was used again after its deduplication window | the id with a suffix, so the job is not taken for a duplicate |
+//! | names of artifacts, which are not in a backup | the names under another header |
+
+use std::collections::{HashMap, VecDeque};
+
+use arqon_proto::{
+    ARTIFACTS_HEADER, Batch, BatchBuilder, DELAY_HEADER, DUE_HEADER, DecodeError, EXPIRES_HEADER, JOB_ID_HEADER,
+    OUTCOME_HEADER, Outcome, PAST_ARTIFACTS_HEADER, Record, StampView, TTL_HEADER, decode_stamps, job_id_stamp,
+    job_stamp_of, limits, records,
+    wire::{self, JobStamp},
+};
+
+use crate::backup::manifest::Partition;
+
+/// An expiry time that has always passed.
+const EXPIRED_MS: u64 = 1;
+
+/// Rewrites the batches of one partition. It must be given all of them, in order.
+pub(super) struct Rewriter<'a> {
+    saved: &'a Partition,
+    /// Whether the new topic is a queue. Other topics ignore job headers.
+    is_queue: bool,
+    ids: RecentJobIds,
+}
+
+impl<'a> Rewriter<'a> {
+    pub(super) fn new(saved: &'a Partition, is_queue: bool) -> Self {
+        Self { saved, is_queue, ids: RecentJobIds::default() }
+    }
+
+    /// # Errors
+    /// The batch is malformed, or a job has no room for a header that it needs.
+    pub(super) fn rewrite(&mut self, batch: Batch) -> Result<Vec<Batch>, String> {
+        let header = &batch.header;
+        let stamps = decode_stamps(&batch.stamps, header.record_count).map_err(|error| error.to_string())?;
+        if stamps.is_none() && !self.is_queue {
+            return Ok(vec![batch]);
+        }
+        let (mut rewritten, mut is_changed) = (Vec::new(), false);
+        let read = records::<DecodeError>(&batch, |index, original| {
+            let (offset, mut record) = (header.base_offset.0 + u64::from(index), original.to_record());
+            let stamp = stamps.as_ref().and_then(|stamps| stamps.at(index.into()));
+            self.rewrite_record(&mut record, offset, header.time_ms, stamp);
+            is_changed |= !original.headers().eq(record.headers.iter().map(|(name, value)| (&**name, &**value)));
+            rewritten.push((offset, record));
+            Ok(())
+        });
+        read.map_err(|error| error.to_string())?;
+        if !is_changed {
+            return Ok(vec![batch]);
+        }
+        // Longer headers can push a full batch over its limit.
+        let (mut batches, mut builder) = (Vec::new(), BatchBuilder::new());
+        for (offset, record) in rewritten {
+            if builder.record_count() > 0 && !builder.fits(&record) {
+                batches.push(std::mem::take(&mut builder).build(header.compression, None));
+            }
+            builder.push(&record).map_err(|error| {
+                format!(
+                    "the job at offset {offset} has no room for the headers that preserve its schedule and state \
+                     ({error}); restore to an events topic with --as"
+                )
+            })?;
+        }
+        batches.push(builder.build(header.compression, None));
+        Ok(batches)
+    }
+
+    fn rewrite_record(&mut self, record: &mut Record, offset: u64, time_ms: u64, stamp: Option<StampView<'_>>) {
+        let job = stamp.and_then(|stamp| stamp.job);
+        if job.is_some_and(|job| job.artifacts_ms > 0) {
+            for (name, _) in record.headers.iter_mut().filter(|(name, _)| name == ARTIFACTS_HEADER) {
+                PAST_ARTIFACTS_HEADER.clone_into(name);
+            }
+        }
+        if self.is_queue {
+            return self.rewrite_job(record, offset, time_ms, job);
+        }
+        // Only the Spine writes stamps, so a restored result has its outcome in a header.
+        if let Some(outcome) = stamp.map(|stamp| stamp.outcome).filter(|outcome| *outcome != wire::Outcome::Unspecified)
+            && record.headers.len() < limits::HEADER_COUNT_MAX
+        {
+            set(record, OUTCOME_HEADER, &Outcome::of(outcome, "", &[]));
+        }
+    }
+
+    fn rewrite_job(&mut self, record: &mut Record, offset: u64, time_ms: u64, stamp: Option<&JobStamp>) {
+        let origin = stamp.and_then(|stamp| stamp.origin.as_ref());
+        let has = |names: [&str; 2]| record.headers.iter().any(|(name, _)| names.contains(&&**name));
+        let (has_due, has_expiry) = (has([DELAY_HEADER, DUE_HEADER]), has([TTL_HEADER, EXPIRES_HEADER]));
+        // Events and dead letters have no job stamp, so their headers are relative to their own timestamp.
+        let headers = record.headers.iter().map(|(name, value)| (&**name, &**value));
+        let from_headers = job_stamp_of(&record.key, headers, time_ms).ok().flatten().unwrap_or_default();
+        let times = stamp.filter(|stamp| stamp.due_ms > 0 || stamp.expires_ms > 0 || origin.is_some());
+        let JobStamp { due_ms, mut expires_ms, .. } = *times.unwrap_or(&from_headers);
+        let due_ms = origin.map_or(due_ms, |origin| origin.due_ms);
+        if has_due && due_ms > 0 {
+            record.headers.retain(|(name, _)| name != DELAY_HEADER);
+            set(record, DUE_HEADER, &due_ms);
+        }
+
+        let first = origin.map_or(offset, |origin| origin.first);
+        let own_id = record.headers.iter().rfind(|(name, _)| name == JOB_ID_HEADER).map(|(_, id)| id.clone());
+        match own_id {
+            None if due_ms > 0 => {
+                set(record, JOB_ID_HEADER, &format_args!("{}{first}", arqon_proto::RESTORED_ID_PREFIX))
+            }
+            None => {}
+            Some(id) => {
+                if let Some(owner) = self.ids.reused_by(&id, first, time_ms) {
+                    let suffix = format!("-restored-{owner}");
+                    let kept = id.floor_char_boundary(limits::JOB_ID_SIZE_MAX - suffix.len());
+                    set(record, JOB_ID_HEADER, &format_args!("{}{suffix}", &id[..kept]));
+                }
+            }
+        }
+
+        // The id alone does not stop a copy that a later restore adds after the id was forgotten.
+        let is_copy = origin.is_some_and(|origin| origin.offset >= self.saved.first_offset());
+        if is_copy || self.saved.cancelled.contains(&offset) {
+            expires_ms = EXPIRED_MS;
+        }
+        if expires_ms == EXPIRED_MS || (has_expiry && expires_ms > 0) {
+            record.headers.retain(|(name, _)| name != TTL_HEADER);
+            set(record, EXPIRES_HEADER, &expires_ms);
+        }
+    }
+}
+
+/// Sets a header, in its old position if it has one.
+fn set(record: &mut Record, header: &str, value: &dyn std::fmt::Display) {
+    if !record.headers.iter().any(|(name, _)| name == header) {
+        record.headers.push((header.to_owned(), String::new()));
+    }
+    for (_, old) in record.headers.iter_mut().filter(|(name, _)| name == header) {
+        *old = value.to_string();
+    }
+}
+
+/// The most recent job IDs. A restore writes days of jobs within minutes, so the new topic would deduplicate IDs that
+/// had already expired in the old one.
+#[derive(Default)]
+struct RecentJobIds {
+    owners: HashMap<[u8; 16], Owner>,
+    /// Ids with the offsets of their owners, oldest first.
+    in_order: VecDeque<([u8; 16], u64)>,
+}
+
+/// The job that the old topic ran for an id.
+#[derive(Clone, Copy)]
+struct Owner {
+    offset: u64,
+    time_ms: u64,
+    /// Whether an earlier job had the id too.
+    is_reuse: bool,
+}
+
+impl RecentJobIds {
+    /// The offset of the job that owns `id`, if that is not the first one to use it.
+    fn reused_by(&mut self, id: &str, offset: u64, time_ms: u64) -> Option<u64> {
+        let id = job_id_stamp(id);
+        let known = self.owners.get(&id).copied();
+        let is_current = |owner: &Owner| offset <= owner.offset || time_ms < owner.time_ms + limits::JOB_ID_EXPIRY_MS;
+        let owner = known.filter(is_current).unwrap_or_else(|| {
+            self.in_order.push_back((id, offset));
+            Owner { offset, time_ms, is_reuse: known.is_some() }
+        });
+        self.owners.insert(id, owner);
+        if self.in_order.len() > limits::JOB_ID_COUNT_MAX
+            && let Some((oldest, offset)) = self.in_order.pop_front()
+            && self.owners.get(&oldest).is_some_and(|owner| owner.offset == offset)
+        {
+            self.owners.remove(&oldest);
+        }
+        (owner.is_reuse && offset >= owner.offset).then_some(owner.offset)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use arqon_proto::{Compression, Offset, encode_job_stamps, wire::JobOrigin};
+
+    use super::*;
+
+    const DAY_MS: u64 = limits::JOB_ID_EXPIRY_MS;
+
+    /// The headers after the rewrite, as `name=value` without the common prefix.
+    fn restored(
+        rewriter: &mut Rewriter<'_>,
+        at: (u64, u64),
+        headers: &[(&str, &str)],
+        job: Option<JobStamp>,
+    ) -> String {
+        let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let mut builder = BatchBuilder::new();
+        builder.push(&Record { headers, ..Record::default() }).unwrap();
+        let mut batch = builder.build(Compression::None, None);
+        (batch.header.base_offset, batch.header.time_ms) = (Offset(at.0), at.1);
+        if job.is_some() {
+            batch.set_stamps(encode_job_stamps([job]));
+        }
+        let mut out = Vec::new();
+        records::<DecodeError>(&rewriter.rewrite(batch).unwrap()[0], |_, record| {
+            out.extend(record.headers().map(|(name, value)| format!("{name}={value}").replace("arqonbus-", "")));
+            Ok(())
+        })
+        .unwrap();
+        out.join(" ")
+    }
+
+    #[test]
+    fn relative_times_become_absolute_and_a_scheduled_job_runs_once() {
+        let saved = Partition { cancelled: [3].into(), ..Partition::default() };
+        let rewriter = &mut Rewriter::new(&saved, true);
+        let headers = [(DELAY_HEADER, "500"), (TTL_HEADER, "900")];
+        let stamp = JobStamp { due_ms: 1_499, expires_ms: 1_899, ..Default::default() };
+        let first = restored(rewriter, (0, 1_000), &headers, Some(stamp.clone()));
+        assert_eq!(first, "due-ms=1499 job-id=arqonbus:restored-0 expires-ms=1899");
+        let copy = JobStamp { due_ms: 0, origin: Some(JobOrigin { first: 0, offset: 0, due_ms: 1_499 }), ..stamp };
+        assert_eq!(
+            restored(rewriter, (1, 1_500), &headers, Some(copy)),
+            "due-ms=1499 job-id=arqonbus:restored-0 expires-ms=1"
+        );
+        assert_eq!(restored(rewriter, (2, 2_000), &headers[1..], None), "expires-ms=2900", "without a stamp");
+        assert_eq!(restored(rewriter, (3, 2_000), &[], None), "expires-ms=1", "cancelled");
+        assert_eq!(restored(rewriter, (4, 2_000), &[("a", "b")], None), "a=b");
+        assert_eq!(restored(&mut Rewriter::new(&saved, false), (3, 0), &headers, None), "delay-ms=500 ttl-ms=900");
+    }
+
+    #[test]
+    fn a_job_id_that_was_used_again_after_its_window_stays_a_separate_job() {
+        let saved = Partition::default();
+        let rewriter = &mut Rewriter::new(&saved, true);
+        let ids = [(0, 0), (1, DAY_MS - 1), (2, DAY_MS), (3, DAY_MS + 1), (4, 3 * DAY_MS)]
+            .map(|at| restored(rewriter, at, &[(JOB_ID_HEADER, "n")], None).replace("job-id=", ""));
+        assert_eq!(ids, ["n", "n", "n-restored-2", "n-restored-2", "n-restored-4"]);
+    }
+}

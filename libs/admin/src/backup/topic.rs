@@ -1,0 +1,97 @@
+//! Requests to the topic being backed up or restored. They carry its ID, so that a topic re-created under the same name
+//! is not mistaken for it.
+
+use arqon_proto::{Batch, wire};
+use arqon_sdk::Client;
+use wire::{frame::Body, list_offsets::At};
+
+use crate::Error;
+
+/// A client bound to one topic. Every request fails with TOPIC_RECREATED once another topic has its name.
+pub(super) struct TopicClient<'a> {
+    client: &'a Client,
+    pub topic: &'a wire::TopicDescription,
+}
+
+impl<'a> TopicClient<'a> {
+    pub(super) fn new(client: &'a Client, topic: &'a wire::TopicDescription) -> Self {
+        Self { client, topic }
+    }
+
+    /// `TOPIC/PARTITION`, for messages.
+    pub(super) fn location(&self, partition: u32) -> String {
+        format!("{}/{partition}", self.topic.topic)
+    }
+
+    /// The partition's number of unsafe recoveries from a lost quorum. Each may have caused offsets to be reused.
+    pub(super) fn recoveries(&self, partition: u32) -> u32 {
+        self.topic.partitions.get(partition as usize).map_or(0, |at| at.recoveries)
+    }
+
+    /// The first retained offset.
+    pub(super) async fn start(&self, partition: u32) -> Result<u64, Error> {
+        self.offset(partition, At::Earliest(true)).await
+    }
+
+    /// The offset after the last event.
+    pub(super) async fn end(&self, partition: u32) -> Result<u64, Error> {
+        self.offset(partition, At::Latest(true)).await
+    }
+
+    async fn offset(&self, partition: u32, at: At) -> Result<u64, Error> {
+        let list = wire::ListOffsets {
+            topic: self.topic.topic.clone(),
+            partition,
+            at: Some(at),
+            any_replica: false,
+            topic_id: self.topic.topic_id.clone(),
+            recoveries: self.recoveries(partition),
+        };
+        match self.client.request(Body::ListOffsets(list), Vec::new()).await? {
+            (Body::OffsetsListed(listed), _) => Ok(listed.offset),
+            _ => Err(Error::failed("unexpected response to ListOffsets").at(self.location(partition))),
+        }
+    }
+
+    /// The offsets from `start` to `end` of cancelled jobs; `None` if the server cannot list them.
+    pub(super) async fn cancelled(&self, partition: u32, (start, end): (u64, u64)) -> Result<Option<Vec<u64>>, Error> {
+        let (mut all, mut offset) = (Vec::new(), start);
+        while offset < end {
+            let (topic, topic_id) = (self.topic.topic.clone(), self.topic.topic_id.clone());
+            let recoveries = self.recoveries(partition);
+            let request = wire::DescribeJob { topic, partition, offset, topic_id, recoveries, list_cancelled: true };
+            let (Body::JobDescription(job), _) = self.client.request(Body::DescribeJob(request), Vec::new()).await?
+            else {
+                return Err(Error::failed("unexpected response to DescribeJob").at(self.location(partition)));
+            };
+            let Some(page) = job.cancelled_jobs else { return Ok(None) };
+            offset = page.offsets.last().map_or(end, |last| last + 1);
+            all.extend(page.offsets.into_iter().filter(|offset| *offset < end));
+        }
+        Ok(Some(all))
+    }
+
+    /// Cancels the job at `offset`, unless it has already finished.
+    pub(super) async fn cancel(&self, partition: u32, offset: u64, reason: &str) -> Result<(), Error> {
+        let (topic, topic_id) = (self.topic.topic.clone(), self.topic.topic_id.clone());
+        let (reason, recoveries) = (reason.to_owned(), self.recoveries(partition));
+        let request = wire::CancelJob { topic, partition, offset, reason, topic_id, recoveries };
+        self.client.request(Body::CancelJob(request), Vec::new()).await?;
+        Ok(())
+    }
+
+    /// Fetches batches, starting with the one that contains `offset`: up to `bytes_max` bytes, but at least one batch.
+    /// 0 selects the server's limit.
+    pub(super) async fn fetch(&self, partition: u32, offset: u64, bytes_max: u32) -> Result<Vec<Batch>, Error> {
+        let fetch = wire::Fetch {
+            topic: self.topic.topic.clone(),
+            partition,
+            offset,
+            bytes_max,
+            topic_id: self.topic.topic_id.clone(),
+            recoveries: self.recoveries(partition),
+            ..Default::default()
+        };
+        Ok(self.client.fetch_raw(fetch).await?.batches)
+    }
+}

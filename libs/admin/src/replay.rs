@@ -1,0 +1,26 @@
+//! Compares the results of a replay with the original results, and promotes the replayed version.
+//!
+//! ```text
+//!   diff      results.rs reads the replay's results, original.rs the original ones; arqon-compare compares them
+//!   promote   diff, then gate.rs checks the figures and retire.rs the old versions; manifest.rs records the outcome
+//! ```
+//!
+//! A *baseline* is a second replay of the same jobs on the old version. Fields that differ between the two runs of the
+//! old version are *noise*, and do not count as changes.
+
+mod description;
+mod diff;
+mod gate;
+mod manifest;
+mod operator;
+mod original;
+mod promote;
+mod results;
+mod retire;
+
+pub use description::Replay;
+pub use diff::{Diff, DiffOptions, diff};
+pub use manifest::{Manifest, Range};
+pub use operator::{list_operators, live_versions, resolve_operator, split_operator, waiting_reason};
+pub use promote::{PromoteOptions, Promoted, promote, undo_promotion};
+pub use results::publish_times;

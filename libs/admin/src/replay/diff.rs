@@ -1,0 +1,198 @@
+//! Compares a replay's results with the original results of the same jobs.
+
+use arqon_compare::{About, Comparison, Rules, Summary};
+use arqon_proto::wire::{OperatorStatus, ReplayPhase};
+use arqon_sdk::Client;
+
+use super::original::{OriginalResults, OriginalsInfo};
+use super::results::{Replayed, Side, add_replayed};
+use super::{Replay, list_operators, publish_times};
+use crate::{Control, Error, Progress, ProgressFn, format_time};
+
+/// The most operator IDs that a warning lists.
+const ID_COUNT_MAX: usize = 5;
+
+/// How to compare the results.
+#[derive(Clone, Debug, Default)]
+pub struct DiffOptions {
+    /// The comparison rules, in TOML. If empty, every difference counts.
+    pub rules: String,
+    /// Where the rules came from, such as a file name, for error messages.
+    pub rules_origin: String,
+    /// The worker group that produced the original results. By default, the group of the operators with the replay's
+    /// type or ID.
+    pub group: Option<String>,
+}
+
+impl DiffOptions {
+    /// Parses the rules.
+    ///
+    /// # Errors
+    /// The rules are invalid.
+    pub fn parse_rules(&self) -> Result<Rules, Error> {
+        Rules::parse(&self.rules, &self.rules_origin).map_err(Error::failed)
+    }
+}
+
+/// The outcome of comparing a replay.
+pub struct Diff {
+    /// The replay that was compared.
+    pub replay: Replay,
+    /// The counts and examples of differences.
+    pub summary: Summary,
+    /// The heading and caveats of a report.
+    pub about: About,
+    /// The number of jobs that succeeded in the new version.
+    pub success_count: u64,
+    pub(super) options: DiffOptions,
+    pub(super) originals_info: OriginalsInfo,
+    /// Empty if the token may not list operators.
+    pub(super) operators: Vec<OperatorStatus>,
+    /// The version that ran the baseline.
+    pub(super) baseline: Option<String>,
+}
+
+/// Compares all results of the replay `name` with the original results.
+///
+/// # Errors
+/// The options are invalid, the replay does not exist, or a topic cannot be read.
+pub async fn diff(
+    client: &Client,
+    control: &mut Control,
+    name: &str,
+    options: DiffOptions,
+    progress: ProgressFn<'_>,
+) -> Result<Diff, Error> {
+    compare(client, control, name, options, false, progress).await
+}
+
+/// As [`diff`]. For a promotion, the original results must be unambiguous and come from another version.
+pub(super) async fn compare(
+    client: &Client,
+    control: &mut Control,
+    name: &str,
+    options: DiffOptions,
+    is_for_promotion: bool,
+    progress: ProgressFn<'_>,
+) -> Result<Diff, Error> {
+    let mut comparison = Comparison::new(options.parse_rules()?).map_err(Error::failed)?;
+    let replay = Replay::describe(control, name).await?;
+    let all = Replay::list(control, progress).await?;
+    let baseline = replay.baseline(&all);
+    let [first, last] = publish_times(client, &replay.spec).await?;
+    let originals = OriginalResults::new(client, &replay, first).await?;
+    let operators = list_operators(control).await?;
+    let producers = originals.producers(options.group.as_deref(), &operators).await?;
+    let mut warnings = Vec::new();
+    if producers.groups.len() > 1 {
+        let groups = Vec::from_iter(&producers.groups);
+        let ambiguous =
+            format!("the groups {groups:?} all have results for these jobs; choose the original ones with --group");
+        if baseline.is_some() || is_for_promotion {
+            // Differences between the groups would be taken for noise, and another group's failures would hide new
+            // ones.
+            return Err(Error::invalid_argument(ambiguous));
+        }
+        warnings.push(format!("{ambiguous} (by default, the first result of each job is used)"));
+    }
+    let replayed = add_replayed(client, &replay, Side::New, &mut comparison).await?;
+    if let Some(baseline) = baseline {
+        add_replayed(client, baseline, Side::Baseline, &mut comparison).await?;
+    }
+    let baseline_version = baseline.map(|baseline| baseline.spec.version.clone());
+    let originals_info =
+        originals.add(&producers, &replayed, baseline_version.as_deref(), is_for_promotion, &mut comparison).await?;
+    // Only the Spine knows which jobs a filter, sample or limit selected, but it reports how many.
+    if !replay.selects_all_jobs() && replay.state.phase() == ReplayPhase::Done {
+        comparison.add_missing(replay.completion().0.saturating_sub(replayed.jobs.len() as u64));
+    }
+    warnings.extend(caveats(&replay, baseline, &originals_info, &replayed));
+    let summary = comparison.finish().map_err(Error::failed)?;
+    if let Some(baseline) = baseline.filter(|_| 2 * summary.noise.failing_once > summary.noise.jobs) {
+        let (operator, results) = (baseline.operator(), &baseline.spec.results);
+        warnings.push(format!(
+            "for most jobs, {operator} failed in only one of its two runs; check that it is replay_safe (the \
+             baseline's results are in {results})"
+        ));
+    }
+    warnings.iter().for_each(|warning| progress(Progress::Warning(warning.clone())));
+    let time = |time_ms: Option<u64>| time_ms.map(format_time).unwrap_or_default();
+    let old: Vec<_> =
+        originals_info.versions().iter().map(|version| format!("{}@{version}", replay.spec.operator_type)).collect();
+    let about = About {
+        replay: replay.spec.name.clone(),
+        topic: replay.spec.source.clone(),
+        old_version: old.join(", "),
+        new_version: replay.operator(),
+        from: time(first),
+        until: time(last),
+        incomplete: incomplete(&replay),
+        warnings,
+    };
+    Ok(Diff {
+        replay,
+        options,
+        summary,
+        about,
+        originals_info,
+        success_count: replayed.success_count,
+        operators,
+        baseline: baseline_version,
+    })
+}
+
+/// Why jobs are absent from the comparison without being counted as missing.
+fn incomplete(replay: &Replay) -> Option<String> {
+    if replay.is_cut_short() {
+        return Some("the replay is incomplete: retention removed some of its jobs".to_owned());
+    }
+    let is_partial = replay.state.phase() != ReplayPhase::Done && !replay.selects_all_jobs();
+    is_partial.then(|| format!("the replay is {} and has not run all of its jobs", replay.phase()))
+}
+
+/// Warnings about what the figures of a comparison do not show.
+fn caveats(
+    replay: &Replay,
+    baseline: Option<&Replay>,
+    originals_info: &OriginalsInfo,
+    replayed: &Replayed,
+) -> Vec<String> {
+    let OriginalsInfo { skipped_count, baseline_mismatch_count, own_count, .. } = originals_info;
+    let (operator, ids) = (replay.operator(), Vec::from_iter(replayed.operators.iter().take(ID_COUNT_MAX)));
+    let baseline_operator = baseline.map(Replay::operator).unwrap_or_default();
+    let caveats = [
+        (
+            *own_count > 0,
+            format!(
+                "{operator} itself produced the original results of {own_count} jobs; a promotion ignores those \
+             jobs"
+            ),
+        ),
+        (
+            ids.len() > 1,
+            format!("{operator} matches several operators, such as {ids:?}; select one with --operator ID@VERSION"),
+        ),
+        (*skipped_count > 0, format!("{skipped_count} cancelled or expired jobs were not compared")),
+        (
+            *baseline_mismatch_count > 0,
+            format!(
+                "the baseline does not apply to {baseline_mismatch_count} jobs: their original results were not produced by \
+             {baseline_operator}"
+            ),
+        ),
+        (!replay.has_ended(), "the replay is not done yet; these are partial results".to_owned()),
+        (
+            replay.state.phase() == ReplayPhase::Cancelled,
+            "the replay was cancelled; these are partial results".to_owned(),
+        ),
+        (
+            baseline.is_some_and(|baseline| !baseline.has_ended()),
+            format!(
+                "the baseline is not done yet, so noise may be reported as a change; it needs workers of \
+                 {baseline_operator} that accept replays"
+            ),
+        ),
+        (replay.is_cut_short(), "the replay is incomplete: retention removed some of its jobs".to_owned()),
+    ];
+    caveats.into_iter().filter_map(|(applies, caveat)| applies.then_some(caveat)).collect()
+}

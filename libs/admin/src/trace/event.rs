@@ -1,0 +1,152 @@
+//! A single event, as read from its topic.
+
+use std::fmt;
+use std::str::FromStr;
+
+use arqon_proto::{Batch, DecodeError, Outcome, StampView, TopicClass, decode_stamps, wire};
+use arqon_sdk::{Client, ConsumerOptions, From, wire::ErrorCode};
+
+use crate::Error;
+
+/// The position of an event. It is written as `TOPIC/PARTITION/OFFSET`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EventPosition {
+    pub topic: String,
+    pub partition: u32,
+    pub offset: u64,
+}
+
+impl FromStr for EventPosition {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const EXPECTED: &str = "expected TOPIC/PARTITION/OFFSET, such as nvm.results/2/1041";
+        let mut parts = text.trim().rsplitn(3, '/');
+        let (offset, partition, topic) = (parts.next(), parts.next(), parts.next());
+        let (Some(offset), Some(partition), Some(topic)) = (offset, partition, topic) else { return Err(EXPECTED) };
+        let (Ok(offset), Ok(partition)) = (offset.parse(), partition.parse()) else { return Err(EXPECTED) };
+        Ok(Self { topic: topic.to_owned(), partition, offset })
+    }
+}
+
+impl fmt::Display for EventPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}/{}", self.topic, self.partition, self.offset)
+    }
+}
+
+/// An event without its payload.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Event {
+    pub position: EventPosition,
+    pub id: String,
+    pub time_ms: u64,
+    pub schema: String,
+    pub key: String,
+    /// The payload size, in bytes.
+    pub size: usize,
+    pub cause: Option<wire::Cause>,
+    /// Set only for a result.
+    pub outcome: Option<Outcome>,
+    /// Whether it is a scheduled job. Groups skip such a job at first, and receive it when it is due.
+    pub is_scheduled: bool,
+}
+
+impl Event {
+    /// The outcome of a result, unless its job succeeded.
+    pub fn failure(&self) -> Option<Outcome> {
+        self.outcome.filter(|outcome| !outcome.is_success())
+    }
+
+    /// The position of its cause.
+    pub fn cause_position(&self) -> Option<EventPosition> {
+        let cause = self.cause.as_ref()?;
+        Some(EventPosition { topic: cause.topic.clone(), partition: cause.partition, offset: cause.offset })
+    }
+}
+
+/// The event at `offset` of a batch that holds it.
+pub(super) fn from_batch(topic: &str, partition: u32, batch: &Batch, offset: u64) -> Result<Option<Event>, Error> {
+    let bad = |cause: DecodeError| Error::failed(format!("{topic}/{partition}: {cause}"));
+    let stamps = decode_stamps(&batch.stamps, batch.header.record_count).map_err(bad)?;
+    let Some(wanted) = offset.checked_sub(batch.header.base_offset.0) else { return Ok(None) };
+    let stamp = stamps.as_ref().and_then(|stamps| stamps.at(wanted));
+    let cause = stamp.filter(StampView::has_cause).map(|stamp| stamp.cause());
+    let stated =
+        (TopicClass::of(topic) == TopicClass::Results).then(|| stamp.map(|stamp| stamp.outcome).unwrap_or_default());
+    let mut found = None;
+    arqon_proto::records::<DecodeError>(batch, |index, record| {
+        if u64::from(index) == wanted {
+            found = Some(Event {
+                position: EventPosition { topic: topic.to_owned(), partition, offset },
+                id: uuid::Uuid::from_bytes(record.id).to_string(),
+                time_ms: batch.header.time_ms,
+                schema: record.schema.to_owned(),
+                key: String::from_utf8_lossy(record.key).into_owned(),
+                size: record.payload.len(),
+                cause: cause.clone(),
+                outcome: stated.map(|stated| Outcome::of(stated, record.schema, record.payload)),
+                is_scheduled: stamp.and_then(|stamp| stamp.job).is_some_and(|job| job.due_ms > 0),
+            });
+        }
+        Ok(())
+    })
+    .map_err(bad)?;
+    Ok(found)
+}
+
+/// Reads the event at a position. Returns `None` if it is not written yet or no longer retained.
+pub(super) async fn read(client: &Client, position: &EventPosition) -> Result<Option<Event>, Error> {
+    let EventPosition { topic, partition, offset } = position;
+    let fetch = wire::Fetch {
+        topic: topic.clone(),
+        partition: *partition,
+        offset: *offset,
+        bytes_max: 1,
+        ..Default::default()
+    };
+    match client.fetch_raw(fetch).await {
+        Ok(fetched) => match fetched.batches.first() {
+            Some(batch) => from_batch(topic, *partition, batch, *offset),
+            None => Ok(None),
+        },
+        Err(arqon_sdk::Error::Server { code: ErrorCode::OffsetOutOfRange, .. }) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Reads the cause of `effect`. Returns `None` if it is no longer retained, or its topic was re-created.
+pub(super) async fn read_cause(client: &Client, effect: &Event) -> Result<Option<Event>, Error> {
+    let Some((cause, position)) = effect.cause.as_ref().zip(effect.cause_position()) else { return Ok(None) };
+    let topic = client.describe_topic(&cause.topic).await?;
+    if topic.is_named_by(&cause.topic, &cause.topic_id) { read(client, &position).await } else { Ok(None) }
+}
+
+/// Reads the payload of the event `TOPIC/PARTITION/OFFSET`.
+///
+/// # Errors
+/// The text is not an event position, or the event does not exist.
+pub async fn read_payload(client: &Client, text: &str) -> Result<Vec<u8>, Error> {
+    let position: EventPosition = text.parse().map_err(Error::failed)?;
+    let (from, partitions) = (From::Offset(position.offset), Some(vec![position.partition]));
+    let options = ConsumerOptions { from, partitions, stop_at_end: true, ..Default::default() };
+    let event = client.consumer(&position.topic, options).await?.next().await?;
+    // If the event is no longer retained, the consumer returns a later one.
+    let event = event.filter(|event| event.offset == position.offset);
+    event.map(|event| event.payload.to_vec()).ok_or_else(|| Error::failed(format!("event {position} does not exist")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_and_prints_event_positions() {
+        let position: EventPosition = "nvm.results/2/1041".parse().unwrap();
+        assert_eq!((&*position.topic, position.partition, position.offset), ("nvm.results", 2, 1041));
+        assert_eq!(position.to_string(), "nvm.results/2/1041");
+        for wrong in ["", "nvm.results", "nvm.results/2", "nvm.results/a/1", "nvm.results/2/-1"] {
+            assert!(wrong.parse::<EventPosition>().is_err(), "{wrong}");
+        }
+    }
+}

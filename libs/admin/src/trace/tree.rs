@@ -1,0 +1,117 @@
+//! The lineage tree of an event: its causes above it, and everything derived from it below.
+
+use arqon_sdk::Client;
+use futures_util::future::try_join_all;
+
+use super::event::{self, Event, EventPosition};
+use super::search::Routes;
+use crate::{Control, Error, ProgressFn};
+
+/// The longest chain of derivations that is followed. The broker's own limit is lower.
+const DEPTH_MAX: usize = 64;
+
+/// An event and the events derived from it.
+#[derive(Debug)]
+pub struct Tree {
+    pub event: Event,
+    /// Whether this is the event that the trace started from.
+    pub is_requested: bool,
+    pub effects: Vec<Tree>,
+    /// Explanations of what is missing from the tree.
+    notes: Vec<String>,
+}
+
+impl Tree {
+    /// A tree with only the requested event.
+    pub fn new(event: Event) -> Self {
+        Self { event, is_requested: true, effects: Vec::new(), notes: Vec::new() }
+    }
+
+    fn of(event: Event) -> Self {
+        Self { is_requested: false, ..Self::new(event) }
+    }
+
+    /// Reads the event at `position`, as a tree without causes or effects.
+    ///
+    /// # Errors
+    /// The event does not exist or cannot be read.
+    pub async fn read(client: &Client, position: &EventPosition) -> Result<Self, Error> {
+        let missing =
+            || Error::failed(format!("event {position} does not exist: it is not written yet, or no longer retained"));
+        event::read(client, position).await?.map(Self::new).ok_or_else(missing)
+    }
+
+    /// Adds the derived events, level by level, until the tree has `limit` events. Call it before
+    /// [`Tree::with_causes`]. It follows the current circuit definitions.
+    ///
+    /// # Errors
+    /// The topics or circuits cannot be listed, or a topic cannot be read.
+    pub async fn add_effects(
+        &mut self,
+        client: &Client,
+        control: &mut Control,
+        limit: usize,
+        progress: ProgressFn<'_>,
+    ) -> Result<(), Error> {
+        let routes = Routes::load(client, control).await?;
+        let mut count = 1;
+        // The events of the current level, each as a path of child indexes from the root.
+        let mut level = vec![Vec::new()];
+        for _ in 0..DEPTH_MAX {
+            let searches = level.iter().map(|path: &Vec<usize>| routes.effects(client, &self.at(path).event, progress));
+            let found = try_join_all(searches).await?;
+            let mut next = Vec::new();
+            for (path, effects) in level.iter().zip(found) {
+                for event in effects {
+                    if count == limit {
+                        self.notes.push(format!("stopped after {limit} events; raise --limit to see more"));
+                        return Ok(());
+                    }
+                    count += 1;
+                    let parent = self.at_mut(path);
+                    next.push([&path[..], &[parent.effects.len()]].concat());
+                    parent.effects.push(Self::of(event));
+                }
+            }
+            if next.is_empty() {
+                return Ok(());
+            }
+            level = next;
+        }
+        Ok(())
+    }
+
+    fn at(&self, path: &[usize]) -> &Self {
+        path.iter().fold(self, |tree, index| &tree.effects[*index])
+    }
+
+    fn at_mut(&mut self, path: &[usize]) -> &mut Self {
+        path.iter().fold(self, |tree, index| &mut tree.effects[*index])
+    }
+
+    /// Adds the chain of causes above the tree, up to the earliest one that can be read. [`Tree::notes`] explains a
+    /// chain that is cut off.
+    pub async fn with_causes(self, client: &Client) -> Self {
+        let mut tree = self;
+        for _ in 0..DEPTH_MAX {
+            let Some(position) = tree.event.cause_position() else { break };
+            let missing = match event::read_cause(client, &tree.event).await {
+                Ok(Some(cause)) => {
+                    tree = Self { effects: vec![tree], ..Self::of(cause) };
+                    continue;
+                }
+                Ok(None) => format!("{position}, the cause of {}, is no longer retained", tree.event.position),
+                Err(failure) => format!("{position}, the cause of {}, cannot be read: {failure}", tree.event.position),
+            };
+            tree.notes.push(missing);
+            break;
+        }
+        tree
+    }
+
+    /// What is missing from the tree, and why.
+    pub fn notes(&self) -> Vec<&str> {
+        let below = self.effects.iter().flat_map(Self::notes);
+        self.notes.iter().map(String::as_str).chain(below).collect()
+    }
+}
