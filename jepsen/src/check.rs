@@ -1,33 +1,33 @@
-//! The judge: every anomaly is a file here, every file has a bad history that it must find.
+//! The checkers. Each anomaly has a module, and each module has a test with a bad history that it must detect.
 //!
-//! Definitions follow the kafka workload of jepsen-io/jepsen (`tests/kafka.clj`). A checker is
-//! a pure function of one key's history; what spans keys is in [`queue`], [`circuit`], [`promises`], [`metadata`], [`error_in_roll`],
-//! [`failover`], [`memory_growth`], [`liveness`] and [`verdict`]. Their names stand in [`kinds`].
+//! Definitions follow the kafka workload of jepsen-io/jepsen (`tests/kafka.clj`). A checker is a pure function of one
+//! key's history. Checks that span keys are in [`queue`], [`circuit`], [`queue_rules`], [`metadata`], [`error_in_roll`],
+//! [`failover`], [`memory_growth`], [`liveness`] and [`verdict`]. The anomaly names are in [`anomalies`].
 
 mod aborted_read;
 mod acked_after_failure;
+mod anomalies;
 mod circuit;
 mod duplicate;
 mod error_in_roll;
 mod expired_early;
 mod failover;
+mod fault_target;
 mod group;
 mod inconsistent_offsets;
-mod kinds;
 mod linear;
 mod liveness;
 mod log_start;
 mod lost_on_node;
 mod lost_write;
-mod majority;
 mod memory_growth;
 mod metadata;
 mod order;
-mod part;
 mod phantom_read;
 mod poll_order;
-mod promises;
 mod queue;
+mod queue_rules;
+mod quorum;
 mod read_error;
 mod send_order;
 mod tokens;
@@ -42,24 +42,24 @@ use serde::Serialize;
 use crate::history::{Append, FailedRead, Fault, History, KeyHistory, Read};
 use order::Order;
 
+pub use anomalies::ANOMALIES;
 pub(crate) use circuit::derives;
 pub use failover::FailoverMs;
-pub use kinds::ANOMALIES;
+pub(crate) use fault_target::{CRASH_POINT_FAULT, FILE_FAULTS};
 pub use liveness::{CONVERGE_SECONDS_MAX, RESUME_SECONDS_MAX};
 pub use memory_growth::MemoryMib;
-pub(crate) use part::{AT_POINTS, OF_FILES};
 pub(crate) use read_error::damaged_offsets;
-pub(crate) use verdict::harms;
-pub use verdict::{FaultCount, Verdict, judge};
+pub(crate) use verdict::is_fault;
+pub use verdict::{FaultCount, Verdict, check_history};
 
-/// One broken promise, with the value, key and offset it is about.
+/// One violated guarantee, with the affected value, key and offset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Anomaly {
-    /// Which promise, for example `lost-write`.
+    /// The anomaly name, for example `lost-write`.
     pub kind: &'static str,
     /// The partition, as `topic/partition`.
     pub key: String,
-    /// The value concerned.
+    /// The affected value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<u64>,
     /// Its offset.
@@ -68,13 +68,13 @@ pub struct Anomaly {
     /// The node whose replica shows it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<u64>,
-    /// The whole story in one line.
+    /// A one-line description.
     pub detail: String,
 }
 
 impl Anomaly {
     fn new(kind: &'static str, key: &str, detail: String) -> Self {
-        assert!(ANOMALIES.iter().any(|(name, _)| *name == kind), "{kind} is not among the anomalies of kinds.rs");
+        assert!(ANOMALIES.iter().any(|(name, _)| *name == kind), "{kind} is not listed in anomalies.rs");
         Self { kind, key: key.to_owned(), value: None, offset: None, node: None, detail }
     }
 
@@ -87,7 +87,7 @@ impl Anomaly {
     }
 }
 
-/// What a checker sees: one key, and the order of its values.
+/// The input of a checker: one key and the order of its values.
 struct Key<'a> {
     name: &'a str,
     appends: &'a [Append],
@@ -97,20 +97,20 @@ struct Key<'a> {
     nodes: &'a [u64],
     faults: &'a [Fault],
     order: &'a Order,
-    /// All that happened to it.
+    /// The key's full history.
     whole: &'a KeyHistory,
-    /// Of a results topic: the jobs.
+    /// For a results topic, the history of its jobs.
     jobs: Option<&'a KeyHistory>,
-    /// The values of the closing read; of all reads where there is no closing read.
+    /// The values of the final read, or of all reads if there is no final read.
     seen: HashSet<u64>,
-    /// Offsets that are damaged on all replicas, by injection, and that readers were told of.
-    excused: Vec<RangeInclusive<u64>>,
+    /// Offsets that were deliberately corrupted on all replicas and reported to readers.
+    exempt: Vec<RangeInclusive<u64>>,
 }
 
 impl<'a> Key<'a> {
     fn new(name: &'a str, key: &'a KeyHistory, history: &'a History, order: &'a Order) -> Self {
         let closed = key.reads.iter().any(|read| read.last);
-        let closing = key.reads.iter().filter(|read| read.last || !closed);
+        let final_reads = key.reads.iter().filter(|read| read.last || !closed);
         let jobs = queue::jobs_of(name).and_then(|jobs| history.keys.get(&jobs));
         Self {
             name,
@@ -122,30 +122,30 @@ impl<'a> Key<'a> {
             order,
             whole: key,
             jobs,
-            seen: closing.flat_map(|read| read.values.iter()).filter_map(|(_, value)| value).collect(),
-            excused: read_error::excused(name, key, &history.faults),
+            seen: final_reads.flat_map(|read| read.values.iter()).filter_map(|(_, value)| value).collect(),
+            exempt: read_error::exempt(name, key, &history.faults),
         }
     }
 
-    /// The closing full read, of all nodes.
+    /// The final reads from all nodes.
     fn last_reads(&self) -> impl Iterator<Item = &Read> {
         self.reads.iter().filter(|read| read.last)
     }
 
-    /// The highest offset that any read showed.
+    /// The highest offset that any read returned.
     fn highest_read(&self) -> Option<u64> {
         self.reads.iter().filter_map(|read| read.values.iter().map(|(offset, _)| offset).max()).max()
     }
 
-    fn is_excused(&self, offset: u64) -> bool {
-        self.excused.iter().any(|range| range.contains(&offset))
+    fn is_exempt(&self, offset: u64) -> bool {
+        self.exempt.iter().any(|range| range.contains(&offset))
     }
 }
 
-/// A checker of one key.
+/// A checker for one key.
 type Check = fn(&Key<'_>) -> Vec<Anomaly>;
 
-/// The checkers of every key.
+/// The checkers that run on every key.
 const KEY_CHECKS: [Check; 16] = [
     lost_write::check,
     unseen::check,
@@ -167,7 +167,7 @@ const KEY_CHECKS: [Check; 16] = [
 
 /// Small histories for the checkers' tests.
 #[cfg(test)]
-mod story {
+mod fixtures {
     use super::{Anomaly, Check, Key, order::Order};
     use crate::history::{Append, History, KeyHistory, Outcome, Read};
 
@@ -175,7 +175,7 @@ mod story {
         append(value, invoked, Outcome::Ok { offset, time })
     }
 
-    /// An append of a process of its own.
+    /// An append by a process that does nothing else.
     pub(super) fn append(value: u64, invoked: u64, outcome: Outcome) -> Append {
         Append { process: value, producer: 1_000 + value, sequence: 0, value, invoked, outcome }
     }
@@ -185,7 +185,7 @@ mod story {
         Read { process, invoked: 1_000, time: 1_000, values, ..Read::default() }
     }
 
-    /// A part of the closing read, up to the end of node's replica.
+    /// A final read up to the end of a node's replica.
     pub(super) fn drain(node: u64, values: &[(u64, u64)]) -> Read {
         Read { node: Some(node), last: true, tail: true, ..poll(900 + node, values) }
     }
@@ -218,7 +218,7 @@ mod story {
     }
 
     #[test]
-    fn offsets_may_have_gaps_as_long_as_no_value_is_passed_over() {
+    fn offset_gaps_are_allowed_if_no_value_is_skipped() {
         let history = KeyHistory {
             appends: vec![acked(11, 0, 0, 10), acked(17, 5, 20, 30)],
             reads: vec![poll(50, &[(0, 11), (5, 17)]), drain(1, &[(0, 11), (5, 17)]), drain(2, &[(0, 11), (5, 17)])],
@@ -230,7 +230,7 @@ mod story {
     }
 
     #[test]
-    fn an_unknown_append_may_be_there_or_not() {
+    fn append_with_unknown_outcome_may_be_present() {
         let mut history = good();
         for read in history.reads.iter_mut().filter(|read| read.last) {
             read.values = read.values.iter().chain([(2, Some(19))]).collect();

@@ -1,5 +1,4 @@
-//! Runs of this program, and of the simulation, in processes of their own, so that one that fails takes nothing with
-//! it.
+//! Runs this binary, or the simulation, in a child process so that a failing run cannot take down its caller.
 
 use std::{
     ffi::OsString,
@@ -21,132 +20,133 @@ use crate::{
     ledger::{self, Entry},
 };
 
-/// Time that a run may take beyond the time of its faults.
-const REST_TIME_MAX: Duration = Duration::from_secs(420);
-/// Time for a run to give back what it has taken once it is asked to end.
-const CLEANUP_TIME_MAX: Duration = Duration::from_secs(60);
-/// Time that a simulated run which has begun may take beyond the time of all of them.
-const SIMULATION_REST_TIME_MAX: Duration = Duration::from_secs(120);
+/// Time that a run may take in addition to its fault phase.
+const RUN_GRACE_PERIOD: Duration = Duration::from_secs(420);
+/// Time for a run to clean up after it is asked to stop.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for the last simulated run to finish after the overall time limit.
+const SIMULATION_GRACE_PERIOD: Duration = Duration::from_secs(120);
 
-/// What to run.
+/// The parameters of a child run.
 #[derive(Clone, Debug)]
-pub(crate) struct Ask {
-    /// The program that has `run`; this one.
-    pub(crate) program: PathBuf,
-    /// In place of faults and workloads, and with a length of its own.
+pub(crate) struct RunSpec {
+    /// The executable with the `run` subcommand, normally this one.
+    pub(crate) binary: PathBuf,
+    /// A script replaces `faults` and `workloads`, and has its own length.
     pub(crate) script: Option<&'static str>,
     pub(crate) faults: String,
     pub(crate) workloads: Vec<String>,
     pub(crate) nodes: u32,
     pub(crate) seed: u64,
-    /// How long faults are begun; of a script, what it may take.
+    /// How long to inject faults. For a script, the time limit.
     pub(crate) time: Duration,
-    /// Its run directory.
+    /// The run directory.
     pub(crate) dir: PathBuf,
     pub(crate) arqon: Option<PathBuf>,
-    /// More arguments of `run`.
+    /// Extra arguments for `run`.
     pub(crate) more: Vec<OsString>,
-    /// Variables of its environment, which its nodes get too.
+    /// Environment variables, which the nodes inherit.
     pub(crate) environment: Vec<(String, String)>,
 }
 
-/// Makes the run, without a twin, and gives its verdict; one that ends without a verdict does not count and says why.
-pub(crate) async fn run(ask: &Ask) -> Entry {
-    let verdict = match attempt(ask).await {
+/// Executes a run without a twin and returns its ledger entry. A run without a verdict is inconclusive, and the entry
+/// gives the reason.
+pub(crate) async fn run(spec: &RunSpec) -> Entry {
+    let verdict = match attempt(spec).await {
         Ok(verdict) => verdict,
-        Err(why) => Entry {
-            seed: Some(ask.seed),
-            nodes: ask.nodes as usize,
-            workloads: ask.workloads.clone(),
-            not_counted: vec![format!("no verdict: {why}")],
+        Err(reason) => Entry {
+            seed: Some(spec.seed),
+            nodes: spec.nodes as usize,
+            workloads: spec.workloads.clone(),
+            not_counted: vec![format!("no verdict: {reason}")],
             ..Entry::default()
         },
     };
-    let script = ask.script.map(str::to_owned);
-    Entry { unix_seconds: ledger::now(), faults_asked: ask.faults.clone(), script, ..verdict }
+    let script = spec.script.map(str::to_owned);
+    Entry { unix_seconds: ledger::now(), faults_asked: spec.faults.clone(), script, ..verdict }
 }
 
-/// A run that goes on. One that is given up is asked to end, as by Ctrl-C, and waited for until it has cleaned up.
-struct Going(Child);
+/// A running child. On drop it is sent SIGTERM and given time to clean up.
+struct RunningChild(Child);
 
-impl Drop for Going {
+impl Drop for RunningChild {
     fn drop(&mut self) {
         let pid = self.0.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
         let Some(pid) = pid.filter(|_| matches!(self.0.try_wait(), Ok(None))) else { return };
-        // It may have ended just now.
+        // It may have just exited.
         let _ = kill_process(pid, Signal::TERM);
-        let end = Instant::now() + CLEANUP_TIME_MAX;
-        // One that does not end is killed then, and its reaper cleans up.
+        let end = Instant::now() + CLEANUP_TIMEOUT;
+        // If it does not exit in time it is killed, and its reaper cleans up.
         while matches!(self.0.try_wait(), Ok(None)) && Instant::now() < end {
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 }
 
-async fn attempt(ask: &Ask) -> Result<Entry, String> {
-    std::fs::create_dir_all(&ask.dir).map_err(|error| format!("cannot make {}: {error}", ask.dir.display()))?;
-    let errors = ask.dir.join("run.err");
+async fn attempt(spec: &RunSpec) -> Result<Entry, String> {
+    std::fs::create_dir_all(&spec.dir).map_err(|error| format!("cannot create {}: {error}", spec.dir.display()))?;
+    let errors = spec.dir.join("run.err");
     let file = std::fs::File::create(&errors).map_err(|error| format!("{}: {error}", errors.display()))?;
-    let mut command = Command::new(&ask.program);
+    let mut command = Command::new(&spec.binary);
     command.arg("run").arg("--json");
-    match ask.script {
+    match spec.script {
         Some(script) => command.args(["--script", script]),
-        None => command.args(["--faults", &ask.faults, "--workload", &ask.workloads.join(",")]),
+        None => command.args(["--faults", &spec.faults, "--workload", &spec.workloads.join(",")]),
     };
-    command.args(["--nodes", &ask.nodes.to_string(), "--seed", &ask.seed.to_string()]);
-    if ask.script.is_none() {
-        command.args(["--time", &crate::run::shown_time(ask.time)]);
+    command.args(["--nodes", &spec.nodes.to_string(), "--seed", &spec.seed.to_string()]);
+    if spec.script.is_none() {
+        command.args(["--time", &crate::run::format_duration(spec.time)]);
     }
-    command.arg("--no-twin").arg("--dir").arg(&ask.dir);
-    if let Some(arqon) = &ask.arqon {
+    command.arg("--no-twin").arg("--dir").arg(&spec.dir);
+    if let Some(arqon) = &spec.arqon {
         command.arg("--arqon").arg(arqon);
     }
-    command.args(&ask.more).envs(ask.environment.iter().map(|(name, value)| (name, value)));
+    command.args(&spec.more).envs(spec.environment.iter().map(|(name, value)| (name, value)));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(file).kill_on_drop(true);
-    let limit = ask.time + REST_TIME_MAX;
-    let wrong = |error: std::io::Error| format!("cannot run {}: {error}", ask.program.display());
-    let mut going = Going(command.spawn().map_err(wrong)?);
-    let stdout = going.0.stdout.take();
+    let limit = spec.time + RUN_GRACE_PERIOD;
+    let to_error = |error: std::io::Error| format!("cannot run {}: {error}", spec.binary.display());
+    let mut child = RunningChild(command.spawn().map_err(to_error)?);
+    let stdout = child.0.stdout.take();
     let run = async {
         let mut text = Vec::new();
         if let Some(mut stdout) = stdout {
             stdout.read_to_end(&mut text).await?;
         }
-        Ok::<_, std::io::Error>((text, going.0.wait().await?))
+        Ok::<_, std::io::Error>((text, child.0.wait().await?))
     };
     let (text, status) = match timeout(limit, run).await {
-        Ok(ended) => ended.map_err(wrong)?,
-        Err(_) => return Err(format!("the run did not end within {} s", limit.as_secs())),
+        Ok(ended) => ended.map_err(to_error)?,
+        Err(_) => return Err(format!("the run did not finish within {} s", limit.as_secs())),
     };
-    serde_json::from_slice(&text).map_err(|_| format!("{}; it ended with {status}", last_line(&errors)))
+    serde_json::from_slice(&text).map_err(|_| format!("{}; the run exited with {status}", last_line(&errors)))
 }
 
-/// What is read of the report of a simulated run.
+/// The fields used from the report of a simulated run.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Simulated {
     pub(crate) seed: u64,
-    /// Rules that do not hold, and how.
+    /// Violated invariants, each with a description.
     pub(crate) broken: Vec<(String, String)>,
 }
 
-/// The reports of the simulation `program`, which is given `time` and a while.
+/// Runs the simulation `binary` for `time` plus a grace period, and returns its reports.
 ///
 /// # Errors
-/// It cannot be run, does not end, or reports nothing.
+/// It cannot be started, times out, or prints no report.
 pub(crate) async fn simulate(
-    program: &Path,
+    binary: &Path,
     arguments: &[String],
     environment: Option<(&str, &str)>,
     time: Duration,
 ) -> Result<Vec<Simulated>, String> {
-    let mut command = Command::new(program);
+    let mut command = Command::new(binary);
     command.args(["run", "--json"]).args(arguments).envs(environment);
     command.stdin(Stdio::null()).kill_on_drop(true);
-    let patience = time + SIMULATION_REST_TIME_MAX;
-    let output = match timeout(patience, command.output()).await {
+    let time_limit = time + SIMULATION_GRACE_PERIOD;
+    let output = match timeout(time_limit, command.output()).await {
         Ok(Ok(output)) => output,
-        Ok(Err(error)) => return Err(format!("cannot run {}: {error}", program.display())),
-        Err(_) => return Err(format!("the simulation did not end within {} s", patience.as_secs())),
+        Ok(Err(error)) => return Err(format!("cannot run {}: {error}", binary.display())),
+        Err(_) => return Err(format!("the simulation did not finish within {} s", time_limit.as_secs())),
     };
     let text = String::from_utf8_lossy(&output.stdout);
     let reports: Result<Vec<Simulated>, _> = text.lines().map(serde_json::from_str).collect();
@@ -160,19 +160,19 @@ pub(crate) async fn simulate(
 pub(crate) mod tests {
     use super::*;
 
-    /// A program in place of this one, which answers `run` with what `script` prints.
-    pub(crate) fn program(dir: &Path, script: &str) -> PathBuf {
+    /// Installs a fake binary that runs the shell `script`.
+    pub(crate) fn fake_binary(dir: &Path, script: &str) -> PathBuf {
         let (text, path) = (dir.join("script"), dir.join("program"));
         std::fs::write(&text, format!("#!/bin/sh\n{script}\n")).unwrap();
-        // Installed by another process: a file that is open for writing here cannot be run.
+        // Copy it in another process: a file that this process has open for writing cannot be executed.
         let installed = std::process::Command::new("install").args(["-m", "755"]).arg(&text).arg(&path).status();
         assert!(installed.unwrap().success());
         path
     }
 
-    pub(crate) fn ask(program: PathBuf, dir: &Path) -> Ask {
-        Ask {
-            program,
+    pub(crate) fn spec(binary: PathBuf, dir: &Path) -> RunSpec {
+        RunSpec {
+            binary,
             script: None,
             faults: "kill".into(),
             workloads: vec!["append".into()],
@@ -187,13 +187,13 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn a_run_is_asked_for_and_its_verdict_read() {
+    async fn child_gets_its_arguments_and_its_verdict_is_parsed() {
         let dir = tempfile::tempdir().unwrap();
         let script = r#"echo "$* $ARQON_PLANTED" >&2; echo '{"valid":true,"seed":7,"acked":5,"faults":[]}'; exit 0"#;
-        let ask = ask(program(dir.path(), script), dir.path());
-        let entry = run(&ask).await;
+        let spec = spec(fake_binary(dir.path(), script), dir.path());
+        let entry = run(&spec).await;
         assert!(entry.valid && entry.acked == 5 && entry.faults_asked == "kill", "{entry:?}");
-        let asked = std::fs::read_to_string(ask.dir.join("run.err")).unwrap();
+        let asked = std::fs::read_to_string(spec.dir.join("run.err")).unwrap();
         assert!(
             asked.starts_with("run --json --faults kill --workload append --nodes 3 --seed 7 --time 1s --no-twin"),
             "{asked}"
@@ -202,41 +202,44 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn a_script_is_asked_for_by_its_name_alone() {
+    async fn script_run_passes_only_the_script_name() {
         let dir = tempfile::tempdir().unwrap();
-        let program = program(dir.path(), r#"echo "$*" >&2; echo '{"valid":true}'"#);
-        let ask = Ask { script: Some("flipped-bits"), ..ask(program, dir.path()) };
-        let entry = run(&ask).await;
+        let binary = fake_binary(dir.path(), r#"echo "$*" >&2; echo '{"valid":true}'"#);
+        let spec = RunSpec { script: Some("flipped-bits"), ..spec(binary, dir.path()) };
+        let entry = run(&spec).await;
         assert_eq!((entry.script.as_deref(), entry.faults_asked.as_str()), (Some("flipped-bits"), "kill"));
-        let asked = std::fs::read_to_string(ask.dir.join("run.err")).unwrap();
+        let asked = std::fs::read_to_string(spec.dir.join("run.err")).unwrap();
         assert!(asked.starts_with("run --json --script flipped-bits --nodes 3 --seed 7 --no-twin --dir "), "{asked}");
     }
 
-    /// The story: somebody stops a program that waits for a run of its own. The run has hosts and disks, and is killed before
-    /// it has given them back.
+    /// A parent is stopped while it waits for a child run. If the child were killed at once, it would leak its
+    /// namespaces and disks.
     #[tokio::test]
-    async fn a_run_that_is_given_up_cleans_up_before_that_is_done() {
+    async fn cancelled_run_cleans_up_before_drop_returns() {
         let dir = tempfile::tempdir().unwrap();
         let begun = dir.path().join("begun");
         let script = format!(
             "trap 'sleep 0.3; echo done >&2; exit 1' TERM; touch {}; while :; do sleep 0.05; done",
             begun.display()
         );
-        let ask = ask(program(dir.path(), &script), dir.path());
+        let spec = spec(fake_binary(dir.path(), &script), dir.path());
         {
-            let mut going = std::pin::pin!(run(&ask));
+            let mut child = std::pin::pin!(run(&spec));
             while !begun.exists() {
-                assert!(timeout(Duration::from_millis(10), going.as_mut()).await.is_err(), "it does not end by itself");
+                assert!(
+                    timeout(Duration::from_millis(10), child.as_mut()).await.is_err(),
+                    "the run must not exit on its own"
+                );
             }
         }
-        assert_eq!(std::fs::read_to_string(ask.dir.join("run.err")).unwrap(), "done\n");
+        assert_eq!(std::fs::read_to_string(spec.dir.join("run.err")).unwrap(), "done\n");
     }
 
     #[tokio::test]
-    async fn a_run_without_a_verdict_does_not_count_and_says_why() {
+    async fn run_without_a_verdict_is_inconclusive_with_a_reason() {
         let dir = tempfile::tempdir().unwrap();
-        let ask = ask(program(dir.path(), "echo 'error: no root here' >&2; exit 1"), dir.path());
-        let entry = run(&ask).await;
+        let spec = spec(fake_binary(dir.path(), "echo 'error: no root here' >&2; exit 1"), dir.path());
+        let entry = run(&spec).await;
         assert!(!entry.valid && entry.not_counted[0].starts_with("no verdict: error: no root here"), "{entry:?}");
     }
 }

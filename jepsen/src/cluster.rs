@@ -1,20 +1,19 @@
-//! A cluster of real `arqon node` processes, each of which can be killed, stopped and started again.
+//! A cluster of real `arqon node` processes that can be killed, paused and restarted individually.
 //!
-//! `arqon up --prepare` writes the configurations and the token; the processes are started
-//! here, so that they are this program's own children. They die with it: by drop, and by the
-//! kernel's parent-death signal should it be killed itself (`--parent-pid`; the kernel watches
-//! the spawning thread, so nodes are started from threads that last).
+//! `arqon up --prepare` writes the configuration files and the token. The nodes are started here, so they are children
+//! of this process and die with it: on drop, or through the kernel's parent-death signal (`--parent-pid`) if this
+//! process is killed. The kernel ties that signal to the spawning thread, so nodes must be started from long-lived
+//! threads.
 //!
-//! With a claim every node runs in a namespace of its own with an address of its own; without one all
-//! are on this machine's loopback.
+//! With a [`Claim`], every node has its own network namespace and address. Without one, all nodes use loopback.
 
 mod admin;
+mod binary;
 mod certificates;
 mod config;
 mod control;
+mod misconfig;
 mod process;
-mod program;
-mod setup;
 
 use std::{
     path::{Path, PathBuf},
@@ -32,23 +31,23 @@ use crate::{
     host::{Claim, Network, run_tool},
     memory::Running,
 };
-use config::Place;
+use config::Placement;
 
+pub(crate) use binary::find_planted;
+pub use binary::{Binary, find_arqon};
 pub(crate) use control::endpoint;
 pub(crate) use process::{Exit, last_line};
-pub(crate) use program::find_planted;
-pub use program::{Program, find_arqon};
 
-/// The tenant of the clusters that `arqon up` prepares.
+/// The tenant that `arqon up` creates.
 const TENANT: &str = "local";
-/// Time for the configurations to be written.
-const PREPARE_TIME_MAX: Duration = Duration::from_secs(60);
-/// Time for killed nodes to be gone.
-const GONE_TIME_MAX: Duration = Duration::from_secs(5);
-/// Tries to start a cluster, should another program take a port in between.
+/// Timeout for writing the configuration files.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for killed nodes to exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Attempts to start a cluster, in case another process takes one of its ports.
 const START_COUNT_MAX: usize = 3;
 
-/// Why a cluster or one of its nodes does not run: one line.
+/// A one-line error from a cluster or one of its nodes.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(String);
@@ -59,43 +58,43 @@ impl Error {
     }
 }
 
-fn refuse<T>(text: impl Into<String>) -> Result<T, Error> {
+fn fail<T>(text: impl Into<String>) -> Result<T, Error> {
     Err(Error(text.into()))
 }
 
-/// What `arqon up --json` prints.
+/// The output of `arqon up --json`.
 #[derive(Debug, Deserialize)]
 struct Prepared {
     token: String,
 }
 
-/// What a cluster is made of.
+/// Options for starting a cluster.
 #[derive(Clone, Debug)]
 pub struct Options<'a> {
-    /// The program of the nodes.
+    /// The node binary.
     pub arqon: PathBuf,
-    /// This program, which serves FUSE disks.
-    pub program: PathBuf,
-    /// Configurations, logs and disks; made when missing.
+    /// This binary, which serves FUSE disks.
+    pub binary: PathBuf,
+    /// Directory for configuration, logs and disks; created if missing.
     pub dir: PathBuf,
-    /// Nodes that form the cluster, numbered from 1.
+    /// Number of initial members. Nodes are numbered from 1.
     pub node_count: u32,
-    /// Nodes beyond them that are configured and not started; they may be added.
+    /// Number of extra nodes that are configured but not started, and can be added later.
     pub spare_count: u32,
-    /// Of every node.
+    /// The kind of disk that every node gets.
     pub disk: DiskKind,
-    /// Makes hosts of their own.
+    /// If set, every node gets its own network namespace.
     pub claim: Option<&'a Claim>,
-    /// The library that fakes the clock, for nodes whose clock is to be changed.
+    /// Path to libfaketime, for clock faults.
     pub faketime: Option<PathBuf>,
-    /// Whether the nodes have certificates.
+    /// Whether the nodes use TLS.
     pub tls: bool,
 }
 
 /// One node.
 struct Node {
     number: u64,
-    /// What runs it; a rolling upgrade changes that.
+    /// The node's binary. A rolling upgrade changes it.
     arqon: PathBuf,
     config: PathBuf,
     log: PathBuf,
@@ -113,24 +112,24 @@ pub struct Cluster {
     token: String,
     token_key: PathBuf,
     nodes: Vec<Node>,
-    /// Nodes that are there to be added.
+    /// Nodes that are not members but can be added.
     spares: Vec<u64>,
     network: Option<Network>,
     faketime: Option<PathBuf>,
     running: Running,
-    /// What clients must trust, PEM, where the nodes have certificates.
+    /// The CA certificate for clients, in PEM, if the nodes use TLS.
     ca: Option<Vec<u8>>,
 }
 
 impl Cluster {
-    /// Prepares `node_count` nodes on this machine's loopback in `dir`, starts them and waits until all are ready.
+    /// Prepares `node_count` nodes on loopback in `dir`, starts them, and waits until all are ready.
     ///
     /// # Errors
-    /// The line that names what failed: the program, its configurations or a node.
+    /// The binary cannot be run, its configuration is unusable, or a node does not start.
     pub async fn start(arqon: PathBuf, dir: &Path, node_count: u32) -> Result<Self, Error> {
         let options = Options {
             arqon,
-            program: PathBuf::new(),
+            binary: PathBuf::new(),
             dir: dir.to_owned(),
             node_count,
             spare_count: 0,
@@ -142,10 +141,10 @@ impl Cluster {
         Self::start_on(&options).await
     }
 
-    /// Prepares the nodes, starts those that form the cluster and waits until they are ready.
+    /// Prepares the nodes, starts the initial members, and waits until they are ready.
     ///
     /// # Errors
-    /// The line that names what failed: the program, its configurations, its host or a node.
+    /// The binary cannot be run, its configuration is unusable, a host cannot be set up, or a node does not start.
     pub async fn start_on(options: &Options<'_>) -> Result<Self, Error> {
         let mut last = None;
         for attempt in 0..START_COUNT_MAX {
@@ -153,16 +152,17 @@ impl Cluster {
             let mut cluster = Self::prepare(options, &dir).await?;
             match cluster.start_all().await {
                 Ok(()) => return Ok(cluster),
-                // A port taken by another program since the preparation: choose anew. A host has all of its ports.
+                // Another process took a port after it was chosen, so choose again. This cannot happen in a private
+                // namespace.
                 Err(error) if error.0.contains("in use") && options.claim.is_none() => last = Some(error),
                 Err(error) => return Err(error),
             }
         }
-        Err(last.unwrap_or_else(|| Error("the cluster was never tried".into())))
+        Err(last.unwrap_or_else(|| Error("no attempt was made to start the cluster".into())))
     }
 
     async fn prepare(options: &Options<'_>, dir: &Path) -> Result<Self, Error> {
-        std::fs::create_dir_all(dir).map_err(|error| Error(format!("cannot make {}: {error}", dir.display())))?;
+        std::fs::create_dir_all(dir).map_err(|error| Error(format!("cannot create {}: {error}", dir.display())))?;
         let count = options.node_count + options.spare_count;
         let prepared = prepare_files(&options.arqon, dir, count).await?;
         let numbers: Vec<u64> = (1..=u64::from(count)).collect();
@@ -180,14 +180,14 @@ impl Cluster {
         let mut nodes = Vec::new();
         for number in &numbers {
             let home = dir.join(format!("node-{number}"));
-            let disk = Disk::create(options.disk, &home, &options.program).await?;
-            let place = Place {
+            let disk = Disk::create(options.disk, &home, &options.binary).await?;
+            let placement = Placement {
                 members: u64::from(options.node_count),
                 hosts: hosts.clone(),
                 data: disk.data(),
                 tls: options.tls,
             };
-            let (config, listen) = config::place(dir, *number, &place)?;
+            let (config, listen) = config::relocate(dir, *number, &placement)?;
             nodes.push(Node {
                 number: *number,
                 arqon: options.arqon.clone(),
@@ -229,13 +229,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Client addresses of all nodes, divided by commas.
+    /// Comma-separated client addresses of all nodes.
     #[must_use]
     pub fn server(&self) -> &str {
         &self.server
     }
 
-    /// The private key in PEM that signs the cluster's tokens.
+    /// Path to the PEM private key that signs the cluster's tokens.
     #[must_use]
     pub fn token_key(&self) -> &Path {
         &self.token_key
@@ -247,19 +247,19 @@ impl Cluster {
         TENANT
     }
 
-    /// A token that may do everything in its tenant.
+    /// A token with full access to its tenant.
     #[must_use]
     pub fn token(&self) -> &str {
         &self.token
     }
 
-    /// What clients must trust, PEM; `None`: the nodes have no certificates.
+    /// The CA certificate for clients, in PEM; `None` without TLS.
     #[must_use]
     pub fn ca(&self) -> Option<&[u8]> {
         self.ca.as_deref()
     }
 
-    /// Control planes of the nodes that form the cluster.
+    /// Control plane addresses of the members.
     #[must_use]
     pub fn controls(&self) -> Vec<String> {
         self.members().map(|node| node.control.clone()).collect()
@@ -269,36 +269,36 @@ impl Cluster {
         self.nodes.iter().filter(|node| !self.spares.contains(&node.number))
     }
 
-    /// Numbers of the nodes that form the cluster.
+    /// Node numbers of the members.
     #[must_use]
     pub fn nodes(&self) -> Vec<u64> {
         self.members().map(|node| node.number).collect()
     }
 
-    /// A spare node is one of the cluster from now on.
+    /// Records that a spare node has joined the cluster.
     pub fn joined(&mut self, number: u64) {
         self.spares.retain(|spare| *spare != number);
     }
 
-    /// A node is none of the cluster any more.
+    /// Records that a node has left the cluster.
     pub fn left(&mut self, number: u64) {
         if !self.spares.contains(&number) {
             self.spares.push(number);
         }
     }
 
-    /// Nodes that may be added.
+    /// Nodes that can be added.
     #[must_use]
     pub fn spares(&self) -> &[u64] {
         &self.spares
     }
 
-    /// The processes of the nodes, for whoever looks at them.
+    /// The nodes' process ids, for monitoring.
     pub(crate) fn running(&self) -> Running {
         self.running.clone()
     }
 
-    /// The network of the hosts, where they have addresses of their own.
+    /// The network, if the nodes have their own namespaces.
     #[must_use]
     pub fn network(&self) -> Option<&Network> {
         self.network.as_ref()
@@ -313,7 +313,7 @@ impl Cluster {
         Ok(&mut self.nodes[index].disk)
     }
 
-    /// Where a node has its data.
+    /// A node's data directory.
     ///
     /// # Errors
     /// No such node.
@@ -321,7 +321,7 @@ impl Cluster {
         Ok(self.nodes[self.index(number)?].disk.data())
     }
 
-    /// What a node has logged.
+    /// A node's log file.
     ///
     /// # Errors
     /// No such node.
@@ -329,7 +329,7 @@ impl Cluster {
         Ok(&self.nodes[self.index(number)?].log)
     }
 
-    /// The file that says what time it is on a node; see faketime(1).
+    /// The file that sets a node's clock; see faketime(1).
     ///
     /// # Errors
     /// No such node.
@@ -337,8 +337,7 @@ impl Cluster {
         Ok(self.nodes[self.index(number)?].config.with_extension("clock"))
     }
 
-    /// Copies what each node has on its disk to where the run leaves its data, as disks are gone with the run. The
-    /// nodes end here.
+    /// Kills the nodes and copies their data into the run directory, because the disks are removed when the run ends.
     ///
     /// # Errors
     /// The copy fails.
@@ -364,13 +363,13 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    /// Kills the nodes and sees them gone, so that their directory can be deleted after this.
+    /// Kills the nodes and waits for them to exit, so that their directory can be deleted afterwards.
     fn drop(&mut self) {
         for child in self.nodes.iter_mut().filter_map(|node| node.child.as_mut()) {
-            // One that has ended already needs no signal.
+            // The node may have exited already.
             let _ = child.start_kill();
         }
-        let deadline = Instant::now() + GONE_TIME_MAX;
+        let deadline = Instant::now() + EXIT_TIMEOUT;
         for child in self.nodes.iter_mut().filter_map(|node| node.child.as_mut()) {
             while matches!(child.try_wait(), Ok(None)) && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(1));
@@ -379,23 +378,23 @@ impl Drop for Cluster {
     }
 }
 
-/// Has `arqon up --prepare` write the configurations of `node_count` nodes.
+/// Runs `arqon up --prepare` to write the configuration for `node_count` nodes.
 async fn prepare_files(arqon: &Path, dir: &Path, node_count: u32) -> Result<Prepared, Error> {
     let mut command = Command::new(arqon);
     command.arg("up").args(["--nodes", &node_count.to_string(), "--prepare", "--json", "--data"]).arg(dir);
     command.kill_on_drop(true);
-    let run = timeout(PREPARE_TIME_MAX, command.output()).await;
+    let run = timeout(PREPARE_TIMEOUT, command.output()).await;
     let Ok(run) = run else {
-        return refuse(format!("{} up --prepare did not end; it must write the files and exit", arqon.display()));
+        return fail(format!("{} up --prepare timed out; it should write its files and exit", arqon.display()));
     };
     let output = run.map_err(|error| Error(format!("cannot run {}: {error}", arqon.display())))?;
     if !output.status.success() {
         let reason = String::from_utf8_lossy(&output.stderr);
-        let reason = reason.lines().find(|line| !line.trim().is_empty()).unwrap_or("it says nothing");
-        return refuse(format!("{} up --prepare failed ({}): {reason}", arqon.display(), output.status));
+        let reason = reason.lines().find(|line| !line.trim().is_empty()).unwrap_or("no error output");
+        return fail(format!("{} up --prepare failed ({}): {reason}", arqon.display(), output.status));
     }
     serde_json::from_slice(&output.stdout)
-        .map_err(|error| Error(format!("{} up --prepare --json printed no such line: {error}", arqon.display())))
+        .map_err(|error| Error(format!("cannot parse the output of {} up --prepare --json: {error}", arqon.display())))
 }
 
 #[cfg(test)]
@@ -403,16 +402,16 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::child::tests::program;
+    use crate::child::tests::fake_binary;
 
     async fn error_of(script: &str) -> String {
         let dir = tempfile::tempdir().unwrap();
-        let program = program(dir.path(), script);
-        Cluster::start(program, dir.path(), 1).await.err().unwrap().to_string()
+        let binary = fake_binary(dir.path(), script);
+        Cluster::start(binary, dir.path(), 1).await.err().unwrap().to_string()
     }
 
     #[tokio::test]
-    async fn a_program_without_prepare_is_named() {
+    async fn binary_without_prepare_is_reported() {
         let error = error_of("echo \"error: unexpected argument '--prepare'\" >&2; exit 2").await;
         assert!(error.contains("up --prepare failed") && error.contains("unexpected argument"), "{error}");
         let error = error_of("echo '{\"server\":\"127.0.0.1:1\",\"token\":\"t\"}'").await;
@@ -420,7 +419,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_ends_at_once_is_told_with_its_last_log_line() {
+    async fn startup_failure_quotes_the_last_log_line() {
         let script = r#"
 if [ "$1" = up ]; then
   printf 'node = 1\n[listen]\nclient = "127.0.0.1:1"\npeer = "127.0.0.1:1"\ncontrol = "127.0.0.1:1"\nadmin = "127.0.0.1:1"\n' > "$7/node-1.toml"
@@ -429,11 +428,11 @@ else
   echo "data: the directory belongs to another cluster" >&2; exit 1
 fi"#;
         let error = error_of(script).await;
-        assert!(error.contains("node 1 ended while starting: data: the directory belongs"), "{error}");
+        assert!(error.contains("node 1 exited during startup: data: the directory belongs"), "{error}");
     }
 
     #[tokio::test]
-    async fn the_nodes_are_gone_when_the_cluster_is_dropped() {
+    async fn dropping_the_cluster_kills_its_nodes() {
         let dir = tempfile::tempdir().unwrap();
         let admin = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let script = format!(
@@ -450,11 +449,11 @@ fi"#,
             let (mut stream, _) = admin.accept().await.unwrap();
             stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
             stream.shutdown().await.unwrap();
-            // Closing with the request unread would reset the connection under the answer; that
-            // the other side closes first is as good.
+            // Closing with the request unread would reset the connection and lose the response, so wait for the client
+            // to close.
             let _ = stream.read_to_end(&mut Vec::new()).await;
         });
-        let cluster = Cluster::start(program(dir.path(), &script), dir.path(), 1).await.unwrap();
+        let cluster = Cluster::start(fake_binary(dir.path(), &script), dir.path(), 1).await.unwrap();
         ready.await.unwrap();
         let pid = cluster.pids()[0];
         assert!(Path::new(&format!("/proc/{pid}")).exists());

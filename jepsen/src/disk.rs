@@ -1,14 +1,14 @@
-//! Disks of the hosts. Each can lose its power; what is lost then, and what else can go wrong, depends on its kind:
+//! The nodes' disks. The faults that a disk supports depend on its kind:
 //!
 //! | kind | power cut | EIO | full | slow | needs |
 //! |---|---|---|---|---|---|
-//! | `fuse` | loses or tears what was not synced, by a seed | yes | yes | yes | root, /dev/fuse |
-//! | `ext4` | what its journal and fsync did not save | no | yes | no | root, loop devices |
-//! | `plain` | no: a directory | no | no | no | nothing |
+//! | `fuse` | loses or tears unsynced writes, chosen by a seed | yes | yes | yes | root, /dev/fuse |
+//! | `ext4` | loses what its journal and fsync did not save | no | yes | no | root, loop devices |
+//! | `plain` (a directory) | no | no | no | no | nothing |
 
+mod client;
 mod ext4;
 mod fuse;
-mod program;
 
 use std::{
     fs,
@@ -16,12 +16,12 @@ use std::{
 };
 
 use crate::cluster::Error;
+use client::FuseClient;
 use ext4::Ext4;
-use program::Program;
 
-pub use fuse::{Counters, Trouble, serve};
+pub use fuse::{Counters, DiskFaults, serve};
 
-/// Written before each cut and never synced: what is missing of it afterwards was lost in the cut.
+/// A file written before each power cut and never synced. Its missing bytes prove that the cut lost data.
 const CANARY: &str = "canary";
 const CANARY_SIZE: usize = 65_536;
 const CANARY_BYTE: u8 = 0xa5;
@@ -29,27 +29,27 @@ const CANARY_BYTE: u8 = 0xa5;
 /// The kinds of disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, clap::ValueEnum)]
 pub enum DiskKind {
-    /// A directory.
+    /// A plain directory.
     Plain,
     /// ext4 on a loop device.
     Ext4,
-    /// A program.
+    /// A FUSE file system that can inject faults.
     Fuse,
 }
 
-/// What a power cut did.
+/// The effect of a power cut.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cut {
-    /// Bytes and names that were there and were lost: the proof.
+    /// Number of bytes and directory entries lost, which proves that the cut took effect.
     pub bytes: u64,
-    /// For people.
+    /// A human-readable summary.
     pub detail: String,
 }
 
 enum Body {
     Plain,
     Ext4(Ext4),
-    Fuse(Box<Program>),
+    Fuse(Box<FuseClient>),
 }
 
 /// The disk of one host.
@@ -59,35 +59,36 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// A new, empty disk in `dir`; `program` is the one that serves FUSE disks.
+    /// Creates an empty disk in `dir`. `binary` serves FUSE disks.
     ///
     /// # Errors
-    /// The system refuses.
-    pub async fn create(kind: DiskKind, dir: &Path, program: &Path) -> Result<Self, Error> {
+    /// The disk cannot be created or mounted.
+    pub async fn create(kind: DiskKind, dir: &Path, binary: &Path) -> Result<Self, Error> {
         let mount = if kind == DiskKind::Plain { dir.to_owned() } else { dir.join("disk") };
-        fs::create_dir_all(&mount).map_err(|error| Error::new(format!("cannot make {}: {error}", mount.display())))?;
+        fs::create_dir_all(&mount)
+            .map_err(|error| Error::new(format!("cannot create {}: {error}", mount.display())))?;
         let body = match kind {
             DiskKind::Plain => Body::Plain,
             DiskKind::Ext4 => Body::Ext4(Ext4::create(&dir.join("disk.img"), &mount).await?),
-            DiskKind::Fuse => Body::Fuse(Box::new(Program::start(program, &dir.join("store"), &mount).await?)),
+            DiskKind::Fuse => Body::Fuse(Box::new(FuseClient::start(binary, &dir.join("store"), &mount).await?)),
         };
         Ok(Self { mount, body })
     }
 
-    /// Where it is mounted.
+    /// The mount point.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.mount
     }
 
-    /// Where a node's data is.
+    /// The node's data directory.
     #[must_use]
     pub fn data(&self) -> PathBuf {
-        // The root of a disk holds what is not the node's.
+        // The root of a mounted disk also holds files that are not the node's.
         if self.kind() == DiskKind::Plain { self.mount.clone() } else { self.mount.join("data") }
     }
 
-    /// Which kind it is.
+    /// The kind of disk.
     #[must_use]
     pub fn kind(&self) -> DiskKind {
         match self.body {
@@ -97,28 +98,32 @@ impl Disk {
         }
     }
 
-    /// The power goes. What uses the disk gets errors from now on.
+    /// Cuts the power. All further I/O fails.
     ///
     /// # Errors
-    /// The disk is not there, or has no power to lose.
+    /// The disk is unavailable or is a plain directory.
     pub async fn off(&mut self) -> Result<(), Error> {
         let canary = self.mount.join(CANARY);
-        // A full or failing disk takes no canary; then only what the nodes wrote can prove the cut.
+        // A full or failing disk rejects the canary. Then only the node's own writes can prove the cut.
         let _ = tokio::task::spawn_blocking(move || fs::write(canary, [CANARY_BYTE; CANARY_SIZE])).await;
         match &mut self.body {
-            Body::Plain => Err(Error::new("a plain directory has no power to lose")),
+            Body::Plain => {
+                Err(Error::new("a plain directory does not support power cuts; use --disk ext4 or --disk fuse"))
+            }
             Body::Ext4(disk) => disk.off(),
             Body::Fuse(disk) => disk.off().await,
         }
     }
 
-    /// The power comes back after [`Disk::off`]. Nobody may use the disk any more.
+    /// Restores power after [`Disk::off`]. No process may still be using the disk.
     ///
     /// # Errors
-    /// The disk is in use, or does not come back.
+    /// The disk is in use or cannot be remounted.
     pub async fn restore(&mut self, seed: u64) -> Result<Cut, Error> {
         match &mut self.body {
-            Body::Plain => Err(Error::new("a plain directory has no power to lose")),
+            Body::Plain => {
+                Err(Error::new("a plain directory does not support power cuts; use --disk ext4 or --disk fuse"))
+            }
             Body::Ext4(disk) => {
                 disk.restore().await?;
                 let kept = fs::read(self.mount.join(CANARY)).unwrap_or_default();
@@ -127,34 +132,37 @@ impl Disk {
             }
             Body::Fuse(disk) => {
                 let lost = disk.cut(seed).await?;
-                let detail = format!("{} bytes lost, {} pages torn, {} names lost", lost.bytes, lost.torn, lost.names);
+                let detail = format!(
+                    "{} bytes lost, {} pages torn, {} directory changes lost",
+                    lost.bytes, lost.torn, lost.names
+                );
                 Ok(Cut { bytes: lost.bytes + lost.names, detail })
             }
         }
     }
 
-    /// Makes trouble; see [`Trouble`]. Of a disk that is no program only being full can be had, on ext4.
+    /// Injects the faults in [`DiskFaults`]. An ext4 disk supports only `full`, and a plain directory none.
     ///
     /// # Errors
-    /// The disk cannot do that.
-    pub async fn trouble(&mut self, trouble: Trouble) -> Result<(), Error> {
+    /// The disk does not support these faults.
+    pub async fn inject_faults(&mut self, faults: DiskFaults) -> Result<(), Error> {
         match &mut self.body {
-            Body::Fuse(disk) => disk.trouble(trouble).await,
-            Body::Ext4(disk) if trouble == Trouble::default() => disk.unfill(),
-            Body::Ext4(disk) if trouble == (Trouble { full: true, seed: trouble.seed, ..Trouble::default() }) => {
+            Body::Fuse(disk) => disk.inject_faults(faults).await,
+            Body::Ext4(disk) if faults == DiskFaults::default() => disk.unfill(),
+            Body::Ext4(disk) if faults == (DiskFaults { full: true, seed: faults.seed, ..DiskFaults::default() }) => {
                 match disk.fill()? {
                     0..4096 => Ok(()),
-                    left => Err(Error::new(format!("{left} bytes are free after all was taken"))),
+                    left => Err(Error::new(format!("{left} bytes are still free after filling the disk"))),
                 }
             }
-            Body::Plain | Body::Ext4(_) => Err(Error::new("only a FUSE disk can do that")),
+            Body::Plain | Body::Ext4(_) => Err(Error::new("this fault needs --disk fuse")),
         }
     }
 
-    /// The trouble since [`Disk::trouble`]; `None` where nobody counts.
+    /// The counters since the last [`Disk::inject_faults`]; `None` unless this is a FUSE disk.
     ///
     /// # Errors
-    /// The disk does not answer.
+    /// The disk does not respond.
     pub async fn count(&mut self) -> Result<Option<Counters>, Error> {
         match &mut self.body {
             Body::Fuse(disk) => disk.count().await.map(Some),

@@ -1,19 +1,19 @@
-//! `arqon-jepsen edge`: what anybody on the network may send, in great numbers, while one client goes on with its work.
+//! `arqon-jepsen edge`: sends large amounts of bad input to a local cluster while a well-behaved client keeps working.
 //!
 //! ```text
-//!   arqon up ─┬─ witness   publishes and reads back through the Shield all the while
-//!             ├─ frames    thousands of connections: slow, byte by byte, frames that are none, oversized, a flood
-//!             ├─ tokens    every request with every token that must open nothing, at node, Shield and control plane
-//!             ├─ policies  that loop, grow, fail, lie or say nothing
-//!             └─ readers   hundreds of them, whose Shield is killed
+//!   arqon up ─┬─ witness   publishes through the Shield throughout, then reads it all back
+//!             ├─ frames    thousands of connections: slow, byte by byte, malformed, oversized, flooding
+//!             ├─ tokens    every request with every invalid token, at the node, Shield and control plane
+//!             ├─ policies  policies that loop, exhaust memory, trap, or return an invalid verdict or none
+//!             └─ readers   hundreds of consumers whose Shield is killed
 //! ```
 
-mod bus;
+mod cluster;
 mod frames;
 mod policies;
-mod raw;
 mod readers;
 mod tokens;
+mod websocket;
 mod witness;
 
 use std::{
@@ -21,31 +21,31 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bus::Bus;
+use cluster::EdgeCluster;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use witness::Witness;
 
 use crate::{
     cluster::find_arqon,
     ledger::{self, Entry},
-    run::noted_commit,
+    run::ledger_commit,
 };
 
-/// What is tried, each on a cluster of its own.
+/// The tests. Each runs on its own cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Part {
-    /// Every request with every bad token
+    /// Send every request with every kind of invalid token
     Tokens,
-    /// Events for policies that cannot judge
+    /// Publish to topics with failing policies
     Policies,
-    /// Bad frames over many connections
+    /// Send malformed frames over many connections
     Frames,
-    /// Readers over a Shield that is killed
+    /// Kill the Shield while consumers read through it
     Readers,
 }
 
 impl Part {
-    /// As the ledger has it.
+    /// The name used in the ledger.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Tokens => "edge-tokens",
@@ -56,59 +56,59 @@ impl Part {
     }
 }
 
-/// A part in which everything went as it should.
+/// The result of a part that passed.
 struct Passed {
-    /// Tries that were refused, events that were blocked, or frames that were answered with an error.
+    /// Number of rejected requests, blocked events, or frames answered with an error.
     refused: u64,
-    told: String,
+    summary: String,
 }
 
 /// Arguments of `edge`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(
-    after_help = "Exit code 1: something was let in, was not answered, or held up a client that does its work.\n\n\
-    Examples:\n  arqon-jepsen edge\n  arqon-jepsen edge --connections 200 --frames 20000"
+    after_help = "Exit code 1: bad input was accepted, got no response, or blocked a well-behaved client.\n\nExamples:\n  \
+     arqon-jepsen edge\n  arqon-jepsen edge --connections 200 --frames 20000"
 )]
 pub struct EdgeArgs {
-    /// What is tried
+    /// Tests to run, comma-separated
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "tokens,policies,frames,readers")]
     parts: Vec<Part>,
-    /// Add a line for each part to this ledger
+    /// Record each test in this ledger
     #[arg(long, value_name = "FILE")]
     ledger: Option<PathBuf>,
-    /// Connections at once; a client that does its work has one more, and a Shield takes 10,000
+    /// Concurrent connections; the well-behaved client needs one more, and a Shield accepts 10,000
     #[arg(long, value_name = "COUNT", default_value_t = 9_999, value_parser = clap::value_parser!(u64).range(10..=9_999))]
     connections: u64,
-    /// Bad frames, over all of them
+    /// Total number of malformed frames
     #[arg(long, value_name = "COUNT", default_value_t = 1_000_000)]
     frames: u64,
-    /// The arqon program [default: the one beside this program, else built]
+    /// Path to arqon [default: next to this binary; built if missing]
     #[arg(long, value_name = "FILE")]
     arqon: Option<PathBuf>,
 }
 
-/// What took longer is a fault: the slowest thing here is a client that is dropped after 30 s.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for any step. The slowest expected one is the Shield dropping a client after 30 s.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Files that are open beside connections.
+/// File descriptors needed in addition to the connections.
 const OTHER_FILE_COUNT: u64 = 500;
 
-/// Tries one part after the other, and tells what happened.
+/// Runs the parts in order and returns a summary.
 ///
 /// # Errors
-/// The first thing that went wrong.
+/// The first failure.
 pub async fn edge(args: EdgeArgs) -> Result<String, String> {
     raise_file_limit(args.connections + OTHER_FILE_COUNT)?;
     let arqon = find_arqon(args.arqon.clone()).await.map_err(text)?;
     let noted = match &args.ledger {
-        Some(path) => Some((path, noted_commit(path, &arqon).await?)),
+        Some(path) => Some((path, ledger_commit(path, &arqon).await?)),
         None => None,
     };
     let mut lines = Vec::new();
     for part in &args.parts {
-        let bus = Bus::start(&arqon, None).await?;
+        let cluster = EdgeCluster::start(&arqon, None).await?;
         let began = Instant::now();
-        let outcome = try_part(*part, &bus, &args).await;
+        let outcome = try_part(*part, &cluster, &args).await;
         if let Some((path, commit)) = &noted {
             let entry = Entry {
                 unix_seconds: ledger::now(),
@@ -123,43 +123,43 @@ pub async fn edge(args: EdgeArgs) -> Result<String, String> {
             };
             ledger::append(path, &entry)?;
         }
-        lines.push(outcome?.told);
+        lines.push(outcome?.summary);
     }
     Ok(lines.join("\n"))
 }
 
-async fn try_part(part: Part, bus: &Bus, args: &EdgeArgs) -> Result<Passed, String> {
-    bus.make_topic(witness::TOPIC).await?;
+async fn try_part(part: Part, cluster: &EdgeCluster, args: &EdgeArgs) -> Result<Passed, String> {
+    cluster.create_topic(witness::TOPIC).await?;
     match part {
         Part::Tokens => {
-            let refused = tokens::try_all(bus).await?;
-            let told = format!("tokens: {refused} tries of every request with every bad token, 0 accepted");
-            Ok(Passed { refused, told })
+            let refused = tokens::try_all(cluster).await?;
+            let summary = format!("tokens: {refused} requests with invalid tokens rejected, 0 accepted");
+            Ok(Passed { refused, summary })
         }
-        Part::Policies => policies::misbehave(bus).await,
+        Part::Policies => policies::misbehave(cluster).await,
         Part::Frames => {
-            let witness = Witness::start(bus)?;
-            let Passed { refused, told } = frames::send(bus, args.connections, args.frames).await?;
-            Ok(Passed { refused, told: format!("{told}\na client beside them: {}", witness.end().await?) })
+            let witness = Witness::start(cluster)?;
+            let Passed { refused, summary } = frames::send(cluster, args.connections, args.frames).await?;
+            Ok(Passed { refused, summary: format!("{summary}\nwell-behaved client: {}", witness.end().await?) })
         }
-        Part::Readers => Ok(Passed { refused: 0, told: format!("readers: {}", readers::outlive(bus).await?) }),
+        Part::Readers => Ok(Passed { refused: 0, summary: format!("readers: {}", readers::outlive(cluster).await?) }),
     }
 }
 
-/// What goes wrong with bad policies in a program that may have a planted `bug`.
+/// Runs the `policies` part with an optional planted `bug`, and returns the failure, if any.
 ///
 /// # Errors
-/// Its cluster does not start.
+/// The cluster does not start.
 pub(crate) async fn policies_anomaly(arqon: &Path, bug: Option<&str>) -> Result<Option<String>, String> {
-    Ok(policies::misbehave(&Bus::start(arqon, bug).await?).await.err())
+    Ok(policies::misbehave(&EdgeCluster::start(arqon, bug).await?).await.err())
 }
 
-/// Lets this program and those that it starts open as many files as they may have, which are to be `count`.
+/// Raises the open file limit of this process and its children to the hard limit, which must be at least `count`.
 fn raise_file_limit(count: u64) -> Result<(), String> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     if let Some(maximum) = maximum.filter(|maximum| *maximum < count) {
         return Err(format!(
-            "{count} open files are needed and {maximum} allowed: raise `ulimit -Hn`, or try --connections 500"
+            "{count} open files are needed, the limit is {maximum}; raise `ulimit -Hn`, or try --connections 500"
         ));
     }
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(text)

@@ -1,50 +1,49 @@
-//! Faults: what there is, what each needs, and the nemesis that makes them.
+//! The faults, their requirements, and the nemesis that injects them.
 //!
 //! ```text
-//!   nemesis   makes the faults, from a seed; heals everything at the end
-//!     ├─ draw         which one comes next
+//!   nemesis   injects faults from a seed, and heals everything at the end
+//!     ├─ schedule     chooses the next fault
 //!     ├─ process      kill, pause, rolling restart
-//!     ├─ clock        clocks that jump and strobe
-//!     ├─ upgrade      rolling upgrade, and back
-//!     ├─ traffic      partitions, loss, slow links
-//!     ├─ storage      power cuts, full, failing and slow disks
-//!     ├─ silence      disks of so many nodes fail that nobody may acknowledge
-//!     ├─ point        crash points inside a roll, retention, a snapshot, a truncation, a recovery
-//!     ├─ damage       flipped bits, truncated, deleted and zeroed files
-//!     ├─ membership   moves, new nodes and nodes that leave
-//!     ├─ mistake      nodes that are set up wrong, and new disks
-//!     └─ script       fixed sequences of these, by name
+//!     ├─ clock        clock jumps and strobing
+//!     ├─ upgrade      rolling upgrade and rollback
+//!     ├─ network      partitions, packet loss, slow links
+//!     ├─ storage      power cuts, and full, failing and slow disks
+//!     ├─ quorum_loss  disk faults that leave no quorum to acknowledge writes
+//!     ├─ crash_point  crashes during segment roll, retention, snapshot, truncation or recovery
+//!     ├─ damage       flipped bits, and truncated, deleted and zeroed files
+//!     ├─ membership   replica moves, and nodes that join and leave
+//!     ├─ misconfig    misconfigured nodes and replaced disks
+//!     └─ script       named, fixed sequences of these
 //! ```
 //!
-//! Each fault writes two lines into the history: that it begins, and, when it is known, whether it is
-//! proven that it struck. A third one says when it is over.
+//! Each fault writes three history lines: when it begins, whether it is proven to have taken effect, and when it ends.
 
 mod active;
 mod clock;
+mod crash_point;
 mod damage;
-mod draw;
 mod membership;
-mod mistake;
+mod misconfig;
 mod nemesis;
-mod point;
+mod network;
 mod process;
+mod quorum_loss;
+mod schedule;
 mod script;
-mod silence;
 mod storage;
-mod traffic;
 mod upgrade;
 
 use std::fmt;
 
 use crate::{
     disk::DiskKind,
-    host::{Machine, Need},
+    host::{Machine, Requirement},
 };
 
+pub use crash_point::parse_point;
 pub use nemesis::{Nemesis, Plan};
-pub use point::parse_point;
 pub use script::{SCRIPTS, Script};
-pub use upgrade::Programs;
+pub use upgrade::Binaries;
 
 macro_rules! faults {
     ($($variant:ident, $name:literal, $row:literal, [$($need:ident),*], $about:literal;)*) => {
@@ -55,65 +54,66 @@ macro_rules! faults {
         }
 
         impl Fault {
-            /// All of them.
+            /// All faults.
             pub const ALL: &[Fault] = &[$(Fault::$variant,)*];
 
-            /// As histories and the command line have it.
+            /// The name used in histories and on the command line.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(Fault::$variant => $name,)* }
             }
 
-            /// Row of the scorecard; 0 for faults that have no row of their own and are part of row 20.
+            /// The scorecard row; 0 for faults that count only towards row 20.
             #[must_use]
             pub fn row(self) -> u32 {
                 match self { $(Fault::$variant => $row,)* }
             }
 
-            /// What one does.
+            /// A one-line description.
             #[must_use]
             pub fn about(self) -> &'static str {
                 match self { $(Fault::$variant => $about,)* }
             }
 
-            /// What it needs of the machine.
+            /// What the fault requires of the machine.
             #[must_use]
-            pub fn needs(self) -> &'static [Need] {
-                match self { $(Fault::$variant => &[$(Need::$need),*],)* }
+            pub fn needs(self) -> &'static [Requirement] {
+                match self { $(Fault::$variant => &[$(Requirement::$need),*],)* }
             }
         }
     };
 }
 
 faults! {
-    Kill, "kill", 0, [], "a node gets SIGKILL and comes back";
-    PowerCutAll, "power-cut-all", 1, [Power], "all nodes lose their power at once, and what was not synced";
-    PowerCutOne, "power-cut-one", 1, [Power], "one node loses its power, and what was not synced";
-    MajoritySwap, "majority-swap", 2, [Network, Filter, Power], "a node is cut off or paused, another loses its power, then the first comes back and the third goes";
-    BitFlip, "bit-flip", 3, [], "one bit of a file of a minority is flipped, while the node runs or while it is down";
-    FileDamage, "file-damage", 4, [], "a file of a minority is truncated, deleted, zeroed, or gets an old chunk back";
-    BadRecordAll, "bad-record-all", 5, [], "the same record is bad on every replica";
-    DiskFull, "disk-full", 6, [Power], "no byte fits on a disk any more";
+    Kill, "kill", 0, [], "a node is killed with SIGKILL and restarted";
+    PowerCutAll, "power-cut-all", 1, [Power], "all nodes lose power at once, and with it unsynced writes";
+    PowerCutOne, "power-cut-one", 1, [Power], "one node loses power, and with it unsynced writes";
+    MajoritySwap, "majority-swap", 2, [Network, Filter, Power], "one node is isolated or paused and a second loses power; then the first returns and the third is taken out";
+    BitFlip, "bit-flip", 3, [], "one bit is flipped in a file on a minority node, while it is running or stopped";
+    FileDamage, "file-damage", 4, [], "a file on a minority node is truncated, deleted, zeroed or partly rolled back";
+    BadRecordAll, "bad-record-all", 5, [], "the same record is corrupted on every replica";
+    DiskFull, "disk-full", 6, [Power], "a disk runs out of space";
     EioWrite, "eio-write", 6, [FuseDisk], "writes fail with EIO";
-    EioFsync, "eio-fsync", 6, [FuseDisk], "fsyncs fail with EIO, and what they were to save is lost";
+    EioFsync, "eio-fsync", 6, [FuseDisk], "fsyncs fail with EIO and lose their data";
     SlowDisk, "slow-disk", 7, [FuseDisk], "a disk takes 50 ms to 5 s for each request";
-    PartitionHalves, "partition-halves", 8, [Network, Filter], "a minority and a majority do not hear each other";
-    PartitionOneWay, "partition-one-way", 8, [Network, Filter], "one node does not hear the others, or is not heard";
-    PartitionBridge, "partition-bridge", 8, [Network, Filter], "two halves hear each other only through one node";
-    PartitionRing, "partition-ring", 8, [Network, Filter], "each node hears only its neighbour on one side";
+    PartitionHalves, "partition-halves", 8, [Network, Filter], "the network is split into a minority and a majority";
+    PartitionOneWay, "partition-one-way", 8, [Network, Filter], "one node can send but not receive, or the reverse";
+    PartitionBridge, "partition-bridge", 8, [Network, Filter], "two halves of the cluster are connected only through one node";
+    PartitionRing, "partition-ring", 8, [Network, Filter], "each node receives packets from only one neighbour";
     Loss, "loss", 9, [Network, Filter], "1 to 20 % of the packets between nodes are lost";
-    Delay, "delay", 9, [Network, Shaper], "what a node sends queues at a slow link";
-    PauseLeader, "pause-leader", 10, [], "a leader is stopped for 1 to 60 s";
-    Pause, "pause", 10, [], "any node is stopped for a while";
-    FailPoint, "fail-point", 11, [FailPoints], "a node dies at a point of its code, inside a roll, retention, a snapshot, a truncation, a checkpoint or a recovery, and may lose its power there";
-    Membership, "membership", 12, [], "replicas move, nodes come and go, while one node is killed and another cut off";
-    Roll, "roll", 13, [], "all nodes are restarted, one after the other";
-    Upgrade, "upgrade", 13, [Previous], "all nodes are restarted with the other program, one after the other; some of the times back again half-way";
-    WrongNode, "wrong-node", 0, [], "another host gets the configuration of a node that runs, and an empty disk";
-    ForeignCa, "foreign-ca", 0, [], "a node gets certificates of another CA; with this fault all nodes have certificates";
-    Refill, "refill", 0, [], "a node gets an empty disk, and another one is killed as soon as it says that it is ready";
-    ClockJump, "clock-jump", 14, [Clock], "a clock jumps by an hour, forward and then back";
-    ClockStrobe, "clock-strobe", 14, [Clock], "a clock goes to and fro by an hour";
+    Delay, "delay", 9, [Network, Shaper], "each node's outgoing traffic queues behind a slow link";
+    PauseLeader, "pause-leader", 10, [], "a leader is paused with SIGSTOP for 1 to 60 s";
+    Pause, "pause", 10, [], "a random node is paused with SIGSTOP";
+    FailPoint, "fail-point", 11, [FailPoints], "a node crashes at a chosen point during segment roll, retention, snapshot, truncation, checkpoint or \
+     recovery, and may also lose power";
+    Membership, "membership", 12, [], "replicas move and nodes join or leave, while nodes are killed or isolated";
+    Roll, "roll", 13, [], "rolling restart of all nodes";
+    Upgrade, "upgrade", 13, [Previous], "rolling upgrade or downgrade, sometimes rolled back halfway";
+    WrongNode, "wrong-node", 0, [], "a second node starts with a running node's configuration and an empty disk";
+    ForeignCa, "foreign-ca", 0, [], "a node gets certificates from an untrusted CA (enables TLS on all nodes)";
+    Refill, "refill", 0, [], "a node's disk is wiped, and another node is killed as soon as the first reports ready";
+    ClockJump, "clock-jump", 14, [Clock], "a node's clock jumps an hour ahead, then an hour behind";
+    ClockStrobe, "clock-strobe", 14, [Clock], "a node's clock flips repeatedly between an hour ahead and an hour behind";
 }
 
 impl fmt::Display for Fault {
@@ -122,25 +122,25 @@ impl fmt::Display for Fault {
     }
 }
 
-/// What a run is to do to its cluster.
+/// The faults selected for a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Choice {
-    /// In the order of the table.
+pub struct FaultSet {
+    /// In the order of [`Fault::ALL`].
     pub faults: Vec<Fault>,
-    /// Faults at a time, at most.
+    /// Maximum number of concurrent faults.
     pub width: usize,
-    /// Each of them must be proven, and is made once before any is made again.
-    pub is_each_first: bool,
+    /// Every fault must be proven, and is injected once before any is repeated.
+    pub requires_each: bool,
 }
 
-impl Choice {
-    /// Reads a list of names: of faults, `none`, `mix` for all that go together and several at a time,
-    /// `ci` for the bounded mix of every check, in which each kind comes once first, or the number of a row.
+impl FaultSet {
+    /// Parses a comma-separated list. Each item is a fault name, a scorecard row number, `none`, `mix` (all compatible
+    /// faults, several at a time) or `ci` (the fixed set that CI runs, each injected at least once).
     ///
     /// # Errors
-    /// The name that is none.
+    /// An item is not recognized.
     pub fn parse(list: &str) -> Result<Self, String> {
-        let mut choice = Self { faults: Vec::new(), width: 1, is_each_first: false };
+        let mut choice = Self { faults: Vec::new(), width: 1, requires_each: false };
         for name in list.split(',').map(str::trim).filter(|name| !name.is_empty() && *name != "none") {
             let of_row = |fault: &&Fault| name.parse() == Ok(fault.row()) && fault.row() != 0;
             let found: Vec<Fault> = match name {
@@ -149,12 +149,12 @@ impl Choice {
                 _ => Fault::ALL.iter().filter(|fault| fault.name() == name || of_row(fault)).copied().collect(),
             };
             if found.is_empty() {
-                return Err(format!("{name:?} is no fault; `arqon-jepsen list` names them"));
+                return Err(format!("unknown fault {name:?}; see `arqon-jepsen list`"));
             }
             if name == "mix" {
                 choice.width = MIX_WIDTH;
             }
-            choice.is_each_first |= name == "ci";
+            choice.requires_each |= name == "ci";
             choice.faults.extend(found);
         }
         choice.faults.sort_unstable();
@@ -162,30 +162,30 @@ impl Choice {
         Ok(choice)
     }
 
-    /// The disk that can do all this: a program where it must be, else by the seed.
+    /// Chooses a disk that supports these faults: FUSE if required, otherwise by the seed.
     ///
     /// # Errors
-    /// Faults that do not go together on any disk of this machine.
+    /// No disk on this machine supports them.
     pub fn disk(&self, machine: &Machine, seed: u64) -> Result<DiskKind, String> {
         let wants = |need| self.faults.iter().any(|fault| fault.needs().contains(&need));
-        let (loop_disk, fuse_disk) = (machine.has(Need::LoopDisk), machine.has(Need::FuseDisk));
-        if wants(Need::FuseDisk) {
+        let (loop_disk, fuse_disk) = (machine.has(Requirement::LoopDisk), machine.has(Requirement::FuseDisk));
+        if wants(Requirement::FuseDisk) {
             return fuse_disk.map(|()| DiskKind::Fuse);
         }
         match (loop_disk, fuse_disk) {
             (Ok(()), Ok(())) => Ok(if seed.is_multiple_of(2) { DiskKind::Ext4 } else { DiskKind::Fuse }),
             (Ok(()), Err(_)) => Ok(DiskKind::Ext4),
             (Err(_), Ok(())) => Ok(DiskKind::Fuse),
-            (Err(why), Err(_)) if wants(Need::Power) => Err(why),
+            (Err(reason), Err(_)) if wants(Requirement::Power) => Err(reason),
             (Err(_), Err(_)) => Ok(DiskKind::Plain),
         }
     }
 }
 
-/// Faults at a time in a mix.
+/// Maximum concurrent faults in a mix.
 const MIX_WIDTH: usize = 3;
 
-/// What every check covers.
+/// The faults that CI runs.
 const CI: [Fault; 13] = [
     Fault::Kill,
     Fault::PowerCutAll,
@@ -203,15 +203,15 @@ const CI: [Fault; 13] = [
 ];
 
 impl Fault {
-    /// Whether it goes together with others. A record that is bad on every replica does not: whoever has to apply it again
-    /// after a crash waits for it, and its partition may be left without a leader, as is documented. In a mix
-    /// nodes crash all the time, and the judge could tell neither such a partition from one that should have come
-    /// back, nor the `DAMAGED` of that record, which it excuses, from that of other damage.
+    /// Whether the fault can be part of a mix. A record corrupted on every replica cannot. A node that must reapply it
+    /// after a crash waits for it, which can leave the partition without a leader, as documented. Nodes crash
+    /// constantly in a mix, so the checker could not tell such a partition from one that should have recovered, nor
+    /// that record's expected `DAMAGED` error from other corruption.
     fn mixes(self) -> bool {
         self != Self::BadRecordAll
     }
 
-    /// How often it comes beside the others: what takes long comes less often.
+    /// Relative frequency. Slow faults are chosen less often.
     fn weight(self) -> u32 {
         match self {
             Self::WrongNode | Self::ForeignCa | Self::Refill => 1,
@@ -221,12 +221,12 @@ impl Fault {
         }
     }
 
-    /// Whether it makes a clock wrong: of three clocks two must be right, or those that are wrong are the time.
+    /// Whether it skews a clock. Only one may be active, because the majority of clocks defines the time.
     fn is_clock(self) -> bool {
         matches!(self, Self::ClockJump | Self::ClockStrobe)
     }
 
-    /// Whether only one of its kind can be at a time, as it is about all nodes.
+    /// Whether it is a network fault. Only one may be active, because each affects all nodes.
     fn is_network(self) -> bool {
         matches!(
             self,
@@ -239,8 +239,8 @@ impl Fault {
         )
     }
 
-    /// Whether it wants all nodes for itself.
-    fn is_alone(self) -> bool {
+    /// Whether it must run with no other fault active.
+    fn is_exclusive(self) -> bool {
         matches!(
             self,
             Self::PowerCutAll
@@ -255,10 +255,10 @@ impl Fault {
         )
     }
 
-    /// Whether the machine can do it.
+    /// Checks that the machine supports the fault.
     ///
     /// # Errors
-    /// What is missing.
+    /// The missing requirement.
     pub fn possible(self, machine: &Machine) -> Result<(), String> {
         self.needs().iter().try_for_each(|need| machine.has(*need))
     }
@@ -269,18 +269,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_name_faults_rows_and_groups() {
-        let names = |list: &str| Choice::parse(list).map(|choice| choice.faults);
+    fn lists_accept_fault_names_rows_and_groups() {
+        let names = |list: &str| FaultSet::parse(list).map(|choice| choice.faults);
         assert_eq!(names("none"), Ok(vec![]));
         assert_eq!(names("pause,kill,pause"), Ok(vec![Fault::Kill, Fault::Pause]));
         assert_eq!(names("8").map(|faults| faults.len()), Ok(4));
-        let mix = Choice::parse("mix").unwrap();
+        let mix = FaultSet::parse("mix").unwrap();
         let left_out: Vec<&Fault> = Fault::ALL.iter().filter(|fault| !mix.faults.contains(fault)).collect();
-        assert_eq!((left_out, mix.width, mix.is_each_first), (vec![&Fault::BadRecordAll], MIX_WIDTH, false));
-        let ci = Choice::parse("ci").unwrap();
-        assert_eq!((ci.faults.len(), ci.width, ci.is_each_first), (CI.len(), 1, true));
+        assert_eq!((left_out, mix.width, mix.requires_each), (vec![&Fault::BadRecordAll], MIX_WIDTH, false));
+        let ci = FaultSet::parse("ci").unwrap();
+        assert_eq!((ci.faults.len(), ci.width, ci.requires_each), (CI.len(), 1, true));
         assert!(names("kill,flood").unwrap_err().contains("flood"));
-        assert!(names("0").is_err(), "what has no row is in no row");
+        assert!(names("0").is_err(), "0 is not a row number");
     }
 
     #[test]

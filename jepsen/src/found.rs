@@ -1,8 +1,8 @@
-//! `arqon-jepsen found`: the seeds that once found something, run again one after the other.
+//! `arqon-jepsen found`: reruns the seeds that have found bugs.
 //!
-//! A seed makes the same choices as long as the faults and workloads are made as they were; real processes and a real
-//! clock do the rest. So a run that is valid shows that the story does not repeat itself here and now. What a bug needs
-//! in any case is a test of its own.
+//! A seed makes the same choices only while the faults and workloads are unchanged, and real processes and clocks are
+//! not deterministic. A valid run therefore shows only that the bug did not recur this time. Every bug also needs a
+//! regression test.
 
 use std::{
     collections::BTreeSet,
@@ -14,40 +14,44 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    child::{self, Ask},
+    child::{self, RunSpec},
     ledger::{self, Entry},
 };
 
-/// The list, one JSON line each.
+/// The seeds of the fault tests, one JSON line each.
 const LIST: &str = include_str!("../found.jsonl");
-/// That of the simulation.
+/// The seeds of the simulation.
 const SIMULATED: &str = include_str!("../../testing/sim/found.jsonl");
-/// Length of a run whose line names none.
+/// Marks the part of a cause that is a bug in this harness, not in ArqonBus.
+const HARNESS_PREFIX: &str = "test harness: ";
+/// Run length for a line without `time`.
 const TIME: &str = "60s";
-/// What one simulated seed may take.
+/// Timeout for one simulated seed.
 const SIMULATION_TIME: Duration = Duration::from_secs(600);
 
 /// Arguments of `found`.
 #[derive(Clone, Debug, clap::Args)]
-#[command(after_help = "Exit code 1: one of them found something, or ended without a verdict.\n\n\
-    Examples:\n  arqon-jepsen found --list\n  arqon-jepsen found --seeds 80112,188 --json")]
+#[command(
+    after_help = "Exit code 1: a run reported an anomaly or ended without a verdict.\n\nExamples:\n  arqon-jepsen found \
+ --list\n  arqon-jepsen found --seeds 80112,188 --json"
+)]
 pub struct FoundArgs {
-    /// Show the list and run nothing
+    /// List the seeds without running them
     #[arg(long)]
     list: bool,
-    /// Only these seeds, divided by commas [default: all]
+    /// Seeds to run, comma-separated [default: all]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     seeds: Vec<u64>,
-    /// The arqon program [default: the one beside this program, else built]
+    /// Path to arqon [default: next to this binary; built if missing]
     #[arg(long, value_name = "FILE")]
     arqon: Option<PathBuf>,
-    /// The arqon program of an earlier release, for upgrades [default: they are skipped]
+    /// Path to an earlier release of arqon, for upgrade runs [default: skip those runs]
     #[arg(long, value_name = "FILE")]
     arqon_before: Option<PathBuf>,
-    /// The simulation [default: arqon-sim beside this program; else its seeds are skipped]
+    /// Path to the simulation [default: arqon-sim next to this binary; its seeds are skipped if missing]
     #[arg(long, value_name = "FILE")]
     sim: Option<PathBuf>,
-    /// Where the directories of runs that are not valid are kept
+    /// Directory in which to keep invalid runs
     #[arg(long, value_name = "DIR", default_value = "jepsen-found")]
     dir: PathBuf,
     /// Print one JSON document
@@ -55,7 +59,7 @@ pub struct FoundArgs {
     json: bool,
 }
 
-/// Who found it.
+/// The tool that found a bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Finder {
@@ -63,42 +67,43 @@ enum Finder {
     Simulation,
 }
 
-/// A seed that found something.
+/// A seed that found a bug.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Found {
     by: Finder,
     seed: u64,
-    /// Of the simulation without it: drawn from the seed, as are its faults.
+    /// If absent, the simulation derives the node count from the seed, as it does the faults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     nodes: Option<u32>,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     faults: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     workloads: Vec<String>,
-    /// How long faults were begun.
+    /// How long faults were injected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     time: Option<String>,
-    /// The commit of the earlier program that it went from.
+    /// The commit that the run upgraded from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     before: Option<String>,
-    /// Anomalies, or broken rules of the simulation.
+    /// The anomalies, or the violated invariants of the simulation.
     found: Vec<String>,
-    /// The story.
+    /// The cause. Text after [`HARNESS_PREFIX`] describes a bug in this harness.
     what: String,
-    /// Since which commit it does not happen any more; `None` for what a program of before cannot be cured of.
+    /// The commit with the fix; `None` if the bug is in the old version of an upgrade run.
     fixed: Option<String>,
 }
 
-/// What became of a seed this time.
+/// The result of rerunning a seed.
 #[derive(Clone, Debug, Serialize)]
 struct Replayed {
     #[serde(flatten)]
     found: Found,
     /// `valid`, `anomalies`, `not counted`, `no verdict`, `skipped`, or `listed`.
     outcome: &'static str,
-    /// Which anomalies, or why not.
-    told: String,
+    /// The anomalies, or the reason for the outcome.
+    #[serde(rename = "told")]
+    detail: String,
 }
 
 impl Replayed {
@@ -107,31 +112,31 @@ impl Replayed {
     }
 }
 
-/// Runs the list again; what to print, and whether nothing was found.
+/// Reruns the seeds. Returns the output and whether every run had a verdict and no anomaly.
 ///
 /// # Errors
-/// One line: a seed that is not in the list.
+/// A requested seed is not in the list.
 pub async fn found(args: &FoundArgs) -> Result<(String, bool), String> {
     let all = read(LIST)?;
     if let Some(unknown) = args.seeds.iter().find(|seed| all.iter().all(|found| found.seed != **seed)) {
         let known: Vec<String> = all.iter().map(|found| found.seed.to_string()).collect();
-        return Err(format!("--seeds {unknown}: not in the list; there are {}", known.join(", ")));
+        return Err(format!("--seeds {unknown}: not in the list; known seeds: {}", known.join(", ")));
     }
-    let own = std::env::current_exe().map_err(|error| format!("cannot tell where this program is: {error}"))?;
+    let own = std::env::current_exe().map_err(|error| format!("cannot find the path of this binary: {error}"))?;
     let mut replayed = Vec::new();
     for found in all.into_iter().filter(|found| args.seeds.is_empty() || args.seeds.contains(&found.seed)) {
         let one = if args.list {
-            Replayed { found, outcome: "listed", told: String::new() }
+            Replayed { found, outcome: "listed", detail: String::new() }
         } else {
             let one = replay(found, args, &own).await;
-            eprintln!("seed {}: {} {}", one.found.seed, one.outcome, one.told);
+            eprintln!("seed {}: {} {}", one.found.seed, one.outcome, one.detail);
             one
         };
         replayed.push(one);
     }
     let is_good = !replayed.iter().any(Replayed::is_bad);
     let shown = match args.json {
-        true => serde_json::to_string(&replayed).expect("numbers and text only"),
+        true => serde_json::to_string(&replayed).expect("contains only numbers and strings"),
         false => table(&replayed),
     };
     Ok((shown, is_good))
@@ -147,17 +152,17 @@ fn read(list: &str) -> Result<Vec<Found>, String> {
 }
 
 async fn replay(found: Found, args: &FoundArgs, own: &Path) -> Replayed {
-    let (outcome, told) = match found.by {
+    let (outcome, detail) = match found.by {
         Finder::Runs => by_run(&found, args, own).await,
         Finder::Simulation => by_simulation(&found, args, own).await,
     };
-    Replayed { found, outcome, told }
+    Replayed { found, outcome, detail }
 }
 
 async fn by_run(found: &Found, args: &FoundArgs, own: &Path) -> (&'static str, String) {
     let before = match (&found.before, &args.arqon_before) {
         (Some(commit), None) => {
-            return ("skipped", format!("--arqon-before names no earlier program; it was of {commit}"));
+            return ("skipped", format!("needs --arqon-before; the original run upgraded from {commit}"));
         }
         (_, before) => before,
     };
@@ -165,61 +170,61 @@ async fn by_run(found: &Found, args: &FoundArgs, own: &Path) -> (&'static str, S
         Ok(time) => time,
         Err(error) => return ("no verdict", format!("time {error}")),
     };
-    let ask = Ask {
-        program: own.to_owned(),
+    let spec = RunSpec {
+        binary: own.to_owned(),
         script: None,
         faults: found.faults.clone(),
         workloads: found.workloads.clone(),
         nodes: found.nodes.unwrap_or(3),
         seed: found.seed,
         time,
-        // Of an earlier time there may be one that was kept.
+        // The timestamp avoids a directory that an earlier rerun kept.
         dir: args.dir.join(format!("run-{}-{}", found.seed, ledger::now())),
         arqon: args.arqon.clone(),
         more: before.iter().flat_map(|file| ["--arqon-before".into(), file.into()]).collect(),
         environment: Vec::new(),
     };
-    let entry = child::run(&ask).await;
+    let entry = child::run(&spec).await;
     if entry.valid {
-        // What cannot be deleted is left over.
-        let _ = std::fs::remove_dir_all(&ask.dir);
+        // Cleanup is best effort.
+        let _ = std::fs::remove_dir_all(&spec.dir);
     }
     outcome(&entry)
 }
 
 fn outcome(entry: &Entry) -> (&'static str, String) {
-    let why = entry.not_counted.join("; ");
+    let reason = entry.not_counted.join("; ");
     if !entry.anomaly_counts.is_empty() {
         let kinds: Vec<String> = entry.anomaly_counts.iter().map(|(kind, count)| format!("{kind} ({count})")).collect();
         return ("anomalies", kinds.join(", "));
     }
     match entry.valid {
         true => ("valid", String::new()),
-        false if why.starts_with("no verdict") => ("no verdict", why),
-        false => ("not counted", why),
+        false if reason.starts_with("no verdict") => ("no verdict", reason),
+        false => ("not counted", reason),
     }
 }
 
 async fn by_simulation(found: &Found, args: &FoundArgs, own: &Path) -> (&'static str, String) {
-    let program = args.sim.clone().unwrap_or_else(|| own.with_file_name("arqon-sim"));
-    if !program.is_file() {
-        let path = program.display();
+    let binary = args.sim.clone().unwrap_or_else(|| own.with_file_name("arqon-sim"));
+    if !binary.is_file() {
+        let path = binary.display();
         return ("skipped", format!("{path}: no such file; build it: cargo build --release -p arqon-sim"));
     }
     let mut arguments = vec![format!("--from={}", found.seed), "--seeds=1".to_owned()];
     arguments.extend(found.nodes.map(|nodes| format!("--nodes={nodes}")));
     arguments.extend((!found.faults.is_empty()).then(|| format!("--faults={}", found.faults)));
-    match child::simulate(&program, &arguments, None, SIMULATION_TIME).await {
+    match child::simulate(&binary, &arguments, None, SIMULATION_TIME).await {
         Ok(reports) => {
             let broken = reports.iter().flat_map(|report| &report.broken);
-            let told: Vec<String> = broken.map(|(rule, what)| format!("{rule}: {what}")).collect();
-            (if told.is_empty() { "valid" } else { "anomalies" }, told.join("; "))
+            let detail: Vec<String> = broken.map(|(rule, what)| format!("{rule}: {what}")).collect();
+            (if detail.is_empty() { "valid" } else { "anomalies" }, detail.join("; "))
         }
-        Err(why) => ("no verdict", why),
+        Err(reason) => ("no verdict", reason),
     }
 }
 
-/// A seed of `arqon-sim found`, as far as the page of results tells of it.
+/// The fields of an `arqon-sim found` seed that the results page shows.
 #[derive(Deserialize)]
 struct Simulated {
     seed: u64,
@@ -228,40 +233,54 @@ struct Simulated {
     fixed: String,
 }
 
-/// For the page of results: runs of `entries` whose anomalies nobody has explained yet, the list, and that of the
-/// simulation. Seeds with one story share a row.
-pub fn stories(entries: &[Entry]) -> String {
-    let listed = read(LIST).expect("a test reads the list");
+/// The recorded cause of the anomalies of the fault test with this seed, and the commit with the fix.
+pub fn cause(seed: u64) -> Option<(String, Option<String>)> {
+    let listed = read(LIST).expect("a test checks that the list parses");
+    let found = listed.into_iter().find(|found| found.by == Finder::Runs && found.seed == seed)?;
+    Some((found.what, found.fixed))
+}
+
+/// Renders the bugs for the results page as two tables, ArqonBus first and then this harness, with one row per bug.
+/// Anomalies in `entries` that have no recorded cause come first.
+pub fn bug_tables(entries: &[Entry]) -> String {
+    let listed = read(LIST).expect("a test checks that the list parses");
+    let simulated: Vec<Simulated> =
+        SIMULATED.lines().map(|line| serde_json::from_str(line).expect("a test checks that the list parses")).collect();
     let is_listed = |entry: &Entry| listed.iter().any(|found| Some(found.seed) == entry.seed);
-    let unexplained = entries.iter().filter(|entry| !entry.anomaly_counts.is_empty() && !is_listed(entry));
-    let mut rows: Vec<Story<'_>> = Vec::new();
-    for entry in unexplained {
-        let found = entry.anomaly_counts.keys().map(String::as_str);
-        rows.push(Story::new(entry.seed.unwrap_or_default(), &entry.faults_asked, found, "not explained yet", ""));
+    let (mut product, mut harness) = (Vec::new(), Vec::new());
+    for entry in entries.iter().filter(|entry| !entry.anomaly_counts.is_empty() && !is_listed(entry)) {
+        let found = entry.anomaly_counts.keys();
+        product.push(Bug::new(entry.seed.unwrap_or_default(), &entry.faults_asked, found, "cause unknown", "open"));
     }
     for found in listed.iter().filter(|found| found.by == Finder::Runs) {
-        let fixed = found.fixed.as_deref().unwrap_or("the older program stays as it is");
-        Story::new(found.seed, &found.faults, found.found.iter().map(String::as_str), &found.what, fixed)
-            .join(&mut rows);
+        let fixed = found.fixed.as_deref().unwrap_or("old version only");
+        let (in_product, in_harness) = found.what.split_once(HARNESS_PREFIX).unwrap_or((&found.what, ""));
+        for (what, rows) in [(in_product.trim_end_matches("; "), &mut product), (in_harness, &mut harness)] {
+            if !what.is_empty() {
+                Bug::new(found.seed, &found.faults, found.found.iter(), what, fixed).merge_into(rows);
+            }
+        }
     }
-    let simulated: Vec<Simulated> =
-        SIMULATED.lines().map(|line| serde_json::from_str(line).expect("a test reads the list")).collect();
     for found in &simulated {
-        let kinds = found.found.iter().map(String::as_str);
-        Story::new(found.seed, "simulation", kinds, &found.what, &found.fixed).join(&mut rows);
+        Bug::new(found.seed, "simulation", found.found.iter(), &found.what, &found.fixed).merge_into(&mut product);
     }
-    let mut out = String::from("| seeds | by | found | what it was | fixed in |\n|---|---|---|---|---|\n");
-    for Story { seeds, by, found, what, fixed } in rows {
+    format!("### In ArqonBus\n\n{}\n### In the test harness\n\n{}", bug_table(product), bug_table(harness))
+}
+
+fn bug_table(bugs: Vec<Bug<'_>>) -> String {
+    let mut out =
+        String::from("| bug | seeds | found by | fixed in | anomalies in those runs |\n|---|---|---|---|---|\n");
+    for Bug { seeds, by, found, what, fixed } in bugs {
         let seeds: Vec<String> = seeds.iter().map(u64::to_string).collect();
         let found: Vec<&str> = found.into_iter().collect();
-        // Writing to a String does not fail.
-        let _ = writeln!(out, "| {} | {by} | {} | {what} | {fixed} |", seeds.join(", "), found.join(", "));
+        // Writing to a String cannot fail.
+        let _ = writeln!(out, "| {what} | {} | {by} | {fixed} | {} |", seeds.join(", "), found.join(", "));
     }
     out
 }
 
-/// A row of the page of results.
-struct Story<'a> {
+/// A row of a bug table.
+struct Bug<'a> {
     seeds: Vec<u64>,
     by: &'a str,
     found: BTreeSet<&'a str>,
@@ -269,13 +288,13 @@ struct Story<'a> {
     fixed: &'a str,
 }
 
-impl<'a> Story<'a> {
-    fn new(seed: u64, by: &'a str, found: impl Iterator<Item = &'a str>, what: &'a str, fixed: &'a str) -> Self {
-        Self { seeds: vec![seed], by, found: found.collect(), what, fixed }
+impl<'a> Bug<'a> {
+    fn new(seed: u64, by: &'a str, found: impl Iterator<Item = &'a String>, what: &'a str, fixed: &'a str) -> Self {
+        Self { seeds: vec![seed], by, found: found.map(String::as_str).collect(), what, fixed }
     }
 
-    /// Adds it to the row that tells the same, or as a row of its own.
-    fn join(self, rows: &mut Vec<Self>) {
+    /// Merges this into the row for the same bug, or appends it as a new row.
+    fn merge_into(self, rows: &mut Vec<Self>) {
         match rows.iter_mut().find(|row| (row.by, row.what, row.fixed) == (self.by, self.what, self.fixed)) {
             Some(row) => {
                 row.seeds.extend(self.seeds);
@@ -286,16 +305,17 @@ impl<'a> Story<'a> {
     }
 }
 
-/// The results for people.
+/// Formats the results as a table.
 fn table(replayed: &[Replayed]) -> String {
-    let mut out = String::from("| seed | by | found | fixed in | what it was | now |\n|---|---|---|---|---|---|\n");
-    for Replayed { found, outcome, told } in replayed {
+    let mut out =
+        String::from("| seed | found by | anomalies | fixed in | cause | rerun |\n|---|---|---|---|---|---|\n");
+    for Replayed { found, outcome, detail } in replayed {
         let by = match found.by {
             Finder::Runs => format!("{} on {}", found.faults, found.workloads.join("+")),
             Finder::Simulation => "simulation".to_owned(),
         };
         let fixed = found.fixed.as_deref().unwrap_or("no commit");
-        let now = format!("{outcome} {told}").replace('|', "/").replace('\n', " ");
+        let now = format!("{outcome} {detail}").replace('|', "/").replace('\n', " ");
         let (seed, kinds, what) = (found.seed, found.found.join(", "), &found.what);
         // Writing to a String does not fail.
         let _ = writeln!(out, "| {seed} | {by} | {kinds} | {fixed} | {what} | {} |", now.trim_end());
@@ -309,7 +329,7 @@ mod tests {
     use clap::ValueEnum;
 
     use super::*;
-    use crate::{check::ANOMALIES, child::tests::program, fault::Choice, workload};
+    use crate::{check::ANOMALIES, child::tests::fake_binary, fault::FaultSet, workload};
 
     fn args(dir: &Path) -> FoundArgs {
         FoundArgs {
@@ -329,14 +349,14 @@ mod tests {
     }
 
     #[test]
-    fn the_list_names_what_there_is() {
+    fn seed_list_is_valid_and_covers_every_failed_run() {
         let all = read(LIST).unwrap();
         for found in &all {
             let seed = found.seed;
             assert_eq!(all.iter().filter(|other| other.seed == seed && other.by == found.by).count(), 1, "{seed}");
             assert!(!found.found.is_empty() && !found.what.is_empty(), "{seed}");
             if found.by == Finder::Runs {
-                assert!(!Choice::parse(&found.faults).unwrap().faults.is_empty(), "{seed}");
+                assert!(!FaultSet::parse(&found.faults).unwrap().faults.is_empty(), "{seed}");
                 assert!(found.workloads.iter().all(|name| workload::Kind::from_str(name, false).is_ok()), "{seed}");
                 assert!(found.found.iter().all(|kind| ANOMALIES.iter().any(|(name, _)| name == kind)), "{seed}");
                 assert!(crate::parse_time(found.time.as_deref().unwrap()).is_ok(), "{seed}");
@@ -346,20 +366,31 @@ mod tests {
             include_str!("../ledger.jsonl").lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         for entry in ledger.iter().filter(|entry| !entry.anomaly_counts.is_empty()) {
             let seed = entry.seed.unwrap();
-            assert!(all.iter().any(|found| found.seed == seed), "seed {seed} of the ledger found something");
+            assert!(
+                all.iter().any(|found| found.seed == seed),
+                "seed {seed} has anomalies in the ledger but is not in found.jsonl"
+            );
         }
     }
 
     #[test]
-    fn anomalies_that_nobody_has_explained_are_told_as_such() {
+    fn anomalies_without_a_recorded_cause_are_listed_as_open() {
         let anomaly_counts = [("lost-write".to_owned(), 3)].into();
         let run = Entry { seed: Some(1), faults_asked: "kill".into(), anomaly_counts, ..Entry::default() };
-        assert!(stories(&[run]).contains("| 1 | kill | lost-write | not explained yet |"));
-        assert!(!stories(&[]).contains("not explained yet"));
+        assert!(bug_tables(&[run]).contains("| cause unknown | 1 | kill | open | lost-write |"));
+        assert!(!bug_tables(&[]).contains("cause unknown"));
+    }
+
+    #[test]
+    fn seed_with_two_causes_is_listed_under_both_bugs() {
+        let tables = bug_tables(&[]);
+        let (product, harness) = tables.split_once("### In the test harness").unwrap();
+        assert!(product.contains("| 70014, 70028, 70030 |"), "{product}");
+        assert!(harness.contains("| 70014, 70022, 70030 |"), "{harness}");
     }
 
     #[tokio::test]
-    async fn seeds_are_run_as_they_were_and_their_verdicts_told() {
+    async fn seeds_rerun_with_their_original_arguments() {
         let dir = tempfile::tempdir().unwrap();
         let args = args(dir.path());
         let script = r#"
@@ -369,29 +400,29 @@ case "$*" in
 *"--seed 3 "*) echo '{"not_counted":["no loss is proven"]}' ;;
 *) echo "error: no root here" >&2; exit 1 ;;
 esac"#;
-        let own = program(dir.path(), script);
+        let own = fake_binary(dir.path(), script);
         let shape = r#","nodes":5,"faults":"mix","workloads":["append","queue"],"time":"45s""#;
-        let mut told = Vec::new();
+        let mut detail = Vec::new();
         for seed in 1..=4 {
             let one = replay(line("runs", seed, shape), &args, &own).await;
-            told.push((one.outcome, one.is_bad()));
+            detail.push((one.outcome, one.is_bad()));
         }
-        assert_eq!(told, [("valid", false), ("anomalies", true), ("not counted", false), ("no verdict", true)]);
+        assert_eq!(detail, [("valid", false), ("anomalies", true), ("not counted", false), ("no verdict", true)]);
         let left = std::fs::read_dir(&args.dir).unwrap().count();
-        assert_eq!(left, 3, "only a valid run leaves nothing");
+        assert_eq!(left, 3, "only the valid run's directory is removed");
     }
 
     #[tokio::test]
-    async fn what_cannot_be_run_here_is_skipped_and_says_so() {
+    async fn seeds_that_need_a_missing_binary_are_skipped() {
         let dir = tempfile::tempdir().unwrap();
-        let own = program(dir.path(), "exit 1");
+        let own = fake_binary(dir.path(), "exit 1");
         let upgrade = line("runs", 1, r#","faults":"upgrade","workloads":["append"],"before":"7b07d01""#);
         let one = replay(upgrade, &args(dir.path()), &own).await;
         assert_eq!((one.outcome, one.is_bad()), ("skipped", false));
-        assert!(one.told.contains("7b07d01"), "{}", one.told);
+        assert!(one.detail.contains("7b07d01"), "{}", one.detail);
         let simulated = replay(line("simulation", 188, ""), &args(dir.path()), &own).await;
         assert_eq!(simulated.outcome, "skipped");
-        assert!(simulated.told.contains("arqon-sim"), "{}", simulated.told);
+        assert!(simulated.detail.contains("arqon-sim"), "{}", simulated.detail);
         assert!(table(&[one, simulated]).contains("| 188 | simulation | duplicate | no commit | x | skipped "));
     }
 
@@ -403,21 +434,21 @@ case "$*" in
 "run --json --from=188 --seeds=1 --nodes=3") echo '{"seed":188,"broken":[["order","x"]]}'; exit 1 ;;
 "run --json --from=189 --seeds=1") echo '{"seed":189,"broken":[]}' ;;
 esac"#;
-        let sim = program(dir.path(), script);
+        let sim = fake_binary(dir.path(), script);
         let args = FoundArgs { sim: Some(sim.clone()), ..args(dir.path()) };
         let bad = replay(line("simulation", 188, r#","nodes":3"#), &args, &sim).await;
-        assert_eq!((bad.outcome, bad.told.as_str()), ("anomalies", "order: x"));
+        assert_eq!((bad.outcome, bad.detail.as_str()), ("anomalies", "order: x"));
         assert_eq!(replay(line("simulation", 189, ""), &args, &sim).await.outcome, "valid");
     }
 
     #[tokio::test]
-    async fn the_list_is_shown_and_a_seed_that_is_not_in_it_refused() {
+    async fn list_prints_all_seeds_and_rejects_unknown_ones() {
         let dir = tempfile::tempdir().unwrap();
         let listed = FoundArgs { list: true, json: true, ..args(dir.path()) };
         let (shown, is_good) = found(&listed).await.unwrap();
         let shown: Vec<serde_json::Value> = serde_json::from_str(&shown).unwrap();
         assert!(is_good && shown.len() == LIST.lines().count() && shown[0]["outcome"] == "listed");
         let unknown = FoundArgs { seeds: vec![1], ..listed };
-        assert!(found(&unknown).await.unwrap_err().starts_with("--seeds 1: not in the list; there are 70009"));
+        assert!(found(&unknown).await.unwrap_err().starts_with("--seeds 1: not in the list; known seeds: 70009"));
     }
 }

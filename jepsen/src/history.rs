@@ -1,4 +1,4 @@
-//! Histories: what clients asked and what they were told, as JSON lines.
+//! Histories: client operations and their outcomes, as JSON lines.
 //!
 //! ```text
 //! {"process":3,"type":"invoke","f":"append","key":"t/0","value":17,"time":100}
@@ -9,45 +9,46 @@
 //! {"process":"nemesis","type":"info","f":"end","of":"kill","node":2,"time":900}
 //! ```
 //!
-//! `time` is nanoseconds of one monotonic clock. A process has one operation outstanding.
-//! `fail` means surely no effect, `info` means unknown; a process is retired after `info`. What timed out is `info`,
-//! reads too.
-//! Values are unique per key. `null` in place of a read value: bytes that no workload wrote.
-//! Beyond the plain format, an append may name its `producer` and its `sequence` there (the
-//! order of sending when several processes share one pipelined producer).
+//! `time` is in nanoseconds on one monotonic clock. A process has at most one operation outstanding. `fail` means that
+//! the operation definitely had no effect, and `info` that its outcome is unknown. A process is retired after `info`. A
+//! timeout is always `info`, even for a read. Values are unique per key. A read value of `null` is a payload that no
+//! workload wrote. An append may also name its `producer` and `sequence`, which give the send order when several
+//! processes share one pipelined producer.
 //!
-//! A read begins at `offset` and holds every value from there up to its last one. With `tail` it
-//! holds everything from `offset` up to `hw`, the end of the log. Without `node` that is a
-//! linearizable read, at the leader; with `node` it is what that replica has. `final` marks the
-//! closing full read; in a history without `start` the last reads from offset 0 with `tail` are that. `log_start` is the first offset that the answering replica keeps.
+//! A read starts at `offset` and contains every value from there up to its last one. With `tail`, it contains
+//! everything from `offset` up to `hw`, the end of the log. Without `node` that is a linearizable read from the leader;
+//! with `node` it is the content of that replica. `final` marks the full read at the end of a run. In a history without
+//! `start`, the last `tail` reads from offset 0 are the final reads. `log_start` is the first offset that the
+//! responding replica retains.
 //!
-//! Queues: the jobs are appends to `X.jobs/P`. A worker is told of a job (`take`, with value,
-//! offset, attempt, and in `lease_ms` how long it may keep it), writes its result (`result` to `X.results/P`, whose value is
-//! the job's; `duplicate` when another result stands already) and acknowledges it (`ack`), or gives it back (`nack`).
+//! Queues: jobs are appends to `X.jobs/P`. A worker leases a job (`take`, with value, offset, attempt and `lease_ms`),
+//! writes its result (`result` to `X.results/P` with the job's value; `duplicate` if a result already exists), and then
+//! sends `ack` or `nack`.
 //!
-//! Consumer groups: the process "workload" tells what a member did with a partition in one `epoch` of it (value: the member's
-//! number): `group-begins` at `offset`, `group-reads` all before it, `group-commits` it, confirmed.
+//! Consumer groups: the process "workload" records what a member did with a partition in one `epoch`. The value is the
+//! member's number. `group-begins` means that it starts at `offset`, `group-reads` that it has read everything before
+//! `offset`, and `group-commits` that its commit of `offset` was confirmed.
 //!
-//! Promises of queues: the process "workload" tells in `promise` what a client of a jobs topic did, learned or found in the end;
-//! `testing/queue-checks/src/fact.rs` has the facts.
+//! Queue guarantees: the process "workload" records in `promise` what a client of a jobs topic did or observed. The
+//! facts are defined in `testing/queue-checks/src/fact.rs`.
 //!
-//! Metadata: `create`, `alter` (value: retention in ms), `move` (of the topic's one partition, `from` one node `to` another)
-//! and `delete` have the topic as `key`; `list` is answered by one node with `topics`, pairs of name and retention, and
-//! `replicas`, pairs of name and the nodes of its partition.
+//! Metadata: `create`, `alter` (value: retention in ms), `move` (of the topic's only partition, `from` one node `to`
+//! another) and `delete` use the topic as `key`. `list` is answered by one node with `topics` (pairs of name and
+//! retention) and `replicas` (pairs of name and the nodes of its partition).
 //!
-//! Tokens: `access` with `token` (what is wrong with it, or `good`) and `verb`; `ok` is let in, `fail` refused.
+//! Tokens: `access` has `token` (the token's defect, or `good`) and `verb`. `ok` means accepted and `fail` rejected.
 //!
-//! The nemesis writes `not-run` (detail: which fault, and why not), `memory` now and then (value: bytes that are a node's own),
-//! `start` (nodes, keys, seed, workloads), its faults, and `heal` (nodes: the members then). A fault has `keys` where it is about
-//! partitions. The process "workload" tells what holds of a key: `replicas` (nodes: that must hold it at the end), `retention`
-//! (value: how long records are kept at least, in ms).
+//! The nemesis writes `start` (nodes, keys, seed, workloads), `not-run` (detail: the fault and the reason), periodic
+//! `memory` samples (value: a node's anonymous memory in bytes), its faults, and `heal` (nodes: the members at that
+//! time). A fault that targets partitions lists them in `keys`. The process "workload" records the expectations for a
+//! key: `replicas` (nodes: those that must hold it at the end) and `retention` (value: the minimum retention in ms).
 
 mod model;
 mod parse;
 
 pub use model::{
-    Access, Ack, Append, Change, ChangeKind, FailedRead, Fault, GivenBack, Held, History, Holding, KeyHistory, Lease,
-    Listing, Memory, Outcome, Read, Take, TopicHistory,
+    Access, Ack, Append, Change, ChangeKind, FailedRead, Fault, GroupAction, GroupEvent, History, KeyHistory, Lease,
+    Listing, Memory, Nack, Outcome, Read, Take, TopicHistory,
 };
 
 use std::{
@@ -66,10 +67,10 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 
 /// The process name of fault injection.
 pub const NEMESIS: &str = "nemesis";
-/// The process name under which a workload tells what is no operation of a client.
+/// The process name for workload records that are not client operations.
 pub const WORKLOAD: &str = "workload";
 
-/// Who did it: a client process, or the nemesis.
+/// The author of a line: a client process, the nemesis or the workload.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(untagged)]
 pub enum Process {
@@ -79,7 +80,7 @@ pub enum Process {
     Name(String),
 }
 
-// By hand, because serde keeps a copy of everything that is untagged, and histories are long.
+// Written by hand because serde buffers a copy of every untagged value, which is slow for long histories.
 impl<'de> Deserialize<'de> for Process {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         struct Visitor;
@@ -99,15 +100,15 @@ impl<'de> Deserialize<'de> for Process {
     }
 }
 
-/// Where an operation stands.
+/// The state of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// It begins.
+    /// It started.
     Invoke,
     /// It took effect.
     Ok,
-    /// It surely had no effect.
+    /// It definitely had no effect.
     Fail,
     /// It may or may not have had an effect.
     Info,
@@ -119,7 +120,7 @@ pub enum Kind {
 pub enum Value {
     /// The value of an append.
     One(u64),
-    /// Offsets and values of a read; `None` for bytes that are no value.
+    /// The offsets and values of a read; `None` for a corrupt payload.
     Many(Vec<(u64, Option<u64>)>),
 }
 
@@ -185,66 +186,65 @@ pub struct Line {
     pub seed: Option<u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub workloads: Vec<String>,
-    /// Of `end`: which fault is over.
+    /// For `end`: the fault that ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub of: Option<String>,
-    /// Of a fault: how it is proven, in words.
+    /// For a fault: the evidence that it took effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
-    /// Of a job: which attempt it is, from 1.
+    /// For a job: the attempt number, starting at 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempt: Option<u64>,
-    /// Of a consumer group: in which epoch of its partition.
+    /// For a consumer group: the partition's epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
-    /// Of a job: how long its worker may keep it.
+    /// For a job: the lease duration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_ms: Option<u64>,
-    /// Of a result: another one stands already.
+    /// For a result: another result already exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub duplicate: Option<bool>,
-    /// Of a read: the first offset that is kept.
+    /// For a read: the first retained offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_start: Option<u64>,
-    /// Of `access`: which token is tried.
+    /// For `access`: the kind of token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// Of `access`: on what.
+    /// For `access`: the attempted action.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verb: Option<String>,
-    /// Of `move`: the node whose replica goes.
+    /// For `move`: the source node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<u64>,
-    /// Of `move`: the node where it goes.
+    /// For `move`: the target node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<u64>,
-    /// Of `list`: names of topics and their retention in ms.
+    /// For `list`: each topic's name and retention in ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topics: Option<Vec<(String, u64)>>,
-    /// Of `list`: names of topics and the nodes of their one partition.
+    /// For `list`: each topic's name and the nodes of its only partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<Vec<(String, Vec<u64>)>>,
-    /// Of `promise`: who, and what.
+    /// For `promise`: the client and the fact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promise: Option<Box<arqon_promises::Event>>,
     pub time: u64,
 }
 
 impl Line {
-    /// A line of a client; the time is set when it is recorded.
+    /// A client line. The time is set when it is recorded.
     #[must_use]
     pub fn client(process: u64, kind: Kind, f: &str, key: &str) -> Self {
         Self { key: Some(key.to_owned()), ..Self::empty(Process::Number(process), kind, f) }
     }
 
-    /// A line of the nemesis: something is so from now on.
+    /// An `info` line from the nemesis.
     #[must_use]
     pub fn nemesis(f: &str) -> Self {
         Self::empty(Process::Name(NEMESIS.to_owned()), Kind::Info, f)
     }
 
-    /// A fault begins; the nemesis' line with the same `f` and `node` ends it and says whether
-    /// it is proven that it struck.
+    /// The start of a fault. A later nemesis line with the same `f` and `node` says whether it is proven.
     #[must_use]
     pub fn fault(f: &str, node: u64) -> Self {
         Self { kind: Kind::Invoke, node: Some(node), ..Self::nemesis(f) }
@@ -268,20 +268,20 @@ impl Line {
         Self { nodes, ..Self::workload("replicas", key) }
     }
 
-    /// Records of `key` are kept for so long at least.
+    /// The minimum retention of `key`.
     #[must_use]
     pub fn retention(key: &str, ms: u64) -> Self {
         Self { value: Some(Value::One(ms)), ..Self::workload("retention", key) }
     }
 
-    /// What a member of a consumer group did with `key` in one epoch of it.
+    /// An action of a consumer group member on `key` in one epoch.
     #[must_use]
     pub fn group(f: &str, key: &str, member: u64, epoch: u64, offset: u64) -> Self {
         let (epoch, offset) = (Some(epoch), Some(offset));
         Self { value: Some(Value::One(member)), epoch, offset, ..Self::workload(f, key) }
     }
 
-    /// What a client of the queue `key` did, learned or found.
+    /// An action or observation of a client of the queue `key`.
     #[must_use]
     pub fn promise(key: &str, event: arqon_promises::Event) -> Self {
         Self { promise: Some(Box::new(event)), ..Self::workload("promise", key) }
@@ -331,10 +331,10 @@ impl Line {
     }
 }
 
-/// What begins the error of an operation that had no answer in time.
+/// The prefix of a timeout error.
 const TIMED_OUT: &str = "TIMED_OUT";
 
-/// Why a history cannot be written, read or judged.
+/// An error writing, reading or parsing a history.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file cannot be read or written.
@@ -342,20 +342,20 @@ pub enum Error {
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// A line that is not in the format or breaks its rules.
+    /// A line does not parse or violates the rules of the format.
     #[error("history line {line}: {problem}")]
     Malformed {
-        /// Number of the line, from 1.
+        /// The line number, starting at 1.
         line: usize,
         /// What is wrong with it.
         problem: String,
     },
 }
 
-/// Appends to a history file; the lock makes file order and time order one.
+/// Appends to a history file. The lock keeps the lines in time order.
 pub struct Writer {
     path: PathBuf,
     begin: Instant,
@@ -369,7 +369,7 @@ struct WriterInner {
 }
 
 impl Writer {
-    /// Starts a new history at `path`; an older file there is replaced.
+    /// Starts a new history at `path`, replacing any existing file.
     ///
     /// # Errors
     /// [`Error::Io`].
@@ -383,7 +383,7 @@ impl Writer {
         })
     }
 
-    /// A process number that no other client of this history has.
+    /// Allocates a unique process number.
     #[must_use]
     pub fn new_process(&self) -> u64 {
         self.processes.fetch_add(1, Ordering::Relaxed)
@@ -393,13 +393,13 @@ impl Writer {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes `line` with the present time. A failed write is reported by [`Writer::finish`].
+    /// Writes `line` with the current time. A write error is reported by [`Writer::finish`].
     ///
     /// # Panics
-    /// A time-out is to be recorded as a failure: nobody knows what came of it.
+    /// If the line records a timeout as `fail`. The outcome of a timeout is unknown.
     pub fn record(&self, mut line: Line) {
         let timed_out = line.error.as_deref().is_some_and(|error| error.starts_with(TIMED_OUT));
-        assert!(!(timed_out && line.kind == Kind::Fail), "a time-out is recorded as a failure: {line:?}");
+        assert!(!(timed_out && line.kind == Kind::Fail), "a timeout must not be recorded as a failure: {line:?}");
         let mut inner = self.lock();
         line.time = self.begin.elapsed().as_nanos() as u64;
         let written = serde_json::to_writer(&mut inner.out, &line)
@@ -410,10 +410,10 @@ impl Writer {
         }
     }
 
-    /// Brings everything to the file.
+    /// Flushes the history.
     ///
     /// # Errors
-    /// The first write that failed: the history is then incomplete and must not be judged.
+    /// The first write error. The history is then incomplete and must not be checked.
     pub fn finish(&self) -> Result<(), Error> {
         let mut inner = self.lock();
         let result = match inner.error.take() {
@@ -436,47 +436,47 @@ mod tests {
     const OK: &str = r#"{"process":3,"type":"ok","f":"append","key":"t/0","value":17,"offset":5,"time":140}"#;
 
     #[test]
-    fn the_documented_lines_are_read() {
+    fn documented_example_lines_parse() {
         let read_line = r#"{"process":4,"type":"ok","f":"read","key":"t/0","offset":0,"value":[[0,11],[5,17]],"hw":6,"tail":true,"time":190}"#;
         let history = read(&format!("{INVOKE}\n{OK}\n{read_line}\n")).unwrap();
         let key = &history.keys["t/0"];
         assert_eq!(key.appends[0].outcome, Outcome::Ok { offset: 5, time: 140 });
         assert_eq!(key.reads[0].values.iter().collect::<Vec<_>>(), [(0, Some(11)), (5, Some(17))]);
-        // Without a line that starts the cluster, the last full read is the closing one.
+        // Without a `start` line, the last full read is the final read.
         assert!(key.reads[0].tail && key.reads[0].last);
     }
 
     #[test]
-    fn an_operation_that_never_ends_is_unknown_and_not_failed() {
+    fn unfinished_operation_has_an_unknown_outcome() {
         assert_eq!(read(INVOKE).unwrap().keys["t/0"].appends[0].outcome, Outcome::Unknown);
         let info = OK.replace("\"ok\"", "\"info\"");
         assert_eq!(read(&format!("{INVOKE}\n{info}")).unwrap().keys["t/0"].appends[0].outcome, Outcome::Unknown);
     }
 
     #[test]
-    fn broken_rules_are_named_with_their_line() {
+    fn format_errors_name_their_line() {
         let again = INVOKE.replace("\"process\":3", "\"process\":9").replace("100", "150");
         for (text, problem) in [
             (format!("{INVOKE}\n{INVOKE}"), "line 2: process 3 has an operation outstanding"),
-            (OK.to_owned(), "line 1: process 3 completes what it did not invoke"),
+            (OK.to_owned(), "line 1: process 3 completes an operation that it did not invoke"),
             (format!("{INVOKE}\n{again}"), "line 2: value 17 is appended to t/0 a second time"),
             (format!("{INVOKE}\n{}", OK.replace("140", "90")), "line 2: time 90 is before 100"),
             (
                 format!("{INVOKE}\n{}\n{again}", OK.replace("\"ok\"", "\"info\""))
                     .replace("\"process\":9", "\"process\":3"),
-                "line 3: process 3 acts after its info",
+                "line 3: process 3 is reused after an info outcome",
             ),
-            (format!("{INVOKE}\n{}", OK.replace("\"offset\":5,", "")), "line 2: offset"),
+            (format!("{INVOKE}\n{}", OK.replace("\"offset\":5,", "")), "line 2: acknowledged append has no offset"),
             ("{\"process\":1".to_owned(), "line 1: EOF"),
             (INVOKE.replace("append", "frob"), "line 1: f \"frob\" is unknown"),
         ] {
             let error = read(&text).unwrap_err();
-            assert!(error.contains(problem), "{error} should say {problem}");
+            assert!(error.contains(problem), "{error} should contain {problem}");
         }
     }
 
     #[test]
-    fn what_is_recorded_can_be_loaded() {
+    fn recorded_history_can_be_loaded() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("history.jsonl");
         let writer = Writer::create(&path).unwrap();
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn queues_and_metadata_are_read() {
+    fn queue_and_metadata_operations_parse() {
         let text = r#"
 {"process":1,"type":"invoke","f":"take","key":"q.jobs/0","time":1}
 {"process":1,"type":"ok","f":"take","key":"q.jobs/0","value":7,"offset":3,"attempt":1,"time":2}
@@ -528,11 +528,11 @@ mod tests {
         assert_eq!(changes, [ChangeKind::Create, ChangeKind::Alter(5)]);
         assert_eq!(history.topics["m.1"].changes[1].answered, None);
         assert!(history.listings[0].last && history.listings[0].topics["m.1"] == 5);
-        assert_eq!(history.keys.keys().collect::<Vec<_>>(), ["q.jobs/0", "q.results/0"], "topics are no keys");
+        assert_eq!(history.keys.keys().collect::<Vec<_>>(), ["q.jobs/0", "q.results/0"], "topics are not keys");
     }
 
     #[test]
-    fn what_clients_of_queues_note_is_read_back() {
+    fn queue_facts_round_trip() {
         use arqon_promises::{Event, Fact, Wish};
         let wish = Wish { delay_ms: 5, id: Some("x".into()), ..Wish::default() };
         let event = Event { at_ns: 0, client: 3, partition: 0, fact: Fact::Publishes { job: 7, wish } };
@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_moves_and_retention_are_read() {
+    fn leases_moves_and_retention_parse() {
         let text = r#"
 {"process":"workload","type":"info","f":"retention","key":"q.jobs/0","value":1800000,"time":0}
 {"process":1,"type":"invoke","f":"take","key":"q.jobs/0","lease_ms":2000,"time":1}
@@ -560,16 +560,16 @@ mod tests {
         let jobs = &history.keys["q.jobs/0"];
         assert_eq!(jobs.retention_ms, Some(1_800_000));
         let leases: Vec<_> = jobs.leases.iter().map(|lease| (lease.offset, lease.invoked, lease.lease_ms)).collect();
-        assert_eq!(leases, [(3, 1, 2_000), (4, 1, 2_000)], "one request may bring several");
-        assert_eq!(jobs.given_back, [GivenBack { offset: 4, attempt: 2, invoked: 4 }]);
+        assert_eq!(leases, [(3, 1, 2_000), (4, 1, 2_000)], "one request may lease several jobs");
+        assert_eq!(jobs.nacks, [Nack { offset: 4, attempt: 2, invoked: 4 }]);
         assert_eq!(history.topics["m.1"].changes[0].kind, ChangeKind::Move { from: 1, to: 4 });
         assert_eq!(history.listings[0].replicas["m.1"].iter().copied().collect::<Vec<_>>(), [2, 3, 4]);
         let nowhere = text.replace(",\"to\":4", "");
-        assert!(read(nowhere.trim_start()).unwrap_err().contains("line 7: from or to of a move is missing"));
+        assert!(read(nowhere.trim_start()).unwrap_err().contains("line 7: move has no from or to"));
     }
 
     #[test]
-    fn a_read_that_timed_out_is_unknown_and_ends_its_process() {
+    fn read_timeout_is_unknown_and_retires_the_process() {
         let text = r#"
 {"process":1,"type":"invoke","f":"read","key":"t/0","offset":4,"time":1}
 {"process":1,"type":"info","f":"read","key":"t/0","offset":4,"error":"TIMED_OUT: fetch","time":2}
@@ -578,12 +578,12 @@ mod tests {
         let of_key = &history.keys["t/0"];
         assert_eq!((of_key.reads.len(), of_key.failed_reads[0].error.as_str()), (0, "TIMED_OUT: fetch"));
         let again = format!("{text}{}", r#"{"process":1,"type":"invoke","f":"read","key":"t/0","time":3}"#);
-        assert!(read(again.trim_start()).unwrap_err().contains("line 3: process 1 acts after its info"));
+        assert!(read(again.trim_start()).unwrap_err().contains("line 3: process 1 is reused after an info outcome"));
     }
 
     #[test]
-    #[should_panic(expected = "a time-out is recorded as a failure")]
-    fn a_time_out_is_never_recorded_as_a_failure() {
+    #[should_panic(expected = "a timeout must not be recorded as a failure")]
+    fn recording_a_timeout_as_a_failure_panics() {
         let dir = tempfile::tempdir().unwrap();
         let writer = Writer::create(&dir.path().join("history.jsonl")).unwrap();
         let read = Line::client(1, Kind::Invoke, "read", "t/0");
@@ -592,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_begin_are_proven_and_end() {
+    fn fault_start_proof_and_end_are_linked() {
         let text = r#"
 {"process":"nemesis","type":"invoke","f":"kill","node":2,"leads":["t/0"],"time":1}
 {"process":"nemesis","type":"info","f":"kill","node":2,"proven":true,"detail":"signal 9","time":2}

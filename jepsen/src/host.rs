@@ -1,11 +1,11 @@
-//! Hosts: what this machine can build them of, and how it is given back.
+//! Simulated hosts: what this machine supports, how their network is set up, and how they are cleaned up.
 
 mod claim;
 mod machine;
 mod network;
 mod tool;
 
-pub use claim::{Claim, Held, clean, reap};
-pub use machine::{Machine, Need};
+pub use claim::{Claim, ClaimGuard, clean, reap};
+pub use machine::{Machine, Requirement};
 pub use network::{Drop as PacketDrop, Network};
 pub(crate) use tool::run as run_tool;

@@ -1,4 +1,4 @@
-//! The ledger: one JSON line per run, appended and never changed.
+//! The ledger: an append-only file with one JSON line per run.
 
 use std::{
     collections::BTreeMap,
@@ -11,21 +11,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::check::{FailoverMs, FaultCount, MemoryMib};
 
-/// Where the ledger is unless told otherwise.
+/// The default ledger path.
 pub const DEFAULT_PATH: &str = "jepsen-ledger.jsonl";
 
-/// What is kept of a run. The part after `script` is its verdict's JSON. What a line does not name is empty, as lines
-/// of before do not name everything.
+/// The record of one run. The fields after `script` come from the verdict's JSON. Missing fields get their default,
+/// because older lines lack some.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Entry {
-    /// When it ended, in seconds since 1970.
+    /// When the run ended, in Unix seconds.
     pub unix_seconds: u64,
-    /// The commit that the nodes' program was built from; with `+` when sources differed from it.
+    /// The commit that the node binary was built from, with `+` if there were uncommitted changes.
     pub commit: String,
-    /// The list of faults that was asked for.
+    /// The requested fault list.
     pub faults_asked: String,
-    /// The script that it followed.
+    /// The script, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub script: Option<String>,
     pub seed: Option<u64>,
@@ -39,7 +39,7 @@ pub struct Entry {
     pub acked_during_faults: u64,
     pub acked_after_heal: u64,
     pub handovers: u64,
-    /// Of a part of `edge`: what was kept out as it should be.
+    /// For a part of `edge`: the number of correctly rejected inputs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<u64>,
     pub valid: bool,
@@ -49,22 +49,22 @@ pub struct Entry {
     pub anomaly_counts: BTreeMap<String, u64>,
     pub failover_ms: Option<FailoverMs>,
     pub memory_mib: Option<MemoryMib>,
-    /// Its unfaulted twin, where it made one of its own.
+    /// The run's own fault-free twin, if it had one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub twin: Option<Twin>,
 }
 
-/// What became of the same run without faults.
+/// The result of a run's twin: the same run without faults.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Twin {
-    /// It counts, and no check found anything.
+    /// The twin counts and has no anomaly.
     pub valid: bool,
-    /// How long its history is.
+    /// Duration of its history.
     pub seconds: f64,
     /// Writes acknowledged in it.
     pub acked: u64,
-    /// Why it proves nothing; empty when it counts.
+    /// Reasons why it is inconclusive; empty if it counts.
     pub not_counted: Vec<String>,
     /// Anomalies by kind.
     pub anomaly_counts: BTreeMap<String, u64>,
@@ -78,43 +78,44 @@ impl From<Entry> for Twin {
 }
 
 impl Twin {
-    /// Why a run with this twin does not count; `None` when it does.
+    /// The reason that this twin makes its run inconclusive; `None` if the twin is valid.
     #[must_use]
-    pub fn objection(&self) -> Option<String> {
+    pub fn invalid_reason(&self) -> Option<String> {
         if self.valid {
             return None;
         }
         let anomalies = self.anomaly_counts.iter().map(|(kind, count)| format!("{kind} ({count})"));
-        let why: Vec<String> = anomalies.chain(self.not_counted.iter().cloned()).collect();
-        Some(format!("its unfaulted twin is not valid: {}", why.join("; ")))
+        let reason: Vec<String> = anomalies.chain(self.not_counted.iter().cloned()).collect();
+        Some(format!("its fault-free twin is not valid: {}", reason.join("; ")))
     }
 }
 
-/// Seconds since 1970.
+/// The current time in Unix seconds.
 pub fn now() -> u64 {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// All entries of the ledger at `path`; none when it does not exist.
+/// Reads all entries of the ledger at `path`. A missing file is an empty ledger.
 ///
 /// # Errors
-/// One line that names the file, and the line in it that is none.
+/// The file cannot be read or a line is invalid. The error names both.
 pub fn read(path: &Path) -> Result<Vec<Entry>, String> {
-    let told = |error: std::io::Error| format!("ledger {}: {error}", path.display());
+    let to_error = |error: std::io::Error| format!("ledger {}: {error}", path.display());
     let file = match std::fs::File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(told(error)),
+        Err(error) => return Err(to_error(error)),
     };
     let mut entries = Vec::new();
     for (index, line) in BufReader::new(file).lines().enumerate() {
-        let line = line.map_err(told)?;
+        let line = line.map_err(to_error)?;
         if !line.trim().is_empty() {
             let entry = serde_json::from_str(&line);
-            let wrong = |why: &dyn std::fmt::Display| format!("ledger {} line {}: {why}", path.display(), index + 1);
-            let entry: Entry = entry.map_err(|error| wrong(&error))?;
+            let line_error =
+                |reason: &dyn std::fmt::Display| format!("ledger {} line {}: {reason}", path.display(), index + 1);
+            let entry: Entry = entry.map_err(|error| line_error(&error))?;
             if entry.commit.is_empty() {
-                return Err(wrong(&"commit is missing"));
+                return Err(line_error(&"commit is missing"));
             }
             entries.push(entry);
         }
@@ -122,21 +123,21 @@ pub fn read(path: &Path) -> Result<Vec<Entry>, String> {
     Ok(entries)
 }
 
-/// Adds an entry and brings it to the disk.
+/// Appends an entry and fsyncs the file.
 ///
 /// # Errors
-/// One line that names the file.
+/// An I/O error, with the path.
 pub fn append(path: &Path, entry: &Entry) -> Result<(), String> {
-    let told = |error: std::io::Error| format!("ledger {}: {error}", path.display());
-    let mut line = serde_json::to_vec(entry).expect("numbers and text only");
+    let to_error = |error: std::io::Error| format!("ledger {}: {error}", path.display());
+    let mut line = serde_json::to_vec(entry).expect("contains only numbers and strings");
     line.push(b'\n');
-    let mut file = std::fs::OpenOptions::new().create(true).append(true).open(path).map_err(told)?;
-    // In one write, so that two runs that append at once do not mix their lines.
-    file.write_all(&line).and_then(|()| file.sync_all()).map_err(told)
+    let mut file = std::fs::OpenOptions::new().create(true).append(true).open(path).map_err(to_error)?;
+    // Use a single write, so that concurrent runs do not interleave their lines.
+    file.write_all(&line).and_then(|()| file.sync_all()).map_err(to_error)
 }
 
-/// The commit that a program was built from, by what it tells as its version (`0.1.0-5f0c1c2ad3b4`); with `+` when that
-/// is checked out here and sources differ from it.
+/// Extracts the commit from a version such as `0.1.0-5f0c1c2ad3b4`. Adds `+` if that commit is checked out here with
+/// uncommitted source changes.
 #[must_use]
 pub fn commit(version: &str) -> String {
     let commit = version.rsplit_once('-').map_or("unknown", |(_, commit)| commit);
@@ -157,10 +158,10 @@ mod tests {
     use crate::report::Origin;
 
     #[test]
-    fn entries_are_added_and_read_and_a_bad_line_is_named() {
+    fn entries_round_trip_and_errors_name_the_line() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ledger.jsonl");
-        assert!(read(&path).unwrap().is_empty(), "no ledger is an empty one");
+        assert!(read(&path).unwrap().is_empty(), "a missing ledger is empty");
         for seed in 1..=2 {
             append(&path, &Entry { seed: Some(seed), commit: "c".into(), ..Entry::default() }).unwrap();
         }
@@ -173,27 +174,27 @@ mod tests {
     }
 
     #[test]
-    fn a_verdict_as_run_prints_it_is_an_entry() {
-        let verdict = crate::check::judge(&crate::history::History::default());
+    fn verdict_json_parses_as_an_entry() {
+        let verdict = crate::check::check_history(&crate::history::History::default());
         let text = crate::report::json(&verdict, &Origin::of(Path::new("h")));
         let entry: Entry = serde_json::from_str(&text).unwrap();
         assert!(!entry.valid && entry.not_counted == ["no write was acknowledged"]);
     }
 
     #[test]
-    fn lines_of_before_and_what_faults_struck_and_twins_are_read() {
+    fn old_and_new_entry_formats_parse() {
         let old = r#"{"commit":"c","faults":[{"kind":"bit-flip","injected":3,"proven":2}],"valid":true}"#;
         let entry: Entry = serde_json::from_str(old).unwrap();
         assert!(entry.faults[0].parts.is_empty() && entry.twin.is_none() && entry.script.is_none());
-        assert!(!serde_json::to_string(&entry).unwrap().contains("twin"), "nothing is made up about it");
+        assert!(!serde_json::to_string(&entry).unwrap().contains("twin"), "an absent twin stays absent");
         let parts = BTreeMap::from([("vote".to_owned(), 2)]);
         let twin = Twin { not_counted: vec!["no write was acknowledged".into()], ..Twin::default() };
         let mut new = Entry { twin: Some(twin.clone()), ..entry };
         new.faults[0].parts.clone_from(&parts);
         let again: Entry = serde_json::from_str(&serde_json::to_string(&new).unwrap()).unwrap();
         assert_eq!((&again.faults[0].parts, again.twin.as_ref()), (&parts, Some(&twin)));
-        let objection = twin.objection().unwrap();
-        assert_eq!(objection, "its unfaulted twin is not valid: no write was acknowledged");
-        assert_eq!(Twin { valid: true, ..twin }.objection(), None);
+        let invalid_reason = twin.invalid_reason().unwrap();
+        assert_eq!(invalid_reason, "its fault-free twin is not valid: no write was acknowledged");
+        assert_eq!(Twin { valid: true, ..twin }.invalid_reason(), None);
     }
 }

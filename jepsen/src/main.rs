@@ -1,4 +1,4 @@
-//! `arqon-jepsen`: see the library.
+//! The `arqon-jepsen` command line. The library has the overview.
 
 use std::{
     io::Write,
@@ -7,15 +7,15 @@ use std::{
 };
 
 use arqon_jepsen::{
-    ControlsArgs, EdgeArgs, FoundArgs, Origin, RunArgs, ScorecardArgs, SoakArgs, Verdict, clean, controls, edge, found,
-    json, judge, list, load_history, reap, run, scorecard, serve_disk, soak, text, write_report,
+    ControlsArgs, EdgeArgs, FoundArgs, Origin, RunArgs, ScorecardArgs, SoakArgs, Verdict, check_history, clean,
+    controls, edge, found, json, list, load_history, reap, run, scorecard, serve_disk, soak, text, write_report,
 };
 use clap::{Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Fault tests of ArqonBus on real processes.
 ///
-/// Exit code 0: valid. 1: an anomaly, or a run that does not count, or no verdict. 2: usage.
+/// Exit codes: 0 if the run is valid; 1 if it has an anomaly, is inconclusive or has no verdict; 2 for a usage error.
 #[derive(Parser)]
 #[command(name = "arqon-jepsen", version)]
 struct Arguments {
@@ -25,55 +25,55 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// A cluster of hosts under load and faults, then healed and judged
+    /// Run a cluster under load, inject faults, heal them and check the history
     Run(RunArgs),
-    /// Name workloads, faults, and what of them this machine can do; scripts and anomalies
+    /// List workloads, faults, scripts and anomalies, marking faults that this machine does not support
     List {
-        /// The arqon program of an earlier release, as for `run`
+        /// Path to an earlier release of arqon, as for `run`
         #[arg(long, value_name = "FILE")]
         arqon_before: Option<PathBuf>,
-        /// The arqon program with crash points, as for `run`
+        /// Path to the arqon build with crash points, as for `run`
         #[arg(long, value_name = "FILE")]
         planted: Option<PathBuf>,
     },
-    /// Give back what runs left that were killed: namespaces, mounts, loop devices
+    /// Remove the namespaces, mounts and loop devices left by killed runs
     Clean,
     /// Clean up when standard input ends
     #[command(hide = true)]
     Reap {
-        /// The claim of the run
+        /// The run's claim file
         claim: PathBuf,
     },
     /// Serve a disk until standard input ends
     #[command(hide = true)]
     Disk {
-        /// Where its bytes lie
+        /// The backing directory
         store: PathBuf,
-        /// Where it is mounted
+        /// The mount point
         mount: PathBuf,
     },
-    /// Judge a stored history
+    /// Check a stored history for anomalies
     #[command(after_help = "Examples:\n  arqon-jepsen check history.jsonl --json\n  \
         arqon-jepsen check jepsen-runs/histories/run-3-70003.jsonl.zst")]
     Check {
-        /// The history, JSON lines; compressed with zstd where its name ends with .zst
+        /// The history as JSON lines; zstd-compressed if the name ends in .zst
         history: PathBuf,
         /// Print the verdict as one JSON document
         #[arg(long)]
         json: bool,
-        /// Write plots, timeline and a page beside the history
+        /// Write plots, a timeline and an HTML page next to the history
         #[arg(long)]
         report: bool,
     },
-    /// One run after the other for hours, each noted in a ledger
+    /// Repeat runs for hours and record each in a ledger
     Soak(SoakArgs),
-    /// What the ledger shows, as a page in Markdown
+    /// Print a ledger's results as a Markdown page
     Scorecard(ScorecardArgs),
-    /// Planted bugs: who catches them, after how long, with which anomaly
+    /// Verify that the tests catch deliberately planted bugs
     Controls(ControlsArgs),
-    /// The seeds that once found something, run again
+    /// Rerun the seeds that have found bugs
     Found(FoundArgs),
-    /// Bad frames over thousands of connections, and every request with every bad token
+    /// Test the Shield (WebSocket gateway) with malformed frames, invalid tokens and failing policies
     Edge(EdgeArgs),
 }
 
@@ -82,23 +82,23 @@ fn main() -> ExitCode {
         Command::Check { history, json, report } => check(&history, json, report),
         Command::Scorecard(args) => match scorecard(&args) {
             Ok(table) => {
-                say(table.trim_end());
+                print_text(table.trim_end());
                 ExitCode::SUCCESS
             }
             Err(error) => failed(&error),
         },
         Command::Soak(args) => match until_stopped(soak(&args)) {
-            Ok(soaked) => {
-                say(&format!("{} runs, {} with anomalies", soaked.runs, soaked.invalid));
-                if soaked.invalid == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+            Ok(summary) => {
+                print_text(&format!("{} runs, {} with anomalies", summary.runs, summary.invalid));
+                if summary.invalid == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
             }
             Err(error) => failed(&error),
         },
-        Command::Controls(args) => tell(until_stopped(controls(&args))),
-        Command::Found(args) => tell(until_stopped(found(&args))),
+        Command::Controls(args) => print_outcome(until_stopped(controls(&args))),
+        Command::Found(args) => print_outcome(until_stopped(found(&args))),
         Command::Edge(args) => match until_stopped(edge(args)) {
-            Ok(told) => {
-                say(&told);
+            Ok(output) => {
+                print_text(&output);
                 ExitCode::SUCCESS
             }
             Err(error) => failed(&error),
@@ -111,12 +111,12 @@ fn main() -> ExitCode {
             }
         }
         Command::List { arqon_before, planted } => {
-            say(&list(arqon_before.is_some(), planted.as_deref()));
+            print_text(&list(arqon_before.is_some(), planted.as_deref()));
             ExitCode::SUCCESS
         }
         Command::Clean => match clean() {
             Ok(runs) => {
-                say(&format!("cleaned up after {} runs", runs.len()));
+                print_text(&format!("cleaned up after {} runs", runs.len()));
                 ExitCode::SUCCESS
             }
             Err(error) => failed(&error),
@@ -129,13 +129,13 @@ fn main() -> ExitCode {
     }
 }
 
-/// Judges a stored history, whoever made it.
+/// Checks a stored history from any source.
 fn check(history: &Path, as_json: bool, report: bool) -> ExitCode {
     let loaded = match load_history(history) {
         Ok(loaded) => loaded,
         Err(error) => return failed(&error.to_string()),
     };
-    let verdict = judge(&loaded);
+    let verdict = check_history(&loaded);
     if report {
         let dir = history.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         match write_report(dir, &loaded, &verdict, &Origin::of(history)) {
@@ -146,12 +146,12 @@ fn check(history: &Path, as_json: bool, report: bool) -> ExitCode {
     show(&verdict, &Origin::of(history), as_json)
 }
 
-/// A signal drops what goes on, and with it what it started: nodes, hosts, other runs.
+/// Runs `what` until it finishes or a signal arrives. Dropping it cleans up its nodes, hosts and child runs.
 fn until_stopped<T>(what: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    let runtime = tokio::runtime::Runtime::new().map_err(|error| format!("cannot start: {error}"))?;
+    let runtime = tokio::runtime::Runtime::new().map_err(|error| format!("cannot start the async runtime: {error}"))?;
     runtime.block_on(async {
         tokio::select! {
-            // Signals are listened for before anything is begun.
+            // Install the signal handlers before any work starts.
             biased;
             stopped = stop_signal() => Err(stopped),
             ended = what => ended,
@@ -172,23 +172,23 @@ async fn stop_signal() -> String {
 
 fn show(verdict: &Verdict, origin: &Origin<'_>, as_json: bool) -> ExitCode {
     let shown = if as_json { json(verdict, origin) } else { text(verdict, origin) };
-    say(&shown);
+    print_text(&shown);
     if verdict.valid { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Prints a table or document, and says whether all in it is good.
-fn tell(told: Result<(String, bool), String>) -> ExitCode {
-    match told {
+/// Prints the output and converts the success flag to an exit code.
+fn print_outcome(output: Result<(String, bool), String>) -> ExitCode {
+    match output {
         Ok((shown, is_good)) => {
-            say(&shown);
+            print_text(&shown);
             if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => failed(&error),
     }
 }
 
-/// Prints lines; whoever reads them may leave early, as `head` does.
-fn say(text: &str) {
+/// Prints text, ignoring a closed pipe such as from `head`.
+fn print_text(text: &str) {
     drop(writeln!(std::io::stdout(), "{text}"));
 }
 
@@ -204,16 +204,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_holds_together() {
+    fn command_line_definition_is_valid() {
         Arguments::command().debug_assert();
     }
 
     #[test]
-    fn a_twin_has_a_length_or_is_left_out() {
+    fn conflicting_run_flags_are_rejected() {
         let parse =
             |arguments: &[&str]| Arguments::try_parse_from(["arqon-jepsen", "run"].iter().chain(arguments)).is_ok();
         assert!(parse(&["--twin", "20s"]) && parse(&["--no-twin"]) && parse(&["--script", "flipped-bits"]));
-        assert!(!parse(&["--no-twin", "--twin", "20s"]), "one of them would mean nothing");
+        assert!(!parse(&["--no-twin", "--twin", "20s"]), "the flags contradict each other");
         assert!(!parse(&["--script", "flipped-bits", "--time", "20s"]), "a script has its own length");
     }
 }

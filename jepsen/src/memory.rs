@@ -1,4 +1,4 @@
-//! The memory of the nodes, looked at again and again while they run.
+//! Samples the memory use of running nodes.
 
 use std::{
     collections::BTreeMap,
@@ -10,10 +10,10 @@ use tokio::time::interval;
 
 use crate::history::{Line, Value, Writer};
 
-/// Time between two looks.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two samples.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The process of each node that was started last, by the node's number.
+/// The latest process id of each node, by node number.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Running(Arc<Mutex<BTreeMap<u64, u32>>>);
 
@@ -22,20 +22,20 @@ impl Running {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A node is that process from now on.
+    /// Records a node's new process id.
     pub(crate) fn set(&self, node: u64, pid: u32) {
         self.lock().insert(node, pid);
     }
 }
 
-/// Records what each node has, until this is dropped.
+/// Records each node's memory use until the future is dropped.
 pub(crate) async fn watch(running: Running, history: Arc<Writer>) {
-    let mut looks = interval(LOOK_INTERVAL);
+    let mut ticks = interval(SAMPLE_INTERVAL);
     loop {
-        looks.tick().await;
+        ticks.tick().await;
         let processes: Vec<_> = running.lock().iter().map(|(node, pid)| (*node, *pid)).collect();
         for (node, pid) in processes {
-            // One that has ended meanwhile has none.
+            // A process that has exited has no status file.
             let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
             if let Some(bytes) = own_size(&status).filter(|_| is_child(&status)) {
                 history.record(Line { node: Some(node), value: Some(Value::One(bytes)), ..Line::nemesis("memory") });
@@ -44,15 +44,15 @@ pub(crate) async fn watch(running: Running, history: Arc<Writer>) {
     }
 }
 
-/// Bytes in memory that are the process's own, as proc(5) tells them; not those of the files that it maps, which
-/// the kernel takes back when it likes.
+/// A process's anonymous resident memory in bytes, from proc(5). Mapped files are excluded because the kernel can
+/// reclaim them at any time.
 fn own_size(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kib * 1024)
 }
 
-/// Whether this process has started it: the number of one that has ended may be another's.
+/// Whether it is a child of this process. The id of an exited node may have been reused.
 fn is_child(status: &str) -> bool {
     let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
     parent.is_some_and(|pid| pid.trim() == std::process::id().to_string())
@@ -63,11 +63,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_takes_memory_is_seen_to() {
+    fn allocation_increases_measured_memory() {
         let own = || own_size(&std::fs::read_to_string("/proc/self/status").unwrap()).unwrap();
         assert!(own() > 0);
-        // Another test of this process may give memory back at the same time, and the kernel may move some to swap:
-        // to see it once is enough.
+        // Another test may free memory at the same time, and the kernel may swap some out, so one success is enough.
         let is_seen = (0..100).any(|_| {
             let before = own();
             let taken = std::hint::black_box(vec![1_u8; 64 << 20]);
@@ -75,7 +74,7 @@ mod tests {
             drop(std::hint::black_box(taken));
             after >= before + (16 << 20)
         });
-        assert!(is_seen, "64 MiB were taken and never 16 MiB of them seen");
+        assert!(is_seen, "allocating 64 MiB never raised the measurement by 16 MiB");
         assert_eq!(own_size("Name:\tarqon\nState:\tZ (zombie)\n"), None);
     }
 }

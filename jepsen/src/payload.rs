@@ -1,11 +1,11 @@
-//! Payloads that prove what they are: a value, and bytes that follow from it.
+//! Self-verifying payloads: a value followed by filler bytes derived from it.
 
-/// Bytes of the value itself.
+/// Size of the value, in bytes.
 const VALUE_SIZE: usize = 8;
 /// Longest filler, in bytes.
 const FILLER_SIZE_MAX: u64 = 700;
 
-/// The payload of `value` in the partition `key` (`TOPIC/NUMBER`): up to 700 bytes besides the value.
+/// The payload for `value` in the partition `key` (`TOPIC/NUMBER`): the value and up to 700 filler bytes.
 #[must_use]
 pub fn encode(key: &str, value: u64) -> Vec<u8> {
     let mut state = key.bytes().fold(mix(value), |state, byte| mix(state ^ u64::from(byte)));
@@ -20,7 +20,7 @@ pub fn encode(key: &str, value: u64) -> Vec<u8> {
     out
 }
 
-/// The value, unless a byte differs from what [`encode`] wrote for this partition.
+/// Returns the value, or `None` if any byte differs from what [`encode`] writes for this partition.
 #[must_use]
 pub fn decode(key: &str, payload: &[u8]) -> Option<u64> {
     let value = u64::from_le_bytes(*payload.first_chunk()?);
@@ -40,11 +40,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_changed_byte_and_a_foreign_partition_show() {
+    fn changed_bytes_and_wrong_partitions_are_detected() {
         for value in 0..200 {
             let payload = encode("t/1", value);
             assert_eq!(decode("t/1", &payload), Some(value));
-            // A short one is little more than its value.
+            // A short payload has too little filler to identify its partition.
             if payload.len() > 2 * VALUE_SIZE {
                 assert_eq!(decode("t/2", &payload), None);
                 assert_eq!(decode("u/1", &payload), None);

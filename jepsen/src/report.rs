@@ -1,4 +1,4 @@
-//! What the terminal and `--json` show, and the page of a run.
+//! Renders a verdict for the terminal, as JSON, and as an HTML page.
 
 mod page;
 mod plot;
@@ -14,29 +14,29 @@ use crate::{
     ledger::Twin,
 };
 
-/// Anomalies shown on a terminal; all are in the JSON document.
+/// Maximum anomalies shown on the terminal. The JSON document has the rest.
 const SHOWN_COUNT_MAX: usize = 20;
 
-/// A line about what goes on, unless the output is for a program.
+/// Prints a progress line unless `quiet` is set.
 pub fn progress(quiet: bool, text: &str) {
     if !quiet {
         eprintln!("{text}");
     }
 }
 
-/// How a verdict came about.
+/// Where a verdict came from.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin<'a> {
-    /// The history that was judged.
+    /// The history that was checked.
     pub history: &'a Path,
-    /// The command that makes the same choices again; of runs alone.
+    /// The command that repeats the run's choices; `None` for a stored history.
     pub replay: Option<&'a str>,
-    /// The unfaulted twin, of runs that made one.
+    /// The fault-free twin, if the run had one.
     pub twin: Option<&'a Twin>,
 }
 
 impl<'a> Origin<'a> {
-    /// A history of which nothing else is known.
+    /// The origin of a stored history.
     #[must_use]
     pub fn of(history: &'a Path) -> Self {
         Self { history, replay: None, twin: None }
@@ -58,21 +58,21 @@ struct Document<'a> {
 #[must_use]
 pub fn json(verdict: &Verdict, origin: &Origin<'_>) -> String {
     let Origin { history, replay, twin } = *origin;
-    serde_json::to_string(&Document { verdict, history, replay, twin }).expect("numbers and text only")
+    serde_json::to_string(&Document { verdict, history, replay, twin }).expect("contains only numbers and strings")
 }
 
-/// What a fault struck and how often, in brackets; empty where that is not told.
+/// A fault's counts by file type or crash point, in parentheses; empty if it has none.
 fn parts(fault: &FaultCount) -> String {
     let parts: Vec<String> = fault.parts.iter().map(|(part, count)| format!("{part} {count}")).collect();
     if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
 }
 
-/// The verdict for people.
+/// The verdict as human-readable text.
 #[must_use]
 pub fn text(verdict: &Verdict, origin: &Origin<'_>) -> String {
     let mut lines = vec![
         format!(
-            "{} writes acknowledged, {} unknown, {} refused; {} values in {} reads",
+            "{} writes acknowledged, {} unknown, {} failed; {} values in {} reads",
             verdict.acked, verdict.unknown, verdict.failed, verdict.values_read, verdict.reads
         ),
         format!(
@@ -87,8 +87,8 @@ pub fn text(verdict: &Verdict, origin: &Origin<'_>) -> String {
     );
     if let Some(failover) = &verdict.failover_ms {
         lines.push(format!(
-            "fail-over of a partition: p50 {:.0} ms, longest {:.0} ms ({} measured); a majority was able to talk for {:.0} ms of \
-             that one, and for {:.0} ms at most ({})",
+            "partition failover: p50 {:.0} ms, max {:.0} ms ({} measured); stalled with a connected quorum for \
+             {:.0} ms of the slowest, and for at most {:.0} ms of any ({})",
             failover.p50,
             failover.max,
             failover.count,
@@ -99,7 +99,7 @@ pub fn text(verdict: &Verdict, origin: &Origin<'_>) -> String {
     }
     if let Some(memory) = &verdict.memory_mib {
         lines.push(format!(
-            "memory of a node: {:.0} MiB at first, {:.0} MiB in the end, at most {:.0} MiB",
+            "memory per node: {:.0} MiB at the start, {:.0} MiB at the end, peak {:.0} MiB",
             memory.begin, memory.end, memory.max
         ));
     }
@@ -107,11 +107,12 @@ pub fn text(verdict: &Verdict, origin: &Origin<'_>) -> String {
     lines.extend(
         verdict.anomalies.iter().take(SHOWN_COUNT_MAX).map(|anomaly| format!("  {}: {}", anomaly.kind, anomaly.detail)),
     );
-    lines.extend(verdict.not_run.iter().map(|why| format!("NOT RUN: {why}")));
-    lines.extend(verdict.not_counted.iter().map(|why| format!("NOT COUNTED: {why}")));
+    lines.extend(verdict.not_run.iter().map(|reason| format!("NOT RUN: {reason}")));
+    lines.extend(verdict.not_counted.iter().map(|reason| format!("NOT COUNTED: {reason}")));
     if let Some(twin) = origin.twin {
-        let told = if twin.valid { "valid" } else { "NOT VALID" };
-        lines.push(format!("unfaulted twin: {told}, {} writes acknowledged in {:.0} s", twin.acked, twin.seconds));
+        let described = if twin.valid { "valid" } else { "NOT VALID" };
+        lines
+            .push(format!("fault-free twin: {described}, {} writes acknowledged in {:.0} s", twin.acked, twin.seconds));
     }
     lines.push(format!("history: {}", origin.history.display()));
     lines.extend(origin.replay.map(|replay| format!("replay:  {replay}")));
@@ -119,12 +120,11 @@ pub fn text(verdict: &Verdict, origin: &Origin<'_>) -> String {
     lines.join("\n")
 }
 
-/// Writes what a run directory holds besides its history and the nodes' logs: `verdict.json`,
-/// `latency.svg`, `rate.svg`, `memory.svg`, `timeline.txt`, and `index.html`, which puts them together. Gives the
-/// path of that page.
+/// Writes the report files to `dir`: `verdict.json`, `latency.svg`, `rate.svg`, `memory.svg`, `timeline.txt`, and
+/// `index.html`, which combines them. Returns the path of `index.html`.
 ///
 /// # Errors
-/// One line that names the file that cannot be written.
+/// A file cannot be written.
 pub fn write(dir: &Path, history: &History, verdict: &Verdict, origin: &Origin<'_>) -> Result<PathBuf, String> {
     let put = |name: &str, text: &str| {
         let path = dir.join(name);
@@ -142,7 +142,7 @@ pub fn write(dir: &Path, history: &History, verdict: &Verdict, origin: &Origin<'
     put("index.html", &page::of(&page::Page { verdict, origin, latency, rate, memory, timeline, files }))
 }
 
-/// Text for HTML and SVG.
+/// Escapes text for HTML and SVG.
 fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
@@ -154,9 +154,9 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::check::judge;
+    use crate::check::check_history;
 
-    /// A kill, damage, memory, and a value that is gone: everything that a verdict can have.
+    /// A history that fills every field of a verdict: a kill, a crash point, a memory sample and a lost write.
     const RUN: &str = r#"{"process":"nemesis","type":"info","f":"start","nodes":[1],"keys":["t/0"],"seed":7,"workloads":["append"],"time":0}
 {"process":"nemesis","type":"info","f":"memory","node":1,"value":1048576,"time":1}
 {"process":"nemesis","type":"invoke","f":"kill","node":1,"leads":["t/0"],"time":2}
@@ -168,12 +168,12 @@ mod tests {
 {"process":9,"type":"ok","f":"read","key":"t/0","node":1,"final":true,"tail":true,"value":[[1,2]],"time":8}
 "#;
 
-    /// The keys of an object, as text.
+    /// The keys of a JSON object.
     fn keys(value: &Value) -> BTreeSet<&str> {
         value.as_object().unwrap().keys().map(String::as_str).collect()
     }
 
-    /// The rows of the table of keys in the documentation: the key, and what it says about it.
+    /// The key and description from each row of the verdict table in the documentation.
     fn documented() -> Vec<(&'static str, &'static str)> {
         let docs = include_str!("../../docs/internals/testing.md");
         let (_, table) = docs.split_once("| key | what it is |\n|---|---|\n").unwrap();
@@ -182,13 +182,13 @@ mod tests {
     }
 
     #[test]
-    fn the_document_of_a_run_has_the_documented_keys_and_no_others() {
-        let verdict = judge(&History::read(RUN.as_bytes()).unwrap());
+    fn verdict_json_has_exactly_the_documented_keys() {
+        let verdict = check_history(&History::read(RUN.as_bytes()).unwrap());
         let (history, twin) = (Path::new("history.jsonl"), Twin::default());
         let origin = Origin { history, replay: Some("run --seed 7"), twin: Some(&twin) };
         let document: Value = serde_json::from_str(&json(&verdict, &origin)).unwrap();
-        let told = documented();
-        let names: BTreeSet<&str> = told.iter().map(|(key, _)| *key).collect();
+        let described = documented();
+        let names: BTreeSet<&str> = described.iter().map(|(key, _)| *key).collect();
         assert_eq!(keys(&document), names);
         for key in ["valid", "acked", "ops", "faults", "anomalies", "failover_ms", "seed", "history"] {
             assert!(!document[key].is_null(), "{key} is empty: {document}");
@@ -205,7 +205,7 @@ mod tests {
             ("twin", &document["twin"], vec!["acked", "anomaly_counts", "not_counted", "seconds", "valid"]),
         ];
         for (key, value, wanted) in parts {
-            let about = told.iter().find(|(name, _)| *name == key).unwrap().1;
+            let about = described.iter().find(|(name, _)| *name == key).unwrap().1;
             for part in wanted.iter().copied().chain(keys(value)) {
                 assert!(about.contains(&format!("`{part}`")), "{part} of {key} is not documented");
             }
@@ -214,8 +214,8 @@ mod tests {
     }
 
     #[test]
-    fn a_history_that_is_judged_again_has_neither_replay_nor_twin() {
-        let verdict = judge(&History::read(RUN.as_bytes()).unwrap());
+    fn stored_history_verdict_has_no_replay_or_twin() {
+        let verdict = check_history(&History::read(RUN.as_bytes()).unwrap());
         let document: Value = serde_json::from_str(&json(&verdict, &Origin::of(Path::new("h")))).unwrap();
         let mut wanted: BTreeSet<&str> = documented().into_iter().map(|(key, _)| key).collect();
         assert!(wanted.remove("replay") && wanted.remove("twin"));
@@ -223,14 +223,14 @@ mod tests {
     }
 
     #[test]
-    fn people_are_told_what_was_struck_and_what_became_of_the_twin() {
-        let verdict = judge(&History::read(RUN.as_bytes()).unwrap());
+    fn text_shows_fault_targets_and_the_twin_result() {
+        let verdict = check_history(&History::read(RUN.as_bytes()).unwrap());
         let twin = Twin { valid: true, acked: 12, seconds: 11.7, ..Twin::default() };
         let shown = text(&verdict, &Origin { twin: Some(&twin), ..Origin::of(Path::new("h")) });
         assert!(
             shown.contains("fail-point: 1 injected, 1 proven (vote-named 1)\nkill: 1 injected, 1 proven\n"),
             "{shown}"
         );
-        assert!(shown.contains("\nunfaulted twin: valid, 12 writes acknowledged in 12 s\n"), "{shown}");
+        assert!(shown.contains("\nfault-free twin: valid, 12 writes acknowledged in 12 s\n"), "{shown}");
     }
 }

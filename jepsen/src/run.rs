@@ -1,4 +1,4 @@
-//! `arqon-jepsen run`: a cluster of hosts, workloads, faults, and the verdict.
+//! `arqon-jepsen run`: starts a cluster and workloads, injects faults, and checks the history.
 
 use std::{
     path::{Path, PathBuf},
@@ -9,84 +9,85 @@ use std::{
 use tokio::{task::JoinSet, time::sleep};
 
 use crate::{
-    check::{ANOMALIES, RESUME_SECONDS_MAX, Verdict, judge},
-    child::{self, Ask},
-    cluster::{Cluster, Options, Program, find_arqon, find_planted},
+    check::{ANOMALIES, RESUME_SECONDS_MAX, Verdict, check_history},
+    child::{self, RunSpec},
+    cluster::{Binary, Cluster, Options, find_arqon, find_planted},
     disk::DiskKind,
-    fault::{Choice, Fault, Nemesis, Plan, Programs, SCRIPTS, Script, parse_point},
+    fault::{Binaries, Fault, FaultSet, Nemesis, Plan, SCRIPTS, Script, parse_point},
     history::{History, Line, Writer},
-    host::{Held, Machine, Need},
+    host::{ClaimGuard, Machine, Requirement},
     ledger::{self, Entry, Twin},
     memory,
     report::{self, Origin},
     workload::{self, Setup, Workload},
 };
 
-/// Partitions of each topic, so that each node leads one.
+/// Partitions per topic, so that each node leads one.
 const PARTITION_COUNT: u32 = 3;
-/// Copies of each partition, also where there are more nodes.
+/// The replication factor, even with more nodes.
 const REPLICATION: u32 = 3;
-/// Nodes that may be added, where members change.
+/// Spare nodes for membership changes.
 const SPARE_COUNT: u32 = 1;
-/// Time without faults before the first and after the last of them.
+/// Fault-free time before the first fault and after the last.
 const QUIET_TIME: Duration = Duration::from_secs(2);
-/// Longest time of a run.
+/// Maximum duration of a run.
 const TIME_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Arguments of `run`.
 #[derive(Clone, Debug, clap::Args)]
-#[command(after_help = "Examples:\n  arqon-jepsen run --faults kill,partition-halves --time 60s\n  \
-    arqon-jepsen run --faults mix --workload append,queue --seed 7 --json\n  \
-    arqon-jepsen run --faults upgrade,roll --arqon-before FILE --time 90s\n  \
-    arqon-jepsen run --script flipped-bits --ledger ledger.jsonl\n\n\
-    The same run without faults, its twin, is made first and must pass as well.")]
+#[command(
+    after_help = "Examples:\n  arqon-jepsen run --faults kill,partition-halves --time 60s\n  arqon-jepsen run --faults mix \
+ --workload append,queue --seed 7 --json\n  arqon-jepsen run --faults upgrade,roll --arqon-before FILE --time \
+ 90s\n  arqon-jepsen run --script flipped-bits --ledger ledger.jsonl\n\nThe same workloads first run without \
+ faults (the twin), and that run must pass too."
+)]
 pub struct RunArgs {
-    /// How long faults are begun, as in 30s, 5m or 1h
+    /// How long to inject faults, such as 30s, 5m or 1h
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_time)]
     time: Duration,
-    /// Faults, rows of the scorecard, `mix`, `ci` or `none`, divided by commas
+    /// Fault names, scorecard row numbers, `mix`, `ci` or `none`, comma-separated
     #[arg(long, value_name = "LIST", default_value = "mix")]
     faults: String,
-    /// A fixed sequence of faults, with a workload and a rate of its own
+    /// Run a fixed sequence of faults, which sets its own workload and rate
     #[arg(long, value_name = "NAME", value_parser = Script::named, conflicts_with_all = ["faults", "workload", "rate", "time"])]
     script: Option<Script>,
-    /// Workloads, divided by commas
+    /// Workloads, comma-separated
     #[arg(long, value_name = "LIST", value_enum, value_delimiter = ',', default_value = "append")]
     workload: Vec<workload::Kind>,
-    /// Nodes of the cluster
+    /// Number of nodes: 3 or 5
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = parse_nodes)]
     nodes: u32,
-    /// Chooses faults, victims and times [default: random]
+    /// Seed for the choice of faults, victims and timing [default: random]
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// How long the unfaulted twin takes its load, as in 10s
+    /// Duration of the fault-free twin run, such as 10s
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
     twin: Duration,
-    /// Make no twin, as somebody else does
+    /// Skip the fault-free twin run
     #[arg(long, conflicts_with = "twin")]
     no_twin: bool,
-    /// Note the run in this ledger
+    /// Record the run in this ledger
     #[arg(long, value_name = "FILE")]
     ledger: Option<PathBuf>,
-    /// Operations per second over all processes of a workload
+    /// Operations per second for each workload
     #[arg(long, value_name = "N", default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
-    /// Disk of the nodes [default: one that can do what the faults want]
+    /// Kind of disk for the nodes [default: one that supports the faults]
     #[arg(long, value_name = "KIND", value_enum)]
     disk: Option<DiskKind>,
-    /// Directory of histories, logs, report and data, made when missing [default: a new one for each run]
+    /// Directory for the history, logs, report and data; created if missing [default: a new one for each run]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// The arqon program [default: the one beside this program, else built]
+    /// Path to arqon [default: next to this binary; built if missing]
     #[arg(long, value_name = "FILE")]
     arqon: Option<PathBuf>,
-    /// The arqon program of an earlier release, which `upgrade` begins with and goes back to
+    /// Path to an earlier release of arqon, which `upgrade` starts from and rolls back to
     #[arg(long, value_name = "FILE")]
     arqon_before: Option<PathBuf>,
-    /// The arqon program with crash points, for `fail-point` [default: arqon-planted beside this program]
+    /// Path to the arqon build with crash points, for `fail-point` [default: arqon-planted next to this binary]
     #[arg(long, value_name = "FILE")]
     planted: Option<PathBuf>,
-    /// Crash points of `fail-point`, divided by commas [default: all]
+    /// Crash points for `fail-point`, comma-separated [default: all]
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = parse_point)]
     points: Vec<String>,
     /// Keep the nodes' data even if the run is valid
@@ -100,17 +101,18 @@ pub struct RunArgs {
 /// Parses `250ms`, `30s`, `5m` or `1h`.
 ///
 /// # Errors
-/// One line that says what is wrong.
+/// The text is not a duration, or is zero or longer than a week.
 pub fn parse_time(text: &str) -> Result<Duration, String> {
-    let time = humantime::parse_duration(text).map_err(|error| format!("{error}; as in 250ms, 30s, 5m or 1h"))?;
+    let time = humantime::parse_duration(text)
+        .map_err(|error| format!("{error}; expected a duration such as 250ms, 30s, 5m or 1h"))?;
     match !time.is_zero() && time <= TIME_MAX {
         true => Ok(time),
         false => Err("must be more than 0 and at most a week".to_owned()),
     }
 }
 
-/// A time as [`parse_time`] reads it.
-pub(crate) fn shown_time(time: Duration) -> String {
+/// Formats a duration so that [`parse_time`] can read it.
+pub(crate) fn format_duration(time: Duration) -> String {
     humantime::format_duration(time).to_string().replace(' ', "")
 }
 
@@ -122,27 +124,27 @@ pub(crate) fn parse_nodes(text: &str) -> Result<u32, String> {
     }
 }
 
-/// The verdict of a run and where its history is.
+/// The result of a run.
 pub struct Run {
     /// What the checkers found.
     pub verdict: Verdict,
     /// The history on disk.
     pub history: PathBuf,
-    /// The command that makes the same choices again.
+    /// The command that repeats the run's choices.
     pub replay: String,
-    /// The same run without faults, unless it has none itself or was to have no twin.
+    /// The fault-free twin; `None` if this run has no faults or the twin was skipped.
     pub twin: Option<Twin>,
 }
 
 impl Run {
-    /// What the verdict comes from.
+    /// Where the verdict came from.
     #[must_use]
     pub fn origin(&self) -> Origin<'_> {
         Origin { history: &self.history, replay: Some(&self.replay), twin: self.twin.as_ref() }
     }
 }
 
-/// The nodes' data, deleted on drop, so that an interrupted run leaves none, unless kept.
+/// The nodes' data directory. Unless kept, it is deleted on drop, so that an interrupted run leaves nothing behind.
 struct Data {
     path: PathBuf,
     keep: bool,
@@ -151,74 +153,74 @@ struct Data {
 impl Drop for Data {
     fn drop(&mut self) {
         if !self.keep {
-            // What cannot be deleted is left over; the verdict stands.
+            // Cleanup is best effort and does not affect the verdict.
             let _ = std::fs::remove_dir_all(&self.path);
         }
     }
 }
 
-/// What a run is made of, once it is known what the machine can do.
+/// A run's settings, adjusted to what the machine supports.
 struct Attempt {
     args: RunArgs,
     seed: u64,
-    choice: Choice,
-    /// Faults that this machine cannot make.
+    choice: FaultSet,
+    /// Requested faults that this machine cannot inject.
     not_run: Vec<String>,
     twin: Option<Twin>,
     machine: Machine,
-    /// What the nodes begin with.
+    /// The binary that the nodes start with.
     arqon: PathBuf,
-    programs: Option<Programs>,
+    binaries: Option<Binaries>,
     data: PathBuf,
 }
 
-/// Makes a run and judges it. The data stays for a look at it when the run is not valid or fails.
+/// Executes and checks one run. The nodes' data is kept for inspection if the run fails or is not valid.
 ///
 /// # Errors
-/// The line that says why there is no verdict: no program, no cluster, no history.
+/// There is no verdict, because the binary is missing, the cluster failed, or the history is unusable.
 pub async fn run(mut args: RunArgs) -> Result<Run, String> {
     if let Some(script) = args.script {
         (args.faults, args.workload, args.rate) = (script.faults(), script.workloads.to_vec(), script.rate);
     }
     let seed = args.seed.unwrap_or_else(|| u64::from(rand::random::<u32>()));
     let replay = replay(&args, seed);
-    let machine = Machine::look(args.arqon_before.is_some(), find_planted(args.planted.as_deref()));
+    let machine = Machine::probe(args.arqon_before.is_some(), find_planted(args.planted.as_deref()));
     let (choice, not_run) = possible(&args, &machine)?;
     let dir = run_directory(args.dir.as_deref(), seed)?;
     let history_path = dir.join("history.jsonl");
     report::progress(args.json, &format!("seed {seed}, history {}", history_path.display()));
     report::progress(args.json, &format!("replay: {replay}"));
-    let own = std::env::current_exe().map_err(|error| format!("cannot tell where this program is: {error}"))?;
+    let own = std::env::current_exe().map_err(|error| format!("cannot find the path of this binary: {error}"))?;
     let newest = find_arqon(args.arqon.clone()).await.map_err(|error| error.to_string())?;
     let commit = match &args.ledger {
-        Some(ledger) => Some(noted_commit(ledger, &newest).await?),
+        Some(ledger) => Some(ledger_commit(ledger, &newest).await?),
         None => None,
     };
     let twin = match args.no_twin || choice.faults.is_empty() {
         true => None,
-        false => Some(unfaulted(&args, seed, &own, &dir).await),
+        false => Some(run_twin(&args, seed, &own, &dir).await),
     };
     let mut data = Data { path: dir.join("data"), keep: args.keep };
-    std::fs::create_dir_all(&data.path).map_err(|error| format!("cannot make {}: {error}", data.path.display()))?;
-    // After the data in this block, so that it is given back before that is deleted.
-    let held = match machine.has(Need::Network) {
-        Ok(()) => Some(Held::take(&data.path, &own).map_err(|error| error.to_string())?),
-        Err(why) => {
-            report::progress(args.json, &format!("all nodes on this machine's loopback: {why}"));
+    std::fs::create_dir_all(&data.path).map_err(|error| format!("cannot create {}: {error}", data.path.display()))?;
+    // Declared after `data`, so that the mounts are released before the directory is deleted.
+    let guard = match machine.has(Requirement::Network) {
+        Ok(()) => Some(ClaimGuard::take(&data.path, &own).map_err(|error| error.to_string())?),
+        Err(reason) => {
+            report::progress(args.json, &format!("running all nodes on loopback: {reason}"));
             None
         }
     };
     let is_upgrade = choice.faults.contains(&Fault::Upgrade);
-    let programs = match args.arqon_before.as_deref().filter(|_| is_upgrade) {
-        Some(before) => Some(two_programs(before, &newest).await?),
+    let binaries = match args.arqon_before.as_deref().filter(|_| is_upgrade) {
+        Some(before) => Some(upgrade_binaries(before, &newest).await?),
         None => None,
     };
-    let arqon = programs.as_ref().map_or(newest, |programs| programs.before.path.clone());
+    let arqon = binaries.as_ref().map_or(newest, |binaries| binaries.before.path.clone());
     let history = Arc::new(Writer::create(&history_path).map_err(|error| error.to_string())?);
-    let attempt = Attempt { args, seed, choice, not_run, twin, machine, arqon, programs, data: data.path.clone() };
-    let verdict = attempt.make(held.as_ref(), own, &history, &history_path, &dir, &replay).await;
+    let attempt = Attempt { args, seed, choice, not_run, twin, machine, arqon, binaries, data: data.path.clone() };
+    let verdict = attempt.make(guard.as_ref(), own, &history, &history_path, &dir, &replay).await;
     data.keep |= !verdict.as_ref().is_ok_and(|verdict| verdict.valid);
-    drop(held);
+    drop(guard);
     let Attempt { args, twin, .. } = attempt;
     let run = Run { verdict: verdict?, history: history_path, replay, twin };
     if let Some((path, commit)) = args.ledger.as_ref().zip(commit) {
@@ -228,15 +230,15 @@ pub async fn run(mut args: RunArgs) -> Result<Run, String> {
     Ok(run)
 }
 
-/// The same run without faults, in a process of its own.
-async fn unfaulted(args: &RunArgs, seed: u64, own: &Path, dir: &Path) -> Twin {
-    report::progress(args.json, &format!("unfaulted twin for {}", shown_time(args.twin)));
+/// Runs the same workloads without faults in a child process.
+async fn run_twin(args: &RunArgs, seed: u64, own: &Path, dir: &Path) -> Twin {
+    report::progress(args.json, &format!("running the fault-free twin for {}", format_duration(args.twin)));
     let mut more = vec!["--rate".to_owned(), args.rate.to_string()];
     if let Some(disk) = args.disk.and_then(|disk| clap::ValueEnum::to_possible_value(&disk)) {
         more.extend(["--disk".to_owned(), disk.get_name().to_owned()]);
     }
-    let ask = Ask {
-        program: own.to_owned(),
+    let spec = RunSpec {
+        binary: own.to_owned(),
         script: None,
         faults: "none".to_owned(),
         workloads: args.workload.iter().map(|kind| kind.name().to_owned()).collect(),
@@ -248,39 +250,44 @@ async fn unfaulted(args: &RunArgs, seed: u64, own: &Path, dir: &Path) -> Twin {
         more: more.into_iter().map(Into::into).collect(),
         environment: Vec::new(),
     };
-    let twin = Twin::from(child::run(&ask).await);
-    let told = twin.objection().unwrap_or_else(|| "the unfaulted twin is valid".to_owned());
-    report::progress(args.json, &told);
+    let twin = Twin::from(child::run(&spec).await);
+    let message = twin.invalid_reason().unwrap_or_else(|| "the fault-free twin is valid".to_owned());
+    report::progress(args.json, &message);
     twin
 }
 
-/// The commit under which a run of `arqon` is noted; looks into the ledger before the run, not after it.
-pub(crate) async fn noted_commit(path: &Path, arqon: &Path) -> Result<String, String> {
+/// The commit under which to record a run of `arqon`. Also validates the ledger, so that a bad one fails before the
+/// run.
+pub(crate) async fn ledger_commit(path: &Path, arqon: &Path) -> Result<String, String> {
     ledger::read(path)?;
-    let program = Program::ask(arqon).await.map_err(|error| error.to_string())?;
-    Ok(ledger::commit(&program.version))
+    let binary = Binary::identify(arqon).await.map_err(|error| error.to_string())?;
+    Ok(ledger::commit(&binary.version))
 }
 
-/// What the ledger says about a run.
+/// Builds the ledger entry for a run.
 fn entry(run: &Run, args: &RunArgs, commit: String) -> Entry {
-    let verdict: Entry = serde_json::from_str(&report::json(&run.verdict, &run.origin())).expect("the same names");
+    let verdict: Entry = serde_json::from_str(&report::json(&run.verdict, &run.origin()))
+        .expect("a ledger entry uses the verdict's field names");
     let script = args.script.map(|script| script.name.to_owned());
     Entry { unix_seconds: ledger::now(), commit, faults_asked: args.faults.clone(), script, ..verdict }
 }
 
-/// The programs of a rolling upgrade, which must tell each other apart.
-async fn two_programs(before: &Path, after: &Path) -> Result<Programs, String> {
-    let ask = async |path: &Path| {
-        // As the kernel names the file of a process.
+/// Identifies the two binaries of a rolling upgrade, which must report different versions.
+async fn upgrade_binaries(before: &Path, after: &Path) -> Result<Binaries, String> {
+    let identify = async |path: &Path| {
+        // Canonicalize, to match the path that the kernel reports for a process.
         let path = path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))?;
-        Program::ask(&path).await.map_err(|error| error.to_string())
+        Binary::identify(&path).await.map_err(|error| error.to_string())
     };
-    let (before, after) = (ask(before).await?, ask(after).await?);
+    let (before, after) = (identify(before).await?, identify(after).await?);
     if before.version == after.version {
         let (before_path, after_path) = (before.path.display(), after.path.display());
-        return Err(format!("--arqon-before {before_path}: {after_path} is of the same version, {}", after.version));
+        return Err(format!(
+            "--arqon-before {before_path}: same version as {after_path} ({}); pass an earlier release",
+            after.version
+        ));
     }
-    Ok(Programs { before, after })
+    Ok(Binaries { before, after })
 }
 
 fn replay(args: &RunArgs, seed: u64) -> String {
@@ -289,7 +296,7 @@ fn replay(args: &RunArgs, seed: u64) -> String {
         text.push_str(&format!(" --script {}", script.name));
     } else {
         let workloads = args.workload.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(",");
-        let (time, faults, rate) = (shown_time(args.time), &args.faults, args.rate);
+        let (time, faults, rate) = (format_duration(args.time), &args.faults, args.rate);
         text.push_str(&format!(" --time {time} --faults {faults} --workload {workloads} --rate {rate}"));
     }
     if let Some(disk) = args.disk.and_then(|disk| clap::ValueEnum::to_possible_value(&disk)) {
@@ -305,15 +312,15 @@ fn replay(args: &RunArgs, seed: u64) -> String {
     text
 }
 
-/// The faults of the list that this machine can make, and a line for each that it cannot.
-fn possible(args: &RunArgs, machine: &Machine) -> Result<(Choice, Vec<String>), String> {
-    let mut choice = Choice::parse(&args.faults).map_err(|why| format!("--faults: {why}"))?;
+/// Returns the requested faults that this machine supports, and a message for each of the others.
+fn possible(args: &RunArgs, machine: &Machine) -> Result<(FaultSet, Vec<String>), String> {
+    let mut choice = FaultSet::parse(&args.faults).map_err(|reason| format!("--faults: {reason}"))?;
     let wanted = choice.faults.len();
     let mut missing = Vec::new();
     choice.faults.retain(|fault| match fault.possible(machine) {
         Ok(()) => true,
-        Err(why) => {
-            missing.push(format!("row {} not run, {fault}: {why}", fault.row()));
+        Err(reason) => {
+            missing.push(format!("row {} not run, {fault}: {reason}", fault.row()));
             false
         }
     });
@@ -327,17 +334,17 @@ fn possible(args: &RunArgs, machine: &Machine) -> Result<(Choice, Vec<String>), 
 }
 
 impl Attempt {
-    /// The run itself; its nodes are gone when this returns or is dropped.
+    /// Executes the run. The nodes are stopped when this returns or is dropped.
     async fn make(
         &self,
-        held: Option<&Held>,
+        guard: Option<&ClaimGuard>,
         own: PathBuf,
         history: &Arc<Writer>,
         history_path: &Path,
         dir: &Path,
         replay: &str,
     ) -> Result<Verdict, String> {
-        let has_clock = self.choice.faults.iter().any(|fault| fault.needs().contains(&Need::Clock));
+        let has_clock = self.choice.faults.iter().any(|fault| fault.needs().contains(&Requirement::Clock));
         let changes = self.choice.faults.contains(&Fault::Membership);
         let disk = match self.args.disk {
             Some(disk) => disk,
@@ -345,21 +352,21 @@ impl Attempt {
         };
         let options = Options {
             arqon: self.arqon.clone(),
-            program: own,
+            binary: own,
             dir: self.data.clone(),
             node_count: self.args.nodes,
             spare_count: if changes { SPARE_COUNT } else { 0 },
             disk,
-            claim: held.map(Held::claim),
+            claim: guard.map(ClaimGuard::claim),
             tls: self.choice.faults.contains(&Fault::ForeignCa),
             faketime: self.machine.faketime().filter(|_| has_clock).map(Path::to_owned),
         };
         let mut cluster = Cluster::start_on(&options).await.map_err(|error| error.to_string())?;
         let made = self.work(&mut cluster, history).await;
-        // The logs are part of the report, the data is not.
+        // The report includes the logs but not the data.
         for number in cluster.nodes().into_iter().chain(cluster.spares().to_vec()) {
             if let Ok(log) = cluster.log(number) {
-                // A spare that was never started has none.
+                // A spare that never started has no log.
                 let _ = std::fs::copy(log, dir.join(format!("node-{number}.log")));
             }
         }
@@ -367,8 +374,8 @@ impl Attempt {
         history.finish().map_err(|error| error.to_string())?;
         report::progress(self.args.json, "checking the history");
         let loaded = History::load(history_path).map_err(|error| error.to_string())?;
-        let mut verdict = judge(&loaded);
-        self.demand(&mut verdict);
+        let mut verdict = check_history(&loaded);
+        self.apply_requirements(&mut verdict);
         let origin = Origin { history: history_path, replay: Some(replay), twin: self.twin.as_ref() };
         report::write(dir, &loaded, &verdict, &origin)?;
         if !verdict.valid || self.args.keep {
@@ -377,14 +384,14 @@ impl Attempt {
         Ok(verdict)
     }
 
-    /// What a run must have beside what its history shows: each kind of the bounded mix, unless this machine cannot
-    /// make it, and a twin that is valid.
-    fn demand(&self, verdict: &mut Verdict) {
-        if self.choice.is_each_first {
+    /// Applies the requirements that the history does not show: every supported fault of `ci` must be proven, and the
+    /// twin must be valid.
+    fn apply_requirements(&self, verdict: &mut Verdict) {
+        if self.choice.requires_each {
             verdict.must_prove(self.choice.faults.iter().map(|fault| fault.name()));
         }
-        if let Some(objection) = self.twin.as_ref().and_then(Twin::objection) {
-            verdict.does_not_count(objection);
+        if let Some(invalid_reason) = self.twin.as_ref().and_then(Twin::invalid_reason) {
+            verdict.mark_inconclusive(invalid_reason);
         }
     }
 
@@ -407,8 +414,8 @@ impl Attempt {
         let keys: Vec<String> = kinds.iter().flat_map(|kind| setup.keys(*kind)).collect();
         let names = kinds.iter().map(|kind| kind.name().to_owned()).collect();
         history.record(Line::start(setup.nodes.clone(), keys.clone(), self.seed, names));
-        for why in &self.not_run {
-            history.record(Line { detail: Some(why.clone()), ..Line::nemesis("not-run") });
+        for reason in &self.not_run {
+            history.record(Line { detail: Some(reason.clone()), ..Line::nemesis("not-run") });
         }
         let mut watch = JoinSet::new();
         watch.spawn(memory::watch(cluster.running(), history.clone()));
@@ -420,9 +427,9 @@ impl Attempt {
         sleep(QUIET_TIME).await;
         let what = match self.args.script {
             Some(script) => format!("script {}", script.name),
-            None => format!("faults for {}", shown_time(self.args.time)),
+            None => format!("faults for {}", format_duration(self.args.time)),
         };
-        report::progress(quiet, &format!("{} nodes run; {what}", self.args.nodes));
+        report::progress(quiet, &format!("{} nodes are running; {what}", self.args.nodes));
         let plan = Plan {
             seed: self.seed,
             choice: self.choice.clone(),
@@ -430,16 +437,16 @@ impl Attempt {
             replication: REPLICATION,
             topics: kinds.iter().flat_map(|kind| setup.topics(*kind)).collect(),
             keys,
-            may_partition: self.machine.has(Need::Filter).is_ok(),
-            programs: self.programs.clone(),
+            may_partition: self.machine.has(Requirement::Filter).is_ok(),
+            binaries: self.binaries.clone(),
             script: self.args.script,
             planted: self.machine.planted().map(Path::to_owned),
             points: self.args.points.clone(),
             quiet,
         };
         Nemesis::new(cluster, history.clone(), plan).run().await.map_err(|error| error.to_string())?;
-        report::progress(quiet, "all nodes run; waiting for writes to go on");
-        // A little longer than the checker allows, so that it sees what came too late.
+        report::progress(quiet, "all nodes are running; waiting for writes to resume");
+        // Wait slightly longer than the checker allows, so that it can report late writes.
         let limit = Duration::from_secs(RESUME_SECONDS_MAX + 2);
         for workload in &workloads {
             workload.resume(limit).await;
@@ -464,29 +471,32 @@ fn run_directory(given: Option<&Path>, seed: u64) -> Result<PathBuf, String> {
     let fresh = || std::env::temp_dir().join(format!("arqon-jepsen-{seed}-{}", std::process::id()));
     let dir = given.map_or_else(fresh, Path::to_owned);
     if dir.join("data").exists() {
-        return Err(format!("--dir {}: holds the data of an earlier run", dir.display()));
+        return Err(format!(
+            "--dir {}: contains data from an earlier run; remove it or choose another directory",
+            dir.display()
+        ));
     }
-    std::fs::create_dir_all(&dir).map_err(|error| format!("cannot make {}: {error}", dir.display()))?;
-    // Commands elsewhere can then read the path that is printed.
+    std::fs::create_dir_all(&dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
+    // An absolute path can be pasted into commands run from other directories.
     std::path::absolute(&dir).map_err(|error| format!("{}: {error}", dir.display()))
 }
 
-/// What there is to choose from, and what of it this machine can do.
+/// Lists the workloads, faults, scripts and anomalies, and marks the faults that this machine does not support.
 #[must_use]
 pub fn list(previous: bool, planted: Option<&Path>) -> String {
-    let machine = Machine::look(previous, find_planted(planted));
+    let machine = Machine::probe(previous, find_planted(planted));
     let mut lines = vec!["workloads:".to_owned()];
     lines.extend(workload::Kind::ALL.iter().map(|kind| format!("     {:18} {}", kind.name(), kind.purpose())));
-    lines.push("faults (row of the scorecard, name):".to_owned());
+    lines.push("faults (scorecard row, name):".to_owned());
     for fault in Fault::ALL {
         let row = if fault.row() == 0 { "  ".to_owned() } else { format!("{:2}", fault.row()) };
-        let not = fault.possible(&machine).err().map_or_else(String::new, |why| format!(" [NOT HERE: {why}]"));
+        let not = fault.possible(&machine).err().map_or_else(String::new, |reason| format!(" [NOT HERE: {reason}]"));
         lines.push(format!("  {row} {:18} {}{not}", fault.name(), fault.about()));
     }
-    lines.push("  20 mix                all that go together, several at a time, in parts that shift".to_owned());
+    lines.push("  20 mix                all compatible faults, several at a time, from a changing subset".to_owned());
     lines.push("scripts (fixed sequences of faults, for --script):".to_owned());
     lines.extend(SCRIPTS.iter().map(|script| format!("     {:18} {}", script.name, script.about)));
-    lines.push("anomalies (what a run is judged by):".to_owned());
+    lines.push("anomalies (checked in every run):".to_owned());
     lines.extend(ANOMALIES.iter().map(|(name, meaning)| format!("     {name:20} {meaning}")));
     lines.join("\n")
 }
@@ -496,7 +506,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_a_unit() {
+    fn durations_need_a_unit_and_round_trip() {
         assert_eq!(parse_time("30s"), Ok(Duration::from_secs(30)));
         assert_eq!(parse_time("250ms"), Ok(Duration::from_millis(250)));
         assert_eq!(parse_time("1m30s"), Ok(Duration::from_secs(90)));
@@ -504,12 +514,12 @@ mod tests {
             assert!(parse_time(wrong).is_err(), "{wrong}");
         }
         for time in [Duration::from_millis(500), Duration::from_secs(90)] {
-            assert_eq!(parse_time(&shown_time(time)), Ok(time));
+            assert_eq!(parse_time(&format_duration(time)), Ok(time));
         }
     }
 
     #[test]
-    fn the_data_of_an_earlier_run_is_left_alone() {
+    fn directory_with_data_from_an_earlier_run_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(run_directory(Some(dir.path()), 1).unwrap(), dir.path());
         std::fs::create_dir(dir.path().join("data")).unwrap();

@@ -1,5 +1,4 @@
-//! The scorecard: which promise is tested against which fault, how often it is to be, and how
-//! often it was. Generated from the ledger, never typed.
+//! The scorecard: totals from the ledger for each kind of fault and the guarantee that must hold under it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,122 +9,107 @@ use std::{
 use arqon_proto::planted::CRASH_POINTS;
 
 use crate::{
-    check::{AT_POINTS, FaultCount, OF_FILES},
+    check::{CRASH_POINT_FAULT, FILE_FAULTS, FaultCount},
     edge::Part,
     ledger::{self, Entry},
     results,
 };
 
-/// What a target counts.
+/// The unit of a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Measure {
-    /// Faults that are proven to have struck.
+    /// Faults proven to have taken effect.
     Faults,
     /// Writes acknowledged in runs with such a fault.
     Acked,
-    /// Hours of such runs.
+    /// Total hours of those runs.
     Hours,
 }
 
-impl Measure {
-    fn unit(self) -> &'static str {
-        match self {
-            Self::Faults => "faults",
-            Self::Acked => "acknowledged writes",
-            Self::Hours => "hours",
-        }
-    }
-}
-
-/// Which runs count for a row.
+/// Selects the runs that count for a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Counts {
-    /// Those with faults of these names, as the history has them.
+    /// Runs with faults of these names, as recorded in the history.
     Kinds(&'static [&'static str]),
-    /// Those in which a node has ended at one of these points of its code.
+    /// Runs in which a node stopped at one of these crash points.
     Points(&'static [&'static str]),
-    /// Partitions that went from one member of a consumer group to another, in runs with any fault.
+    /// Runs with any fault; counts partitions reassigned between members of a consumer group.
     Handovers,
-    /// Those that mix at least [`MIXED_COUNT_MIN`] kinds.
+    /// Runs that mix at least [`MIXED_COUNT_MIN`] kinds of fault.
     Mixed,
-    /// Those of a part of `edge`, with what was refused in them.
+    /// Runs of one part of `edge`; counts the rejected requests.
     Edge(Part),
 }
 
-/// Kinds of proven faults that make a mixed run.
+/// A run is mixed if it has proven faults of at least this many kinds.
 const MIXED_COUNT_MIN: usize = 3;
-/// A row with fewer proven faults says nothing; nor does one with less than this part of its target.
-const FAULT_COUNT_MIN: u64 = 25;
-const TARGET_SHARE_MIN: u64 = 20;
-/// A row whose target is a time says nothing before so many hours.
-const HOUR_COUNT_MIN: u64 = 1;
 
 /// One row of the scorecard.
 #[derive(Clone, Copy, Debug)]
 pub struct Row {
-    /// Its number.
+    /// The row number.
     pub number: u32,
-    /// What goes wrong.
+    /// The injected fault.
     pub fault: &'static str,
-    /// What must hold all the same.
-    pub promise: &'static str,
-    /// What counts for it.
+    /// The guarantee that must hold under the fault.
+    pub guarantee: &'static str,
+    /// The runs that count for this row.
     pub counts: Counts,
-    /// How much a release needs, all runs together.
+    /// The coverage to aim for over all runs. `soak` runs the row that is furthest from its target.
     pub target: &'static [(Measure, u64)],
 }
 
-const NOTHING_LOST: &str = "nothing acknowledged is lost, doubled or out of order";
-const NO_ERROR: &str = "no error after a retry";
+const NOTHING_LOST: &str = "no acknowledged write is lost, duplicated or reordered";
+const NO_ERROR: &str = "no request fails after client retries";
 
-/// All rows; the two parts of row 13 count apart. The names of faults are those of `list`.
+/// All rows. The two halves of row 13 are counted separately. Fault names are those that `list` prints.
 pub const ROWS: &[Row] = &[
     row(
         1,
-        "power cut, unsynced writes lost, sectors torn",
+        "power cut with lost unsynced writes and torn sectors",
         NOTHING_LOST,
         &["power-cut-all", "power-cut-one"],
         &[(Measure::Faults, 500), (Measure::Acked, 5_000_000)],
     ),
     row(
         2,
-        "minority paused or cut off, one power cut, majority swapped",
+        "quorum swap: one node paused or isolated, a second loses power",
         NOTHING_LOST,
         &["majority-swap"],
         &[(Measure::Faults, 300)],
     ),
     row(
         3,
-        "one bit flipped on a minority",
-        "damage is found, told and repaired",
+        "bit flip on a minority of nodes",
+        "corruption is detected, reported and repaired",
         &["bit-flip"],
         &[(Measure::Faults, 2_000)],
     ),
     row(
         4,
-        "file truncated, deleted, zeroed, an old chunk restored",
-        "damage is found, told and repaired",
+        "file truncated, deleted, zeroed or partly rolled back",
+        "corruption is detected, reported and repaired",
         &["file-damage"],
         &[(Measure::Faults, 500)],
     ),
     row(
         5,
-        "the same record bad on all replicas",
-        "a clear error, never wrong data",
+        "the same record corrupted on all replicas",
+        "readers get an error, never wrong data",
         &["bad-record-all"],
         &[(Measure::Faults, 100)],
     ),
     row(
         6,
         "disk full, EIO on write, EIO on fsync",
-        "no acknowledgement after the failure",
+        "no write is acknowledged without a working quorum",
         &["disk-full", "eio-write", "eio-fsync"],
         &[(Measure::Faults, 300)],
     ),
     row(7, "slow disk, 50 ms to 5 s", NOTHING_LOST, &["slow-disk"], &[(Measure::Faults, 200)]),
     row(
         8,
-        "partitions: halves, one-way, bridge, ring",
+        "network partitions: halves, one-way, bridge, ring",
         NOTHING_LOST,
         &["partition-halves", "partition-one-way", "partition-bridge", "partition-ring"],
         &[(Measure::Faults, 1_000)],
@@ -134,67 +118,73 @@ pub const ROWS: &[Row] = &[
     row(
         10,
         "leader paused 1 to 60 s",
-        "no stale leader is believed",
+        "no stale reads or writes from a deposed leader",
         &["pause-leader", "pause"],
         &[(Measure::Faults, 500)],
     ),
     row(
         11,
-        "kill inside roll, retention, snapshot, truncation, repair, checkpoint, vote, recovery",
+        "crash during segment roll, retention, snapshot, truncation, repair, checkpoint, vote or recovery",
         NOTHING_LOST,
         &["fail-point"],
         &[(Measure::Faults, 1_000)],
     ),
-    row(12, "membership change under load, partition, kill", NOTHING_LOST, &["membership"], &[(Measure::Faults, 300)]),
+    row(
+        12,
+        "membership change during a network partition or kill",
+        NOTHING_LOST,
+        &["membership"],
+        &[(Measure::Faults, 300)],
+    ),
     row(13, "rolling restart", NO_ERROR, &["roll"], &[(Measure::Faults, 100)]),
     row(13, "rolling upgrade", NO_ERROR, &["upgrade"], &[(Measure::Faults, 100)]),
     row(
         14,
-        "clock jumps of an hour, strobing",
+        "one-hour clock jumps and clock strobing",
         "nothing expires early",
         &["clock-jump", "clock-strobe"],
         &[(Measure::Faults, 300)],
     ),
     Row {
         number: 15,
-        fault: "consumer groups rebalanced, queue workers killed",
-        promise: "one job, one result; no commit undone, no event passed over",
+        fault: "consumer group rebalances and killed queue workers",
+        guarantee: "exactly one result per job; no lost commits or skipped events",
         counts: Counts::Handovers,
         target: &[(Measure::Faults, 2_000)],
     },
     Row {
         number: 16,
-        fault: "circuits: kill between output and cursor",
-        promise: "each event has one output of each edge",
+        fault: "circuit (pipeline) crashes between writing outputs and committing its offset",
+        guarantee: "each step produces exactly one output per event",
         counts: Counts::Points(&["outputs-written", "cursor-written"]),
         target: &[(Measure::Faults, 2_000), (Measure::Acked, 5_000_000)],
     },
     Row {
         number: 17,
-        fault: "edge: slow, tiny, oversized and bad frames, floods",
-        promise: "others are unharmed",
+        fault: "slow, oversized and malformed frames, and floods, at the Shield (WebSocket gateway)",
+        guarantee: "other clients keep working",
         counts: Counts::Edge(Part::Frames),
         target: &[(Measure::Faults, 1_000_000)],
     },
     Row {
         number: 18,
-        fault: "tokens: expired, forged, revoked, of other tenants",
-        promise: "none is accepted",
+        fault: "expired, forged and revoked tokens, and other tenants' tokens",
+        guarantee: "none is accepted",
         counts: Counts::Edge(Part::Tokens),
-        // Each run tries them all.
+        // Every run tries all of them.
         target: &[],
     },
     Row {
         number: 19,
-        fault: "policy loops, traps, grows, lies, says nothing",
-        promise: "fails closed",
+        fault: "policy that loops, traps, exhausts memory, or returns an invalid verdict or none",
+        guarantee: "the event is blocked (fail closed)",
         counts: Counts::Edge(Part::Policies),
         target: &[(Measure::Faults, 10_000)],
     },
     Row {
         number: 20,
-        fault: "everything mixed",
-        promise: NOTHING_LOST,
+        fault: "three or more kinds of fault in one run",
+        guarantee: NOTHING_LOST,
         counts: Counts::Mixed,
         target: &[(Measure::Hours, 24), (Measure::Faults, 10_000), (Measure::Acked, 50_000_000)],
     },
@@ -203,27 +193,27 @@ pub const ROWS: &[Row] = &[
 const fn row(
     number: u32,
     fault: &'static str,
-    promise: &'static str,
+    guarantee: &'static str,
     kinds: &'static [&'static str],
     target: &'static [(Measure, u64)],
 ) -> Row {
-    Row { number, fault, promise, counts: Counts::Kinds(kinds), target }
+    Row { number, fault, guarantee, counts: Counts::Kinds(kinds), target }
 }
 
-/// What was run for one row.
+/// The totals of one row.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Tally {
     /// Valid runs that count.
     pub runs: u64,
     /// Faults proven in them.
     pub faults: u64,
-    /// Of those, by what they struck, where the run tells.
+    /// Proven faults by file type or crash point, where the run recorded one.
     pub parts: BTreeMap<String, u64>,
     /// Writes acknowledged in them.
     pub acked: u64,
-    /// Hours of them.
+    /// Their total duration in hours.
     pub hours: f64,
-    /// Runs with anomalies, whether they would count or not.
+    /// Runs with anomalies, with or without a twin.
     pub anomalous: u64,
     /// Seeds of the runs with anomalies.
     pub seeds: Vec<u64>,
@@ -240,11 +230,11 @@ impl Tally {
 }
 
 impl Row {
-    /// How many of these faults of `entry` count for this row.
+    /// Returns how many injections of `fault` in `entry` count for this row.
     fn counted(&self, entry: &Entry, fault: &FaultCount) -> u64 {
         match self.counts {
             Counts::Kinds(kinds) if kinds.contains(&&*fault.kind) => fault.proven,
-            Counts::Points(points) if fault.kind == AT_POINTS => {
+            Counts::Points(points) if fault.kind == CRASH_POINT_FAULT => {
                 points.iter().filter_map(|point| fault.parts.get(*point)).sum()
             }
             Counts::Mixed if entry.faults.iter().filter(|fault| fault.proven > 0).count() >= MIXED_COUNT_MIN => {
@@ -254,8 +244,8 @@ impl Row {
         }
     }
 
-    /// What `entries` make of this row. Faults, writes and hours are those of valid runs with a twin; an anomaly is one
-    /// in any run.
+    /// Totals `entries` for this row. Faults, writes and hours come from valid runs with a fault-free twin. Anomalies
+    /// come from all runs.
     #[must_use]
     pub fn tally(&self, entries: &[Entry]) -> Tally {
         let twins = twins(entries);
@@ -289,24 +279,7 @@ impl Row {
         tally
     }
 
-    /// What the row needs before it says anything: the larger of 25 faults and a twentieth of the target; an hour where
-    /// the target is a time. `None` for rows without a target.
-    #[must_use]
-    pub fn minimum(&self) -> Option<(Measure, u64)> {
-        if self.target.iter().any(|(measure, _)| *measure == Measure::Hours) {
-            return Some((Measure::Hours, HOUR_COUNT_MIN));
-        }
-        let faults = self.target.iter().find(|(measure, _)| *measure == Measure::Faults);
-        faults.map(|(measure, wanted)| (*measure, FAULT_COUNT_MIN.max(wanted.div_ceil(TARGET_SHARE_MIN))))
-    }
-
-    /// Whether `tally` has the minimum.
-    #[must_use]
-    pub fn has_minimum(&self, tally: &Tally) -> bool {
-        self.minimum().is_some_and(|(measure, wanted)| tally.of(measure) >= wanted as f64)
-    }
-
-    /// How much of the target is reached, from 0 on; the least of its parts.
+    /// The fraction of the target that is reached: the minimum over its measures.
     #[must_use]
     pub fn share(&self, tally: &Tally) -> f64 {
         let shares = self.target.iter().map(|(measure, wanted)| tally.of(*measure) / *wanted as f64);
@@ -318,126 +291,98 @@ impl Row {
 type Twins<'a> = BTreeSet<(&'a str, usize, &'a str)>;
 
 fn twins(entries: &[Entry]) -> Twins<'_> {
-    let unfaulted = entries.iter().filter(|entry| entry.valid && entry.faults.is_empty());
-    unfaulted
+    let run_twin = entries.iter().filter(|entry| entry.valid && entry.faults.is_empty());
+    run_twin
         .flat_map(|entry| entry.workloads.iter().map(|kind| (entry.commit.as_str(), entry.nodes, kind.as_str())))
         .collect()
 }
 
-/// Whether a run proves something: it is valid, and so is its twin, its own or those of its workloads.
+/// Whether a run counts: it is valid and has a valid fault-free twin, either its own or one per workload in the ledger.
 fn counts(entry: &Entry, twins: &Twins<'_>) -> bool {
-    let is_there = |kind: &String| twins.contains(&(entry.commit.as_str(), entry.nodes, kind.as_str()));
+    let exists = |kind: &String| twins.contains(&(entry.commit.as_str(), entry.nodes, kind.as_str()));
     let has_own = entry.twin.as_ref().is_some_and(|twin| twin.valid);
-    entry.valid && (has_own || entry.workloads.iter().all(is_there))
+    entry.valid && (has_own || entry.workloads.iter().all(exists))
 }
 
-/// Whether a valid run without faults of these workloads stands in the ledger.
+/// Whether the ledger has a valid fault-free run for each of these workloads.
 #[must_use]
-pub fn is_proven_quiet(entries: &[Entry], commit: &str, nodes: usize, workloads: &[String]) -> bool {
+pub fn has_fault_free_run(entries: &[Entry], commit: &str, nodes: usize, workloads: &[String]) -> bool {
     let twins = twins(entries);
     workloads.iter().all(|kind| twins.contains(&(commit, nodes, kind.as_str())))
 }
 
-/// The scorecard as a table in Markdown, and below it what was struck.
+/// The runs of `entries` that count towards the scorecard.
+#[must_use]
+pub fn counted_runs(entries: &[Entry]) -> Vec<&Entry> {
+    let twins = twins(entries);
+    entries.iter().filter(|entry| counts(entry, &twins)).collect()
+}
+
+/// Renders the scorecard as a Markdown table, followed by the file types and crash points that were covered.
 #[must_use]
 pub fn markdown(entries: &[Entry]) -> String {
     let mut out = String::from(
-        "| # | fault | promise | runs | with anomalies | faults proven | acknowledged writes | hours | minimum | target | reached | outcome |\n\
-         |---|---|---|---|---|---|---|---|---|---|---|---|\n",
+        "| # | fault | guarantee | runs | faults | acknowledged writes | hours | seeds of failed runs |\n\
+         |---|---|---|---|---|---|---|---|\n",
     );
     for row in ROWS {
         let tally = row.tally(entries);
-        let target: Vec<String> = row.target.iter().map(|(measure, wanted)| told(*measure, *wanted)).collect();
-        let reached = if row.target.is_empty() { String::new() } else { format!("{:.1} %", row.share(&tally) * 100.0) };
-        let minimum = row.minimum().map_or_else(String::new, |(measure, wanted)| {
-            let is_reached = if row.has_minimum(&tally) { "reached" } else { "**not reached**" };
-            format!("{}: {is_reached}", told(measure, wanted))
-        });
-        // Writing to a String does not fail.
+        // Writing to a String cannot fail.
         let _ = writeln!(
             out,
-            "| {} | {} | {} | {} | {} | {} | {} | {:.2} | {minimum} | {} | {reached} | {} |",
+            "| {} | {} | {} | {} | {} | {} | {:.2} | {} |",
             row.number,
             row.fault,
-            row.promise,
+            row.guarantee,
             grouped(tally.runs),
-            grouped(tally.anomalous),
             grouped(tally.faults),
             grouped(tally.acked),
             tally.hours,
-            target.join(", "),
-            outcome(&tally)
+            failed_runs(&tally)
         );
     }
-    let _ = writeln!(out, "\n{}", summary(entries));
     for row in ROWS {
-        if let Some(struck) = struck(row, &row.tally(entries)) {
-            let _ = writeln!(out, "\n{struck}");
+        if let Some(coverage) = coverage(row, &row.tally(entries)) {
+            let _ = writeln!(out, "\n{coverage}");
         }
     }
     out
 }
 
-fn told(measure: Measure, count: u64) -> String {
-    let unit = measure.unit();
-    format!("{} {}", grouped(count), if count == 1 { unit.trim_end_matches('s') } else { unit })
-}
-
-/// The files or points that the faults of a row struck; `None` for rows of faults that strike a node as a whole.
-fn struck(row: &Row, tally: &Tally) -> Option<String> {
+/// The file types or crash points that a row's faults hit; `None` if its faults affect a whole node.
+fn coverage(row: &Row, tally: &Tally) -> Option<String> {
     let Counts::Kinds(kinds) = row.counts else { return None };
-    let is_at_points = kinds.contains(&AT_POINTS);
-    if !is_at_points && !kinds.iter().any(|kind| OF_FILES.contains(kind)) {
+    let is_at_points = kinds.contains(&CRASH_POINT_FAULT);
+    if !is_at_points && !kinds.iter().any(|kind| FILE_FAULTS.contains(kind)) {
         return None;
     }
     let parts: Vec<String> = tally.parts.iter().map(|(part, count)| format!("{part} {}", grouped(*count))).collect();
-    let untold = tally.faults.saturating_sub(tally.parts.values().sum());
-    let untold = (untold > 0).then(|| format!("not told by the run {}", grouped(untold)));
-    let all: Vec<String> = parts.into_iter().chain(untold).collect();
+    let unrecorded = tally.faults.saturating_sub(tally.parts.values().sum());
+    let unrecorded = (unrecorded > 0).then(|| format!("not recorded {}", grouped(unrecorded)));
+    let all: Vec<String> = parts.into_iter().chain(unrecorded).collect();
     let all = if all.is_empty() { "none".to_owned() } else { all.join(", ") };
     if !is_at_points {
-        return Some(format!("Row {}, proven by type of file: {all}.", row.number));
+        return Some(format!("Row {} by file type: {all}.", row.number));
     }
     let missing: Vec<&str> = CRASH_POINTS.iter().copied().filter(|point| !tally.parts.contains_key(*point)).collect();
     let (reached, count) = (CRASH_POINTS.len() - missing.len(), CRASH_POINTS.len());
-    let missing = if missing.is_empty() { String::new() } else { format!("; not yet: {}", missing.join(", ")) };
-    Some(format!("Row {}, proven by point, {reached} of {count} points: {all}{missing}.", row.number))
+    let missing =
+        if missing.is_empty() { String::new() } else { format!(" No crash recorded at: {}.", missing.join(", ")) };
+    Some(format!("Row {} by crash point ({reached} of {count}): {all}.{missing}", row.number))
 }
 
-fn outcome(tally: &Tally) -> String {
+/// The last column of a row. Runs of `edge` have no seed.
+fn failed_runs(tally: &Tally) -> String {
     if tally.anomalous == 0 {
-        return if tally.runs == 0 { "not run" } else { "no anomaly" }.to_owned();
+        return if tally.runs == 0 { "no counted runs" } else { "none" }.to_owned();
     }
-    if tally.seeds.is_empty() {
-        return "**anomalies**".to_owned();
-    }
-    let seeds: Vec<String> = tally.seeds.iter().map(u64::to_string).collect();
-    format!("**anomalies**, seeds {}", seeds.join(", "))
+    let unseeded = tally.anomalous - tally.seeds.len() as u64;
+    let unseeded = (unseeded > 0).then(|| format!("{unseeded} without a seed"));
+    tally.seeds.iter().map(u64::to_string).chain(unseeded).collect::<Vec<_>>().join(", ")
 }
 
-fn summary(entries: &[Entry]) -> String {
-    let twins = twins(entries);
-    let counted: Vec<&Entry> = entries.iter().filter(|entry| counts(entry, &twins)).collect();
-    let anomalous = entries.iter().filter(|entry| !entry.anomaly_counts.is_empty()).count();
-    let commits: BTreeSet<&str> = entries.iter().map(|entry| entry.commit.as_str()).collect();
-    let proven: u64 = counted.iter().flat_map(|entry| &entry.faults).map(|fault| fault.proven).sum();
-    let silent = entries.len().saturating_sub(counted.len() + anomalous);
-    format!(
-        "{} runs at {} commits: {} are valid and count, {} have anomalies, {} prove nothing. Those that count: {} faults \
-         proven, {} writes acknowledged, {:.2} hours.",
-        grouped(entries.len() as u64),
-        commits.len(),
-        grouped(counted.len() as u64),
-        grouped(anomalous as u64),
-        grouped(silent as u64),
-        grouped(proven),
-        grouped(counted.iter().map(|entry| entry.acked).sum()),
-        counted.iter().map(|entry| entry.seconds).sum::<f64>() / 3_600.0
-    )
-}
-
-/// A number with its thousands apart.
-fn grouped(number: u64) -> String {
+/// Formats a number with thousands separators.
+pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::new();
     for (index, digit) in digits.chars().enumerate() {
@@ -457,15 +402,15 @@ pub struct ScorecardArgs {
     /// The ledger that `soak` writes
     #[arg(long, value_name = "FILE", default_value = ledger::DEFAULT_PATH)]
     ledger: PathBuf,
-    /// Only runs of the commits that begin so; may be given several times [default: all]
+    /// Only include commits with this prefix; can be repeated [default: all]
     #[arg(long, value_name = "COMMIT")]
     commit: Vec<String>,
 }
 
-/// The page of results of a ledger.
+/// Renders the results page for a ledger.
 ///
 /// # Errors
-/// One line: the ledger cannot be read.
+/// The ledger cannot be read, or has no run for a requested commit.
 pub fn scorecard(args: &ScorecardArgs) -> Result<String, String> {
     if !args.ledger.is_file() {
         return Err(format!("--ledger {}: no such file", args.ledger.display()));
@@ -474,7 +419,7 @@ pub fn scorecard(args: &ScorecardArgs) -> Result<String, String> {
     if let Some(unknown) =
         args.commit.iter().find(|begin| !entries.iter().any(|entry| entry.commit.starts_with(begin.as_str())))
     {
-        return Err(format!("--commit {unknown}: no run in {} is of such a commit", args.ledger.display()));
+        return Err(format!("--commit {unknown}: {} has no run for this commit", args.ledger.display()));
     }
     entries.retain(|entry| args.commit.is_empty() || args.commit.iter().any(|begin| entry.commit.starts_with(begin)));
     Ok(results::page(&entries))
@@ -516,30 +461,30 @@ mod tests {
     #[test]
     fn only_proven_faults_of_runs_with_a_twin_count() {
         let run = entry(&[("loss", 4), ("delay", 2), ("kill", 9)]);
-        assert_eq!(tally(9, std::slice::from_ref(&run)), Tally::default(), "no unfaulted twin");
+        assert_eq!(tally(9, std::slice::from_ref(&run)), Tally::default(), "no fault-free twin");
         let entries = [entry(&[]), run.clone()];
         let loss = tally(9, &entries);
         assert_eq!((loss.runs, loss.faults, loss.acked), (1, 6, 1_500));
         assert!((loss.hours - 0.5).abs() < 1e-9);
-        assert_eq!(tally(20, &entries).faults, 15, "three kinds are a mix");
+        assert_eq!(tally(20, &entries).faults, 15, "three kinds make a mixed run");
         assert_eq!(tally(8, &entries), Tally::default());
         let other = Entry { commit: "c2".into(), ..run.clone() };
-        assert_eq!(tally(9, &[entry(&[]), other]), Tally::default(), "the twin of another commit");
+        assert_eq!(tally(9, &[entry(&[]), other]), Tally::default(), "the twin is from another commit");
         let not_counted = vec!["no write was acknowledged during the faults".into()];
         let silent = Entry { valid: false, not_counted, ..run };
         assert_eq!(tally(9, &[entry(&[]), silent]), Tally::default());
     }
 
     #[test]
-    fn a_twin_of_its_own_is_as_good_as_one_in_the_ledger_if_it_is_valid() {
+    fn own_twin_counts_only_if_it_is_valid() {
         let with = |valid| Entry { twin: Some(Twin { valid, ..Twin::default() }), ..entry(&[("loss", 4)]) };
         assert_eq!(tally(9, &[with(true)]).faults, 4);
         assert_eq!(tally(9, &[with(false)]), Tally::default());
     }
 
-    /// A fault that no row counts would be made for nothing, and a row that names none could never be reached.
+    /// A fault without a row would go unreported, and a row without a fault would stay empty.
     #[test]
-    fn every_fault_counts_for_its_row_and_for_no_other() {
+    fn every_fault_counts_for_exactly_its_own_row() {
         for number in 1..=20 {
             let of_table: Vec<&str> = ROWS
                 .iter()
@@ -553,68 +498,43 @@ mod tests {
         let has_row = |fault: &&Fault| ROWS.iter().any(|row| row.number == fault.row());
         let without: Vec<&Fault> = Fault::ALL.iter().filter(|fault| !has_row(fault)).collect();
         let alone = [&Fault::Kill, &Fault::WrongNode, &Fault::ForeignCa, &Fault::Refill];
-        assert_eq!(without, alone, "they are part of row 20 alone");
+        assert_eq!(without, alone, "these count only for row 20");
     }
 
     #[test]
-    fn a_run_with_anomalies_shows_and_none_of_its_faults_count() {
+    fn failed_run_is_listed_but_its_faults_are_not_counted() {
         let anomaly_counts = [("lost-write".to_owned(), 3)].into();
         let run = Entry { valid: false, anomaly_counts, ..entry(&[("loss", 4)]) };
         for entries in [&[run.clone()][..], &[entry(&[]), run]] {
             let found = tally(9, entries);
             assert_eq!((found.faults, found.acked, found.runs), (0, 0, 0), "{entries:?}");
             assert_eq!((found.anomalous, found.seeds.as_slice()), (1, &[7][..]));
-            assert!(markdown(entries).contains("**anomalies**, seeds 7"));
+            assert!(markdown(entries).contains("| 0 | 0 | 0 | 0.00 | 7 |"));
         }
     }
 
     #[test]
-    fn each_row_has_a_minimum_that_follows_from_its_target() {
-        let minimum = |number| row_of(number).minimum();
-        assert_eq!(minimum(1), Some((Measure::Faults, 25)));
-        assert_eq!(minimum(3), Some((Measure::Faults, 100)), "a twentieth of 2,000");
-        assert_eq!(minimum(14), Some((Measure::Faults, 25)), "more than a twentieth of 300");
-        assert_eq!(minimum(20), Some((Measure::Hours, 1)));
-        assert_eq!(minimum(18), None);
-        let at = |proven| row_of(14).has_minimum(&tally(14, &[entry(&[]), entry(&[("clock-jump", proven)])]));
-        assert_eq!((at(24), at(25)), (false, true));
-        // Half an hour each.
-        let mixed = || entry(&[("loss", 1), ("kill", 1), ("pause", 1)]);
-        assert!(!row_of(20).has_minimum(&tally(20, &[entry(&[]), mixed()])));
-        assert!(row_of(20).has_minimum(&tally(20, &[entry(&[]), mixed(), mixed()])));
-    }
-
-    #[test]
-    fn rolls_and_upgrades_have_a_minimum_each() {
+    fn rolling_restarts_and_upgrades_are_counted_separately() {
         let table = markdown(&[entry(&[]), entry(&[("roll", 30), ("upgrade", 4)])]);
         let rows: Vec<&str> = table.lines().filter(|line| line.starts_with("| 13 |")).collect();
         assert_eq!(rows.len(), 2, "{table}");
-        assert!(rows[0].contains("rolling restart") && rows[0].contains("| 25 faults: reached |"), "{}", rows[0]);
-        assert!(
-            rows[1].contains("rolling upgrade") && rows[1].contains("| 25 faults: **not reached** |"),
-            "{}",
-            rows[1]
-        );
+        assert!(rows[0].contains("rolling restart") && rows[0].contains("| 1 | 30 |"), "{}", rows[0]);
+        assert!(rows[1].contains("rolling upgrade") && rows[1].contains("| 1 | 4 |"), "{}", rows[1]);
     }
 
     #[test]
-    fn the_table_has_every_row_and_says_what_was_not_run() {
+    fn table_lists_every_row_including_those_without_runs() {
         let table = markdown(&[entry(&[]), entry(&[("power-cut-all", 50)])]);
         for number in 1..=20 {
             let wanted = if number == 13 { 2 } else { 1 };
             assert_eq!(table.matches(&format!("\n| {number} |")).count(), wanted, "row {number}");
         }
-        // 50 of 500 cuts, but 1,500 of 5,000,000 acknowledged writes.
-        let first = "| 1 | 0 | 50 | 1,500 | 0.50 | 25 faults: reached | 500 faults, 5,000,000 acknowledged writes | 0.0 % | no anomaly |";
-        assert!(table.contains(first), "{table}");
-        assert!(table.contains("| 0.0 % | not run |"));
-        let summary = "2 runs at 1 commits: 2 are valid and count, 0 have anomalies, 0 prove nothing. \
-            Those that count: 50 faults proven, 3,000 writes acknowledged, 1.00 hours.";
-        assert!(table.contains(summary), "{table}");
+        assert!(table.contains("| 1 | 50 | 1,500 | 0.50 | none |"), "{table}");
+        assert!(table.contains("| 0 | 0 | 0 | 0.00 | no counted runs |"), "{table}");
     }
 
     #[test]
-    fn a_part_of_the_edge_counts_for_its_row_alone() {
+    fn edge_part_counts_only_for_its_own_row() {
         let run = Entry { faults_asked: Part::Policies.name().to_owned(), ..Entry::default() };
         let failed = Entry { anomaly_counts: [("any".to_owned(), 1)].into(), ..run.clone() };
         let entries = [Entry { refused: Some(10_000), valid: true, ..run }, failed];
@@ -625,16 +545,17 @@ mod tests {
     }
 
     #[test]
-    fn what_was_struck_is_told_by_file_and_by_point() {
+    fn coverage_is_reported_by_file_type_and_crash_point() {
         let mut flips = entry(&[("bit-flip", 9)]);
         flips.faults[0].parts = [("segment".to_owned(), 4), ("vote".to_owned(), 2)].into();
         let mut points = entry(&[("fail-point", 3)]);
         points.faults[0].parts = [("vote-named".to_owned(), 3)].into();
         let table = markdown(&[entry(&[]), flips, points]);
-        assert!(table.contains("Row 3, proven by type of file: segment 4, vote 2, not told by the run 3."), "{table}");
-        assert!(table.contains("Row 4, proven by type of file: none."), "{table}");
-        let told = format!("Row 11, proven by point, 1 of {} points: vote-named 3; not yet: ", CRASH_POINTS.len());
-        let line = table.lines().find(|line| line.starts_with(&told)).unwrap();
-        assert!(line.contains("vote-written") && !line[told.len()..].contains("vote-named"), "{line}");
+        assert!(table.contains("Row 3 by file type: segment 4, vote 2, not recorded 3."), "{table}");
+        assert!(table.contains("Row 4 by file type: none."), "{table}");
+        let prefix =
+            format!("Row 11 by crash point (1 of {}): vote-named 3. No crash recorded at: ", CRASH_POINTS.len());
+        let line = table.lines().find(|line| line.starts_with(&prefix)).unwrap();
+        assert!(line.contains("vote-written") && !line[prefix.len()..].contains("vote-named"), "{line}");
     }
 }

@@ -1,8 +1,8 @@
-//! `arqon-jepsen soak`: one run after the other for hours, each one noted in the ledger.
+//! `arqon-jepsen soak`: repeats runs for hours and records each in the ledger.
 //!
-//! The ledger is what is resumed: each run is chosen for the row of the scorecard that lacks most,
-//! and every second one mixes everything. Before the first run of a commit with a workload comes
-//! the unfaulted twin, without which nothing counts. Of a valid run the history is kept, of any other all there is.
+//! A soak resumes from the ledger. Runs alternate between the least-covered scorecard row and a mix of all faults. Each
+//! workload first runs without faults at each commit, because no run counts without that twin. Only the history of a
+//! valid run is kept; other runs keep their whole directory.
 
 use std::{
     collections::BTreeSet,
@@ -14,15 +14,15 @@ use clap::ValueEnum;
 
 use crate::{
     archive,
-    child::{self, Ask},
-    cluster::{Program, find_arqon},
-    fault::{Choice, Script},
+    child::{self, RunSpec},
+    cluster::{Binary, find_arqon},
+    fault::{FaultSet, Script},
     ledger::{self, Entry},
-    scorecard::{Counts, ROWS, is_proven_quiet},
+    scorecard::{Counts, ROWS, has_fault_free_run},
     workload,
 };
 
-/// What the clients do, in turn.
+/// The workload combinations, used in rotation.
 const WORKLOADS: [&[&str]; 9] = [
     &["append", "queue"],
     &["producers"],
@@ -34,62 +34,61 @@ const WORKLOADS: [&[&str]; 9] = [
     &["append", "jobs"],
     &["replay"],
 ];
-/// What a script may take, its workload and its closing read included.
-const SCRIPT_TIME_MAX: Duration = Duration::from_secs(900);
-/// Where the histories of valid runs are kept, below the directory of the runs.
+/// Time limit for a script, including its workload and final read.
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(900);
+/// The subdirectory that holds the histories of valid runs.
 const HISTORIES: &str = "histories";
-/// Runs without a verdict, one after the other, after which nothing more is tried.
+/// Give up after this many consecutive runs without a verdict.
 const FAILED_COUNT_MAX: u32 = 5;
 
 /// Arguments of `soak`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Example:\n  arqon-jepsen soak --hours 8 --ledger ledger.jsonl\n\n\
-    Run it again to go on: what the ledger holds counts.")]
+    Run it again with the same ledger to resume.")]
 pub struct SoakArgs {
-    /// How long, in hours; the last run is brought to its end
+    /// Total duration in hours; the last run is allowed to finish
     #[arg(long, value_name = "N", value_parser = parse_hours)]
     hours: f64,
-    /// Where each run is noted
+    /// The ledger in which to record each run
     #[arg(long, value_name = "FILE", default_value = ledger::DEFAULT_PATH)]
     ledger: PathBuf,
-    /// How long faults are begun in a run, as in 30s or 2m
+    /// How long each run injects faults, such as 30s or 2m
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = crate::parse_time)]
     time: Duration,
-    /// Length of an unfaulted twin, as in 10s
+    /// Duration of each fault-free twin run, such as 10s
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = crate::parse_time)]
     twin: Duration,
-    /// Scripts in place of faults by chance, in turn, divided by commas
+    /// Scripts to run in rotation instead of random faults, comma-separated
     #[arg(
         long, value_name = "LIST", value_delimiter = ',', value_parser = Script::named,
         conflicts_with_all = ["faults", "workload", "time"]
     )]
     script: Vec<Script>,
-    /// The faults of every run, as for `run` [default: what the scorecard lacks most]
+    /// Faults for every run, as for `run` [default: the least-covered scorecard row, alternating with a mix]
     #[arg(long, value_name = "LIST", value_parser = parse_faults)]
     faults: Option<String>,
-    /// The workloads of every run, divided by commas [default: all in turn]
+    /// Workloads for every run, comma-separated [default: all in rotation]
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = parse_workload)]
     workload: Vec<String>,
-    /// Nodes of each cluster: 3 or 5
+    /// Number of nodes: 3 or 5
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = crate::run::parse_nodes)]
     nodes: u32,
-    /// Seed of the first run; the others count on from it [default: random]
+    /// Seed of the first run; later runs increment it [default: random]
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// Where the directories of runs with anomalies, or without a verdict, are kept, and below it, in histories/, the
-    /// compressed histories of valid runs
+    /// Directory in which to keep invalid runs; the compressed histories of valid runs go into histories/ under it
     #[arg(long, value_name = "DIR", default_value = "jepsen-runs")]
     dir: PathBuf,
-    /// Size of all compressed histories in MiB, beyond which the oldest ones are removed
+    /// Size limit for the compressed histories in MiB; the oldest are removed first
     #[arg(long, value_name = "MIB", default_value_t = 4_096)]
     histories: u32,
-    /// Keep the directories of all runs as they are
+    /// Keep the whole directory of every run
     #[arg(long)]
     keep: bool,
-    /// The arqon program [default: the one beside this program, else built]
+    /// Path to arqon [default: next to this binary; built if missing]
     #[arg(long, value_name = "FILE")]
     arqon: Option<PathBuf>,
-    /// The arqon program of an earlier release, for `upgrade`
+    /// Path to an earlier release of arqon, for `upgrade`
     #[arg(long, value_name = "FILE")]
     arqon_before: Option<PathBuf>,
 }
@@ -102,36 +101,36 @@ fn parse_hours(text: &str) -> Result<f64, String> {
 }
 
 fn parse_faults(text: &str) -> Result<String, String> {
-    Choice::parse(text).map(|_| text.to_owned())
+    FaultSet::parse(text).map(|_| text.to_owned())
 }
 
 fn parse_workload(text: &str) -> Result<String, String> {
     workload::Kind::from_str(text, false).map(|kind| kind.name().to_owned())
 }
 
-/// What a soak made of its time.
+/// The totals of a soak.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Soaked {
-    /// Runs made.
+pub struct SoakSummary {
+    /// Number of runs.
     pub runs: u64,
-    /// Those with anomalies.
+    /// Number of runs with anomalies.
     pub invalid: u64,
 }
 
-/// Makes runs until the hours are over.
+/// Executes runs until the time is up.
 ///
 /// # Errors
-/// One line: the ledger cannot be used, or one run after the other ends without a verdict.
-pub async fn soak(args: &SoakArgs) -> Result<Soaked, String> {
-    let program = std::env::current_exe().map_err(|error| format!("cannot tell where this program is: {error}"))?;
+/// The ledger is unusable, or several consecutive runs end without a verdict.
+pub async fn soak(args: &SoakArgs) -> Result<SoakSummary, String> {
+    let binary = std::env::current_exe().map_err(|error| format!("cannot find the path of this binary: {error}"))?;
     let arqon = find_arqon(args.arqon.clone()).await.map_err(|error| error.to_string())?;
-    let version = Program::ask(&arqon).await.map_err(|error| error.to_string())?.version;
-    let soak = Soak::new(args, program, ledger::commit(&version))?;
+    let version = Binary::identify(&arqon).await.map_err(|error| error.to_string())?.version;
+    let soak = Soak::new(args, binary, ledger::commit(&version))?;
     let end = Instant::now() + Duration::from_secs_f64(args.hours * 3_600.0);
     soak.run(|_| Instant::now() < end).await
 }
 
-/// What a run is made of.
+/// The faults and workloads of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Plan {
     script: Option<Script>,
@@ -141,52 +140,52 @@ struct Plan {
 
 struct Soak<'a> {
     args: &'a SoakArgs,
-    program: PathBuf,
+    binary: PathBuf,
     commit: String,
     entries: Vec<Entry>,
-    /// Faults that gave no verdict: what this machine cannot do.
+    /// Fault lists that this machine cannot inject.
     impossible: BTreeSet<String>,
     seed: u64,
     count: u64,
 }
 
 impl<'a> Soak<'a> {
-    fn new(args: &'a SoakArgs, program: PathBuf, commit: String) -> Result<Self, String> {
+    fn new(args: &'a SoakArgs, binary: PathBuf, commit: String) -> Result<Self, String> {
         let entries = ledger::read(&args.ledger)?;
         let seed = args.seed.unwrap_or_else(|| u64::from(rand::random::<u32>()));
         let count = entries.len() as u64;
-        // Which the runs themselves would find out.
+        // Known in advance, so do not waste a run on it.
         let impossible = args.arqon_before.is_none().then(|| "upgrade".to_owned()).into_iter().collect();
-        Ok(Self { args, program, commit, entries, impossible, seed, count })
+        Ok(Self { args, binary, commit, entries, impossible, seed, count })
     }
 
-    /// Makes runs until `goes_on`, which is asked before each of them, says no.
-    async fn run(mut self, goes_on: impl Fn(Soaked) -> bool) -> Result<Soaked, String> {
-        let mut soaked = Soaked::default();
+    /// Executes runs while `keep_going`, called before each, returns true.
+    async fn run(mut self, keep_going: impl Fn(SoakSummary) -> bool) -> Result<SoakSummary, String> {
+        let mut summary = SoakSummary::default();
         let mut failed = 0;
-        while goes_on(soaked) {
+        while keep_going(summary) {
             let plan = self.plan();
             let entry = self.one(&plan).await?;
-            soaked.runs += 1;
-            soaked.invalid += u64::from(!entry.anomaly_counts.is_empty());
-            let told = entry.not_counted.iter().any(|why| why.starts_with("no verdict"));
-            failed = if told { failed + 1 } else { 0 };
-            if entry.not_counted.iter().any(|why| why.contains(" not run")) {
+            summary.runs += 1;
+            summary.invalid += u64::from(!entry.anomaly_counts.is_empty());
+            let has_no_verdict = entry.not_counted.iter().any(|reason| reason.starts_with("no verdict"));
+            failed = if has_no_verdict { failed + 1 } else { 0 };
+            if entry.not_counted.iter().any(|reason| reason.contains(" not run")) {
                 self.impossible.insert(plan.faults);
             }
             if failed >= FAILED_COUNT_MAX {
                 return Err(format!(
-                    "{failed} runs in a row gave no verdict; the last: {}",
+                    "{failed} consecutive runs gave no verdict; the last: {}",
                     entry.not_counted.join("; ")
                 ));
             }
             self.entries.push(entry);
             self.count += 1;
         }
-        Ok(soaked)
+        Ok(summary)
     }
 
-    /// The next run: the unfaulted twin, where there is none of its workloads yet.
+    /// Plans the next run. If its workloads have no fault-free twin yet, the twin runs instead.
     fn plan(&self) -> Plan {
         let script = match self.args.script.as_slice() {
             [] => None,
@@ -196,7 +195,7 @@ impl<'a> Soak<'a> {
             Some(script) => script.workloads.iter().map(|kind| kind.name().to_owned()).collect(),
             None => self.workloads(),
         };
-        if !is_proven_quiet(&self.entries, &self.commit, self.args.nodes as usize, &workloads) {
+        if !has_fault_free_run(&self.entries, &self.commit, self.args.nodes as usize, &workloads) {
             return Plan { script: None, faults: "none".to_owned(), workloads };
         }
         let faults = script.map_or_else(|| self.faults(), |script| script.faults());
@@ -211,7 +210,7 @@ impl<'a> Soak<'a> {
         WORKLOADS[turn].iter().map(|name| (*name).to_owned()).collect()
     }
 
-    /// What the next run is to suffer.
+    /// The fault list for the next run.
     fn faults(&self) -> String {
         if let Some(faults) = &self.args.faults {
             return faults.clone();
@@ -233,12 +232,12 @@ impl<'a> Soak<'a> {
         let name = format!("run-{}-{seed}", self.count);
         let before = self.args.arqon_before.as_ref().map(|file| ["--arqon-before".into(), file.into()]);
         let time = match plan.script {
-            Some(_) => SCRIPT_TIME_MAX,
+            Some(_) => SCRIPT_TIMEOUT,
             None if plan.faults == "none" => self.args.twin,
             None => self.args.time,
         };
-        let ask = Ask {
-            program: self.program.clone(),
+        let spec = RunSpec {
+            binary: self.binary.clone(),
             script: plan.script.map(|script| script.name),
             faults: plan.faults.clone(),
             workloads: plan.workloads.clone(),
@@ -250,27 +249,27 @@ impl<'a> Soak<'a> {
             more: before.into_iter().flatten().collect(),
             environment: Vec::new(),
         };
-        let entry = Entry { commit: self.commit.clone(), ..child::run(&ask).await };
+        let entry = Entry { commit: self.commit.clone(), ..child::run(&spec).await };
         ledger::append(&self.args.ledger, &entry)?;
         eprintln!("{}", line(&entry, seed));
         if entry.valid && !self.args.keep {
-            self.put_away(&ask.dir, &name);
+            self.archive_run(&spec.dir, &name);
         }
         Ok(entry)
     }
 
-    /// Keeps of a valid run its history alone; everything, should that fail.
-    fn put_away(&self, dir: &Path, name: &str) {
+    /// Archives a valid run's history and deletes its directory. Keeps the directory if archiving fails.
+    fn archive_run(&self, dir: &Path, name: &str) {
         let size_max = u64::from(self.args.histories) << 20;
-        match archive::keep(&dir.join("history.jsonl"), &self.args.dir.join(HISTORIES), name, size_max) {
-            // What cannot be deleted is left over.
+        match archive::store(&dir.join("history.jsonl"), &self.args.dir.join(HISTORIES), name, size_max) {
+            // Cleanup is best effort.
             Ok(_) => _ = std::fs::remove_dir_all(dir),
-            Err(error) => eprintln!("{} is left as it is: {error}", dir.display()),
+            Err(error) => eprintln!("keeping {}: {error}", dir.display()),
         }
     }
 }
 
-/// A run in a line.
+/// A one-line summary of a run.
 fn line(entry: &Entry, seed: u64) -> String {
     let proven: u64 = entry.faults.iter().map(|fault| fault.proven).sum();
     let outcome = match (entry.valid, entry.anomaly_counts.is_empty()) {
@@ -289,9 +288,9 @@ fn line(entry: &Entry, seed: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::child::tests::program;
+    use crate::child::tests::fake_binary;
 
-    /// Answers every run with a history and a verdict that says which faults were asked for, a proven one each.
+    /// A fake `run` that writes a history and prints a valid verdict with one proven fault from the requested list.
     const VALID: &str = r#"
 all=$*
 while [ "$1" != --dir ]; do shift; done; dir=$2
@@ -321,7 +320,7 @@ echo "{\"valid\":true,\"nodes\":3,\"workloads\":[\"$workloads\"],\"acked\":5,\"s
         }
     }
 
-    /// What is in a directory.
+    /// The sorted file names in a directory.
     fn names(dir: &Path) -> Vec<String> {
         let entries = std::fs::read_dir(dir).unwrap();
         let mut names: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
@@ -330,32 +329,32 @@ echo "{\"valid\":true,\"nodes\":3,\"workloads\":[\"$workloads\"],\"acked\":5,\"s
     }
 
     #[tokio::test]
-    async fn runs_begin_with_their_twins_and_are_noted_and_resumed() {
+    async fn soak_runs_twins_first_and_resumes_from_the_ledger() {
         let dir = tempfile::tempdir().unwrap();
         let args = args(dir.path());
-        let program = program(dir.path(), VALID);
-        // Counted in runs: how many there are in a time depends on the machine.
-        let soak = Soak::new(&args, program.clone(), "c".into()).unwrap();
-        let first = soak.run(|soaked| soaked.runs < 3).await.unwrap();
-        assert_eq!(first, Soaked { runs: 3, invalid: 0 });
-        let noted = ledger::read(&args.ledger).unwrap();
-        let are_quiet: Vec<bool> = noted.iter().map(|entry| entry.faults_asked == "none").collect();
-        assert_eq!(are_quiet, [true, false, true], "the unfaulted twin of each workload comes first: {noted:?}");
-        assert!(!noted[1].faults.is_empty(), "{noted:?}");
+        let binary = fake_binary(dir.path(), VALID);
+        // Limit by run count, because the number of runs in a given time depends on the machine.
+        let soak = Soak::new(&args, binary.clone(), "c".into()).unwrap();
+        let first = soak.run(|summary| summary.runs < 3).await.unwrap();
+        assert_eq!(first, SoakSummary { runs: 3, invalid: 0 });
+        let recorded = ledger::read(&args.ledger).unwrap();
+        let are_fault_free: Vec<bool> = recorded.iter().map(|entry| entry.faults_asked == "none").collect();
+        assert_eq!(are_fault_free, [true, false, true], "each workload's fault-free twin runs first: {recorded:?}");
+        assert!(!recorded[1].faults.is_empty(), "{recorded:?}");
         let left = names(&args.dir);
         assert_eq!(left, ["histories"], "valid runs leave nothing else");
         let kept = names(&args.dir.join("histories"));
         assert_eq!(kept, ["run-0-100.jsonl.zst", "run-1-101.jsonl.zst", "run-2-102.jsonl.zst"]);
         assert_eq!(archive::load(&args.dir.join("histories").join(&kept[1])).unwrap().seed, Some(7));
-        let soak = Soak::new(&args, program, "c".into()).unwrap();
-        assert_eq!(soak.run(|soaked| soaked.runs < 1).await.unwrap().runs, 1);
-        let noted = ledger::read(&args.ledger).unwrap();
-        assert_eq!(noted.len(), 4);
-        assert_ne!(noted[3].faults_asked, "none", "the twin that the ledger holds is not made again");
+        let soak = Soak::new(&args, binary, "c".into()).unwrap();
+        assert_eq!(soak.run(|summary| summary.runs < 1).await.unwrap().runs, 1);
+        let recorded = ledger::read(&args.ledger).unwrap();
+        assert_eq!(recorded.len(), 4);
+        assert_ne!(recorded[3].faults_asked, "none", "a twin in the ledger is not repeated");
     }
 
     #[test]
-    fn the_row_that_lacks_most_is_next_and_every_second_run_mixes() {
+    fn soak_alternates_between_a_mix_and_the_least_covered_row() {
         let dir = tempfile::tempdir().unwrap();
         let args = args(dir.path());
         let mut soak = Soak::new(&args, "unused".into(), "c".into()).unwrap();
@@ -364,14 +363,14 @@ echo "{\"valid\":true,\"nodes\":3,\"workloads\":[\"$workloads\"],\"acked\":5,\"s
         let first = soak.faults();
         assert_eq!(first, "power-cut-all,power-cut-one");
         soak.impossible.insert(first);
-        assert_eq!(soak.faults(), "majority-swap", "what this machine cannot do is passed over");
-        assert!(soak.impossible.contains("upgrade"), "there is no program of before");
+        assert_eq!(soak.faults(), "majority-swap", "unsupported faults are skipped");
+        assert!(soak.impossible.contains("upgrade"), "no earlier release was given");
         let with = SoakArgs { arqon_before: Some("before".into()), ..args.clone() };
         assert!(!Soak::new(&with, "unused".into(), "c".into()).unwrap().impossible.contains("upgrade"));
     }
 
     #[test]
-    fn scripts_take_turns_behind_the_twin_of_their_workloads() {
+    fn scripts_rotate_after_the_twin_of_their_workloads() {
         let dir = tempfile::tempdir().unwrap();
         let script = |name: &str| Script::named(name).unwrap();
         let script = vec![script("power-cut-of-all"), script("flipped-bits")];
@@ -390,23 +389,23 @@ echo "{\"valid\":true,\"nodes\":3,\"workloads\":[\"$workloads\"],\"acked\":5,\"s
     }
 
     #[tokio::test]
-    async fn a_history_that_cannot_be_kept_stays_where_it_is() {
+    async fn run_directory_is_kept_if_archiving_fails() {
         let dir = tempfile::tempdir().unwrap();
         let args = SoakArgs { faults: Some("none".into()), ..args(dir.path()) };
         std::fs::create_dir_all(&args.dir).unwrap();
         std::fs::write(args.dir.join(HISTORIES), "no directory").unwrap();
-        let program = program(dir.path(), VALID);
-        let soak = Soak::new(&args, program, "c".into()).unwrap();
-        soak.run(|soaked| soaked.runs < 1).await.unwrap();
+        let binary = fake_binary(dir.path(), VALID);
+        let soak = Soak::new(&args, binary, "c".into()).unwrap();
+        soak.run(|summary| summary.runs < 1).await.unwrap();
         assert!(args.dir.join("run-0-100/history.jsonl").is_file());
     }
 
     #[tokio::test]
-    async fn runs_without_a_verdict_end_the_soak_with_the_reason() {
+    async fn soak_stops_after_repeated_runs_without_a_verdict() {
         let dir = tempfile::tempdir().unwrap();
         let args = args(dir.path());
-        let program = program(dir.path(), "echo 'error: no arqon' >&2; exit 1");
-        let error = Soak::new(&args, program, "c".into()).unwrap().run(|_| true).await.unwrap_err();
+        let binary = fake_binary(dir.path(), "echo 'error: no arqon' >&2; exit 1");
+        let error = Soak::new(&args, binary, "c".into()).unwrap().run(|_| true).await.unwrap_err();
         assert!(error.contains("gave no verdict") && error.contains("no arqon"), "{error}");
     }
 }

@@ -1,19 +1,19 @@
-//! Workloads: what clients do while faults go on, and the closing read of every replica.
+//! Workloads: client activity during the faults, and the final read of every replica.
 //!
 //! ```text
-//!   append     producers of the SDK with several processes each ─┐
-//!   producers  sequences set by hand, sent again on purpose      ├─ polls at the leader and at every
-//!   queue      jobs, workers that die, results                  ─┤  replica, linearizable reads of the
-//!   expiry     a topic that keeps less than clocks jump         ─┤  tail (append, producers, expiry)
-//!   group      a consumer group whose members come and go      ─┤
-//!   circuit    events, and what a circuit derives of them       ─┤
-//!   jobs       times, priorities, keys, ids, pauses, letters     │  (a judge and a closing read of their own: testing/queue-checks/)
-//!   replay     jobs of the past for another version              │
-//!   metadata   topics created, altered, moved, deleted, listed   │
-//!                                                                └─ drain: every replica to its end
+//!   append     SDK producers, each shared by several processes   ─┐
+//!   producers  explicit sequence numbers and deliberate retries   ├─ polls of the leader and every replica,
+//!   queue      jobs, crashing workers, results                   ─┤  and linearizable tail reads
+//!   expiry     a topic with a retention shorter than clock jumps ─┤  (append, producers, expiry)
+//!   group      a consumer group whose members join and leave     ─┤
+//!   circuit    events, and a circuit that derives from them      ─┤
+//!   jobs       delays, priorities, keys, ids, pauses, retries     │  (checked by testing/queue-checks/)
+//!   replay     past jobs rerun on another version                 │
+//!   metadata   topics created, altered, moved, deleted, listed    │
+//!                                                                 └─ drain: reads every replica to its end
 //! ```
 //!
-//! Each is one module and one [`Kind`].
+//! Each workload has one [`Kind`].
 
 mod append;
 mod circuit;
@@ -21,9 +21,9 @@ mod control;
 mod drain;
 mod expiry;
 mod group;
+mod jobs;
 mod metadata;
 mod producers;
-mod promises;
 mod queue;
 mod read;
 mod tail;
@@ -50,49 +50,49 @@ use crate::{
 };
 use control::Control;
 
-/// Time for one operation of a client, retries included.
+/// Timeout for one client operation, including retries.
 const REQUEST_SECONDS_MAX: u64 = 10;
-/// How often it is looked whether writes have resumed.
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+/// Poll interval while waiting for writes to resume.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Why a workload cannot run: one line.
+/// A one-line error that prevents a workload from running.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(String);
 
 impl std::convert::From<arqon_sdk::Error> for Error {
     fn from(error: arqon_sdk::Error) -> Self {
-        Self(told(&error))
+        Self(error_text(&error))
     }
 }
 
-/// What clients do.
+/// A kind of workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Kind {
-    /// Unique values, appended and read.
+    /// Append unique values and read them back.
     Append,
-    /// Producers with sequences that send again what may be written already.
+    /// Idempotent producers that deliberately resend batches.
     Producers,
-    /// Jobs, workers that die, results.
+    /// Jobs and results, with crashing workers.
     Queue,
-    /// Topics created, altered, moved, deleted and listed.
+    /// Create, alter, move, delete and list topics.
     Metadata,
-    /// Tokens that must open nothing.
+    /// Requests with invalid tokens.
     Tokens,
-    /// A topic that keeps less than clocks jump.
+    /// A topic whose retention is shorter than the clock jumps.
     Expiry,
-    /// Events, and what a circuit derives of them.
+    /// Events, and a circuit that derives from them.
     Circuit,
-    /// A consumer group whose members come and go.
+    /// A consumer group whose members join and leave.
     Group,
-    /// Jobs with times, priorities, an order and ids, that are cancelled, paused and tried again.
+    /// Jobs with delays, priorities, keys and ids, plus cancellations, pauses and retries.
     Jobs,
-    /// Jobs of the past for another version.
+    /// Replay past jobs on another version.
     Replay,
 }
 
 impl Kind {
-    /// All of them.
+    /// All workloads.
     pub const ALL: [Self; 10] = [
         Self::Append,
         Self::Producers,
@@ -106,7 +106,7 @@ impl Kind {
         Self::Replay,
     ];
 
-    /// The name, as in a command line.
+    /// The name used on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -123,20 +123,22 @@ impl Kind {
         }
     }
 
-    /// What it does, in a line.
+    /// A one-line description.
     #[must_use]
     pub fn purpose(self) -> &'static str {
         match self {
-            Self::Append => "unique values, appended and read at the leader and at every replica",
-            Self::Producers => "producers with sequences that send again what may be written already",
-            Self::Queue => "jobs, workers that die in the middle, one result each",
-            Self::Metadata => "topics created, altered, moved, deleted and listed under load",
-            Self::Tokens => "tokens that are expired, forged or of others, tried on everything",
-            Self::Expiry => "a topic that keeps half an hour, of which nothing may go when clocks jump",
-            Self::Circuit => "a circuit that derives events while it is changed; a model makes them again",
-            Self::Group => "a consumer group whose members die, leave, and go on after others have their partitions",
-            Self::Jobs => "jobs with times, priorities, keys and ids, cancelled ones, pauses, dead letters tried again",
-            Self::Replay => "jobs of the past for another version of their operator, beside the live ones",
+            Self::Append => "append unique values and read them from the leader and every replica",
+            Self::Producers => "idempotent producers that deliberately resend batches",
+            Self::Queue => "jobs with crashing workers; each job must get exactly one result",
+            Self::Metadata => "create, alter, move, delete and list topics under load",
+            Self::Tokens => "every kind of request with expired, forged and other tenants' tokens",
+            Self::Expiry => "a topic with 30 minutes of retention, which must lose nothing when clocks jump",
+            Self::Circuit => "a circuit that is repeatedly updated while its output is checked against a model",
+            Self::Group => "a consumer group whose members crash, leave, and commit after losing their partitions",
+            Self::Jobs => {
+                "jobs with delays, priorities, keys and ids, plus cancellations, pauses and dead-letter retries"
+            }
+            Self::Replay => "replay past jobs on another version of their operator, alongside live jobs",
         }
     }
 }
@@ -159,19 +161,19 @@ const DERIVED_TOPIC: &str = "jepsen.circuit.derived";
 const GROUP_TOPIC: &str = "jepsen.group";
 
 /// The topics of [`Kind::Jobs`] and [`Kind::Replay`].
-const PROMISED_TOPIC: &str = "jepsen.promised.jobs";
+const JOB_OPTIONS_TOPIC: &str = "jepsen.promised.jobs";
 const REPLAYED_TOPIC: &str = "jepsen.replayed.jobs";
 
-/// What the workloads write to and how fast.
+/// The cluster and settings for the workloads.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Addresses of the nodes for clients, divided by commas.
+    /// Comma-separated client addresses of the nodes.
     pub server: String,
     /// Addresses of the nodes' control planes, `host:port`, in the order of `nodes`.
     pub controls: Vec<String>,
-    /// What to trust, PEM, where the nodes have certificates.
+    /// The CA certificate in PEM, if the nodes use TLS.
     pub ca: Option<Vec<u8>>,
-    /// The token to show.
+    /// The access token.
     pub token: String,
     /// The private key in PEM that signs tokens, for [`Kind::Tokens`].
     pub token_key: std::path::PathBuf,
@@ -183,9 +185,9 @@ pub struct Setup {
     pub replication: u32,
     /// Partitions of each topic.
     pub partition_count: u32,
-    /// Appends per second that are aimed at, over all processes of a workload.
+    /// Target appends per second, summed over a workload's processes.
     pub rate: u32,
-    /// Chooses what dies and what is sent again.
+    /// Seed for worker crashes and resends.
     pub seed: u64,
 }
 
@@ -202,7 +204,7 @@ impl Setup {
             Kind::Expiry => &[EXPIRY_TOPIC],
             Kind::Circuit => &[SOURCE_TOPIC, DERIVED_TOPIC],
             Kind::Group => &[GROUP_TOPIC],
-            Kind::Jobs => &[PROMISED_TOPIC],
+            Kind::Jobs => &[JOB_OPTIONS_TOPIC],
             Kind::Replay => &[REPLAYED_TOPIC],
         };
         topics.iter().map(|topic| (*topic).to_owned()).collect()
@@ -211,7 +213,7 @@ impl Setup {
     /// The keys of a workload in the history.
     #[must_use]
     pub fn keys(&self, kind: Kind) -> Vec<String> {
-        // Their clients note what they do in another way.
+        // Their clients record queue facts instead.
         if matches!(kind, Kind::Jobs | Kind::Replay) {
             return Vec::new();
         }
@@ -219,10 +221,10 @@ impl Setup {
         self.topics(kind).into_iter().flat_map(of_topic).collect()
     }
 
-    /// A client that tries for a while and then says that it does not know.
+    /// A client that retries for a limited time and then reports an unknown outcome.
     ///
     /// # Errors
-    /// Options that the SDK refuses.
+    /// The SDK rejects the options.
     fn client(&self, name: &str) -> Result<Client, arqon_sdk::Error> {
         self.client_with(name, &self.token)
     }
@@ -249,8 +251,8 @@ fn key(topic: &str, partition: u32) -> String {
     format!("{topic}/{partition}")
 }
 
-/// The value of an event that was read from the partition `key`. What a circuit has derived still names the partition that it was
-/// published to.
+/// Decodes the value of an event read from the partition `key`. A derived event's payload is still encoded for its
+/// source partition.
 fn value(key: &str, event: &Event) -> Option<u64> {
     match &event.cause {
         Some(cause) if !cause.circuit.is_empty() => {
@@ -263,7 +265,7 @@ fn value(key: &str, event: &Event) -> Option<u64> {
 /// What all processes of a workload share.
 struct Shared {
     setup: Setup,
-    /// The topic that the progress below is about.
+    /// The topic that the counters below refer to.
     topic: String,
     history: Arc<Writer>,
     stop: AtomicBool,
@@ -273,15 +275,15 @@ struct Shared {
     next_value: AtomicU64,
     /// Per partition: the offset after the highest acknowledged one.
     ends: Vec<AtomicU64>,
-    /// Per partition: appends begun after the heal and acknowledged.
+    /// Per partition: acknowledged appends that started after the heal.
     acked_after_heal: Vec<AtomicU64>,
     /// Per partition: appends acknowledged.
     acked_counts: Vec<AtomicU64>,
     /// Per partition: jobs whose result is stored.
     settled_counts: Vec<AtomicU64>,
-    /// Jobs that may wait before no more are submitted.
+    /// Maximum backlog of jobs before submission pauses.
     waiting_count_max: u64,
-    /// Offsets of each partition that are written without a pause.
+    /// Each partition is written at full speed up to this offset.
     fill_count: u64,
 }
 
@@ -318,7 +320,7 @@ impl Shared {
         self.healed.load(Ordering::Acquire)
     }
 
-    /// Notes an acknowledgement, and whether its append began after the heal.
+    /// Records an acknowledgement, and whether its append started after the heal.
     fn acked(&self, partition: u32, offset: u64, healed: bool) {
         self.ends[partition as usize].fetch_max(offset + 1, Ordering::AcqRel);
         self.acked_after_heal[partition as usize].fetch_add(u64::from(healed), Ordering::Relaxed);
@@ -326,7 +328,7 @@ impl Shared {
     }
 
     /// Whether a partition's backlog is at its limit. Each has its own, so that one without a leader throttles no other.
-    fn is_backed_up(&self, partition: u32) -> bool {
+    fn is_backlog_full(&self, partition: u32) -> bool {
         let [acked, settled] =
             [&self.acked_counts, &self.settled_counts].map(|counts| counts[partition as usize].load(Ordering::Relaxed));
         acked.saturating_sub(settled) > self.waiting_count_max / u64::from(self.setup.partition_count)
@@ -336,37 +338,37 @@ impl Shared {
         self.stop.load(Ordering::Acquire)
     }
 
-    /// Waits for `pause`, less when the workload stops.
+    /// Sleeps for `pause`, or until the workload stops.
     async fn pause(&self, pause: Duration) {
         let stopped = self.stopped.notified();
         if !self.stops() {
-            // Either end of the wait is as good.
+            // It does not matter which happens first.
             let _ = timeout(pause, stopped).await;
         }
     }
 
-    /// Time until the next operation on a partition: `interval`, or none while it is filled.
+    /// The delay before the next operation on a partition: `interval`, or zero during the initial fill.
     fn pace(&self, partition: u32, interval: Duration) -> Duration {
         let is_filled = self.ends[partition as usize].load(Ordering::Acquire) >= self.fill_count;
         if is_filled { interval } else { Duration::ZERO }
     }
 
-    /// Time between two operations of one of `process_count` processes, so that all together reach the rate.
+    /// The interval between one process's operations at which `process_count` processes reach the target rate.
     fn interval(&self, process_count: usize) -> Duration {
         Duration::from_secs_f64(process_count as f64 / f64::from(self.setup.rate.max(1)))
     }
 }
 
-/// An error as the history has it: the code, a colon, the text.
-fn told(error: &arqon_sdk::Error) -> String {
+/// Formats an error for the history as `CODE: message`.
+fn error_text(error: &arqon_sdk::Error) -> String {
     match error {
-        // Its text begins with the code.
+        // Its message already starts with the code.
         arqon_sdk::Error::Server { .. } => error.to_string(),
         _ => format!("{}: {error}", error.code_name()),
     }
 }
 
-/// Waits for all tasks; a panic in one is a panic here, as its operations would be missing.
+/// Waits for all tasks. Propagates panics, because the history would be missing that task's operations.
 async fn finish<T: 'static>(tasks: &mut JoinSet<T>) {
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended
@@ -377,33 +379,33 @@ async fn finish<T: 'static>(tasks: &mut JoinSet<T>) {
     }
 }
 
-/// Those who go on after the last append, until all of them are dealt with.
-enum Crew {
+/// Tasks that keep running after the last append until everything is processed.
+enum Consumers {
     Workers(queue::Workers),
     Members(group::Members),
-    Clients(promises::Clients),
+    Clients(jobs::Clients),
 }
 
-/// A running workload. Dropping it ends it at once.
+/// A running workload. Dropping it aborts its tasks.
 pub struct Workload {
     kind: Kind,
     shared: Arc<Shared>,
-    /// Submitters and readers, which end first.
+    /// Producers and readers, which stop first.
     tasks: JoinSet<()>,
-    crew: Option<Crew>,
+    consumers: Option<Consumers>,
 }
 
 impl Workload {
     /// Creates the topics and starts all processes.
     ///
     /// # Errors
-    /// The topics cannot be created, or the SDK refuses an option.
+    /// The topics cannot be created, or the SDK rejects an option.
     pub async fn start(kind: Kind, setup: Setup, history: Arc<Writer>) -> Result<Self, Error> {
         let control = Control::new(&setup);
         if matches!(kind, Kind::Jobs | Kind::Replay) {
             let shared = Shared::new(kind, setup, "", history);
-            let crew = Some(Crew::Clients(promises::start(&shared, kind).await?));
-            return Ok(Self { kind, shared, tasks: JoinSet::new(), crew });
+            let consumers = Some(Consumers::Clients(jobs::start(&shared, kind).await?));
+            return Ok(Self { kind, shared, tasks: JoinSet::new(), consumers });
         }
         for topic in setup.topics(kind) {
             control.create_at_start(&topic).await?;
@@ -414,49 +416,48 @@ impl Workload {
         let topic = setup.topics(kind).into_iter().next().unwrap_or_default();
         let shared = Shared::new(kind, setup, &topic, history);
         let mut tasks = JoinSet::new();
-        let mut crew = None;
+        let mut consumers = None;
         match kind {
             Kind::Append => append::start(&shared, &mut tasks)?,
             Kind::Producers => producers::start(&shared, &mut tasks)?,
-            Kind::Queue => crew = Some(Crew::Workers(queue::start(&shared, &mut tasks)?)),
+            Kind::Queue => consumers = Some(Consumers::Workers(queue::start(&shared, &mut tasks)?)),
             Kind::Metadata => metadata::start(&shared, &control, &mut tasks),
             Kind::Tokens => tokens::start(&shared, &mut tasks)?,
             Kind::Expiry => expiry::start(&shared, &control, &mut tasks)?,
             Kind::Circuit => circuit::start(&shared, &control, &mut tasks).await?,
-            Kind::Group => crew = Some(Crew::Members(group::start(&shared, &mut tasks)?)),
+            Kind::Group => consumers = Some(Consumers::Members(group::start(&shared, &mut tasks)?)),
             Kind::Jobs | Kind::Replay => {}
         }
-        Ok(Self { kind, shared, tasks, crew })
+        Ok(Self { kind, shared, tasks, consumers })
     }
 
-    /// From now on appends count as made after the faults. Waits until each partition has
-    /// acknowledged one, or `limit` is over; which, the history tells.
+    /// Marks the faults as healed, then waits up to `limit` for each partition to acknowledge a new append. The history
+    /// shows whether they did.
     pub async fn resume(&self, limit: Duration) {
         self.shared.healed.store(true, Ordering::Release);
         let deadline = Instant::now() + limit;
         let missing = || self.shared.acked_after_heal.iter().any(|count| count.load(Ordering::Relaxed) == 0);
         while missing() && Instant::now() < deadline {
-            sleep(LOOK_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Begins no further operation, waits for those under way and for the jobs that wait, and
-    /// reads every replica to its end.
+    /// Stops new operations, waits for outstanding operations and jobs, and reads every replica to its end.
     ///
     /// # Errors
-    /// The closing read cannot begin. A replica that is not read to its end is no error: the
-    /// history shows it.
+    /// The final read cannot start. An incomplete read of a replica is not an error here; it is recorded in the
+    /// history.
     pub async fn finish(mut self) -> Result<(), Error> {
         self.shared.stop.store(true, Ordering::Release);
         self.shared.stopped.notify_waiters();
-        // Each task ends by the time-outs of its operations.
+        // Every operation has a timeout, so every task ends.
         finish(&mut self.tasks).await;
         let shared = &self.shared;
         let ends: Vec<u64> = shared.ends.iter().map(|end| end.load(Ordering::Acquire)).collect();
-        match self.crew {
-            Some(Crew::Workers(workers)) => workers.finish(shared, &ends).await,
-            Some(Crew::Members(members)) => members.finish(shared, &ends).await,
-            Some(Crew::Clients(clients)) => {
+        match self.consumers {
+            Some(Consumers::Workers(workers)) => workers.finish(shared, &ends).await,
+            Some(Consumers::Members(members)) => members.finish(shared, &ends).await,
+            Some(Consumers::Clients(clients)) => {
                 clients.finish().await;
                 Ok(())
             }
@@ -476,11 +477,11 @@ mod tests {
     use arqon_sdk::{Error, wire};
 
     #[test]
-    fn errors_begin_with_their_code_once() {
+    fn errors_are_prefixed_with_their_code_once() {
         let damaged: Error =
             wire::Error { code: wire::ErrorCode::Damaged.into(), message: "t/0 at 5".to_owned(), ..Default::default() }
                 .into();
-        assert_eq!(told(&damaged), "DAMAGED: t/0 at 5");
-        assert_eq!(told(&Error::Closed), "CLOSED: closed");
+        assert_eq!(error_text(&damaged), "DAMAGED: t/0 at 5");
+        assert_eq!(error_text(&Error::Closed), "CLOSED: closed");
     }
 }

@@ -1,8 +1,7 @@
-//! The story: a run is ended, in order or not, while it has namespaces, mounts, loop devices and processes. Nothing
-//! of it may be left, and another run at the same time is left alone. Needs root and a machine that makes such hosts,
-//! as these runs do.
+//! A run is stopped, gracefully or not, while it has namespaces, mounts, loop devices and processes. None of them may
+//! be left behind, and a concurrent run must be unaffected. Needs root and a machine that supports such hosts.
 
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 #[path = "../../testing/support/skip.rs"]
 mod skip;
@@ -16,10 +15,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use arqon_jepsen::{Machine, Need};
+use arqon_jepsen::{Machine, Requirement};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
-/// Stands for arqon: writes configurations, and runs nodes that never become ready.
+/// A fake arqon that writes configuration files and runs nodes that never become ready.
 const ARQON: &str = r#"#!/bin/sh
 if [ "$1" = up ]; then
   for n in 1 2 3; do
@@ -33,11 +32,11 @@ else
 fi
 "#;
 
-/// Long enough for a machine that does much else.
-const WAIT_TIME_MAX: Duration = Duration::from_secs(120);
+/// Long enough for a busy machine.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Looked at once: what is tried carries the number of this process in its name.
-static MACHINE: LazyLock<Machine> = LazyLock::new(|| Machine::look(false, Err(String::new())));
+/// Probed once, because the probe's namespace is named after this process's id.
+static MACHINE: LazyLock<Machine> = LazyLock::new(|| Machine::probe(false, Err(String::new())));
 
 struct Run {
     child: Child,
@@ -61,12 +60,12 @@ impl Run {
         Self::begin_with(disk, "none")
     }
 
-    /// In a process group of its own, as a shell would start it.
+    /// Starts the run in its own process group, as a shell would.
     fn begin_with(disk: &str, faults: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let (text, arqon) = (dir.path().join("script"), dir.path().join("arqon"));
         fs::write(&text, ARQON).unwrap();
-        // By a process of its own: a descriptor that writes to a program must not be inherited by others.
+        // Copy it in another process: other children must not inherit a descriptor that is open for writing to it.
         assert!(Command::new("install").args(["-m", "755"]).arg(&text).arg(&arqon).status().unwrap().success());
         let mut command = Command::new(env!("CARGO_BIN_EXE_arqon-jepsen"));
         command.args(["run", "--json", "--faults", faults, "--disk", disk, "--dir"]).arg(dir.path().join("run"));
@@ -76,19 +75,20 @@ impl Run {
     }
 
     fn nodes_run(&mut self) {
-        self.until("all three nodes run", |run| {
+        self.until("all three nodes are running", |run| {
             let ended = run.child.try_wait().unwrap();
             assert!(ended.is_none(), "the run ended ({ended:?}): {}", run.stderr());
             (1..=3).all(|node| run.node_runs(node))
         });
     }
 
-    fn until(&mut self, what: &str, mut is_so: impl FnMut(&mut Self) -> bool) {
-        let end = Instant::now() + WAIT_TIME_MAX;
-        while !is_so(self) {
+    fn until(&mut self, what: &str, mut predicate: impl FnMut(&mut Self) -> bool) {
+        let end = Instant::now() + WAIT_TIMEOUT;
+        while !predicate(self) {
             assert!(
                 Instant::now() < end,
-                "not within {WAIT_TIME_MAX:?}: {what}; there is {:?}; the run and its reaper told: {}",
+                "timed out after {WAIT_TIMEOUT:?} waiting until {what}; resources: {:?}; output of the run and \
+                 its reaper: {}",
                 self.left(),
                 self.stderr()
             );
@@ -96,7 +96,7 @@ impl Run {
         }
     }
 
-    /// What the run and its reaper have told.
+    /// The standard error of the run and its reaper.
     fn stderr(&self) -> String {
         fs::read_to_string(self.dir.path().join("stderr")).unwrap()
     }
@@ -120,47 +120,47 @@ impl Run {
         Pid::from_raw(i32::try_from(self.child.id()).unwrap()).unwrap()
     }
 
-    /// Whether SIGINT does not simply end it, as its first moments do.
-    fn hears_ctrl_c(&self) -> bool {
+    /// Whether the run has installed its SIGINT handler. Before that, SIGINT kills it.
+    fn handles_sigint(&self) -> bool {
         let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap_or_default();
         let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
         let signals = caught.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default();
         signals & (1 << (Signal::INT.as_raw() - 1)) != 0
     }
 
-    /// As somebody who holds Ctrl-C down: the whole group, the run itself once more, and again until it has ended.
+    /// Simulates holding down Ctrl-C: signals the group and the run repeatedly until it exits.
     fn interrupt(&mut self) -> std::process::ExitStatus {
-        let end = Instant::now() + WAIT_TIME_MAX;
+        let end = Instant::now() + WAIT_TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status;
             }
-            assert!(Instant::now() < end, "it does not end: {}", self.stderr());
-            // It may be ending just now.
+            assert!(Instant::now() < end, "the run did not exit: {}", self.stderr());
+            // It may have just exited.
             let _ = kill_process_group(self.pid(), Signal::INT);
             let _ = kill_process(self.pid(), Signal::INT);
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// The process of the unfaulted twin, while there is one.
+    /// The process id of the fault-free twin, while it is running.
     fn twin(&self) -> Option<u32> {
         let dir = format!("{}/run/twin", self.dir.path().display());
-        let is_it = |pid: &u32| {
+        let is_match = |pid: &u32| {
             let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             let words: Vec<_> = line.split(|byte| *byte == 0).collect();
             words.get(1) == Some(&&b"run"[..]) && words.contains(&dir.as_bytes())
         };
         let entries = fs::read_dir("/proc").unwrap().flatten();
-        entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(is_it)
+        entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(is_match)
     }
 
-    /// What is there of this run, a line each.
+    /// The run's remaining resources, one per line.
     fn left(&self) -> Vec<String> {
         self.left_of(self.child.id())
     }
 
-    /// As [`Run::left`], with the hosts of process `pid`.
+    /// Like [`Run::left`], for the hosts of process `pid`.
     fn left_of(&self, pid: u32) -> Vec<String> {
         let dir = self.dir.path().to_str().unwrap();
         let name = format!("aj{pid:x}");
@@ -194,22 +194,23 @@ impl Run {
 
 impl Drop for Run {
     fn drop(&mut self) {
-        // A test that failed before it ended the run.
+        // Needed if a test fails before it stops the run.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Whether this machine can make hosts with such a disk; says what is missing where it cannot.
+/// Whether this machine supports hosts with this kind of disk. If not, reports the skip.
 fn can(disk: &str) -> bool {
     let disk_need = match disk {
-        "ext4" => Some(Need::LoopDisk),
-        "fuse" => Some(Need::FuseDisk),
+        "ext4" => Some(Requirement::LoopDisk),
+        "fuse" => Some(Requirement::FuseDisk),
         _ => None,
     };
-    let missing = [Some(Need::Network), disk_need].into_iter().flatten().find_map(|need| MACHINE.has(need).err());
-    if let Some(why) = &missing {
-        skip::skip(&format!("clean-up tests with the {disk} disk: {why}"));
+    let missing =
+        [Some(Requirement::Network), disk_need].into_iter().flatten().find_map(|need| MACHINE.has(need).err());
+    if let Some(reason) = &missing {
+        skip::skip(&format!("clean-up tests with the {disk} disk: {reason}"));
     }
     missing.is_none()
 }
@@ -220,43 +221,43 @@ fn clean() {
 }
 
 #[test]
-fn nothing_is_left_of_a_run_that_is_killed() {
+fn killed_run_leaves_no_resources() {
     for disk in ["ext4", "fuse", "plain"].into_iter().filter(|disk| can(disk)) {
         let mut run = Run::start(disk);
         assert!(run.left().len() > 6, "{:?}", run.left());
         run.signal(Signal::KILL);
         run.child.wait().unwrap();
-        run.until("the reaper is through", |run| run.left().is_empty());
+        run.until("the reaper has finished", |run| run.left().is_empty());
     }
 }
 
 #[test]
-fn nothing_is_left_of_a_run_that_is_stopped_with_ctrl_c() {
+fn ctrl_c_leaves_no_resources() {
     for disk in ["ext4", "fuse"].into_iter().filter(|disk| can(disk)) {
         let mut run = Run::start(disk);
         run.signal(Signal::INT);
         assert!(!run.child.wait().unwrap().success());
-        assert_eq!(run.left(), [""; 0], "with {disk}, right after its end: {}", run.stderr());
+        assert_eq!(run.left(), [""; 0], "with {disk}, immediately after exit: {}", run.stderr());
     }
 }
 
-/// The story: somebody presses Ctrl-C more than once, at any time after the run has begun to take something. It reaches all
-/// that the shell sees as one: programs of the system that make hosts and disks, and those that clean up after them.
+/// The user presses Ctrl-C repeatedly, at any time after the run has started to create resources. The signal reaches
+/// the whole process group, including any tools that are setting up or cleaning up hosts and disks.
 #[test]
-fn nothing_is_left_when_ctrl_c_reaches_the_whole_group_at_any_time() {
+fn ctrl_c_to_the_process_group_at_any_time_leaves_no_resources() {
     for disk in ["ext4", "fuse", "plain"].into_iter().filter(|disk| can(disk)) {
-        // A claim alone, then some of the hosts and disks, at last all nodes.
+        // Interrupt with only the claim, then with some hosts and disks, and finally with all nodes running.
         for taken_count in [1, 4, 8] {
             let mut run = Run::begin(disk);
-            run.until("something is taken", |run| {
+            run.until("enough resources exist", |run| {
                 let ended = run.child.try_wait().unwrap();
                 assert!(ended.is_none(), "the run ended ({ended:?}): {}", run.stderr());
                 let left = run.left();
-                left.len() >= taken_count && left.iter().any(|line| line == "claim") && run.hears_ctrl_c()
+                left.len() >= taken_count && left.iter().any(|line| line == "claim") && run.handles_sigint()
             });
             let status = run.interrupt();
             assert!(!status.success(), "{status}");
-            assert_eq!(run.left(), [""; 0], "with {disk}, after {taken_count} things, {status}: {}", run.stderr());
+            assert_eq!(run.left(), [""; 0], "with {disk}, after {taken_count} resources, {status}: {}", run.stderr());
         }
         let mut run = Run::start(disk);
         let status = run.interrupt();
@@ -266,17 +267,17 @@ fn nothing_is_left_when_ctrl_c_reaches_the_whole_group_at_any_time() {
     }
 }
 
-/// The story: the run waits for its unfaulted twin, a process of its own with hosts and disks of its own, and is stopped:
-/// by a signal that reaches it alone, and by one for the whole group.
+/// A run is stopped while it waits for its twin, a child process with its own hosts and disks. The signal goes once to
+/// the run alone and once to the whole group.
 #[test]
-fn nothing_is_left_of_a_twin_when_its_run_is_stopped() {
+fn stopping_a_run_cleans_up_its_twin() {
     if !can("ext4") {
         return;
     }
     for is_group in [false, true] {
         let mut run = Run::begin_with("ext4", "kill");
         let mut twin = None;
-        run.until("the twin has taken something", |run| {
+        run.until("the twin has created resources", |run| {
             let ended = run.child.try_wait().unwrap();
             assert!(ended.is_none(), "the run ended ({ended:?}): {}", run.stderr());
             twin = run.twin();
@@ -294,11 +295,11 @@ fn nothing_is_left_of_a_twin_when_its_run_is_stopped() {
 }
 
 #[test]
-fn a_stopped_node_does_not_keep_a_killed_run_and_clean_leaves_a_living_one_alone() {
+fn clean_removes_a_killed_run_with_a_paused_node_and_spares_a_live_run() {
     if !(can("ext4") && can("fuse")) {
         return;
     }
-    // Side by side, as each waits only so long for nodes that never become ready.
+    // Start both at once, because each times out waiting for nodes that never become ready.
     let (mut dead, mut living) = (Run::begin("ext4"), Run::begin("fuse"));
     dead.nodes_run();
     living.nodes_run();
@@ -308,9 +309,9 @@ fn a_stopped_node_does_not_keep_a_killed_run_and_clean_leaves_a_living_one_alone
     let before = living.left();
     dead.signal(Signal::KILL);
     dead.child.wait().unwrap();
-    // While the reaper does the same, and after it.
+    // Run `clean` concurrently with the reaper, and again afterwards.
     clean();
-    dead.until("the reaper is through", |dead| dead.left().is_empty());
+    dead.until("the reaper has finished", |dead| dead.left().is_empty());
     clean();
     assert_eq!(living.left(), before, "{}", living.stderr());
 }

@@ -1,32 +1,32 @@
-//! acked-after-failure: a write was acknowledged that no majority of the replicas could have kept.
+//! acked-after-failure: a write was acknowledged although no quorum could have stored it.
 //!
-//! The fault of a disk names one node, and the others go on. One of several disks at once, whose line has no single node,
-//! names the partitions of which so many copies fail that nothing of what is sent in its time may be acknowledged: after a
-//! failed fsync, until the node has started anew, and while all disks are nearly full.
+//! A fault on one disk names its node, and the other nodes continue. A fault on several disks names no node. Instead it
+//! lists the partitions that have lost their quorum, for which no write sent during the fault may be acknowledged. This
+//! applies after a failed fsync until the node restarts, and while all disks are nearly full.
 
 use super::{Anomaly, Key};
 use crate::history::{Append, Fault};
 
-/// Faults of disks that may be of several nodes.
-const OF_DISKS: [&str; 2] = ["eio-fsync", "disk-full"];
+/// Disk faults that can affect several nodes at once.
+const DISK_FAULTS: [&str; 2] = ["eio-fsync", "disk-full"];
 
-/// The time in which `fault` allows no acknowledgement of what is sent to `name`.
-fn silence(fault: &Fault, name: &str) -> Option<(u64, u64)> {
-    let is_silence = OF_DISKS.contains(&fault.f.as_str()) && fault.node == Some(0);
-    let is_it = is_silence && fault.proven && fault.keys.iter().any(|key| key == name);
-    Some((fault.time, fault.ended?)).filter(|_| is_it)
+/// The interval in which `fault` forbids acknowledging writes to `name`.
+fn quorum_loss_window(fault: &Fault, name: &str) -> Option<(u64, u64)> {
+    let is_quorum_loss = DISK_FAULTS.contains(&fault.f.as_str()) && fault.node == Some(0);
+    let is_match = is_quorum_loss && fault.proven && fault.keys.iter().any(|key| key == name);
+    Some((fault.time, fault.ended?)).filter(|_| is_match)
 }
 
 pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
     let mut found = Vec::new();
     for fault in key.faults {
-        let Some((from, to)) = silence(fault, key.name) else { continue };
+        let Some((from, to)) = quorum_loss_window(fault, key.name) else { continue };
         for append in key.appends {
             let Append { process, value, invoked, .. } = append;
             if let Some((offset, time)) = append.acked().filter(|(_, time)| *invoked >= from && *time <= to) {
                 let detail = format!(
-                    "process {process} appended value {value} to {} at {invoked} ns and was told at {time} ns that it is written, \
-                     during {} from {from} to {to} ns",
+                    "process {process} appended value {value} to {} at {invoked} ns and got an acknowledgement at \
+                     {time} ns, during {} from {from} to {to} ns",
                     key.name, fault.f
                 );
                 found.push(Anomaly::new("acked-after-failure", key.name, detail).at(*value, offset));
@@ -38,7 +38,7 @@ pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story, *};
+    use super::{super::fixtures, *};
     use crate::{
         check::order::Order,
         history::{History, KeyHistory, Outcome},
@@ -62,22 +62,22 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_after_the_failure_is_not_acknowledged_before_its_end() {
-        let bad = || story::acked(11, 0, 110, 150);
+    fn write_sent_during_quorum_loss_must_not_be_acknowledged() {
+        let bad = || fixtures::acked(11, 0, 110, 150);
         assert_eq!(count(bad(), |_| ()), 1);
         assert_eq!(count(bad(), |fault| fault.f = "disk-full".into()), 1);
-        assert_eq!(count(story::acked(11, 0, 90, 150), |_| ()), 0, "it was on its way");
-        assert_eq!(count(story::acked(11, 0, 110, 210), |_| ()), 0, "after its end");
-        assert_eq!(count(story::append(11, 110, Outcome::Unknown), |_| ()), 0);
+        assert_eq!(count(fixtures::acked(11, 0, 90, 150), |_| ()), 0, "sent before the fault");
+        assert_eq!(count(fixtures::acked(11, 0, 110, 210), |_| ()), 0, "acknowledged after the fault");
+        assert_eq!(count(fixtures::append(11, 110, Outcome::Unknown), |_| ()), 0);
     }
 
     #[test]
-    fn a_minority_s_disks_and_other_partitions_silence_nobody() {
-        let acked = || story::acked(11, 0, 110, 150);
+    fn minority_faults_and_other_partitions_are_exempt() {
+        let acked = || fixtures::acked(11, 0, 110, 150);
         assert_eq!(count(acked(), |fault| fault.node = Some(2)), 0);
         assert_eq!(count(acked(), |fault| fault.keys = vec!["t/1".into()]), 0);
         assert_eq!(count(acked(), |fault| fault.proven = false), 0);
         assert_eq!(count(acked(), |fault| fault.f = "kill".into()), 0);
-        assert_eq!(count(acked(), |fault| fault.ended = None), 0, "nobody knows until when");
+        assert_eq!(count(acked(), |fault| fault.ended = None), 0, "the end of the fault is unknown");
     }
 }

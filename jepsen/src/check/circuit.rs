@@ -1,33 +1,33 @@
-//! Circuits: what is derived is what this file makes of the source again, and nothing else.
+//! Circuits: the derived topic must match a model of the circuit applied to the source topic.
 //!
-//! | anomaly | |
+//! | anomaly | meaning |
 //! |---|---|
-//! | `not-derived` | an event of the source that the circuit takes has no output |
-//! | `derived-twice` | it has two |
-//! | `derived-wrongly` | an output of an event that the circuit does not take, or that is none |
-//! | `derived-order` | outputs of one partition stand in another order than what they were made of |
+//! | `not-derived` | a source event that matches the circuit has no output |
+//! | `derived-twice` | it has two outputs |
+//! | `derived-wrongly` | an output belongs to an event that does not match, or does not exist |
+//! | `derived-order` | the outputs of one partition are in a different order than their source events |
 //!
-//! That an output is lost that somebody has read, or replicas differ, the other checkers tell.
+//! Other checkers report outputs that are lost after being read, and replicas that differ.
 
 use std::collections::{BTreeMap, HashMap};
 
 use super::{Anomaly, Key, order::Order};
 use crate::history::{History, KeyHistory};
 
-/// Ends the names of topics that hold what a circuit has derived.
+/// Name suffix of topics that hold a circuit's output.
 const DERIVED: &str = ".derived";
 
-/// Whether the circuit of the workload takes the event at this offset.
+/// Whether the workload's circuit matches the event at this offset.
 pub(crate) fn derives(offset: u64) -> bool {
     !offset.is_multiple_of(3)
 }
 
-/// The topic that the events of a key were derived from.
+/// The source topic of a derived key.
 pub(super) fn source_of(key: &str) -> Option<&str> {
     key.rsplit_once('/')?.0.strip_suffix(DERIVED)
 }
 
-/// Where an event of the source stands, and the outputs that it has, by key and offset.
+/// The position of a source event, and the key and offset of each of its outputs.
 #[derive(Default)]
 struct Derived<'a> {
     partition: &'a str,
@@ -48,14 +48,14 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
 fn compare(history: &History, source: &str, derived: &[(&str, &KeyHistory)]) -> Vec<Anomaly> {
     let is_source = |name: &str| name.rsplit_once('/').is_some_and(|(topic, _)| topic == source);
     let mut events = HashMap::<u64, Derived<'_>>::new();
-    let mut excused = Vec::new();
+    let mut exempt = Vec::new();
     for (name, key) in history.keys.iter().filter(|(name, _)| is_source(name)) {
         let order = Order::of(key);
         for (offset, value) in &order.entries {
             events.insert(*value, Derived { partition: name, offset: *offset, outputs: Vec::new() });
         }
         let key = Key::new(name, key, history, &order);
-        excused.extend(order.entries.iter().filter(|(offset, _)| key.is_excused(*offset)).map(|(_, value)| *value));
+        exempt.extend(order.entries.iter().filter(|(offset, _)| key.is_exempt(*offset)).map(|(_, value)| *value));
     }
     let mut found = Vec::new();
     for (name, key) in derived {
@@ -63,8 +63,7 @@ fn compare(history: &History, source: &str, derived: &[(&str, &KeyHistory)]) -> 
         let mut last = HashMap::<&str, u64>::new();
         for (offset, value) in &Order::of(key).entries {
             let Some(event) = events.get_mut(value).filter(|event| derives(event.offset)) else {
-                let detail =
-                    format!("value {value} at offset {offset} of {name} is derived from nothing that it could be");
+                let detail = format!("value {value} at offset {offset} of {name} has no matching source event");
                 found.push(Anomaly::new("derived-wrongly", name, detail).at(*value, *offset));
                 continue;
             };
@@ -72,14 +71,14 @@ fn compare(history: &History, source: &str, derived: &[(&str, &KeyHistory)]) -> 
             if let Some(before) = last.insert(event.partition, event.offset).filter(|before| *before > event.offset) {
                 let (partition, made_of) = (event.partition, event.offset);
                 let detail = format!(
-                    "offset {offset} of {name} is derived from offset {made_of} of {partition}, and an earlier one from \
-                     offset {before}"
+                    "offset {offset} of {name} is derived from offset {made_of} of {partition}, but an earlier \
+                     output is derived from offset {before}"
                 );
                 found.push(Anomaly::new("derived-order", name, detail).at(*value, *offset));
             }
         }
     }
-    for (value, event) in events.iter().filter(|(value, event)| derives(event.offset) && !excused.contains(value)) {
+    for (value, event) in events.iter().filter(|(value, event)| derives(event.offset) && !exempt.contains(value)) {
         let Derived { partition, offset, outputs } = event;
         let (kind, detail) = match outputs.as_slice() {
             [_] => continue,
@@ -100,10 +99,10 @@ fn compare(history: &History, source: &str, derived: &[(&str, &KeyHistory)]) -> 
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story, *};
+    use super::{super::fixtures, *};
 
     fn key(values: &[(u64, u64)]) -> KeyHistory {
-        KeyHistory { reads: vec![story::drain(1, values)], ..KeyHistory::default() }
+        KeyHistory { reads: vec![fixtures::drain(1, values)], ..KeyHistory::default() }
     }
 
     /// Values 10 to 14 at offsets 0 to 4; those at 1, 2 and 4 have outputs.
@@ -116,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_the_model_does_not_make_is_found() {
+    fn deviations_from_the_model_are_detected() {
         assert_eq!(kinds(&[(0, 11), (1, 12)]), [""; 0]);
         assert_eq!(kinds(&[(0, 12)]), ["not-derived"]);
         assert_eq!(kinds(&[(0, 11), (1, 12), (2, 14)]), ["derived-twice"]);

@@ -1,22 +1,20 @@
-//! error-in-roll: an append or a read ended without success, in a run in which nodes were only restarted or
-//! upgraded, one after the other.
+//! error-in-roll: an append or read failed in a run whose only faults were rolling restarts or upgrades.
 //!
-//! Clients try again by themselves for the 10 s of a request: whatever a restart in good order makes them wait for,
-//! such as another leader, comes well within that. So each of these is an anomaly, but for what has other causes:
+//! Clients retry for the 10 s request timeout, and a graceful restart, including the leader election, takes far less.
+//! So every failure is an anomaly, with these exceptions:
 //!
 //! | operation | why it may fail |
 //! |---|---|
-//! | a read at the replica of one node | it asks nobody else, and that node is away for a while |
-//! | a read of the closing one | it is tried again until its time is over; what it lacks the other checkers tell |
-//! | a result | workers sleep over their leases on purpose |
+//! | a read from one node's replica | it uses only that node, which is down for a while |
+//! | a final read | it is retried until its deadline, and other checkers report what it misses |
+//! | a result | workers let their leases expire on purpose |
 //!
-//! Changes and listings of topics and tries of tokens are no appends or reads: each goes to one node and is never sent
-//! a second time.
+//! Topic changes, topic listings and token checks are not covered: each goes to one node and is never retried.
 
 use super::{Anomaly, queue, verdict};
 use crate::history::{Append, History, Outcome};
 
-/// Faults that no client may notice after its retries.
+/// Faults that client retries must hide completely.
 const ROLLING: [&str; 2] = ["roll", "upgrade"];
 
 pub(super) fn check(history: &History) -> Vec<Anomaly> {
@@ -31,7 +29,7 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
         let reads = key.failed_reads.iter().filter(|read| read.node.is_none() && !read.last);
         found.extend(reads.map(|read| {
             let from = read.offset.map_or(String::new(), |offset| format!(" from offset {offset}"));
-            let detail = format!("process {} reading {name}{from} was told: {}", read.process, read.error);
+            let detail = format!("process {} reading {name}{from} failed: {}", read.process, read.error);
             Anomaly { offset: read.offset, ..Anomaly::new("error-in-roll", name, detail) }
         }));
     }
@@ -41,11 +39,11 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
 fn failed(name: &str, append: &Append) -> Option<Anomaly> {
     let how = match append.outcome {
         Outcome::Ok { .. } => return None,
-        Outcome::Fail => "was refused",
-        Outcome::Unknown => "had no outcome",
+        Outcome::Fail => "failed",
+        Outcome::Unknown => "had an unknown outcome",
     };
     let Append { process, value, invoked, .. } = append;
-    let detail = format!("process {process} appending value {value} to {name} at {invoked} ns {how} after its retries");
+    let detail = format!("process {process} appending value {value} to {name} at {invoked} ns {how} after all retries");
     Some(Anomaly { value: Some(*value), ..Anomaly::new("error-in-roll", name, detail) })
 }
 
@@ -53,7 +51,7 @@ fn failed(name: &str, append: &Append) -> Option<Anomaly> {
 mod tests {
     use super::*;
 
-    /// A roll, under an append and a read at the leader that time out, and one of each that does not count.
+    /// A rolling restart during which an append and a leader read time out, as do an exempt read and a result.
     const BAD: &str = r#"
 {"process":"nemesis","type":"info","f":"start","nodes":[1,2],"keys":["q.jobs/0","q.results/0"],"time":0}
 {"process":"nemesis","type":"invoke","f":"roll","node":0,"leads":["q.jobs/0"],"time":1}
@@ -77,20 +75,23 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_after_its_retries_while_nodes_restart_in_turn_is_told() {
-        let told = found(BAD);
-        assert!(told.iter().all(|anomaly| anomaly.kind == "error-in-roll" && anomaly.key == "q.jobs/0"), "{told:?}");
-        assert_eq!(told.iter().map(|anomaly| anomaly.value).collect::<Vec<_>>(), [Some(7), None]);
-        assert!(told[0].detail.contains("had no outcome"), "{}", told[0].detail);
+    fn failures_during_a_rolling_restart_are_reported() {
+        let reported = found(BAD);
         assert!(
-            told[1].detail.ends_with("reading q.jobs/0 from offset 4 was told: TIMED_OUT: fetch"),
+            reported.iter().all(|anomaly| anomaly.kind == "error-in-roll" && anomaly.key == "q.jobs/0"),
+            "{reported:?}"
+        );
+        assert_eq!(reported.iter().map(|anomaly| anomaly.value).collect::<Vec<_>>(), [Some(7), None]);
+        assert!(reported[0].detail.contains("had an unknown outcome"), "{}", reported[0].detail);
+        assert!(
+            reported[1].detail.ends_with("reading q.jobs/0 from offset 4 failed: TIMED_OUT: fetch"),
             "{}",
-            told[1].detail
+            reported[1].detail
         );
     }
 
     #[test]
-    fn an_upgrade_is_judged_as_a_roll_is_and_any_other_fault_excuses_errors() {
+    fn upgrades_are_checked_too_and_other_faults_excuse_errors() {
         assert_eq!(found(&BAD.replace("\"roll\"", "\"upgrade\"")).len(), 2);
         assert_eq!(found(&BAD.replace("\"roll\"", "\"kill\"")), []);
         let mixed = format!("{BAD}{}\n", r#"{"process":"nemesis","type":"invoke","f":"loss","node":0,"time":9}"#);
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_roll_that_nobody_notices_and_a_run_without_faults_have_none() {
+    fn successful_roll_and_fault_free_run_have_no_anomaly() {
         let answered = BAD
             .replace(
                 r#""info","f":"append","key":"q.jobs/0","value":7"#,

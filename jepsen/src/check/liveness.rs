@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use super::{Anomaly, circuit, promises, queue};
+use super::{Anomaly, circuit, queue, queue_rules};
 use crate::history::{History, KeyHistory, Outcome};
 
-/// Time from the heal to the next acknowledged write of each key, in seconds.
+/// Maximum seconds from the heal to the next acknowledged write on each key.
 pub const RESUME_SECONDS_MAX: u64 = 10;
-/// Time from the end of the writes to a full read of every replica, in seconds.
+/// Maximum seconds from the last write to a full read of every replica.
 pub const CONVERGE_SECONDS_MAX: u64 = 60;
 
 pub(super) const NANOS: u64 = 1_000_000_000;
 
-/// When the nemesis had healed everything, in nanoseconds.
+/// When the nemesis finished healing all faults, in nanoseconds.
 pub(super) fn heal_time(history: &History) -> Option<u64> {
     history.faults.iter().filter(|fault| fault.f == "heal").map(|fault| fault.time).next_back()
 }
@@ -27,7 +27,7 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
     let mut found = Vec::new();
     for fault in history.faults.iter().filter(|fault| fault.f == "not-ready") {
         let node = fault.node.unwrap_or_default();
-        let detail = format!("node {node} did not become ready again after it was started");
+        let detail = format!("node {node} did not become ready after its restart");
         found.push(Anomaly::new("node-not-ready", "", detail).on(node));
     }
     for fault in history.faults.iter().filter(|fault| fault.f == "said-wrong") {
@@ -35,7 +35,7 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
         found.push(Anomaly::new("said-wrong", "", detail).on(fault.node.unwrap_or_default()));
     }
     for (name, key) in &history.keys {
-        // Whether results go on is told by the jobs that have none, and what is derived by the events that are not.
+        // Stalled results and circuit outputs are reported as `no-result` and `not-derived`.
         if let Some(healed) = heal_time(history)
             && queue::jobs_of(name).is_none()
             && circuit::source_of(name).is_none()
@@ -47,7 +47,7 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
     for ((topic, events), healed) in history.queues.iter().filter_map(|queue| Some((queue, heal_time(history)?))) {
         let partitions: BTreeSet<u32> = events.iter().map(|event| event.partition).collect();
         for partition in partitions {
-            let later = promises::writes(events).filter(|(at, invoked, _)| *at == partition && *invoked >= healed);
+            let later = queue_rules::writes(events).filter(|(at, invoked, _)| *at == partition && *invoked >= healed);
             let acked = later.filter_map(|(_, _, outcome)| match outcome {
                 Outcome::Ok { time, .. } => Some(time),
                 Outcome::Fail | Outcome::Unknown => None,
@@ -63,7 +63,7 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
     found
 }
 
-/// Time of the first acknowledgement of a change of topics that began at `from` or later.
+/// Time of the first acknowledgement of a topic change that began at `from` or later.
 fn first_change_after(history: &History, from: u64) -> Option<u64> {
     let changes = history.topics.values().flat_map(|topic| &topic.changes);
     let done = changes.filter(|change| change.invoked >= from && matches!(change.outcome, Outcome::Ok { .. }));
@@ -71,31 +71,31 @@ fn first_change_after(history: &History, from: u64) -> Option<u64> {
 }
 
 fn resumed(name: &str, first: Option<u64>, healed: u64) -> Option<Anomaly> {
-    let story = match first {
+    let description = match first {
         Some(time) if time - healed <= RESUME_SECONDS_MAX * NANOS => return None,
-        Some(time) => format!("the first one came after {} ms", (time - healed) / 1_000_000),
-        None => "none came".to_owned(),
+        Some(time) => format!("the first took {} ms", (time - healed) / 1_000_000),
+        None => "none was acknowledged later either".to_owned(),
     };
     let detail = format!(
-        "{name}: no write was acknowledged within {RESUME_SECONDS_MAX} s after all faults were healed; {story}"
+        "{name}: no write was acknowledged within {RESUME_SECONDS_MAX} s after all faults were healed; {description}"
     );
     Some(Anomaly::new("no-progress", name, detail))
 }
 
 fn converged(name: &str, key: &KeyHistory, history: &History) -> Vec<Anomaly> {
     let acked = key.appends.iter().filter_map(|append| append.acked().map(|(_, time)| time));
-    // A queue's workers finish before anybody asks the replicas.
+    // A queue's workers finish before the final read begins.
     let asked = key.reads.iter().filter(|read| read.last).map(|read| read.invoked).min();
     let stopped = acked.chain(heal_time(history)).chain(asked).max().unwrap_or(0);
     let mut found = Vec::new();
     for node in key.replicas.as_ref().unwrap_or(&history.nodes) {
         let of_node = key.reads.iter().filter(|read| read.last && read.tail && read.node == Some(*node));
-        let story = match of_node.map(|read| read.time).min() {
+        let description = match of_node.map(|read| read.time).min() {
             Some(time) if time.saturating_sub(stopped) <= CONVERGE_SECONDS_MAX * NANOS => continue,
             Some(time) => format!("it took {} ms", time.saturating_sub(stopped) / 1_000_000),
             None => "it never reached the end of the log".to_owned(),
         };
-        let detail = format!("{name}: node {node} did not converge within {CONVERGE_SECONDS_MAX} s; {story}");
+        let detail = format!("{name}: node {node} did not converge within {CONVERGE_SECONDS_MAX} s; {description}");
         found.push(Anomaly::new("no-convergence", name, detail).on(*node));
     }
     found
@@ -103,25 +103,25 @@ fn converged(name: &str, key: &KeyHistory, history: &History) -> Vec<Anomaly> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story, *};
+    use super::{super::fixtures, *};
     use crate::history::{Fault, Read};
 
     fn heal() -> Fault {
         Fault { f: "heal".into(), proven: true, time: NANOS, ..Fault::default() }
     }
 
-    /// A heal at 1 s, then the acknowledgement and the end of the drain of node 1.
+    /// A heal at 1 s, then an acknowledgement and the end of node 1's final read at the given times.
     fn kinds(acked_second: u64, drained_second: u64) -> Vec<&'static str> {
         let mut history = History { nodes: vec![1], ..History::default() };
         history.faults.push(heal());
         let key = history.keys.entry("t/0".into()).or_default();
-        key.appends = vec![story::acked(11, 0, 2 * NANOS, acked_second * NANOS)];
-        key.reads = vec![Read { time: drained_second * NANOS, invoked: 5 * NANOS, ..story::drain(1, &[(0, 11)]) }];
+        key.appends = vec![fixtures::acked(11, 0, 2 * NANOS, acked_second * NANOS)];
+        key.reads = vec![Read { time: drained_second * NANOS, invoked: 5 * NANOS, ..fixtures::drain(1, &[(0, 11)]) }];
         check(&history).iter().map(|anomaly| anomaly.kind).collect()
     }
 
     #[test]
-    fn writes_and_replicas_come_back_in_time_or_it_is_told() {
+    fn slow_recovery_and_slow_convergence_are_reported() {
         assert_eq!(kinds(5, 30), [""; 0]);
         assert_eq!(kinds(12, 30), ["no-progress"]);
         assert_eq!(kinds(5, 66), ["no-convergence"]);
@@ -131,7 +131,7 @@ mod tests {
     fn acknowledgements_of_appends_from_before_the_heal_do_not_count_as_progress() {
         let mut history = History::default();
         history.faults.push(heal());
-        history.keys.entry("t/0".into()).or_default().appends = vec![story::acked(11, 0, 0, 2 * NANOS)];
+        history.keys.entry("t/0".into()).or_default().appends = vec![fixtures::acked(11, 0, 0, 2 * NANOS)];
         assert_eq!(check(&history)[0].kind, "no-progress");
     }
 }

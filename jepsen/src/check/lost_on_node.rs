@@ -1,5 +1,5 @@
-//! lost-on-node: a value that stands in the log and is missing on one replica, at the front
-//! (prefix), in between (middle) or at the end (tail).
+//! lost-on-node: a value of the log is missing from one replica, at the start (prefix), in the middle or at the end
+//! (tail).
 
 use super::{Anomaly, Key};
 
@@ -24,8 +24,8 @@ fn on_node(key: &Key<'_>, node: u64) -> Vec<Anomaly> {
         }
         let here = &have[next..];
         let here = &here[..here.partition_point(|(known, _)| *known == offset)];
-        // Two values at one offset: the other checker tells it once, not for each node.
-        if key.is_excused(offset) || (entries.len() > 1 && !here.is_empty()) {
+        // Two values at one offset are reported once as `inconsistent-offsets`, not for each node.
+        if key.is_exempt(offset) || (entries.len() > 1 && !here.is_empty()) {
             continue;
         }
         for (_, value) in entries.iter().filter(|(_, value)| !here.contains(&(offset, Some(*value)))) {
@@ -36,7 +36,7 @@ fn on_node(key: &Key<'_>, node: u64) -> Vec<Anomaly> {
                 Some(_) => "middle",
             };
             let detail = format!(
-                "value {value} of {} at offset {offset} is missing on node {node} ({part}; that node shows {})",
+                "value {value} of {} at offset {offset} is missing on node {node} ({part}; that node has {})",
                 key.name,
                 bounds.map_or("nothing".to_owned(), |(first, last)| format!("offsets {first} to {last}"))
             );
@@ -56,23 +56,23 @@ fn kind(part: &str) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story, *};
+    use super::{super::fixtures, *};
     use crate::history::KeyHistory;
 
     fn with_node_2(values: &[(u64, u64)]) -> Vec<(&'static str, Option<u64>, Option<u64>)> {
         let all = [(0, 11), (1, 12), (2, 13)];
         let history = KeyHistory {
-            appends: all.iter().map(|(offset, value)| story::acked(*value, *offset, 0, 1)).collect(),
-            reads: vec![story::drain(1, &all), story::drain(2, values)],
+            appends: all.iter().map(|(offset, value)| fixtures::acked(*value, *offset, 0, 1)).collect(),
+            reads: vec![fixtures::drain(1, &all), fixtures::drain(2, values)],
             ..KeyHistory::default()
         };
-        let found = story::run(check, &history);
+        let found = fixtures::run(check, &history);
         assert!(found.iter().all(|anomaly| anomaly.node == Some(2)));
         found.iter().map(|anomaly| (anomaly.kind, anomaly.value, anomaly.offset)).collect()
     }
 
     #[test]
-    fn each_part_of_a_replica_that_is_missing_is_told_apart() {
+    fn missing_prefix_middle_and_tail_are_distinguished() {
         assert_eq!(with_node_2(&[(0, 11), (1, 12), (2, 13)]), []);
         assert_eq!(with_node_2(&[(1, 12), (2, 13)]), [("lost-on-node-prefix", Some(11), Some(0))]);
         assert_eq!(with_node_2(&[(0, 11), (2, 13)]), [("lost-on-node-middle", Some(12), Some(1))]);
@@ -82,8 +82,8 @@ mod tests {
 
     #[test]
     fn a_node_without_a_final_read_misses_everything() {
-        let mut history = story::good();
+        let mut history = fixtures::good();
         history.reads.retain(|read| read.node != Some(2));
-        assert_eq!(story::run(check, &history).len(), 2);
+        assert_eq!(fixtures::run(check, &history).len(), 2);
     }
 }

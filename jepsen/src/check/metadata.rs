@@ -1,68 +1,72 @@
-//! Metadata: what was acknowledged about topics stands on every node at the end.
+//! Metadata: every acknowledged topic change is in effect on every node at the end.
 //!
-//! | anomaly | |
+//! | anomaly | meaning |
 //! |---|---|
-//! | `topic-lost` | created, acknowledged, never deleted, and not listed at the end |
-//! | `topic-resurrected` | the deletion was acknowledged, and the topic is listed at the end, or by a node that had listed without it after that |
-//! | `topic-from-nowhere` | listed, and created by nobody, or by one who was surely refused |
-//! | `topic-altered-back` | at the end the retention is none that the acknowledged changes allow |
-//! | `topic-moved-back` | at the end the replicas of a partition are not where the last acknowledged move has put them |
-//! | `created-twice` | two creations of one topic were acknowledged without a deletion between them |
-//! | `metadata-differs` | two nodes list different topics at the end, or one does not answer |
+//! | `topic-lost` | its creation was acknowledged and it was never deleted, but it is not in the final listing |
+//! | `topic-resurrected` | its deletion was acknowledged, but it is in the final listing, or reappears on a node |
+//! | `topic-from-nowhere` | it is listed, but was never created, or its creation definitely failed |
+//! | `topic-altered-back` | its final retention contradicts the acknowledged changes |
+//! | `topic-moved-back` | its final replicas contradict the last acknowledged move |
+//! | `created-twice` | two creations were acknowledged with no deletion between them |
+//! | `metadata-differs` | the final listings of two nodes differ, or a node does not respond |
 //!
-//! While faults go on a node may list what it knows, which may be old: only the closing listings
-//! are held against the acknowledgements. But no node may forget a deletion that it had listed.
+//! During faults a node may return a stale listing, so only final listings are compared with the acknowledgements.
+//! However, once a node has applied a deletion it must never list that topic again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Anomaly;
 use crate::history::{Change, ChangeKind, Fault, History, Listing, Outcome, TopicHistory};
 
-/// The fault that may have a node emptied; its detail begins with what it was.
+/// The fault that can drain a node. Its detail starts with the kind of change.
 const MEMBERSHIP: &str = "membership";
 
 pub(super) fn check(history: &History) -> Vec<Anomaly> {
     if history.topics.is_empty() && history.listings.is_empty() {
         return Vec::new();
     }
-    let closing: Vec<&Listing> = history.listings.iter().filter(|listing| listing.last).collect();
-    let mut found = differences(history, &closing);
+    let final_reads: Vec<&Listing> = history.listings.iter().filter(|listing| listing.last).collect();
+    let mut found = differences(history, &final_reads);
     for (name, topic) in &history.topics {
         found.extend(created_twice(name, topic));
         let expected = Expected::of(topic);
-        // One listing stands for all; where they differ, that is told already.
-        if let Some(listing) = closing.first() {
+        // One listing is enough: differences between listings are reported above.
+        if let Some(listing) = final_reads.first() {
             found.extend(expected.compare(name, listing));
             found.extend(moved_back(history, name, topic, listing));
         }
     }
-    found.extend(from_nowhere(history));
+    found.extend(never_created(history));
     found.extend(resurrected(history));
     found
 }
 
-/// What may be so at the end.
+/// The allowed final states of a topic.
 struct Expected {
-    may_stand: bool,
-    may_be_gone: bool,
-    /// Values that the retention may have; empty: nothing is known of it.
+    may_exist: bool,
+    may_be_absent: bool,
+    /// Allowed retention values; empty if unknown.
     retention_ms: BTreeSet<u64>,
 }
 
 impl Expected {
-    /// The changes of a topic are made by one process, one after the other.
+    /// Relies on one process making all changes to a topic sequentially.
     fn of(topic: &TopicHistory) -> Self {
-        let mut expected = Self { may_stand: false, may_be_gone: true, retention_ms: BTreeSet::new() };
+        let mut expected = Self { may_exist: false, may_be_absent: true, retention_ms: BTreeSet::new() };
         for change in &topic.changes {
             match (change.kind, change.outcome) {
-                // Where its replicas are says nothing about the topic.
+                // A move affects neither existence nor retention.
                 (_, Outcome::Fail) | (ChangeKind::Move { .. }, _) => {}
-                (ChangeKind::Create, Outcome::Ok { .. }) => (expected.may_stand, expected.may_be_gone) = (true, false),
-                (ChangeKind::Create, Outcome::Unknown) => expected.may_stand = true,
-                (ChangeKind::Delete, Outcome::Ok { .. }) => (expected.may_stand, expected.may_be_gone) = (false, true),
-                (ChangeKind::Delete, Outcome::Unknown) => expected.may_be_gone = true,
+                (ChangeKind::Create, Outcome::Ok { .. }) => {
+                    (expected.may_exist, expected.may_be_absent) = (true, false)
+                }
+                (ChangeKind::Create, Outcome::Unknown) => expected.may_exist = true,
+                (ChangeKind::Delete, Outcome::Ok { .. }) => {
+                    (expected.may_exist, expected.may_be_absent) = (false, true)
+                }
+                (ChangeKind::Delete, Outcome::Unknown) => expected.may_be_absent = true,
                 (ChangeKind::Alter(to), Outcome::Ok { .. }) => {
-                    // An unknown one before it may have been on its way still.
+                    // An earlier change with an unknown outcome may still have been in flight.
                     let late: Vec<u64> = topic
                         .changes
                         .iter()
@@ -75,7 +79,7 @@ impl Expected {
                     expected.retention_ms = late.into_iter().chain([to]).collect();
                 }
                 (ChangeKind::Alter(to), Outcome::Unknown) => {
-                    // Before the first acknowledged one nothing is known of the retention.
+                    // The retention is unknown until the first acknowledged change.
                     if !expected.retention_ms.is_empty() {
                         expected.retention_ms.insert(to);
                     }
@@ -88,16 +92,17 @@ impl Expected {
     fn compare(&self, name: &str, listing: &Listing) -> Option<Anomaly> {
         let node = listing.node.map_or(String::new(), |node| format!(" by node {node}"));
         let (kind, detail) = match listing.topics.get(name) {
-            None if !self.may_be_gone => {
-                ("topic-lost", format!("topic {name} was created and not deleted, and is not listed{node} at the end"))
-            }
-            Some(_) if !self.may_stand => {
-                ("topic-resurrected", format!("topic {name} was deleted, and is listed{node} at the end"))
+            None if !self.may_be_absent => (
+                "topic-lost",
+                format!("topic {name} was created and never deleted, but is not listed{node} at the end"),
+            ),
+            Some(_) if !self.may_exist => {
+                ("topic-resurrected", format!("topic {name} was deleted, but is listed{node} at the end"))
             }
             Some(retention_ms) if !self.retention_ms.is_empty() && !self.retention_ms.contains(retention_ms) => (
                 "topic-altered-back",
                 format!(
-                    "topic {name} has the retention {retention_ms} ms at the end; allowed: {:?}",
+                    "topic {name} ends with a retention of {retention_ms} ms, expected one of {:?}",
                     self.retention_ms
                 ),
             ),
@@ -107,8 +112,8 @@ impl Expected {
     }
 }
 
-/// Whether the replicas of a topic are where the last acknowledged move has put them. Another one whose outcome is
-/// unknown may have taken place at any time, and a node that was emptied meanwhile has given its replicas to others.
+/// Checks a topic's replicas against the last acknowledged move. A move with an unknown outcome may have happened at
+/// any time, and draining a node also moves its replicas.
 fn moved_back(history: &History, name: &str, topic: &TopicHistory, listing: &Listing) -> Option<Anomaly> {
     let replicas = listing.replicas.get(name)?;
     let is_acked = |change: &&Change| matches!(change.outcome, Outcome::Ok { .. });
@@ -116,7 +121,7 @@ fn moved_back(history: &History, name: &str, topic: &TopicHistory, listing: &Lis
     let last = moves.clone().rfind(is_acked)?;
     let ChangeKind::Move { from, to } = last.kind else { return None };
     let is_later = |fault: &Fault| fault.ended.is_none_or(|ended| ended >= last.invoked);
-    if history.faults.iter().any(|fault| empties(fault) && is_later(fault)) {
+    if history.faults.iter().any(|fault| drains_node(fault) && is_later(fault)) {
         return None;
     }
     let unknown = moves.filter(|change| change.outcome == Outcome::Unknown);
@@ -127,45 +132,45 @@ fn moved_back(history: &History, name: &str, topic: &TopicHistory, listing: &Lis
             may_have |= also_to == from;
         }
     }
-    let story = match (replicas.contains(&to), replicas.contains(&from)) {
+    let description = match (replicas.contains(&to), replicas.contains(&from)) {
         (false, _) if !may_lack => format!("none is on node {to}"),
         (_, true) if !may_have => format!("one is on node {from}"),
         _ => return None,
     };
-    let node = listing.node.map_or(String::new(), |node| format!(", as node {node} lists them"));
+    let node = listing.node.map_or(String::new(), |node| format!(", as listed by node {node}"));
     let detail = format!(
-        "a move of {name} from node {from} to node {to} was acknowledged, and of its replicas {story} at the end: \
+        "a move of {name} from node {from} to node {to} was acknowledged, but of its final replicas {description}: \
          {replicas:?}{node}"
     );
     Some(Anomaly { node: listing.node, ..Anomaly::new("topic-moved-back", name, detail) })
 }
 
-/// Whether a change of members had a node emptied, or may have.
-fn empties(fault: &Fault) -> bool {
+/// Whether a membership change drained a node, or may have.
+fn drains_node(fault: &Fault) -> bool {
     fault.f == MEMBERSHIP && fault.detail.as_deref().is_none_or(|detail| detail.starts_with("leave"))
 }
 
 fn created_twice(name: &str, topic: &TopicHistory) -> Option<Anomaly> {
-    let mut stands = false;
+    let mut exists = false;
     for change in &topic.changes {
         match (change.kind, change.outcome) {
-            (ChangeKind::Create, Outcome::Ok { .. }) if stands => {
+            (ChangeKind::Create, Outcome::Ok { .. }) if exists => {
                 let detail = format!("two creations of topic {name} were acknowledged, with no deletion between them");
                 return Some(Anomaly::new("created-twice", name, detail));
             }
-            (ChangeKind::Create, Outcome::Ok { .. }) => stands = true,
-            (ChangeKind::Delete, Outcome::Ok { .. } | Outcome::Unknown) => stands = false,
+            (ChangeKind::Create, Outcome::Ok { .. }) => exists = true,
+            (ChangeKind::Delete, Outcome::Ok { .. } | Outcome::Unknown) => exists = false,
             _ => {}
         }
     }
     None
 }
 
-fn differences(history: &History, closing: &[&Listing]) -> Vec<Anomaly> {
+fn differences(history: &History, final_reads: &[&Listing]) -> Vec<Anomaly> {
     let mut found = Vec::new();
     for node in history.nodes.iter().filter(|node| !history.left.contains(node)) {
-        let of_node = closing.iter().find(|listing| listing.node == Some(*node));
-        let detail = match (of_node, closing.first()) {
+        let of_node = final_reads.iter().find(|listing| listing.node == Some(*node));
+        let detail = match (of_node, final_reads.first()) {
             (None, _) => format!("node {node} did not list its topics at the end"),
             (Some(listing), Some(first))
                 if (&listing.topics, &listing.replicas) != (&first.topics, &first.replicas) =>
@@ -177,7 +182,7 @@ fn differences(history: &History, closing: &[&Listing]) -> Vec<Anomaly> {
                 let names = first.topics.keys().chain(listing.topics.keys());
                 let name = names.chain(listing.replicas.keys()).find(differs).map_or("", String::as_str);
                 let other = first.node.unwrap_or_default();
-                format!("nodes {other} and {node} list different topics at the end, {name} for one")
+                format!("nodes {other} and {node} list different topics at the end, for example {name}")
             }
             _ => continue,
         };
@@ -186,7 +191,7 @@ fn differences(history: &History, closing: &[&Listing]) -> Vec<Anomaly> {
     found
 }
 
-fn from_nowhere(history: &History) -> Vec<Anomaly> {
+fn never_created(history: &History) -> Vec<Anomaly> {
     let may_exist = |name: &str| {
         let created = |change: &Change| change.kind == ChangeKind::Create && change.outcome != Outcome::Fail;
         history.topics.get(name).is_some_and(|topic| topic.changes.iter().any(created))
@@ -197,17 +202,17 @@ fn from_nowhere(history: &History) -> Vec<Anomaly> {
             listed.entry(name).or_insert(listing);
         }
     }
-    let strange = listed.into_iter().filter(|(name, _)| !may_exist(name));
-    let tell = |(name, listing): (&str, &Listing)| {
-        let detail = format!("topic {name} is listed at {} ns, and nobody has created it", listing.time);
+    let unknown = listed.into_iter().filter(|(name, _)| !may_exist(name));
+    let to_anomaly = |(name, listing): (&str, &Listing)| {
+        let detail = format!("topic {name} is listed at {} ns but was never created", listing.time);
         Anomaly { node: listing.node, ..Anomaly::new("topic-from-nowhere", name, detail) }
     };
-    strange.map(tell).collect()
+    unknown.map(to_anomaly).collect()
 }
 
-/// Topics that a node lists again after it had listed without them, their deletion acknowledged.
+/// Finds deleted topics that disappeared from a node's listing and later reappeared.
 fn resurrected(history: &History) -> Vec<Anomaly> {
-    // By name: when the deletion was acknowledged.
+    // When each topic's deletion was acknowledged.
     let mut deleted: Vec<(u64, &str)> = Vec::new();
     for (name, topic) in &history.topics {
         let last = topic.changes.iter().rfind(|change| change.outcome != Outcome::Fail);
@@ -223,8 +228,7 @@ fn resurrected(history: &History) -> Vec<Anomaly> {
         let mut gone: BTreeSet<&str> = BTreeSet::new();
         for listing in history.listings.iter().filter(|listing| listing.node == Some(*node) && !listing.last) {
             for name in listing.topics.keys().filter(|name| gone.contains(name.as_str())) {
-                let detail =
-                    format!("node {node} lists topic {name} again, which was deleted and which it had dropped");
+                let detail = format!("node {node} lists deleted topic {name} again after it had dropped it");
                 found.push(Anomaly::new("topic-resurrected", name, detail).on(*node));
             }
             let dropped =
@@ -261,7 +265,7 @@ mod tests {
         Listing { process: node, node: Some(node), last, invoked, time: invoked + 1, topics, replicas }
     }
 
-    /// Topic `t` with its changes; both nodes list `topics` at the end, node 1 lists `earlier` before.
+    /// Checks topic `t` with these changes. Node 1 first lists `earlier`, and both nodes finally list `topics`.
     fn kinds(list: &[(ChangeKind, Outcome)], topics: &[(&str, u64)], earlier: &[&[(&str, u64)]]) -> Vec<&'static str> {
         let mut history = History { nodes: vec![1, 2], ..History::default() };
         history.topics.insert("t".into(), changes(list));
@@ -275,7 +279,7 @@ mod tests {
     use ChangeKind::{Alter, Create, Delete, Move};
 
     #[test]
-    fn what_was_acknowledged_stands() {
+    fn acknowledged_creates_and_deletes_must_persist() {
         assert_eq!(kinds(&[(Create, OK)], &[("t", 7)], &[]), [""; 0]);
         assert_eq!(kinds(&[(Create, OK)], &[], &[]), ["topic-lost"]);
         assert_eq!(kinds(&[(Create, OK), (Delete, OK)], &[], &[]), [""; 0]);
@@ -284,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_may_be_so_or_not() {
+    fn unknown_outcome_allows_either_state() {
         for listed in [&[][..], &[("t", 7)]] {
             assert_eq!(kinds(&[(Create, Outcome::Unknown)], listed, &[]), [""; 0]);
             assert_eq!(kinds(&[(Create, OK), (Delete, Outcome::Unknown)], listed, &[]), [""; 0]);
@@ -292,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn an_alteration_stands() {
+    fn acknowledged_alter_must_persist() {
         let altered = [(Create, OK), (Alter(8), OK), (Alter(9), OK)];
         assert_eq!(kinds(&altered, &[("t", 9)], &[]), [""; 0]);
         assert_eq!(kinds(&altered, &[("t", 8)], &[]), ["topic-altered-back"]);
@@ -304,7 +308,7 @@ mod tests {
 
     const TO_4: ChangeKind = Move { from: 1, to: 4 };
 
-    /// Topic `t` with its moves, the nodes of its replicas at the end, and a change of members from 35 ns on.
+    /// Checks topic `t` with these moves, its final replicas on `nodes`, and an optional membership change at 35 ns.
     fn moved(list: &[(ChangeKind, Outcome)], nodes: &[u64], members: Option<&str>) -> Vec<&'static str> {
         let mut history = History { nodes: vec![1, 2], ..History::default() };
         let created = [&[(Create, OK)][..], list].concat();
@@ -325,10 +329,10 @@ mod tests {
     }
 
     #[test]
-    fn a_move_stands() {
+    fn acknowledged_move_must_persist() {
         assert_eq!(moved(&[(TO_4, OK)], &[2, 3, 4], None), [""; 0]);
         assert_eq!(moved(&[(TO_4, OK)], &[1, 2, 3], None), ["topic-moved-back"]);
-        assert_eq!(moved(&[(TO_4, OK)], &[1, 2, 4], None), ["topic-moved-back"], "another one went");
+        assert_eq!(moved(&[(TO_4, OK)], &[1, 2, 4], None), ["topic-moved-back"], "the wrong replica moved");
         let back = (Move { from: 4, to: 1 }, OK);
         assert_eq!(moved(&[(TO_4, OK), back], &[1, 2, 3], None), [""; 0]);
         assert_eq!(moved(&[(TO_4, OK), back], &[2, 3, 4], None), ["topic-moved-back"]);
@@ -337,17 +341,17 @@ mod tests {
     }
 
     #[test]
-    fn what_may_have_moved_on_is_no_move_back() {
+    fn later_unknown_moves_and_drains_excuse_a_different_placement() {
         let on = (Move { from: 4, to: 5 }, Outcome::Unknown);
         assert_eq!(moved(&[(TO_4, OK), on], &[2, 3, 5], None), [""; 0]);
-        assert_eq!(moved(&[(TO_4, OK), on], &[1, 2, 3], None), ["topic-moved-back"], "nobody went back to node 1");
-        // Of the changes above the move was made at 10 ns.
-        assert_eq!(moved(&[(TO_4, OK)], &[1, 2, 3], Some("leave-kill: node 4 is to leave")), [""; 0]);
+        assert_eq!(moved(&[(TO_4, OK), on], &[1, 2, 3], None), ["topic-moved-back"], "no move targeted node 1");
+        // The move happens at 10 ns, before the membership change.
+        assert_eq!(moved(&[(TO_4, OK)], &[1, 2, 3], Some("leave-kill: draining node 4")), [""; 0]);
         assert_eq!(moved(&[(TO_4, OK)], &[1, 2, 3], Some("move-kill: t/0")), ["topic-moved-back"]);
     }
 
     #[test]
-    fn nodes_agree_where_replicas_are() {
+    fn nodes_must_agree_on_replicas() {
         let mut history = History { nodes: vec![1, 2], ..History::default() };
         history.topics.insert("t".into(), changes(&[(Create, OK)]));
         for (node, replicas) in [(1, [1, 2, 3]), (2, [2, 3, 4])] {
@@ -357,24 +361,24 @@ mod tests {
         }
         let found = check(&history);
         assert_eq!((found[0].kind, found.len()), ("metadata-differs", 1));
-        assert!(found[0].detail.contains("t for one"), "{}", found[0].detail);
+        assert!(found[0].detail.contains("for example t"), "{}", found[0].detail);
     }
 
     #[test]
-    fn a_name_is_created_once() {
+    fn topic_cannot_be_created_twice() {
         assert_eq!(kinds(&[(Create, OK), (Create, OK)], &[("t", 7)], &[]), ["created-twice"]);
         assert_eq!(kinds(&[(Create, OK), (Delete, OK), (Create, OK)], &[("t", 7)], &[]), [""; 0]);
     }
 
     #[test]
-    fn a_node_does_not_forget_a_deletion() {
+    fn deleted_topic_must_not_reappear_on_a_node() {
         let gone = [(Create, OK), (Delete, OK)];
-        assert_eq!(kinds(&gone, &[], &[&[("t", 7)], &[]]), [""; 0], "an old listing");
+        assert_eq!(kinds(&gone, &[], &[&[("t", 7)], &[]]), [""; 0], "a stale listing");
         assert_eq!(kinds(&gone, &[], &[&[], &[("t", 7)]]), ["topic-resurrected"]);
     }
 
     #[test]
-    fn nodes_agree_and_answer() {
+    fn every_member_must_return_the_same_final_listing() {
         let mut history = History { nodes: vec![1, 2], ..History::default() };
         history.topics.insert("t".into(), changes(&[(Create, Outcome::Unknown)]));
         history.listings.extend([listing(1, true, 1_000, &[("t", 7)]), listing(2, true, 1_000, &[])]);

@@ -1,16 +1,15 @@
-//! The order of a key's values, from all polls and all sends proven committed; gaps removed.
+//! The order of a key's values, built from all reads and acknowledged appends, with offset gaps removed.
 //!
-//! Sorted lists, 24 bytes an entry: histories have millions of them.
+//! Uses sorted lists at 24 bytes per entry, because histories have millions of entries.
 
 use crate::history::KeyHistory;
 
-/// Which values stand where.
+/// Maps offsets to values.
 #[derive(Debug, Default)]
 pub(super) struct Order {
-    /// Offsets with values, sorted, each pair once: one value an offset, unless replicas or
-    /// answers disagree.
+    /// Sorted, distinct pairs of offset and value. An offset has several values only if replicas or responses disagree.
     pub(super) entries: Vec<(u64, u64)>,
-    /// The offsets that hold something, sorted: the place in this list is the rank.
+    /// The occupied offsets, sorted. An offset's index in this list is its rank.
     offsets: Vec<u64>,
 }
 
@@ -20,7 +19,7 @@ impl Order {
         let mut entries: Vec<(u64, u64)> = history.appends.iter().filter_map(acked).collect();
         entries.sort_unstable();
         entries.dedup();
-        // Nearly everything that is read has been acknowledged; the rest comes in between.
+        // Nearly every value read was also acknowledged. Collect the others and merge them in.
         let mut more = Vec::new();
         for read in &history.reads {
             let mut hint = 0;
@@ -30,7 +29,7 @@ impl Order {
                     Some(index) => hint = index + 1,
                     None => more.push((offset, value)),
                 }
-                // What readers repeat is kept once.
+                // Merge periodically, so that values read many times are stored once.
                 if more.len() > entries.len().max(1 << 16) {
                     merge(&mut entries, &mut more);
                     hint = 0;
@@ -43,7 +42,7 @@ impl Order {
         Self { entries, offsets }
     }
 
-    /// Position of an offset once the gaps are removed, from 0; `hint` is where it may be.
+    /// The zero-based position of an offset with gaps removed. `hint` is the likely result.
     pub(super) fn rank(&self, offset: u64, hint: usize) -> Option<usize> {
         find(&self.offsets, hint, &offset)
     }
@@ -59,14 +58,14 @@ impl Order {
     }
 
     /// Values with their offsets, sorted.
-    pub(super) fn places(&self) -> Vec<(u64, u64)> {
-        let mut places: Vec<_> = self.entries.iter().map(|(offset, value)| (*value, *offset)).collect();
-        places.sort_unstable();
-        places
+    pub(super) fn value_offsets(&self) -> Vec<(u64, u64)> {
+        let mut value_offsets: Vec<_> = self.entries.iter().map(|(offset, value)| (*value, *offset)).collect();
+        value_offsets.sort_unstable();
+        value_offsets
     }
 }
 
-/// The index of `wanted` in a sorted list; looked for at `hint` first.
+/// The index of `wanted` in a sorted list. Tries `hint` first.
 fn find<T: Ord>(list: &[T], hint: usize, wanted: &T) -> Option<usize> {
     if list.get(hint) == Some(wanted) {
         return Some(hint);
@@ -89,13 +88,13 @@ fn merge(entries: &mut Vec<(u64, u64)>, more: &mut Vec<(u64, u64)>) {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story, *};
+    use super::{super::fixtures, *};
 
     #[test]
-    fn reads_and_acknowledgements_make_one_order_without_gaps() {
+    fn reads_and_acknowledgements_merge_into_one_order() {
         let history = KeyHistory {
-            appends: vec![story::acked(11, 0, 0, 1), story::acked(13, 7, 0, 1)],
-            reads: vec![story::poll(1, &[(0, 11), (3, 12)]), story::poll(1, &[(3, 12), (7, 13), (7, 14)])],
+            appends: vec![fixtures::acked(11, 0, 0, 1), fixtures::acked(13, 7, 0, 1)],
+            reads: vec![fixtures::poll(1, &[(0, 11), (3, 12)]), fixtures::poll(1, &[(3, 12), (7, 13), (7, 14)])],
             ..KeyHistory::default()
         };
         let order = Order::of(&history);

@@ -1,28 +1,27 @@
-//! Queues: one job, one result.
+//! Queues: every job has exactly one result.
 //!
-//! | anomaly | |
+//! | anomaly | meaning |
 //! |---|---|
-//! | `no-result` | a job that stands in the log, or was acknowledged, has no result after the drain |
-//! | `two-results` | a job has two of them |
-//! | `result-without-job` | a result answers no job of its partition |
-//! | `redelivered` | an acknowledged job was handed out again: with a later attempt than the one whose acknowledgement was confirmed |
-//! | `lease-twice` | two workers were told of the same attempt of a job: a lease without a fence |
+//! | `no-result` | a stored or acknowledged job has no result at the end |
+//! | `two-results` | a job has two results |
+//! | `result-without-job` | a result belongs to no job of its partition |
+//! | `redelivered` | a job was leased with a later attempt than the one whose ack was confirmed |
+//! | `lease-twice` | two workers received the same attempt of a job, so the lease was not fenced |
 //!
-//! That a lost result is a `lost-write` on the results topic, and replicas that differ a
-//! `lost-on-node`, the other checkers tell.
+//! Other checkers report a lost result as `lost-write` on the results topic, and differing replicas as `lost-on-node`.
 
 use std::collections::{HashMap, HashSet};
 
 use super::{Anomaly, Key, order::Order};
 use crate::history::{History, KeyHistory, Take};
 
-/// The jobs whose results are written to the key `results`, as the bus itself names them.
+/// The jobs key for the key `results`, following the broker's naming convention.
 pub(super) fn jobs_of(results: &str) -> Option<String> {
     let (topic, partition) = results.rsplit_once('/')?;
     Some(format!("{}.jobs/{partition}", topic.strip_suffix(".results")?))
 }
 
-/// The results of the jobs of a key.
+/// The results key for the key `jobs`.
 fn results_of(jobs: &str) -> Option<String> {
     let (topic, partition) = jobs.rsplit_once('/')?;
     Some(format!("{}.results/{partition}", topic.strip_suffix(".jobs")?))
@@ -44,13 +43,13 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
 }
 
 fn one_result(jobs: &Key<'_>, results: &Key<'_>) -> Vec<Anomaly> {
-    let places = results.order.places();
+    let value_offsets = results.order.value_offsets();
     let mut found = Vec::new();
     let mut known: HashSet<u64> = HashSet::with_capacity(jobs.order.entries.len());
     for (offset, value) in jobs.order.entries.iter().filter(|(_, value)| known.insert(*value)) {
-        let from = places.partition_point(|(known, _)| known < value);
-        let of_job = places[from..].iter().take_while(|(known, _)| known == value).collect::<Vec<_>>();
-        // A result that was read once and is not in the closing read is a lost write and told as that.
+        let from = value_offsets.partition_point(|(known, _)| known < value);
+        let of_job = value_offsets[from..].iter().take_while(|(known, _)| known == value).collect::<Vec<_>>();
+        // A result that was read once but is missing from the final read is reported as `lost-write`.
         let detail = match of_job.as_slice() {
             [] => format!("job {value} of {} at offset {offset} has no result in {}", jobs.name, results.name),
             [_] => continue,
@@ -60,12 +59,13 @@ fn one_result(jobs: &Key<'_>, results: &Key<'_>) -> Vec<Anomaly> {
             ),
         };
         let kind = if of_job.is_empty() { "no-result" } else { "two-results" };
-        if !jobs.is_excused(*offset) {
+        if !jobs.is_exempt(*offset) {
             found.push(Anomaly::new(kind, jobs.name, detail).at(*value, *offset));
         }
     }
-    for (value, offset) in places.iter().filter(|(value, _)| !known.contains(value)) {
-        let detail = format!("the result at offset {offset} of {} answers job {value}, which is none", results.name);
+    for (value, offset) in value_offsets.iter().filter(|(value, _)| !known.contains(value)) {
+        let detail =
+            format!("the result at offset {offset} of {} belongs to job {value}, which does not exist", results.name);
         found.push(Anomaly::new("result-without-job", results.name, detail).at(*value, *offset));
     }
     found
@@ -73,7 +73,7 @@ fn one_result(jobs: &Key<'_>, results: &Key<'_>) -> Vec<Anomaly> {
 
 fn leases(name: &str, jobs: &KeyHistory) -> Vec<Anomaly> {
     let mut found = Vec::new();
-    // The attempt of each job whose acknowledgement was confirmed first.
+    // For each job, the lowest attempt whose ack was confirmed.
     let mut acked: HashMap<u64, (u64, u64)> = HashMap::new();
     for ack in &jobs.acks {
         if let Some(time) = ack.confirmed {
@@ -84,27 +84,27 @@ fn leases(name: &str, jobs: &KeyHistory) -> Vec<Anomaly> {
     let mut taken: HashMap<(u64, u64), Take> = HashMap::with_capacity(jobs.takes.len());
     for take in &jobs.takes {
         let Take { process, offset, attempt, .. } = *take;
-        let tell = |kind, detail| {
+        let to_anomaly = |kind, detail| {
             let anomaly = Anomaly::new(kind, name, detail);
             Anomaly { value: take.value, offset: Some(offset), ..anomaly }
         };
-        // A lower attempt may have been on its way to its worker for long.
+        // A lower attempt may reach its worker late.
         if let Some((settled, time)) = acked.get(&offset)
             && attempt > *settled
         {
             let detail = format!(
-                "the job at offset {offset} of {name} was handed to process {process} as attempt {attempt}; attempt \
-                 {settled} had been acknowledged, confirmed at {time} ns"
+                "the job at offset {offset} of {name} was leased to process {process} as attempt {attempt}, but \
+                 the ack of attempt {settled} was confirmed at {time} ns"
             );
-            found.push(tell("redelivered", detail));
+            found.push(to_anomaly("redelivered", detail));
         }
         if let Some(other) = taken.insert((offset, attempt), *take) {
             let detail = format!(
-                "attempt {attempt} of the job at offset {offset} of {name} was handed to process {} and to process \
-                 {process}",
+                "attempt {attempt} of the job at offset {offset} of {name} was leased to both process {} and \
+                 process {process}",
                 other.process
             );
-            found.push(tell("lease-twice", detail));
+            found.push(to_anomaly("lease-twice", detail));
         }
     }
     found
@@ -112,7 +112,7 @@ fn leases(name: &str, jobs: &KeyHistory) -> Vec<Anomaly> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story, *};
+    use super::{super::fixtures, *};
     use crate::history::{Ack, Append, Outcome};
 
     fn take(process: u64, offset: u64, attempt: u64) -> Take {
@@ -123,24 +123,24 @@ mod tests {
         Ack { process: 1, offset, attempt, confirmed }
     }
 
-    /// Two jobs; one was done at the first, the other at the second attempt.
+    /// Two jobs, completed on the first and on the second attempt.
     fn good() -> History {
         let mut history = History { nodes: vec![1, 2], ..History::default() };
         let values = [(0, 11), (1, 12)];
         let jobs = KeyHistory {
-            appends: vec![story::acked(11, 0, 0, 1), story::acked(12, 1, 0, 1)],
-            reads: vec![story::drain(1, &values), story::drain(2, &values)],
+            appends: vec![fixtures::acked(11, 0, 0, 1), fixtures::acked(12, 1, 0, 1)],
+            reads: vec![fixtures::drain(1, &values), fixtures::drain(2, &values)],
             takes: vec![take(1, 0, 1), take(2, 1, 1), take(3, 1, 2)],
             acks: vec![ack(0, 1, Some(50)), ack(1, 2, Some(90))],
             ..KeyHistory::default()
         };
         let results = KeyHistory {
             appends: vec![
-                story::acked(11, 0, 40, 45),
-                story::append(12, 60, Outcome::Unknown),
-                Append { process: 3, ..story::acked(12, 1, 70, 80) },
+                fixtures::acked(11, 0, 40, 45),
+                fixtures::append(12, 60, Outcome::Unknown),
+                Append { process: 3, ..fixtures::acked(12, 1, 70, 80) },
             ],
-            reads: vec![story::drain(1, &values), story::drain(2, &values)],
+            reads: vec![fixtures::drain(1, &values), fixtures::drain(2, &values)],
             ..KeyHistory::default()
         };
         history.keys.insert("q.jobs/0".into(), jobs);
@@ -156,7 +156,7 @@ mod tests {
 
     fn read_results(history: &mut History, values: &[(u64, u64)]) {
         let results = history.keys.get_mut("q.results/0").unwrap();
-        results.reads = vec![story::drain(1, values), story::drain(2, values)];
+        results.reads = vec![fixtures::drain(1, values), fixtures::drain(2, values)];
         results.appends.retain(|append| append.value == 11);
     }
 
@@ -174,14 +174,14 @@ mod tests {
     }
 
     #[test]
-    fn a_job_has_one_result() {
+    fn job_must_have_exactly_one_result() {
         assert_eq!(kinds(|history| read_results(history, &[(0, 11)])), ["no-result"]);
         assert_eq!(kinds(|history| read_results(history, &[(0, 11), (1, 12), (2, 12)])), ["two-results"]);
         assert_eq!(kinds(|history| read_results(history, &[(0, 11), (1, 12), (2, 99)])), ["result-without-job"]);
     }
 
     #[test]
-    fn a_job_that_is_acknowledged_is_not_handed_out_again() {
+    fn acknowledged_job_must_not_be_redelivered() {
         let jobs = |history: &mut History, take| history.keys.get_mut("q.jobs/0").unwrap().takes.push(take);
         assert_eq!(kinds(|history| jobs(history, take(4, 0, 2))), ["redelivered"]);
         let unconfirmed = |history: &mut History| {
@@ -189,17 +189,17 @@ mod tests {
             key.acks[0].confirmed = None;
             key.takes.push(take(4, 0, 2));
         };
-        assert_eq!(kinds(unconfirmed), [""; 0], "an acknowledgement without an answer may not have taken effect");
+        assert_eq!(kinds(unconfirmed), [""; 0], "an unconfirmed ack may not have taken effect");
     }
 
     #[test]
-    fn an_attempt_has_one_worker() {
+    fn attempt_must_be_leased_to_only_one_worker() {
         let twice = |history: &mut History| history.keys.get_mut("q.jobs/0").unwrap().takes.push(take(4, 1, 2));
         assert_eq!(kinds(twice), ["lease-twice"]);
     }
 
     #[test]
-    fn jobs_and_results_find_each_other() {
+    fn jobs_and_results_keys_map_to_each_other() {
         assert_eq!(jobs_of("a.b.results/3").as_deref(), Some("a.b.jobs/3"));
         assert_eq!(results_of("a.b.jobs/3").as_deref(), Some("a.b.results/3"));
         assert_eq!((jobs_of("t/0"), results_of("t/0")), (None, None));

@@ -1,26 +1,26 @@
-//! read-error: a reader was told something that the faults injected do not explain. That nobody
-//! answered is no anomaly; a gap, bytes that are not what they should be, or a vanished range is one.
+//! read-error: a read failed with an error that the injected faults do not explain. A timeout is not an anomaly, but a
+//! gap, bad data or a vanished range is.
 //!
-//! | told | while files are being damaged | in the closing read | record bad on all replicas |
+//! | error | while files are corrupted | in the final read | record corrupted on all replicas |
 //! |---|---|---|---|
-//! | `DAMAGED` | allowed: it is what a reader must be told until the repair | an anomaly | expected |
-//! | `OFFSET_GAP`, `BAD_DATA`, `OFFSET_OUT_OF_RANGE` | an anomaly | an anomaly | an anomaly |
+//! | `DAMAGED` | allowed until the repair | anomaly | expected |
+//! | `OFFSET_GAP`, `BAD_DATA`, `OFFSET_OUT_OF_RANGE` | anomaly | anomaly | anomaly |
 //!
-//! no-read-error: a record was made bad on all replicas, and nobody was told.
+//! no-read-error: a record was corrupted on all replicas, but no reader got an error.
 
 use std::ops::RangeInclusive;
 
 use super::{Anomaly, Key};
 use crate::history::{Fault, KeyHistory};
 
-/// The codes of errors that no reader may see.
+/// Error codes that a reader must never get.
 const FORBIDDEN: [&str; 3] = ["OFFSET_GAP", "BAD_DATA", "OFFSET_OUT_OF_RANGE"];
-/// The fault that makes the same record bad on every replica of its `keys`.
+/// The fault that corrupts the same record on every replica of its `keys`.
 pub(super) const BAD_RECORD_ALL: &str = "bad-record-all";
-/// Faults that damage what is stored.
+/// Faults that corrupt stored data.
 const DAMAGING: [&str; 3] = ["bit-flip", "file-damage", BAD_RECORD_ALL];
 
-/// The offsets that a `DAMAGED` error names.
+/// Parses the offset range from the message of a `DAMAGED` error.
 pub(crate) fn damaged_offsets(error: &str) -> Option<(u64, u64)> {
     let (_, named) = error.strip_prefix("DAMAGED")?.split_once("offsets ")?;
     let mut words = named.split_whitespace();
@@ -32,13 +32,13 @@ pub(crate) fn damaged_offsets(error: &str) -> Option<(u64, u64)> {
     (first <= last).then_some((first, last))
 }
 
-/// The offsets of `name` that may be missing everywhere: damaged on all replicas, and told.
-pub(super) fn excused(name: &str, key: &KeyHistory, faults: &[Fault]) -> Vec<RangeInclusive<u64>> {
+/// The offsets of `name` that may be missing everywhere, because they were corrupted on all replicas and reported.
+pub(super) fn exempt(name: &str, key: &KeyHistory, faults: &[Fault]) -> Vec<RangeInclusive<u64>> {
     if !is_bad_everywhere(name, faults) {
         return Vec::new();
     }
-    let told = key.failed_reads.iter().filter_map(|read| damaged_offsets(&read.error));
-    told.map(|(first, last)| first..=last).collect()
+    let reported = key.failed_reads.iter().filter_map(|read| damaged_offsets(&read.error));
+    reported.map(|(first, last)| first..=last).collect()
 }
 
 fn is_bad_everywhere(name: &str, faults: &[Fault]) -> bool {
@@ -61,8 +61,8 @@ pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
             found.push(Anomaly { node: read.node, ..Anomaly::new("read-error", key.name, detail) });
         }
     }
-    if everywhere && key.excused.is_empty() {
-        let detail = format!("a record of {} is bad on all replicas, and no reader was told that it is", key.name);
+    if everywhere && key.exempt.is_empty() {
+        let detail = format!("a record of {} is corrupted on all replicas, but no reader got an error", key.name);
         found.push(Anomaly::new("no-read-error", key.name, detail));
     }
     found
@@ -70,7 +70,7 @@ pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story, *};
+    use super::{super::fixtures, *};
     use crate::{
         check::{KEY_CHECKS, order::Order},
         history::{FailedRead, History},
@@ -94,19 +94,19 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_an_anomaly_and_a_time_out_is_none() {
-        let mut history = story::good();
+    fn gap_is_an_anomaly_but_timeout_is_not() {
+        let mut history = fixtures::good();
         let failed = |error: &str| failed(error, false);
         history.failed_reads = vec![failed("TIMED_OUT: fetch"), failed("OFFSET_GAP: expected 4, found 6")];
-        let found = story::run(check, &history);
+        let found = fixtures::run(check, &history);
         assert_eq!(found.len(), 1);
         assert_eq!((found[0].kind, found[0].node), ("read-error", Some(2)));
         assert!(found[0].detail.contains("expected 4, found 6"));
     }
 
     #[test]
-    fn damage_may_be_told_while_files_are_damaged_and_not_after() {
-        let mut history = story::good();
+    fn damaged_error_is_allowed_only_before_the_final_read() {
+        let mut history = fixtures::good();
         history.failed_reads = vec![failed(DAMAGED, false)];
         assert_eq!(kinds(&history, vec![]), ["read-error"]);
         assert_eq!(kinds(&history, vec![fault("bit-flip")]), [""; 0]);
@@ -115,8 +115,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_bad_everywhere_must_be_told_and_is_then_not_lost() {
-        let mut history = story::good();
+    fn corruption_on_all_replicas_must_be_reported_and_is_not_a_lost_write() {
+        let mut history = fixtures::good();
         for read in history.reads.iter_mut().filter(|read| read.last) {
             read.values = [(1, Some(17))].into_iter().collect();
         }
@@ -124,14 +124,14 @@ mod tests {
         assert!(silent.contains(&"lost-write") && silent.contains(&"no-read-error"), "{silent:?}");
         history.failed_reads = vec![failed(DAMAGED, true)];
         assert_eq!(kinds(&history, vec![fault(BAD_RECORD_ALL)]), [""; 0]);
-        // The record next to it is no part of the excuse.
+        // The exemption does not cover the next record.
         history.reads.retain(|read| !read.last);
-        history.reads.extend([story::drain(1, &[]), story::drain(2, &[])]);
+        history.reads.extend([fixtures::drain(1, &[]), fixtures::drain(2, &[])]);
         assert!(kinds(&history, vec![fault(BAD_RECORD_ALL)]).contains(&"lost-write"));
     }
 
     #[test]
-    fn the_offsets_of_an_error_are_read() {
+    fn offsets_are_parsed_from_a_damaged_error() {
         assert_eq!(damaged_offsets("DAMAGED: offsets 4 to 9 of t/0 do not match"), Some((4, 9)));
         for other in ["DAMAGED: t/0", "OFFSET_GAP: offsets 4 to 9", "DAMAGED: offsets 9 to 4", "DAMAGED: offsets x"] {
             assert_eq!(damaged_offsets(other), None, "{other}");

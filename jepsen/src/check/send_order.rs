@@ -1,18 +1,17 @@
-//! send-order: what one producer sent stands out of order. Sequences count, not answers: also a
-//! send whose outcome was unknown must stand, if it does, where its sequence says; so must what
-//! is left of a producer's earlier epoch.
+//! send-order: one producer's writes are stored out of order. The check uses sequence numbers, not responses, so it
+//! also covers writes with an unknown outcome and writes from a producer's earlier epochs.
 
 use super::{Anomaly, Key};
 
 pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
-    // Results are written by whoever holds the lease: there is no order of sending.
+    // Results are written by the current lease owner and have no send order.
     if key.jobs.is_some() {
         return Vec::new();
     }
     let mut sequences: Vec<(u64, u64, u64)> =
         key.appends.iter().map(|append| (append.value, append.producer, append.sequence)).collect();
     sequences.sort_unstable();
-    // By producer, sequence and then offset: of a value that stands twice, each place counts.
+    // Sorted by producer, sequence and offset. A duplicated value is checked at each of its offsets.
     let mut sends: Vec<(u64, u64, u64, u64)> = Vec::with_capacity(key.order.entries.len());
     for (offset, value) in &key.order.entries {
         if let Ok(index) = sequences.binary_search_by_key(value, |known| known.0) {
@@ -38,16 +37,16 @@ pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story, *};
+    use super::{super::fixtures, *};
     use crate::history::{Append, KeyHistory, Outcome};
 
     fn kinds(appends: Vec<Append>, read: &[(u64, u64)]) -> Vec<&'static str> {
-        let history = KeyHistory { appends, reads: vec![story::poll(1, read)], ..KeyHistory::default() };
-        story::run(check, &history).iter().map(|anomaly| anomaly.kind).collect()
+        let history = KeyHistory { appends, reads: vec![fixtures::poll(1, read)], ..KeyHistory::default() };
+        fixtures::run(check, &history).iter().map(|anomaly| anomaly.kind).collect()
     }
 
     fn send(sequence: u64, offset: u64, invoked: u64, time: u64) -> Append {
-        Append { producer: 5, sequence, ..story::acked(10 + sequence, offset, invoked, time) }
+        Append { producer: 5, sequence, ..fixtures::acked(10 + sequence, offset, invoked, time) }
     }
 
     #[test]
@@ -57,12 +56,12 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_sends_of_two_producers_may_stand_in_any_order() {
-        assert_eq!(kinds(vec![story::acked(1, 5, 0, 100), story::acked(2, 4, 50, 90)], &[]), [""; 0]);
+    fn concurrent_sends_of_two_producers_may_be_stored_in_any_order() {
+        assert_eq!(kinds(vec![fixtures::acked(1, 5, 0, 100), fixtures::acked(2, 4, 50, 90)], &[]), [""; 0]);
     }
 
     #[test]
-    fn a_send_of_unknown_outcome_stands_before_the_next_one_or_nowhere() {
+    fn send_with_unknown_outcome_must_be_in_order_or_absent() {
         let unknown = Append { outcome: Outcome::Unknown, ..send(0, 0, 0, 0) };
         let sends = vec![unknown, send(1, 4, 5, 90)];
         assert_eq!(kinds(sends.clone(), &[]), [""; 0]);

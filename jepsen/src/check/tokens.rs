@@ -1,9 +1,9 @@
-//! token-accepted: a token that must open nothing opened something. token-refused: a good one did not.
+//! token-accepted: an invalid token was accepted. token-refused: a valid token was rejected.
 
 use super::Anomaly;
 use crate::history::History;
 
-/// The name of tokens that are good.
+/// The history's label for a valid token.
 const GOOD: &str = "good";
 
 pub(super) fn check(history: &History) -> Vec<Anomaly> {
@@ -12,9 +12,9 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
         .map(|access| {
             let (token, verb, process) = (&access.token, &access.verb, access.process);
             let (kind, did) =
-                if access.accepted { ("token-accepted", "was let in") } else { ("token-refused", "was refused") };
+                if access.accepted { ("token-accepted", "was allowed") } else { ("token-refused", "was not allowed") };
             let detail = format!(
-                "process {process} with a token that is {token} {did} to {verb} {} at {} ns",
+                "process {process} with token \"{token}\" {did} to {verb} {} at {} ns",
                 access.key, access.time
             );
             Anomaly::new(kind, &access.key, detail)
@@ -22,11 +22,11 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
         .collect()
 }
 
-/// Why the tries of a history prove nothing, if so.
-pub(super) fn why_not_counted(history: &History) -> Option<String> {
+/// The reason why the token workload is inconclusive, if it is.
+pub(super) fn inconclusive_reasons(history: &History) -> Option<String> {
     let tried = history.workloads.iter().any(|name| name == "tokens");
     let refused = history.accesses.iter().any(|access| !access.accepted);
-    (tried && !refused).then(|| "no bad token was tried to the end".to_owned())
+    (tried && !refused).then(|| "no request with an invalid token was rejected".to_owned())
 }
 
 #[cfg(test)]
@@ -44,11 +44,11 @@ mod tests {
     }
 
     #[test]
-    fn only_good_tokens_open_anything() {
+    fn only_valid_tokens_may_be_accepted() {
         assert_eq!(kinds("expired", "fail"), [""; 0]);
         assert_eq!(kinds("expired", "ok"), ["token-accepted"]);
         assert_eq!(kinds("good", "ok"), [""; 0]);
         assert_eq!(kinds("good", "fail"), ["token-refused"]);
-        assert_eq!(kinds("expired", "info"), [""; 0], "nobody was asked");
+        assert_eq!(kinds("expired", "info"), [""; 0], "the outcome is unknown");
     }
 }

@@ -1,5 +1,5 @@
-//! unseen: an acknowledged value above everything that was read, although the closing read
-//! goes to the end.
+//! unseen: an acknowledged value lies past every offset that was read, although the final read goes to the end of the
+//! log.
 
 use super::{Anomaly, Key};
 
@@ -10,11 +10,12 @@ pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
         .iter()
         .filter_map(|append| append.acked().map(|(offset, time)| (append.value, offset, time)))
         .filter(|(value, offset, _)| !key.seen.contains(value) && highest.is_none_or(|highest| *offset > highest))
-        .filter(|(_, offset, _)| !key.is_excused(*offset))
+        .filter(|(_, offset, _)| !key.is_exempt(*offset))
         .map(|(value, offset, time)| {
             let end = highest.map_or("nothing".to_owned(), |highest| format!("nothing above offset {highest}"));
             let detail = format!(
-                "value {value} of {} at offset {offset} was acknowledged at {time} ns, and the final read shows {end}",
+                "value {value} of {} at offset {offset} was acknowledged at {time} ns, but the final read \
+                 returned {end}",
                 key.name
             );
             Anomaly::new("unseen", key.name, detail).at(value, offset)
@@ -26,25 +27,25 @@ pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story, *};
+    use super::{super::fixtures, *};
 
     #[test]
-    fn an_acknowledged_tail_that_nobody_reads_is_unseen_and_not_lost() {
-        let mut history = story::good();
+    fn unread_acknowledged_tail_is_unseen_not_lost() {
+        let mut history = fixtures::good();
         history.reads.retain(|read| read.last);
         for read in &mut history.reads {
             read.values = read.values.iter().take(1).collect();
         }
-        let found = story::run(check, &history);
+        let found = fixtures::run(check, &history);
         assert_eq!(found.len(), 1);
         assert_eq!((found[0].kind, found[0].value, found[0].offset), ("unseen", Some(17), Some(1)));
-        assert_eq!(story::run(super::super::lost_write::check, &history), []);
+        assert_eq!(fixtures::run(super::super::lost_write::check, &history), []);
     }
 
     #[test]
     fn without_any_read_every_acknowledged_value_is_unseen() {
-        let mut history = story::good();
+        let mut history = fixtures::good();
         history.reads.clear();
-        assert_eq!(story::run(check, &history).len(), 2);
+        assert_eq!(fixtures::run(check, &history).len(), 2);
     }
 }

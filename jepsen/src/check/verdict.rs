@@ -1,76 +1,76 @@
-//! The verdict on a whole history: anomalies, what the faults were, and whether the run counts.
+//! The verdict on a whole history: its anomalies, its faults, and whether the run counts.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Anomaly, FailoverMs, KEY_CHECKS, Key, MemoryMib, Order, circuit, error_in_roll, failover, group, liveness,
-    memory_growth, metadata, part, promises, queue, tokens,
+    Anomaly, FailoverMs, KEY_CHECKS, Key, MemoryMib, Order, circuit, error_in_roll, failover, fault_target, group,
+    liveness, memory_growth, metadata, queue, queue_rules, tokens,
 };
 use crate::history::{History, Outcome};
 
-/// Anomalies that are told in full, per kind; the rest is counted.
-const TOLD_COUNT_MAX: usize = 50;
+/// Number of anomalies of each kind that are reported in detail. The rest are only counted.
+const DETAILED_COUNT_MAX: usize = 50;
 
-/// How often a fault was injected, and how often it is proven that it struck.
+/// How often a fault was injected, and how often it is proven to have taken effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultCount {
-    /// Which fault, for example `kill`.
+    /// The fault name, for example `kill`.
     pub kind: String,
-    /// Times it was tried.
+    /// Number of injections.
     pub injected: u64,
-    /// Times it struck for sure.
+    /// Number of injections proven to have taken effect.
     pub proven: u64,
-    /// Of those, by the type of the file that was damaged or by the point at which the node ended.
+    /// The proven injections by file type or crash point.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parts: BTreeMap<String, u64>,
 }
 
-/// What a history shows.
+/// The result of checking a history.
 #[derive(Clone, Debug, Serialize)]
 pub struct Verdict {
-    /// No anomaly, and the run counts.
+    /// The run counts and has no anomaly.
     pub valid: bool,
-    /// Why the run proves nothing; empty when it counts.
+    /// Reasons why the run is inconclusive; empty if it counts.
     pub not_counted: Vec<String>,
-    /// Faults that were asked for and that the machine cannot make.
+    /// Requested faults that this machine cannot inject.
     pub not_run: Vec<String>,
     /// Operations invoked.
     pub ops: u64,
-    /// Writes acknowledged: appends, results, changes of topics.
+    /// Acknowledged writes: appends, results and topic changes.
     pub acked: u64,
-    /// Writes refused as surely without effect.
+    /// Writes that definitely failed.
     pub failed: u64,
     /// Writes whose outcome is unknown.
     pub unknown: u64,
     /// Writes acknowledged between the first fault and the heal.
     pub acked_during_faults: u64,
-    /// Writes begun and acknowledged after the heal.
+    /// Writes started and acknowledged after the heal.
     pub acked_after_heal: u64,
-    /// Partitions that went from one member of a consumer group to another.
+    /// Partition reassignments between members of a consumer group.
     pub handovers: u64,
-    /// Reads that were answered.
+    /// Successful reads.
     pub reads: u64,
-    /// Values in them.
+    /// Values returned by those reads.
     pub values_read: u64,
-    /// The faults.
+    /// Counts for each kind of fault.
     pub faults: Vec<FaultCount>,
-    /// Anomalies by kind, all of them.
+    /// The total number of anomalies of each kind.
     pub anomaly_counts: BTreeMap<&'static str, u64>,
     /// The anomalies, at most 50 of each kind.
     pub anomalies: Vec<Anomaly>,
-    /// How long a partition stood still when its leader was struck; absent when no leader was.
+    /// How long partitions stalled after a fault hit their leader; absent if none did.
     pub failover_ms: Option<FailoverMs>,
-    /// What the nodes had in memory; absent when nobody looked.
+    /// Memory use of the nodes; absent if it was not sampled.
     pub memory_mib: Option<MemoryMib>,
-    /// The seed that the history names.
+    /// The seed recorded in the history.
     pub seed: Option<u64>,
-    /// What the clients did.
+    /// The workload names.
     pub workloads: Vec<String>,
     /// Number of nodes.
     pub nodes: usize,
-    /// How long the history is.
+    /// Duration of the history.
     pub seconds: f64,
 }
 
@@ -81,17 +81,17 @@ impl Verdict {
         self.anomaly_counts.values().sum()
     }
 
-    /// The run proves nothing, for this reason.
-    pub(crate) fn does_not_count(&mut self, why: String) {
-        self.not_counted.push(why);
+    /// Marks the run as inconclusive for this reason.
+    pub(crate) fn mark_inconclusive(&mut self, reason: String) {
+        self.not_counted.push(reason);
         self.valid = false;
     }
 
-    /// The run does not count unless each of these kinds is proven to have struck.
+    /// Marks the run as inconclusive unless each of these faults is proven to have taken effect.
     pub(crate) fn must_prove<'a>(&mut self, kinds: impl IntoIterator<Item = &'a str>) {
         for kind in kinds {
             if !self.faults.iter().any(|fault| fault.kind == kind && fault.proven > 0) {
-                self.does_not_count(format!("not proven: {kind}"));
+                self.mark_inconclusive(format!("not proven: {kind}"));
             }
         }
     }
@@ -103,19 +103,19 @@ struct Write {
     outcome: Outcome,
 }
 
-/// Appends, results, and changes of topics.
+/// Appends, results and topic changes.
 fn writes(history: &History) -> impl Iterator<Item = Write> + '_ {
     let appends = history.keys.values().flat_map(|key| &key.appends);
     let appends = appends.map(|append| Write { invoked: append.invoked, outcome: append.outcome });
     let changes = history.topics.values().flat_map(|topic| &topic.changes);
-    let jobs = history.queues.values().flat_map(|events| promises::writes(events));
+    let jobs = history.queues.values().flat_map(|events| queue_rules::writes(events));
     let jobs = jobs.map(|(_, invoked, outcome)| Write { invoked, outcome });
     appends.chain(changes.map(|change| Write { invoked: change.invoked, outcome: change.outcome })).chain(jobs)
 }
 
-/// Judges `history` by every checker.
+/// Runs every checker on `history`.
 #[must_use]
-pub fn judge(history: &History) -> Verdict {
+pub fn check_history(history: &History) -> Verdict {
     let mut all = Vec::new();
     for (name, key) in &history.keys {
         let order = Order::of(key);
@@ -126,7 +126,7 @@ pub fn judge(history: &History) -> Verdict {
     }
     all.extend(queue::check(history));
     all.extend(circuit::check(history));
-    all.extend(promises::check(history));
+    all.extend(queue_rules::check(history));
     all.extend(metadata::check(history));
     all.extend(tokens::check(history));
     all.extend(liveness::check(history));
@@ -139,7 +139,7 @@ pub fn judge(history: &History) -> Verdict {
     for anomaly in all {
         let count: &mut u64 = anomaly_counts.entry(anomaly.kind).or_default();
         *count += 1;
-        if *count <= TOLD_COUNT_MAX as u64 {
+        if *count <= DETAILED_COUNT_MAX as u64 {
             anomalies.push(anomaly);
         }
     }
@@ -168,60 +168,60 @@ pub fn judge(history: &History) -> Verdict {
         nodes: history.nodes.len(),
         seconds: history.end as f64 / 1e9,
     };
-    verdict.not_counted = why_not_counted(history, &verdict);
+    verdict.not_counted = inconclusive_reasons(history, &verdict);
     verdict.valid = verdict.anomaly_counts.is_empty() && verdict.not_counted.is_empty();
     verdict
 }
 
-fn why_not_counted(history: &History, verdict: &Verdict) -> Vec<String> {
-    let mut why = Vec::new();
+fn inconclusive_reasons(history: &History, verdict: &Verdict) -> Vec<String> {
+    let mut reason = Vec::new();
     if verdict.acked == 0 {
-        why.push("no write was acknowledged".to_owned());
+        reason.push("no write was acknowledged".to_owned());
     }
     for (name, key) in &history.keys {
         if !key.reads.iter().any(|read| read.last) {
-            why.push(format!("{name} has no final read"));
+            reason.push(format!("{name} has no final read"));
         }
     }
-    why.extend(tokens::why_not_counted(history));
+    reason.extend(tokens::inconclusive_reasons(history));
     if !history.topics.is_empty() && !history.listings.iter().any(|listing| listing.last) {
-        why.push("the topics were not listed at the end".to_owned());
+        reason.push("the topics were not listed at the end".to_owned());
     }
     for fault in &verdict.faults {
         if fault.proven == 0 {
-            why.push(format!("no {} is proven of {} injected", fault.kind, fault.injected));
+            reason.push(format!("{} was not proven in any of {} injections", fault.kind, fault.injected));
         }
     }
     if !verdict.faults.is_empty() {
         if verdict.acked_during_faults == 0 {
-            why.push("no write was acknowledged during the faults".to_owned());
+            reason.push("no write was acknowledged during the faults".to_owned());
         }
         if verdict.acked_after_heal == 0 {
-            why.push("no write was acknowledged after the faults were healed".to_owned());
+            reason.push("no write was acknowledged after the faults were healed".to_owned());
         }
     }
-    why
+    reason
 }
 
-/// Only what harms; starting a node again and healing are its end.
-pub(crate) fn harms(f: &str) -> bool {
+/// Whether the nemesis operation `f` is a fault, as opposed to a recovery step or an observation.
+pub(crate) fn is_fault(f: &str) -> bool {
     !matches!(f, "restart" | "heal" | "not-ready" | "said-wrong")
 }
 
-/// Whether faults were made, and none but those of `kinds`.
+/// Whether the history has faults, all of them among `kinds`.
 pub(super) fn has_only(history: &History, kinds: &[&str]) -> bool {
-    let mut harmful = history.faults.iter().filter(|fault| harms(&fault.f)).peekable();
+    let mut harmful = history.faults.iter().filter(|fault| is_fault(&fault.f)).peekable();
     harmful.peek().is_some() && harmful.all(|fault| kinds.contains(&fault.f.as_str()))
 }
 
 fn fault_counts(history: &History) -> Vec<FaultCount> {
     let mut counts: BTreeMap<&str, FaultCount> = BTreeMap::new();
-    for fault in history.faults.iter().filter(|fault| harms(&fault.f)) {
+    for fault in history.faults.iter().filter(|fault| is_fault(&fault.f)) {
         let count = counts.entry(&fault.f).or_default();
         count.injected += 1;
         if fault.proven {
             count.proven += 1;
-            if let Some(part) = part::of(fault) {
+            if let Some(part) = fault_target::of(fault) {
                 *count.parts.entry(part).or_default() += 1;
             }
         }
@@ -230,7 +230,7 @@ fn fault_counts(history: &History) -> Vec<FaultCount> {
 }
 
 fn acked_around_faults(history: &History) -> (u64, u64) {
-    let Some(first) = history.faults.iter().find(|fault| harms(&fault.f)).map(|fault| fault.time) else {
+    let Some(first) = history.faults.iter().find(|fault| is_fault(&fault.f)).map(|fault| fault.time) else {
         return (0, 0);
     };
     let healed = liveness::heal_time(history).unwrap_or(u64::MAX);
@@ -247,7 +247,7 @@ fn acked_around_faults(history: &History) -> (u64, u64) {
 mod tests {
     use super::*;
 
-    /// One key, one node, a kill of its leader at 100, a heal at 300.
+    /// One key on one node. The leader is killed at time 100 and healed about 2 ms later.
     const RUN: &str = r#"
 {"process":"nemesis","type":"info","f":"start","nodes":[1],"keys":["t/0"],"seed":7,"time":0}
 {"process":"nemesis","type":"invoke","f":"kill","node":1,"leads":["t/0"],"time":100}
@@ -262,19 +262,19 @@ mod tests {
 {"process":9,"type":"ok","f":"read","key":"t/0","node":1,"final":true,"tail":true,"value":[[0,1],[1,2]],"time":2000700}
 "#;
 
-    /// Its first append, and the same one by a process that never hears of it.
+    /// The first append of `RUN`, and the same append with an unknown outcome.
     const FIRST: &str = r#"{"process":1,"type":"invoke","f":"append","key":"t/0","value":1,"time":150}
 {"process":1,"type":"ok","f":"append","key":"t/0","value":1,"offset":0,"time":2000100}"#;
     const UNANSWERED: &str = r#"{"process":2,"type":"invoke","f":"append","key":"t/0","value":1,"time":150}
 {"process":2,"type":"info","f":"append","key":"t/0","value":1,"time":2000100}"#;
 
-    fn judged(text: &str) -> Verdict {
-        judge(&History::read(text.as_bytes()).unwrap())
+    fn checked(text: &str) -> Verdict {
+        check_history(&History::read(text.as_bytes()).unwrap())
     }
 
     #[test]
     fn a_good_run_is_valid_and_measured() {
-        let verdict = judged(RUN);
+        let verdict = checked(RUN);
         assert!(verdict.valid, "{verdict:?}");
         assert_eq!((verdict.ops, verdict.acked, verdict.acked_during_faults, verdict.acked_after_heal), (3, 2, 1, 1));
         assert_eq!(
@@ -285,7 +285,7 @@ mod tests {
         assert_eq!(
             (failover.p50, failover.max, failover.count),
             (1.99995, 1.99995, 1),
-            "from the first write that waited"
+            "measured from the first write that waited"
         );
         assert_eq!(verdict.seed, Some(7));
     }
@@ -296,28 +296,28 @@ mod tests {
 "#;
 
     #[test]
-    fn what_only_some_runs_are_judged_by_is_in_the_verdict() {
-        // A roll in place of the kill, and an append in it that had no answer.
+    fn roll_failover_and_memory_checks_reach_the_verdict() {
+        // Replace the kill with a rolling restart, during which an append gets no response.
         let roll = RUN.replace("\"kill\"", "\"roll\"").replace(FIRST, UNANSWERED);
-        assert_eq!(judged(&roll).anomaly_counts.get("error-in-roll"), Some(&1));
-        assert_eq!(judged(&RUN.replace(FIRST, UNANSWERED)).anomaly_counts.get("error-in-roll"), None);
-        // The first answer after the kill comes 20 s later.
+        assert_eq!(checked(&roll).anomaly_counts.get("error-in-roll"), Some(&1));
+        assert_eq!(checked(&RUN.replace(FIRST, UNANSWERED)).anomaly_counts.get("error-in-roll"), None);
+        // The first response arrives 20 s after the kill.
         let late = RUN.replace("\"time\":2000", "\"time\":20000000");
         let (start, rest) = late.split_once("\"time\":0}\n").unwrap();
-        let slow = judged(&format!("{start}\"time\":0}}\n{EARLIER}{rest}"));
+        let slow = checked(&format!("{start}\"time\":0}}\n{EARLIER}{rest}"));
         assert_eq!(slow.anomaly_counts.get("slow-failover"), Some(&1), "{slow:?}");
-        let looks = (0..20_u64).map(|at| {
+        let samples = (0..20_u64).map(|at| {
             let bytes = (10 + 100 * at) << 20;
             format!("{{\"process\":\"nemesis\",\"type\":\"info\",\"f\":\"memory\",\"node\":1,\"value\":{bytes},\"time\":3000000}}\n")
         });
-        let grown = judged(&(RUN.to_owned() + &looks.collect::<String>()));
+        let grown = checked(&(RUN.to_owned() + &samples.collect::<String>()));
         assert_eq!(grown.anomaly_counts.get("memory-growth"), Some(&1));
         assert_eq!((grown.valid, grown.memory_mib.map(|memory| memory.max)), (false, Some(1_910.0)));
     }
 
     #[test]
-    fn kinds_that_must_be_proven_are_named_when_they_are_not() {
-        let mut verdict = judged(RUN);
+    fn unproven_required_faults_are_named() {
+        let mut verdict = checked(RUN);
         verdict.must_prove(["kill"]);
         assert!(verdict.valid, "{verdict:?}");
         verdict.must_prove(["bit-flip", "kill", "membership"]);
@@ -326,27 +326,27 @@ mod tests {
     }
 
     #[test]
-    fn what_a_fault_struck_is_counted_where_it_is_proven() {
+    fn only_proven_faults_are_counted_by_target() {
         let flip = |detail: &str, is_proven: bool| {
             let fault = r#"{"process":"nemesis","f":"bit-flip","node":1,"time":3000000,"type""#;
             format!("{fault}:\"invoke\"}}\n{fault}:\"info\",\"proven\":{is_proven},\"detail\":\"{detail}\"}}\n")
         };
         let (segment, vote) = ("logs/1-4/0-0.seg: bit 1 of byte 2 flipped", "logs/1-4/vote: bit 1 of byte 2 flipped");
-        let verdict = judged(&(RUN.to_owned() + &flip(segment, true) + &flip(vote, false) + &flip(segment, true)));
+        let verdict = checked(&(RUN.to_owned() + &flip(segment, true) + &flip(vote, false) + &flip(segment, true)));
         let counted =
             FaultCount { kind: "bit-flip".into(), injected: 3, proven: 2, parts: [("segment".into(), 2)].into() };
         assert_eq!(verdict.faults[0], counted);
     }
 
     #[test]
-    fn a_run_that_proves_nothing_is_not_valid_and_says_why() {
+    fn inconclusive_run_is_invalid_and_gives_a_reason() {
         let quiet = RUN.replace(
             "\"invoke\",\"f\":\"append\",\"key\":\"t/0\",\"value\":2",
             "\"invoke\",\"f\":\"append\",\"key\":\"t/0\",\"value\":3",
         );
-        assert!(History::read(quiet.as_bytes()).is_err(), "an answer for another value is malformed");
-        for (from, to, why) in [
-            ("\"proven\":true,", "", "no kill is proven of 1 injected"),
+        assert!(History::read(quiet.as_bytes()).is_err(), "a response for a different value is malformed");
+        for (from, to, reason) in [
+            ("\"proven\":true,", "", "kill was not proven in any of 1 injections"),
             ("\"final\":true,", "", "t/0 has no final read"),
             ("\"time\":2000300", "\"time\":2000300,\"f2\":0", ""),
             (FIRST, UNANSWERED, "no write was acknowledged during the faults"),
@@ -356,16 +356,16 @@ mod tests {
                 "no write was acknowledged after the faults were healed",
             ),
         ] {
-            assert_ne!(RUN.replace(from, to), RUN, "{why}");
-            let verdict = judged(&RUN.replace(from, to));
-            assert_eq!(verdict.not_counted.first().map(String::as_str).unwrap_or(""), why);
-            assert_eq!(verdict.valid, why.is_empty());
+            assert_ne!(RUN.replace(from, to), RUN, "{reason}");
+            let verdict = checked(&RUN.replace(from, to));
+            assert_eq!(verdict.not_counted.first().map(String::as_str).unwrap_or(""), reason);
+            assert_eq!(verdict.valid, reason.is_empty());
         }
     }
 
     #[test]
     fn a_lost_value_makes_the_run_invalid_and_is_named() {
-        let verdict = judged(&RUN.replace("[[0,1],[1,2]]", "[[1,2]]"));
+        let verdict = checked(&RUN.replace("[[0,1],[1,2]]", "[[1,2]]"));
         assert!(!verdict.valid);
         let lost = verdict.anomalies.iter().find(|anomaly| anomaly.kind == "lost-write").unwrap();
         assert_eq!((lost.key.as_str(), lost.value, lost.offset), ("t/0", Some(1), Some(0)));

@@ -1,11 +1,9 @@
-//! Linearizability by a checker that was not written here: the search of Wing and Gong with
-//! Lowe's memory, from the crate `todc-utils`. Its cost grows exponentially, so it sees windows of
-//! at most [`STEP_COUNT_MAX`] operations.
+//! Checks linearizability with a third-party checker: the Wing and Gong search with Lowe's memoization, from the crate
+//! `todc-utils`. Its cost is exponential, so it runs on windows of at most [`STEP_COUNT_MAX`] operations.
 //!
-//! A window is a stretch of the chain of [`super::linear`], taken as a log that begins empty. If the
-//! whole history is linearizable, so is each window: leaving out the operations before and after
-//! it leaves the points of the others in order. A window that is not linearizable is therefore an
-//! anomaly of the history, `not-linearizable`.
+//! A window is a slice of the chain from [`super::linear`], treated as a log that starts empty. If the whole history is
+//! linearizable then so is each window, because removing the operations before and after it preserves the order of the
+//! rest. A window that is not linearizable is reported as `not-linearizable`.
 
 use todc_utils::{
     History, Specification, WGLChecker,
@@ -17,17 +15,17 @@ use super::{
     linear::{Step, chain},
 };
 
-/// Operations of one window.
+/// Operations per window.
 const STEP_COUNT_MAX: usize = 200;
-/// Windows of one key, spread over its history.
+/// Windows per key, spread over its history.
 const WINDOW_COUNT_MAX: usize = 100;
 
-/// An operation with its answer, places counted from the begin of the window.
+/// An operation and its response. Indexes are relative to the start of the window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Operation {
-    /// The value, and how many stood before it.
-    Append { value: u64, place: usize },
-    /// How many values stand, and the last of them from `from` on.
+    /// The value and the number of values before it.
+    Append { value: u64, position: usize },
+    /// The length of the log, and its values from index `from` on.
     Read { from: usize, values: Vec<u64>, end: usize },
 }
 
@@ -44,7 +42,7 @@ impl Specification for Log {
 
     fn apply(operation: &Operation, state: &Vec<u64>) -> (bool, Vec<u64>) {
         match operation {
-            Operation::Append { value, place } if state.len() == *place => {
+            Operation::Append { value, position } if state.len() == *position => {
                 let mut after = state.clone();
                 after.push(*value);
                 (true, after)
@@ -58,17 +56,17 @@ impl Specification for Log {
 }
 
 pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
-    if key.jobs.is_some() || !key.excused.is_empty() {
+    if key.jobs.is_some() || !key.exempt.is_empty() {
         return Vec::new();
     }
     let chain = chain(key);
     let windows = chain.len().div_ceil(STEP_COUNT_MAX);
     let stride = windows.div_ceil(WINDOW_COUNT_MAX).max(1);
-    let looked_at = chain.chunks(STEP_COUNT_MAX).step_by(stride);
-    let tell = |window: &[Step]| {
+    let sampled = chain.chunks(STEP_COUNT_MAX).step_by(stride);
+    let to_anomaly = |window: &[Step]| {
         let (first, last) = (window.first()?, window.last()?);
         let detail = format!(
-            "{}: the {} appends and reads of the tail from offset {} to {} have no order that explains their answers",
+            "{}: the {} appends and tail reads from offset {} to {} have no order that explains their responses",
             key.name,
             window.len(),
             first.offset(),
@@ -76,30 +74,30 @@ pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
         );
         Some(Anomaly { offset: Some(first.offset()), ..Anomaly::new("not-linearizable", key.name, detail) })
     };
-    looked_at.filter(|window| !is_linearizable(key, window)).filter_map(tell).collect()
+    sampled.filter(|window| !is_linearizable(key, window)).filter_map(to_anomaly).collect()
 }
 
 /// Whether the search finds an order for the steps.
 pub(super) fn is_linearizable(key: &Key<'_>, window: &[Step]) -> bool {
     let values: Vec<(u64, u64)> =
         window.iter().filter(|step| step.is_append()).map(|step| (step.offset(), step.id)).collect();
-    let place = |offset: u64| values.partition_point(|(known, _)| *known < offset);
+    let position = |offset: u64| values.partition_point(|(known, _)| *known < offset);
     let begin = values.first().map_or(u64::MAX, |(offset, _)| *offset);
     let operation = |step: &Step| {
         if step.is_append() {
-            return Operation::Append { value: step.id, place: place(step.offset()) };
+            return Operation::Append { value: step.id, position: position(step.offset()) };
         }
         let read = &key.reads[step.id as usize];
-        // Of its values, those that the window has.
+        // Keep only the values inside the window.
         let ours = read.values.iter().filter(|(offset, _)| *offset >= begin && *offset < step.offset());
         let values = ours.map(|(_, value)| value.unwrap_or_default()).collect();
-        let end = place(step.offset());
-        Operation::Read { from: place(read.offset.unwrap_or(0)).min(end), values, end }
+        let end = position(step.offset());
+        Operation::Read { from: position(read.offset.unwrap_or(0)).min(end), values, end }
     };
     let mut actions: Vec<(u64, bool, usize, Action<Operation>)> = Vec::new();
     for (process, step) in window.iter().enumerate() {
         let operation = operation(step);
-        // At one time, calls come first: operations that touch are concurrent.
+        // On equal timestamps calls sort first, so operations that touch are concurrent.
         actions.push((step.invoked, false, process, Call(operation.clone())));
         actions.push((step.ended, true, process, Response(operation)));
     }
@@ -114,14 +112,14 @@ pub(super) fn is_linearizable(key: &Key<'_>, window: &[Step]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{
-        super::{linear, order::Order, story},
+        super::{fixtures, linear, order::Order},
         *,
     };
     use crate::history::{self, KeyHistory, Read};
     use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-    /// A small history of a real log: every operation takes effect at a point between its begin and
-    /// its end. With `planted`, the answers or times of one operation are then changed.
+    /// A small history of a correct log, in which every operation takes effect between its invocation and its
+    /// completion. With `planted`, the response or times of one operation are then altered.
     fn random_history(random: &mut StdRng, planted: bool) -> KeyHistory {
         let mut key = KeyHistory::default();
         let mut points: Vec<u64> = (0..random.random_range(1..14)).map(|_| random.random_range(0..100)).collect();
@@ -131,9 +129,9 @@ mod tests {
             let begun = point.saturating_sub(random.random_range(0..25));
             let ended = point + random.random_range(0..25);
             if random.random_bool(0.6) {
-                // Control entries take offsets as well.
+                // Control entries also use offsets.
                 offset += random.random_range(0..2);
-                key.appends.push(story::acked(value, offset, begun, ended));
+                key.appends.push(fixtures::acked(value, offset, begun, ended));
                 log.push((offset, value));
                 offset += 1;
             } else {
@@ -145,7 +143,7 @@ mod tests {
                     hw: Some(offset),
                     invoked: begun,
                     time: ended,
-                    ..story::poll(100 + value, &shown)
+                    ..fixtures::poll(100 + value, &shown)
                 });
             }
         }
@@ -201,26 +199,26 @@ mod tests {
             let key = Key::new("t/0", &key, &whole, &order);
             let (ours, theirs) = (linear::check(&key), is_linearizable(&key, &chain(&key)));
             assert_eq!(ours.is_empty(), theirs, "seed {seed}: {ours:?} in {key:?}", key = (key.appends, key.reads));
-            assert!(planted || theirs, "seed {seed}: a real log is linearizable");
+            assert!(planted || theirs, "seed {seed}: a correct log must be linearizable");
             *(if theirs { &mut good } else { &mut bad }) += 1;
         }
         assert!(good > 2_000 && bad > 500, "{good} good and {bad} bad histories");
     }
 
     #[test]
-    fn a_stale_read_has_no_order() {
+    fn stale_read_is_not_linearizable() {
         let history = KeyHistory {
-            appends: vec![story::acked(1, 0, 0, 10), story::acked(2, 4, 20, 30)],
-            reads: vec![Read { tail: true, offset: Some(0), hw: Some(3), ..story::poll(9, &[(0, 1)]) }],
+            appends: vec![fixtures::acked(1, 0, 0, 10), fixtures::acked(2, 4, 20, 30)],
+            reads: vec![Read { tail: true, offset: Some(0), hw: Some(3), ..fixtures::poll(9, &[(0, 1)]) }],
             ..KeyHistory::default()
         };
-        let found = story::run(check, &history);
+        let found = fixtures::run(check, &history);
         assert_eq!(found.iter().map(|anomaly| anomaly.kind).collect::<Vec<_>>(), ["not-linearizable"]);
     }
 
     #[test]
-    fn a_window_in_the_middle_of_a_log_begins_where_it_begins() {
-        let appends: Vec<_> = (0..500).map(|at| story::acked(at + 1, at, at * 10, at * 10 + 15)).collect();
+    fn windows_can_start_in_the_middle_of_the_log() {
+        let appends: Vec<_> = (0..500).map(|at| fixtures::acked(at + 1, at, at * 10, at * 10 + 15)).collect();
         let tail = |hw: u64| {
             let values: Vec<_> = (hw - 3..hw).map(|at| (at, at + 1)).collect();
             let invoked = hw * 10 - 1;
@@ -230,10 +228,10 @@ mod tests {
                 hw: Some(hw),
                 invoked,
                 time: invoked + 2,
-                ..story::poll(hw, &values)
+                ..fixtures::poll(hw, &values)
             }
         };
         let history = KeyHistory { appends, reads: (3..500).map(tail).collect(), ..KeyHistory::default() };
-        assert_eq!(story::run(check, &history), []);
+        assert_eq!(fixtures::run(check, &history), []);
     }
 }

@@ -1,4 +1,4 @@
-//! What a run asks of the admin port of a node.
+//! Queries to a node's admin port.
 
 use std::time::Duration;
 
@@ -10,22 +10,22 @@ use tokio::{
 
 use super::Cluster;
 
-/// Time for one answer.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
-/// Bytes of an answer that are read, at most.
-const ANSWER_SIZE_MAX: u64 = 16 << 20;
-/// The metric that names the program.
+/// Timeout for one request.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum response size in bytes.
+const RESPONSE_SIZE_MAX: u64 = 16 << 20;
+/// The metric that reports the node's version.
 const BUILD: &str = "arqon_build_info{";
 
 impl Cluster {
-    /// The sum of a metric over its labels on a node; `None` when the node does not answer.
+    /// The sum of a metric over all its labels on one node; `None` if the node does not respond.
     pub async fn metric(&self, number: u64, name: &str) -> Option<f64> {
         let node = &self.nodes[self.index(number).ok()?];
         let text = get(&node.admin, "/metrics").await?;
         Some(text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| value_of(line, name)).sum())
     }
 
-    /// Seconds since 1970 on the clock of a node, as its admin port tells.
+    /// A node's clock in Unix seconds, from the `date` header of its admin port.
     pub async fn time_of(&self, number: u64) -> Option<u64> {
         let node = &self.nodes[self.index(number).ok()?];
         let text = get(&node.admin, "/readyz").await?;
@@ -33,8 +33,8 @@ impl Cluster {
         httpdate(date)
     }
 
-    /// The version of the program that a node runs, as its metrics name it; `None` when the node does not answer.
-    /// Programs before version 2 of the peer protocol name none, which is the empty text here.
+    /// A node's version according to its metrics; `None` if it does not respond. Versions before peer protocol 2 do not
+    /// report one and yield an empty string.
     pub async fn version_of(&self, number: u64) -> Option<String> {
         let node = &self.nodes[self.index(number).ok()?];
         Some(version_in(&get(&node.admin, "/metrics").await?).to_owned())
@@ -49,30 +49,30 @@ impl Cluster {
     }
 }
 
-/// Whether `GET /readyz` answers 200.
+/// Whether `GET /readyz` returns 200.
 pub(super) async fn is_ready(admin: &str) -> bool {
     let answer = get(admin, "/readyz").await;
     answer.is_some_and(|answer| answer.split_whitespace().nth(1) == Some("200"))
 }
 
-/// The answer to a GET, headers and all; `None` when there is none in time.
+/// The raw response to a GET, including headers; `None` on error or timeout.
 pub(super) async fn get(admin: &str, path: &str) -> Option<String> {
-    let ask = async {
+    let exchange = async {
         let mut stream = TcpStream::connect(admin).await?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         let mut bytes = Vec::new();
-        stream.take(ANSWER_SIZE_MAX).read_to_end(&mut bytes).await?;
+        stream.take(RESPONSE_SIZE_MAX).read_to_end(&mut bytes).await?;
         Ok::<_, std::io::Error>(String::from_utf8_lossy(&bytes).into_owned())
     };
-    timeout(ANSWER_TIME_MAX, ask).await.ok()?.ok()
+    timeout(RESPONSE_TIMEOUT, exchange).await.ok()?.ok()
 }
 
-/// The version of the program that these metrics name.
+/// Extracts the version from a metrics page.
 fn version_in(metrics: &str) -> &str {
     let labels = metrics.lines().find_map(|line| line.strip_prefix(BUILD)).unwrap_or_default();
-    let told = labels.split_once("program=\"").and_then(|(_, rest)| rest.split_once('"'));
-    told.map_or("", |(version, _)| version)
+    let label = labels.split_once("program=\"").and_then(|(_, rest)| rest.split_once('"'));
+    label.map_or("", |(version, _)| version)
 }
 
 /// The value of a line `NAME{..} VALUE` whose name ends with `name` or `name_total`.
@@ -85,7 +85,7 @@ fn value_of(line: &str, name: &str) -> Option<f64> {
     value.parse().ok()
 }
 
-/// Seconds since 1970 of a date as HTTP writes it: `Sun, 06 Nov 1994 08:49:37 GMT`.
+/// Converts an HTTP date such as `Sun, 06 Nov 1994 08:49:37 GMT` to Unix seconds.
 fn httpdate(date: &str) -> Option<u64> {
     const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
     let mut fields = date.split([' ', ':']).skip(1);
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_of_http_are_seconds() {
+    fn http_dates_convert_to_unix_seconds() {
         assert_eq!(httpdate("Thu, 01 Jan 1970 00:00:01 GMT"), Some(1));
         assert_eq!(httpdate("Sun, 06 Nov 1994 08:49:37 GMT"), Some(784_111_777));
         assert_eq!(httpdate("Thu, 29 Feb 2024 12:00:00 GMT"), Some(1_709_208_000));
@@ -120,14 +120,14 @@ mod tests {
     }
 
     #[test]
-    fn metrics_name_the_program_or_do_not() {
+    fn version_is_read_from_metrics_if_present() {
         let metrics = "# TYPE arqon_build info\narqon_build_info{program=\"0.1.0-5f0c\",peer_protocol=\"x\"} 1\n";
         assert_eq!(version_in(metrics), "0.1.0-5f0c");
         assert_eq!(version_in("arqon_connections 3\n"), "");
     }
 
     #[tokio::test]
-    async fn readiness_is_the_answer_200_and_nothing_else() {
+    async fn only_status_200_means_ready() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let server = tokio::spawn(async move {

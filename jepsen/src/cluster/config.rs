@@ -1,4 +1,4 @@
-//! The configurations that `arqon up --prepare` writes, moved to hosts of their own.
+//! Rewrites the configuration from `arqon up --prepare` for each node's own address and disk.
 
 use std::path::{Path, PathBuf};
 
@@ -7,19 +7,19 @@ use toml::{Table, Value};
 
 use super::{Error, certificates};
 
-/// Where a node is to be.
-pub(super) struct Place {
-    /// Nodes up to this number form the cluster; the others know everybody and wait to be added.
+/// Where a node runs.
+pub(super) struct Placement {
+    /// Nodes up to this number are initial members. The others know all peers and wait to be added.
     pub members: u64,
-    /// Address of each node, from the first on, unless all stay on the loopback.
+    /// The address of each node, starting with node 1; `None` for loopback.
     pub hosts: Option<Vec<String>>,
     /// Data directory.
     pub data: PathBuf,
-    /// Whether it has certificates.
+    /// Whether to use TLS.
     pub tls: bool,
 }
 
-/// What a node listens on.
+/// A node's listen addresses.
 #[derive(Debug, Deserialize)]
 pub(super) struct Listen {
     pub client: String,
@@ -28,29 +28,30 @@ pub(super) struct Listen {
     pub admin: String,
 }
 
-/// Moves the configuration of node `number` in `dir`; gives its file and what it listens on.
-pub(super) fn place(dir: &Path, number: u64, place: &Place) -> Result<(PathBuf, Listen), Error> {
+/// Rewrites the configuration of node `number` in `dir`. Returns its path and the listen addresses.
+pub(super) fn relocate(dir: &Path, number: u64, placement: &Placement) -> Result<(PathBuf, Listen), Error> {
     let path = dir.join(format!("node-{number}.toml"));
-    let wrong = |text: &str| Error::new(format!("{}: {text}", path.display()));
+    let to_error = |text: &str| Error::new(format!("{}: {text}", path.display()));
     let text = std::fs::read_to_string(&path)
-        .map_err(|error| wrong(&format!("{error}; arqon up --prepare should have written it")))?;
-    let mut config: Table = toml::from_str(&text).map_err(|error| wrong(error.message()))?;
-    move_to(&mut config, number, place).ok_or_else(|| wrong("is not what arqon up --prepare writes"))?;
-    let listen = config.get("listen").cloned().ok_or_else(|| wrong("has no [listen]"))?;
-    let listen: Listen = listen.try_into().map_err(|error: toml::de::Error| wrong(error.message()))?;
-    let text = toml::to_string(&config).map_err(|error| wrong(&error.to_string()))?;
-    std::fs::write(&path, text).map_err(|error| wrong(&error.to_string()))?;
+        .map_err(|error| to_error(&format!("{error}; arqon up --prepare should have written it")))?;
+    let mut config: Table = toml::from_str(&text).map_err(|error| to_error(error.message()))?;
+    move_to(&mut config, number, placement)
+        .ok_or_else(|| to_error("does not have the format that arqon up --prepare writes"))?;
+    let listen = config.get("listen").cloned().ok_or_else(|| to_error("has no [listen]"))?;
+    let listen: Listen = listen.try_into().map_err(|error: toml::de::Error| to_error(error.message()))?;
+    let text = toml::to_string(&config).map_err(|error| to_error(&error.to_string()))?;
+    std::fs::write(&path, text).map_err(|error| to_error(&error.to_string()))?;
     Ok((path, listen))
 }
 
-/// `None` where something is missing.
-fn move_to(config: &mut Table, number: u64, place: &Place) -> Option<()> {
-    config.insert("data".to_owned(), Value::String(place.data.to_str()?.to_owned()));
-    if place.tls {
+/// Returns `None` if an expected key is missing.
+fn move_to(config: &mut Table, number: u64, placement: &Placement) -> Option<()> {
+    config.insert("data".to_owned(), Value::String(placement.data.to_str()?.to_owned()));
+    if placement.tls {
         certificates::configure(config, false);
     }
-    if let Some(hosts) = &place.hosts {
-        // Outside of this mode a node listens on the loopback alone, or wants certificates.
+    if let Some(hosts) = &placement.hosts {
+        // Outside dev mode, a node needs certificates to listen on anything but loopback.
         config.insert("dev".to_owned(), Value::Boolean(true));
         let host_of = |node: u64| hosts.get(usize::try_from(node).ok()?.checked_sub(1)?);
         rehost(config.get_mut("listen")?.as_table_mut()?, host_of(number)?);
@@ -60,19 +61,19 @@ fn move_to(config: &mut Table, number: u64, place: &Place) -> Option<()> {
             rehost(peer, host_of(node)?);
         }
     }
-    if number <= place.members
+    if number <= placement.members
         && let Some(peers) = config.get_mut("peers").and_then(Value::as_array_mut)
     {
         let is_member = |peer: &Value| {
             let node = peer.get("node").and_then(Value::as_integer).and_then(|node| u64::try_from(node).ok());
-            node.is_none_or(|node| node <= place.members)
+            node.is_none_or(|node| node <= placement.members)
         };
         peers.retain(is_member);
     }
     Some(())
 }
 
-/// Puts all addresses of a table on another host.
+/// Replaces the host in every address of a table.
 fn rehost(table: &mut Table, host: &str) {
     for (_, value) in table.iter_mut() {
         if let Value::String(address) = value
@@ -108,13 +109,13 @@ peer = "127.0.0.1:21"
         std::fs::write(dir.path().join(format!("node-{number}.toml")), TEXT).unwrap();
         let hosts = Some(vec!["10.0.0.1".to_owned(), "10.0.0.2".to_owned()]);
         let (path, listen) =
-            place(dir.path(), number, &Place { members, hosts, data: "/disk/data".into(), tls: false }).unwrap();
+            relocate(dir.path(), number, &Placement { members, hosts, data: "/disk/data".into(), tls: false }).unwrap();
         assert_eq!(listen.admin, format!("10.0.0.{number}:13"));
         toml::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
     }
 
     #[test]
-    fn addresses_move_and_members_do_not_know_the_spares() {
+    fn addresses_are_rewritten_and_members_omit_spares() {
         let member = placed(1, 1);
         assert_eq!(member["data"].as_str(), Some("/disk/data"));
         assert_eq!(member["peers"].as_array().unwrap().len(), 1);
@@ -124,10 +125,11 @@ peer = "127.0.0.1:21"
     }
 
     #[test]
-    fn a_file_of_another_form_is_named() {
+    fn invalid_config_error_names_the_file() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("node-1.toml"), "node = 1\n").unwrap();
-        let error = place(dir.path(), 1, &Place { members: 1, hosts: None, data: "d".into(), tls: false }).unwrap_err();
+        let error =
+            relocate(dir.path(), 1, &Placement { members: 1, hosts: None, data: "d".into(), tls: false }).unwrap_err();
         assert!(error.to_string().contains("node-1.toml"), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! What a run asks of the control plane.
+//! Calls to the cluster's control plane.
 
 use std::time::Duration;
 
@@ -6,29 +6,34 @@ use arqon_proto::wire::{self, control_client::ControlClient};
 use tokio::time::timeout;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 
-use super::{Cluster, Error, Node, refuse};
+use super::{Cluster, Error, Node, fail};
 
-/// Time for one call of the control plane.
+/// Transport timeout for one call.
 const CONTROL_SECONDS_MAX: u64 = 20;
-/// Time for a look at the state of things.
-const DESCRIBE_TIME_MAX: Duration = Duration::from_secs(1);
-/// Time for a change to be decided.
-const CHANGE_TIME_MAX: Duration = Duration::from_secs(10);
+/// Timeout for a status query.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for a change to be committed.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cluster {
-    /// Creates a topic of class `events` on all nodes.
+    /// Creates a topic of class `events`, replicated on all nodes.
     ///
     /// # Errors
-    /// What the control plane says.
+    /// The request fails.
     pub async fn create_topic(&self, name: &str, partition_count: u32) -> Result<(), Error> {
-        self.create_topic_keeping(name, partition_count, 0).await
+        self.create_topic_with_retention(name, partition_count, 0).await
     }
 
-    /// As [`Cluster::create_topic`], with so many bytes of each partition kept; 0 for all.
+    /// Like [`Cluster::create_topic`], with a retention limit in bytes per partition; 0 means unlimited.
     ///
     /// # Errors
-    /// What the control plane says.
-    pub async fn create_topic_keeping(&self, name: &str, partition_count: u32, kept_size: u64) -> Result<(), Error> {
+    /// The request fails.
+    pub async fn create_topic_with_retention(
+        &self,
+        name: &str,
+        partition_count: u32,
+        kept_size: u64,
+    ) -> Result<(), Error> {
         let config = wire::TopicConfig {
             name: name.to_owned(),
             class: "events".to_owned(),
@@ -44,100 +49,103 @@ impl Cluster {
     /// Creates a topic with these settings.
     ///
     /// # Errors
-    /// What the control plane says.
+    /// The request fails.
     pub async fn create_topic_as(&self, config: wire::TopicConfig) -> Result<(), Error> {
-        let asked = self.ask(vec![0], CHANGE_TIME_MAX, async |mut client| {
+        let response = self.call_any_node(vec![0], CHANGE_TIMEOUT, async |mut client| {
             let request = self.authorized(wire::CreateTopicRequest { config: Some(config.clone()) })?;
-            let told = client.create_topic(request).await;
-            told.map_err(|status| refused(&format!("create topic {}", config.name), &status))
+            let result = client.create_topic(request).await;
+            result.map_err(|status| request_error(&format!("create topic {}", config.name), &status))
         });
-        asked.await.map(|_| ())
+        response.await.map(|_| ())
     }
 
     /// Applies a circuit.
     ///
     /// # Errors
-    /// What the control plane says.
+    /// The request fails.
     pub async fn apply_circuit(&self, wanted: wire::ApplyCircuitRequest) -> Result<(), Error> {
-        let asked = self.ask(vec![0], CHANGE_TIME_MAX, async |mut client| {
+        let response = self.call_any_node(vec![0], CHANGE_TIMEOUT, async |mut client| {
             let request = self.authorized(wanted.clone())?;
-            let told = client.apply_circuit(request).await;
-            told.map_err(|status| refused(&format!("apply circuit {}", wanted.name), &status))
+            let result = client.apply_circuit(request).await;
+            result.map_err(|status| request_error(&format!("apply circuit {}", wanted.name), &status))
         });
-        asked.await.map(|_| ())
+        response.await.map(|_| ())
     }
 
     /// Deletes a circuit.
     ///
     /// # Errors
-    /// What the control plane says.
+    /// The request fails.
     pub async fn delete_circuit(&self, name: &str) -> Result<(), Error> {
-        let asked = self.ask(vec![0], CHANGE_TIME_MAX, async |mut client| {
+        let response = self.call_any_node(vec![0], CHANGE_TIMEOUT, async |mut client| {
             let request = self.authorized(wire::DeleteCircuitRequest { name: name.to_owned() })?;
-            let told = client.delete_circuit(request).await;
-            told.map_err(|status| refused(&format!("delete circuit {name}"), &status))
+            let result = client.delete_circuit(request).await;
+            result.map_err(|status| request_error(&format!("delete circuit {name}"), &status))
         });
-        asked.await.map(|_| ())
+        response.await.map(|_| ())
     }
 
     /// Deletes a topic and its data.
     ///
     /// # Errors
-    /// What the control plane says.
+    /// The request fails.
     pub async fn delete_topic(&self, name: &str) -> Result<(), Error> {
-        let asked = self.ask(vec![0], CHANGE_TIME_MAX, async |mut client| {
+        let response = self.call_any_node(vec![0], CHANGE_TIMEOUT, async |mut client| {
             let request = self.authorized(wire::DeleteTopicRequest { topic: name.to_owned() })?;
-            let told = client.delete_topic(request).await;
-            told.map_err(|status| refused(&format!("delete topic {name}"), &status))
+            let result = client.delete_topic(request).await;
+            result.map_err(|status| request_error(&format!("delete topic {name}"), &status))
         });
-        asked.await.map(|_| ())
+        response.await.map(|_| ())
     }
 
-    /// The leader of each partition as a running node other than `except` sees it; 0 is unknown.
+    /// The leader of each partition (0 if unknown), according to a running node other than `except`.
     ///
     /// # Errors
-    /// No node answers.
+    /// No node responds.
     pub async fn leaders(&self, topic: &str, except: u64) -> Result<Vec<(u32, u64)>, Error> {
         let partitions = self.partitions(topic, except).await?;
         Ok(partitions.iter().map(|part| (part.partition, part.leader_node)).collect())
     }
 
-    /// Leaders and replicas of the partitions of a topic, as a running node other than `except` sees them.
+    /// The leaders and replicas of a topic's partitions, according to a running node other than `except`.
     ///
     /// # Errors
-    /// No node answers.
+    /// No node responds.
     pub async fn partitions(&self, topic: &str, except: u64) -> Result<Vec<wire::PartitionDescription>, Error> {
-        let asked = self.ask(vec![except], DESCRIBE_TIME_MAX, async |mut client| {
+        let response = self.call_any_node(vec![except], DESCRIBE_TIMEOUT, async |mut client| {
             let request = self.authorized(wire::DescribeTopic { topic: topic.to_owned() })?;
-            client.describe_topic(request).await.map_err(|status| refused(&format!("describe topic {topic}"), &status))
+            client
+                .describe_topic(request)
+                .await
+                .map_err(|status| request_error(&format!("describe topic {topic}"), &status))
         });
-        Ok(asked.await?.into_inner().description.unwrap_or_default().partitions)
+        Ok(response.await?.into_inner().description.unwrap_or_default().partitions)
     }
 
-    /// The state of the cluster as a running node other than `except` sees it.
+    /// The cluster status, according to a running node other than `except`.
     ///
     /// # Errors
-    /// No node answers.
+    /// No node responds.
     pub async fn status(&self, except: u64) -> Result<wire::ClusterStatusResponse, Error> {
-        self.status_within(&[except], DESCRIBE_TIME_MAX).await
+        self.status_within(&[except], DESCRIBE_TIMEOUT).await
     }
 
-    /// As [`Cluster::status`], as one of all nodes but `except` sees it that answers within `limit`.
+    /// Like [`Cluster::status`], from any node not in `except` that responds within `limit`.
     ///
     /// # Errors
-    /// No node answers.
+    /// No node responds.
     pub async fn status_within(&self, except: &[u64], limit: Duration) -> Result<wire::ClusterStatusResponse, Error> {
-        let asked = self.ask(except.to_vec(), limit, async |mut client| {
+        let response = self.call_any_node(except.to_vec(), limit, async |mut client| {
             let request = self.authorized(wire::ClusterStatusRequest {})?;
-            client.cluster_status(request).await.map_err(|status| refused("show the cluster", &status))
+            client.cluster_status(request).await.map_err(|status| request_error("get the cluster status", &status))
         });
-        Ok(asked.await?.into_inner())
+        Ok(response.await?.into_inner())
     }
 
-    /// Adds a node that runs and waits for it.
+    /// Adds a running node that is waiting to join.
     ///
     /// # Errors
-    /// What the control plane says.
+    /// The request fails.
     pub async fn add_node(&self, number: u64) -> Result<(), Error> {
         let node = &self.nodes[self.index(number)?];
         let info = wire::NodeInfo {
@@ -147,80 +155,80 @@ impl Cluster {
             control_address: node.control.clone(),
             ..Default::default()
         };
-        let asked = self.ask(vec![number], CHANGE_TIME_MAX, async |mut client| {
+        let response = self.call_any_node(vec![number], CHANGE_TIMEOUT, async |mut client| {
             let request = self.authorized(wire::AddNodeRequest { info: Some(info.clone()) })?;
-            client.add_node(request).await.map_err(|status| refused(&format!("add node {number}"), &status))
+            client.add_node(request).await.map_err(|status| request_error(&format!("add node {number}"), &status))
         });
-        asked.await.map(|_| ())
+        response.await.map(|_| ())
     }
 
-    /// Has the replicas of a node moved away, or no more.
+    /// Starts moving all replicas off a node, or cancels that.
     ///
     /// # Errors
-    /// What the control plane says.
+    /// The request fails.
     pub async fn drain_node(&self, node: u64, cancel: bool) -> Result<(), Error> {
-        let asked = self.ask(vec![node], CHANGE_TIME_MAX, async |mut client| {
+        let response = self.call_any_node(vec![node], CHANGE_TIMEOUT, async |mut client| {
             let request = self.authorized(wire::DrainNodeRequest { node, cancel })?;
-            client.drain_node(request).await.map_err(|status| refused(&format!("empty node {node}"), &status))
+            client.drain_node(request).await.map_err(|status| request_error(&format!("drain node {node}"), &status))
         });
-        asked.await.map(|_| ())
+        response.await.map(|_| ())
     }
 
-    /// Takes an empty node out of the cluster.
+    /// Removes a drained node from the cluster.
     ///
     /// # Errors
-    /// What the control plane says.
+    /// The request fails.
     pub async fn remove_node(&self, node: u64) -> Result<(), Error> {
-        let asked = self.ask(vec![node], CHANGE_TIME_MAX, async |mut client| {
+        let response = self.call_any_node(vec![node], CHANGE_TIMEOUT, async |mut client| {
             let request = self.authorized(wire::RemoveNodeRequest { node })?;
-            client.remove_node(request).await.map_err(|status| refused(&format!("remove node {node}"), &status))
+            client.remove_node(request).await.map_err(|status| request_error(&format!("remove node {node}"), &status))
         });
-        asked.await.map(|_| ())
+        response.await.map(|_| ())
     }
 
-    /// Has the replica of a partition moved from one node to another, which is not asked itself.
+    /// Moves a partition's replica from one node to another. The request is never sent to the target node.
     ///
     /// # Errors
-    /// What the control plane says.
+    /// The request fails.
     pub async fn move_partition(&self, topic: &str, partition: u32, from: u64, to: u64) -> Result<(), Error> {
         let wanted = wire::MovePartitionRequest { topic: topic.to_owned(), partition, from, to, ..Default::default() };
-        let asked = self.ask(vec![to], CHANGE_TIME_MAX, async |mut client| {
+        let response = self.call_any_node(vec![to], CHANGE_TIMEOUT, async |mut client| {
             let request = self.authorized(wanted.clone())?;
             client
                 .move_partition(request)
                 .await
-                .map_err(|status| refused(&format!("move {topic}/{partition}"), &status))
+                .map_err(|status| request_error(&format!("move {topic}/{partition}"), &status))
         });
-        asked.await.map(|_| ())
+        response.await.map(|_| ())
     }
 
-    /// Has the leadership of a partition moved to a node.
+    /// Transfers the leadership of a partition to a node.
     ///
     /// # Errors
-    /// What the control plane says.
+    /// The request fails.
     pub async fn transfer_leader(&self, topic: &str, partition: u32, to: u64) -> Result<(), Error> {
         let wanted = wire::TransferLeaderRequest { topic: topic.to_owned(), partition, to, ..Default::default() };
-        let asked = self.ask(vec![0], CHANGE_TIME_MAX, async |mut client| {
+        let response = self.call_any_node(vec![0], CHANGE_TIMEOUT, async |mut client| {
             let request = self.authorized(wanted.clone())?;
-            let told = client.transfer_leader(request).await;
-            told.map_err(|status| refused(&format!("transfer leadership of {topic}/{partition}"), &status))
+            let result = client.transfer_leader(request).await;
+            result.map_err(|status| request_error(&format!("transfer leadership of {topic}/{partition}"), &status))
         });
-        asked.await.map(|_| ())
+        response.await.map(|_| ())
     }
 
-    /// Asks one running node after the other; the first answer counts.
-    async fn ask<T>(
+    /// Tries each running node in turn and returns the first success.
+    async fn call_any_node<T>(
         &self,
         except: Vec<u64>,
         limit: Duration,
         call: impl AsyncFn(ControlClient<Channel>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let mut last = Error("no node runs".into());
+        let mut last = Error("no node is running".into());
         for node in self.members().filter(|node| node.child.is_some() && !except.contains(&node.number)) {
             match timeout(limit, async { call(self.control(node).await?).await }).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(error)) => last = error,
-                Err(_) => last = Error(format!("node {} does not answer", node.number)),
+                Err(_) => last = Error(format!("node {} did not respond", node.number)),
             }
         }
         Err(last)
@@ -236,20 +244,20 @@ impl Cluster {
     fn authorized<T>(&self, message: T) -> Result<tonic::Request<T>, Error> {
         let mut request = tonic::Request::new(message);
         let Ok(bearer) = format!("Bearer {}", self.token).parse() else {
-            return refuse("the token that arqon up printed does not fit into a header");
+            return fail("the token from arqon up is not a valid header value");
         };
         request.metadata_mut().insert("authorization", bearer);
         Ok(request)
     }
 }
 
-/// How the control plane at `address` is reached, where its node has a certificate of `ca`, or none.
+/// The endpoint of the control plane at `address`. Uses TLS if `ca` is given.
 pub(crate) fn endpoint(address: &str, ca: Option<&[u8]>) -> Result<Endpoint, tonic::transport::Error> {
     let Some(ca) = ca else { return Endpoint::from_shared(format!("http://{address}")) };
     let trust = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
     Endpoint::from_shared(format!("https://{address}"))?.tls_config(trust)
 }
 
-fn refused(what: &str, status: &tonic::Status) -> Error {
+fn request_error(what: &str, status: &tonic::Status) -> Error {
     Error(format!("cannot {what}: {}", status.message()))
 }

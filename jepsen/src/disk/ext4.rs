@@ -1,7 +1,7 @@
-//! ext4 on a loop device over a file.
+//! ext4 on a loop device backed by a file.
 //!
-//! A cut tells ext4 to shut down without writing its journal or anything else (`EXT4_IOC_SHUTDOWN` with
-//! `EXT4_GOING_FLAGS_NOLOGFLUSH`); the next mount replays what the journal holds, as after a real one.
+//! A power cut shuts ext4 down without flushing its journal or data (`EXT4_IOC_SHUTDOWN` with
+//! `EXT4_GOING_FLAGS_NOLOGFLUSH`). The next mount replays the journal, as it would after a real power cut.
 
 use std::{
     fs::{self, File},
@@ -12,38 +12,38 @@ use rustix::{fs::statvfs, ioctl};
 
 use crate::{cluster::Error, host::run_tool};
 
-/// Size of the disk, of which the file takes only what is written.
+/// Size of the disk. The backing file is sparse.
 const CAPACITY: u64 = 3 << 30;
 /// `_IOR('X', 125, __u32)`, from linux/ext4.h.
 const SHUTDOWN: ioctl::Opcode = ioctl::opcode::read::<u32>(b'X', 125);
 /// `EXT4_GOING_FLAGS_NOLOGFLUSH`.
 const NO_LOG_FLUSH: u32 = 2;
-/// Takes the space of a full disk.
+/// The file that fills the disk.
 const BALLAST: &str = "ballast";
 
-/// A mounted ext4.
+/// A mounted ext4 file system.
 pub struct Ext4 {
     image: PathBuf,
     mount: PathBuf,
 }
 
-fn wrong(path: &Path) -> impl Fn(std::io::Error) -> Error {
+fn to_error(path: &Path) -> impl Fn(std::io::Error) -> Error {
     let path = path.display().to_string();
     move |error| Error::new(format!("disk {path}: {error}"))
 }
 
 impl Ext4 {
-    /// Makes a file system in the file `image` and mounts it.
+    /// Creates a file system in the file `image` and mounts it.
     ///
     /// # Errors
-    /// What mkfs or mount say.
+    /// mkfs or mount fails.
     pub async fn create(image: &Path, mount: &Path) -> Result<Self, Error> {
-        let file = File::create(image).map_err(wrong(image))?;
-        file.set_len(CAPACITY).map_err(wrong(image))?;
+        let file = File::create(image).map_err(to_error(image))?;
+        file.set_len(CAPACITY).map_err(to_error(image))?;
         let text = image.display().to_string();
-        // The file is new and reads as zeros: nothing needs to be written that says so.
-        let as_it_is = "lazy_itable_init=1,lazy_journal_init=1,nodiscard";
-        run_tool("mkfs.ext4", &["-q", "-F", "-m", "0", "-E", as_it_is, &text], "").await?;
+        // A new sparse file reads as zeros, so skip initializing it.
+        let mkfs_options = "lazy_itable_init=1,lazy_journal_init=1,nodiscard";
+        run_tool("mkfs.ext4", &["-q", "-F", "-m", "0", "-E", mkfs_options, &text], "").await?;
         let disk = Self { image: image.to_owned(), mount: mount.to_owned() };
         disk.attach().await?;
         Ok(disk)
@@ -54,31 +54,31 @@ impl Ext4 {
         run_tool("mount", &["-t", "ext4", "-o", "loop,noatime", &image, &mount], "").await.map(|_| ())
     }
 
-    /// What is not on the disk now is lost.
+    /// Cuts the power, losing everything that is not yet on disk.
     ///
     /// # Errors
-    /// The disk is not there.
+    /// The disk is not mounted.
     pub fn off(&self) -> Result<(), Error> {
-        let root = File::open(&self.mount).map_err(wrong(&self.mount))?;
-        shut_down(&root).map_err(|error| wrong(&self.mount)(error.into()))
+        let root = File::open(&self.mount).map_err(to_error(&self.mount))?;
+        shut_down(&root).map_err(|error| to_error(&self.mount)(error.into()))
     }
 
-    /// Comes back after [`Ext4::off`]; nobody may use the disk any more.
+    /// Remounts the disk after [`Ext4::off`]. No process may still be using it.
     ///
     /// # Errors
-    /// It is in use, or does not mount again.
+    /// It is in use or cannot be mounted.
     pub async fn restore(&self) -> Result<(), Error> {
         run_tool("umount", &[&self.mount.display().to_string()], "").await?;
         self.attach().await
     }
 
-    /// Takes all space that is left. Gives how many bytes there are still.
+    /// Fills the disk. Returns the number of bytes still free.
     ///
     /// # Errors
-    /// The disk is not there.
+    /// The disk is not mounted.
     pub fn fill(&self) -> Result<u64, Error> {
         let path = self.mount.join(BALLAST);
-        let ballast = File::create(&path).map_err(wrong(&path))?;
+        let ballast = File::create(&path).map_err(to_error(&path))?;
         let mut size = 0;
         for step in [256 << 20, 16 << 20, 1 << 20, 4096] {
             let take = rustix::fs::FallocateFlags::empty();
@@ -86,16 +86,16 @@ impl Ext4 {
                 size += step;
             }
         }
-        let left = statvfs(&self.mount).map_err(|error| wrong(&path)(error.into()))?;
+        let left = statvfs(&self.mount).map_err(|error| to_error(&path)(error.into()))?;
         Ok(left.f_bavail * left.f_frsize)
     }
 
-    /// Gives the space back.
+    /// Frees the space used by [`Ext4::fill`].
     ///
     /// # Errors
-    /// The disk is not there.
+    /// The disk is not mounted.
     pub fn unfill(&self) -> Result<(), Error> {
-        fs::remove_file(self.mount.join(BALLAST)).map_err(wrong(&self.mount))
+        fs::remove_file(self.mount.join(BALLAST)).map_err(to_error(&self.mount))
     }
 }
 

@@ -1,6 +1,6 @@
-//! A disk that is a program: `arqon-jepsen disk STORE MOUNT`, told what to do by JSON lines on its
-//! standard input, each answered by one on its standard output. It unmounts and ends when the input ends, so
-//! it does not outlive the run.
+//! The FUSE disk server: `arqon-jepsen disk STORE MOUNT`. It reads one JSON command per line from standard input and
+//! writes one JSON response per line to standard output. At end of input it unmounts and exits, so it cannot outlive
+//! the run.
 
 mod filesystem;
 mod volume;
@@ -17,44 +17,45 @@ use fuser::{BackgroundSession, Config, MountOption, Session};
 use rustix::mount::{UnmountFlags, unmount};
 use serde::{Deserialize, Serialize};
 
-pub use filesystem::{Counters, Trouble};
-use filesystem::{Served, Shared};
+pub use filesystem::{Counters, DiskFaults};
+use filesystem::{FuseDisk, Shared};
 pub use volume::Lost;
 use volume::Volume;
 
-/// Threads, so that a delayed request does not hold up the others.
+/// Several threads, so that a delayed request does not block the others.
 const THREAD_COUNT: usize = 8;
-/// Time for the last user of the disk to be gone before it is unmounted.
-const BUSY_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long to retry unmounting a busy disk.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a disk is told.
+/// A command to the disk server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Order {
-    /// Make trouble from now on, and count anew.
-    Trouble(Trouble),
-    /// Say how much trouble there was.
+pub enum DiskCommand {
+    /// Inject these faults from now on, and reset the counters.
+    #[serde(rename = "trouble")]
+    InjectFaults(DiskFaults),
+    /// Report the counters.
     Count,
-    /// The power is gone: answer errors and change nothing.
+    /// Cut the power: fail all I/O and change nothing.
     Off,
-    /// Lose what was not safe and come back. Nobody may use the disk any more.
+    /// Discard unsynced changes and remount. No process may still be using the disk.
     Cut {
         /// Decides what is lost.
         seed: u64,
     },
 }
 
-/// What a disk answers.
+/// A response from the disk server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Answer {
-    /// So be it.
+pub enum Response {
+    /// The command succeeded.
     Ready,
-    /// Since the last order to make trouble.
+    /// The counters since faults were last set.
     Counted(Counters),
-    /// What the cut took.
+    /// What the power cut lost.
     Lost(Lost),
-    /// It cannot be done.
+    /// The command failed.
     Failed(String),
 }
 
@@ -72,14 +73,14 @@ impl Disk {
             vec![MountOption::FSName("arqon-jepsen".into()), MountOption::NoAtime, MountOption::DefaultPermissions];
         config.n_threads = Some(THREAD_COUNT);
         config.clone_fd = true;
-        let session = Session::new(Served(self.shared.clone()), &self.mount, &config)?;
+        let session = Session::new(FuseDisk(self.shared.clone()), &self.mount, &config)?;
         self.session = Some(session.spawn()?);
         Ok(())
     }
 
     fn unmount(&mut self) -> io::Result<()> {
         let Some(session) = self.session.take() else { return Ok(()) };
-        let end = Instant::now() + BUSY_TIME_MAX;
+        let end = Instant::now() + UNMOUNT_TIMEOUT;
         while let Err(error) = unmount(&self.mount, UnmountFlags::empty()) {
             if Instant::now() > end || error != rustix::io::Errno::BUSY {
                 self.session = Some(session);
@@ -87,26 +88,26 @@ impl Disk {
             }
             thread::sleep(Duration::from_millis(5));
         }
-        // A thread that was just being handed a request, as the close of a file that the kernel tells late,
-        // learns in this way that the connection has ended; the others by a plain end.
+        // A thread that was just receiving a request, such as a delayed file release, sees the end of the connection as
+        // this error. The other threads end normally.
         match session.join() {
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => Ok(()),
             ended => ended,
         }
     }
 
-    fn obey(&mut self, order: Order) -> io::Result<Answer> {
+    fn execute(&mut self, order: DiskCommand) -> io::Result<Response> {
         match order {
-            Order::Trouble(trouble) => {
-                self.shared.lock().set_trouble(trouble);
-                Ok(Answer::Ready)
+            DiskCommand::InjectFaults(faults) => {
+                self.shared.lock().set_faults(faults);
+                Ok(Response::Ready)
             }
-            Order::Count => Ok(Answer::Counted(self.shared.lock().counters)),
-            Order::Off => {
+            DiskCommand::Count => Ok(Response::Counted(self.shared.lock().counters)),
+            DiskCommand::Off => {
                 self.shared.lock().is_off = true;
-                Ok(Answer::Ready)
+                Ok(Response::Ready)
             }
-            Order::Cut { seed } => {
+            DiskCommand::Cut { seed } => {
                 self.unmount()?;
                 let lost = {
                     let mut state = self.shared.lock();
@@ -114,37 +115,37 @@ impl Disk {
                     state.volume.cut(seed)?
                 };
                 self.mount()?;
-                Ok(Answer::Lost(lost))
+                Ok(Response::Lost(lost))
             }
         }
     }
 }
 
-/// Serves a new disk at `mount` until standard input ends; its bytes lie in `store`.
+/// Serves a new disk at `mount`, backed by files in `store`, until standard input ends.
 ///
 /// # Errors
-/// It cannot be mounted, or its output is gone.
+/// The disk cannot be mounted, or standard output is closed.
 pub fn serve(store: &Path, mount: &Path) -> io::Result<()> {
     let mut disk = Disk { shared: Shared::new(Volume::create(store)?), mount: mount.to_owned(), session: None };
     disk.mount()?;
     let mut out = io::stdout().lock();
-    let mut say = |answer: &Answer| {
+    let mut say = |answer: &Response| {
         let text = serde_json::to_string(answer)?;
         writeln!(out, "{text}")?;
         out.flush()
     };
-    say(&Answer::Ready)?;
+    say(&Response::Ready)?;
     for line in io::stdin().lock().lines() {
         let order = serde_json::from_str(&line?);
         let answer = match order {
-            Ok(order) => disk.obey(order).unwrap_or_else(|error| Answer::Failed(error.to_string())),
-            Err(error) => Answer::Failed(format!("not understood: {error}")),
+            Ok(order) => disk.execute(order).unwrap_or_else(|error| Response::Failed(error.to_string())),
+            Err(error) => Response::Failed(format!("invalid command: {error}")),
         };
         say(&answer)?;
     }
-    // Whoever still uses it gets errors; the mount itself goes with its last user.
+    // Remaining users get errors, and the mount disappears with the last of them.
     disk.shared.lock().is_off = true;
-    // One that was unmounted by the run's cleaning is gone already.
+    // The run's cleanup may have unmounted it already.
     let _ = unmount(&disk.mount, UnmountFlags::DETACH);
     Ok(())
 }

@@ -1,10 +1,10 @@
-//! Thousands of connections at once that send what nobody should.
+//! Thousands of concurrent connections that send bad input.
 //!
-//! | of ten connections | do | must be |
+//! | share | behaviour | expected response |
 //! |---|---|---|
-//! | eight | send bad frames without a pause, and last a message that is none | answered with an error each, then told why they are closed |
-//! | one | sends a good frame byte by byte | answered |
-//! | one | begins a handshake and stops | ended |
+//! | 80% | flood bad frames, then send an invalid message | an error per frame, then the right close code |
+//! | 10% | send a valid frame byte by byte | a response |
+//! | 10% | stop halfway through the handshake | the connection is closed |
 
 use std::{collections::BTreeMap, fmt::Write, sync::Arc, time::Duration};
 
@@ -14,18 +14,18 @@ use wire::frame::Body;
 
 use super::{
     Passed,
-    bus::Bus,
-    raw::{BINARY, Heard, Raw, TEXT, frame, message, upgrade},
+    cluster::EdgeCluster,
     text,
+    websocket::{BINARY, RawSocket, Received, TEXT, frame, message, upgrade},
 };
 
-/// Handshakes at once.
+/// Maximum concurrent handshakes.
 const HANDSHAKE_COUNT_MAX: usize = 100;
-/// Bad frames written before their answers are read.
+/// Bad frames to write before reading their responses.
 const BURST_COUNT: u64 = 50;
 const BYTE_PAUSE: Duration = Duration::from_millis(20);
 
-/// What a connection is for.
+/// The behaviour of a connection.
 #[derive(Clone, Copy)]
 enum Part {
     Flood,
@@ -33,21 +33,21 @@ enum Part {
     HalfHandshake,
 }
 
-/// Sends `count` bad frames over `connections`, which stand all at once before the first one; tells what came of it.
-pub(super) async fn send(bus: &Bus, connections: u64, count: u64) -> Result<Passed, String> {
+/// Opens all `connections`, then sends `count` bad frames over them. Returns a summary.
+pub(super) async fn send(cluster: &EdgeCluster, connections: u64, count: u64) -> Result<Passed, String> {
     let begin = Instant::now();
     let (mut opening, handshakes) = (JoinSet::new(), Arc::new(Semaphore::new(HANDSHAKE_COUNT_MAX)));
     for index in 0..connections {
-        // Handshakes that stop are begun last: their time is short, and all are to stand at once.
+        // Open the stalled handshakes last: they time out soon, and all connections should be open at once.
         let part = match index * 10 / connections {
             0..8 => Part::Flood,
             8 => Part::ByteByByte,
             _ => Part::HalfHandshake,
         };
-        let (shield, token) = (bus.shield().to_owned(), bus.addresses.token.clone());
+        let (shield, token) = (cluster.shield().to_owned(), cluster.addresses.token.clone());
         let handshakes = handshakes.clone();
         opening.spawn(async move {
-            let _turn = handshakes.acquire_owned().await.map_err(text)?;
+            let _permit = handshakes.acquire_owned().await.map_err(text)?;
             Ok::<_, String>((part, index, open(part, &shield, &token).await?))
         });
     }
@@ -56,7 +56,7 @@ pub(super) async fn send(bus: &Bus, connections: u64, count: u64) -> Result<Pass
         opened.push(connection.map_err(text)??);
     }
     let opened_after = begin.elapsed();
-    let (memory, _) = bus.shield_memory()?;
+    let (memory, _) = cluster.shield_memory()?;
     let each = (count * 10).div_ceil(connections * 8);
     let mut running = JoinSet::new();
     for (part, index, raw) in opened {
@@ -68,67 +68,70 @@ pub(super) async fn send(bus: &Bus, connections: u64, count: u64) -> Result<Pass
         *ends.entry(end).or_insert(0) += 1;
         answered += errors;
     }
-    let (_, memory_max) = bus.shield_memory()?;
+    let (_, memory_max) = cluster.shield_memory()?;
     let mut out = format!(
-        "frames: {connections} connections within {:.1} s, {answered} bad frames answered within {:.1} s; \
-         the Shield had {memory} MiB before these, and {memory_max} MiB at most",
+        "frames: {connections} connections opened in {:.1} s, {answered} bad frames rejected in {:.1} s; Shield \
+         memory was {memory} MiB before the frames and peaked at {memory_max} MiB",
         opened_after.as_secs_f64(),
         (begin.elapsed() - opened_after).as_secs_f64()
     );
     for (end, count) in ends {
         let _ = write!(out, "; {count} {end}");
     }
-    Ok(Passed { refused: answered, told: out })
+    Ok(Passed { refused: answered, summary: out })
 }
 
-async fn open(part: Part, shield: &str, token: &str) -> Result<Raw, String> {
+async fn open(part: Part, shield: &str, token: &str) -> Result<RawSocket, String> {
     if let Part::HalfHandshake = part {
-        let mut raw = Raw::connect(shield).await?;
+        let mut raw = RawSocket::connect(shield).await?;
         let request = upgrade(token);
         raw.write(&request.as_bytes()[..request.len() / 2]).await?;
         return Ok(raw);
     }
-    Raw::open(shield, token).await?.map_err(|status| format!("a good client is refused with {status}"))
+    RawSocket::open(shield, token)
+        .await?
+        .map_err(|status| format!("a valid client was rejected with HTTP status {status}"))
 }
 
-/// Gives how it ended, and how many errors it was told before.
-async fn misbehave(part: Part, index: u64, mut raw: Raw, count: u64) -> Result<(String, u64), String> {
+/// Returns how the connection ended and how many errors it received.
+async fn misbehave(part: Part, index: u64, mut raw: RawSocket, count: u64) -> Result<(String, u64), String> {
     match part {
         Part::HalfHandshake => match raw.next().await? {
-            Heard::Gone => Ok(("ended within their handshake".to_owned(), 0)),
-            other => Err(format!("half a handshake brings {other:?}")),
+            Received::Gone => Ok(("closed during the handshake".to_owned(), 0)),
+            other => Err(format!("expected a stalled handshake to be closed, got {other:?}")),
         },
         Part::ByteByByte => {
-            raw.dribble(&message(BINARY, &frame(1, Some(Body::Ping(wire::Ping {})))?), BYTE_PAUSE).await?;
+            raw.write_slowly(&message(BINARY, &frame(1, Some(Body::Ping(wire::Ping {})))?), BYTE_PAUSE).await?;
             match raw.next().await? {
-                Heard::Answer(_) => Ok(("answered a frame that came byte by byte".to_owned(), 0)),
-                other => Err(format!("a frame that comes byte by byte brings {other:?}")),
+                Received::Answer(_) => Ok(("got a response to a frame sent byte by byte".to_owned(), 0)),
+                other => Err(format!("expected a response to a frame sent byte by byte, got {other:?}")),
             }
         }
         Part::Flood => {
             for first in (1..=count).step_by(BURST_COUNT as usize) {
                 let burst = first..(first + BURST_COUNT).min(count + 1);
-                let bytes: Result<Vec<_>, String> = burst.clone().map(|id| Ok(message(BINARY, &wrong(id)?))).collect();
+                let bytes: Result<Vec<_>, String> =
+                    burst.clone().map(|id| Ok(message(BINARY, &bad_frame(id)?))).collect();
                 raw.write(&bytes?.concat()).await?;
                 for _ in burst {
                     match raw.next().await? {
-                        Heard::Answer(frame) if matches!(frame.body, Some(Body::Error(_))) => {}
-                        other => return Err(format!("a bad frame brings {other:?}")),
+                        Received::Answer(frame) if matches!(frame.body, Some(Body::Error(_))) => {}
+                        other => return Err(format!("expected an error for a bad frame, got {other:?}")),
                     }
                 }
             }
-            let (bytes, expected) = last(index);
+            let (bytes, expected) = closing_message(index);
             raw.write(&bytes).await?;
             match raw.next().await? {
-                Heard::Closed(code) if code == expected => Ok((format!("closed with {code}"), count)),
-                other => Err(format!("what should close with {expected} brings {other:?}")),
+                Received::Closed(code) if code == expected => Ok((format!("closed with {code}"), count)),
+                other => Err(format!("expected close code {expected}, got {other:?}")),
             }
         }
     }
 }
 
-/// A frame that is answered with an error.
-fn wrong(id: u64) -> Result<Vec<u8>, String> {
+/// A frame that the Shield must reject with an error.
+fn bad_frame(id: u64) -> Result<Vec<u8>, String> {
     let topic = "edge.nowhere".to_owned();
     let body = match id % 4 {
         0 => None,
@@ -143,8 +146,8 @@ fn wrong(id: u64) -> Result<Vec<u8>, String> {
     frame(id, body).map(|frame| frame.to_vec())
 }
 
-/// What ends a session, and the code that says why.
-fn last(index: u64) -> (Vec<u8>, u16) {
+/// A message that must close the session, and the expected close code.
+fn closing_message(index: u64) -> (Vec<u8>, u16) {
     match index % 5 {
         0 => (message(TEXT, b"hello"), 1003),
         1 => (message(BINARY, b"no frame"), 1002),
@@ -155,6 +158,6 @@ fn last(index: u64) -> (Vec<u8>, u16) {
             oversized.extend_from_slice(&[0; 4]);
             (oversized, 1009)
         }
-        _ => (message(3, b"a kind of message that there is not"), 1002),
+        _ => (message(3, b"a message with a reserved opcode"), 1002),
     }
 }

@@ -1,4 +1,5 @@
-//! A policy that loops, grows, fails, lies or says nothing blocks all that it is asked about, and nobody else notices.
+//! A policy that loops, exhausts memory, traps, or returns an invalid verdict or none must block every event that it
+//! evaluates, without affecting other topics or tenants.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -12,38 +13,38 @@ use tokio::{
 use tonic::Request;
 use wire::control_client::ControlClient;
 
-use super::{Passed, bus::Bus, text};
+use super::{Passed, cluster::EdgeCluster, text};
 
 const BUSY: &[u8] = include_bytes!("../../../shield/overseer/tests/policies/busy.wasm");
 const PULSES: &[u8] = include_bytes!("../../../shield/overseer/tests/policies/pulse_limits.wasm");
 const PULSE: &str = r#"{"device":"speaker","volts":1,"amperes":0.1,"seconds":1}"#;
-/// What the policy does, and the event that makes it do so.
-const DEEDS: [(&str, &str); 5] = [
+/// Each failure mode, and the event that triggers it.
+const FAILURE_MODES: [(&str, &str); 5] = [
     ("loops", "{}"),
     ("grows", r#"{"does":"grow"}"#),
     ("fails", r#"{"does":"fail"}"#),
     ("lies", r#"{"does":"lie"}"#),
-    ("shrugs", r#"{"does":"nothing"}"#),
+    ("abstains", r#"{"does":"nothing"}"#),
 ];
-/// Of each kind, from producers whose batches wait for the policy at the same time.
+/// Events per failure mode. They come from several producers, so that batches wait for the policy concurrently.
 const EVENT_COUNT: usize = 2_000;
 const PRODUCER_COUNT: usize = 20;
 
-/// Publishes to five tenants with such policies at once. Each of them also publishes to a topic without one, and another
-/// tenant to one with a good policy.
+/// Publishes to five tenants with failing policies at once. Each tenant also publishes to a topic without a policy, and
+/// a sixth tenant to a topic with a working policy.
 ///
 /// # Errors
-/// An event that was not blocked, or one of the others that was.
-pub(super) async fn misbehave(bus: &Bus) -> Result<Passed, String> {
+/// A failing policy let an event through, or another event was blocked.
+pub(super) async fn misbehave(cluster: &EdgeCluster) -> Result<Passed, String> {
     let (stop, stopping) = watch::channel(false);
-    let calm = tenant(bus, "calm", PULSES).await?;
+    let calm = tenant(cluster, "calm", PULSES).await?;
     let (mut beside, mut blocked) = (JoinSet::new(), JoinSet::new());
-    beside.spawn(publish(calm, "judged", stopping.clone()));
-    for (deed, event) in DEEDS {
-        let client = tenant(bus, deed, BUSY).await?;
+    beside.spawn(publish(calm, "guarded", stopping.clone()));
+    for (mode, event) in FAILURE_MODES {
+        let client = tenant(cluster, mode, BUSY).await?;
         client.create_topic("free", TopicOptions::default()).await.map_err(text)?;
         beside.spawn(publish(client.clone(), "free", stopping.clone()));
-        blocked.spawn(block(client, deed, event));
+        blocked.spawn(block(client, mode, event));
     }
     while let Some(done) = blocked.join_next().await {
         done.map_err(text)??;
@@ -55,19 +56,19 @@ pub(super) async fn misbehave(bus: &Bus) -> Result<Passed, String> {
     }
     times.sort_unstable();
     let [median, most, all] = [50, 99, 100].map(|percent| times[(times.len() - 1) * percent / 100].as_millis());
-    let (blocked, others) = (DEEDS.len() * EVENT_COUNT, times.len());
-    let told = format!(
-        "policies: {blocked} events blocked, 0 written; {others} of others beside them, confirmed after {median} ms, p99 {most} ms, \
-        at most {all} ms"
+    let (blocked, others) = (FAILURE_MODES.len() * EVENT_COUNT, times.len());
+    let summary = format!(
+        "policies: {blocked} events blocked, 0 written; {others} unaffected events acknowledged in p50 {median} \
+         ms, p99 {most} ms, max {all} ms"
     );
-    Ok(Passed { refused: blocked as u64, told })
+    Ok(Passed { refused: blocked as u64, summary })
 }
 
 /// Publishes events that the policy must block.
-async fn block(client: Client, deed: &str, event: &'static str) -> Result<(), String> {
+async fn block(client: Client, mode: &str, event: &'static str) -> Result<(), String> {
     let mut producers = Vec::new();
     for _ in 0..PRODUCER_COUNT {
-        producers.push(client.producer("judged", ProducerOptions::default()).await.map_err(text)?);
+        producers.push(client.producer("guarded", ProducerOptions::default()).await.map_err(text)?);
     }
     let mut deliveries = Vec::new();
     for producer in producers.iter().cycle().take(EVENT_COUNT) {
@@ -75,28 +76,28 @@ async fn block(client: Client, deed: &str, event: &'static str) -> Result<(), St
     }
     for delivery in deliveries {
         match delivery.await {
-            Err(refused) if refused.code() == Some(ErrorCode::PolicyBlocked) => {}
-            other => return Err(format!("of a policy that {deed}: {other:?}")),
+            Err(error) if error.code() == Some(ErrorCode::PolicyBlocked) => {}
+            other => return Err(format!("expected POLICY_BLOCKED from a policy that {mode}, got {other:?}")),
         }
     }
     let options = ConsumerOptions { stop_at_end: true, ..ConsumerOptions::default() };
-    let written = client.consumer("judged", options).await.map_err(text)?.next().await.map_err(text)?;
+    let written = client.consumer("guarded", options).await.map_err(text)?.next().await.map_err(text)?;
     written.map_or(Ok(()), |event| Err(format!("{event:?} was written")))
 }
 
-/// An administrator of a new tenant with a topic that the module judges.
-async fn tenant(bus: &Bus, name: &str, module: &[u8]) -> Result<Client, String> {
+/// Sets up a new tenant with a topic that has the policy `module` attached, and returns an admin client.
+async fn tenant(cluster: &EdgeCluster, name: &str, module: &[u8]) -> Result<Client, String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_err(text)?.as_secs();
-    let token = bus.signer.mint(&Claims { tenant_id: name.to_owned(), ..bus.claims(now) }).map_err(text)?;
-    let mut control = ControlClient::connect(bus.control()?).await.map_err(text)?;
+    let token = cluster.signer.mint(&Claims { tenant_id: name.to_owned(), ..cluster.claims(now) }).map_err(text)?;
+    let mut control = ControlClient::connect(cluster.control()?).await.map_err(text)?;
     let module = pack_module(module).ok_or("the module is too large")?;
     let input = wire::PolicyInput::Payload.into();
     let policy = wire::PolicyState { name: name.to_owned(), module, input, ..Default::default() };
     control.add_policy(authorized(wire::AddPolicyRequest { policy: Some(policy) }, &token)?).await.map_err(text)?;
-    let binding = wire::PolicyBinding { pattern: "judged".into(), policy: name.to_owned(), ..Default::default() };
+    let binding = wire::PolicyBinding { pattern: "guarded".into(), policy: name.to_owned(), ..Default::default() };
     control.bind_policy(authorized(wire::BindPolicyRequest { binding: Some(binding) }, &token)?).await.map_err(text)?;
-    let client = Client::lazy(Options::new([bus.addresses.server.as_str()], token)).map_err(text)?;
-    client.create_topic("judged", TopicOptions::default()).await.map_err(text)?;
+    let client = Client::lazy(Options::new([cluster.addresses.server.as_str()], token)).map_err(text)?;
+    client.create_topic("guarded", TopicOptions::default()).await.map_err(text)?;
     Ok(client)
 }
 
@@ -106,7 +107,7 @@ fn authorized<T>(message: T, token: &str) -> Result<Request<T>, String> {
     Ok(request)
 }
 
-/// Publishes one event after the other until it is told to stop; gives the time that each took.
+/// Publishes events one at a time until stopped. Returns the latency of each.
 async fn publish(client: Client, topic: &str, stopping: watch::Receiver<bool>) -> Result<Vec<Duration>, String> {
     let producer = client.producer(topic, ProducerOptions::default()).await.map_err(text)?;
     let mut times = Vec::new();

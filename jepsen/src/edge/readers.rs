@@ -1,4 +1,4 @@
-//! Readers whose Shield is killed and started again go on where they were.
+//! Consumers resume at their offsets when their Shield is killed and restarted.
 
 use std::time::Duration;
 
@@ -8,28 +8,28 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{PATIENCE, bus::Bus, text};
+use super::{TIMEOUT, cluster::EdgeCluster, text};
 
 const TOPIC: &str = "edge.readers";
 const READER_COUNT: usize = 200;
 const EVENT_COUNT: u64 = 1_000;
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Kills the Shield under its readers and whoever writes for them; tells how long the slowest of them had nothing to read.
+/// Kills the Shield while a producer and many consumers use it. Reports the longest wait of any consumer.
 ///
 /// # Errors
-/// An event that a reader missed, or had twice.
-pub(super) async fn outlive(bus: &Bus) -> Result<String, String> {
-    bus.make_topic(TOPIC).await?;
+/// A consumer missed an event or received one twice.
+pub(super) async fn outlive(cluster: &EdgeCluster) -> Result<String, String> {
+    cluster.create_topic(TOPIC).await?;
     let mut readers = JoinSet::new();
     for _ in 0..READER_COUNT {
-        let options = Options::new([bus.addresses.shield.as_str()], bus.addresses.token.as_str());
+        let options = Options::new([cluster.addresses.shield.as_str()], cluster.addresses.token.as_str());
         readers.spawn(read(Client::connect(options).await.map_err(text)?));
     }
-    let producer = bus.client()?.producer(TOPIC, ProducerOptions::default()).await.map_err(text)?;
+    let producer = cluster.client()?.producer(TOPIC, ProducerOptions::default()).await.map_err(text)?;
     for number in 0..EVENT_COUNT {
         if number == EVENT_COUNT / 2 {
-            bus.kill_shield()?;
+            cluster.kill_shield()?;
         }
         producer.publish(NewEvent::new(number.to_string())).await.map_err(text)?;
         sleep(PAUSE).await;
@@ -40,20 +40,22 @@ pub(super) async fn outlive(bus: &Bus) -> Result<String, String> {
     }
     let longest = longest.as_millis();
     Ok(format!(
-        "{READER_COUNT} had {EVENT_COUNT} events each, none twice, over a Shield that was killed; the longest wait was {longest} ms"
+        "{READER_COUNT} consumers each read {EVENT_COUNT} events without duplicates across a Shield restart; the \
+         longest wait was {longest} ms"
     ))
 }
 
-/// Reads all events; gives the longest time between two.
+/// Reads all events. Returns the longest gap between two of them.
 async fn read(client: Client) -> Result<Duration, String> {
     let options = ConsumerOptions { from: From::Earliest, ..Default::default() };
     let mut consumer = client.consumer(TOPIC, options).await.map_err(text)?;
     let (mut longest, mut last) = (Duration::ZERO, None);
     for expected in 0..EVENT_COUNT {
-        let event = timeout(PATIENCE, consumer.next()).await.map_err(|_| format!("event {expected} does not come"))?;
-        let event = event.map_err(text)?.ok_or("a reader came to an end")?;
+        let event =
+            timeout(TIMEOUT, consumer.next()).await.map_err(|_| format!("timed out waiting for event {expected}"))?;
+        let event = event.map_err(text)?.ok_or("a consumer stopped early")?;
         if event.payload != expected.to_string() {
-            return Err(format!("a reader got {:?} in the place of {expected}", event.payload));
+            return Err(format!("a consumer got {:?}, expected {expected}", event.payload));
         }
         let now = Instant::now();
         longest = last.replace(now).map_or(longest, |last| longest.max(now - last));

@@ -1,4 +1,4 @@
-//! Every request with every token that must open nothing: at the node, at the Shield, at the control plane.
+//! Sends every request with every kind of invalid token to the node, the Shield and the control plane.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,92 +9,96 @@ use tonic_prost::ProstCodec;
 use wire::{ErrorCode, frame::Body};
 
 use super::{
-    bus::Bus,
-    raw::{BINARY, Heard, Raw, frame, message},
+    cluster::EdgeCluster,
     text,
+    websocket::{BINARY, RawSocket, Received, frame, message},
     witness::TOPIC,
 };
 
 const CONTROL: &str = include_str!("../../../proto/proto/arqonbus/v1/control.proto");
-/// `{"alg":"none","typ":"JWT"}` in the alphabet of URLs.
+/// `{"alg":"none","typ":"JWT"}` in base64url.
 const UNSIGNED_HEADER: &str = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0";
 
 /// The id of the token that is revoked.
 const REVOKED_ID: &str = "edge-revoked";
 
-/// Gives how many tries were refused.
+/// Returns the number of rejected requests.
 ///
 /// # Errors
-/// One that was not.
-pub(super) async fn try_all(bus: &Bus) -> Result<u64, String> {
+/// A request was not rejected.
+pub(super) async fn try_all(cluster: &EdgeCluster) -> Result<u64, String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_err(text)?.as_secs();
-    let good = bus.claims(now);
-    let mint = |claims: Claims| bus.signer.mint(&claims).map_err(text);
+    let good = cluster.claims(now);
+    let mint = |claims: Claims| cluster.signer.mint(&claims).map_err(text);
     let whole = mint(good.clone())?;
     let pair = TokenKeyPair::generate().map_err(text)?;
     let forger = TokenSigner::from_pem(TokenAlgorithm::EdDSA, None, pair.private_key_pem.as_bytes()).map_err(text)?;
-    let strangers = [
+    let unauthenticated = [
         ("missing", String::new()),
         ("expired", mint(Claims { exp: now - 60, ..good.clone() })?),
-        ("of another audience", mint(Claims { aud: "elsewhere".to_owned(), ..good.clone() })?),
+        ("for another audience", mint(Claims { aud: "elsewhere".to_owned(), ..good.clone() })?),
         ("forged", forger.mint(&good).map_err(text)?),
-        ("without a signature", format!("{UNSIGNED_HEADER}.{}.", whole.split('.').nth(1).unwrap_or_default())),
-        ("cut off", whole[..whole.len() - 8].to_owned()),
-        ("revoked", revoked(bus, &good).await?),
+        ("unsigned", format!("{UNSIGNED_HEADER}.{}.", whole.split('.').nth(1).unwrap_or_default())),
+        ("truncated", whole[..whole.len() - 8].to_owned()),
+        ("revoked", revoked(cluster, &good).await?),
     ];
     let client = Claims { role: "client".to_owned(), ..good };
     let all = ["publish:*", "subscribe:*", "execute:*"].map(str::to_owned).to_vec();
-    let guests = [
-        ("of another tenant", mint(Claims { tenant_id: "other".to_owned(), permissions: all, ..client.clone() })?),
+    let unauthorized = [
+        ("for another tenant", mint(Claims { tenant_id: "other".to_owned(), permissions: all, ..client.clone() })?),
         ("without permissions", mint(client)?),
     ];
     let mut count = 0;
-    for (what, token) in &strangers {
-        count += try_frames(bus, what, token, &[ErrorCode::AuthenticationFailed]).await?;
-        count += try_control(bus, what, token).await? + try_later(bus, what, token).await?;
+    for (what, token) in &unauthenticated {
+        count += try_frames(cluster, what, token, &[ErrorCode::AuthenticationFailed]).await?;
+        count += try_control(cluster, what, token).await? + try_later(cluster, what, token).await?;
     }
-    for (what, token) in &guests {
-        count += try_frames(bus, what, token, &[ErrorCode::AuthorizationDenied, ErrorCode::TargetNotFound]).await?;
+    for (what, token) in &unauthorized {
+        count += try_frames(cluster, what, token, &[ErrorCode::AuthorizationDenied, ErrorCode::TargetNotFound]).await?;
     }
     Ok(count)
 }
 
-/// A token that was good until it was revoked, which ended its connection to the Shield.
-async fn revoked(bus: &Bus, claims: &Claims) -> Result<String, String> {
-    let token = bus.signer.mint_with_id(claims, REVOKED_ID).map_err(text)?;
-    let mut raw = Raw::open(bus.shield(), &token).await?.map_err(|status| format!("a good token gets {status}"))?;
-    bus.revoke(REVOKED_ID).await?;
+/// Returns a revoked token, after checking that revoking it closed its Shield connection.
+async fn revoked(cluster: &EdgeCluster, claims: &Claims) -> Result<String, String> {
+    let token = cluster.signer.mint_with_id(claims, REVOKED_ID).map_err(text)?;
+    let mut raw = RawSocket::open(cluster.shield(), &token)
+        .await?
+        .map_err(|status| format!("a valid token was rejected with HTTP status {status}"))?;
+    cluster.revoke(REVOKED_ID).await?;
     match raw.next().await? {
-        Heard::Closed(4402) => Ok(token),
-        other => Err(format!("the connection of a revoked token hears {other:?}")),
+        Received::Closed(4402) => Ok(token),
+        other => Err(format!("expected close code 4402 after the token was revoked, got {other:?}")),
     }
 }
 
-/// All requests of clients, at the node and through the Shield. They are refused with one of these codes.
-async fn try_frames(bus: &Bus, what: &str, token: &str, codes: &[ErrorCode]) -> Result<u64, String> {
+/// Sends every client request to the node and through the Shield. Each must fail with one of `codes`.
+async fn try_frames(cluster: &EdgeCluster, what: &str, token: &str, codes: &[ErrorCode]) -> Result<u64, String> {
     let mut count = 0;
-    for server in [&bus.addresses.server, &bus.addresses.shield] {
+    for server in [&cluster.addresses.server, &cluster.addresses.shield] {
         for request in requests() {
             let client = Client::lazy(Options::new([server.as_str()], token)).map_err(text)?;
             let name = format!("{request:?}");
             match client.request(request, Vec::new()).await {
-                Err(refused) if refused.code().is_some_and(|code| codes.contains(&code)) => count += 1,
-                answer => return Err(format!("{server} has for a token that is {what}: {answer:?}, to {name}")),
+                Err(error) if error.code().is_some_and(|code| codes.contains(&code)) => count += 1,
+                answer => {
+                    return Err(format!("{server} did not reject a token that is {what}: got {answer:?} for {name}"));
+                }
             }
         }
     }
     Ok(count)
 }
 
-/// On a connection that a good token has opened.
-async fn try_later(bus: &Bus, what: &str, token: &str) -> Result<u64, String> {
-    let opened = Raw::open(bus.shield(), &bus.addresses.token).await?;
-    let mut raw = opened.map_err(|status| format!("a good token gets {status}"))?;
+/// Presents the token on a connection that was opened with a valid one.
+async fn try_later(cluster: &EdgeCluster, what: &str, token: &str) -> Result<u64, String> {
+    let opened = RawSocket::open(cluster.shield(), &cluster.addresses.token).await?;
+    let mut raw = opened.map_err(|status| format!("a valid token was rejected with HTTP status {status}"))?;
     let hello = wire::Hello { token: token.to_owned(), ..Default::default() };
     raw.write(&message(BINARY, &frame(1, Some(Body::Hello(hello)))?)).await?;
     match raw.next().await? {
-        Heard::Answer(answer) if matches!(answer.body, Some(Body::Error(_))) => Ok(1),
-        other => Err(format!("a good connection is shown a token that is {what}, and says {other:?}")),
+        Received::Answer(answer) if matches!(answer.body, Some(Body::Error(_))) => Ok(1),
+        other => Err(format!("an open connection did not reject a token that is {what}: got {other:?}")),
     }
 }
 
@@ -127,9 +131,9 @@ fn requests() -> Vec<Body> {
     ]
 }
 
-/// All calls of the control plane, whatever they ask for.
-async fn try_control(bus: &Bus, what: &str, token: &str) -> Result<u64, String> {
-    let channel = Endpoint::from_shared(bus.control()?).map_err(text)?.connect().await.map_err(text)?;
+/// Calls every control plane method with an empty request.
+async fn try_control(cluster: &EdgeCluster, what: &str, token: &str) -> Result<u64, String> {
+    let channel = Endpoint::from_shared(cluster.control()?).map_err(text)?.connect().await.map_err(text)?;
     let mut count = 0;
     for call in CONTROL.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next()) {
         let mut grpc = Grpc::new(channel.clone());
@@ -139,8 +143,8 @@ async fn try_control(bus: &Bus, what: &str, token: &str) -> Result<u64, String> 
         request.metadata_mut().insert("authorization", shown);
         let path = format!("/arqonbus.v1.Control/{call}").parse().map_err(text)?;
         match grpc.unary(request, path, ProstCodec::<(), ()>::default()).await {
-            Err(refused) if refused.code() == tonic::Code::Unauthenticated => count += 1,
-            answer => return Err(format!("{call} with a token that is {what}: {answer:?}")),
+            Err(error) if error.code() == tonic::Code::Unauthenticated => count += 1,
+            answer => return Err(format!("{call} did not reject a token that is {what}: got {answer:?}")),
         }
     }
     Ok(count)

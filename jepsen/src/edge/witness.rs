@@ -1,4 +1,4 @@
-//! A client that does its work through the Shield, whatever others do.
+//! A well-behaved client that must keep working through the Shield while others misbehave.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{bus::Bus, text};
+use super::{cluster::EdgeCluster, text};
 
 pub(super) const TOPIC: &str = "edge.events";
 const PAUSE: Duration = Duration::from_millis(20);
@@ -22,16 +22,16 @@ pub(super) struct Witness {
 }
 
 impl Witness {
-    /// It runs on a thread of its own: what the others here have to do must not count as time that the Shield takes.
-    pub(super) fn start(bus: &Bus) -> Result<Self, String> {
-        let (client, working) = (bus.client()?, bus.client()?);
+    /// Runs on its own thread, so that the load in this process does not inflate its latency.
+    pub(super) fn start(cluster: &EdgeCluster) -> Result<Self, String> {
+        let (client, working) = (cluster.client()?, cluster.client()?);
         let (stop, stopping) = watch::channel(false);
         let runtime = Builder::new_current_thread().enable_all().build().map_err(text)?;
         let task = spawn_blocking(move || runtime.block_on(publish(working, stopping)));
         Ok(Self { client, stop, task })
     }
 
-    /// What it has done; an error if anything of that was refused or lost.
+    /// Stops the client and returns a summary, or an error if any event was rejected or lost.
     pub(super) async fn end(self) -> Result<String, String> {
         self.stop.send_replace(true);
         let mut times = self.task.await.map_err(text)??;
@@ -40,17 +40,20 @@ impl Witness {
         let mut count = 0;
         while let Some(event) = consumer.next().await.map_err(text)? {
             if event.payload != count.to_string() {
-                return Err(format!("event {count} of the witness is {:?}", event.payload));
+                return Err(format!(
+                    "event {count} of the well-behaved client has the wrong payload {:?}",
+                    event.payload
+                ));
             }
             count += 1;
         }
         if count != times.len() {
-            return Err(format!("{} events were confirmed, and {count} are there", times.len()));
+            return Err(format!("{} events were acknowledged, but {count} are stored", times.len()));
         }
         times.sort_unstable();
         let at = |percent: usize| times[(times.len() - 1) * percent / 100].as_millis();
         Ok(format!(
-            "{count} events, all there; confirmed after {} ms, p99 {} ms, at most {} ms",
+            "{count} events, none lost; acknowledged in p50 {} ms, p99 {} ms, max {} ms",
             at(50),
             at(99),
             at(100)

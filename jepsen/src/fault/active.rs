@@ -1,40 +1,40 @@
-//! A fault that is under way.
+//! An active fault.
 
 use tokio::time::Instant;
 
-use super::{Fault, clock::Wrong, upgrade::Upgrade};
+use super::{Fault, clock::Skew, upgrade::Upgrade};
 
-/// What ends it.
+/// The action that ends or advances a fault.
 #[derive(Clone, Debug)]
 pub enum Undo {
     /// Start the nodes.
     Start,
     /// SIGCONT.
     Continue {
-        /// When it was stopped.
+        /// When the node was paused.
         since: Instant,
     },
-    /// Let all packets through.
+    /// Stop dropping packets.
     Packets,
-    /// Let them through at full speed.
+    /// Remove the bandwidth limit.
     Speed,
-    /// Make a sound disk of it, and start the node anew where its log closed itself.
+    /// Stop injecting disk faults, and restart the node if it failed to start.
     Disk,
-    /// Its next step.
+    /// Run the next step of the upgrade.
     Upgrade(Upgrade),
-    /// The clock's next change.
-    Clock(Wrong),
-    /// Nothing; it is over.
+    /// Apply the next clock change.
+    Clock(Skew),
+    /// Nothing: the fault is already over.
     Nothing,
 }
 
-/// A fault that is under way.
+/// An active fault.
 #[derive(Clone, Debug)]
 pub struct Active {
     pub fault: Fault,
-    /// The node of the history's lines; 0 for no single one.
+    /// The node named in the history; 0 if the fault is not about a single node.
     pub label: u64,
-    /// Nodes that must be left alone meanwhile.
+    /// Nodes that other faults must leave alone meanwhile.
     pub nodes: Vec<u64>,
     pub until: Instant,
     pub undo: Undo,

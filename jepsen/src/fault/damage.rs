@@ -1,7 +1,7 @@
-//! Damage to files, on a minority of the nodes, or to one record on all of them.
+//! Corrupts files on a minority of nodes, or one record on all nodes.
 //!
-//! The nodes whose files are damaged are the same ones in a whole run: what two different minorities lost one
-//! after the other could be a majority's loss, before the first one is repaired.
+//! The same minority is used for the whole run. Corrupting a second minority before the first is repaired could lose
+//! data on a majority.
 
 use std::{
     fs::{self, File},
@@ -14,34 +14,34 @@ use std::{
 use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 use tokio::time::{Instant, sleep};
 
-use super::{Fault, active::Active, nemesis::Nemesis, script::Way};
+use super::{Fault, active::Active, nemesis::Nemesis, script::Variant};
 use crate::{cluster::Error, history::Line, payload};
 
-/// Time for a node to meet the damage.
-const MEET_TIME_MAX: Duration = Duration::from_millis(1_500);
-/// Time for a node to be ready, or to end because of what it found.
-const START_TIME_MAX: Duration = Duration::from_secs(5);
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
-/// What a node's log says, in small letters, when it has met something that is not as it should be.
-const SIGNS: [&str; 8] =
+/// Timeout for a node to detect the corruption.
+const DETECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Timeout for a node to become ready, or to exit because of the corruption.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Lowercase fragments of the node's log lines that report corruption.
+const CORRUPTION_LOG_FRAGMENTS: [&str; 8] =
     ["damage", "quarantine", "torn", "does not open", "cannot be read", "an older one", "is lost", "cut at"];
-/// Where the batches of a segment begin; before it stand its header and its two marks.
-const BATCHES: u64 = 12_288;
-/// Tries to find a file that can be harmed in the way that was chosen.
+/// Offset of the first batch in a segment file, after the header and the two marks.
+const FIRST_BATCH_OFFSET: u64 = 12_288;
+/// Attempts to find a file to which the chosen corruption applies.
 const TRY_COUNT_MAX: usize = 5;
-/// Characters of a log's line that are told.
+/// Maximum characters quoted from a log line.
 const LINE_SIZE_MAX: usize = 200;
-/// Time for a segment to hold enough, so that a node which is stopped in good order saves its state and need not apply
-/// the record again.
-const FULL_TIME_MAX: Duration = Duration::from_secs(60);
-/// What is enough, in bytes.
+/// Timeout for a segment to grow large enough that a graceful stop writes a checkpoint, so that the node does not have
+/// to reapply the record.
+const FILL_TIMEOUT: Duration = Duration::from_secs(60);
+/// That size, in bytes.
 const FULL_SIZE: usize = 600_000;
-/// Values of the workload stay below it; a number that is not is no value.
+/// Upper bound on workload values, used to recognize them in a segment.
 const VALUE_MAX: u64 = 1 << 32;
 
-/// What is done to a file.
+/// A way to corrupt a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Harm {
+enum Corruption {
     Flip,
     Truncate,
     Delete,
@@ -49,18 +49,18 @@ enum Harm {
     Restore,
 }
 
-/// A part of a file as it once was.
+/// An earlier copy of a file.
 pub(super) struct OldChunk {
     path: PathBuf,
     bytes: Vec<u8>,
 }
 
-pub(super) fn wrong(path: &Path) -> impl Fn(io::Error) -> Error {
+pub(super) fn corruption_error(path: &Path) -> impl Fn(io::Error) -> Error {
     let path = path.display().to_string();
-    move |error| Error::new(format!("cannot damage {path}: {error}"))
+    move |error| Error::new(format!("cannot corrupt {path}: {error}"))
 }
 
-/// All files of a data directory that hold anything, in the order of their names.
+/// The non-empty files of a data directory, sorted by name.
 fn files(data: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![data.to_owned()];
@@ -88,15 +88,15 @@ fn is_checkpoint(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("checkpoint"))
 }
 
-fn is_wanted(path: &Path, way: Way) -> bool {
-    match way {
-        Way::Segment => is_segment(path),
-        Way::Checkpoint => is_checkpoint(path),
+fn is_wanted(path: &Path, variant: Variant) -> bool {
+    match variant {
+        Variant::Segment => is_segment(path),
+        Variant::Checkpoint => is_checkpoint(path),
         _ => true,
     }
 }
 
-/// A segment more often than not; the other kinds of files are as likely as each other.
+/// Picks a segment more than half of the time. All other file types are equally likely.
 fn choose(files: &[PathBuf], random: &mut StdRng) -> Option<PathBuf> {
     let kind = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -119,35 +119,35 @@ fn choose(files: &[PathBuf], random: &mut StdRng) -> Option<PathBuf> {
     of_kind.choose(random).map(|path| (*path).clone())
 }
 
-/// The end of what is not zero.
+/// The length without trailing zeroes.
 fn content_end(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
 }
 
-/// Harms `path`; says what was done, or `None` when nothing changed.
-fn harm(path: &Path, how: Harm, old: Option<&OldChunk>, random: &mut StdRng) -> io::Result<Option<String>> {
+/// Corrupts `path`. Returns a description, or `None` if nothing changed.
+fn corrupt(path: &Path, how: Corruption, old: Option<&OldChunk>, random: &mut StdRng) -> io::Result<Option<String>> {
     let bytes = fs::read(path)?;
     let end = content_end(&bytes);
     if end == 0 {
         return Ok(None);
     }
     let file = File::options().read(true).write(true).open(path)?;
-    let told = match how {
-        Harm::Flip => {
+    let message = match how {
+        Corruption::Flip => {
             let (at, bit) = (random.random_range(0..end), random.random_range(0..8));
             file.write_all_at(&[bytes[at] ^ (1 << bit)], at as u64)?;
             format!("bit {bit} of byte {at} of {end} flipped")
         }
-        Harm::Truncate => {
+        Corruption::Truncate => {
             let size = random.random_range(0..end);
             file.set_len(size as u64)?;
             format!("truncated from {end} bytes to {size}")
         }
-        Harm::Delete => {
+        Corruption::Delete => {
             fs::remove_file(path)?;
             "deleted".to_owned()
         }
-        Harm::Zero => {
+        Corruption::Zero => {
             let at = random.random_range(0..end);
             let size = random.random_range(512..=65_536).min(end - at);
             if bytes[at..at + size].iter().all(|byte| *byte == 0) {
@@ -156,22 +156,22 @@ fn harm(path: &Path, how: Harm, old: Option<&OldChunk>, random: &mut StdRng) -> 
             file.write_all_at(&vec![0; size], at as u64)?;
             format!("{size} bytes zeroed at {at} of {end}")
         }
-        Harm::Restore => {
+        Corruption::Restore => {
             let Some(old) = old.filter(|old| old.path == path) else { return Ok(None) };
             let changed = |at: usize| (bytes.get(at) != old.bytes.get(at)).then_some(at);
-            let from = if is_segment(path) { BATCHES as usize } else { 0 };
+            let from = if is_segment(path) { FIRST_BATCH_OFFSET as usize } else { 0 };
             let Some(at) = (from..old.bytes.len().min(bytes.len())).find_map(changed) else { return Ok(None) };
             let at = at / 4096 * 4096;
             let upto = (at + 4096).min(old.bytes.len());
             file.write_all_at(&old.bytes[at..upto], at as u64)?;
-            format!("{} bytes at {at} are as they were before", upto - at)
+            format!("{} bytes at {at} rolled back to earlier contents", upto - at)
         }
     };
     file.sync_all()?;
-    Ok(Some(told))
+    Ok(Some(message))
 }
 
-/// Where `probe` stands in a segment of this data directory.
+/// Finds the segment and position of `probe` in a data directory.
 pub(super) fn find_probe(data: &Path, probe: &[u8]) -> Option<(PathBuf, u64)> {
     files(data).into_iter().filter(|path| is_segment(path)).find_map(|path| {
         let bytes = fs::read(&path).ok()?;
@@ -181,12 +181,13 @@ pub(super) fn find_probe(data: &Path, probe: &[u8]) -> Option<(PathBuf, u64)> {
 }
 
 impl Nemesis<'_> {
-    /// Damages a file of a node that may be damaged: while it runs, or while it is down. What a running node does
-    /// not meet soon it meets when it starts again.
+    /// Corrupts a file on a node of the chosen minority, while it is running or stopped. If a running node does not
+    /// detect the corruption soon, it is restarted.
     pub(super) async fn damage(&mut self, fault: Fault) -> Result<Option<Active>, Error> {
         let Some(node) = self.pick(&self.damaged.clone()) else { return Ok(None) };
-        // A checkpoint is read at a start.
-        let while_down = fault == Fault::FileDamage || self.way == Way::Checkpoint || self.random.random_bool(0.5);
+        // Checkpoints are read only at startup.
+        let while_down =
+            fault == Fault::FileDamage || self.variant == Variant::Checkpoint || self.random.random_bool(0.5);
         self.begins(fault, node, &[node]).await;
         let log_before = fs::metadata(self.cluster.log(node)?).map_or(0, |log| log.len());
         let found_before = self.cluster.metric(node, "log_damage_found").await.unwrap_or(0.0);
@@ -194,55 +195,56 @@ impl Nemesis<'_> {
             self.cluster.kill(node).await?;
         }
         let data = self.cluster.data(node)?;
-        let Some((path, mut story)) = self.harm_some_file(&data, fault)? else {
+        let Some((path, mut description)) = self.corrupt_some_file(&data, fault)? else {
             if while_down {
                 self.cluster.begin(node)?;
             }
-            self.struck(fault, node, false, "nothing to damage was found".to_owned());
+            self.record_proof(fault, node, false, "found no file to corrupt".to_owned());
             return Ok(Some(Self::over(fault, node)));
         };
-        let mut met = if while_down { None } else { self.is_met(node, found_before, log_before, &path).await? };
-        if met.is_none() {
+        let mut evidence =
+            if while_down { None } else { self.wait_for_detection(node, found_before, log_before, &path).await? };
+        if evidence.is_none() {
             if self.cluster.runs(node) {
                 self.cluster.kill(node).await?;
             }
             self.history.record(Line { node: Some(node), ..Line::nemesis("restart") });
             self.cluster.begin(node)?;
-            if let Some(why) = self.cluster.refuses(node, START_TIME_MAX).await {
-                story.push_str(&format!("; the node refused: {why}; it got an empty disk"));
+            if let Some(reason) = self.cluster.startup_error(node, START_TIMEOUT).await {
+                description.push_str(&format!("; the node failed to start: {reason}; its disk was wiped"));
                 self.replace_disk(node).await?;
-                self.struck(fault, node, true, story);
+                self.record_proof(fault, node, true, description);
                 return Ok(Some(Self::over(fault, node)));
             }
-            // Earlier damage that is not repaired is found again, too: the count alone says nothing.
-            met = self.is_met(node, f64::INFINITY, log_before, &path).await?;
+            // A restart also rediscovers earlier unrepaired corruption, so the counter proves nothing here.
+            evidence = self.wait_for_detection(node, f64::INFINITY, log_before, &path).await?;
         }
-        story.push_str(met.as_deref().unwrap_or("; not met so far"));
-        self.struck(fault, node, met.is_some(), story);
+        description.push_str(evidence.as_deref().unwrap_or("; not detected yet"));
+        self.record_proof(fault, node, evidence.is_some(), description);
         Ok(Some(Self::over(fault, node)))
     }
 
-    /// Damages one file below `data`: which, and what was done to it.
-    fn harm_some_file(&mut self, data: &Path, fault: Fault) -> Result<Option<(PathBuf, String)>, Error> {
-        let harms = [Harm::Truncate, Harm::Delete, Harm::Zero, Harm::Restore];
-        let all: Vec<PathBuf> = files(data).into_iter().filter(|path| is_wanted(path, self.way)).collect();
+    /// Corrupts one file under `data`. Returns its path and a description.
+    fn corrupt_some_file(&mut self, data: &Path, fault: Fault) -> Result<Option<(PathBuf, String)>, Error> {
+        let is_fault = [Corruption::Truncate, Corruption::Delete, Corruption::Zero, Corruption::Restore];
+        let all: Vec<PathBuf> = files(data).into_iter().filter(|path| is_wanted(path, self.variant)).collect();
         let mut done = None;
         for _ in 0..TRY_COUNT_MAX {
-            let how = if fault == Fault::BitFlip { Some(&Harm::Flip) } else { harms.choose(&mut self.random) };
+            let how = if fault == Fault::BitFlip { Some(&Corruption::Flip) } else { is_fault.choose(&mut self.random) };
             let Some(how) = how.copied() else { break };
             let chosen = match (&self.old, how) {
-                (Some(old), Harm::Restore) if old.path.starts_with(data) => Some(old.path.clone()),
+                (Some(old), Corruption::Restore) if old.path.starts_with(data) => Some(old.path.clone()),
                 _ => choose(&all, &mut self.random),
             };
             let Some(path) = chosen.filter(|path| path.is_file()) else { continue };
-            let told = harm(&path, how, self.old.as_ref(), &mut self.random).map_err(wrong(&path))?;
+            let message = corrupt(&path, how, self.old.as_ref(), &mut self.random).map_err(corruption_error(&path))?;
             let name = path.strip_prefix(data).unwrap_or(&path).display().to_string();
-            done = told.map(|told| (path, format!("{name}: {told}")));
+            done = message.map(|message| (path, format!("{name}: {message}")));
             if done.is_some() {
                 break;
             }
         }
-        // For a later time.
+        // Save a copy for a later rollback.
         let segments: Vec<&PathBuf> = all.iter().filter(|path| is_segment(path)).collect();
         if let Some(path) = segments.choose(&mut self.random)
             && let Ok(bytes) = fs::read(path)
@@ -252,8 +254,8 @@ impl Nemesis<'_> {
         Ok(done)
     }
 
-    /// Whether a node has met the damage of `path`, and how it shows.
-    async fn is_met(
+    /// Waits for a node to detect the corruption of `path`, and returns the evidence.
+    async fn wait_for_detection(
         &mut self,
         node: u64,
         found_before: f64,
@@ -261,46 +263,46 @@ impl Nemesis<'_> {
         path: &Path,
     ) -> Result<Option<String>, Error> {
         let log = self.cluster.log(node)?.to_owned();
-        let end = Instant::now() + MEET_TIME_MAX;
+        let end = Instant::now() + DETECT_TIMEOUT;
         while Instant::now() < end {
             let found = self.cluster.metric(node, "log_damage_found").await.unwrap_or(0.0);
-            // Those are ranges of entries, perhaps of earlier damage: a checkpoint is told by its own line.
+            // The counter covers log entries, possibly from earlier corruption. A checkpoint needs its own log line.
             if found > found_before && checkpoint_index(path).is_none() {
                 return Ok(Some(format!("; {} damaged ranges found", found - found_before)));
             }
-            if let Some(line) = sign(&log, log_before, path) {
-                return Ok(Some(format!("; its log says: {line}")));
+            if let Some(line) = find_corruption_line(&log, log_before, path) {
+                return Ok(Some(format!("; the node logged: {line}")));
             }
-            sleep(LOOK_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(None)
     }
 
-    /// Empties the disk of a node that does not start any more, as an operator would, and starts it.
+    /// Wipes the disk of a node that no longer starts, as an administrator would, and starts it.
     async fn replace_disk(&mut self, node: u64) -> Result<(), Error> {
         if self.cluster.runs(node) {
             self.cluster.kill(node).await?;
         }
         let data = self.cluster.data(node)?;
-        fs::remove_dir_all(&data).map_err(wrong(&data))?;
+        fs::remove_dir_all(&data).map_err(corruption_error(&data))?;
         self.cluster.begin(node)
     }
 
-    /// Flips the same bit of the same record on all nodes, between a stop in good order and the next start.
+    /// Stops all nodes gracefully, flips the same bit of the same record on each, and restarts them.
     pub(super) async fn damage_everywhere(&mut self) -> Result<Option<Active>, Error> {
         let fault = Fault::BadRecordAll;
         let nodes = self.cluster.nodes();
         let datas = nodes.iter().map(|node| self.cluster.data(*node)).collect::<Result<Vec<_>, _>>()?;
-        let end = Instant::now() + FULL_TIME_MAX;
+        let end = Instant::now() + FILL_TIMEOUT;
         let mut record = None;
         while record.is_none() && Instant::now() < end {
-            sleep(LOOK_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
             record = datas.first().and_then(|data| self.some_record(data));
         }
         let Record { key, bytes } = record.unwrap_or_default();
         let keys = Vec::from_iter(key);
         self.history.record(Line { keys, nodes: nodes.clone(), ..Line::fault(fault.name(), 0) });
-        // All at once: a node that goes on would give the others what it still has in memory.
+        // Stop all nodes first: a running node could repair the others from memory.
         for node in &nodes {
             self.cluster.stop(*node).await?;
         }
@@ -308,7 +310,7 @@ impl Nemesis<'_> {
         let is_everywhere = !bytes.is_empty() && places.len() == nodes.len();
         if is_everywhere {
             for (path, at) in &places {
-                flip(path, at + bytes.len() as u64 / 2).map_err(wrong(path))?;
+                flip(path, at + bytes.len() as u64 / 2).map_err(corruption_error(path))?;
             }
         }
         for node in &nodes {
@@ -321,15 +323,15 @@ impl Nemesis<'_> {
                 let name = path.strip_prefix(data).unwrap_or(path).display();
                 format!("{name}: byte {at}, and its copies on {} nodes", places.len())
             }
-            None => "no record was found on all nodes".to_owned(),
+            None => "found no record that is on all nodes".to_owned(),
         };
-        self.struck(fault, 0, is_everywhere, detail);
-        // A second one could fall into the same batch and set it right.
+        self.record_proof(fault, 0, is_everywhere, detail);
+        // A second flip could hit the same batch and undo the first.
         self.plan.choice.faults.retain(|other| *other != fault);
         Ok(Some(Self::over(fault, 0)))
     }
 
-    /// A record of a workload from the second quarter of a segment.
+    /// Picks a workload record from the second quarter of a segment.
     fn some_record(&mut self, data: &Path) -> Option<Record> {
         let segments = files(data).into_iter().filter(|path| is_segment(path));
         let contents = segments.filter_map(|path| fs::read(path).ok()).map(|bytes| (content_end(&bytes), bytes));
@@ -343,13 +345,13 @@ impl Nemesis<'_> {
             }
             let mut records = self.plan.keys.iter().map(|key| (key, payload::encode(key, value)));
             let (key, bytes) = records.find(|(_, record)| bytes[at..].starts_with(record))?;
-            // One that is hardly more than its number could stand in two places.
+            // A very short payload might match in two places.
             (bytes.len() > 64).then(|| Record { key: Some(key.clone()), bytes })
         })
     }
 }
 
-/// A record of a workload; empty where none was found.
+/// A workload record; empty if none was found.
 #[derive(Default)]
 struct Record {
     key: Option<String>,
@@ -369,18 +371,18 @@ pub(super) fn flip(path: &Path, at: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// The index of a checkpoint, by its name: `checkpoint-KIND-INDEX-TERM`.
+/// Parses the index from a checkpoint's file name: `checkpoint-KIND-INDEX-TERM`.
 fn checkpoint_index(path: &Path) -> Option<u64> {
     let name = path.file_name()?.to_string_lossy();
     name.strip_prefix("checkpoint-")?.split('-').nth(1)?.parse().ok()
 }
 
-/// The first line of a log, after its first `skip` bytes, that speaks of damage as that of `path` shows. A damaged
-/// checkpoint is told at every start, so only the line with its group and index counts, and for no other file.
-fn sign(log: &Path, skip: u64, path: &Path) -> Option<String> {
+/// The first log line after `skip` bytes that reports corruption of `path`. A corrupt checkpoint is logged at every
+/// start, so such a line counts only for the checkpoint with the same group and index.
+fn find_corruption_line(log: &Path, skip: u64, path: &Path) -> Option<String> {
     let bytes = fs::read(log).ok()?;
     let text = String::from_utf8_lossy(bytes.get(skip as usize..)?);
-    let speaks = |line: &&str| {
+    let reports_corruption = |line: &&str| {
         if !["WARN", "ERROR"].iter().any(|level| line.contains(level)) {
             return false;
         }
@@ -398,15 +400,15 @@ fn sign(log: &Path, skip: u64, path: &Path) -> Option<String> {
         {
             return false;
         }
-        // A kill leaves torn tails, and earlier damage of another file is met again.
+        // Ignore torn tails left by a kill, and earlier corruption of other files.
         let names_file = path.file_name().is_some_and(|name| line.contains(&*name.to_string_lossy()));
         if is_segment(path) && !names_file && !line.contains("quarantined") {
             return false;
         }
         let line = line.to_lowercase();
-        SIGNS.iter().any(|sign| line.contains(sign))
+        CORRUPTION_LOG_FRAGMENTS.iter().any(|find_corruption_line| line.contains(find_corruption_line))
     };
-    text.lines().find(speaks).map(|line| line.chars().take(LINE_SIZE_MAX).collect())
+    text.lines().find(reports_corruption).map(|line| line.chars().take(LINE_SIZE_MAX).collect())
 }
 
 #[cfg(test)]
@@ -415,20 +417,20 @@ mod tests {
     use rand::SeedableRng;
 
     #[test]
-    fn each_harm_changes_the_file_and_says_how() {
+    fn each_corruption_changes_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("1.seg");
         let before: Vec<u8> = (0..40_000u32).map(|n| (n % 251) as u8 + 1).collect();
         let mut old = before.clone();
         old[20_000..].fill(0);
         let old = OldChunk { path: path.clone(), bytes: old };
-        for how in [Harm::Flip, Harm::Truncate, Harm::Zero, Harm::Restore, Harm::Delete] {
+        for how in [Corruption::Flip, Corruption::Truncate, Corruption::Zero, Corruption::Restore, Corruption::Delete] {
             fs::write(&path, &before).unwrap();
             let mut random = StdRng::seed_from_u64(5);
-            assert!(harm(&path, how, Some(&old), &mut random).unwrap().is_some(), "{how:?}");
+            assert!(corrupt(&path, how, Some(&old), &mut random).unwrap().is_some(), "{how:?}");
             let after = fs::read(&path).unwrap_or_default();
             assert_ne!(after, before, "{how:?}");
-            if how == Harm::Flip {
+            if how == Corruption::Flip {
                 let bits: u32 = after.iter().zip(&before).map(|(a, b)| (a ^ b).count_ones()).sum();
                 assert_eq!(bits, 1);
             }
@@ -436,35 +438,42 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_zeroes_is_left_alone_and_the_lock_and_temporary_files_are_none() {
+    fn zeroed_lock_and_temporary_files_are_not_corrupted() {
         let dir = tempfile::tempdir().unwrap();
         for (name, bytes) in [("a.seg", vec![0; 10]), ("lock", vec![1]), ("vote.tmp", vec![1])] {
             fs::write(dir.path().join(name), bytes).unwrap();
         }
         assert_eq!(files(dir.path()), [dir.path().join("a.seg")]);
         let mut random = StdRng::seed_from_u64(1);
-        assert_eq!(harm(&dir.path().join("a.seg"), Harm::Flip, None, &mut random).unwrap(), None);
+        assert_eq!(corrupt(&dir.path().join("a.seg"), Corruption::Flip, None, &mut random).unwrap(), None);
     }
 
     #[test]
-    fn what_a_log_says_of_damage_is_found_after_the_part_that_was_there() {
+    fn corruption_report_must_be_new_and_match_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("log");
         fs::write(&log, "WARN damage of old\nINFO no damage\nERROR replica does not open: the vote is bad\n").unwrap();
         let vote = Path::new("vote");
-        assert_eq!(sign(&log, 0, vote).as_deref(), Some("WARN damage of old"));
-        assert_eq!(sign(&log, 14, vote).as_deref(), Some("ERROR replica does not open: the vote is bad"));
-        assert_eq!(sign(&log, 70, vote), None);
+        assert_eq!(find_corruption_line(&log, 0, vote).as_deref(), Some("WARN damage of old"));
+        assert_eq!(
+            find_corruption_line(&log, 14, vote).as_deref(),
+            Some("ERROR replica does not open: the vote is bad")
+        );
+        assert_eq!(find_corruption_line(&log, 70, vote), None);
         let retention = "WARN the checkpoint of the retention point does not open error=bad group=12 index=34";
         for checkpoint in ["WARN checkpoint does not open, an older one error=bad group=12 index=34", retention] {
             fs::write(&log, checkpoint).unwrap();
-            let told = |path: &str| sign(&log, 0, Path::new(path));
-            assert_eq!(told("logs/12-5/checkpoint-newest-0034-0002").as_deref(), Some(checkpoint));
-            assert_eq!(told("logs/12-5/checkpoint-newest-0035-0002"), None, "damaged before");
-            assert_eq!(told("logs/11-5/checkpoint-newest-0034-0002"), None, "damage of another group");
-            assert_eq!(told("logs/12-5/0034-0002.seg"), None, "damage of another file");
+            let message = |path: &str| find_corruption_line(&log, 0, Path::new(path));
+            assert_eq!(message("logs/12-5/checkpoint-newest-0034-0002").as_deref(), Some(checkpoint));
+            assert_eq!(message("logs/12-5/checkpoint-newest-0035-0002"), None, "another checkpoint");
+            assert_eq!(message("logs/11-5/checkpoint-newest-0034-0002"), None, "another group");
+            assert_eq!(message("logs/12-5/0034-0002.seg"), None, "another file");
         }
         fs::write(&log, "WARN other damage group=12 index=34").unwrap();
-        assert_eq!(sign(&log, 0, Path::new("logs/12-5/checkpoint-newest-0034-0002")), None, "of entries");
+        assert_eq!(
+            find_corruption_line(&log, 0, Path::new("logs/12-5/checkpoint-newest-0034-0002")),
+            None,
+            "the line is about log entries"
+        );
     }
 }

@@ -1,8 +1,8 @@
-//! Changes of the cluster's members under load, while one node is killed and another cut off, or the same one twice.
+//! Membership changes under load, during which a node is killed and a node, possibly the same, is isolated.
 //!
-//! The detail of such a fault begins with what it was: the change, and what took hold of the nodes while it was still under
-//! way, as in `move-kill-cut: ` or `leave-kill: `. It is `move-late` when the move was done before, `lead` for leadership, which
-//! takes no time, and `add` where nothing but an added node was possible.
+//! The fault's detail starts with the change and the disruptions that took effect while it was in progress, as in
+//! `move-kill-cut: ` or `leave-kill: `. It is `move-late` if the move finished first, `lead` for a leadership transfer,
+//! which is immediate, and `add` if adding a node was the only possible change.
 
 use std::{fs, time::Duration};
 
@@ -14,26 +14,26 @@ use tokio::time::{Instant, sleep};
 use super::{Fault, active::Active, nemesis::Nemesis};
 use crate::{cluster::Error, history::Line};
 
-/// Time for a change to be done once nothing disturbs it.
-const DONE_TIME_MAX: Duration = Duration::from_secs(60);
-const LOOK_PAUSE: Duration = Duration::from_millis(200);
-/// Time for the nodes that are left to say what is under way: they wait for those that are away.
-const LOOK_TIME_MAX: Duration = Duration::from_secs(4);
-/// How long a change is disturbed, in milliseconds.
-const DISTURB_MS: (u64, u64) = (300, 3_000);
-/// How likely it is that one node is killed and one cut off at the same time: what others lost data by.
+/// Timeout for a change to finish after the disruption ends.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Timeout for a status query, which waits for unreachable nodes.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a change is disrupted, in milliseconds.
+const DISRUPTION_MS: (u64, u64) = (300, 3_000);
+/// Probability of a kill and an isolation at once, a combination that has lost data in other systems.
 const BOTH_CHANCE: f64 = 0.7;
-/// How likely it is that a node is struck that the change is about.
-const CONCERNED_CHANCE: f64 = 0.6;
+/// Probability that the victim is involved in the change.
+const INVOLVED_CHANCE: f64 = 0.6;
 
-/// A change that is decided.
+/// A requested membership change.
 #[derive(Clone, Debug)]
 enum Change {
-    /// A replica of a partition goes from one node to another.
+    /// Moves a partition's replica from one node to another.
     Move { topic: String, partition: u32, from: u64, to: u64 },
-    /// Leadership of a partition goes to a node.
+    /// Transfers a partition's leadership to a node.
     Lead { topic: String, partition: u32, to: u64 },
-    /// A node is emptied, leaves, and may come again with an empty disk.
+    /// Drains and removes a node. It may rejoin later with an empty disk.
     Leave { node: u64 },
 }
 
@@ -46,7 +46,7 @@ impl Change {
         }
     }
 
-    /// The nodes that it is about.
+    /// The nodes involved.
     fn nodes(&self) -> Vec<u64> {
         match self {
             Self::Move { from, to, .. } => vec![*from, *to],
@@ -55,7 +55,7 @@ impl Change {
         }
     }
 
-    /// The node that is stopped until everything has taken hold.
+    /// The node that stays paused until the disruption is in place.
     fn stopped(&self) -> Option<u64> {
         match self {
             Self::Move { to, .. } => Some(*to),
@@ -63,8 +63,8 @@ impl Change {
         }
     }
 
-    /// Whether it has begun and is not done, as `status` says; a change of leadership never is.
-    fn is_under_way(&self, status: &wire::ClusterStatusResponse) -> bool {
+    /// Whether `status` shows the change in progress. Always false for a leadership transfer.
+    fn is_in_progress(&self, status: &wire::ClusterStatusResponse) -> bool {
         match self {
             Self::Move { topic, partition, .. } => {
                 status.moves.iter().any(|change| change.topic == *topic && change.partition == *partition)
@@ -79,19 +79,19 @@ impl Change {
     }
 }
 
-/// What was done to nodes while a change was under way, or just done.
+/// The disruption applied during, or just after, a change.
 #[derive(Clone, Debug, Default)]
-struct Blow {
-    /// It was still under way when everything below had taken hold.
+struct Disruption {
+    /// Whether the change was still in progress once the disruption was in place.
     in_time: bool,
-    /// Killed by this signal, as the kernel says.
+    /// The node that the kernel reported as killed by SIGKILL.
     killed: Option<u64>,
-    /// Cut off, and how many packets it and the others missed of each other.
+    /// The isolated node and the number of packets dropped.
     cut: Option<(u64, u64)>,
 }
 
-impl Blow {
-    /// What the detail begins with.
+impl Disruption {
+    /// The prefix of the fault's detail.
     fn part(&self, change: &Change) -> String {
         let mut part = change.name().to_owned();
         if matches!(change, Change::Lead { .. }) {
@@ -105,10 +105,10 @@ impl Blow {
         part
     }
 
-    fn told(&self) -> String {
+    fn details(&self) -> String {
         let killed = self.killed.map(|node| format!("node {node} killed by signal 9"));
-        let cut = self.cut.map(|(node, packets)| format!("node {node} cut off, {packets} packets dropped"));
-        let when = if self.in_time { "while it was under way" } else { "when it was done, or nobody could tell" };
+        let cut = self.cut.map(|(node, packets)| format!("node {node} isolated, {packets} packets dropped"));
+        let when = if self.in_time { "during the change" } else { "after the change, or at an unknown stage" };
         let what: Vec<String> = killed.into_iter().chain(cut).collect();
         format!("{} {when}", what.join(" and "))
     }
@@ -119,44 +119,44 @@ impl Nemesis<'_> {
         let fault = Fault::Membership;
         let nodes = self.cluster.nodes();
         self.begins(fault, 0, &nodes).await;
-        let mut told = Vec::new();
+        let mut details = Vec::new();
         for spare in self.cluster.spares().to_vec() {
             self.add(spare).await?;
-            told.push(format!("node {spare} added"));
+            details.push(format!("node {spare} added"));
         }
         let Some((change, what)) = self.decide().await? else {
-            let is_added = !told.is_empty();
-            let told = if is_added { told.join("; ") } else { "nothing to change was found".to_owned() };
-            self.struck(fault, 0, is_added, format!("add: {told}"));
+            let is_added = !details.is_empty();
+            let details = if is_added { details.join("; ") } else { "no change was possible".to_owned() };
+            self.record_proof(fault, 0, is_added, format!("add: {details}"));
             return Ok(Some(Self::over(fault, 0)));
         };
-        told.push(what);
-        let blow = self.strike(&change).await?;
-        told.push(blow.told());
+        details.push(what);
+        let disruption = self.disrupt(&change).await?;
+        details.push(disruption.details());
         let is_done = self.wait_done(&change).await;
-        told.push(if is_done { "done".to_owned() } else { self.why_not_done().await });
+        details.push(if is_done { "done".to_owned() } else { self.describe_stuck_change().await });
         if let Change::Leave { node } = change {
             if is_done { self.remove(node).await? } else { self.keep(node).await }
         }
-        self.struck(fault, 0, is_done, format!("{}: {}", blow.part(&change), told.join("; ")));
+        self.record_proof(fault, 0, is_done, format!("{}: {}", disruption.part(&change), details.join("; ")));
         Ok(Some(Self::over(fault, 0)))
     }
 
-    /// Starts a spare node and has it added.
+    /// Starts a spare node and adds it to the cluster.
     async fn add(&mut self, node: u64) -> Result<(), Error> {
         self.cluster.begin(node)?;
-        let end = Instant::now() + DONE_TIME_MAX;
+        let end = Instant::now() + CHANGE_TIMEOUT;
         while let Err(error) = self.cluster.add_node(node).await {
             if Instant::now() > end {
                 return Err(error);
             }
-            sleep(LOOK_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         self.cluster.joined(node);
         self.cluster.ready(node).await
     }
 
-    /// Chooses a change and has it decided; `None` where there is nothing to change.
+    /// Chooses a change and requests it; `None` if no change is possible.
     async fn decide(&mut self) -> Result<Option<(Change, String)>, Error> {
         let Some(topic) = self.plan.topics.choose(&mut self.random).cloned() else { return Ok(None) };
         let partitions = self.cluster.partitions(&topic, 0).await.unwrap_or_default();
@@ -171,82 +171,82 @@ impl Nemesis<'_> {
                     chosen.replica_nodes.iter().copied().filter(|node| *node != chosen.leader_node).collect();
                 let Some(to) = others.choose(&mut self.random).copied() else { return Ok(None) };
                 let asked = self.cluster.transfer_leader(&topic, partition, to).await;
-                let what = format!("leadership of {topic}/{partition} to node {to}{}", refusal(&asked));
+                let what = format!("leadership of {topic}/{partition} to node {to}{}", error_suffix(&asked));
                 Ok(Some((Change::Lead { topic, partition, to }, what)))
             }
             (1 | 2, ..) if nodes.len() > 3 => {
                 let Some(node) = nodes.choose(&mut self.random).copied() else { return Ok(None) };
                 let asked = self.cluster.drain_node(node, false).await;
-                Ok(Some((Change::Leave { node }, format!("node {node} is to leave{}", refusal(&asked)))))
+                Ok(Some((Change::Leave { node }, format!("draining node {node}{}", error_suffix(&asked)))))
             }
             (_, Some(from), Some(to)) => {
                 let to = *to;
-                // It gets nothing before everything has taken hold, so the move cannot be done by then.
+                // Pause the target, so that the move cannot finish before the disruption is in place.
                 self.cluster.signal(to, Signal::STOP)?;
                 let asked = self.cluster.move_partition(&topic, partition, from, to).await;
-                let what = format!("{topic}/{partition} from node {from} to node {to}{}", refusal(&asked));
+                let what = format!("{topic}/{partition} from node {from} to node {to}{}", error_suffix(&asked));
                 Ok(Some((Change::Move { topic, partition, from, to }, what)))
             }
             _ => Ok(None),
         }
     }
 
-    /// Kills a node, cuts one off, or does both, and sets it right again.
-    async fn strike(&mut self, change: &Change) -> Result<Blow, Error> {
+    /// Kills a node, isolates one, or both, and then undoes that.
+    async fn disrupt(&mut self, change: &Change) -> Result<Disruption, Error> {
         let may_cut = self.plan.may_partition && self.cluster.network().is_some();
         let are_both = self.random.random_bool(BOTH_CHANCE);
         let is_kill = are_both || !may_cut || self.random.random_bool(0.5);
         let is_cut = may_cut && (are_both || !is_kill);
         let (killed, cut) = (self.victim(change), self.victim(change));
         let (killed, cut) = (killed.filter(|_| is_kill), cut.filter(|_| is_cut));
-        let mut blow = Blow::default();
+        let mut disruption = Disruption::default();
         if let Some(node) = killed
             && self.cluster.runs(node)
         {
-            blow.killed = self.cluster.kill(node).await?.then_some(node);
+            disruption.killed = self.cluster.kill(node).await?.then_some(node);
         }
         if let Some(node) = cut {
             self.exclude(node, false).await?;
         }
-        // Who is cut off knows only what was so before, and who is stopped does not answer.
+        // An isolated node has stale state and a paused one does not respond, so query neither.
         let silent: Vec<u64> = cut.into_iter().chain(change.stopped()).collect();
-        let status = self.cluster.status_within(&silent, LOOK_TIME_MAX).await.unwrap_or_default();
-        blow.in_time = change.is_under_way(&status);
+        let status = self.cluster.status_within(&silent, STATUS_TIMEOUT).await.unwrap_or_default();
+        disruption.in_time = change.is_in_progress(&status);
         if let Some(node) = change.stopped().filter(|node| self.cluster.runs(*node)) {
             self.cluster.signal(node, Signal::CONT)?;
         }
-        let time = self.time(DISTURB_MS.0, DISTURB_MS.1);
+        let time = self.time(DISRUPTION_MS.0, DISRUPTION_MS.1);
         sleep(time).await;
         if let Some(node) = cut {
-            blow.cut = Some((node, self.include(node, false).await?));
+            disruption.cut = Some((node, self.include(node, false).await?));
         }
         if let Some(node) = killed {
             self.history.record(Line { node: Some(node), ..Line::nemesis("restart") });
             self.cluster.begin(node)?;
         }
-        Ok(blow)
+        Ok(disruption)
     }
 
-    /// A node to strike; more often than not one that the change is about.
+    /// Picks a victim, preferring the nodes involved in the change.
     fn victim(&mut self, change: &Change) -> Option<u64> {
-        let is_concerned = self.random.random_bool(CONCERNED_CHANCE);
-        let nodes = if is_concerned { change.nodes() } else { self.cluster.nodes() };
+        let is_involved = self.random.random_bool(INVOLVED_CHANCE);
+        let nodes = if is_involved { change.nodes() } else { self.cluster.nodes() };
         nodes.choose(&mut self.random).copied()
     }
 
     async fn wait_done(&self, change: &Change) -> bool {
-        let end = Instant::now() + DONE_TIME_MAX;
+        let end = Instant::now() + CHANGE_TIMEOUT;
         while Instant::now() < end {
             if self.is_done(change).await {
                 return true;
             }
-            sleep(LOOK_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         false
     }
 
-    /// What the cluster says of a change that takes too long.
-    async fn why_not_done(&self) -> String {
+    /// Describes the cluster's state when a change times out.
+    async fn describe_stuck_change(&self) -> String {
         let status = self.cluster.status(0).await.unwrap_or_default();
         let nodes = status.nodes.iter().map(|node| {
             let info = node.info.clone().unwrap_or_default();
@@ -261,7 +261,7 @@ impl Nemesis<'_> {
                 change.from, change.to, change.phase, change.behind
             )
         });
-        let seconds = DONE_TIME_MAX.as_secs();
+        let seconds = CHANGE_TIMEOUT.as_secs();
         format!("not done after {seconds} s: {}", nodes.chain(moves).collect::<Vec<_>>().join(", "))
     }
 
@@ -283,41 +283,41 @@ impl Nemesis<'_> {
             Change::Leave { node } => {
                 let Ok(status) = self.cluster.status(*node).await else { return false };
                 let is_empty = |other: &wire::NodeStatus| {
-                    let is_it = other.info.as_ref().is_some_and(|info| info.node == *node && info.leaving);
-                    // It stays a voter of the metadata group until it is removed.
-                    is_it && other.reachable && other.replica_count == 0
+                    let is_match = other.info.as_ref().is_some_and(|info| info.node == *node && info.leaving);
+                    // The node remains a voter in the metadata group until it is removed.
+                    is_match && other.reachable && other.replica_count == 0
                 };
                 status.nodes.iter().any(is_empty)
             }
         }
     }
 
-    /// A node that is empty leaves; its disk is emptied, so that it can come again as a new one.
+    /// Removes a drained node and wipes its disk, so that it can rejoin as a new node.
     async fn remove(&mut self, node: u64) -> Result<(), Error> {
-        let end = Instant::now() + DONE_TIME_MAX;
+        let end = Instant::now() + CHANGE_TIMEOUT;
         while let Err(error) = self.cluster.remove_node(node).await {
             if Instant::now() > end {
                 return Err(error);
             }
-            sleep(LOOK_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         if self.cluster.runs(node) {
             self.cluster.stop(node).await?;
         }
         let data = self.cluster.data(node)?;
-        fs::remove_dir_all(&data).map_err(|error| Error::new(format!("cannot empty {}: {error}", data.display())))?;
+        fs::remove_dir_all(&data).map_err(|error| Error::new(format!("cannot wipe {}: {error}", data.display())))?;
         self.cluster.left(node);
         Ok(())
     }
 
-    /// A node that could not be emptied stays.
+    /// Cancels a drain that did not finish.
     async fn keep(&mut self, node: u64) {
-        // If this is refused as well, the closing look at all replicas tells.
+        // If this fails too, the final read of all replicas shows any problem.
         let _ = self.cluster.drain_node(node, true).await;
     }
 }
 
-fn refusal(asked: &Result<(), Error>) -> String {
+fn error_suffix(asked: &Result<(), Error>) -> String {
     asked.as_ref().err().map_or_else(String::new, |error| format!(" (refused: {error})"))
 }
 
@@ -336,29 +336,33 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_under_way_until_its_replicas_have_moved() {
+    fn change_is_in_progress_until_its_replicas_have_moved() {
         let moved = |partition| Change::Move { topic: "t".into(), partition, from: 1, to: 4 };
-        assert!(moved(2).is_under_way(&status(&[1], None)));
-        assert!(!moved(1).is_under_way(&status(&[1], None)), "of another partition");
-        assert!(!moved(2).is_under_way(&status(&[], None)));
+        assert!(moved(2).is_in_progress(&status(&[1], None)));
+        assert!(!moved(1).is_in_progress(&status(&[1], None)), "a different partition");
+        assert!(!moved(2).is_in_progress(&status(&[], None)));
         let leave = Change::Leave { node: 3 };
-        assert!(leave.is_under_way(&status(&[3], Some(3))));
-        assert!(!leave.is_under_way(&status(&[1], Some(3))), "its own replicas have gone");
-        assert!(!leave.is_under_way(&status(&[3], None)), "it stays");
+        assert!(leave.is_in_progress(&status(&[3], Some(3))));
+        assert!(!leave.is_in_progress(&status(&[1], Some(3))), "its own replicas have moved");
+        assert!(!leave.is_in_progress(&status(&[3], None)), "the node is not leaving");
     }
 
     #[test]
-    fn what_took_hold_in_time_is_told_and_nothing_else() {
+    fn detail_lists_only_disruptions_that_took_effect_during_the_change() {
         let change = Change::Leave { node: 3 };
-        let blow = Blow { in_time: true, killed: Some(1), cut: Some((2, 40)) };
-        assert_eq!(blow.part(&change), "leave-kill-cut");
+        let disruption = Disruption { in_time: true, killed: Some(1), cut: Some((2, 40)) };
+        assert_eq!(disruption.part(&change), "leave-kill-cut");
         assert_eq!(
-            blow.told(),
-            "node 1 killed by signal 9 and node 2 cut off, 40 packets dropped while it was under way"
+            disruption.details(),
+            "node 1 killed by signal 9 and node 2 isolated, 40 packets dropped during the change"
         );
-        assert_eq!(Blow { cut: Some((2, 0)), ..blow.clone() }.part(&change), "leave-kill", "nobody missed anything");
-        assert_eq!(Blow { in_time: false, ..blow }.part(&change), "leave-late");
+        assert_eq!(
+            Disruption { cut: Some((2, 0)), ..disruption.clone() }.part(&change),
+            "leave-kill",
+            "no packet was dropped"
+        );
+        assert_eq!(Disruption { in_time: false, ..disruption }.part(&change), "leave-late");
         let lead = Change::Lead { topic: "t".into(), partition: 0, to: 1 };
-        assert_eq!(Blow::default().part(&lead), "lead", "it is done at once");
+        assert_eq!(Disruption::default().part(&lead), "lead", "a leadership transfer is immediate");
     }
 }

@@ -1,4 +1,4 @@
-//! The nemesis: makes faults one after the other or several at a time, from a seed, and heals everything at the end.
+//! The nemesis: injects faults from a seed, one or several at a time, and heals everything at the end.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -6,12 +6,12 @@ use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
-    Choice, Fault,
+    Fault, FaultSet,
     active::{Active, Undo},
     damage::OldChunk,
-    draw::First,
-    script::{Script, Way},
-    upgrade::Programs,
+    schedule::Pending,
+    script::{Script, Variant},
+    upgrade::Binaries,
 };
 use crate::{
     cluster::{Cluster, Error},
@@ -19,21 +19,21 @@ use crate::{
     report,
 };
 
-/// Time between the end of a fault and the next one, in milliseconds, at most.
+/// Maximum pause between two faults, in milliseconds.
 const PAUSE_MS_MAX: u64 = 1_000;
-/// Faults without a proof that are tried once more beyond the time, at most.
+/// Maximum extra injections after the time limit, for faults that are not yet proven.
 const LATE_COUNT_MAX: usize = 8;
 
-/// What to do for how long.
+/// Which faults to inject, and for how long.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Chooses everything that is chosen here.
+    /// Seed for all random choices.
     pub seed: u64,
-    /// Which faults.
-    pub choice: Choice,
-    /// How long to begin new ones.
+    /// The selected faults.
+    pub choice: FaultSet,
+    /// How long to keep starting new faults.
     pub time: Duration,
-    /// Copies of each partition.
+    /// The replication factor.
     pub replication: u32,
     /// Topics of the workloads.
     pub topics: Vec<String>,
@@ -41,56 +41,56 @@ pub struct Plan {
     pub keys: Vec<String>,
     /// Whether packets can be dropped.
     pub may_partition: bool,
-    /// What rolling upgrades go from and to.
-    pub programs: Option<Programs>,
-    /// Makes these faults, one after the other, in place of those of `choice` by chance.
+    /// The two versions for rolling upgrades.
+    pub binaries: Option<Binaries>,
+    /// A fixed sequence to inject instead of random faults from `choice`.
     pub script: Option<Script>,
-    /// The program with crash points.
+    /// The binary with crash points.
     pub planted: Option<PathBuf>,
-    /// Crash points to choose from; none: all.
+    /// Crash points to choose from; empty means all.
     pub points: Vec<String>,
-    /// Without lines on the terminal.
+    /// Suppresses progress output.
     pub quiet: bool,
 }
 
-/// Makes faults on a cluster and records them.
+/// Injects faults into a cluster and records them.
 pub struct Nemesis<'a> {
     pub(super) cluster: &'a mut Cluster,
     pub(super) history: Arc<Writer>,
     pub(super) random: StdRng,
     pub(super) plan: Plan,
-    /// Nodes whose files may be damaged: a minority of every partition's, the same ones all the time.
+    /// Nodes whose files may be corrupted: a fixed minority of every partition's replicas.
     pub(super) damaged: Vec<u64>,
-    /// A part of a file as it was at an earlier fault.
+    /// A copy of a file, saved during an earlier fault.
     pub(super) old: Option<OldChunk>,
-    /// The topic that the last crash point was reached with: it stays until the next one, so that the node has to
-    /// open what it left of it.
+    /// The scratch topic of the last crash point. It is kept until the next one, so that the node must recover what the
+    /// crash left of it.
     pub(super) scratch: Option<String>,
-    /// How the fault that is begun is to be made.
-    pub(super) way: Way,
-    /// Of each kind that struck, how often it is proven.
+    /// The variant of the fault being started.
+    pub(super) variant: Variant,
+    /// For each injected fault, how often it is proven.
     pub(super) proven: BTreeMap<Fault, u64>,
     pub(super) active: Vec<Active>,
-    /// When no more faults are begun by chance.
+    /// When to stop starting random faults.
     pub(super) end: Instant,
-    pub(super) first: First,
-    /// A kind that begins when all others are over.
+    pub(super) first: Pending,
+    /// An exclusive fault that is waiting for the active ones to end.
     pub(super) waiting: Option<Fault>,
-    /// What the mix draws from at the moment, and until when.
+    /// The current subset of a mix, and when it changes.
     pub(super) part: (Vec<Fault>, Instant),
-    /// How long nodes were stopped for more than a few seconds, all together.
+    /// Total duration of the pauses longer than a few seconds.
     pub(super) paused: Duration,
 }
 
 impl<'a> Nemesis<'a> {
-    /// A nemesis that has not begun.
+    /// Creates a nemesis. It does nothing until [`Nemesis::run`].
     #[must_use]
     pub fn new(cluster: &'a mut Cluster, history: Arc<Writer>, plan: Plan) -> Self {
         let mut random = StdRng::seed_from_u64(plan.seed);
         let nodes = cluster.nodes();
-        // Two nodes of five may have two copies of three.
+        // Size the minority by the replication factor: two of five nodes could hold two of three replicas.
         let damaged = nodes.sample(&mut random, plan.replication.saturating_sub(1) as usize / 2).copied().collect();
-        let first = First::of(&plan.choice, &mut random);
+        let first = Pending::of(&plan.choice, &mut random);
         let now = Instant::now();
         Self {
             cluster,
@@ -100,7 +100,7 @@ impl<'a> Nemesis<'a> {
             damaged,
             old: None,
             scratch: None,
-            way: Way::Any,
+            variant: Variant::Any,
             proven: BTreeMap::new(),
             active: Vec::new(),
             end: now,
@@ -111,31 +111,31 @@ impl<'a> Nemesis<'a> {
         }
     }
 
-    /// Makes faults until the time is over, then heals everything, which the history calls `heal`. A node that does
-    /// not come back, or ends without a fault, ends the faults and is recorded as `not-ready`.
+    /// Injects faults until the time limit, then heals everything and records `heal`. If a node does not recover or
+    /// exits unexpectedly, injection stops and `not-ready` is recorded.
     ///
     /// # Errors
-    /// A fault that could not be made or healed.
+    /// A fault could not be injected or healed.
     pub async fn run(&mut self) -> Result<(), Error> {
         let has_faults = !self.plan.choice.faults.is_empty();
-        let is_well = match self.plan.script {
+        let is_healthy = match self.plan.script {
             Some(script) => self.follow(&script).await?,
-            None => self.make_by_chance().await?,
+            None => self.inject_random().await?,
         };
         self.end_all().await?;
-        let is_well = is_well && self.settle().await;
-        self.prove_all(is_well).await?;
+        let is_healthy = is_healthy && self.settle().await;
+        self.prove_all(is_healthy).await?;
         if has_faults {
             self.history.record(Line { nodes: self.cluster.nodes(), ..Line::nemesis("heal") });
         }
         Ok(())
     }
 
-    /// The faults of a script; whether all nodes were well before the last one.
+    /// Runs a script. Returns false if a node did not recover.
     async fn follow(&mut self, script: &Script) -> Result<bool, Error> {
         for step in script.sequence() {
             sleep(step.after).await;
-            self.way = step.way;
+            self.variant = step.variant;
             self.begin(step.fault).await?;
             if let Some(until) = self.active.iter().map(|active| active.until).max() {
                 sleep_until(until).await;
@@ -145,29 +145,29 @@ impl<'a> Nemesis<'a> {
                 return Ok(false);
             }
         }
-        self.way = Way::Any;
+        self.variant = Variant::Any;
         Ok(true)
     }
 
-    /// Faults by chance until the time is over; whether all nodes were well before the last one.
-    async fn make_by_chance(&mut self) -> Result<bool, Error> {
+    /// Injects random faults until the time limit. Returns false if a node did not recover.
+    async fn inject_random(&mut self) -> Result<bool, Error> {
         let end = Instant::now() + self.plan.time;
         self.end = end;
         let mut next = Instant::now();
-        let mut is_well = true;
-        while is_well && Instant::now() < end {
+        let mut is_healthy = true;
+        while is_healthy && Instant::now() < end {
             if self.plan.choice.faults.is_empty() {
                 sleep_until(end).await;
                 break;
             }
             self.end_due(Instant::now()).await?;
             if self.active.is_empty() {
-                is_well = self.settle().await;
+                is_healthy = self.settle().await;
             }
-            if is_well && self.active.len() < self.plan.choice.width && Instant::now() >= next {
+            if is_healthy && self.active.len() < self.plan.choice.width && Instant::now() >= next {
                 if let Some(fault) = self.draw() {
-                    let was_made = self.begin(fault).await?;
-                    self.first.tried(fault, was_made);
+                    let was_injected = self.begin(fault).await?;
+                    self.first.tried(fault, was_injected);
                 }
                 next = Instant::now() + Duration::from_millis(self.random.random_range(100..=PAUSE_MS_MAX));
             }
@@ -175,31 +175,31 @@ impl<'a> Nemesis<'a> {
             let wake = if self.active.len() < self.plan.choice.width { due.min(next) } else { due };
             sleep_until(wake.min(end)).await;
         }
-        Ok(is_well)
+        Ok(is_healthy)
     }
 
     async fn end_all(&mut self) -> Result<(), Error> {
         self.end_due(Instant::now() + Duration::from_secs(1_000_000)).await
     }
 
-    /// Makes what was to come once and found no time, and tries what struck without a proof a few times more, since a
-    /// run does not count otherwise: damage to bytes that nobody reads again, for example, proves nothing.
-    async fn prove_all(&mut self, mut is_well: bool) -> Result<(), Error> {
+    /// Injects required faults that did not get their turn, and retries unproven ones a few times, because the run is
+    /// otherwise inconclusive. For example, corrupting bytes that are never read again proves nothing.
+    async fn prove_all(&mut self, mut is_healthy: bool) -> Result<(), Error> {
         for _ in 0..LATE_COUNT_MAX + self.first.count() {
             let unproven = |(fault, count): (&Fault, &u64)| (*count == 0).then_some(*fault);
             let late = self.first.pop().or_else(|| self.proven.iter().find_map(unproven));
-            let Some(fault) = late.filter(|_| is_well) else { break };
+            let Some(fault) = late.filter(|_| is_healthy) else { break };
             self.begin(fault).await?;
             if let Some(until) = self.active.iter().map(|active| active.until).max() {
                 sleep_until(until).await;
             }
             self.end_all().await?;
-            is_well = self.settle().await;
+            is_healthy = self.settle().await;
         }
         Ok(())
     }
 
-    /// Makes a fault; false when there was nothing to make it with.
+    /// Starts a fault. Returns false if it had no eligible target.
     async fn begin(&mut self, fault: Fault) -> Result<bool, Error> {
         let begun = match fault {
             Fault::Kill => self.kill().await,
@@ -215,9 +215,11 @@ impl<'a> Nemesis<'a> {
             Fault::Delay => self.slow_links().await,
             Fault::PowerCutAll | Fault::PowerCutOne => self.power_cut(fault).await,
             Fault::MajoritySwap => self.majority_swap().await,
-            Fault::EioFsync if matches!(self.way, Way::Failing | Way::Sound) => self.silence().await,
-            Fault::DiskFull if self.way == Way::Everywhere => self.fill_all_disks().await,
-            Fault::DiskFull | Fault::EioWrite | Fault::EioFsync | Fault::SlowDisk => self.disk_trouble(fault).await,
+            Fault::EioFsync if matches!(self.variant, Variant::Failing | Variant::Recovered) => {
+                self.fail_fsync_quorum().await
+            }
+            Fault::DiskFull if self.variant == Variant::Everywhere => self.fill_all_disks().await,
+            Fault::DiskFull | Fault::EioWrite | Fault::EioFsync | Fault::SlowDisk => self.disk_fault(fault).await,
             Fault::BitFlip | Fault::FileDamage => self.damage(fault).await,
             Fault::BadRecordAll => self.damage_everywhere().await,
             Fault::Membership => self.change_members().await,
@@ -227,33 +229,33 @@ impl<'a> Nemesis<'a> {
             Fault::FailPoint => self.fail_point().await,
         };
         let begun = begun?;
-        let was_made = begun.is_some();
+        let was_injected = begun.is_some();
         self.active.extend(begun);
-        Ok(was_made)
+        Ok(was_injected)
     }
 
-    /// Ends what is to end by `time`.
+    /// Ends or advances every fault that is due by `time`.
     async fn end_due(&mut self, time: Instant) -> Result<(), Error> {
         while let Some(index) = self.active.iter().position(|active| active.until <= time) {
             let active = self.active.swap_remove(index);
             match active.undo.clone() {
                 Undo::Upgrade(upgrade) => {
-                    if let Some(goes_on) = self.upgrade_on(upgrade).await? {
-                        self.active.push(goes_on);
+                    if let Some(keep_going) = self.advance_upgrade(upgrade).await? {
+                        self.active.push(keep_going);
                         continue;
                     }
                 }
-                Undo::Clock(wrong) => {
-                    if let Some(goes_on) = self.clock_on(&active, wrong).await? {
-                        self.active.push(goes_on);
+                Undo::Clock(skew) => {
+                    if let Some(keep_going) = self.advance_clock(&active, skew).await? {
+                        self.active.push(keep_going);
                         continue;
                     }
                 }
-                Undo::Start => self.start_again(&active).await?,
-                Undo::Continue { since } => self.go_on(&active, since).await?,
-                Undo::Packets => self.let_packets_through(&active).await?,
+                Undo::Start => self.restart_nodes(&active).await?,
+                Undo::Continue { since } => self.resume_node(&active, since).await?,
+                Undo::Packets => self.stop_dropping_packets(&active).await?,
                 Undo::Speed => self.full_speed(&active).await?,
-                Undo::Disk => self.make_sound(&active).await?,
+                Undo::Disk => self.heal_disk(&active).await?,
                 Undo::Nothing => {}
             }
             self.history.record(Line::ended(active.fault.name(), active.label));
@@ -261,10 +263,10 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
-    /// Waits until every node is ready; false when one is not.
+    /// Waits until every node is ready. Returns false if one is not.
     pub(super) async fn settle(&mut self) -> bool {
-        if let Some((node, story)) = self.cluster.ended_by_itself() {
-            self.not_ready(node, story);
+        if let Some((node, description)) = self.cluster.unexpected_exit() {
+            self.not_ready(node, description);
             return false;
         }
         for node in self.cluster.nodes() {
@@ -276,45 +278,45 @@ impl<'a> Nemesis<'a> {
         true
     }
 
-    pub(super) fn not_ready(&self, node: u64, story: String) {
-        report::progress(self.plan.quiet, &format!("  node {node}: {story}"));
-        self.history.record(Line { node: Some(node), error: Some(story), ..Line::nemesis("not-ready") });
+    pub(super) fn not_ready(&self, node: u64, description: String) {
+        report::progress(self.plan.quiet, &format!("  node {node}: {description}"));
+        self.history.record(Line { node: Some(node), error: Some(description), ..Line::nemesis("not-ready") });
     }
 
-    /// A node that no fault has at the moment, among `of`.
+    /// Picks a node from `of` that no active fault is using.
     pub(super) fn pick(&mut self, of: &[u64]) -> Option<u64> {
         let busy: Vec<u64> = self.active.iter().flat_map(|active| active.nodes.iter().copied()).collect();
         let free: Vec<u64> = of.iter().copied().filter(|node| !busy.contains(node)).collect();
         free.choose(&mut self.random).copied()
     }
 
-    /// A number of milliseconds, so that short ones are as likely as long ones.
+    /// A random duration with a log-uniform distribution.
     pub(super) fn time(&mut self, min_ms: u64, max_ms: u64) -> Duration {
         let (min, max) = (min_ms.max(1) as f64, max_ms.max(min_ms).max(1) as f64);
         let exponent = self.random.random_range(0.0..=1.0);
         Duration::from_millis((min * (max / min).powf(exponent)) as u64)
     }
 
-    /// Records that a fault begins on `nodes`, with what they lead.
+    /// Records the start of a fault on `nodes`, and the partitions that they lead.
     pub(super) async fn begins(&self, fault: Fault, label: u64, nodes: &[u64]) {
         let mut leads = Vec::new();
         for topic in &self.plan.topics {
-            // Unknown leaders only cost a measurement of the fail-over.
+            // An unknown leader costs only a failover measurement.
             let leaders = self.cluster.leaders(topic, label).await.unwrap_or_default();
             let led = leaders.iter().filter(|(_, leader)| nodes.contains(leader));
             leads.extend(led.map(|(partition, _)| format!("{topic}/{partition}")));
         }
-        let told = if nodes.is_empty() { &[label] } else { nodes };
-        let text = told.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+        let targets = if nodes.is_empty() { &[label] } else { nodes };
+        let text = targets.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
         report::progress(self.plan.quiet, &format!("  {fault} on {text}"));
         self.history.record(Line { leads, nodes: nodes.to_vec(), ..Line::fault(fault.name(), label) });
     }
 
-    /// Records whether it is proven that a fault struck, and by what.
-    pub(super) fn struck(&mut self, fault: Fault, label: u64, is_proven: bool, detail: String) {
+    /// Records whether a fault is proven to have taken effect, and the evidence.
+    pub(super) fn record_proof(&mut self, fault: Fault, label: u64, is_proven: bool, detail: String) {
         *self.proven.entry(fault).or_default() += u64::from(is_proven);
-        let told = if is_proven { "" } else { ", NOT PROVEN" };
-        report::progress(self.plan.quiet, &format!("  {fault}: {detail}{told}"));
+        let targets = if is_proven { "" } else { ", NOT PROVEN" };
+        report::progress(self.plan.quiet, &format!("  {fault}: {detail}{targets}"));
         self.history.record(Line {
             kind: Kind::Info,
             proven: Some(is_proven),
@@ -323,7 +325,7 @@ impl<'a> Nemesis<'a> {
         });
     }
 
-    /// One that needs no end.
+    /// A fault that is already over and needs no undo.
     pub(super) fn over(fault: Fault, label: u64) -> Active {
         Active { fault, label, nodes: Vec::new(), until: Instant::now(), undo: Undo::Nothing }
     }

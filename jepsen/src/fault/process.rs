@@ -1,4 +1,4 @@
-//! Faults of processes: killed, stopped, restarted.
+//! Process faults: kill, pause and rolling restart.
 
 use std::time::Duration;
 
@@ -18,27 +18,27 @@ use crate::{cluster::Error, history::Line};
 
 /// Longest time that a killed node stays down, in milliseconds.
 const DOWN_MS_MAX: u64 = 400;
-/// How long nodes are stopped, in milliseconds: a short while, longer than clients wait for an answer, and longer than
-/// anybody waits. Each is as likely as the others, as far as the run has time for it.
+/// Ranges of pause lengths, in milliseconds: short, longer than a client timeout, and longer than every timeout. All
+/// ranges that fit into the run are equally likely.
 const PAUSE_MS: [(u64, u64); 3] = [(1_000, 5_000), (5_000, 20_000), (20_000, 60_000)];
-/// A run of this length has time for the longest, a shorter one for a third of its length.
+/// A run of this length allows the longest pause. A shorter run allows a third of its length.
 const LONG_RUN: Duration = Duration::from_secs(150);
 
-/// How long a pause may be, at most, in a run of this length; a short while where each kind has to come in time.
-fn pause_max(run: Duration, is_each_first: bool) -> Duration {
+/// The longest pause for a run of this length. Pauses are short if every fault must get a turn.
+fn pause_max(run: Duration, requires_each: bool) -> Duration {
     let [short, .., longest] = PAUSE_MS.map(|(_, max)| Duration::from_millis(max));
-    match is_each_first {
+    match requires_each {
         true => short,
         false if run >= LONG_RUN => longest,
         false => (run / 3).min(longest),
     }
 }
 
-/// What to choose a pause from that ends within `room`; the first is always there.
-fn pauses(room: Duration) -> Vec<(u64, u64)> {
-    let room = u64::try_from(room.as_millis()).unwrap_or(u64::MAX).max(PAUSE_MS[0].0);
-    let fits = |(min, _): &(u64, u64)| *min < room || *min == PAUSE_MS[0].0;
-    PAUSE_MS.into_iter().filter(fits).map(|(min, max)| (min, max.min(room))).collect()
+/// The ranges for a pause that ends within `budget`. The first range is always included.
+fn pauses(budget: Duration) -> Vec<(u64, u64)> {
+    let budget = u64::try_from(budget.as_millis()).unwrap_or(u64::MAX).max(PAUSE_MS[0].0);
+    let fits = |(min, _): &(u64, u64)| *min < budget || *min == PAUSE_MS[0].0;
+    PAUSE_MS.into_iter().filter(fits).map(|(min, max)| (min, max.min(budget))).collect()
 }
 
 impl Nemesis<'_> {
@@ -46,12 +46,12 @@ impl Nemesis<'_> {
         let Some(node) = self.pick(&self.cluster.nodes()) else { return Ok(None) };
         self.begins(Fault::Kill, node, &[node]).await;
         let is_proven = self.cluster.runs(node) && self.cluster.kill(node).await?;
-        self.struck(Fault::Kill, node, is_proven, "ended by signal 9".to_owned());
+        self.record_proof(Fault::Kill, node, is_proven, "killed by signal 9".to_owned());
         let until = Instant::now() + Duration::from_millis(self.random.random_range(0..=DOWN_MS_MAX));
         Ok(Some(Active { fault: Fault::Kill, label: node, nodes: vec![node], until, undo: Undo::Start }))
     }
 
-    pub(super) async fn start_again(&mut self, active: &Active) -> Result<(), Error> {
+    pub(super) async fn restart_nodes(&mut self, active: &Active) -> Result<(), Error> {
         for node in &active.nodes {
             self.history.record(Line { node: Some(*node), ..Line::nemesis("restart") });
             self.cluster.begin(*node)?;
@@ -73,7 +73,7 @@ impl Nemesis<'_> {
         Ok(Some(Active { fault, label: node, nodes: vec![node], until, undo: Undo::Continue { since } }))
     }
 
-    /// The nodes that lead what the workloads write to.
+    /// The leaders of the workloads' partitions.
     pub(super) async fn leaders(&self) -> Vec<u64> {
         let mut leaders = Vec::new();
         for topic in &self.plan.topics {
@@ -83,15 +83,14 @@ impl Nemesis<'_> {
         leaders
     }
 
-    /// How long the next pause is. All that are more than a short while take half of the run together, at most, and
-    /// none goes on beyond its end.
+    /// Chooses the next pause length. Long pauses total at most half of the run, and none extends past its end.
     fn pause_time(&mut self) -> Duration {
-        let longest = pause_max(self.plan.time, self.plan.choice.is_each_first);
+        let longest = pause_max(self.plan.time, self.plan.choice.requires_each);
         let left = self.end.saturating_duration_since(Instant::now());
         let [short, ..] = PAUSE_MS;
         let share = (self.plan.time / 2).saturating_sub(self.paused).max(Duration::from_millis(short.1));
-        let room = longest.min(left).min(share);
-        let (min, max) = pauses(room).choose(&mut self.random).copied().unwrap_or(short);
+        let budget = longest.min(left).min(share);
+        let (min, max) = pauses(budget).choose(&mut self.random).copied().unwrap_or(short);
         let time = self.time(min, max);
         if min > short.0 {
             self.paused += time;
@@ -99,15 +98,15 @@ impl Nemesis<'_> {
         time
     }
 
-    pub(super) async fn go_on(&mut self, active: &Active, since: Instant) -> Result<(), Error> {
+    pub(super) async fn resume_node(&mut self, active: &Active, since: Instant) -> Result<(), Error> {
         let is_stopped = self.cluster.is_stopped(active.label)?;
         let seconds = since.elapsed().as_secs_f64();
         self.cluster.signal(active.label, Signal::CONT)?;
         let detail = match is_stopped {
-            true => format!("the kernel says that it was stopped, {seconds:.1} s after SIGSTOP"),
+            true => format!("the kernel reported it stopped {seconds:.1} s after SIGSTOP"),
             false => "it was not stopped".to_owned(),
         };
-        self.struck(active.fault, active.label, is_stopped, detail);
+        self.record_proof(active.fault, active.label, is_stopped, detail);
         Ok(())
     }
 
@@ -116,12 +115,12 @@ impl Nemesis<'_> {
         let mut nodes = self.cluster.nodes();
         nodes.shuffle(&mut self.random);
         self.begins(fault, 0, &nodes).await;
-        let (mut is_clean, mut told) = (true, Vec::new());
+        let (mut is_clean, mut details) = (true, Vec::new());
         for node in &nodes {
             let was_clean = self.cluster.stop(*node).await?;
             is_clean &= was_clean;
             if !was_clean {
-                told.push(format!("node {node} did not end with success"));
+                details.push(format!("node {node} did not exit cleanly"));
             }
             self.history.record(Line { node: Some(*node), ..Line::nemesis("restart") });
             self.cluster.begin(*node)?;
@@ -130,8 +129,8 @@ impl Nemesis<'_> {
                 break;
             }
         }
-        told.push(format!("{} nodes ended by SIGTERM and came back", nodes.len()));
-        self.struck(fault, 0, is_clean, told.join("; "));
+        details.push(format!("{} nodes stopped with SIGTERM and restarted", nodes.len()));
+        self.record_proof(fault, 0, is_clean, details.join("; "));
         Ok(Some(Self::over(fault, 0)))
     }
 }
@@ -141,13 +140,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_are_as_long_as_the_run_has_time_for() {
+    fn pause_length_is_limited_by_run_length() {
         let seconds = Duration::from_secs;
         assert_eq!(pause_max(seconds(30), false), seconds(10));
         assert_eq!(pause_max(seconds(60), false), seconds(20));
         assert_eq!(pause_max(seconds(150), false), seconds(60));
         assert_eq!(pause_max(seconds(3_600), false), seconds(60));
-        assert_eq!(pause_max(seconds(150), true), seconds(5), "every kind has to come");
+        assert_eq!(pause_max(seconds(150), true), seconds(5), "every fault must get a turn");
         assert_eq!(pauses(seconds(60)), PAUSE_MS);
         assert_eq!(pauses(seconds(30)), [(1_000, 5_000), (5_000, 20_000), (20_000, 30_000)]);
         assert_eq!(pauses(seconds(8)), [(1_000, 5_000), (5_000, 8_000)]);

@@ -1,125 +1,126 @@
-//! Runs with a fixed sequence of faults, by name: what other programs were found to lose data by.
+//! Named, fixed sequences of faults, modelled on scenarios that lost data in other systems.
 
 use std::time::Duration;
 
 use super::Fault;
 use crate::workload::Kind;
 
-/// How a fault is made where it can be made in several ways.
+/// Selects one variant of a fault that has several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Way {
-    /// As the seed says.
+pub enum Variant {
+    /// The seed chooses.
     #[default]
     Any,
-    /// The node that is taken out of the majority is stopped.
+    /// The excluded node is paused.
     Pause,
-    /// It is cut off.
+    /// The excluded node is isolated.
     CutOff,
-    /// In a segment.
+    /// Corrupt a segment.
     Segment,
-    /// In a checkpoint.
+    /// Corrupt a checkpoint.
     Checkpoint,
-    /// A disk fails while another node is away, and goes on to fail.
+    /// A disk fails while another node is unavailable, and keeps failing.
     Failing,
-    /// The same, and the disk is sound again at once.
-    Sound,
+    /// The same, but the disk recovers at once.
+    Recovered,
     /// On all nodes.
     Everywhere,
 }
 
-/// A fault of a script.
+/// One step of a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// Load without a fault before it.
+    /// Fault-free time before the step.
     pub after: Duration,
     /// The fault.
     pub fault: Fault,
-    /// How.
-    pub way: Way,
+    /// The variant of the fault.
+    pub variant: Variant,
 }
 
 /// A fixed sequence of faults. The seed still chooses the nodes and what the disks lose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Script {
-    /// As the command line has it.
+    /// The name used on the command line.
     pub name: &'static str,
-    /// What happens, in a line.
+    /// A one-line description.
     pub about: &'static str,
-    /// What the clients do.
+    /// The workloads to run.
     pub workloads: &'static [Kind],
     /// Operations per second of each workload.
     pub rate: u32,
-    /// One after the other, over and over.
+    /// The steps of one round.
     pub steps: &'static [Step],
-    /// How often all steps are made.
+    /// Number of rounds.
     pub rounds: usize,
 }
 
-const fn step(after_seconds: u64, fault: Fault, way: Way) -> Step {
-    Step { after: Duration::from_secs(after_seconds), fault, way }
+const fn step(after_seconds: u64, fault: Fault, variant: Variant) -> Step {
+    Step { after: Duration::from_secs(after_seconds), fault, variant }
 }
 
-/// All of them. The first three are the ways in which NATS 2.12.1 lost what it had acknowledged:
+/// All scripts. The first three reproduce the ways in which NATS 2.12.1 lost acknowledged writes:
 /// <https://jepsen.io/analyses/nats-2.12.1>.
 pub const SCRIPTS: [Script; 4] = [
     Script {
         name: "power-cut-of-all",
-        about: "all nodes lose their power at once, seconds after acknowledgements, and all that was not synced",
+        about: "all nodes lose power and unsynced writes at once, seconds after acknowledging",
         workloads: &[Kind::Append, Kind::Queue],
         rate: 500,
-        steps: &[step(3, Fault::PowerCutAll, Way::Any), step(1, Fault::PowerCutAll, Way::Any)],
+        steps: &[step(3, Fault::PowerCutAll, Variant::Any), step(1, Fault::PowerCutAll, Variant::Any)],
         rounds: 5,
     },
     Script {
         name: "swapped-majority",
-        about: "a node is away, another one loses its power, and then the third goes as the first comes back",
+        about: "one node is unavailable and a second loses power; then the first returns and the third is taken out",
         workloads: &[Kind::Append, Kind::Queue],
         rate: 500,
-        steps: &[step(2, Fault::MajoritySwap, Way::Pause), step(2, Fault::MajoritySwap, Way::CutOff)],
+        steps: &[step(2, Fault::MajoritySwap, Variant::Pause), step(2, Fault::MajoritySwap, Variant::CutOff)],
         rounds: 5,
     },
     Script {
         name: "flipped-bits",
-        about: "single bits of segments and checkpoints of a minority are flipped",
+        about: "single bits are flipped in the segments and checkpoints of a minority",
         workloads: &[Kind::Append],
         rate: 2_000,
-        // A restart in good order leaves checkpoints.
+        // A graceful restart writes checkpoints.
         steps: &[
-            step(10, Fault::Roll, Way::Any),
-            step(1, Fault::BitFlip, Way::Segment),
-            step(1, Fault::BitFlip, Way::Checkpoint),
-            step(1, Fault::BitFlip, Way::Segment),
-            step(1, Fault::BitFlip, Way::Checkpoint),
+            step(10, Fault::Roll, Variant::Any),
+            step(1, Fault::BitFlip, Variant::Segment),
+            step(1, Fault::BitFlip, Variant::Checkpoint),
+            step(1, Fault::BitFlip, Variant::Segment),
+            step(1, Fault::BitFlip, Variant::Checkpoint),
         ],
         rounds: 4,
     },
     Script {
         name: "failing-disks",
-        about: "fsyncs fail on one node while another is away; all disks are nearly full: nobody may acknowledge then",
+        about: "fsyncs fail on one node while another is unavailable, then all disks are nearly full; no write may \
+         be acknowledged meanwhile",
         workloads: &[Kind::Append, Kind::Queue],
         rate: 500,
-        // A node that has been well for half a minute starts itself anew after 5 s, any other one ever later.
+        // A node that has been healthy for 30 s restarts itself after 5 s. Otherwise it backs off.
         steps: &[
-            step(31, Fault::EioFsync, Way::Failing),
-            step(31, Fault::EioFsync, Way::Sound),
-            step(3, Fault::DiskFull, Way::Everywhere),
+            step(31, Fault::EioFsync, Variant::Failing),
+            step(31, Fault::EioFsync, Variant::Recovered),
+            step(3, Fault::DiskFull, Variant::Everywhere),
         ],
         rounds: 3,
     },
 ];
 
 impl Script {
-    /// The script of this name.
+    /// Looks up a script by name.
     ///
     /// # Errors
-    /// There is none; the line names those there are.
+    /// The name is unknown. The error lists all names.
     pub fn named(name: &str) -> Result<Self, String> {
         let names = || SCRIPTS.map(|script| script.name).join(", ");
         let found = SCRIPTS.iter().find(|script| script.name == name);
-        found.copied().ok_or_else(|| format!("there is no such script; there are {}", names()))
+        found.copied().ok_or_else(|| format!("unknown script; expected one of {}", names()))
     }
 
-    /// The kinds of faults in it, each once, divided by commas.
+    /// The script's distinct faults, comma-separated.
     #[must_use]
     pub fn faults(&self) -> String {
         let mut kinds: Vec<Fault> = self.steps.iter().map(|step| step.fault).collect();
@@ -128,7 +129,7 @@ impl Script {
         kinds.iter().map(|fault| fault.name()).collect::<Vec<_>>().join(",")
     }
 
-    /// All steps in their order.
+    /// The steps of all rounds, in order.
     pub fn sequence(&self) -> impl Iterator<Item = Step> {
         std::iter::repeat_n(self.steps, self.rounds).flatten().copied()
     }
@@ -139,11 +140,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scripts_are_found_by_name_and_are_a_sequence() {
+    fn scripts_are_found_by_name_and_expand_to_their_steps() {
         let script = Script::named("swapped-majority").unwrap();
         assert_eq!(script.faults(), "majority-swap");
-        let ways: Vec<Way> = script.sequence().map(|step| step.way).take(3).collect();
-        assert_eq!(ways, [Way::Pause, Way::CutOff, Way::Pause]);
+        let ways: Vec<Variant> = script.sequence().map(|step| step.variant).take(3).collect();
+        assert_eq!(ways, [Variant::Pause, Variant::CutOff, Variant::Pause]);
         assert_eq!(script.sequence().count(), 10);
         assert_eq!(Script::named("failing-disks").unwrap().faults(), "disk-full,eio-fsync");
         assert!(Script::named("none").unwrap_err().contains("flipped-bits"));

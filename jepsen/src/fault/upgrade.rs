@@ -1,6 +1,6 @@
-//! Rolling upgrades, and back again: one node after the other is restarted with the other program.
+//! Rolling upgrades and rollbacks: the nodes are restarted one at a time with the other version.
 //!
-//! In a mix other faults come and go between two nodes, so the cluster is of two versions under all of them.
+//! In a mix, other faults happen between the steps, so they also hit a mixed-version cluster.
 
 use std::{path::Path, time::Duration};
 
@@ -13,49 +13,49 @@ use super::{
     nemesis::Nemesis,
 };
 use crate::{
-    cluster::{Error, Program},
+    cluster::{Binary, Error},
     history::Line,
 };
 
 /// Time between two nodes, in milliseconds.
 const STEP_MS: (u64, u64) = (200, 3_000);
-/// Time until a node is looked at again that other faults keep from its turn.
-const LOOK_PAUSE: Duration = Duration::from_millis(200);
-/// How likely an upgrade is taken back before its last node.
-const TAKEN_BACK_CHANCE: f64 = 0.3;
+/// Poll interval while another fault blocks the next node.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Probability that an upgrade is rolled back before its last node.
+const ROLLBACK_CHANCE: f64 = 0.3;
 
-/// The programs of a run with upgrades.
+/// The two versions in a run with upgrades.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Programs {
-    /// Of the earlier release: the cluster begins with it.
-    pub before: Program,
-    /// The newer one.
-    pub after: Program,
+pub struct Binaries {
+    /// The earlier release, on which the cluster starts.
+    pub before: Binary,
+    /// The new version.
+    pub after: Binary,
 }
 
-/// A node that is to run a program.
+/// Restarts one node with the given binary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Step {
     node: u64,
-    program: Program,
+    binary: Binary,
 }
 
-/// An upgrade that is under way.
+/// An upgrade in progress.
 #[derive(Clone, Debug)]
 pub struct Upgrade {
-    /// The last one is next.
+    /// The remaining steps, in reverse order.
     steps: Vec<Step>,
-    /// The step whose node is not known to be ready, and which version the node told before it.
+    /// The step whose node is not yet known to be ready, and that node's previous version.
     begun: Option<(Step, Option<String>)>,
     is_proven: bool,
-    told: Vec<String>,
+    details: Vec<String>,
 }
 
-/// The steps of an upgrade of `nodes` in their order; the first `upto` of them only, and back, where that is not all.
-fn steps(nodes: &[u64], upto: usize, to: &Program, from: &Program) -> Vec<Step> {
-    let step = |program: &Program| {
-        let program = program.clone();
-        move |node: &u64| Step { node: *node, program: program.clone() }
+/// The steps to upgrade the first `upto` of `nodes`, followed by a rollback unless that is all of them.
+fn steps(nodes: &[u64], upto: usize, to: &Binary, from: &Binary) -> Vec<Step> {
+    let step = |binary: &Binary| {
+        let binary = binary.clone();
+        move |node: &u64| Step { node: *node, binary: binary.clone() }
     };
     let mut all: Vec<Step> = nodes.iter().take(upto).map(step(to)).collect();
     if upto < nodes.len() {
@@ -65,11 +65,11 @@ fn steps(nodes: &[u64], upto: usize, to: &Program, from: &Program) -> Vec<Step> 
     all
 }
 
-/// Whether a node that told `was` and now tells `is` and runs from `file` has changed to `program`.
-fn has_changed(was: Option<&str>, is: Option<&str>, file: Option<&Path>, program: &Program) -> bool {
+/// Whether a node that reported version `was`, now reports `is` and runs from `file` has switched to `binary`.
+fn has_changed(was: Option<&str>, is: Option<&str>, file: Option<&Path>, binary: &Binary) -> bool {
     let (Some(was), Some(is)) = (was, is) else { return false };
-    // Programs of the first version of the peer protocol do not tell.
-    was != is && (is.is_empty() || is == program.version) && file == Some(program.path.as_path())
+    // Binaries with peer protocol 1 do not report a version.
+    was != is && (is.is_empty() || is == binary.version) && file == Some(binary.path.as_path())
 }
 
 fn shown(version: Option<&str>) -> &str {
@@ -82,43 +82,43 @@ fn shown(version: Option<&str>) -> &str {
 
 impl Nemesis<'_> {
     pub(super) async fn upgrade(&mut self) -> Result<Option<Active>, Error> {
-        let Some(Programs { before, after }) = self.plan.programs.clone() else { return Ok(None) };
+        let Some(Binaries { before, after }) = self.plan.binaries.clone() else { return Ok(None) };
         let mut nodes = self.cluster.nodes();
         nodes.shuffle(&mut self.random);
-        let runs = |nemesis: &Self, node: u64, program: &Program| {
-            nemesis.cluster.program(node).is_ok_and(|path| path == program.path)
+        let runs = |nemesis: &Self, node: u64, binary: &Binary| {
+            nemesis.cluster.binary(node).is_ok_and(|path| path == binary.path)
         };
         let is_done = nodes.iter().all(|node| runs(self, *node, &after));
         let (to, from) = if is_done { (before, after) } else { (after, before) };
         nodes.retain(|node| !runs(self, *node, &to));
         let count = nodes.len();
-        let is_taken_back = count > 1 && self.random.random_bool(TAKEN_BACK_CHANCE);
-        let upto = if is_taken_back { self.random.random_range(1..count) } else { count };
+        let is_rolled_back = count > 1 && self.random.random_bool(ROLLBACK_CHANCE);
+        let upto = if is_rolled_back { self.random.random_range(1..count) } else { count };
         self.begins(Fault::Upgrade, 0, &nodes).await;
         let steps = steps(&nodes, upto, &to, &from);
-        let upgrade = Upgrade { steps, begun: None, is_proven: true, told: Vec::new() };
+        let upgrade = Upgrade { steps, begun: None, is_proven: true, details: Vec::new() };
         let undo = Undo::Upgrade(upgrade);
         Ok(Some(Active { fault: Fault::Upgrade, label: 0, nodes: Vec::new(), until: Instant::now(), undo }))
     }
 
-    /// Looks whether the node of the last step is back, and makes the next step. `None`: that was all.
-    pub(super) async fn upgrade_on(&mut self, mut upgrade: Upgrade) -> Result<Option<Active>, Error> {
+    /// Checks that the previous step's node is back, and starts the next step. Returns `None` when done.
+    pub(super) async fn advance_upgrade(&mut self, mut upgrade: Upgrade) -> Result<Option<Active>, Error> {
         if self.active.is_empty() && !self.settle().await {
-            upgrade.told.push("not all nodes came back".to_owned());
-            self.struck(Fault::Upgrade, 0, false, upgrade.told.join("; "));
+            upgrade.details.push("not all nodes recovered".to_owned());
+            self.record_proof(Fault::Upgrade, 0, false, upgrade.details.join("; "));
             return Ok(None);
         }
         if let Some((step, was)) = upgrade.begun.take() {
             if !self.cluster.is_ready(step.node).await {
-                // Whatever keeps it away has to end first.
+                // Wait for whichever fault is keeping it down.
                 let nodes = vec![step.node];
                 upgrade.begun = Some((step, was));
                 return Ok(Some(Self::waits(upgrade, nodes).await));
             }
-            self.look_at(&mut upgrade, &step, was.as_deref()).await;
+            self.verify_step(&mut upgrade, &step, was.as_deref()).await;
         }
         let Some(step) = upgrade.steps.pop() else {
-            self.struck(Fault::Upgrade, 0, upgrade.is_proven, upgrade.told.join("; "));
+            self.record_proof(Fault::Upgrade, 0, upgrade.is_proven, upgrade.details.join("; "));
             return Ok(None);
         };
         let node = step.node;
@@ -130,9 +130,9 @@ impl Nemesis<'_> {
         let was = self.cluster.version_of(node).await;
         if !self.cluster.stop(node).await? {
             upgrade.is_proven = false;
-            upgrade.told.push(format!("node {node} did not end with success"));
+            upgrade.details.push(format!("node {node} did not exit cleanly"));
         }
-        self.cluster.set_program(node, &step.program.path)?;
+        self.cluster.set_binary(node, &step.binary.path)?;
         self.history.record(Line { node: Some(node), ..Line::nemesis("restart") });
         self.cluster.begin(node)?;
         upgrade.begun = Some((step, was));
@@ -141,18 +141,18 @@ impl Nemesis<'_> {
     }
 
     async fn waits(upgrade: Upgrade, nodes: Vec<u64>) -> Active {
-        sleep(LOOK_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
         Active { fault: Fault::Upgrade, label: 0, nodes, until: Instant::now(), undo: Undo::Upgrade(upgrade) }
     }
 
-    async fn look_at(&mut self, upgrade: &mut Upgrade, step: &Step, was: Option<&str>) {
+    async fn verify_step(&mut self, upgrade: &mut Upgrade, step: &Step, was: Option<&str>) {
         let is = self.cluster.version_of(step.node).await;
         let file = self.cluster.runs_from(step.node);
-        let has_changed = has_changed(was, is.as_deref(), file.as_deref(), &step.program);
+        let has_changed = has_changed(was, is.as_deref(), file.as_deref(), &step.binary);
         upgrade.is_proven &= has_changed;
-        let not = if has_changed { "" } else { " (NOT the other program)" };
+        let not = if has_changed { "" } else { " (NOT the expected version)" };
         let (node, was, is) = (step.node, shown(was), shown(is.as_deref()));
-        upgrade.told.push(format!("node {node} told {was} and now {is}{not}"));
+        upgrade.details.push(format!("node {node} reported {was}, now {is}{not}"));
     }
 }
 
@@ -160,32 +160,32 @@ impl Nemesis<'_> {
 mod tests {
     use super::*;
 
-    fn program(name: &str) -> Program {
-        Program { path: format!("/{name}").into(), version: name.to_owned() }
+    fn binary(name: &str) -> Binary {
+        Binary { path: format!("/{name}").into(), version: name.to_owned() }
     }
 
     #[test]
-    fn an_upgrade_goes_through_all_nodes_or_back_the_way_it_came() {
+    fn upgrade_covers_all_nodes_or_rolls_back_in_reverse_order() {
         let order = |upto| {
-            let steps = steps(&[3, 1, 2], upto, &program("new"), &program("old"));
-            steps.into_iter().rev().map(|step| (step.node, step.program.version)).collect::<Vec<_>>()
+            let steps = steps(&[3, 1, 2], upto, &binary("new"), &binary("old"));
+            steps.into_iter().rev().map(|step| (step.node, step.binary.version)).collect::<Vec<_>>()
         };
-        let told = |node, name: &str| (node, name.to_owned());
-        assert_eq!(order(3), [told(3, "new"), told(1, "new"), told(2, "new")]);
-        assert_eq!(order(2), [told(3, "new"), told(1, "new"), told(1, "old"), told(3, "old")]);
+        let details = |node, name: &str| (node, name.to_owned());
+        assert_eq!(order(3), [details(3, "new"), details(1, "new"), details(2, "new")]);
+        assert_eq!(order(2), [details(3, "new"), details(1, "new"), details(1, "old"), details(3, "old")]);
     }
 
     #[test]
-    fn only_another_version_from_the_other_file_proves_a_change() {
-        let new = program("new");
+    fn upgrade_is_proven_by_a_new_version_and_a_new_executable() {
+        let new = binary("new");
         let file = Some(Path::new("/new"));
         assert!(has_changed(Some(""), Some("new"), file, &new));
         assert!(has_changed(Some("old"), Some("new"), file, &new));
-        assert!(has_changed(Some("new"), Some(""), Some(Path::new("/old")), &program("old")));
+        assert!(has_changed(Some("new"), Some(""), Some(Path::new("/old")), &binary("old")));
         assert!(!has_changed(Some("new"), Some("new"), file, &new));
         assert!(!has_changed(Some(""), Some("new"), Some(Path::new("/old")), &new));
         assert!(!has_changed(Some(""), Some("newer"), file, &new));
-        assert!(!has_changed(None, Some("new"), file, &new), "a node that was away tells nothing");
+        assert!(!has_changed(None, Some("new"), file, &new), "an unreachable node reports no version");
         assert!(!has_changed(Some(""), None, file, &new));
     }
 }

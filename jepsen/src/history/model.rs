@@ -1,24 +1,24 @@
-//! What a history says, once it is read: operations by key.
+//! A parsed history: operations grouped by key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How an append ended.
+/// The outcome of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Acknowledged at this offset.
     Ok {
         /// Offset of the acknowledgement.
         offset: u64,
-        /// When the acknowledgement came, in nanoseconds.
+        /// When the acknowledgement arrived, in nanoseconds.
         time: u64,
     },
-    /// Surely not written.
+    /// Definitely not written.
     Fail,
     /// Unknown, or still outstanding at the end.
     Unknown,
 }
 
-/// One append; of a results topic, one try to write the result of a job.
+/// One append or, on a results topic, one attempt to write a job's result.
 #[derive(Clone, Debug)]
 pub struct Append {
     pub process: u64,
@@ -40,15 +40,15 @@ impl Append {
     }
 }
 
-/// Offsets and values of a read, 16 bytes each; a value is `None` for bytes that are none.
+/// The offsets and values of a read, at 16 bytes each. A corrupt payload has the value `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Values(Box<[(u64, u64)]>);
 
-/// Stands for bytes that are no value; workloads count their values from 1.
+/// Represents a corrupt payload. Workloads count their values up from 1.
 const NO_VALUE: u64 = u64::MAX;
 
 impl Values {
-    /// Offsets with values, in the order of the answer.
+    /// The offsets and values, in response order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, Option<u64>)> + Clone + '_ {
         self.0.iter().map(|(offset, value)| (*offset, (*value != NO_VALUE).then_some(*value)))
     }
@@ -78,15 +78,15 @@ pub struct Read {
     pub process: u64,
     /// The node whose replica answered; `None` for the leader.
     pub node: Option<u64>,
-    /// Part of the closing full read.
+    /// Whether it is part of the final read.
     pub last: bool,
-    /// It holds everything up to `hw`.
+    /// Whether it contains everything up to `hw`.
     pub tail: bool,
     pub invoked: u64,
     pub time: u64,
-    /// Where it begins.
+    /// The requested start offset.
     pub offset: Option<u64>,
-    /// The end of the log as the answer tells it.
+    /// The end of the log according to the response.
     pub hw: Option<u64>,
     pub log_start: Option<u64>,
     pub values: Values,
@@ -97,14 +97,14 @@ pub struct Read {
 pub struct FailedRead {
     pub process: u64,
     pub node: Option<u64>,
-    /// Part of the closing full read.
+    /// Whether it is part of the final read.
     pub last: bool,
     pub offset: Option<u64>,
     /// The error's code, a colon, and its text.
     pub error: String,
 }
 
-/// A job that a worker was told of.
+/// A job that a worker received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Take {
     pub process: u64,
@@ -120,34 +120,34 @@ pub struct Ack {
     pub process: u64,
     pub offset: u64,
     pub attempt: u64,
-    /// It was confirmed, at this time.
+    /// When the ack was confirmed, if it was.
     pub confirmed: Option<u64>,
 }
 
-/// How long a worker may keep a job that it was told of.
+/// A worker's lease on a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
     pub process: u64,
     pub offset: u64,
     pub attempt: u64,
-    /// When it was asked for: it begins no earlier.
+    /// When the job was requested. The lease cannot start earlier.
     pub invoked: u64,
     pub time: u64,
     pub lease_ms: u64,
 }
 
-/// A job that a worker gave back, or tried to.
+/// A nack that a worker sent, whether or not it was confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GivenBack {
+pub struct Nack {
     pub offset: u64,
     pub attempt: u64,
     pub invoked: u64,
 }
 
-/// What a member of a consumer group did with a partition.
+/// An action of a consumer group member on a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Held {
-    /// It was told to begin here.
+pub enum GroupAction {
+    /// It was assigned the partition, starting at this offset.
     Begins,
     /// It has read everything before this offset.
     Reads,
@@ -155,16 +155,16 @@ pub enum Held {
     Commits,
 }
 
-/// One such thing, in one epoch of the partition.
+/// One member action in one epoch of the partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Holding {
+pub struct GroupEvent {
     pub epoch: u64,
     pub member: u64,
-    pub held: Held,
+    pub action: GroupAction,
     pub offset: u64,
 }
 
-/// What happened to one key (one partition).
+/// The history of one key (one partition).
 #[derive(Debug, Default)]
 pub struct KeyHistory {
     pub appends: Vec<Append>,
@@ -173,15 +173,15 @@ pub struct KeyHistory {
     pub takes: Vec<Take>,
     pub acks: Vec<Ack>,
     pub leases: Vec<Lease>,
-    pub given_back: Vec<GivenBack>,
-    pub holdings: Vec<Holding>,
-    /// The nodes that must hold it at the end; `None`: all.
+    pub nacks: Vec<Nack>,
+    pub group_events: Vec<GroupEvent>,
+    /// The nodes that must hold it at the end; `None` means all.
     pub replicas: Option<Vec<u64>>,
-    /// How long records are kept at least; `None`: it is not told.
+    /// The minimum retention, if recorded.
     pub retention_ms: Option<u64>,
 }
 
-/// What is asked of the metadata.
+/// A kind of topic change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
     Create,
@@ -201,18 +201,18 @@ pub struct Change {
     pub process: u64,
     pub kind: ChangeKind,
     pub invoked: u64,
-    /// When it was answered; `None` while it is unknown.
+    /// When the response arrived; `None` if the outcome is unknown.
     pub answered: Option<u64>,
     pub outcome: Outcome,
 }
 
-/// The changes of one topic, by the time of their invocation.
+/// The changes of one topic, in invocation order.
 #[derive(Debug, Default)]
 pub struct TopicHistory {
     pub changes: Vec<Change>,
 }
 
-/// What one node listed.
+/// One node's topic listing.
 #[derive(Clone, Debug)]
 pub struct Listing {
     pub process: u64,
@@ -220,44 +220,44 @@ pub struct Listing {
     pub last: bool,
     pub invoked: u64,
     pub time: u64,
-    /// Names and retention in ms.
+    /// Retention in ms, by topic.
     pub topics: BTreeMap<String, u64>,
-    /// Names and nodes.
+    /// Replica nodes, by topic.
     pub replicas: BTreeMap<String, BTreeSet<u64>>,
 }
 
-/// A token that was tried.
+/// A request made to test a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Access {
     pub process: u64,
     pub key: String,
-    /// What is wrong with it, or `good`.
+    /// The token's defect, or `good`.
     pub token: String,
-    /// What it was tried on.
+    /// The attempted action.
     pub verb: String,
     pub accepted: bool,
     pub time: u64,
 }
 
-/// One thing that the nemesis did.
+/// One nemesis operation.
 #[derive(Clone, Debug, Default)]
 pub struct Fault {
     pub f: String,
     pub node: Option<u64>,
-    /// The nodes that it is about, in the order in which it takes them.
+    /// The affected nodes, in the order that the fault uses them.
     pub nodes: Vec<u64>,
     pub leads: Vec<String>,
     pub keys: Vec<String>,
     pub detail: Option<String>,
     pub proven: bool,
-    /// Whether it struck is not in the history (yet).
+    /// Whether the line with its proof is still missing.
     pub open: bool,
     pub time: u64,
-    /// When it was over, where the history tells.
+    /// When it ended, if recorded.
     pub ended: Option<u64>,
 }
 
-/// What a node had in memory, beyond files that it maps.
+/// A sample of a node's memory use, excluding mapped files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
     pub node: u64,
@@ -272,15 +272,15 @@ pub struct History {
     pub topics: BTreeMap<String, TopicHistory>,
     pub listings: Vec<Listing>,
     pub accesses: Vec<Access>,
-    /// What clients of queues did, learned and found, by topic.
+    /// The actions and observations of queue clients, by topic.
     pub queues: BTreeMap<String, Vec<arqon_promises::Event>>,
     pub faults: Vec<Fault>,
-    /// What was asked for and this machine cannot do.
+    /// Requested faults that this machine cannot inject.
     pub not_run: Vec<String>,
-    /// In the order of their times.
+    /// In time order.
     pub memory: Vec<Memory>,
     pub nodes: Vec<u64>,
-    /// Those of them that were no members of the cluster any more when all faults were healed.
+    /// The nodes that were no longer members at the heal.
     pub left: Vec<u64>,
     pub seed: Option<u64>,
     pub workloads: Vec<String>,

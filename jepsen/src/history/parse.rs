@@ -1,4 +1,4 @@
-//! Reads a history and holds it to the rules of the format.
+//! Parses a history and validates it against the rules of the format.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -10,8 +10,8 @@ use std::{
 use arqon_promises::Fact;
 
 use super::{
-    Access, Ack, Append, Change, ChangeKind, Error, FailedRead, Fault, GivenBack, Held, History, Holding, KeyHistory,
-    Kind, Lease, Line, Listing, Memory, NEMESIS, Outcome, Process, Read, Take, Value, WORKLOAD,
+    Access, Ack, Append, Change, ChangeKind, Error, FailedRead, Fault, GroupAction, GroupEvent, History, KeyHistory,
+    Kind, Lease, Line, Listing, Memory, NEMESIS, Nack, Outcome, Process, Read, Take, Value, WORKLOAD,
 };
 
 impl History {
@@ -53,7 +53,7 @@ impl History {
     }
 }
 
-/// What a process is waiting for.
+/// A process's outstanding operation.
 enum Open {
     Append { key: usize, index: usize },
     Result { key: usize, index: usize },
@@ -74,7 +74,7 @@ struct Parser {
     /// Values appended, by key.
     written: Vec<HashSet<u64>>,
     open: HashMap<u64, Open>,
-    /// When each worker asked for jobs last: one request may bring several.
+    /// When each worker last requested jobs. One request may return several.
     asked: HashMap<u64, u64>,
     retired: HashSet<u64>,
 }
@@ -82,9 +82,9 @@ struct Parser {
 impl Parser {
     fn finish(mut self) -> History {
         self.history.keys = self.keys.into_iter().collect();
-        // A history of others need not say which nodes there are, nor which reads are the closing ones.
+        // A history from another tool may omit the node list and the `final` marks.
         if self.history.nodes.is_empty() {
-            self.history.keys.values_mut().for_each(|key| find_closing(&mut key.reads));
+            self.history.keys.values_mut().for_each(|key| mark_final_reads(&mut key.reads));
             let reads = self.history.keys.values().flat_map(|key| &key.reads);
             let nodes: BTreeSet<u64> = reads.filter_map(|read| read.node).collect();
             self.history.nodes = nodes.into_iter().collect();
@@ -134,24 +134,25 @@ impl Parser {
         match (line.f.as_str(), line.value) {
             ("replicas", _) => of_key.replicas = Some(line.nodes),
             ("retention", Some(Value::One(ms))) => of_key.retention_ms = Some(ms),
-            ("retention", _) => return Err("value of a retention is no number".into()),
+            ("retention", _) => return Err("retention value is not a number".into()),
             ("group-begins" | "group-reads" | "group-commits", Some(Value::One(member))) => {
-                let (epoch, offset) = line.epoch.zip(line.offset).ok_or("epoch or offset of a holding is missing")?;
-                let held = match line.f.as_str() {
-                    "group-begins" => Held::Begins,
-                    "group-reads" => Held::Reads,
-                    _ => Held::Commits,
+                let (epoch, offset) =
+                    line.epoch.zip(line.offset).ok_or("consumer group line has no epoch or offset")?;
+                let action = match line.f.as_str() {
+                    "group-begins" => GroupAction::Begins,
+                    "group-reads" => GroupAction::Reads,
+                    _ => GroupAction::Commits,
                 };
-                of_key.holdings.push(Holding { epoch, member, held, offset });
+                of_key.group_events.push(GroupEvent { epoch, member, action, offset });
             }
-            _ => return Err(format!("f {:?} of the workload is unknown", line.f)),
+            _ => return Err(format!("unknown workload operation {:?}", line.f)),
         }
         Ok(())
     }
 
     fn promise(&mut self, at_ns: u64, key: Option<&str>, event: arqon_promises::Event) -> Result<(), String> {
-        let (topic, partition) = key.and_then(|key| key.rsplit_once('/')).ok_or("key of a promise is missing")?;
-        let partition = partition.parse().map_err(|_| "key of a promise names no partition")?;
+        let (topic, partition) = key.and_then(|key| key.rsplit_once('/')).ok_or("promise has no key")?;
+        let partition = partition.parse().map_err(|_| "promise key has no partition number")?;
         self.history.ops += u64::from(matches!(event.fact, Fact::Publishes { .. } | Fact::Asks { .. }));
         let events = self.history.queues.entry(topic.to_owned()).or_default();
         events.push(arqon_promises::Event { at_ns, partition, ..event });
@@ -162,10 +163,10 @@ impl Parser {
         match line.f.as_str() {
             "start" => self.start(line),
             "end" => {
-                let is_it = |fault: &&mut Fault| {
+                let is_match = |fault: &&mut Fault| {
                     fault.ended.is_none() && Some(&fault.f) == line.of.as_ref() && fault.node == line.node
                 };
-                if let Some(fault) = self.history.faults.iter_mut().rev().find(is_it) {
+                if let Some(fault) = self.history.faults.iter_mut().rev().find(is_match) {
                     fault.ended = Some(line.time);
                 }
             }
@@ -222,7 +223,7 @@ impl Parser {
 
     fn client(&mut self, process: u64, line: Line) -> Result<(), String> {
         if self.retired.contains(&process) {
-            return Err(format!("process {process} acts after its info"));
+            return Err(format!("process {process} is reused after an info outcome"));
         }
         match line.kind {
             Kind::Invoke => self.invoke(process, line),
@@ -245,17 +246,17 @@ impl Parser {
             }
             "ack" => {
                 let key = self.key(name()?);
-                let offset = line.offset.ok_or("offset of an ack is missing")?;
-                let attempt = line.attempt.ok_or("attempt of an ack is missing")?;
+                let offset = line.offset.ok_or("ack has no offset")?;
+                let attempt = line.attempt.ok_or("ack has no attempt")?;
                 let acks = &mut self.keys[key].1.acks;
                 acks.push(Ack { process, offset, attempt, confirmed: None });
                 Open::Ack { key, index: acks.len() - 1 }
             }
             "nack" => {
                 let key = self.key(name()?);
-                let offset = line.offset.ok_or("offset of a nack is missing")?;
-                let attempt = line.attempt.ok_or("attempt of a nack is missing")?;
-                self.keys[key].1.given_back.push(GivenBack { offset, attempt, invoked: line.time });
+                let offset = line.offset.ok_or("nack has no offset")?;
+                let attempt = line.attempt.ok_or("nack has no attempt")?;
+                self.keys[key].1.nacks.push(Nack { offset, attempt, invoked: line.time });
                 Open::Nack { key }
             }
             "create" | "alter" | "move" | "delete" => self.change(process, &line, name()?)?,
@@ -269,7 +270,7 @@ impl Parser {
     }
 
     fn append(&mut self, process: u64, line: &Line, name: &str) -> Result<Open, String> {
-        let Some(Value::One(value)) = line.value else { return Err("value of an append is no number".into()) };
+        let Some(Value::One(value)) = line.value else { return Err("append value is not a number".into()) };
         let key = self.key(name);
         if !self.written[key].insert(value) {
             return Err(format!("value {value} is appended to {name} a second time"));
@@ -278,7 +279,7 @@ impl Parser {
     }
 
     fn result(&mut self, process: u64, line: &Line, name: &str) -> Result<Open, String> {
-        let Some(Value::One(value)) = line.value else { return Err("value of a result is no number".into()) };
+        let Some(Value::One(value)) = line.value else { return Err("result value is not a number".into()) };
         let key = self.key(name);
         Ok(Open::Result { key, index: self.begin_append(key, process, line, value) })
     }
@@ -301,11 +302,11 @@ impl Parser {
             ("create", _) => ChangeKind::Create,
             ("delete", _) => ChangeKind::Delete,
             ("move", _) => {
-                let (from, to) = line.from.zip(line.to).ok_or("from or to of a move is missing")?;
+                let (from, to) = line.from.zip(line.to).ok_or("move has no from or to")?;
                 ChangeKind::Move { from, to }
             }
             (_, Some(Value::One(retention_ms))) => ChangeKind::Alter(*retention_ms),
-            _ => return Err("value of an alter is no number".into()),
+            _ => return Err("alter value is not a number".into()),
         };
         let changes = &mut self.history.topics.entry(name.to_owned()).or_default().changes;
         changes.push(Change { process, kind, invoked: line.time, answered: None, outcome: Outcome::Unknown });
@@ -327,7 +328,7 @@ impl Parser {
                 self.appended(asked, index, &line)
             }
             (Some(Open::Result { key: asked, index }), "result") if key == Some(asked) => {
-                // That another result stands says nothing about this one.
+                // An existing result does not reveal whether this write took effect.
                 if line.kind == Kind::Ok && line.duplicate == Some(true) {
                     return Ok(());
                 }
@@ -337,7 +338,7 @@ impl Parser {
                 self.keys[asked].1.acks[index].confirmed = (line.kind == Kind::Ok).then_some(line.time);
                 Ok(())
             }
-            // Whatever the answer: it may have been given back.
+            // The nack may have taken effect whatever the response.
             (Some(Open::Nack { key: asked }), "nack") if key == Some(asked) => Ok(()),
             (Some(Open::Read { key: asked, invoked }), "read") if key == Some(asked) => {
                 self.read_completed(process, asked, invoked, line)
@@ -353,7 +354,7 @@ impl Parser {
                     self.history.accesses.push(Access {
                         process,
                         key,
-                        token: line.token.ok_or("token of an access is missing")?,
+                        token: line.token.ok_or("access has no token")?,
                         verb: line.verb.unwrap_or_default(),
                         accepted: line.kind == Kind::Ok,
                         time: line.time,
@@ -365,43 +366,46 @@ impl Parser {
                 self.listed(process, invoked, line);
                 Ok(())
             }
-            // A history of others may hold completions alone for reads.
+            // A history from another tool may have read completions without invocations.
             (None, "read") => {
                 self.history.ops += 1;
                 let key = key.ok_or("key is missing")?;
                 let time = line.time;
                 self.read_completed(process, key, time, line)
             }
-            // One request for jobs may bring several.
+            // One request may return several jobs.
             (None, "take") => {
                 let key = key.ok_or("key is missing")?;
                 self.taken(process, key, &line)
             }
-            (Some(_), _) | (None, _) => Err(format!("process {process} completes what it did not invoke")),
+            (Some(_), _) | (None, _) => Err(format!("process {process} completes an operation that it did not invoke")),
         }
     }
 
     fn appended(&mut self, key: usize, index: usize, line: &Line) -> Result<(), String> {
         let append = &mut self.keys[key].1.appends[index];
         if line.value != Some(Value::One(append.value)) {
-            return Err(format!("process {} appends another value than it invoked", append.process));
+            return Err(format!(
+                "process {} completes an append with a different value than it invoked",
+                append.process
+            ));
         }
         append.outcome = outcome(line)?;
         Ok(())
     }
 
     fn taken(&mut self, process: u64, key: usize, line: &Line) -> Result<(), String> {
-        // No job, or no answer: nothing is known that could be held against anybody.
+        // Without a job or a response there is nothing to check.
         if line.kind != Kind::Ok || line.offset.is_none() {
             return Ok(());
         }
         let value = match line.value {
             Some(Value::One(value)) => Some(value),
             None => None,
-            Some(Value::Many(_)) => return Err("value of a take is no number".into()),
+            Some(Value::Many(_)) => return Err("take value is not a number".into()),
         };
-        let offset = line.offset.ok_or("offset of a take is missing")?;
-        let attempt = line.attempt.ok_or("attempt of a take is missing")?;
+        let offset = line.offset.ok_or("take has no offset")?;
+        let attempt = line.attempt.ok_or("take has no attempt")?;
         let of_key = &mut self.keys[key].1;
         of_key.takes.push(Take { process, value, offset, attempt, time: line.time });
         if let Some((lease_ms, invoked)) = line.lease_ms.zip(self.asked.get(&process).copied()) {
@@ -423,7 +427,7 @@ impl Parser {
     }
 
     fn listed(&mut self, process: u64, invoked: u64, line: Line) {
-        // A node that did not answer has told nothing.
+        // Ignore failed listings.
         if line.kind == Kind::Ok {
             self.history.listings.push(Listing {
                 process,
@@ -462,14 +466,14 @@ impl Parser {
                 log_start: line.log_start,
                 values: values.into_iter().collect(),
             }),
-            _ => return Err("value of a read is no list of pairs".into()),
+            _ => return Err("read value is not a list of pairs".into()),
         }
         Ok(())
     }
 }
 
-/// Where no read is marked as part of the closing one: of each node, and of the leader, the last that holds everything.
-fn find_closing(reads: &mut [Read]) {
+/// If no read is marked as final, marks the last full read from each node and from the leader.
+fn mark_final_reads(reads: &mut [Read]) {
     if reads.iter().any(|read| read.last) {
         return;
     }
@@ -482,7 +486,7 @@ fn find_closing(reads: &mut [Read]) {
 fn outcome(line: &Line) -> Result<Outcome, String> {
     Ok(match line.kind {
         Kind::Ok => {
-            let offset = line.offset.ok_or("offset of an acknowledged append is missing")?;
+            let offset = line.offset.ok_or("acknowledged append has no offset")?;
             Outcome::Ok { offset, time: line.time }
         }
         Kind::Fail => Outcome::Fail,

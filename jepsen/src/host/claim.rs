@@ -1,16 +1,16 @@
-//! What a run has taken from the system, written down before it is taken, so that it can be given back
-//! whatever becomes of the run.
+//! A claim records a run's system resources before they are created, so that they can be cleaned up however the run
+//! ends.
 //!
 //! ```text
-//!   run ── pipe ──> reaper (a process of its own)
-//!    │                 the pipe ends when the run ends, however it ends
-//!    └── claim file <──┘ gives back what the claim says, and deletes it
+//!   run ── pipe ──> reaper (a separate process)
+//!    │                 the pipe closes when the run exits, for any reason
+//!    └── claim file <──┘ releases the resources in the claim, and deletes it
 //! ```
 //!
-//! Everything carries the id of the run in its name: namespaces `ajID-1`, the bridge `ajID`, interfaces
-//! `ajIDv1`; mounts and loop devices lie below the run's directory. So a claim of a process that has
-//! ended says all that may be left of it, and two runs at a time do not touch each other. Whoever cleans up holds a
-//! lock on the claim meanwhile: the reaper of a run and `clean` may come at the same time.
+//! Every resource has the run's id in its name: namespaces `ajID-1`, the bridge `ajID`, interfaces `ajIDv1`. Mounts and
+//! loop devices are under the run's directory. So the claim of a dead process identifies everything that it may have
+//! left behind, and concurrent runs do not interfere. Cleanup holds a lock on the claim, because a run's reaper and
+//! `clean` can run at the same time.
 
 use std::{
     fs::{self, File},
@@ -30,43 +30,43 @@ use serde::{Deserialize, Serialize};
 use super::tool;
 use crate::cluster::Error;
 
-/// Time for killed processes to be gone.
-const GONE_TIME_MAX: Duration = Duration::from_secs(10);
-/// Looks at what is gone and what is not.
-const LOOK_PAUSE: Duration = Duration::from_millis(5);
+/// Timeout for killed processes to exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Poll interval while waiting for resources to disappear.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// What one run has taken.
+/// Identifies the system resources of one run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// Its process.
+    /// The run's process id.
     pub pid: u32,
-    /// When that process began, in clock ticks since the system started: process ids come again.
+    /// The process's start time in clock ticks since boot, because process ids are reused.
     pub started: u64,
-    /// In all names.
+    /// The id that appears in every resource name.
     pub id: String,
-    /// Mounts and loop devices lie below it.
+    /// The directory that contains the run's mounts and loop device files.
     pub dir: PathBuf,
 }
 
-/// Where claims are.
+/// The directory of claim files.
 fn folder() -> PathBuf {
     let uid = rustix::process::geteuid();
     if uid.is_root() { "/run/arqon-jepsen".into() } else { std::env::temp_dir().join(format!("arqon-jepsen-{uid:?}")) }
 }
 
-/// When process `pid` began; `None` when there is none, or when it only waits to be collected.
+/// The start time of process `pid`; `None` if it does not exist or is a zombie.
 fn process_start(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name, in brackets, may hold anything; after it come the state and then numbers.
+    // The name in parentheses may contain anything. It is followed by the state and then by numbers.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     let state = fields.next()?;
-    // Field 22 of proc_pid_stat(5), counted from 1, of which three are gone.
+    // Field 22 of proc_pid_stat(5), counting from 1. Three fields are already consumed.
     let started = fields.nth(18)?.parse().ok()?;
     (state != "Z").then_some(started)
 }
 
 impl Claim {
-    /// The claim of this process on what lies below `dir`.
+    /// Creates this process's claim for the resources under `dir`.
     ///
     /// # Errors
     /// /proc cannot be read.
@@ -91,9 +91,9 @@ impl Claim {
         format!("aj{}", self.id)
     }
 
-    /// The end of a node's cable at the bridge.
+    /// The bridge side of a node's veth pair.
     #[must_use]
-    pub fn cable(&self, node: u64) -> String {
+    pub fn veth(&self, node: u64) -> String {
         format!("aj{}v{node}", self.id)
     }
 
@@ -105,35 +105,35 @@ impl Claim {
         process_start(self.pid) != Some(self.started)
     }
 
-    /// Waits until nobody else does the same, gives back everything that this claim says and forgets the claim. What
-    /// is gone already is no error. Gives what could not be given back, a line each; the claim stays then.
+    /// Locks the claim, releases its resources and deletes it. Resources that are already gone are not an error.
+    /// Returns one line per resource that could not be released, in which case the claim is kept.
     #[must_use]
     pub fn release(&self) -> Vec<String> {
         let path = self.path();
         match lock(&path) {
-            Ok(Some(_lock)) => self.give_back(),
+            Ok(Some(_lock)) => self.release_resources(),
             Ok(None) => Vec::new(),
             Err(error) => vec![format!("cannot lock {}: {error}", path.display())],
         }
     }
 
-    fn give_back(&self) -> Vec<String> {
+    fn release_resources(&self) -> Vec<String> {
         let mut left = Vec::new();
         let namespaces = self.namespaces();
         for name in &namespaces {
-            left.extend(end_processes(name).err());
+            left.extend(kill_processes(name).err());
         }
         left.extend(self.unmount_all());
         left.extend(self.detach_loops());
         left.extend(namespaces.iter().filter_map(|name| delete_namespace(name).err()));
         for name in self.interfaces() {
             let deleted = tool::run_blocking("ip", &["link", "delete", &name], "");
-            // The system may have come first, as its namespace was the last user.
-            let is_there = Path::new("/sys/class/net").join(&name).exists();
-            left.extend(deleted.err().filter(|_| is_there).map(|error| error.to_string()));
+            // The kernel may already have removed it along with its namespace.
+            let exists = Path::new("/sys/class/net").join(&name).exists();
+            left.extend(deleted.err().filter(|_| exists).map(|error| error.to_string()));
         }
         if left.is_empty() {
-            // Nobody else deletes it but somebody who has done the same.
+            // Only another completed cleanup can have deleted it already.
             let _ = fs::remove_file(self.path());
         }
         left
@@ -146,19 +146,19 @@ impl Claim {
         names.filter(|name| name.starts_with(&prefix)).collect()
     }
 
-    /// The bridge and the cables. A cable outlives its namespace's name while a connection of a node that was
-    /// killed still tries to tell the others.
+    /// The bridge and the veth interfaces. An interface outlives its namespace's name while a killed node's connections
+    /// are still closing.
     fn interfaces(&self) -> Vec<String> {
-        let cable = format!("aj{}v", self.id);
+        let veth = format!("aj{}v", self.id);
         let entries = fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        names.filter(|name| name.starts_with(&cable) || *name == self.bridge()).collect()
+        names.filter(|name| name.starts_with(&veth) || *name == self.bridge()).collect()
     }
 
-    /// Unmounts what lies below the directory, the newest first; what is busy goes when its users do.
+    /// Unmounts everything under the directory, newest first. Busy mounts are detached lazily.
     fn unmount_all(&self) -> Vec<String> {
         for path in mounts_below(&self.dir).iter().rev() {
-            // A FUSE disk may come first with its own; what is still there is told below.
+            // A FUSE server may unmount its own disk first. Remaining mounts are reported below.
             let _ = unmount(path, UnmountFlags::empty()).or_else(|_| unmount(path, UnmountFlags::DETACH));
         }
         mounts_below(&self.dir).iter().map(|path| format!("cannot unmount {}", path.display())).collect()
@@ -174,29 +174,29 @@ impl Claim {
             ours.map(|device| format!("/dev/{}", device.file_name().to_string_lossy())).collect::<Vec<_>>()
         };
         for device in of_run() {
-            // One whose file system was just unmounted detaches itself; then this finds nothing to do.
+            // A device detaches itself when its file system is unmounted, so this may fail harmlessly.
             let _ = tool::run_blocking("losetup", &["--detach", &device], "");
         }
-        let end = Instant::now() + GONE_TIME_MAX;
+        let end = Instant::now() + EXIT_TIMEOUT;
         loop {
             let left = of_run();
             if left.is_empty() || Instant::now() > end {
                 return left.iter().map(|device| format!("cannot detach {device}")).collect();
             }
-            std::thread::sleep(LOOK_PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
-/// Waits until nobody else cleans up by the claim at `path`, and keeps others from it for as long as the file is open.
-/// `None` when the claim is gone, as somebody else has given everything back.
+/// Waits for an exclusive lock on the claim at `path`, held while the returned file is open. Returns `None` if another
+/// process has already released and deleted the claim.
 fn lock(path: &Path) -> io::Result<Option<File>> {
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened?,
     };
     file.lock()?;
-    // Whoever had the lock before may have deleted the file.
+    // The previous lock owner may have deleted the file.
     Ok((file.metadata()?.nlink() > 0).then_some(file))
 }
 
@@ -210,14 +210,14 @@ fn delete_namespace(namespace: &str) -> Result<(), String> {
     deleted.map(|_| ()).or_else(|error| if namespace_exists(namespace) { Err(error.to_string()) } else { Ok(()) })
 }
 
-/// Kills all processes of a namespace and sees them gone.
-fn end_processes(namespace: &str) -> Result<(), String> {
-    let end = Instant::now() + GONE_TIME_MAX;
+/// Kills all processes in a namespace and waits for them to exit.
+fn kill_processes(namespace: &str) -> Result<(), String> {
+    let end = Instant::now() + EXIT_TIMEOUT;
     loop {
         let listed = match tool::run_blocking("ip", &["netns", "pids", namespace], "") {
             Ok(listed) => listed,
             Err(error) if namespace_exists(namespace) => return Err(error.to_string()),
-            // It was deleted, which is only done when its processes are gone.
+            // A namespace is deleted only after its processes have exited.
             Err(_) => return Ok(()),
         };
         let pids: Vec<u32> = listed.split_whitespace().filter_map(|pid| pid.parse().ok()).collect();
@@ -226,24 +226,24 @@ fn end_processes(namespace: &str) -> Result<(), String> {
             return Ok(());
         }
         if Instant::now() > end {
-            return Err(format!("processes {alive:?} of namespace {namespace} do not end"));
+            return Err(format!("processes {alive:?} in namespace {namespace} did not exit"));
         }
         for pid in alive.iter().filter_map(|pid| i32::try_from(*pid).ok()).filter_map(Pid::from_raw) {
-            // It may have ended by itself.
+            // It may have exited already.
             let _ = kill_process(pid, Signal::KILL);
         }
-        std::thread::sleep(LOOK_PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Mount points below `dir`, in the order of mounting.
+/// The mount points under `dir`, in mount order.
 pub(crate) fn mounts_below(dir: &Path) -> Vec<PathBuf> {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let points = table.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape);
     points.filter(|point| point.starts_with(dir) && point != dir).collect()
 }
 
-/// Spaces and their like stand as octal numbers in the table of mounts.
+/// Decodes the octal escapes, such as for spaces, in the mount table.
 fn unescape(text: &str) -> PathBuf {
     let mut out = text.to_owned();
     for (from, to) in [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")] {
@@ -252,64 +252,64 @@ fn unescape(text: &str) -> PathBuf {
     out.into()
 }
 
-/// A claim that is in force; given back on drop.
-pub struct Held {
+/// An active claim, released on drop.
+pub struct ClaimGuard {
     claim: Claim,
-    /// Ends when its standard input does: with this program at the latest.
+    /// Exits when its standard input closes, at the latest when this process exits.
     reaper: Child,
 }
 
-impl Held {
-    /// Writes the claim of this process down and starts its reaper, which is `program reap FILE`.
+impl ClaimGuard {
+    /// Writes this process's claim and starts its reaper, `program reap FILE`.
     ///
     /// # Errors
     /// The file cannot be written or the reaper does not start.
     pub fn take(dir: &Path, program: &Path) -> Result<Self, Error> {
         let claim = Claim::own(dir)?;
         let path = claim.path();
-        let wrong = |error: io::Error| Error::new(format!("claim {}: {error}", path.display()));
-        fs::create_dir_all(folder()).map_err(wrong)?;
-        let text = serde_json::to_string(&claim).map_err(|error| wrong(error.into()))?;
-        // Under its name it is whole: `clean` may read it at any time.
+        let to_error = |error: io::Error| Error::new(format!("claim {}: {error}", path.display()));
+        fs::create_dir_all(folder()).map_err(to_error)?;
+        let text = serde_json::to_string(&claim).map_err(|error| to_error(error.into()))?;
+        // Write and rename, because `clean` may read the claim at any time.
         let draft = path.with_extension("draft");
-        fs::write(&draft, text).and_then(|()| fs::rename(&draft, &path)).map_err(wrong)?;
+        fs::write(&draft, text).and_then(|()| fs::rename(&draft, &path)).map_err(to_error)?;
         let mut command = Command::new(program);
-        // In a session of its own, so that no signal for this program's group reaches it.
+        // Use a separate process group, so that signals to this process's group do not reach the reaper.
         command.arg("reap").arg(&path).stdin(Stdio::piped()).stdout(Stdio::null());
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         let reaper = command.spawn().map_err(|error| Error::new(format!("cannot start the reaper: {error}")))?;
         Ok(Self { claim, reaper })
     }
 
-    /// The names to use.
+    /// The claim, which provides the resource names.
     #[must_use]
     pub fn claim(&self) -> &Claim {
         &self.claim
     }
 }
 
-impl Drop for Held {
+impl Drop for ClaimGuard {
     fn drop(&mut self) {
         let left = {
-            // What this process has taken is given back even if somebody has deleted its claim.
+            // Release the resources even if the claim file has been deleted.
             let _lock = lock(&self.claim.path());
-            self.claim.give_back()
+            self.claim.release_resources()
         };
         for line in left {
             eprintln!("warning: {line}");
         }
         drop(self.reaper.stdin.take());
-        // It has nothing left to do, or tries once more.
+        // The reaper either finds nothing to do or retries the cleanup.
         let _ = self.reaper.wait();
     }
 }
 
-/// Waits until the run that holds the other end of standard input is gone, and cleans up after it.
+/// Waits for the run at the other end of standard input to exit, then cleans up after it.
 ///
 /// # Errors
-/// What could not be given back.
+/// The resources that could not be released.
 pub fn reap(file: &Path) -> Result<(), String> {
-    // The end, or an error: either way the run is gone.
+    // Both end of input and an error mean that the run has exited.
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
     match fs::read_to_string(file) {
         Ok(text) => {
@@ -317,27 +317,27 @@ pub fn reap(file: &Path) -> Result<(), String> {
             let left = claim.release();
             if left.is_empty() { Ok(()) } else { Err(left.join("; ")) }
         }
-        // The run has cleaned up itself.
+        // The run cleaned up after itself.
         Err(_) => Ok(()),
     }
 }
 
-/// Gives back what runs left that have ended, and only theirs. Gives the ids of those runs.
+/// Releases the resources of runs that have exited, leaving active runs alone. Returns the ids of the cleaned runs.
 ///
 /// # Errors
-/// What could not be given back, a line each.
+/// One line per resource that could not be released.
 pub fn clean() -> Result<Vec<String>, String> {
     let mut cleaned = Vec::new();
     let mut left = Vec::new();
     for entry in fs::read_dir(folder()).into_iter().flatten().flatten() {
         let path = entry.path();
         if path.extension().is_none_or(|extension| extension != "json") {
-            // A claim that is being written: its run has taken nothing yet.
+            // The claim is still being written, so its run has no resources yet.
             continue;
         }
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
-            // The run, or its reaper, was through in the meantime.
+            // The run or its reaper has just finished cleaning up.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => {
                 left.push(format!("{}: {error}", path.display()));
@@ -345,7 +345,7 @@ pub fn clean() -> Result<Vec<String>, String> {
             }
         };
         let Ok(claim) = serde_json::from_str::<Claim>(&text) else {
-            left.push(format!("{}: is no claim", path.display()));
+            left.push(format!("{}: not a valid claim file", path.display()));
             continue;
         };
         if claim.is_dead() {
@@ -353,12 +353,12 @@ pub fn clean() -> Result<Vec<String>, String> {
             cleaned.push(claim.id);
         }
     }
-    left.extend(clean_trials());
+    left.extend(clean_probes());
     if left.is_empty() { Ok(cleaned) } else { Err(left.join("\n")) }
 }
 
-/// Namespaces in which a process that has ended tried what the machine can do; they hold nothing.
-fn clean_trials() -> Vec<String> {
+/// Deletes the empty namespaces that dead processes created to probe the machine.
+fn clean_probes() -> Vec<String> {
     let entries = fs::read_dir("/run/netns").into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     let is_dead = |name: &String| {
@@ -373,11 +373,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_known_by_its_start_and_a_dead_one_is_dead() {
+    fn claim_is_dead_if_its_process_exited_or_the_pid_was_reused() {
         let dir = tempfile::tempdir().unwrap();
         let claim = Claim::own(dir.path()).unwrap();
         assert!(!claim.is_dead());
-        assert!(Claim { started: claim.started + 1, ..claim.clone() }.is_dead(), "another process of the same number");
+        assert!(
+            Claim { started: claim.started + 1, ..claim.clone() }.is_dead(),
+            "a different process with the same id"
+        );
         let mut child = Command::new("true").spawn().unwrap();
         let dead = Claim { pid: child.id(), ..claim };
         child.wait().unwrap();
@@ -385,22 +388,22 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_for_a_claim_learns_that_it_is_gone() {
+    fn lock_waiter_sees_that_the_claim_was_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("claim.json");
         fs::write(&path, "{}").unwrap();
-        let held = lock(&path).unwrap().unwrap();
+        let guard = lock(&path).unwrap().unwrap();
         let other = path.clone();
         let waiting = std::thread::spawn(move || lock(&other).unwrap().is_some());
         fs::remove_file(&path).unwrap();
-        drop(held);
+        drop(guard);
         assert!(!waiting.join().unwrap());
         assert!(lock(&path).unwrap().is_none());
     }
 
     #[test]
-    fn a_namespace_that_is_gone_is_no_error() {
-        assert_eq!(end_processes("aj-not-there"), Ok(()));
+    fn missing_namespace_is_not_an_error() {
+        assert_eq!(kill_processes("aj-not-there"), Ok(()));
         assert_eq!(delete_namespace("aj-not-there"), Ok(()));
     }
 
@@ -408,11 +411,11 @@ mod tests {
     fn names_fit_into_an_interface_name() {
         let dir = tempfile::tempdir().unwrap();
         let claim = Claim { id: format!("{:x}", 1 << 22), ..Claim::own(dir.path()).unwrap() };
-        assert!(claim.cable(99).len() < 16 && claim.bridge().len() < 16, "{}", claim.cable(99));
+        assert!(claim.veth(99).len() < 16 && claim.bridge().len() < 16, "{}", claim.veth(99));
     }
 
     #[test]
-    fn names_in_the_table_of_mounts_are_read_back() {
+    fn mount_table_escapes_are_decoded() {
         assert_eq!(unescape("/a\\040b\\134c"), Path::new("/a b\\c"));
     }
 }

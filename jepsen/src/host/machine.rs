@@ -1,4 +1,4 @@
-//! What this machine can do, found out by trying.
+//! Probes which faults this machine supports.
 
 use std::{
     fs,
@@ -7,7 +7,7 @@ use std::{
 
 use super::tool;
 
-/// Where distributions put the library that fakes the clock.
+/// Where distributions install libfaketime.
 const FAKETIME_PATHS: [&str; 6] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
@@ -17,30 +17,30 @@ const FAKETIME_PATHS: [&str; 6] = [
     "/usr/lib64/faketime/libfaketime.so.1",
 ];
 
-/// Something that a fault needs of the machine.
+/// Something that a fault requires of the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Need {
-    /// Namespaces and a bridge between them, so that each node has an address of its own.
+pub enum Requirement {
+    /// Network namespaces and a bridge, so that each node has its own address.
     Network,
-    /// Rules that drop packets.
+    /// nftables rules that drop packets.
     Filter,
-    /// A queue that holds packets back.
+    /// Traffic shaping that delays packets.
     Shaper,
     /// A loop device with ext4 on it.
     LoopDisk,
-    /// A disk that can lose its power and be full: of either kind.
+    /// A disk of either kind that can lose power and fill up.
     Power,
-    /// A disk that is a program.
+    /// A FUSE disk.
     FuseDisk,
     /// libfaketime.
     Clock,
-    /// The program of an earlier release.
+    /// The binary of an earlier release.
     Previous,
-    /// The program with crash points.
+    /// The binary with crash points.
     FailPoints,
 }
 
-/// What there is, or the reason why not.
+/// For each capability, whether it is available and if not, why.
 #[derive(Clone, Debug)]
 pub struct Machine {
     network: Result<(), String>,
@@ -64,15 +64,15 @@ fn device(path: &str) -> Result<(), String> {
     fs::OpenOptions::new().read(true).write(true).open(path).map(|_| ()).map_err(|error| format!("{path}: {error}"))
 }
 
-/// Mounts something where nobody sees it, in a namespace that is gone with the program. Where the system shares its
-/// mounts, one that is unmounted elsewhere meanwhile goes there too.
+/// Tests mounting inside a temporary mount namespace. Slave propagation lets unmounts elsewhere reach that namespace
+/// too.
 fn mount() -> Result<(), String> {
     let at = std::env::temp_dir().display().to_string();
     let args = ["--mount", "--propagation", "slave", "mount", "-t", "tmpfs", "arqon-jepsen", &at];
     tool::run_blocking("unshare", &args, "").map(|_| ()).map_err(|error| error.to_string())
 }
 
-/// Asks for a loop device that is free; where devices are not the system's own, there may be none of that name.
+/// Checks that a free loop device can be opened. In a container, its device node may not exist.
 fn loop_device() -> Result<(), String> {
     device("/dev/loop-control")?;
     let free = tool::run_blocking("losetup", &["--find"], "").map_err(|error| error.to_string())?;
@@ -80,41 +80,41 @@ fn loop_device() -> Result<(), String> {
 }
 
 impl Machine {
-    /// Tries what can be tried. `previous` says whether the program of an earlier release is named, `planted` where
-    /// the one with crash points is, or why there is none.
+    /// Probes the machine. `previous` says whether an earlier release was given. `planted` is the path of the binary
+    /// with crash points, or the reason that there is none.
     #[must_use]
-    pub fn look(previous: bool, planted: Result<PathBuf, String>) -> Self {
+    pub fn probe(previous: bool, planted: Result<PathBuf, String>) -> Self {
         let root = if rustix::process::geteuid().is_root() { Ok(()) } else { Err("needs root".to_owned()) };
-        let trial = format!("aj{:x}-trial", std::process::id());
+        let probe = format!("aj{:x}-trial", std::process::id());
         let made = root
             .clone()
             .and_then(|()| tools(&["ip", "nsenter"]))
-            .and_then(|()| tool::run_blocking("ip", &["netns", "add", &trial], "").map_err(|error| error.to_string()));
-        let in_trial = |program: &str, args: &[&str]| {
-            let mut all = vec!["netns", "exec", &trial, program];
+            .and_then(|()| tool::run_blocking("ip", &["netns", "add", &probe], "").map_err(|error| error.to_string()));
+        let in_probe = |program: &str, args: &[&str]| {
+            let mut all = vec!["netns", "exec", &probe, program];
             all.extend(args);
             tool::run_blocking("ip", &all, "").map(|_| ()).map_err(|error| error.to_string())
         };
         let made = made.map(|_| ());
         let network = made
             .clone()
-            .and_then(|()| in_trial("ip", &["link", "add", "aj0", "type", "bridge"]))
-            .and_then(|()| in_trial("ip", &["link", "add", "aj1", "type", "veth", "peer", "name", "aj2"]));
+            .and_then(|()| in_probe("ip", &["link", "add", "aj0", "type", "bridge"]))
+            .and_then(|()| in_probe("ip", &["link", "add", "aj1", "type", "veth", "peer", "name", "aj2"]));
         let filter = network.clone().and_then(|()| tools(&["nft"])).and_then(|()| {
-            in_trial(
+            in_probe(
                 "nft",
                 &["add table inet t; add chain inet t c; add rule inet t c numgen random mod 100 < 5 counter drop"],
             )
         });
         let shaper = network.clone().and_then(|()| tools(&["tc"])).and_then(|()| {
-            in_trial(
+            in_probe(
                 "tc",
                 &["qdisc", "add", "dev", "lo", "root", "tbf", "rate", "1mbit", "burst", "16kb", "latency", "50ms"],
             )
         });
         if made.is_ok() {
-            // A run that is judged says the same of its own namespaces, loudly.
-            let _ = tool::run_blocking("ip", &["netns", "delete", &trial], "");
+            // Ignore a failure here: a real run reports the same failure for its own namespaces.
+            let _ = tool::run_blocking("ip", &["netns", "delete", &probe], "");
         }
         let mounting = root.and_then(|()| tools(&["mount", "unshare"])).and_then(|()| mount());
         Self {
@@ -133,32 +133,32 @@ impl Machine {
         }
     }
 
-    /// Whether there is what `need` says.
+    /// Checks that `need` is available.
     ///
     /// # Errors
-    /// Why not, in a few words.
-    pub fn has(&self, need: Need) -> Result<(), String> {
+    /// A short reason why it is not.
+    pub fn has(&self, need: Requirement) -> Result<(), String> {
         match need {
-            Need::Network => self.network.clone(),
-            Need::Filter => self.filter.clone(),
-            Need::Shaper => self.shaper.clone(),
-            Need::LoopDisk => self.loop_disk.clone(),
-            Need::FuseDisk => self.fuse_disk.clone(),
-            Need::Power => self.loop_disk.clone().or_else(|_| self.fuse_disk.clone()),
-            Need::Clock => self.clock.clone().map(|_| ()),
-            Need::Previous if self.previous => Ok(()),
-            Need::Previous => Err("--arqon-before names no program of an earlier release".to_owned()),
-            Need::FailPoints => self.planted.clone().map(|_| ()),
+            Requirement::Network => self.network.clone(),
+            Requirement::Filter => self.filter.clone(),
+            Requirement::Shaper => self.shaper.clone(),
+            Requirement::LoopDisk => self.loop_disk.clone(),
+            Requirement::FuseDisk => self.fuse_disk.clone(),
+            Requirement::Power => self.loop_disk.clone().or_else(|_| self.fuse_disk.clone()),
+            Requirement::Clock => self.clock.clone().map(|_| ()),
+            Requirement::Previous if self.previous => Ok(()),
+            Requirement::Previous => Err("needs an earlier release; pass it with --arqon-before".to_owned()),
+            Requirement::FailPoints => self.planted.clone().map(|_| ()),
         }
     }
 
-    /// The program with crash points.
+    /// The binary with crash points.
     #[must_use]
     pub fn planted(&self) -> Option<&Path> {
         self.planted.as_deref().ok()
     }
 
-    /// The library that fakes the clock.
+    /// The path of libfaketime.
     #[must_use]
     pub fn faketime(&self) -> Option<&Path> {
         self.clock.as_deref().ok()

@@ -1,4 +1,4 @@
-//! The network of a run: a bridge, and for each node a namespace with an address of its own.
+//! A run's network: one bridge, and a namespace with its own address for each node.
 //!
 //! ```text
 //!   harness, clients            node 1 (ajID-1)     node 2 (ajID-2)
@@ -6,29 +6,29 @@
 //!        └────── bridge ajID ───────┴───────────────────┘
 //! ```
 //!
-//! What a node must not hear is dropped in its own namespace, as it comes in: so a partition may
-//! be of one direction. Clients hear everybody, always.
+//! Packets are dropped on ingress in the receiving node's namespace, so a partition can be one-way. Clients can always
+//! reach every node.
 
 use std::path::Path;
 
 use super::{claim::Claim, tool};
 use crate::cluster::Error;
 
-/// Third bytes of a subnet that may be tried: 198.18.0.0/15 is set aside for measurements (RFC 2544).
+/// Number of /24 subnets in 198.18.0.0/15, which is reserved for benchmarks (RFC 2544).
 const SUBNET_COUNT: u32 = 512;
-/// The harness's own end.
+/// The last byte of the harness's address.
 const HARNESS: u8 = 254;
-/// In each namespace.
+/// The nftables table in each namespace.
 const TABLE: &str = "inet arqon_jepsen";
 
-/// What a node is to miss of another one.
+/// A rule that drops packets from one node to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Drop {
-    /// Who does not get it.
+    /// The receiving node.
     pub at: u64,
-    /// Whose packets.
+    /// The sending node.
     pub from: u64,
-    /// Of a hundred packets; 100 is a partition.
+    /// Percentage of packets to drop; 100 is a partition.
     pub percent: u8,
 }
 
@@ -36,16 +36,16 @@ pub struct Drop {
 #[derive(Clone, Debug)]
 pub struct Network {
     claim: Claim,
-    /// Second and third byte.
+    /// The second and third bytes of the addresses.
     subnet: (u8, u8),
     nodes: Vec<u64>,
 }
 
 impl Network {
-    /// Makes the bridge and a namespace for each node.
+    /// Creates the bridge and a namespace for each node.
     ///
     /// # Errors
-    /// The step that the system refused.
+    /// The command that failed.
     pub async fn create(claim: &Claim, nodes: &[u64]) -> Result<Self, Error> {
         let subnet = free_subnet(claim.pid).await?;
         let network = Self { claim: claim.clone(), subnet, nodes: nodes.to_vec() };
@@ -56,10 +56,10 @@ impl Network {
             format!("link set {bridge} up"),
         ];
         for node in nodes {
-            let (namespace, cable) = (claim.namespace(*node), claim.cable(*node));
+            let (namespace, veth) = (claim.namespace(*node), claim.veth(*node));
             tool::run("ip", &["netns", "add", &namespace], "").await?;
-            steps.push(format!("link add {cable} type veth peer name eth0 netns {namespace}"));
-            steps.push(format!("link set {cable} master {bridge} up"));
+            steps.push(format!("link add {veth} type veth peer name eth0 netns {namespace}"));
+            steps.push(format!("link set {veth} master {bridge} up"));
         }
         tool::run("ip", &["-batch", "-"], &steps.join("\n")).await?;
         for node in nodes {
@@ -80,16 +80,16 @@ impl Network {
         self.host(u8::try_from(node).unwrap_or(HARNESS - 1).min(HARNESS - 1))
     }
 
-    /// What to run in front of a program so that it runs on a node: the mounts stay everybody's.
+    /// The command prefix that runs a process in a node's network namespace. Mounts stay shared.
     #[must_use]
     pub fn enter(&self, node: u64) -> [String; 2] {
         ["nsenter".to_owned(), format!("--net={}", Path::new("/run/netns").join(self.claim.namespace(node)).display())]
     }
 
-    /// Drops packets by `drops` from now on, and nothing else.
+    /// Installs the rules in `drops`.
     ///
     /// # Errors
-    /// nft refuses.
+    /// nft fails.
     pub async fn drop_packets(&self, drops: &[Drop]) -> Result<(), Error> {
         for node in &self.nodes {
             let of_node: Vec<&Drop> = drops.iter().filter(|drop| drop.at == *node).collect();
@@ -111,10 +111,10 @@ impl Network {
         Ok(())
     }
 
-    /// Drops nothing any more. Gives how many packets were dropped.
+    /// Removes all drop rules. Returns the number of packets that they dropped.
     ///
     /// # Errors
-    /// nft refuses.
+    /// nft fails.
     pub async fn drop_nothing(&self) -> Result<u64, Error> {
         let mut count = 0;
         for node in &self.nodes {
@@ -134,10 +134,11 @@ impl Network {
         tool::run("ip", &all, input).await
     }
 
-    /// Slows what leaves `node` down to `kbit_per_second`; what waits longer than `delay_ms_max` is dropped.
+    /// Limits the outgoing traffic of `node` to `kbit_per_second`. Packets that would wait longer than `delay_ms_max`
+    /// are dropped.
     ///
     /// # Errors
-    /// tc refuses.
+    /// tc fails.
     pub async fn slow(&self, node: u64, kbit_per_second: u32, delay_ms_max: u32) -> Result<(), Error> {
         let (rate, delay) = (format!("{kbit_per_second}kbit"), format!("{delay_ms_max}ms"));
         let args =
@@ -145,10 +146,10 @@ impl Network {
         self.tc(node, &args).await.map(|_| ())
     }
 
-    /// Full speed again. Gives how often a packet had to wait.
+    /// Removes the limit. Returns how often a packet was delayed.
     ///
     /// # Errors
-    /// tc refuses.
+    /// tc fails.
     pub async fn full_speed(&self, node: u64) -> Result<u64, Error> {
         let shown = self.tc(node, &["-s", "qdisc", "show", "dev", "eth0"]).await?;
         if !shown.contains("tbf") {
@@ -166,7 +167,8 @@ impl Network {
     }
 }
 
-/// A subnet that no interface here has; runs of other processes begin their search elsewhere.
+/// Finds a subnet that no local interface uses. The search starts at an offset from `pid`, to keep concurrent runs
+/// apart.
 async fn free_subnet(pid: u32) -> Result<(u8, u8), Error> {
     let taken = tool::run("ip", &["-oneline", "-4", "addr"], "").await?;
     for step in 0..SUBNET_COUNT {
@@ -195,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_of_all_rules_are_added() {
+    fn drop_counters_of_all_rules_are_summed() {
         let ruleset = "table inet arqon_jepsen {\n chain in {\n type filter hook input priority filter; policy accept;\n \
             ip saddr 198.18.1.2 counter packets 12 bytes 900 drop\n \
             ip saddr 198.18.1.3 numgen random mod 100 < 5 counter packets 30 bytes 1 drop\n }\n}\n";

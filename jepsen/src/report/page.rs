@@ -1,13 +1,13 @@
-//! The page of a run: verdict, faults, anomalies, plots, timeline, and links to its files.
+//! A run's HTML page: verdict, faults, anomalies, plots, timeline and links to its files.
 
 use std::{fmt::Write, io, path::Path};
 
 use super::{Origin, escaped, parts};
 use crate::check::Verdict;
 
-/// Files of a run directory that are linked.
+/// Maximum number of linked files.
 const FILE_COUNT_MAX: usize = 500;
-/// How deep logs may lie below the run directory.
+/// Maximum directory depth to search for files.
 const DEPTH_MAX: usize = 4;
 
 /// What the page shows.
@@ -21,7 +21,7 @@ pub(super) struct Page<'a> {
     pub(super) files: Vec<String>,
 }
 
-/// The history, logs and errors below `dir`, as paths from there.
+/// The history, log and configuration files under `dir`, as relative paths.
 ///
 /// # Errors
 /// The directory cannot be listed.
@@ -32,7 +32,7 @@ pub(super) fn files(dir: &Path) -> io::Result<Vec<String>> {
         for entry in std::fs::read_dir(&folder)? {
             let entry = entry?;
             let path = entry.path();
-            // What cannot be looked at, such as a mount that is gone, is not linked.
+            // Skip entries that cannot be inspected, such as a dead mount.
             let Ok(kind) = entry.file_type() else { continue };
             let ends =
                 path.extension().is_some_and(|end| ["log", "err", "jsonl", "toml"].iter().any(|known| end == *known));
@@ -52,7 +52,7 @@ padding:0 1rem;background:Canvas;color:CanvasText}table{border-collapse:collapse
 border:1px solid color-mix(in srgb,CanvasText 25%,transparent);text-align:left;vertical-align:top}td.n{text-align:right}\
 pre{overflow-x:auto;font-size:13px}svg{width:100%;height:auto}.valid{color:#2f9e44}.invalid{color:#e03131}";
 
-/// The whole page; nothing outside it is loaded.
+/// Renders the self-contained page.
 pub(super) fn of(page: &Page<'_>) -> String {
     let Page { verdict, origin, latency, rate, memory, timeline, files } = page;
     let (class, word) = if verdict.valid { ("valid", "valid") } else { ("invalid", "NOT valid") };
@@ -65,16 +65,16 @@ pub(super) fn of(page: &Page<'_>) -> String {
     );
     summary(&mut out, page, &seed);
     if !verdict.not_counted.is_empty() {
-        out.push_str("<h2>Why the run does not count</h2><ul>");
-        for why in &verdict.not_counted {
-            let _ = write!(out, "<li>{}</li>", escaped(why));
+        out.push_str("<h2>Why the run is inconclusive</h2><ul>");
+        for reason in &verdict.not_counted {
+            let _ = write!(out, "<li>{}</li>", escaped(reason));
         }
         out.push_str("</ul>");
     }
     if !verdict.not_run.is_empty() {
-        out.push_str("<h2>What was not run</h2><ul>");
-        for why in &verdict.not_run {
-            let _ = write!(out, "<li>{}</li>", escaped(why));
+        out.push_str("<h2>Skipped faults</h2><ul>");
+        for reason in &verdict.not_run {
+            let _ = write!(out, "<li>{}</li>", escaped(reason));
         }
         out.push_str("</ul>");
     }
@@ -98,25 +98,25 @@ fn summary(out: &mut String, page: &Page<'_>, seed: &str) {
     let verdict = page.verdict;
     let failover = verdict.failover_ms.as_ref().map_or("none measured".to_owned(), |failover| {
         format!(
-            "median {:.0} ms, longest {:.0} ms, of which a majority was able to talk for {:.0} ms, {} measured",
+            "median {:.0} ms, longest {:.0} ms (with a connected quorum for {:.0} ms of it), {} measured",
             failover.p50, failover.max, failover.max_with_majority, failover.count
         )
     });
-    let memory = verdict.memory_mib.as_ref().map_or("not looked at".to_owned(), |memory| {
-        format!("{:.0} MiB at first, {:.0} MiB in the end, at most {:.0} MiB", memory.begin, memory.end, memory.max)
+    let memory = verdict.memory_mib.as_ref().map_or("not measured".to_owned(), |memory| {
+        format!("{:.0} MiB at the start, {:.0} MiB at the end, peak {:.0} MiB", memory.begin, memory.end, memory.max)
     });
-    let twin = page.origin.twin.map_or("none of its own", |twin| if twin.valid { "valid" } else { "NOT valid" });
+    let twin = page.origin.twin.map_or("none", |twin| if twin.valid { "valid" } else { "NOT valid" });
     let rows = [
         ("operations", verdict.ops.to_string()),
         ("writes acknowledged", verdict.acked.to_string()),
         ("… during faults", verdict.acked_during_faults.to_string()),
         ("… after the heal", verdict.acked_after_heal.to_string()),
-        ("writes refused", verdict.failed.to_string()),
+        ("writes failed", verdict.failed.to_string()),
         ("writes of unknown outcome", verdict.unknown.to_string()),
         ("reads", format!("{} with {} values", verdict.reads, verdict.values_read)),
         ("fail-over", failover),
-        ("memory of a node", memory),
-        ("unfaulted twin", twin.to_owned()),
+        ("memory per node", memory),
+        ("fault-free twin", twin.to_owned()),
         ("nodes", verdict.nodes.to_string()),
         ("seconds", format!("{:.1}", verdict.seconds)),
         ("seed", seed.to_owned()),
@@ -130,7 +130,7 @@ fn summary(out: &mut String, page: &Page<'_>, seed: &str) {
 
 fn faults(out: &mut String, verdict: &Verdict) {
     if verdict.faults.is_empty() {
-        out.push_str("<p>No fault was injected: this is the unfaulted twin.</p>");
+        out.push_str("<p>No fault was injected.</p>");
         return;
     }
     out.push_str("<h2>Faults</h2><table><tr><th>fault</th><th>injected</th><th>proven</th></tr>");
@@ -156,7 +156,7 @@ fn anomalies(out: &mut String, verdict: &Verdict) {
     for (kind, count) in &verdict.anomaly_counts {
         let _ = write!(out, "<tr><td>{kind}</td><td class=\"n\">{count}</td></tr>");
     }
-    out.push_str("</table><table><tr><th>anomaly</th><th>story</th></tr>");
+    out.push_str("</table><table><tr><th>anomaly</th><th>detail</th></tr>");
     for anomaly in &verdict.anomalies {
         let _ = write!(out, "<tr><td>{}</td><td>{}</td></tr>", anomaly.kind, escaped(&anomaly.detail));
     }
@@ -165,9 +165,9 @@ fn anomalies(out: &mut String, verdict: &Verdict) {
 
 #[cfg(test)]
 mod tests {
-    use crate::{check::judge, history::History, report::Origin};
+    use crate::{check::check_history, history::History, report::Origin};
 
-    /// A kill, an append on each side of it, a drain.
+    /// A kill, an append before and after it, and a final read.
     const RUN: &str = r#"{"process":"nemesis","type":"info","f":"start","nodes":[1],"keys":["t/0"],"seed":7,"workloads":["append"],"time":0}
 {"process":1,"type":"invoke","f":"append","key":"t/0","value":1,"time":50000000}
 {"process":1,"type":"ok","f":"append","key":"t/0","value":1,"offset":0,"time":60000000}
@@ -180,7 +180,7 @@ mod tests {
 "#;
 
     #[test]
-    fn the_page_of_a_run_holds_verdict_plots_timeline_and_links() {
+    fn page_contains_verdict_plots_timeline_and_links() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("nodes")).unwrap();
         std::fs::write(dir.path().join("nodes/node-1.log"), "").unwrap();
@@ -188,7 +188,7 @@ mod tests {
         let history = History::read(RUN.as_bytes()).unwrap();
         let path = dir.path().join("history.jsonl");
         let origin = Origin { replay: Some("run --seed 7"), ..Origin::of(&path) };
-        let page = crate::report::write(dir.path(), &history, &judge(&history), &origin).unwrap();
+        let page = crate::report::write(dir.path(), &history, &check_history(&history), &origin).unwrap();
         let page = std::fs::read_to_string(page).unwrap();
         for part in [
             "NOT valid",
@@ -198,14 +198,14 @@ mod tests {
             "href=\"history.jsonl\"",
             "run --seed 7",
             "&lt;signal 9&gt;",
-            "no write is acknowledged for 1.9 s",
+            "no write acknowledged for 1.9 s",
             "kill node 1, which leads t/0, proven",
             "prefers-color-scheme",
         ] {
             assert!(page.contains(part), "{part} is not in the page");
         }
         assert_eq!(page.matches("<svg ").count(), 3);
-        assert!(!page.contains("src=") && !page.contains("href=\"http"), "nothing is loaded from elsewhere");
+        assert!(!page.contains("src=") && !page.contains("href=\"http"), "the page must be self-contained");
         // The window of the kill is shaded from 0.1 s to 0.9 s.
         assert!(page.contains("<title>kill node 1, 0.100 s to 0.900 s</title>"));
         let verdict = std::fs::read_to_string(dir.path().join("verdict.json")).unwrap();

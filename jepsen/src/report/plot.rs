@@ -1,6 +1,6 @@
-//! Plots as SVG, fault windows shaded: latency of every write, and writes per second.
+//! SVG plots of write latency, write rate and memory use, with the fault windows shaded.
 //!
-//! The colours follow the reader's choice of light or dark. Nothing outside the file is used.
+//! The plots are self-contained and follow the viewer's light or dark colour scheme.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +9,7 @@ use std::{
 
 use super::escaped;
 use crate::{
-    check::harms,
+    check::is_fault,
     history::{History, Outcome},
 };
 
@@ -20,18 +20,18 @@ const LEFT: f64 = 64.0;
 const RIGHT: f64 = 16.0;
 const TOP: f64 = 36.0;
 const BOTTOM: f64 = 36.0;
-/// Side of a point, in pixels; several writes that fall on one point are drawn once.
+/// Size of a point, in pixels. Writes that fall on the same point are drawn once.
 const POINT: f64 = 2.0;
-/// Number of stretches over which quantiles and rates are taken.
-const STRETCH_COUNT: usize = 120;
-/// The axis of latencies: from 0.1 ms to 100 s, one step a power of ten.
+/// Number of time buckets for quantiles and rates.
+const BUCKET_COUNT: usize = 120;
+/// The latency axis is logarithmic, from 0.1 ms to 100 s.
 const LATENCY_MS_MIN: f64 = 0.1;
 const LATENCY_DECADES: f64 = 6.0;
 /// Colours for kinds of faults.
 const FAULT_COLOURS: [&str; 8] =
     ["#d9480f", "#1971c2", "#2f9e44", "#9c36b5", "#e8590c", "#0c8599", "#e03131", "#5f3dc4"];
 
-/// One write: when it began, and how it ended.
+/// The start time and outcome of one write.
 #[derive(Clone, Copy)]
 struct Sample {
     begin: f64,
@@ -61,7 +61,7 @@ fn samples(history: &History) -> Vec<Sample> {
     appends.chain(changes).map(sample).collect()
 }
 
-/// The drawing of one plot.
+/// One plot under construction.
 struct Drawing {
     out: String,
     seconds: f64,
@@ -90,7 +90,7 @@ impl Drawing {
         LEFT + (seconds / self.seconds).clamp(0.0, 1.0) * (WIDTH - LEFT - RIGHT)
     }
 
-    /// From 0 at the bottom to 1 at the top.
+    /// Converts a fraction of the axis, from 0 at the bottom to 1 at the top, to a pixel position.
     fn y(share: f64) -> f64 {
         HEIGHT - BOTTOM - share.clamp(0.0, 1.0) * (HEIGHT - TOP - BOTTOM)
     }
@@ -109,9 +109,9 @@ impl Drawing {
     fn faults(&mut self, history: &History) {
         let heal = history.faults.iter().filter(|fault| fault.f == "heal").map(|fault| fault.time).next_back();
         let kinds: BTreeSet<&str> =
-            history.faults.iter().filter(|fault| harms(&fault.f)).map(|fault| fault.f.as_str()).collect();
+            history.faults.iter().filter(|fault| is_fault(&fault.f)).map(|fault| fault.f.as_str()).collect();
         let colours: BTreeMap<&str, &str> = kinds.into_iter().zip(FAULT_COLOURS.into_iter().cycle()).collect();
-        for fault in history.faults.iter().filter(|fault| harms(&fault.f)) {
+        for fault in history.faults.iter().filter(|fault| is_fault(&fault.f)) {
             let until = fault.ended.or(heal.filter(|heal| *heal >= fault.time)).unwrap_or(history.end);
             let (from, to) = (self.x(fault.time as f64 / 1e9), self.x(until as f64 / 1e9));
             let (top, bottom, colour) = (Self::y(1.0), Self::y(0.0), colours[fault.f.as_str()]);
@@ -149,7 +149,7 @@ impl Drawing {
         }
     }
 
-    /// An axis from 0 to `most` or a little more, which it gives.
+    /// Draws a y axis from 0 to at least `most`, and returns its maximum.
     fn height_axis(&mut self, most: f64) -> f64 {
         let step = nice_step(most / 4.0);
         let top = (most / step).ceil() * step;
@@ -163,7 +163,7 @@ impl Drawing {
         top
     }
 
-    /// A line of time in seconds and height from 0 to 1.
+    /// Draws a line through points given as seconds and a height from 0 to 1.
     fn line(&mut self, class: &str, points: &[(f64, f64)]) {
         if points.is_empty() {
             return;
@@ -192,7 +192,7 @@ impl Drawing {
     }
 }
 
-/// 1, 2 or 5 times a power of ten, at least `least`.
+/// The smallest step of 1, 2 or 5 times a power of ten that is at least `least`.
 fn nice_step(least: f64) -> f64 {
     let power = 10f64.powf(least.max(0.1).log10().floor());
     [1.0, 2.0, 5.0, 10.0].into_iter().map(|factor| factor * power).find(|step| *step >= least).unwrap_or(10.0 * power)
@@ -203,8 +203,8 @@ fn latency_share(ms: f64) -> f64 {
     (ms.max(LATENCY_MS_MIN) / LATENCY_MS_MIN).log10() / LATENCY_DECADES
 }
 
-/// Every write as a point at its begin, with the median, the 99th percentile and the longest over
-/// time. Writes without a known outcome stand at the upper edge.
+/// Plots every write at its start time, with the median, 99th percentile and maximum over time. Unacknowledged writes
+/// are drawn at the top edge.
 pub(super) fn latency(history: &History) -> String {
     let samples = samples(history);
     let mut drawing = Drawing::new("Latency of writes", history);
@@ -234,35 +234,35 @@ pub(super) fn latency(history: &History) -> String {
             "<path class=\"{class}\" stroke-width=\"{POINT}\" stroke-opacity=\"0.6\" d=\"{path}\"/>"
         );
     }
-    let width = drawing.seconds / STRETCH_COUNT as f64;
-    let mut stretches: Vec<Vec<f64>> = vec![Vec::new(); STRETCH_COUNT];
+    let width = drawing.seconds / BUCKET_COUNT as f64;
+    let mut buckets: Vec<Vec<f64>> = vec![Vec::new(); BUCKET_COUNT];
     for sample in &samples {
         if let Ending::Ok(ms) = sample.end {
-            stretches[((sample.begin / width) as usize).min(STRETCH_COUNT - 1)].push(ms);
+            buckets[((sample.begin / width) as usize).min(BUCKET_COUNT - 1)].push(ms);
         }
     }
-    for stretch in &mut stretches {
-        stretch.sort_by(f64::total_cmp);
+    for bucket in &mut buckets {
+        bucket.sort_by(f64::total_cmp);
     }
     for (index, (class, quantile, text)) in
         [("max", 1.0, "longest"), ("p99", 0.99, "99th percentile"), ("p50", 0.5, "median")].into_iter().enumerate()
     {
-        let of_stretch = |(at, stretch): (usize, &Vec<f64>)| {
-            let rank = ((stretch.len() as f64 * quantile) as usize).min(stretch.len().checked_sub(1)?);
-            Some(((at as f64 + 0.5) * width, latency_share(stretch[rank])))
+        let bucket_point = |(at, bucket): (usize, &Vec<f64>)| {
+            let rank = ((bucket.len() as f64 * quantile) as usize).min(bucket.len().checked_sub(1)?);
+            Some(((at as f64 + 0.5) * width, latency_share(bucket[rank])))
         };
-        let points: Vec<_> = stretches.iter().enumerate().filter_map(of_stretch).collect();
+        let points: Vec<_> = buckets.iter().enumerate().filter_map(bucket_point).collect();
         drawing.line(class, &points);
         drawing.key(index, class, text);
     }
-    drawing.key(3, "bad", "not known");
+    drawing.key(3, "bad", "failed/unknown");
     drawing.done()
 }
 
-/// Acknowledged writes per second, and those refused or not known.
+/// Plots acknowledged writes per second, and failed or unknown ones.
 pub(super) fn rate(history: &History) -> String {
     let mut drawing = Drawing::new("Writes per second", history);
-    let width = (drawing.seconds / STRETCH_COUNT as f64).max(0.1);
+    let width = (drawing.seconds / BUCKET_COUNT as f64).max(0.1);
     let count = ((drawing.seconds / width).ceil() as usize).max(1);
     let (mut acked, mut other) = (vec![0.0; count], vec![0.0; count]);
     for sample in samples(history) {
@@ -274,7 +274,7 @@ pub(super) fn rate(history: &History) -> String {
     }
     let top = drawing.height_axis(acked.iter().chain(&other).copied().fold(1.0, f64::max));
     for (index, (class, counts, text)) in
-        [("ok", &acked, "acknowledged"), ("bad", &other, "not known")].into_iter().enumerate()
+        [("ok", &acked, "acknowledged"), ("bad", &other, "failed/unknown")].into_iter().enumerate()
     {
         let points: Vec<_> =
             counts.iter().enumerate().map(|(at, rate)| ((at as f64 + 0.5) * width, rate / top)).collect();
@@ -284,25 +284,25 @@ pub(super) fn rate(history: &History) -> String {
     drawing.done()
 }
 
-/// What the nodes have in memory: the one that has most, and the median.
+/// Plots the maximum and median memory use of the nodes.
 pub(super) fn memory(history: &History) -> String {
-    let mut drawing = Drawing::new("Memory of a node, in MiB, without mapped files", history);
-    let width = drawing.seconds / STRETCH_COUNT as f64;
-    let mut stretches: Vec<Vec<f64>> = vec![Vec::new(); STRETCH_COUNT];
-    for look in &history.memory {
-        let at = look.time as f64 / 1e9 / width;
-        stretches[(at as usize).min(STRETCH_COUNT - 1)].push(look.bytes as f64 / f64::from(1 << 20));
+    let mut drawing = Drawing::new("Memory per node in MiB, excluding mapped files", history);
+    let width = drawing.seconds / BUCKET_COUNT as f64;
+    let mut buckets: Vec<Vec<f64>> = vec![Vec::new(); BUCKET_COUNT];
+    for sample in &history.memory {
+        let at = sample.time as f64 / 1e9 / width;
+        buckets[(at as usize).min(BUCKET_COUNT - 1)].push(sample.bytes as f64 / f64::from(1 << 20));
     }
-    for stretch in &mut stretches {
-        stretch.sort_by(f64::total_cmp);
+    for bucket in &mut buckets {
+        bucket.sort_by(f64::total_cmp);
     }
-    let top = drawing.height_axis(stretches.iter().flatten().copied().fold(1.0, f64::max));
+    let top = drawing.height_axis(buckets.iter().flatten().copied().fold(1.0, f64::max));
     for (index, (class, text)) in [("max", "most"), ("p50", "median")].into_iter().enumerate() {
-        let of_stretch = |(at, stretch): (usize, &Vec<f64>)| {
-            let rank = if class == "max" { stretch.len().checked_sub(1)? } else { stretch.len() / 2 };
-            Some(((at as f64 + 0.5) * width, stretch.get(rank)? / top))
+        let bucket_point = |(at, bucket): (usize, &Vec<f64>)| {
+            let rank = if class == "max" { bucket.len().checked_sub(1)? } else { bucket.len() / 2 };
+            Some(((at as f64 + 0.5) * width, bucket.get(rank)? / top))
         };
-        let points: Vec<_> = stretches.iter().enumerate().filter_map(of_stretch).collect();
+        let points: Vec<_> = buckets.iter().enumerate().filter_map(bucket_point).collect();
         drawing.line(class, &points);
         drawing.key(index + 2, class, text);
     }
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn latencies_have_their_place_on_the_axis() {
+    fn latency_axis_is_logarithmic() {
         assert!(latency_share(0.01).abs() < 1e-9);
         assert!((latency_share(100.0) - 0.5).abs() < 1e-9);
         assert!((latency_share(100_000.0) - 1.0).abs() < 1e-9);

@@ -1,4 +1,4 @@
-//! The timeline of a run: faults, their proofs and ends, and where writes stood still.
+//! A run's timeline: the start, proof and end of each fault, and the write stalls.
 
 use std::fmt::Write;
 
@@ -7,10 +7,10 @@ use crate::{
     history::{History, Outcome},
 };
 
-/// A stretch without any acknowledged write that is worth a line, in nanoseconds.
-const STANDSTILL_NANOS: u64 = 1_000_000_000;
+/// The shortest write stall to list, in nanoseconds.
+const STALL_NANOS: u64 = 1_000_000_000;
 
-/// One line per event, in the order of time.
+/// One line per event, in time order.
 pub(super) fn of(history: &History, verdict: &Verdict) -> String {
     let mut lines: Vec<(u64, String)> = Vec::new();
     for fault in &history.faults {
@@ -19,8 +19,8 @@ pub(super) fn of(history: &History, verdict: &Verdict) -> String {
             if fault.leads.is_empty() { String::new() } else { format!(", which leads {}", fault.leads.join(" ")) };
         let detail = fault.detail.as_ref().map_or(String::new(), |detail| format!(" ({detail})"));
         let proof = match (fault.open, fault.proven) {
-            _ if !crate::check::harms(&fault.f) => "",
-            (true, _) => ", not known to have struck",
+            _ if !crate::check::is_fault(&fault.f) => "",
+            (true, _) => ", effect unknown",
             (false, true) => ", proven",
             (false, false) => ", not proven",
         };
@@ -29,14 +29,14 @@ pub(super) fn of(history: &History, verdict: &Verdict) -> String {
             lines.push((ended, format!("end of {}{on}", fault.f)));
         }
     }
-    for (from, to) in standstills(history) {
+    for (from, to) in stalls(history) {
         let seconds = (to - from) as f64 / 1e9;
-        lines.push((from, format!("no write is acknowledged for {seconds:.1} s")));
+        lines.push((from, format!("no write acknowledged for {seconds:.1} s")));
     }
     lines.sort();
     let mut text = String::new();
     for (time, line) in lines {
-        // Writing to a String does not fail.
+        // Writing to a String cannot fail.
         let _ = writeln!(text, "{:>10.3} s  {line}", time as f64 / 1e9);
     }
     let _ = writeln!(
@@ -48,8 +48,8 @@ pub(super) fn of(history: &History, verdict: &Verdict) -> String {
     text
 }
 
-/// Times between two acknowledgements that lie far apart.
-fn standstills(history: &History) -> Vec<(u64, u64)> {
+/// The long gaps between consecutive acknowledgements.
+fn stalls(history: &History) -> Vec<(u64, u64)> {
     let appends = history.keys.values().flat_map(|key| &key.appends).map(|append| append.outcome);
     let changes = history.topics.values().flat_map(|topic| &topic.changes).map(|change| change.outcome);
     let mut times: Vec<u64> = appends
@@ -60,6 +60,6 @@ fn standstills(history: &History) -> Vec<(u64, u64)> {
         })
         .collect();
     times.sort_unstable();
-    let apart = times.windows(2).filter(|pair| pair[1] - pair[0] > STANDSTILL_NANOS);
+    let apart = times.windows(2).filter(|pair| pair[1] - pair[0] > STALL_NANOS);
     apart.map(|pair| (pair[0], pair[1])).collect()
 }

@@ -1,4 +1,4 @@
-//! Producers: unique values, one producer id for several processes, in the order of sending.
+//! Appends unique values. Several processes share one producer, and the send order is recorded.
 
 use std::{
     sync::{
@@ -11,7 +11,7 @@ use std::{
 use arqon_sdk::{Client, Delivery, Error, NewEvent, Producer, ProducerOptions, wire::ErrorCode};
 use tokio::{sync::Mutex, task::JoinSet, time::Instant};
 
-use super::{Shared, finish, read, tail, told};
+use super::{Shared, error_text, finish, read, tail};
 use crate::{
     history::{Kind, Line, Value},
     payload,
@@ -21,16 +21,16 @@ use crate::{
 const PRODUCER_COUNT: usize = 2;
 /// Processes that share one producer.
 const PROCESS_COUNT: usize = 8;
-/// Wait before a producer is opened again when no node answers.
+/// Delay before reopening a producer when no node responds.
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);
 
-/// One producer with its processes, until the first outcome that is not `ok`.
+/// One producer and its processes. It is replaced after the first outcome other than `ok`.
 struct Generation {
     shared: Arc<Shared>,
     producer: Producer,
     number: u64,
     partition: u32,
-    /// Sequence of the next send; held while sending, so that sequences are the order of sends.
+    /// The next sequence number. The lock is held while sending, so that sequence order is send order.
     sequence: Mutex<u64>,
     retired: AtomicBool,
 }
@@ -65,7 +65,7 @@ async fn run(shared: Arc<Shared>, client: Client, partition: u32, interval: Dura
     while !shared.stops() {
         let options = ProducerOptions { partition: Some(partition), ..ProducerOptions::default() };
         let Ok(producer) = client.producer(&shared.topic, options).await else {
-            // Nothing was asked of the log, so the history has nothing to tell.
+            // No append was sent, so there is nothing to record.
             shared.pause(REOPEN_PAUSE).await;
             continue;
         };
@@ -90,21 +90,21 @@ async fn process(generation: Arc<Generation>, interval: Duration) {
     let number = shared.history.new_process();
     let mut next = Instant::now();
     while !shared.stops() && !generation.retired.load(Ordering::Acquire) {
-        if shared.is_backed_up(generation.partition) {
+        if shared.is_backlog_full(generation.partition) {
             shared.pause(REOPEN_PAUSE).await;
             continue;
         }
         if generation.append(number).await != Kind::Ok {
             generation.retired.store(true, Ordering::Release);
         }
-        // After a stall the rate goes on as before; it does not catch up.
+        // Do not catch up after a stall.
         next = (next + shared.pace(generation.partition, interval)).max(Instant::now());
         shared.pause(next - Instant::now()).await;
     }
 }
 
 impl Generation {
-    /// One append from invocation to outcome, both recorded.
+    /// Performs one append and records its invocation and outcome.
     async fn append(&self, process: u64) -> Kind {
         let shared = &self.shared;
         let value = shared.new_value();
@@ -117,7 +117,7 @@ impl Generation {
         };
         let (kind, offset, error) = match outcome {
             Ok(receipt) => (Kind::Ok, Some(receipt.offset), None),
-            Err(error) => (kind_of(&error), None, Some(told(&error))),
+            Err(error) => (kind_of(&error), None, Some(error_text(&error))),
         };
         shared.history.record(Line { kind, offset, error, ..line });
         if let Some(offset) = offset {
@@ -141,7 +141,7 @@ impl Generation {
     }
 }
 
-/// `fail` only where the answer says that nothing was written; everything else is unknown.
+/// Returns `fail` only if the error guarantees that nothing was written. Every other outcome is unknown.
 pub(super) fn kind_of(error: &Error) -> Kind {
     if matches!(error, Error::Invalid { .. }) {
         return Kind::Fail;
@@ -165,7 +165,7 @@ mod tests {
     use arqon_sdk::wire;
 
     #[test]
-    fn what_may_have_been_written_is_never_a_failure() {
+    fn possibly_written_append_is_never_a_failure() {
         let server = |code: ErrorCode| Error::from(wire::Error { code: code.into(), ..Default::default() });
         let timed_out = Error::TimedOut { what: "produce".into(), reason: "no answer".into() };
         let lost = Error::Lost { server: "a:1".into(), reason: "reset".into() };

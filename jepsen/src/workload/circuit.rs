@@ -1,7 +1,8 @@
-//! Events, and a circuit that derives some of them into another topic.
+//! Publishes events, some of which a circuit forwards to another topic.
 //!
-//! Which ones, [`derives`] says; the circuit says the same in expressions, and says it in other words every few seconds: each
-//! time is a new revision, from some event on. Payloads stay as they are and name the partition that they were written to.
+//! [`derives`] defines which. The circuit uses an equivalent expression, and switches to another equivalent one every
+//! few seconds, so that new revisions take over mid-stream. Payloads are unchanged and stay encoded for their source
+//! partition.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,12 +21,12 @@ use crate::check::{CONVERGE_SECONDS_MAX, derives};
 const NAME: &str = "jepsen";
 /// Producers per partition.
 const PRODUCER_COUNT: usize = 2;
-/// All of them true of the same events.
+/// Equivalent filter expressions.
 const RULES: [&str; 3] =
     ["event.offset % 3 != 0", "!(event.offset % 3 == 0)", "[1, 2].exists(rest, event.offset % 3 == rest)"];
 /// Time between two revisions.
 const REVISION_PAUSE: Duration = Duration::from_secs(5);
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 fn request(revision: usize) -> wire::ApplyCircuitRequest {
     let edge = EdgeSpec {
@@ -59,12 +60,12 @@ async fn change(shared: Arc<Shared>, control: Control) {
         if shared.stops() {
             return;
         }
-        // Whether it comes to be does not matter: all say the same.
+        // Failure does not matter, because all revisions are equivalent.
         let _ = control.apply(revision % shared.setup.controls.len(), request(revision)).await;
     }
 }
 
-/// Waits until everything is derived, and reads every replica of both topics to its end.
+/// Waits for the circuit to catch up, then reads every replica of both topics to its end.
 pub(super) async fn finish(shared: &Arc<Shared>, ends: &[u64]) -> Result<(), super::Error> {
     let mut deadline = ProgressDeadline::new(Duration::from_secs(CONVERGE_SECONDS_MAX));
     let source = read_leaders(shared, SOURCE_TOPIC, ends, deadline.at(), false).await?;
@@ -79,7 +80,7 @@ pub(super) async fn finish(shared: &Arc<Shared>, ends: &[u64]) -> Result<(), sup
             }
         }
         deadline.observe(derived.iter().sum());
-        sleep(LOOK_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
     drain_all(shared, SOURCE_TOPIC, &ends).await?;
     drain_all(shared, DERIVED_TOPIC, &derived).await

@@ -1,4 +1,4 @@
-//! Calls of the control plane, one node at a time, none sent twice: the outcome of each is crisp.
+//! Control plane calls. Each goes to one node and is never retried, so that its outcome is unambiguous.
 
 use std::time::Duration;
 
@@ -9,41 +9,41 @@ use tonic::{Code, Request, Status};
 use super::{EXPIRY_TOPIC, Error, JOBS_TOPIC, RESULTS_TOPIC, Setup};
 use crate::{cluster::endpoint, history::Kind};
 
-/// Time for one call.
-const CALL_TIME_MAX: Duration = Duration::from_secs(10);
-/// Time to reach a node.
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
-/// Time to create a topic before the faults begin.
-const CREATE_TIME_MAX: Duration = Duration::from_secs(60);
-/// Pause between two tries of that.
+/// Timeout for one call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for connecting to a node.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for creating a topic before the faults start.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Delay between attempts to create it.
 const CREATE_PAUSE: Duration = Duration::from_millis(200);
-/// Retention of topics of data: longer than any run.
+/// Retention of data topics: longer than any run.
 pub(super) const RETENTION_MS: u64 = 7 * 24 * 3_600_000;
-/// That of the topic of [`Kind::Expiry`](super::Kind::Expiry): less than clocks jump, and more than a run takes.
+/// Retention for [`Kind::Expiry`](super::Kind::Expiry): shorter than a clock jump, and longer than a run.
 pub(super) const EXPIRY_RETENTION_MS: u64 = 30 * 60_000;
-/// Tries of a job before it is given up: more than any run kills workers.
+/// Attempts before a job is dead-lettered: more than any run needs.
 const ATTEMPT_COUNT_MAX: u32 = 1_000;
 
-/// What a topic that is created here keeps, in ms.
+/// The retention of a topic created here, in ms.
 pub(super) fn retention_ms(topic: &str) -> u64 {
     if topic == EXPIRY_TOPIC { EXPIRY_RETENTION_MS } else { RETENTION_MS }
 }
 
-/// Why a call did not succeed.
+/// A failed call.
 #[derive(Clone, Debug)]
-pub(super) struct Refused {
-    /// The code, a colon, and the text.
+pub(super) struct CallError {
+    /// The error as `CODE: message`.
     pub(super) error: String,
-    /// It surely had no effect.
-    pub(super) surely: bool,
-    /// It was refused for what is wrong with it as things are.
+    /// The call definitely had no effect.
+    pub(super) is_definite: bool,
+    /// The request was rejected as invalid in the current state.
     is_invalid: bool,
 }
 
-impl Refused {
-    /// How a history tells the outcome.
+impl CallError {
+    /// The outcome to record in the history.
     pub(super) fn kind(&self) -> Kind {
-        if self.surely { Kind::Fail } else { Kind::Info }
+        if self.is_definite { Kind::Fail } else { Kind::Info }
     }
 }
 
@@ -73,44 +73,44 @@ impl Control {
         Self { token: token.to_owned(), ..Self::new(setup) }
     }
 
-    /// Creates a topic before anything goes wrong; it may be there already.
+    /// Creates a topic before the faults start. It may already exist.
     pub(super) async fn create_at_start(&self, topic: &str) -> Result<(), Error> {
-        let deadline = Instant::now() + CREATE_TIME_MAX;
+        let deadline = Instant::now() + CREATE_TIMEOUT;
         for node in (0..self.addresses.len()).cycle() {
-            let refused = match self.create(node, topic, self.partition_count).await {
+            let failure = match self.create(node, topic, self.partition_count).await {
                 Ok(()) => return Ok(()),
-                Err(refused) if refused.error.starts_with("ALREADY_EXISTS") => return Ok(()),
-                Err(refused) => refused,
+                Err(failure) if failure.error.starts_with("ALREADY_EXISTS") => return Ok(()),
+                Err(failure) => failure,
             };
             if Instant::now() > deadline {
-                return Err(Error(format!("cannot create topic {topic}: {}", refused.error)));
+                return Err(Error(format!("cannot create topic {topic}: {}", failure.error)));
             }
             sleep(CREATE_PAUSE).await;
         }
-        Err(Error("no control plane is named".to_owned()))
+        Err(Error("no control plane address was given".to_owned()))
     }
 
-    /// Applies a circuit before anything goes wrong.
+    /// Applies a circuit before the faults start.
     pub(super) async fn apply_at_start(&self, request: wire::ApplyCircuitRequest) -> Result<(), Error> {
-        let deadline = Instant::now() + CREATE_TIME_MAX;
+        let deadline = Instant::now() + CREATE_TIMEOUT;
         for node in (0..self.addresses.len()).cycle() {
             match self.apply(node, request.clone()).await {
                 Ok(()) => return Ok(()),
-                Err(refused) if refused.is_invalid || Instant::now() > deadline => {
-                    return Err(Error(format!("cannot apply circuit {}: {}", request.name, refused.error)));
+                Err(failure) if failure.is_invalid || Instant::now() > deadline => {
+                    return Err(Error(format!("cannot apply circuit {}: {}", request.name, failure.error)));
                 }
                 Err(_) => sleep(CREATE_PAUSE).await,
             }
         }
-        Err(Error("no control plane is named".to_owned()))
+        Err(Error("no control plane address was given".to_owned()))
     }
 
-    pub(super) async fn apply(&self, node: usize, request: wire::ApplyCircuitRequest) -> Result<(), Refused> {
+    pub(super) async fn apply(&self, node: usize, request: wire::ApplyCircuitRequest) -> Result<(), CallError> {
         self.call(node, request, |mut client, request| async move { client.apply_circuit(request).await }).await?;
         Ok(())
     }
 
-    pub(super) async fn create(&self, node: usize, topic: &str, partitions: u32) -> Result<(), Refused> {
+    pub(super) async fn create(&self, node: usize, topic: &str, partitions: u32) -> Result<(), CallError> {
         let is_jobs = topic == JOBS_TOPIC;
         let config = wire::TopicConfig {
             name: topic.to_owned(),
@@ -128,37 +128,38 @@ impl Control {
         Ok(())
     }
 
-    pub(super) async fn alter(&self, node: usize, topic: &str, retention_ms: u64) -> Result<(), Refused> {
+    pub(super) async fn alter(&self, node: usize, topic: &str, retention_ms: u64) -> Result<(), CallError> {
         let request =
             wire::AlterTopicRequest { topic: topic.to_owned(), retention_ms: Some(retention_ms), ..Default::default() };
         self.call(node, request, |mut client, request| async move { client.alter_topic(request).await }).await?;
         Ok(())
     }
 
-    pub(super) async fn delete(&self, node: usize, topic: &str) -> Result<(), Refused> {
+    pub(super) async fn delete(&self, node: usize, topic: &str) -> Result<(), CallError> {
         let request = wire::DeleteTopicRequest { topic: topic.to_owned() };
         self.call(node, request, |mut client, request| async move { client.delete_topic(request).await }).await?;
         Ok(())
     }
 
-    /// Has the replica of a topic's first partition moved from one node to another. The bus may ask twice within itself: what
-    /// the first time has done is then wrong the second time, so that such a refusal says nothing.
-    pub(super) async fn move_replica(&self, node: usize, topic: &str, from: u64, to: u64) -> Result<(), Refused> {
+    /// Moves the replica of a topic's first partition from one node to another. The cluster may retry internally, and
+    /// the retry is invalid if the first attempt succeeded, so an invalid-argument error is an unknown outcome.
+    pub(super) async fn move_replica(&self, node: usize, topic: &str, from: u64, to: u64) -> Result<(), CallError> {
         let request = wire::MovePartitionRequest { topic: topic.to_owned(), from, to, ..Default::default() };
         let call = |mut client: Client, request| async move { client.move_partition(request).await };
         let answer = self.call(node, request, call).await;
-        let unsure = |refused: Refused| Refused { surely: refused.surely && !refused.is_invalid, ..refused };
+        let unsure =
+            |failure: CallError| CallError { is_definite: failure.is_definite && !failure.is_invalid, ..failure };
         answer.map(drop).map_err(unsure)
     }
 
-    /// All topics, as one node has them.
-    pub(super) async fn list(&self, node: usize) -> Result<Vec<wire::TopicDescription>, Refused> {
+    /// Lists all topics from one node.
+    pub(super) async fn list(&self, node: usize) -> Result<Vec<wire::TopicDescription>, CallError> {
         let request = wire::ListTopicsRequest {};
         let call = |mut client: Client, request| async move { client.list_topics(request).await };
         Ok(self.call(node, request, call).await?.topics)
     }
 
-    /// The cluster, as the first of its nodes has it that answers; nothing when nobody does.
+    /// The cluster status from the first node that responds; empty if none does.
     pub(super) async fn status(&self) -> wire::ClusterStatusResponse {
         for node in 0..self.addresses.len() {
             let call = |mut client: Client, request| async move { client.cluster_status(request).await };
@@ -174,15 +175,15 @@ impl Control {
         node: usize,
         message: Q,
         call: impl FnOnce(Client, Request<Q>) -> F,
-    ) -> Result<A, Refused>
+    ) -> Result<A, CallError>
     where
         F: Future<Output = Result<tonic::Response<A>, Status>>,
     {
         let before =
-            |error: String| Refused { error: format!("UNREACHABLE: {error}"), surely: true, is_invalid: false };
+            |error: String| CallError { error: format!("UNREACHABLE: {error}"), is_definite: true, is_invalid: false };
         let endpoint = endpoint(&self.addresses[node], self.ca.as_deref());
         let endpoint = endpoint.map_err(|error| before(error.to_string()))?;
-        let channel = match timeout(CONNECT_TIME_MAX, endpoint.connect()).await {
+        let channel = match timeout(CONNECT_TIMEOUT, endpoint.connect()).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(error)) => return Err(before(error.to_string())),
             Err(_) => return Err(timed_out("no connection")),
@@ -191,10 +192,10 @@ impl Control {
         let bearer = format!("Bearer {}", self.token).parse();
         request
             .metadata_mut()
-            .insert("authorization", bearer.map_err(|_| before("the token is no header".to_owned()))?);
-        match timeout(CALL_TIME_MAX, call(ControlClient::new(channel), request)).await {
+            .insert("authorization", bearer.map_err(|_| before("the token is not a valid header value".to_owned()))?);
+        match timeout(CALL_TIMEOUT, call(ControlClient::new(channel), request)).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(refused(&status)),
+            Ok(Err(status)) => Err(failure(&status)),
             Err(_) => Err(timed_out("no answer")),
         }
     }
@@ -202,24 +203,24 @@ impl Control {
 
 type Client = ControlClient<tonic::transport::Channel>;
 
-fn timed_out(what: &str) -> Refused {
-    Refused { error: format!("TIMED_OUT: {what}"), surely: false, is_invalid: false }
+fn timed_out(what: &str) -> CallError {
+    CallError { error: format!("TIMED_OUT: {what}"), is_definite: false, is_invalid: false }
 }
 
-/// Only what says by its code that nothing was changed counts as that. That a topic is not found does
-/// not: a deletion that was tried twice inside the bus may say so, and a creation that shows late.
-fn refused(status: &Status) -> Refused {
+/// Classifies an error as definite only if its code guarantees that nothing changed. "Not found" does not: it can come
+/// from an internally retried deletion, or from a creation that is not yet visible.
+fn failure(status: &Status) -> CallError {
     let error = match status.message().split_once(':') {
         Some((code, _)) if code.chars().all(|letter| letter.is_ascii_uppercase() || letter == '_') => {
             status.message().to_owned()
         }
         _ => format!("{:?}: {}", status.code(), status.message()),
     };
-    let surely = matches!(
+    let is_definite = matches!(
         status.code(),
         Code::AlreadyExists | Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated
     );
-    Refused { error, surely, is_invalid: status.code() == Code::InvalidArgument }
+    CallError { error, is_definite, is_invalid: status.code() == Code::InvalidArgument }
 }
 
 #[cfg(test)]
@@ -227,24 +228,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_timed_out_is_unknown() {
+    fn timeout_is_an_unknown_outcome() {
         assert_eq!(timed_out("no answer").kind(), Kind::Info);
-        assert_eq!(refused(&Status::deadline_exceeded("late")).kind(), Kind::Info);
-        assert_eq!(refused(&Status::permission_denied("AUTHORIZATION_DENIED: no")).kind(), Kind::Fail);
+        assert_eq!(failure(&Status::deadline_exceeded("late")).kind(), Kind::Info);
+        assert_eq!(failure(&Status::permission_denied("AUTHORIZATION_DENIED: no")).kind(), Kind::Fail);
     }
 
     #[test]
-    fn only_a_clear_refusal_is_surely_without_effect() {
-        assert!(refused(&Status::already_exists("ALREADY_EXISTS: topic t exists")).surely);
+    fn only_unambiguous_errors_are_definite_failures() {
+        assert!(failure(&Status::already_exists("ALREADY_EXISTS: topic t exists")).is_definite);
         for (unclear, text) in [
             (Code::Unavailable, "NOT_LEADER: no leader"),
             (Code::NotFound, "TARGET_NOT_FOUND: no topic"),
             (Code::Unknown, "transport"),
             (Code::Internal, ""),
         ] {
-            assert!(!refused(&Status::new(unclear, text)).surely, "{unclear}");
+            assert!(!failure(&Status::new(unclear, text)).is_definite, "{unclear}");
         }
-        assert_eq!(refused(&Status::not_found("TARGET_NOT_FOUND: no")).error, "TARGET_NOT_FOUND: no");
-        assert_eq!(refused(&Status::unavailable("connection reset")).error, "Unavailable: connection reset");
+        assert_eq!(failure(&Status::not_found("TARGET_NOT_FOUND: no")).error, "TARGET_NOT_FOUND: no");
+        assert_eq!(failure(&Status::unavailable("connection reset")).error, "Unavailable: connection reset");
     }
 }

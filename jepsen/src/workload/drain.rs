@@ -1,4 +1,4 @@
-//! The closing read: every replica of every partition to its end.
+//! The final read: reads every replica of every partition to its end.
 
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration};
 
@@ -9,38 +9,37 @@ use tokio::{
 };
 
 use super::{
-    Shared, key,
+    Shared, error_text, key,
     read::{POLL_COUNT_MAX, RETRY_PAUSE, kind_of},
-    told,
 };
 use crate::{
     check::{CONVERGE_SECONDS_MAX, damaged_offsets},
     history::{Kind, Line, Value, Writer},
 };
 
-/// How long damage on a replica may wait for its repair before the closing read passes over it.
-const REPAIR_TIME_MAX: Duration = Duration::from_secs(30);
-/// Time for a try to find out who holds which partition.
-const DESCRIBE_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long the final read waits for a corrupt range to be repaired before skipping it.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for looking up the replicas of the partitions.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reads every replica of every partition to its end and records it as the closing read.
-/// `ends` are the offsets after the highest acknowledged ones. A replica that does not get there
-/// in time has no closing line with `tail`, which the checkers take as it is.
+/// Reads every replica of every partition to its end, and records that as the final read. `ends` holds the offset after
+/// each partition's highest acknowledged one. A replica that does not get there in time has no final line with `tail`,
+/// which the checkers report.
 ///
 /// # Errors
-/// Options that the SDK refuses.
+/// The SDK rejects the options.
 pub(super) async fn drain_all(shared: &Arc<Shared>, topic: &str, ends: &[u64]) -> Result<(), super::Error> {
     let deadline = Instant::now() + Duration::from_secs(CONVERGE_SECONDS_MAX);
     let extents = read_leaders(shared, topic, ends, deadline, true).await?;
     let replicas = replicas(shared, topic).await?;
     let mut drains = JoinSet::new();
     for (partition, extent) in (0..).zip(&extents) {
-        // Where nobody tells who holds it, every node must.
+        // If the replicas are unknown, expect the partition on every node.
         let nodes = replicas.get(&partition).unwrap_or(&shared.setup.nodes);
         shared.history.record(Line::replicas(&key(topic, partition), nodes.clone()));
         for node in nodes {
             let client = shared.setup.client("drain")?;
-            // What the leader could not get repaired in time need not be waited for once more.
+            // Do not wait again for ranges that were not repaired in time on the leader.
             let skipped = extent.skipped.clone();
             let reader = Drain { skipped, ..Drain::new(shared, topic, partition, Some(*node), extent.end) };
             drains.spawn(drain(reader, client, deadline));
@@ -52,22 +51,22 @@ pub(super) async fn drain_all(shared: &Arc<Shared>, topic: &str, ends: &[u64]) -
     Ok(())
 }
 
-/// What was read of a partition at its leader.
+/// The result of reading a partition from its leader.
 #[derive(Clone, Debug)]
 pub(super) struct Extent {
     /// The offset after the last record.
     pub(super) end: u64,
     /// Number of records.
     pub(super) count: u64,
-    /// Offsets that stayed damaged.
+    /// Offset ranges that were not repaired.
     skipped: Vec<RangeInclusive<u64>>,
 }
 
-/// Reads every partition at its leader; gives where each one ends. What was unknown may stand
-/// behind the last acknowledged append: the leaders tell. `last`: as part of the closing read.
+/// Reads every partition from its leader and returns where each ends. Appends with an unknown outcome may follow the
+/// last acknowledged one. `last` records the reads as final.
 ///
 /// # Errors
-/// Options that the SDK refuses.
+/// The SDK rejects the options.
 pub(super) async fn read_leaders(
     shared: &Arc<Shared>,
     topic: &str,
@@ -90,10 +89,10 @@ pub(super) async fn read_leaders(
     Ok(extents)
 }
 
-/// The nodes that hold each partition now: changes of members may have moved them.
+/// The current replicas of each partition, which membership changes may have moved.
 async fn replicas(shared: &Shared, topic: &str) -> Result<BTreeMap<u32, Vec<u64>>, super::Error> {
     let client = shared.setup.client("drain")?;
-    let deadline = Instant::now() + DESCRIBE_TIME_MAX;
+    let deadline = Instant::now() + DESCRIBE_TIMEOUT;
     loop {
         match client.describe_topic(topic).await {
             Ok(description) => {
@@ -110,7 +109,7 @@ fn panic_on<T>(error: JoinError) -> T {
     std::panic::resume_unwind(error.into_panic())
 }
 
-/// One partition read to its end, on one node or at the leader.
+/// Reads one partition to its end, from one node or from the leader.
 struct Drain {
     topic: String,
     key: String,
@@ -118,14 +117,14 @@ struct Drain {
     partition: u32,
     node: Option<u64>,
     process: u64,
-    /// Whether it is part of the closing read.
+    /// Whether it is part of the final read.
     last: bool,
     /// The offset to reach.
     end: u64,
     next: u64,
     /// Records read.
     count: u64,
-    /// Offsets that stayed damaged, here or at the leader.
+    /// Offset ranges that were not repaired, here or on the leader.
     skipped: Vec<RangeInclusive<u64>>,
 }
 
@@ -142,28 +141,28 @@ impl Drain {
         Line { node: self.node, last, ..Line::client(self.process, kind, "read", &self.key) }
     }
 
-    /// Records an error that no waiting explains; it counts even when a later try succeeds.
-    fn refused(&mut self, error: &Error) {
+    /// Records a non-transient error. It counts even if a later attempt succeeds.
+    fn record_error(&mut self, error: &Error) {
         let kind = kind_of(error);
         self.history.record(Line { offset: Some(self.next), ..self.line(Kind::Invoke) });
-        self.history.record(Line { error: Some(told(error)), ..self.line(kind) });
+        self.history.record(Line { error: Some(error_text(error)), ..self.line(kind) });
         if kind == Kind::Info {
             self.process = self.history.new_process();
         }
     }
 
-    /// Whether all from `next` up to `last` stayed damaged elsewhere, so that there is nobody to repair it.
+    /// Whether `next..=last` already went unrepaired elsewhere, so that no repair can be expected.
     fn is_known(&self, last: u64) -> bool {
         self.skipped.iter().any(|range| range.contains(&self.next) && range.contains(&last))
     }
 
-    /// Goes on after `last`, which is damaged for good.
+    /// Skips past `last`, which is permanently corrupt.
     fn skip(&mut self, last: u64) {
         self.skipped.push(self.next..=last);
         self.next = last + 1;
     }
 
-    /// Reads from `next` to what is the end now.
+    /// Reads from `next` to the current end.
     async fn read(&mut self, client: &Client) -> Result<(), Error> {
         let options = ConsumerOptions {
             from: if self.next == 0 { From::Earliest } else { From::Offset(self.next) },
@@ -204,33 +203,33 @@ impl Drain {
     }
 }
 
-/// Reads until the end is reached or the time is over; gives where it ended.
+/// Reads until it reaches the end or the deadline. Returns the partition and how far it got.
 async fn drain(mut drain: Drain, client: Client, deadline: Instant) -> (u32, Extent) {
     let mut failed = None;
-    // The damage met last, and since when it stands in the way.
+    // The end of the latest corrupt range, and when it was first hit.
     let mut damage: Option<(u64, Instant)> = None;
     loop {
         match timeout_at(deadline, drain.read(&client)).await {
             Ok(Ok(())) if drain.next >= drain.end => break,
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                let told = told(&error);
+                let text = error_text(&error);
                 if error.code() == Some(ErrorCode::Damaged)
-                    && let Some((_, last)) = damaged_offsets(&told)
+                    && let Some((_, last)) = damaged_offsets(&text)
                 {
                     let since = damage.filter(|(met, _)| *met == last).map_or_else(Instant::now, |(_, since)| since);
                     damage = Some((last, since));
-                    if drain.is_known(last) || since.elapsed() > REPAIR_TIME_MAX {
-                        // Nobody has it: the rest of the log is judged without it.
-                        drain.refused(&error);
+                    if drain.is_known(last) || since.elapsed() > REPAIR_TIMEOUT {
+                        // No replica has the range, so check the rest of the log without it.
+                        drain.record_error(&error);
                         drain.skip(last);
                         damage = None;
                         continue;
                     }
                 } else if !error.is_transient() {
-                    drain.refused(&error);
+                    drain.record_error(&error);
                 }
-                failed = Some(told);
+                failed = Some(text);
             }
             Err(_) => {}
         }
@@ -241,15 +240,15 @@ async fn drain(mut drain: Drain, client: Client, deadline: Instant) -> (u32, Ext
     }
     let reached = drain.next >= drain.end;
     drain.history.record(Line { offset: Some(drain.next), ..drain.line(Kind::Invoke) });
-    let closing = if reached {
+    let final_reads = if reached {
         let value = Some(Value::Many(Vec::new()));
         Line { offset: Some(drain.next), value, hw: Some(drain.next), tail: Some(true), ..drain.line(Kind::Ok) }
     } else {
-        // It went on for as long as it might.
-        let error = failed.unwrap_or_else(|| format!("stays at {} of {}", drain.next, drain.end));
+        // The deadline has passed.
+        let error = failed.unwrap_or_else(|| format!("stuck at offset {} of {}", drain.next, drain.end));
         Line { error: Some(error), ..drain.line(Kind::Info) }
     };
-    drain.history.record(closing);
+    drain.history.record(final_reads);
     (drain.partition, Extent { end: drain.next, count: drain.count, skipped: drain.skipped })
 }
 
@@ -275,32 +274,32 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_answer_is_unknown_and_another_process_goes_on() {
+    fn unknown_outcome_switches_to_a_new_process() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("history.jsonl");
         let history = Arc::new(Writer::create(&path).unwrap());
         let mut drain = at_4_of_20(history.clone());
         let first = drain.process;
         let damaged = wire::Error { code: ErrorCode::Damaged.into(), ..Default::default() };
-        drain.refused(&damaged.into());
+        drain.record_error(&damaged.into());
         assert_eq!(drain.process, first);
-        drain.refused(&Error::TimedOut { what: "fetch".into(), reason: "no answer".into() });
+        drain.record_error(&Error::TimedOut { what: "fetch".into(), reason: "no answer".into() });
         assert_ne!(drain.process, first);
-        drain.refused(&Error::Closed);
+        drain.record_error(&Error::Closed);
         history.finish().unwrap();
-        // It keeps the rules of the format.
-        let told = crate::history::History::load(&path).unwrap();
-        let errors: Vec<&str> = told.keys["t/0"].failed_reads.iter().map(|read| read.error.as_str()).collect();
+        // Loading validates the history format.
+        let loaded = crate::history::History::load(&path).unwrap();
+        let errors: Vec<&str> = loaded.keys["t/0"].failed_reads.iter().map(|read| read.error.as_str()).collect();
         assert_eq!((errors.len(), errors[1]), (3, "TIMED_OUT: fetch timed out: no answer"));
     }
 
     #[test]
-    fn what_stayed_damaged_at_the_leader_is_skipped_at_once_and_nothing_else() {
+    fn only_ranges_unrepaired_on_the_leader_are_skipped_at_once() {
         let dir = tempfile::tempdir().unwrap();
         let history = Arc::new(Writer::create(&dir.path().join("history.jsonl")).unwrap());
         let mut drain = at_4_of_20(history);
         assert!(drain.is_known(9) && drain.is_known(6));
-        assert!(!drain.is_known(10), "more than the leader lacked");
+        assert!(!drain.is_known(10), "extends past the leader's corrupt range");
         drain.skip(9);
         assert_eq!(drain.next, 10);
         assert!(!drain.is_known(12), "another range, which may be repaired");

@@ -1,7 +1,8 @@
-//! A topic that keeps half an hour, which is more than a run takes and less than clocks jump: nothing of it may go.
+//! A topic with 30 minutes of retention, which is longer than a run and shorter than a clock jump. No record may be
+//! deleted.
 //!
-//! Only whole segments go. So each partition is filled at once until some are full, and takes an ordinary load then. A
-//! run that takes longer than it should has the topic keep more before anything of it is old.
+//! Retention deletes only whole segments, so each partition is first written at full speed until some segments are
+//! full, and then at the normal rate. A long run raises the retention before any record reaches it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,11 +16,11 @@ use super::{
 
 /// Producers per partition.
 const PRODUCER_COUNT: usize = 2;
-/// Records of a partition that are written without a pause: the first segments, of 1 MiB and 2 MiB, are full of them.
+/// Records per partition in the initial fill: enough for the first two segments, of 1 MiB and 2 MiB.
 pub(super) const FILL_COUNT: u64 = 10_000;
-/// When the topic is made to keep more: half of what it keeps.
+/// When to raise the retention: after half of it has passed.
 const RAISE_TIME: Duration = Duration::from_secs(15 * 60);
-/// Wait before the next node is asked for it.
+/// Delay before retrying on the next node.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Starts producers and readers of each partition.
@@ -29,12 +30,12 @@ pub(super) fn start(shared: &Arc<Shared>, control: &Control, tasks: &mut JoinSet
         read::start(shared, &shared.topic, partition, tasks)?;
         tail::start(shared, partition, tasks)?;
     }
-    tasks.spawn(keep_more(shared.clone(), control.clone()));
+    tasks.spawn(raise_retention(shared.clone(), control.clone()));
     Ok(())
 }
 
-/// Has the topic keep more than any run takes before its first record is old.
-async fn keep_more(shared: Arc<Shared>, control: Control) {
+/// Raises the retention beyond the length of any run, before the first record expires.
+async fn raise_retention(shared: Arc<Shared>, control: Control) {
     shared.pause(RAISE_TIME).await;
     for node in (0..shared.setup.controls.len()).cycle() {
         if shared.stops() || control.alter(node, &shared.topic, RETENTION_MS).await.is_ok() {

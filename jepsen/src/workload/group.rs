@@ -1,6 +1,7 @@
-//! A consumer group: members that come, go, die and oversleep, and that know only what the bus tells them.
+//! A consumer group whose members join, leave, crash and stall, and share no state except through the broker.
 //!
-//! They speak the wire's protocol themselves, so that one can go on in an epoch that is over: its commits must have no effect.
+//! The members use the wire protocol directly, so that one can keep working in an expired epoch. Its commits must then
+//! have no effect.
 
 use std::{
     collections::BTreeMap,
@@ -25,52 +26,52 @@ use super::{
 };
 use crate::{check::CONVERGE_SECONDS_MAX, history::Line};
 
-/// More than there are partitions: some wait for others to go.
+/// More members than partitions, so that some are idle until others leave.
 const MEMBER_COUNT: u64 = 5;
 const GROUP: &str = "jepsen";
 const SESSION: Duration = Duration::from_secs(2);
-/// Bytes of one fetch.
+/// Maximum fetch size, in bytes.
 const FETCH_SIZE: u32 = 64 << 10;
 const PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a member does after a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum Behavior {
     GoOn,
-    /// It is gone without a word, and another one comes.
+    /// Disappears without leaving the group, and is replaced by a new member.
     Die,
     Leave,
-    /// It is silent until others have its partitions, reads on, and commits.
-    Oversleep,
+    /// Stalls until its partitions are reassigned, then keeps reading and commits.
+    Stall,
 }
 
-impl Fate {
+impl Behavior {
     fn choose(random: &mut StdRng) -> Self {
         match random.random_range(0..200) {
             0 => Self::Die,
             1 => Self::Leave,
-            2..4 => Self::Oversleep,
+            2..4 => Self::Stall,
             _ => Self::GoOn,
         }
     }
 }
 
-/// The members, which go on until everything is read.
+/// The members, which run until everything has been read.
 pub(super) struct Members {
     tasks: JoinSet<()>,
-    board: Arc<Board>,
+    state: Arc<GroupState>,
 }
 
 /// What the members share.
-struct Board {
+struct GroupState {
     shared: Arc<Shared>,
     stop: AtomicBool,
     /// Per partition: the highest offset that was committed.
     committed: Vec<Mutex<u64>>,
 }
 
-impl Board {
+impl GroupState {
     fn committed(&self, partition: u32, offset: u64) {
         let mut known = self.committed[partition as usize].lock().unwrap_or_else(PoisonError::into_inner);
         *known = offset.max(*known);
@@ -89,44 +90,44 @@ impl Board {
 pub(super) fn start(shared: &Arc<Shared>, tasks: &mut JoinSet<()>) -> Result<Members, arqon_sdk::Error> {
     let partition_count = shared.setup.partition_count;
     let committed = (0..partition_count).map(|_| Mutex::default()).collect();
-    let board = Arc::new(Board { shared: shared.clone(), stop: AtomicBool::new(false), committed });
+    let state = Arc::new(GroupState { shared: shared.clone(), stop: AtomicBool::new(false), committed });
     for partition in 0..partition_count {
         append::producers(shared, partition, 1, tasks)?;
     }
     let mut members = JoinSet::new();
     for number in 0..MEMBER_COUNT {
         let random = StdRng::seed_from_u64(shared.setup.seed ^ (number << 40));
-        members.spawn(run(board.clone(), shared.setup.client("member")?, random));
+        members.spawn(run(state.clone(), shared.setup.client("member")?, random));
     }
-    Ok(Members { tasks: members, board })
+    Ok(Members { tasks: members, state })
 }
 
 impl Members {
-    /// Waits until everything is committed, or commits stop advancing; then the closing read.
+    /// Waits until everything is committed or commits stop advancing, then performs the final read.
     pub(super) async fn finish(mut self, shared: &Arc<Shared>, ends: &[u64]) -> Result<(), super::Error> {
         let mut deadline = ProgressDeadline::new(Duration::from_secs(CONVERGE_SECONDS_MAX));
         let read = read_leaders(shared, GROUP_TOPIC, ends, deadline.at(), false).await?;
         let ends: Vec<u64> = read.iter().map(|partition| partition.end).collect();
-        while !self.board.has_committed(&ends) && !deadline.is_expired() {
+        while !self.state.has_committed(&ends) && !deadline.is_expired() {
             sleep(PAUSE).await;
-            deadline.observe(self.board.offsets().sum());
+            deadline.observe(self.state.offsets().sum());
         }
-        self.board.stop.store(true, Ordering::Release);
+        self.state.stop.store(true, Ordering::Release);
         finish(&mut self.tasks).await;
         drain_all(shared, GROUP_TOPIC, &ends).await
     }
 }
 
-async fn run(board: Arc<Board>, client: Client, mut random: StdRng) {
-    while !board.stop.load(Ordering::Acquire) {
-        let number = board.shared.history.new_process();
+async fn run(state: Arc<GroupState>, client: Client, mut random: StdRng) {
+    while !state.stop.load(Ordering::Acquire) {
+        let number = state.shared.history.new_process();
         let id = Bytes::copy_from_slice(&random.random::<[u8; 16]>());
-        let member = Member { board: &board, client: &client, number, id, sequence: 0, held: BTreeMap::new() };
+        let member = Member { state: &state, client: &client, number, id, sequence: 0, held: BTreeMap::new() };
         member.live(&mut random).await;
     }
 }
 
-/// A partition of a member's own, as far as it knows.
+/// A partition that a member believes it owns.
 struct Part {
     epoch: u64,
     next: u64,
@@ -135,7 +136,7 @@ struct Part {
 }
 
 struct Member<'a> {
-    board: &'a Board,
+    state: &'a GroupState,
     client: &'a Client,
     number: u64,
     id: Bytes,
@@ -146,17 +147,17 @@ struct Member<'a> {
 impl Member<'_> {
     async fn live(mut self, random: &mut StdRng) {
         let mut is_joining = true;
-        while !self.board.stop.load(Ordering::Acquire) {
-            let fate = if is_joining { Fate::GoOn } else { Fate::choose(random) };
-            match fate {
-                Fate::Die => return,
-                Fate::Oversleep => {
+        while !self.state.stop.load(Ordering::Acquire) {
+            let behavior = if is_joining { Behavior::GoOn } else { Behavior::choose(random) };
+            match behavior {
+                Behavior::Die => return,
+                Behavior::Stall => {
                     sleep(SESSION * 2).await;
                     self.read().await;
                 }
-                Fate::GoOn | Fate::Leave => {}
+                Behavior::GoOn | Behavior::Leave => {}
             }
-            match self.sync(is_joining, fate == Fate::Leave).await {
+            match self.sync(is_joining, behavior == Behavior::Leave).await {
                 Some(true) => is_joining = false,
                 Some(false) => return,
                 None => sleep(RETRY_PAUSE).await,
@@ -165,11 +166,12 @@ impl Member<'_> {
                 sleep(PAUSE).await;
             }
         }
-        // Others need not wait for the session to end.
+        // Leave explicitly, so that the others need not wait for the session to expire.
         self.sync(false, true).await;
     }
 
-    /// Says how far it is, and hears what is its own; whether it is still known. `None`: no answer.
+    /// Commits offsets and fetches the assignment. Returns whether the member is still in the group, or `None` without
+    /// a response.
     async fn sync(&mut self, joining: bool, leaving: bool) -> Option<bool> {
         self.sequence += 1;
         let due = self.held.iter().filter(|(_, part)| part.next > part.committed);
@@ -196,17 +198,19 @@ impl Member<'_> {
             leaving,
             ..Default::default()
         };
-        let Ok((Body::ConsumerAssignment(told), _)) =
+        let Ok((Body::ConsumerAssignment(assignment), _)) =
             self.client.request(Body::ConsumerSync(Box::new(sync)), Vec::new()).await
         else {
             return None;
         };
-        if told.expired {
+        if assignment.expired {
             return Some(false);
         }
-        for (partition, epoch, offset) in sent.into_iter().filter(|(partition, ..)| !told.refused.contains(partition)) {
-            self.note("group-commits", partition, epoch, offset);
-            self.board.committed(partition, offset);
+        for (partition, epoch, offset) in
+            sent.into_iter().filter(|(partition, ..)| !assignment.refused.contains(partition))
+        {
+            self.record("group-commits", partition, epoch, offset);
+            self.state.committed(partition, offset);
             if let Some(part) = self.held.get_mut(&partition) {
                 part.committed = offset;
             }
@@ -214,7 +218,7 @@ impl Member<'_> {
         if leaving {
             return Some(false);
         }
-        self.take_over(told.shares);
+        self.take_over(assignment.shares);
         Some(true)
     }
 
@@ -229,12 +233,12 @@ impl Member<'_> {
                 continue;
             }
             let begin = committed.map_or(0, |committed| committed.offset);
-            self.note("group-begins", partition, epoch, begin);
+            self.record("group-begins", partition, epoch, begin);
             self.held.insert(partition, Part { epoch, next: begin, committed: begin, ends });
         }
     }
 
-    /// Reads on in each partition; whether there was something.
+    /// Fetches from each assigned partition. Returns whether any had records.
     async fn read(&mut self) -> bool {
         let mut has_read = Vec::new();
         for (partition, part) in self.held.iter_mut().filter(|(_, part)| !part.ends) {
@@ -252,13 +256,13 @@ impl Member<'_> {
             }
         }
         for (partition, epoch, offset) in &has_read {
-            self.note("group-reads", *partition, *epoch, *offset);
+            self.record("group-reads", *partition, *epoch, *offset);
         }
         !has_read.is_empty()
     }
 
-    fn note(&self, f: &str, partition: u32, epoch: u64, offset: u64) {
+    fn record(&self, f: &str, partition: u32, epoch: u64, offset: u64) {
         let line = Line::group(f, &key(GROUP_TOPIC, partition), self.number, epoch, offset);
-        self.board.shared.history.record(line);
+        self.state.shared.history.record(line);
     }
 }

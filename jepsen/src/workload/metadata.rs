@@ -1,6 +1,7 @@
-//! Topics created, altered, moved, deleted and listed while faults go on, and what every node lists at
-//! the end. Each name is used by one process and never again after its deletion. A replica can only move where the cluster
-//! has more nodes than the topic has copies: of five nodes, or of three when a change of members has added one.
+//! Creates, alters, moves, deletes and lists topics during the faults, and records every node's final listing.
+//!
+//! Each name is used by one process and never reused after deletion. A replica can move only if the cluster has more
+//! nodes than the replication factor: with five nodes, or with three after a membership change adds one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +14,7 @@ use tokio::{
 
 use super::{
     Shared,
-    control::{Control, RETENTION_MS, Refused},
+    control::{CallError, Control, RETENTION_MS},
 };
 use crate::{
     check::CONVERGE_SECONDS_MAX,
@@ -22,14 +23,14 @@ use crate::{
 
 /// Processes that change topics.
 const PROCESS_COUNT: u64 = 3;
-/// What all names begin with.
+/// The prefix of all topic names.
 const PREFIX: &str = "jepsen.meta.";
-/// Time between two changes of one process: a topic is a Raft group on every node.
+/// Delay between one process's changes. Each topic adds a Raft group on every node.
 const CHANGE_PAUSE: Duration = Duration::from_millis(150);
 /// Time between two listings of one node.
 const LIST_PAUSE: Duration = Duration::from_millis(300);
-/// Topics of a process that are left standing.
-const STANDING_COUNT_MAX: usize = 10;
+/// Maximum live topics per process.
+const LIVE_COUNT_MAX: usize = 10;
 
 /// Starts processes that change topics, and one per node that lists them.
 pub(super) fn start(shared: &Arc<Shared>, control: &Control, tasks: &mut JoinSet<()>) {
@@ -53,15 +54,15 @@ async fn change(shared: Arc<Shared>, control: Control, index: u64) {
     let process = shared.history.new_process();
     let random = StdRng::seed_from_u64(shared.setup.seed ^ (index << 40));
     let mut changer = Changer { shared, control, random, process };
-    let mut standing: Vec<String> = Vec::new();
+    let mut live: Vec<String> = Vec::new();
     let mut count = 0;
     while !changer.shared.stops() {
-        let delete = standing.len() >= STANDING_COUNT_MAX || (!standing.is_empty() && changer.random.random_bool(0.35));
+        let delete = live.len() >= LIVE_COUNT_MAX || (!live.is_empty() && changer.random.random_bool(0.35));
         if delete {
-            let topic = standing.swap_remove(changer.random.random_range(0..standing.len()));
+            let topic = live.swap_remove(changer.random.random_range(0..live.len()));
             changer.delete(&topic).await;
-        } else if !standing.is_empty() && changer.random.random_bool(0.5) {
-            let topic = standing[changer.random.random_range(0..standing.len())].clone();
+        } else if !live.is_empty() && changer.random.random_bool(0.5) {
+            let topic = live[changer.random.random_range(0..live.len())].clone();
             if changer.random.random_bool(0.5) {
                 changer.alter(&topic).await;
             } else {
@@ -71,7 +72,7 @@ async fn change(shared: Arc<Shared>, control: Control, index: u64) {
             let topic = format!("{PREFIX}{index}-{count}");
             count += 1;
             if changer.create(&topic).await {
-                standing.push(topic);
+                live.push(topic);
             }
         }
         changer.shared.pause(CHANGE_PAUSE).await;
@@ -105,7 +106,7 @@ impl Changer {
         self.complete(line, outcome);
     }
 
-    /// Moves a replica to a node that has none, where there is one.
+    /// Moves a replica to a node that has none, if there is such a node.
     async fn move_replica(&mut self, topic: &str) {
         let node = self.node();
         let Some((from, to)) = self.choose_move(node, topic).await else { return };
@@ -115,7 +116,7 @@ impl Changer {
         self.complete(line, outcome);
     }
 
-    /// From which node to which, as the node that is to be asked knows the topic.
+    /// Chooses the source and target of a move, based on `node`'s view of the topic.
     async fn choose_move(&mut self, node: usize, topic: &str) -> Option<(u64, u64)> {
         let listed = self.control.list(node).await.ok()?;
         let (_, replicas) = replicas(&listed).into_iter().find(|(name, _)| name == topic)?;
@@ -143,10 +144,10 @@ impl Changer {
         line
     }
 
-    fn complete(&mut self, line: Line, outcome: Result<(), Refused>) -> Kind {
+    fn complete(&mut self, line: Line, outcome: Result<(), CallError>) -> Kind {
         let (kind, error) = match outcome {
             Ok(()) => (Kind::Ok, None),
-            Err(refused) => (refused.kind(), Some(refused.error)),
+            Err(failure) => (failure.kind(), Some(failure.error)),
         };
         self.shared.history.record(Line { kind, error, ..line });
         if kind == Kind::Info {
@@ -156,14 +157,14 @@ impl Changer {
     }
 }
 
-/// What one node lists, again and again.
+/// Repeatedly lists the topics on one node.
 async fn list(shared: Arc<Shared>, control: Control, index: usize) {
     let node = Some(shared.setup.nodes[index]);
     let mut process = shared.history.new_process();
     while !shared.stops() {
         let line = Line { key: None, node, ..Line::client(process, Kind::Invoke, "list", "") };
         shared.history.record(line.clone());
-        let listed = told(line, control.list(index).await);
+        let listed = completion(line, control.list(index).await);
         if listed.kind == Kind::Info {
             process = shared.history.new_process();
         }
@@ -172,14 +173,14 @@ async fn list(shared: Arc<Shared>, control: Control, index: usize) {
     }
 }
 
-/// The line of a listing that ends.
-fn told(line: Line, listed: Result<Vec<wire::TopicDescription>, Refused>) -> Line {
+/// The completion line of a listing.
+fn completion(line: Line, listed: Result<Vec<wire::TopicDescription>, CallError>) -> Line {
     match listed {
         Ok(listed) => {
             let (topics, replicas) = (Some(retentions(&listed)), Some(replicas(&listed)));
             Line { kind: Kind::Ok, topics, replicas, ..line }
         }
-        Err(refused) => Line { kind: refused.kind(), error: Some(refused.error), ..line },
+        Err(failure) => Line { kind: failure.kind(), error: Some(failure.error), ..line },
     }
 }
 
@@ -187,14 +188,14 @@ fn ours(listed: &[wire::TopicDescription]) -> impl Iterator<Item = &wire::TopicD
     listed.iter().filter(|topic| topic.topic.starts_with(PREFIX))
 }
 
-/// Names and retention in ms.
+/// Each topic's name and retention in ms.
 fn retentions(listed: &[wire::TopicDescription]) -> Vec<(String, u64)> {
     let mut topics: Vec<_> = ours(listed).map(|topic| (topic.topic.clone(), topic.retention_ms)).collect();
     topics.sort();
     topics
 }
 
-/// Names and the nodes of the one partition, in order.
+/// Each topic's name and the sorted nodes of its only partition.
 fn replicas(listed: &[wire::TopicDescription]) -> Vec<(String, Vec<u64>)> {
     let of = |topic: &wire::TopicDescription| {
         let mut nodes = topic.partitions.first().map(|part| part.replica_nodes.clone()).unwrap_or_default();
@@ -206,15 +207,15 @@ fn replicas(listed: &[wire::TopicDescription]) -> Vec<(String, Vec<u64>)> {
     topics
 }
 
-/// Waits until all nodes list the same and nothing moves any more, and records it as the closing read; also when the time
-/// is over, with what each one lists then.
+/// Waits until all nodes list the same topics and no move is in progress, then records the listings as final. On
+/// timeout, records whatever each node lists.
 pub(super) async fn finish(shared: &Arc<Shared>) {
     let control = Control::new(&shared.setup);
     let deadline = Instant::now() + Duration::from_secs(CONVERGE_SECONDS_MAX);
     loop {
         let status = control.status().await;
-        let is_still = !status.moves.iter().any(|change| change.topic.starts_with(PREFIX));
-        // Those that have left the cluster list nothing any more.
+        let is_idle = !status.moves.iter().any(|change| change.topic.starts_with(PREFIX));
+        // Skip nodes that have left the cluster.
         let members: Vec<u64> = status.nodes.iter().filter_map(|node| Some(node.info.as_ref()?.node)).collect();
         let mut lists = Vec::new();
         for (index, node) in shared.setup.nodes.iter().enumerate().filter(|(_, node)| members.contains(node)) {
@@ -224,13 +225,13 @@ pub(super) async fn finish(shared: &Arc<Shared>) {
                 last: Some(true),
                 ..Line::client(shared.history.new_process(), Kind::Invoke, "list", "")
             };
-            lists.push((line.clone(), told(line, control.list(index).await)));
+            lists.push((line.clone(), completion(line, control.list(index).await)));
         }
         let same = |(_, one): &(Line, Line)| {
             let first = lists.first().map(|(_, first)| (&first.topics, &first.replicas));
             one.kind == Kind::Ok && first == Some((&one.topics, &one.replicas))
         };
-        let is_settled = is_still && !lists.is_empty() && lists.iter().all(same);
+        let is_settled = is_idle && !lists.is_empty() && lists.iter().all(same);
         if is_settled || Instant::now() >= deadline {
             for (begun, ended) in lists {
                 shared.history.record(begun);
@@ -247,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listing_has_names_retention_and_nodes_of_our_topics_in_order() {
+    fn listing_has_sorted_retention_and_replicas_of_workload_topics() {
         let topic = |name: &str, replica_nodes: Vec<u64>| wire::TopicDescription {
             topic: name.into(),
             retention_ms: 5,
@@ -255,7 +256,7 @@ mod tests {
             ..Default::default()
         };
         let listed = [topic("jepsen.meta.1-0", vec![3, 1]), topic("other", vec![1]), topic("jepsen.meta.0-2", vec![2])];
-        let line = told(Line::client(1, Kind::Invoke, "list", ""), Ok(listed.to_vec()));
+        let line = completion(Line::client(1, Kind::Invoke, "list", ""), Ok(listed.to_vec()));
         assert_eq!(line.kind, Kind::Ok);
         assert_eq!(line.topics, Some(vec![("jepsen.meta.0-2".into(), 5), ("jepsen.meta.1-0".into(), 5)]));
         assert_eq!(

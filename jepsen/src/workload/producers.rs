@@ -1,10 +1,9 @@
-//! Producers whose sequences are set by hand, and that send again on purpose what may be written
-//! already: from another connection, while the first try is under way, and long after the answer.
-//! Now and then one falls silent, and comes back after restarts and elections to send the last batch again:
-//! what the bus remembers of it then comes from a checkpoint.
+//! Producers that set sequence numbers explicitly and deliberately resend batches: on another connection, while the
+//! first attempt is in flight, and long after the response. Sometimes a producer goes idle and resends its last batch
+//! after restarts and elections, when the broker's deduplication state comes from a checkpoint.
 //!
-//! Each batch stands once, wherever and however often it was sent. After an unknown outcome the
-//! producer comes back with the next epoch, which must shut out what is left of the earlier one.
+//! Each batch must be stored once, however often it is sent. After an unknown outcome the producer moves to the next
+//! epoch, which must fence off the previous epoch's requests.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -19,7 +18,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{REQUEST_SECONDS_MAX, Shared, append::kind_of, read, tail, told};
+use super::{REQUEST_SECONDS_MAX, Shared, append::kind_of, error_text, read, tail};
 use crate::{
     history::{Kind, Line, Value},
     payload,
@@ -27,21 +26,21 @@ use crate::{
 
 /// Producers per partition.
 const PRODUCER_COUNT: usize = 3;
-/// Records of one batch.
+/// Maximum records per batch.
 const BATCH_COUNT_MAX: u64 = 4;
-/// How often the first try is given up after some milliseconds, to be sent again at once.
-const IMPATIENCE: f64 = 0.2;
-/// Longest patience of such a try, in ms.
-const IMPATIENT_MS_MAX: u64 = 20;
-/// How often a batch that is acknowledged is sent once more.
-const REPETITION: f64 = 0.05;
-/// How often a producer falls silent after a batch that is acknowledged; another one takes its place.
-const SILENCE: f64 = 0.02;
-/// How long it is silent, in ms.
-const SILENT_MS: (u64, u64) = (3_000, 30_000);
-/// Silent producers of one task.
-const SILENT_COUNT_MAX: usize = 16;
-/// Bits of a sequence in the history that hold the sequence within its epoch.
+/// Probability that the first attempt is abandoned after a few milliseconds and resent at once.
+const EARLY_RETRY_CHANCE: f64 = 0.2;
+/// Maximum timeout of such an attempt, in ms.
+const EARLY_RETRY_MS_MAX: u64 = 20;
+/// Probability that an acknowledged batch is resent.
+const RESEND_CHANCE: f64 = 0.05;
+/// Probability that a producer goes idle after an acknowledged batch. A new producer replaces it.
+const IDLE_CHANCE: f64 = 0.02;
+/// How long it stays idle, in ms.
+const IDLE_MS: (u64, u64) = (3_000, 30_000);
+/// Maximum idle producers per task.
+const IDLE_COUNT_MAX: usize = 16;
+/// Number of low bits of a history sequence number that hold the sequence within its epoch.
 const EPOCH_SHIFT: u32 = 40;
 
 /// Starts producers and readers of each partition.
@@ -70,8 +69,8 @@ struct Producer {
     epoch: u32,
     sequence: u64,
     processes: Vec<u64>,
-    /// Last batches of producers that are silent, and when they are sent again.
-    silent: Vec<(Instant, bytes::Bytes)>,
+    /// The last batch of each idle producer, and when to resend it.
+    idle: Vec<(Instant, bytes::Bytes)>,
 }
 
 /// A batch, and the lines of its records in the history.
@@ -85,11 +84,11 @@ impl Producer {
         let mut random = StdRng::seed_from_u64(seed);
         let number = shared.next_producer.fetch_add(1, Relaxed);
         let id = random.random();
-        let (processes, silent) = Default::default();
-        Self { shared, clients, partition, random, number, id, epoch: 0, sequence: 0, processes, silent }
+        let (processes, idle) = Default::default();
+        Self { shared, clients, partition, random, number, id, epoch: 0, sequence: 0, processes, idle }
     }
 
-    /// A new producer in place of this one.
+    /// Switches to a new producer identity.
     fn begin(&mut self) {
         self.number = self.shared.next_producer.fetch_add(1, Relaxed);
         self.id = self.random.random();
@@ -99,7 +98,7 @@ impl Producer {
 
     async fn run(mut self) {
         let process_count = self.shared.setup.partition_count as usize * PRODUCER_COUNT;
-        // A batch holds a few records, so that many make the rate.
+        // Scale the interval by the mean batch size.
         let interval = self.shared.interval(process_count) * (1 + BATCH_COUNT_MAX as u32) / 2;
         let mut next = Instant::now();
         while !self.shared.stops() {
@@ -109,25 +108,24 @@ impl Producer {
                 self.processes.clear();
             }
             let now = Instant::now();
-            let due: Vec<_> = self.silent.extract_if(.., |(due, _)| *due <= now).collect();
+            let due: Vec<_> = self.idle.extract_if(.., |(due, _)| *due <= now).collect();
             for (_, batch) in due {
                 self.repeat(&batch).await;
             }
             next = (next + interval).max(Instant::now());
             self.shared.pause(next - Instant::now()).await;
         }
-        for (_, batch) in std::mem::take(&mut self.silent) {
+        for (_, batch) in std::mem::take(&mut self.idle) {
             self.repeat(&batch).await;
         }
     }
 
-    /// Sends once more what was acknowledged. Whatever the answer: should it be written again, the readers see it
-    /// twice.
+    /// Resends an acknowledged batch. The response is ignored: if it is stored again, the readers see a duplicate.
     async fn repeat(&self, batch: &bytes::Bytes) {
         let _ = self.submit(1, batch, Duration::from_secs(1)).await;
     }
 
-    /// One batch from invocation to outcome, both recorded for each record.
+    /// Sends one batch, and records the invocation and outcome of each record.
     async fn batch(&mut self) -> Kind {
         let count = self.random.random_range(1..=BATCH_COUNT_MAX);
         let healed = self.shared.is_healed();
@@ -139,7 +137,7 @@ impl Producer {
         self.sequence += count;
         let (kind, base, error) = match outcome {
             Ok(base) => (Kind::Ok, Some(base), None),
-            Err(error) => (kind_of(&error), None, Some(told(&error))),
+            Err(error) => (kind_of(&error), None, Some(error_text(&error))),
         };
         for (index, line) in (0..).zip(sent.lines) {
             let offset = base.map(|base| base + index);
@@ -148,12 +146,12 @@ impl Producer {
                 self.shared.acked(self.partition, offset, healed);
             }
         }
-        if kind == Kind::Ok && self.random.random_bool(REPETITION) {
+        if kind == Kind::Ok && self.random.random_bool(RESEND_CHANCE) {
             self.repeat(&sent.batch).await;
         }
-        if kind == Kind::Ok && self.silent.len() < SILENT_COUNT_MAX && self.random.random_bool(SILENCE) {
-            let silent = Duration::from_millis(self.random.random_range(SILENT_MS.0..=SILENT_MS.1));
-            self.silent.push((Instant::now() + silent, sent.batch));
+        if kind == Kind::Ok && self.idle.len() < IDLE_COUNT_MAX && self.random.random_bool(IDLE_CHANCE) {
+            let idle = Duration::from_millis(self.random.random_range(IDLE_MS.0..=IDLE_MS.1));
+            self.idle.push((Instant::now() + idle, sent.batch));
             self.begin();
         }
         kind
@@ -184,35 +182,35 @@ impl Producer {
         Sent { batch: batch.freeze(), lines }
     }
 
-    /// Sends the batch until its outcome is known or the time is over; gives its first offset.
+    /// Retries the batch until its outcome is known or the deadline passes. Returns its first offset.
     async fn send(&mut self, batch: &bytes::Bytes) -> Result<u64, Error> {
         let deadline = Instant::now() + Duration::from_secs(REQUEST_SECONDS_MAX);
         let mut server = self.random.random_range(0..2);
-        let mut patience = match self.random.random_bool(IMPATIENCE) {
-            true => Duration::from_millis(self.random.random_range(1..=IMPATIENT_MS_MAX)),
+        let mut time_limit = match self.random.random_bool(EARLY_RETRY_CHANCE) {
+            true => Duration::from_millis(self.random.random_range(1..=EARLY_RETRY_MS_MAX)),
             false => Duration::from_secs(3),
         };
         loop {
             let left = deadline - Instant::now();
-            let error = match self.submit(server, batch, patience.min(left)).await {
+            let error = match self.submit(server, batch, time_limit.min(left)).await {
                 Ok(base) => return Ok(base),
                 Err(error) => error,
             };
-            if kind_of(&error) == Kind::Fail || !is_unclear(&error) || Instant::now() >= deadline {
+            if kind_of(&error) == Kind::Fail || !is_ambiguous(&error) || Instant::now() >= deadline {
                 return Err(error);
             }
-            // The other connection, while the first try may still be on its way.
+            // Retry on the other connection while the first attempt may still be in flight.
             server = 1 - server;
-            patience = Duration::from_secs(3);
+            time_limit = Duration::from_secs(3);
         }
     }
 
-    /// One try; a duplicate that the bus remembers is as good as written.
-    async fn submit(&self, server: usize, batch: &bytes::Bytes, patience: Duration) -> Result<u64, Error> {
+    /// Makes one attempt. A duplicate with a known offset counts as success.
+    async fn submit(&self, server: usize, batch: &bytes::Bytes, time_limit: Duration) -> Result<u64, Error> {
         let produce =
             wire::Produce { topic: self.shared.topic.clone(), partition: self.partition, ..Default::default() };
         let tried = async { self.clients[server].submit(produce, batch.clone()).await?.outcome().await };
-        match timeout(patience, tried).await {
+        match timeout(time_limit, tried).await {
             Ok(Ok(produced)) => Ok(produced.base_offset),
             Ok(Err(Error::Server { code: wire::ErrorCode::Duplicate, details, message, field })) => {
                 match details.duplicates.first().and_then(|known| known.offset) {
@@ -221,13 +219,13 @@ impl Producer {
                 }
             }
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(Error::TimedOut { what: "produce".to_owned(), reason: "given up on purpose".to_owned() }),
+            Err(_) => Err(Error::TimedOut { what: "produce".to_owned(), reason: "abandoned deliberately".to_owned() }),
         }
     }
 }
 
-/// Whether sending the same again can tell what became of it.
-fn is_unclear(error: &Error) -> bool {
+/// Whether a retry could resolve the outcome.
+fn is_ambiguous(error: &Error) -> bool {
     error.is_transient() || matches!(error, Error::TimedOut { .. } | Error::Lost { .. })
 }
 

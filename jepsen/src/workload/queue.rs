@@ -1,10 +1,9 @@
-//! Jobs, workers that die in the middle, and one result each.
+//! Jobs with crashing workers. Each job must get exactly one result.
 //!
-//! The workers speak the wire's requests themselves, so that every step is recorded: a job is
-//! handed out (`take`), its result is written (`result`), the job is acknowledged (`ack`) or given back (`nack`). The
-//! seed says which worker forgets a job, dies with it, sleeps over its lease and goes on all the
-//! same, gives it back, or dies between the result and the acknowledgement. One worker of each partition
-//! keeps its jobs for seconds under a long lease, which nothing may end before its time.
+//! The workers use the wire protocol directly, so that every step is recorded: leasing a job (`take`), writing its
+//! result (`result`), and `ack` or `nack`. The seed decides when a worker forgets a job, crashes with it, finishes
+//! after its lease expired, nacks it, or crashes between the result and the ack. One worker per partition holds its
+//! jobs for seconds under a long lease, which must not expire early.
 
 use std::{
     collections::HashSet,
@@ -25,7 +24,7 @@ use tokio::{task::JoinSet, time::sleep};
 use super::{
     JOBS_TOPIC, RESULTS_TOPIC, Shared, append,
     drain::{drain_all, read_leaders},
-    finish, key, read, told,
+    error_text, finish, key, read,
 };
 use crate::{
     check::CONVERGE_SECONDS_MAX,
@@ -33,66 +32,66 @@ use crate::{
     payload,
 };
 
-/// Jobs that may wait for a result before no more are submitted.
+/// Maximum backlog of jobs before submission pauses.
 pub(super) const WAITING_COUNT_MAX: u64 = 500;
 /// Workers per partition.
 const WORKER_COUNT: u32 = 4;
-/// Jobs of one request.
+/// Maximum jobs per request.
 const TAKE_COUNT_MAX: u32 = 4;
-/// Length of a lease.
+/// The normal lease duration.
 const LEASE_TIME: Duration = Duration::from_secs(2);
-/// That of a worker that keeps its jobs. One whose answer is lost must run out while the results are waited for.
-const KEPT_LEASE_TIME: Duration = Duration::from_secs(20);
-/// How long it keeps each of them, in ms.
-const KEPT_MS: (u64, u64) = (2_000, 15_000);
-/// Wait of one request for jobs.
+/// The slow worker's lease duration. A lease whose response was lost must expire within the final wait for results.
+const SLOW_LEASE_TIME: Duration = Duration::from_secs(20);
+/// How long the slow worker holds each job, in ms.
+const SLOW_HOLD_MS: (u64, u64) = (2_000, 15_000);
+/// Long-poll time of a request for jobs.
 const TAKE_WAIT_MS: u32 = 200;
 /// The queue group.
 const GROUP: &str = "jepsen";
 
-/// What becomes of a job that a worker took.
+/// What a worker does with a leased job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum Behavior {
     Complete,
-    /// Never settled; the worker goes on.
+    /// The worker continues without settling the job.
     Forget,
     /// The worker's connections close.
     Die,
-    /// Completed after the lease has run out.
-    Oversleep,
-    GiveBack,
-    /// The result is written and the worker dies before the acknowledgement.
+    /// The worker completes the job after its lease has expired.
+    Stall,
+    Nack,
+    /// The worker writes the result and crashes before the ack.
     DieAfterResult,
 }
 
-impl Fate {
+impl Behavior {
     fn choose(random: &mut StdRng) -> Self {
         match random.random_range(0..100) {
             0..3 => Self::Forget,
             3..5 => Self::Die,
-            5..6 => Self::Oversleep,
-            6..9 => Self::GiveBack,
+            5..6 => Self::Stall,
+            6..9 => Self::Nack,
             9..13 => Self::DieAfterResult,
             _ => Self::Complete,
         }
     }
 }
 
-/// The workers, which go on after the last job is submitted.
+/// The workers, which keep running after the last job is submitted.
 pub(super) struct Workers {
     tasks: JoinSet<()>,
-    desk: Arc<Desk>,
+    state: Arc<WorkerState>,
 }
 
 /// What the workers share.
-struct Desk {
+struct WorkerState {
     shared: Arc<Shared>,
     stop: AtomicBool,
-    /// Per partition: jobs whose result stands.
+    /// Per partition: jobs whose result is stored.
     settled: Vec<Mutex<HashSet<u64>>>,
 }
 
-impl Desk {
+impl WorkerState {
     fn settle(&self, partition: u32, value: u64) {
         let mut settled = self.settled[partition as usize].lock().unwrap_or_else(PoisonError::into_inner);
         if settled.insert(value) {
@@ -109,7 +108,7 @@ impl Desk {
 pub(super) fn start(shared: &Arc<Shared>, tasks: &mut JoinSet<()>) -> Result<Workers, Error> {
     let partition_count = shared.setup.partition_count;
     let settled = (0..partition_count).map(|_| Mutex::default()).collect();
-    let desk = Arc::new(Desk { shared: shared.clone(), stop: AtomicBool::new(false), settled });
+    let state = Arc::new(WorkerState { shared: shared.clone(), stop: AtomicBool::new(false), settled });
     let mut workers = JoinSet::new();
     for partition in 0..partition_count {
         append::producers(shared, partition, 1, tasks)?;
@@ -117,31 +116,31 @@ pub(super) fn start(shared: &Arc<Shared>, tasks: &mut JoinSet<()>) -> Result<Wor
         for index in 0..=WORKER_COUNT {
             let seed = shared.setup.seed ^ (u64::from(partition) << 32) ^ (u64::from(index) << 20);
             let worker = Worker {
-                desk: desk.clone(),
+                state: state.clone(),
                 random: StdRng::seed_from_u64(seed),
                 partition,
                 name: format!("worker-{partition}-{index}"),
                 process: shared.history.new_process(),
                 client: shared.setup.client("worker")?,
-                keeps: index == WORKER_COUNT,
+                is_slow: index == WORKER_COUNT,
             };
             workers.spawn(worker.run());
         }
     }
-    Ok(Workers { tasks: workers, desk })
+    Ok(Workers { tasks: workers, state })
 }
 
 impl Workers {
-    /// Waits until every job has a result, or results stop coming; then the closing read of jobs and results.
+    /// Waits until every job has a result or results stop arriving, then performs the final read of both topics.
     pub(super) async fn finish(mut self, shared: &Arc<Shared>, ends: &[u64]) -> Result<(), super::Error> {
         let mut deadline = ProgressDeadline::new(Duration::from_secs(CONVERGE_SECONDS_MAX));
         let jobs = read_leaders(shared, JOBS_TOPIC, ends, deadline.at(), false).await?;
-        let done = || jobs.iter().enumerate().all(|(index, jobs)| self.desk.settled_count(index) >= jobs.count);
+        let done = || jobs.iter().enumerate().all(|(index, jobs)| self.state.settled_count(index) >= jobs.count);
         while !done() && !deadline.is_expired() {
             sleep(Duration::from_millis(50)).await;
-            deadline.observe((0..jobs.len()).map(|partition| self.desk.settled_count(partition)).sum());
+            deadline.observe((0..jobs.len()).map(|partition| self.state.settled_count(partition)).sum());
         }
-        self.desk.stop.store(true, Ordering::Release);
+        self.state.stop.store(true, Ordering::Release);
         finish(&mut self.tasks).await;
         let ends: Vec<u64> = jobs.iter().map(|jobs| jobs.end).collect();
         drain_all(shared, JOBS_TOPIC, &ends).await?;
@@ -149,7 +148,7 @@ impl Workers {
     }
 }
 
-/// A job that is handed out.
+/// A leased job.
 struct Job {
     offset: u64,
     attempt: u32,
@@ -158,30 +157,30 @@ struct Job {
 }
 
 struct Worker {
-    desk: Arc<Desk>,
+    state: Arc<WorkerState>,
     random: StdRng,
     partition: u32,
     name: String,
     process: u64,
     client: Client,
-    /// Whether it keeps its jobs for a while under a long lease, and then does them.
-    keeps: bool,
+    /// Whether this is the slow worker, which holds each job under a long lease before completing it.
+    is_slow: bool,
 }
 
 impl Worker {
     async fn run(mut self) {
-        while !self.desk.stop.load(Ordering::Acquire) {
+        while !self.state.stop.load(Ordering::Acquire) {
             for job in self.take().await {
-                let fate = if self.keeps { Fate::Complete } else { Fate::choose(&mut self.random) };
-                if self.keeps {
-                    let kept = Duration::from_millis(self.random.random_range(KEPT_MS.0..=KEPT_MS.1));
-                    // Once no more jobs are submitted nobody is to wait for it.
-                    self.desk.shared.pause(kept).await;
+                let behavior = if self.is_slow { Behavior::Complete } else { Behavior::choose(&mut self.random) };
+                if self.is_slow {
+                    let kept = Duration::from_millis(self.random.random_range(SLOW_HOLD_MS.0..=SLOW_HOLD_MS.1));
+                    // The pause ends early once submission stops.
+                    self.state.shared.pause(kept).await;
                 }
-                if fate == Fate::Oversleep {
+                if behavior == Behavior::Stall {
                     sleep(LEASE_TIME + Duration::from_millis(500)).await;
                 }
-                if !self.work(&job, fate).await {
+                if !self.work(&job, behavior).await {
                     self.die();
                     break;
                 }
@@ -189,23 +188,23 @@ impl Worker {
         }
     }
 
-    /// Another worker in its place: new connections, a new process, the same random choices.
+    /// Simulates a crash and restart: new connections and a new process, with the same random generator.
     fn die(&mut self) {
-        self.process = self.desk.shared.history.new_process();
-        // The options were accepted once; should they not be now, the old connections go on.
-        if let Ok(client) = self.desk.shared.setup.client("worker") {
+        self.process = self.state.shared.history.new_process();
+        // The same options were accepted before. If they fail now, keep the old connections.
+        if let Ok(client) = self.state.shared.setup.client("worker") {
             self.client = client;
         }
     }
 
-    /// Does what fate says with a job; `false` when the worker is dead.
-    async fn work(&mut self, job: &Job, fate: Fate) -> bool {
-        // Bytes that are no job get no result; the checkers tell of them.
+    /// Handles a job according to `behavior`. Returns `false` if the worker crashed.
+    async fn work(&mut self, job: &Job, behavior: Behavior) -> bool {
+        // A corrupt payload gets no result; the checkers report it.
         let Some(value) = job.value else { return true };
-        match fate {
-            Fate::Forget => return true,
-            Fate::Die => return false,
-            Fate::GiveBack => {
+        match behavior {
+            Behavior::Forget => return true,
+            Behavior::Die => return false,
+            Behavior::Nack => {
                 let delay_ms = self.random.random_range(0..500);
                 let leases = vec![wire::LeaseRef { offset: job.offset, attempt: job.attempt }];
                 let nack = wire::Nack {
@@ -222,20 +221,20 @@ impl Worker {
                     ..self.line(Kind::Invoke, "nack", JOBS_TOPIC)
                 };
                 self.record(line.clone());
-                // When it is not heard, the lease runs out all the same.
+                // If the nack is lost, the lease expires anyway.
                 match self.client.request(Body::Nack(nack), Vec::new()).await {
                     Ok(_) => self.record(Line { kind: Kind::Ok, ..line }),
-                    Err(error) => self.unknown(line, told(&error)),
+                    Err(error) => self.unknown(line, error_text(&error)),
                 }
                 return true;
             }
-            Fate::Complete | Fate::Oversleep | Fate::DieAfterResult => {}
+            Behavior::Complete | Behavior::Stall | Behavior::DieAfterResult => {}
         }
-        let stands = self.result(job, value).await;
-        if fate == Fate::DieAfterResult {
+        let has_result = self.result(job, value).await;
+        if behavior == Behavior::DieAfterResult {
             return false;
         }
-        if stands {
+        if has_result {
             self.ack(job, value).await;
         }
         true
@@ -246,17 +245,17 @@ impl Worker {
     }
 
     fn record(&self, line: Line) {
-        self.desk.shared.history.record(line);
+        self.state.shared.history.record(line);
     }
 
-    /// An outcome that is not known: the process is retired.
+    /// Records an unknown outcome and retires the process.
     fn unknown(&mut self, line: Line, error: String) {
         self.record(Line { kind: Kind::Info, error: Some(error), ..line });
-        self.process = self.desk.shared.history.new_process();
+        self.process = self.state.shared.history.new_process();
     }
 
     async fn take(&mut self) -> Vec<Job> {
-        let (lease, job_count_max) = if self.keeps { (KEPT_LEASE_TIME, 1) } else { (LEASE_TIME, TAKE_COUNT_MAX) };
+        let (lease, job_count_max) = if self.is_slow { (SLOW_LEASE_TIME, 1) } else { (LEASE_TIME, TAKE_COUNT_MAX) };
         let lease_ms = lease.as_millis() as u32;
         let work = wire::Work {
             topic: JOBS_TOPIC.to_owned(),
@@ -272,8 +271,8 @@ impl Worker {
         self.record(line.clone());
         let jobs = match self.client.request(Body::Work(work), Vec::new()).await {
             Ok((Body::Leased(leased), bytes)) => jobs(&key(JOBS_TOPIC, self.partition), leased, bytes),
-            Ok(_) => Err("BAD_DATA: the answer to a request for jobs is none".to_owned()),
-            Err(error) => Err(told(&error)),
+            Ok(_) => Err("BAD_DATA: unexpected response to a request for jobs".to_owned()),
+            Err(error) => Err(error_text(&error)),
         };
         match jobs {
             Ok(jobs) if jobs.is_empty() => {
@@ -300,7 +299,7 @@ impl Worker {
         }
     }
 
-    /// Writes the result; whether one stands now.
+    /// Writes the result. Returns whether the job now has one.
     async fn result(&mut self, job: &Job, value: u64) -> bool {
         let line = Line {
             value: Some(Value::One(value)),
@@ -337,16 +336,16 @@ impl Worker {
                 self.record(Line { kind: Kind::Ok, duplicate: Some(true), ..line });
             }
             Ok(_) => {
-                self.unknown(line, "BAD_DATA: the answer to a result is none".to_owned());
+                self.unknown(line, "BAD_DATA: unexpected response to a result".to_owned());
                 return false;
             }
-            // A lease that is lost is no proof that an earlier try was not written.
+            // Even a lost lease does not prove that an earlier attempt was not written.
             Err(error) => {
-                self.unknown(line, told(&error));
+                self.unknown(line, error_text(&error));
                 return false;
             }
         }
-        self.desk.settle(self.partition, value);
+        self.state.settle(self.partition, value);
         true
     }
 
@@ -369,15 +368,17 @@ impl Worker {
             Ok((Body::Settled(settled), _)) if settled.lost.is_empty() => {
                 self.record(Line { kind: Kind::Ok, ..line });
             }
-            // Also when an earlier try of the same request took effect and its answer was lost.
-            Ok((Body::Settled(_), _)) => self.unknown(line, "LEASE_LOST: settled or given away".to_owned()),
-            Ok(_) => self.unknown(line, "BAD_DATA: the answer to an acknowledgement is none".to_owned()),
-            Err(error) => self.unknown(line, told(&error)),
+            // This also happens if an earlier attempt of this request succeeded and its response was lost.
+            Ok((Body::Settled(_), _)) => {
+                self.unknown(line, "LEASE_LOST: already settled or leased to another worker".to_owned())
+            }
+            Ok(_) => self.unknown(line, "BAD_DATA: unexpected response to an ack".to_owned()),
+            Err(error) => self.unknown(line, error_text(&error)),
         }
     }
 }
 
-/// The jobs of an answer, with their values.
+/// Decodes the jobs in a response.
 fn jobs(key: &str, leased: wire::Leased, mut bytes: Bytes) -> Result<Vec<Job>, String> {
     let mut values = std::collections::HashMap::new();
     while !bytes.is_empty() {

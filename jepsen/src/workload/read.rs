@@ -1,4 +1,4 @@
-//! Readers that poll while the faults go on.
+//! Readers that poll during the faults.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,18 +8,18 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{Shared, key, told};
+use super::{Shared, error_text, key};
 use crate::history::{Kind, Line, Value};
 
-/// Values of one poll.
+/// Maximum values per poll.
 pub(super) const POLL_COUNT_MAX: usize = 500;
-/// Length of one poll.
+/// Duration of one poll.
 const POLL_TIME: Duration = Duration::from_millis(250);
-/// Wait before a reader tries again after an error.
+/// Delay before a reader retries after an error.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// How a read ends: `fail` only where there was an answer, or none was needed. What timed out, or lost its connection, is
-/// unknown, although a read has no effect.
+/// Classifies a read error. It is `fail` only if the server responded or the client rejected the request. A timeout or
+/// lost connection is unknown, even though reads have no effect.
 pub(super) fn kind_of(error: &Error) -> Kind {
     match error {
         Error::Server { code: ErrorCode::UnknownOutcome, .. } => Kind::Info,
@@ -38,8 +38,8 @@ pub(super) fn start(shared: &Arc<Shared>, topic: &str, partition: u32, tasks: &m
     Ok(())
 }
 
-/// Polls one partition until the workload stops: at the leader, or at the replica of `node`.
-/// After an error a new process goes on where the old one stood.
+/// Polls one partition, from the leader or from the replica on `node`, until the workload stops. After an error, a new
+/// process resumes from the same offset.
 async fn run(shared: Arc<Shared>, client: Client, topic: String, partition: u32, node: Option<u64>) {
     let key = key(&topic, partition);
     let mut next = 0;
@@ -64,9 +64,9 @@ async fn run(shared: Arc<Shared>, client: Client, topic: String, partition: u32,
             let begin = next;
             next = values.last().map_or(next, |(offset, _)| offset + 1);
             if let Some(error) = error {
-                // What came before the error is kept by a process that goes on after it.
+                // The next process rereads the values that arrived before the error.
                 next = begin;
-                shared.history.record(Line { error: Some(told(&error)), ..line(kind_of(&error)) });
+                shared.history.record(Line { error: Some(error_text(&error)), ..line(kind_of(&error)) });
                 break;
             }
             shared.history.record(Line { offset: Some(begin), value: Some(Value::Many(values)), ..line(Kind::Ok) });
@@ -75,7 +75,7 @@ async fn run(shared: Arc<Shared>, client: Client, topic: String, partition: u32,
     }
 }
 
-/// Values that come before `end`; the first error ends the poll.
+/// Collects values until `end` or the first error.
 async fn poll(consumer: &mut Consumer, key: &str, end: Instant) -> (Vec<(u64, Option<u64>)>, Option<Error>) {
     let mut values = Vec::new();
     while values.len() < POLL_COUNT_MAX {
@@ -94,7 +94,7 @@ mod tests {
     use arqon_sdk::wire;
 
     #[test]
-    fn a_read_without_an_answer_is_unknown() {
+    fn read_without_a_response_is_unknown() {
         let server = |code: ErrorCode| -> Error { wire::Error { code: code.into(), ..Default::default() }.into() };
         let timed_out = Error::TimedOut { what: "fetch".into(), reason: "no answer".into() };
         let lost = Error::Lost { server: "a:1".into(), reason: "reset".into() };

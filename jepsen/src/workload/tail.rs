@@ -1,5 +1,4 @@
-//! Linearizable reads of a partition's tail: each must show everything that was acknowledged
-//! before it began.
+//! Linearizable reads of a partition's tail. Each must return every write acknowledged before it began.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +6,7 @@ use arqon_proto::DecodeError;
 use arqon_sdk::{Client, Error, wire};
 use tokio::task::JoinSet;
 
-use super::{Shared, read, told};
+use super::{Shared, error_text, read};
 use crate::{
     history::{Kind, Line, Value},
     payload,
@@ -15,9 +14,9 @@ use crate::{
 
 /// Time between two reads of a partition's tail.
 const TAIL_PAUSE: Duration = Duration::from_millis(100);
-/// Bytes of one read; the tail fits when no more was written since the last one.
+/// Maximum fetch size. A read reaches the tail unless more than this was written since the previous one.
 const TAIL_SIZE_MAX: u32 = 1 << 20;
-/// Processes per partition, so that reads of the tail meet.
+/// Processes per partition, so that tail reads overlap.
 const PROCESS_COUNT: usize = 2;
 
 /// Starts the readers of a partition's tail.
@@ -47,7 +46,7 @@ async fn run(shared: Arc<Shared>, client: Client, partition: u32) {
         match client.fetch_raw(fetch).await {
             Ok(fetched) => match decode(&fetched, &key, next) {
                 Ok((values, end)) => {
-                    // What did not fit into the answer has yet to be read: the answer is no tail then.
+                    // A response that stops short of the committed offset is not a tail read.
                     let whole = end >= fetched.committed;
                     shared.history.record(Line {
                         value: Some(Value::Many(values)),
@@ -62,7 +61,9 @@ async fn run(shared: Arc<Shared>, client: Client, partition: u32) {
                     shared.history.record(Line { error: Some(format!("BAD_DATA: {error}")), ..line(Kind::Fail) })
                 }
             },
-            Err(error) => shared.history.record(Line { error: Some(told(&error)), ..line(read::kind_of(&error)) }),
+            Err(error) => {
+                shared.history.record(Line { error: Some(error_text(&error)), ..line(read::kind_of(&error)) })
+            }
         }
         shared.pause(TAIL_PAUSE).await;
     }
@@ -77,7 +78,7 @@ fn decode(fetched: &arqon_sdk::Fetched, key: &str, next: u64) -> Result<(Values,
     for batch in &fetched.batches {
         arqon_proto::records::<DecodeError>(batch, |index, record| {
             let offset = batch.header.base_offset.0 + u64::from(index);
-            // The first batch may begin before the offset asked for.
+            // The first batch may start before the requested offset.
             if offset >= next {
                 values.push((offset, payload::decode(key, record.payload)));
             }

@@ -1,6 +1,5 @@
-//! Tokens that must open nothing, tried on everything while faults go on: expired ones, forged
-//! ones, ones without a signature, of another audience or tenant, without a permission; and one
-//! that expires while its connection is open.
+//! Sends every kind of request with invalid tokens during the faults: expired, forged, unsigned, for another audience
+//! or tenant, or without permissions. Also tests a token that expires while its connection is open.
 
 use std::{
     sync::Arc,
@@ -12,23 +11,23 @@ use arqon_sdk::{Client, Error, NewEvent, ProducerOptions, wire};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{task::JoinSet, time::sleep};
 
-use super::{Shared, append, control::Control, read, told};
+use super::{Shared, append, control::Control, error_text, read};
 use crate::history::{Kind, Line};
 
-/// Time between two tries of one process.
+/// Delay between one process's requests.
 const TRY_PAUSE: Duration = Duration::from_millis(50);
-/// Processes that try.
+/// Number of processes that send invalid tokens.
 const PROCESS_COUNT: u64 = 2;
-/// Life of the token that expires under its connection, in seconds.
+/// Lifetime of the token that expires while connected, in seconds.
 const SHORT_SECONDS: u64 = 3;
-/// Time after its expiry from which on it must open nothing; a node may be 5 s off the others.
+/// Time after expiry by which a token must be rejected, allowing for 5 s of clock skew.
 const GRACE: Duration = Duration::from_secs(6);
-/// `{"alg":"none","typ":"JWT"}` in the alphabet of URLs.
+/// `{"alg":"none","typ":"JWT"}` in base64url.
 const UNSIGNED_HEADER: &str = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0";
-/// What a token is tried on.
+/// The actions attempted with each token.
 const VERBS: [&str; 4] = ["publish", "subscribe", "describe", "admin"];
 
-/// Tokens that must open nothing.
+/// The kinds of invalid token.
 #[derive(Clone, Copy, Debug)]
 enum Bad {
     Expired,
@@ -52,8 +51,8 @@ impl Bad {
     ];
 }
 
-/// Makes tokens.
-struct Mint {
+/// Creates tokens.
+struct TokenFactory {
     signer: TokenSigner,
     forger: TokenSigner,
     tenant: String,
@@ -63,7 +62,7 @@ fn failed(error: impl std::fmt::Display) -> super::Error {
     super::Error(format!("workload tokens: {error}"))
 }
 
-impl Mint {
+impl TokenFactory {
     fn new(shared: &Shared) -> Result<Self, super::Error> {
         let path = &shared.setup.token_key;
         let key = std::fs::read(path).map_err(|error| failed(format!("{}: {error}", path.display())))?;
@@ -73,7 +72,7 @@ impl Mint {
         Ok(Self { signer, forger: forger.map_err(failed)?, tenant: shared.setup.tenant.clone() })
     }
 
-    /// The claims of a token that may do everything.
+    /// The claims of a token with full access.
     fn claims(&self) -> Claims {
         let now = seconds_now();
         Claims {
@@ -106,9 +105,9 @@ impl Mint {
     }
 }
 
-/// Starts an ordinary load, and the processes that try tokens.
+/// Starts a normal load and the processes that test tokens.
 pub(super) fn start(shared: &Arc<Shared>, tasks: &mut JoinSet<()>) -> Result<(), super::Error> {
-    let mint = Arc::new(Mint::new(shared)?);
+    let mint = Arc::new(TokenFactory::new(shared)?);
     for partition in 0..shared.setup.partition_count {
         append::producers(shared, partition, 1, tasks)?;
         read::start(shared, &shared.topic, partition, tasks)?;
@@ -120,13 +119,13 @@ pub(super) fn start(shared: &Arc<Shared>, tasks: &mut JoinSet<()>) -> Result<(),
     Ok(())
 }
 
-async fn try_bad(shared: Arc<Shared>, mint: Arc<Mint>, seed: u64) {
+async fn try_bad(shared: Arc<Shared>, mint: Arc<TokenFactory>, seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     while !shared.stops() {
         let (bad, name) = Bad::ALL[random.random_range(0..Bad::ALL.len())];
         let verb = VERBS[random.random_range(0..VERBS.len())];
         let node = random.random_range(0..shared.setup.nodes.len());
-        // What cannot be made cannot be tried; Mint::new has signed with both keys.
+        // Skip a token that cannot be created. `TokenFactory::new` has already loaded both keys.
         if let Ok(token) = mint.bad(bad)
             && let Ok(client) = shared.setup.client_with("token", &token)
         {
@@ -136,8 +135,8 @@ async fn try_bad(shared: Arc<Shared>, mint: Arc<Mint>, seed: u64) {
     }
 }
 
-/// A connection that outlives its token: what worked must end.
-async fn outlive(shared: Arc<Shared>, mint: Arc<Mint>) {
+/// Checks that an open connection loses access when its token expires.
+async fn outlive(shared: Arc<Shared>, mint: Arc<TokenFactory>) {
     while !shared.stops() {
         let mut claims = mint.claims();
         claims.exp = claims.iat + SHORT_SECONDS;
@@ -145,7 +144,7 @@ async fn outlive(shared: Arc<Shared>, mint: Arc<Mint>) {
         let Ok(client) = shared.setup.client_with("token", &token) else { return };
         let line = access_line(&shared, "good", "subscribe");
         let (kind, error) = access(&shared, &client, &token, ("subscribe", 0)).await;
-        // An answer that took so long says nothing: the token may have run out before somebody saw it.
+        // A late rejection proves nothing: the token may have expired before a node checked it.
         let is_late = kind == Kind::Fail && seconds_now() >= claims.exp;
         shared.history.record(Line { kind: if is_late { Kind::Info } else { kind }, error, ..line });
         sleep(Duration::from_secs(SHORT_SECONDS) + GRACE).await;
@@ -153,14 +152,14 @@ async fn outlive(shared: Arc<Shared>, mint: Arc<Mint>) {
     }
 }
 
-/// Tries a token on one thing and records whether it was let in.
+/// Attempts one action with a token and records whether it was accepted.
 async fn try_token(shared: &Shared, client: &Client, token: &str, (name, verb, node): (&str, &str, usize)) {
     let line = access_line(shared, name, verb);
     let (kind, error) = access(shared, client, token, (verb, node)).await;
     shared.history.record(Line { kind, error, ..line });
 }
 
-/// The line of a try of the token `name`, recorded as begun.
+/// Records and returns the invocation line for a request with the token `name`.
 fn access_line(shared: &Shared, name: &str, verb: &str) -> Line {
     let process = shared.history.new_process();
     let line = Line {
@@ -172,30 +171,30 @@ fn access_line(shared: &Shared, name: &str, verb: &str) -> Line {
     line
 }
 
-/// Whether a token was let in, and why not.
+/// Attempts the action and returns its outcome and error.
 async fn access(shared: &Shared, client: &Client, token: &str, (verb, node): (&str, usize)) -> (Kind, Option<String>) {
     let outcome = match verb {
-        "publish" => publish(shared, client).await.map_err(|error| told(&error)),
+        "publish" => publish(shared, client).await.map_err(|error| error_text(&error)),
         "subscribe" => {
             let fetch = wire::Fetch { topic: shared.topic.clone(), bytes_max: 1_024, ..Default::default() };
-            client.fetch_raw(fetch).await.map(drop).map_err(|error| told(&error))
+            client.fetch_raw(fetch).await.map(drop).map_err(|error| error_text(&error))
         }
-        "describe" => client.describe_topic(&shared.topic).await.map(drop).map_err(|error| told(&error)),
+        "describe" => client.describe_topic(&shared.topic).await.map(drop).map_err(|error| error_text(&error)),
         _ => {
             let control = Control::with_token(&shared.setup, token);
             let altered = control.alter(node, &shared.topic, super::control::RETENTION_MS + 1).await;
-            altered.map_err(|refused| refused.error)
+            altered.map_err(|failure| failure.error)
         }
     };
     match outcome {
         Ok(()) => (Kind::Ok, None),
-        Err(error) if is_refusal(&error) && !error.starts_with("TIMED_OUT") => (Kind::Fail, Some(error)),
-        // Nobody to ask: it says nothing about the token.
+        Err(error) if is_rejection(&error) && !error.starts_with("TIMED_OUT") => (Kind::Fail, Some(error)),
+        // Any other error says nothing about the token.
         Err(error) => (Kind::Info, Some(error)),
     }
 }
 
-/// Seconds since 1970 on the clock that the tokens are made by.
+/// Unix seconds on the clock that the tokens are issued by.
 fn seconds_now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
@@ -203,10 +202,10 @@ fn seconds_now() -> u64 {
 async fn publish(shared: &Shared, client: &Client) -> Result<(), Error> {
     let options = ProducerOptions { partition: Some(0), ..ProducerOptions::default() };
     let producer = client.producer(&shared.topic, options).await?;
-    producer.publish(NewEvent::new("nobody may write this")).await.map(drop)
+    producer.publish(NewEvent::new("must be rejected")).await.map(drop)
 }
 
-/// Another tenant's token is told that there is no such topic.
-fn is_refusal(error: &str) -> bool {
+/// A token for another tenant gets "not found", so that counts as a rejection too.
+fn is_rejection(error: &str) -> bool {
     ["AUTHENTICATION_FAILED", "AUTHORIZATION_DENIED", "TARGET_NOT_FOUND"].iter().any(|code| error.contains(code))
 }

@@ -1,4 +1,4 @@
-//! The file system that the kernel asks: a [`Volume`], and the trouble that it is told to make.
+//! The FUSE file system: a [`Volume`] plus fault injection.
 
 use std::{
     ffi::OsStr,
@@ -18,75 +18,76 @@ use serde::{Deserialize, Serialize};
 
 use super::volume::{Attributes, CAPACITY, PAGE_SIZE, Volume};
 
-/// How long the kernel may believe what it was told; nobody else changes anything.
-const BELIEF_TIME: Duration = Duration::from_secs(60);
-/// Bytes of one write, at most.
+/// How long the kernel may cache attributes and entries. Nothing else changes them.
+const CACHE_TTL: Duration = Duration::from_secs(60);
+/// Maximum size of one write, in bytes.
 const WRITE_SIZE_MAX: u32 = 1 << 20;
-/// What is free on a disk that is low: less than a node keeps in reserve of a disk of this size, more than a quarter of it.
+/// Free space reported by a nearly full disk: less than a node's reserve for this disk size, but more than a quarter of
+/// it.
 const LOW_SIZE: u64 = CAPACITY / 32;
-/// Bits of fallocate(2).
+/// Mode flags of fallocate(2).
 const KEEP_SIZE: i32 = 1;
 const PUNCH_HOLE: i32 = 2;
 const ZERO_RANGE: i32 = 16;
 
-/// What goes wrong from now on. The default is nothing.
+/// The faults to inject. The default is none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trouble {
-    /// Of a hundred writes, so many fail with EIO, and the first one.
+pub struct DiskFaults {
+    /// Percentage of writes that fail with EIO. If nonzero, the first write always fails.
     pub write_errors_percent: u8,
-    /// Of a hundred fsyncs, so many fail with EIO, and the first one, and what they were to save is lost.
+    /// Percentage of fsyncs that fail with EIO and lose their data. If nonzero, the first fsync always fails.
     pub sync_errors_percent: u8,
-    /// No byte fits any more; what is there can be written over.
+    /// Files cannot grow or be created, but can be overwritten.
     pub full: bool,
-    /// Whoever asks is told that hardly anything is free, and everything fits.
+    /// Report almost no free space, but accept all writes.
     #[serde(default)]
     pub low: bool,
-    /// Of a hundred reads, so many have one bit flipped.
+    /// Percentage of reads that have one bit flipped.
     pub rot_percent: u8,
-    /// Reads, writes and fsyncs take so many milliseconds longer, at least.
+    /// Minimum extra latency of reads, writes and fsyncs, in milliseconds.
     pub delay_ms_min: u32,
-    /// And at most.
+    /// Maximum extra latency.
     pub delay_ms_max: u32,
-    /// Chooses which.
+    /// Seed for the random choices.
     pub seed: u64,
 }
 
-/// How often what went wrong.
+/// Counts of injected faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
-    /// Writes, failed or not.
+    /// All writes, including failed ones.
     #[serde(default)]
     pub writes: u64,
     pub write_errors: u64,
     pub sync_errors: u64,
     pub full_errors: u64,
-    /// Questions for the free space, answered with none or hardly any.
+    /// `statfs` calls that reported little or no free space.
     pub full_looks: u64,
     pub rotten_reads: u64,
     pub delays: u64,
 }
 
-/// What the threads of the file system and those of its control share.
+/// State shared by the FUSE threads and the command loop.
 pub struct Shared {
     state: Mutex<State>,
 }
 
 pub struct State {
     pub volume: Volume,
-    pub trouble: Trouble,
+    pub faults: DiskFaults,
     pub counters: Counters,
-    /// Without power nothing is answered but errors, and nothing changes.
+    /// While the power is off, every request fails and nothing changes.
     pub is_off: bool,
-    /// The first write or fsync that may fail does, so that trouble strikes at all.
+    /// Makes the first eligible request fail, so that a fault takes effect at least once.
     is_due: bool,
     random: StdRng,
 }
 
 impl Shared {
     pub fn new(volume: Volume) -> Arc<Self> {
-        let (trouble, counters) = (Trouble::default(), Counters::default());
+        let (faults, counters) = (DiskFaults::default(), Counters::default());
         let random = StdRng::seed_from_u64(0);
-        Arc::new(Self { state: Mutex::new(State { volume, trouble, counters, is_off: false, is_due: false, random }) })
+        Arc::new(Self { state: Mutex::new(State { volume, faults, counters, is_off: false, is_due: false, random }) })
     }
 
     pub fn lock(&self) -> MutexGuard<'_, State> {
@@ -95,12 +96,12 @@ impl Shared {
 }
 
 impl State {
-    pub fn set_trouble(&mut self, trouble: Trouble) {
-        (self.trouble, self.counters, self.is_due) = (trouble, Counters::default(), true);
-        self.random = StdRng::seed_from_u64(trouble.seed);
+    pub fn set_faults(&mut self, faults: DiskFaults) {
+        (self.faults, self.counters, self.is_due) = (faults, Counters::default(), true);
+        self.random = StdRng::seed_from_u64(faults.seed);
     }
 
-    fn strikes(&mut self, percent: u8) -> bool {
+    fn should_fail(&mut self, percent: u8) -> bool {
         percent > 0 && (std::mem::take(&mut self.is_due) || self.random.random_range(0..100) < percent)
     }
 
@@ -110,11 +111,11 @@ impl State {
 
     fn check_write(&mut self, number: u64, end: u64) -> io::Result<()> {
         self.powered()?;
-        if self.strikes(self.trouble.write_errors_percent) {
+        if self.should_fail(self.faults.write_errors_percent) {
             self.counters.write_errors += 1;
             return Err(rustix::io::Errno::IO.into());
         }
-        if self.trouble.full && end > self.volume.attributes(number)?.size {
+        if self.faults.full && end > self.volume.attributes(number)?.size {
             self.counters.full_errors += 1;
             return Err(rustix::io::Errno::NOSPC.into());
         }
@@ -123,7 +124,7 @@ impl State {
 
     fn sync(&mut self, number: u64) -> io::Result<()> {
         self.powered()?;
-        if self.strikes(self.trouble.sync_errors_percent) {
+        if self.should_fail(self.faults.sync_errors_percent) {
             self.counters.sync_errors += 1;
             self.volume.fail_sync(number)?;
             return Err(rustix::io::Errno::IO.into());
@@ -134,7 +135,7 @@ impl State {
     fn read(&mut self, number: u64, offset: u64, size: usize) -> io::Result<Vec<u8>> {
         self.powered()?;
         let mut bytes = self.volume.read(number, offset, size)?;
-        if !bytes.is_empty() && self.strikes(self.trouble.rot_percent) {
+        if !bytes.is_empty() && self.should_fail(self.faults.rot_percent) {
             let bit = self.random.random_range(0..bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
             self.counters.rotten_reads += 1;
@@ -159,14 +160,14 @@ impl State {
     }
 }
 
-/// What fuser calls.
-pub struct Served(pub Arc<Shared>);
+/// The type that implements fuser's callbacks.
+pub struct FuseDisk(pub Arc<Shared>);
 
-impl Served {
-    /// Takes as long as a slow disk does; others may go on meanwhile.
+impl FuseDisk {
+    /// Sleeps for the injected latency without blocking other requests.
     fn wait(&self) {
         let mut state = self.0.lock();
-        let Trouble { delay_ms_min, delay_ms_max, .. } = state.trouble;
+        let DiskFaults { delay_ms_min, delay_ms_max, .. } = state.faults;
         if delay_ms_max == 0 || state.is_off {
             return;
         }
@@ -186,7 +187,7 @@ impl Served {
     fn make(&self, directory: INodeNo, name: &OsStr, mode: u32, is_directory: bool) -> io::Result<FileAttr> {
         let mut state = self.0.lock();
         state.powered()?;
-        if state.trouble.full {
+        if state.faults.full {
             state.counters.full_errors += 1;
             return Err(rustix::io::Errno::NOSPC.into());
         }
@@ -207,7 +208,7 @@ impl Served {
         state.volume.attributes(number.0).map(attributes)
     }
 
-    /// One thing under the lock, with power.
+    /// Runs `act` under the lock, or fails if the power is off.
     fn with<T>(&self, act: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.0.lock();
         state.powered()?;
@@ -241,14 +242,14 @@ fn kind(is_directory: bool) -> FileType {
 
 fn entry(result: io::Result<FileAttr>, reply: ReplyEntry) {
     match result {
-        Ok(found) => reply.entry(&BELIEF_TIME, &found, Generation(0)),
+        Ok(found) => reply.entry(&CACHE_TTL, &found, Generation(0)),
         Err(error) => reply.error(error.into()),
     }
 }
 
 fn attr(result: io::Result<FileAttr>, reply: ReplyAttr) {
     match result {
-        Ok(found) => reply.attr(&BELIEF_TIME, &found),
+        Ok(found) => reply.attr(&CACHE_TTL, &found),
         Err(error) => reply.error(error.into()),
     }
 }
@@ -260,9 +261,9 @@ fn empty(result: io::Result<()>, reply: ReplyEmpty) {
     }
 }
 
-impl Filesystem for Served {
+impl Filesystem for FuseDisk {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // A smaller limit of the kernel is as good.
+        // A lower kernel limit is fine.
         let _ = config.set_max_write(WRITE_SIZE_MAX);
         Ok(())
     }
@@ -303,7 +304,7 @@ impl Filesystem for Served {
     fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, _: i32, reply: ReplyCreate) {
         let made = self.make(parent, name, mode & !umask, false);
         match made.and_then(|made| self.with(|state| state.volume.open(made.ino.0)).map(|()| made)) {
-            Ok(made) => reply.created(&BELIEF_TIME, &made, Generation(0), FileHandle(made.ino.0), FopenFlags::empty()),
+            Ok(made) => reply.created(&CACHE_TTL, &made, Generation(0), FileHandle(made.ino.0), FopenFlags::empty()),
             Err(error) => reply.error(error.into()),
         }
     }
@@ -344,7 +345,7 @@ impl Filesystem for Served {
 
     fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         match self.with(|state| state.volume.open(ino.0)) {
-            // What the kernel has of the file stays true.
+            // The kernel's cached pages stay valid.
             Ok(()) => reply.opened(FileHandle(ino.0), FopenFlags::FOPEN_KEEP_CACHE),
             Err(error) => reply.error(error.into()),
         }
@@ -416,7 +417,7 @@ impl Filesystem for Served {
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
         self.wait();
         let synced = self.with(|state| {
-            if state.strikes(state.trouble.sync_errors_percent) {
+            if state.should_fail(state.faults.sync_errors_percent) {
                 state.counters.sync_errors += 1;
                 return Err(rustix::io::Errno::IO.into());
             }
@@ -461,7 +462,7 @@ impl Filesystem for Served {
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         let mut state = self.0.lock();
-        let Trouble { full, low, .. } = state.trouble;
+        let DiskFaults { full, low, .. } = state.faults;
         state.counters.full_looks += u64::from(full || low);
         let page = PAGE_SIZE as u64;
         let free = match CAPACITY.saturating_sub(state.volume.used()) / page {

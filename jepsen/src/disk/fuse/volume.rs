@@ -1,15 +1,15 @@
-//! What a disk holds, and what it would hold if the power went now.
+//! Tracks a disk's current contents and what would survive a power cut.
 //!
 //! ```text
 //!   file       bytes in STORE/NUMBER, as a reader sees them
-//!              undo: what stood in a page (4 KiB) at the last fsync of the file, for each page changed since
-//!   directory  names as a reader sees them
-//!              changes: made since the last fsync of the directory, in their order
+//!              undo: for each page (4 KiB) changed since the file's last fsync, its contents at that fsync
+//!   directory  entries, as a reader sees them
+//!              changes: everything since the directory's last fsync, in order
 //! ```
 //!
-//! A cut decides by a seed, page by page, whether a change since the last fsync is kept, lost, or torn (its
-//! sectors of 512 bytes one by one), and for each directory how many of its changes are kept: always the
-//! first ones. A rename is one change. An fsync of a file says nothing about its name, as in POSIX.
+//! A power cut uses a seed to decide whether each unsynced page is kept, lost or torn. In a torn page, each 512-byte
+//! sector is kept or lost separately. Each directory keeps a prefix of its unsynced changes, and a rename is one
+//! change. As in POSIX, an fsync of a file does not persist its directory entry.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -25,16 +25,16 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-/// Bytes that are lost or kept together, or torn.
+/// The unit that is kept, lost or torn.
 pub const PAGE_SIZE: usize = 4096;
-/// Bytes that a disk writes as a whole.
+/// The unit that a disk writes atomically.
 const SECTOR_SIZE: usize = 512;
-/// The number of the root directory.
+/// The inode number of the root directory.
 pub const ROOT: u64 = 1;
-/// What the disk says it holds, in bytes.
+/// The reported capacity, in bytes.
 pub const CAPACITY: u64 = 8 << 30;
 
-/// What stood in a page before; `None` for zeroes.
+/// The previous contents of a page; `None` for zeroes.
 type Page = Option<Box<[u8]>>;
 type Names = BTreeMap<OsString, u64>;
 
@@ -45,8 +45,8 @@ struct Content {
     /// The size at the last fsync.
     synced_size: u64,
     undo: BTreeMap<u64, Page>,
-    /// Pages whose fsync failed: a reader sees the new bytes, and no later fsync writes them.
-    doomed: BTreeMap<u64, Page>,
+    /// Pages whose fsync failed. Readers see the new bytes, but no later fsync persists them.
+    failed_pages: BTreeMap<u64, Page>,
     opened: u64,
 }
 
@@ -61,14 +61,14 @@ struct Node {
     changed: SystemTime,
 }
 
-/// A change of names, which is kept or lost as a whole.
+/// A directory change, which is kept or lost atomically.
 struct Change {
     directories: Vec<u64>,
-    /// In this directory this name now means this, or nothing.
+    /// Directory, name, and the new inode number or `None` for a removal.
     entries: Vec<(u64, OsString, Option<u64>)>,
 }
 
-/// What is asked most often about a file or directory.
+/// The attributes of a file or directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attributes {
     pub number: u64,
@@ -78,7 +78,7 @@ pub struct Attributes {
     pub changed: SystemTime,
 }
 
-/// What a cut took.
+/// What a power cut lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lost {
     /// Bytes that differ from what a reader saw before.
@@ -89,11 +89,11 @@ pub struct Lost {
     pub names: u64,
 }
 
-/// Files and directories, as they are and as they would be.
+/// Files and directories, both as they are and as they would be after a power cut.
 pub struct Volume {
     store: PathBuf,
     nodes: HashMap<u64, Node>,
-    /// The names that a cut cannot take.
+    /// The directory entries that are durable.
     synced: HashMap<u64, Names>,
     changes: Vec<Change>,
     next: u64,
@@ -108,7 +108,7 @@ fn pages(offset: u64, size: u64) -> std::ops::Range<u64> {
 }
 
 impl Content {
-    /// The page as it is; shorter reads at the end are filled up with zeroes.
+    /// The current contents of a page, padded with zeroes at the end of the file.
     fn page(&self, page: u64) -> io::Result<Page> {
         if page * PAGE_SIZE as u64 >= self.size {
             return Ok(None);
@@ -118,10 +118,10 @@ impl Content {
         Ok(bytes.iter().any(|byte| *byte != 0).then_some(bytes))
     }
 
-    /// Remembers what stands in these pages, once between two fsyncs.
+    /// Saves the contents of these pages before their first change since the last fsync.
     fn remember(&mut self, range: std::ops::Range<u64>) -> io::Result<()> {
         for page in range {
-            if let Some(before) = self.doomed.remove(&page) {
+            if let Some(before) = self.failed_pages.remove(&page) {
                 self.undo.insert(page, before);
             } else if !self.undo.contains_key(&page) {
                 let before = self.page(page)?;
@@ -151,17 +151,17 @@ impl Content {
         let size = if random.random_bool(0.5) { self.size } else { self.synced_size };
         lost.bytes += self.size.saturating_sub(size);
         self.file.set_len(self.size.max(size))?;
-        let fates: Vec<(u64, Page, f64)> = std::mem::take(&mut self.undo)
+        let pages_to_decide: Vec<(u64, Page, f64)> = std::mem::take(&mut self.undo)
             .into_iter()
             .map(|(page, before)| (page, before, random.random_range(0.0..1.0)))
-            .chain(std::mem::take(&mut self.doomed).into_iter().map(|(page, before)| (page, before, 1.0)))
+            .chain(std::mem::take(&mut self.failed_pages).into_iter().map(|(page, before)| (page, before, 1.0)))
             .collect();
-        for (page, before, fate) in fates {
+        for (page, before, roll) in pages_to_decide {
             // A third each: kept, torn, lost.
-            if fate < 0.33 {
+            if roll < 0.33 {
                 continue;
             }
-            let is_torn = fate < 0.66;
+            let is_torn = roll < 0.66;
             lost.torn += u64::from(is_torn);
             let at = page * PAGE_SIZE as u64;
             let mut now = vec![0; PAGE_SIZE];
@@ -197,10 +197,10 @@ fn read_up_to(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
 }
 
 impl Volume {
-    /// An empty disk whose bytes lie in `store`, a directory of its own.
+    /// Creates an empty disk backed by the dedicated directory `store`.
     ///
     /// # Errors
-    /// The directory cannot be made.
+    /// The directory cannot be created.
     pub fn create(store: &Path) -> io::Result<Self> {
         fs::create_dir_all(store)?;
         let root = Node { body: Body::Directory(Names::new()), mode: 0o755, changed: SystemTime::now() };
@@ -232,10 +232,10 @@ impl Volume {
         }
     }
 
-    /// Number of what `name` in a directory is.
+    /// The inode number of `name` in a directory.
     ///
     /// # Errors
-    /// There is no such name.
+    /// The name does not exist.
     pub fn lookup(&self, directory: u64, name: &OsStr) -> io::Result<u64> {
         self.names(directory)?.get(name).copied().ok_or_else(missing)
     }
@@ -243,7 +243,7 @@ impl Volume {
     /// Attributes of a file or directory.
     ///
     /// # Errors
-    /// It is gone.
+    /// It does not exist.
     pub fn attributes(&self, number: u64) -> io::Result<Attributes> {
         let node = self.node(number)?;
         let (size, is_directory) = match &node.body {
@@ -253,25 +253,25 @@ impl Volume {
         Ok(Attributes { number, size, is_directory, mode: node.mode, changed: node.changed })
     }
 
-    /// Names and numbers in a directory.
+    /// The names and inode numbers in a directory.
     ///
     /// # Errors
-    /// It is none.
+    /// It is not a directory.
     pub fn list(&self, directory: u64) -> io::Result<Vec<(OsString, u64)>> {
         Ok(self.names(directory)?.iter().map(|(name, number)| (name.clone(), *number)).collect())
     }
 
-    /// Bytes of all files.
+    /// Total size of all files, in bytes.
     #[must_use]
     pub fn used(&self) -> u64 {
         let sizes = self.nodes.values().map(|node| if let Body::File(content) = &node.body { content.size } else { 0 });
         sizes.sum()
     }
 
-    /// A new file or directory; its name is not safe before an fsync of `directory`.
+    /// Creates a file or directory. The entry is not durable until `directory` is synced.
     ///
     /// # Errors
-    /// The name is there already, or the store refuses.
+    /// The name exists, or the backing store fails.
     pub fn make(&mut self, directory: u64, name: &OsStr, mode: u32, is_directory: bool) -> io::Result<u64> {
         if self.names(directory)?.contains_key(name) {
             return Err(Errno::EXIST.into());
@@ -283,8 +283,8 @@ impl Volume {
         } else {
             let path = self.store.join(number.to_string());
             let file = File::options().read(true).write(true).create_new(true).open(path)?;
-            let (undo, doomed) = (BTreeMap::new(), BTreeMap::new());
-            Body::File(Content { file, size: 0, synced_size: 0, undo, doomed, opened: 0 })
+            let (undo, failed_pages) = (BTreeMap::new(), BTreeMap::new());
+            Body::File(Content { file, size: 0, synced_size: 0, undo, failed_pages, opened: 0 })
         };
         self.next += 1;
         self.nodes.insert(number, Node { body, mode, changed: SystemTime::now() });
@@ -292,10 +292,10 @@ impl Volume {
         Ok(number)
     }
 
-    /// Takes a name away.
+    /// Removes a directory entry.
     ///
     /// # Errors
-    /// It is not there, or a directory that is not empty.
+    /// It does not exist, or is a directory that is not empty.
     pub fn remove(&mut self, directory: u64, name: &OsStr, is_directory: bool) -> io::Result<()> {
         let number = self.lookup(directory, name)?;
         match (&self.node(number)?.body, is_directory) {
@@ -310,10 +310,10 @@ impl Volume {
         Ok(())
     }
 
-    /// Gives a thing another name; what had that name loses it.
+    /// Renames an entry, replacing the target unless `keep_existing` is set.
     ///
     /// # Errors
-    /// The name is not there, or the new one is there and must not be.
+    /// The source does not exist, or the target exists and must be kept.
     pub fn rename(&mut self, from: (u64, &OsStr), to: (u64, &OsStr), keep_existing: bool) -> io::Result<()> {
         let number = self.lookup(from.0, from.1)?;
         match self.lookup(to.0, to.1) {
@@ -325,10 +325,10 @@ impl Volume {
         Ok(())
     }
 
-    /// A second name for a file.
+    /// Creates a hard link.
     ///
     /// # Errors
-    /// The name is there already.
+    /// The name exists.
     pub fn link(&mut self, number: u64, directory: u64, name: &OsStr) -> io::Result<()> {
         self.node(number)?;
         if self.names(directory)?.contains_key(name) {
@@ -349,10 +349,10 @@ impl Volume {
         self.changes.push(Change { directories, entries });
     }
 
-    /// Up to `size` bytes from `offset` on.
+    /// Reads up to `size` bytes at `offset`.
     ///
     /// # Errors
-    /// No such file, or the store refuses.
+    /// No such file, or the backing store fails.
     pub fn read(&mut self, number: u64, offset: u64, size: usize) -> io::Result<Vec<u8>> {
         let content = self.content(number)?;
         let size = (size as u64).min(content.size.saturating_sub(offset)) as usize;
@@ -361,30 +361,30 @@ impl Volume {
         Ok(bytes)
     }
 
-    /// Writes bytes, which are not safe before an fsync of the file.
+    /// Writes bytes. They are not durable until the file is synced.
     ///
     /// # Errors
-    /// No such file, or the store refuses.
+    /// No such file, or the backing store fails.
     pub fn write(&mut self, number: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.content(number)?.write(offset, bytes)?;
         self.touch(number);
         Ok(())
     }
 
-    /// Cuts a file off, or fills it up with zeroes.
+    /// Truncates a file, or extends it with zeroes.
     ///
     /// # Errors
-    /// No such file, or the store refuses.
+    /// No such file, or the backing store fails.
     pub fn resize(&mut self, number: u64, size: u64) -> io::Result<()> {
         self.content(number)?.resize(size)?;
         self.touch(number);
         Ok(())
     }
 
-    /// Zeroes in a range, without a change of the size.
+    /// Zeroes a range without changing the file size.
     ///
     /// # Errors
-    /// No such file, or the store refuses.
+    /// No such file, or the backing store fails.
     pub fn zero(&mut self, number: u64, offset: u64, size: u64) -> io::Result<()> {
         let content = self.content(number)?;
         let mut at = offset;
@@ -404,16 +404,16 @@ impl Volume {
         }
     }
 
-    /// Sets the permission bits; they are never lost.
+    /// Sets the permission bits, which are always durable.
     ///
     /// # Errors
-    /// It is gone.
+    /// The file does not exist.
     pub fn set_mode(&mut self, number: u64, mode: u32) -> io::Result<()> {
         self.nodes.get_mut(&number).ok_or_else(missing)?.mode = mode;
         Ok(())
     }
 
-    /// An open file keeps its bytes without a name.
+    /// Opens a file, so that its contents outlive its last directory entry.
     ///
     /// # Errors
     /// No such file.
@@ -422,14 +422,14 @@ impl Volume {
         Ok(())
     }
 
-    /// The end of [`Volume::open`].
+    /// Undoes [`Volume::open`].
     pub fn close(&mut self, number: u64) {
         if let Ok(content) = self.content(number) {
             content.opened = content.opened.saturating_sub(1);
         }
     }
 
-    /// The bytes and the size of a file are safe from now on.
+    /// Makes a file's contents and size durable.
     ///
     /// # Errors
     /// No such file.
@@ -440,21 +440,21 @@ impl Volume {
         Ok(())
     }
 
-    /// What an fsync does that fails: the changes will never be safe, unless they are written once more.
+    /// Models a failed fsync: the changed pages never become durable unless they are written again.
     ///
     /// # Errors
     /// No such file.
     pub fn fail_sync(&mut self, number: u64) -> io::Result<()> {
         let content = self.content(number)?;
         let mut undo = std::mem::take(&mut content.undo);
-        content.doomed.append(&mut undo);
+        content.failed_pages.append(&mut undo);
         Ok(())
     }
 
-    /// The names in a directory are safe from now on, and so is what they depend on.
+    /// Makes a directory's entries durable, along with the changes that they depend on.
     ///
     /// # Errors
-    /// It is no directory.
+    /// It is not a directory.
     pub fn sync_directory(&mut self, directory: u64) -> io::Result<()> {
         self.names(directory)?;
         let mut needed = BTreeSet::from([directory]);
@@ -467,12 +467,12 @@ impl Volume {
             kept.push((change, is_needed));
         }
         for (change, is_needed) in kept.into_iter().rev() {
-            if is_needed { self.make_safe(&change) } else { self.changes.push(change) }
+            if is_needed { self.make_durable(&change) } else { self.changes.push(change) }
         }
-        self.forget_unnamed()
+        self.remove_orphans()
     }
 
-    fn make_safe(&mut self, change: &Change) {
+    fn make_durable(&mut self, change: &Change) {
         for (directory, name, number) in &change.entries {
             if let Some(names) = self.synced.get_mut(directory) {
                 apply(names, name, *number);
@@ -480,8 +480,8 @@ impl Volume {
         }
     }
 
-    /// Deletes what no name means any more, now or after a cut, and nobody has open.
-    fn forget_unnamed(&mut self) -> io::Result<()> {
+    /// Deletes inodes that are not open and have no directory entry, either now or after a power cut.
+    fn remove_orphans(&mut self) -> io::Result<()> {
         let mut named = BTreeSet::from([ROOT]);
         for node in self.nodes.values() {
             if let Body::Directory(names) = &node.body {
@@ -504,14 +504,14 @@ impl Volume {
         Ok(())
     }
 
-    /// The power goes: what was not safe is kept, lost or torn, as `seed` says. Nothing may be open.
+    /// Simulates a power cut: `seed` decides which unsynced changes are kept, lost or torn. No file may be open.
     ///
     /// # Errors
-    /// The store refuses.
+    /// The backing store fails.
     pub fn cut(&mut self, seed: u64) -> io::Result<Lost> {
         let mut random = StdRng::seed_from_u64(seed);
         let mut lost = Lost::default();
-        // By number, so that a seed means the same every time.
+        // Sort by inode number, so that a seed always has the same effect.
         let mut numbers: Vec<u64> = self.nodes.keys().copied().collect();
         numbers.sort_unstable();
         for number in numbers {
@@ -526,7 +526,7 @@ impl Volume {
                 ended.extend(&change.directories);
                 lost.names += 1;
             } else {
-                self.make_safe(&change);
+                self.make_durable(&change);
             }
         }
         for (number, names) in &self.synced {
@@ -534,7 +534,7 @@ impl Volume {
                 now.clone_from(names);
             }
         }
-        self.forget_unnamed()?;
+        self.remove_orphans()?;
         Ok(lost)
     }
 }
@@ -561,7 +561,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_survives_every_cut() {
+    fn synced_data_survives_every_power_cut() {
         for seed in 0..50 {
             let (_dir, mut volume) = volume();
             let file = volume.make(ROOT, name("a"), 0o644, false).unwrap();
@@ -576,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_synced_is_kept_lost_or_torn_and_the_bytes_before_come_back() {
+    fn unsynced_pages_are_kept_lost_or_torn() {
         let (mut kept, mut lost, mut torn) = (0, 0, 0);
         for seed in 0..60 {
             let (_dir, mut volume) = volume();
@@ -585,10 +585,10 @@ mod tests {
             volume.sync_file(file).unwrap();
             volume.sync_directory(ROOT).unwrap();
             volume.write(file, 0, &[2; PAGE_SIZE]).unwrap();
-            let told = volume.cut(seed).unwrap();
+            let loss = volume.cut(seed).unwrap();
             let bytes = volume.read(file, 0, PAGE_SIZE).unwrap();
             let ones = bytes.iter().filter(|byte| **byte == 1).count();
-            assert_eq!(told.bytes, ones as u64);
+            assert_eq!(loss.bytes, ones as u64);
             assert!(ones % SECTOR_SIZE == 0 && bytes.iter().all(|byte| [1, 2].contains(byte)), "seed {seed}");
             match ones {
                 0 => kept += 1,
@@ -600,7 +600,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_cuts_the_same_every_time() {
+    fn power_cut_is_deterministic_for_a_seed() {
         let cut = |seed| {
             let (_dir, mut volume) = volume();
             let files: Vec<u64> =
@@ -617,7 +617,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_lost_without_a_sync_of_their_directory_in_their_order_and_a_rename_as_a_whole() {
+    fn unsynced_directory_changes_keep_a_prefix_and_renames_are_atomic() {
         let mut seen = BTreeSet::new();
         for seed in 0..60 {
             let (_dir, mut volume) = volume();
@@ -625,7 +625,7 @@ mod tests {
             volume.sync_directory(ROOT).unwrap();
             let new = volume.make(ROOT, name("a.tmp"), 0o644, false).unwrap();
             volume.write(new, 0, b"new").unwrap();
-            // The bytes are safe, the name is not.
+            // The contents are durable, but the directory entry is not.
             volume.sync_file(new).unwrap();
             volume.rename((ROOT, name("a.tmp")), (ROOT, name("a")), false).unwrap();
             volume.cut(seed).unwrap();
@@ -638,7 +638,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_sync_keeps_names_and_what_they_depend_on() {
+    fn directory_sync_persists_the_changes_it_depends_on() {
         for seed in 0..30 {
             let (_dir, mut volume) = volume();
             let first = volume.make(ROOT, name("one"), 0o755, true).unwrap();
@@ -654,7 +654,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_failed_sync_no_later_sync_saves_the_bytes_but_a_second_write_does() {
+    fn failed_fsync_loses_pages_until_they_are_rewritten() {
         for seed in 0..30 {
             let (_dir, mut volume) = volume();
             let file = volume.make(ROOT, name("a"), 0o644, false).unwrap();
@@ -673,7 +673,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_file_keeps_its_bytes_while_it_is_open_or_a_cut_may_bring_its_name_back() {
+    fn deleted_file_is_kept_while_open_or_until_the_deletion_is_durable() {
         let (dir, mut volume) = volume();
         let file = volume.make(ROOT, name("a"), 0o644, false).unwrap();
         volume.sync_directory(ROOT).unwrap();
@@ -689,7 +689,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_cut_off_may_come_back_to_its_length() {
+    fn unsynced_truncation_may_be_undone() {
         let mut sizes = BTreeSet::new();
         for seed in 0..20 {
             let (_dir, mut volume) = volume();

@@ -1,5 +1,4 @@
-//! What queues promise of their jobs. The rules, each with a bad history that breaks it, are in `testing/queue-checks/src/check`; here is what
-//! the verdict wants of such a queue.
+//! Adapts the queue checks to the verdict. The rules and their tests are in `testing/queue-checks/src/check`.
 
 use std::collections::HashMap;
 
@@ -10,16 +9,16 @@ use crate::history::{History, Outcome};
 
 pub(super) fn check(history: &History) -> Vec<Anomaly> {
     let of_topic = |(topic, events): (&String, &Vec<Event>)| {
-        let tell = |broken: arqon_promises::Broken| {
+        let to_anomaly = |broken: arqon_promises::Broken| {
             let key = format!("{topic}/{}", broken.partition);
             Anomaly { offset: broken.offset, ..Anomaly::new(broken.rule, &key, format!("{key}: {}", broken.what)) }
         };
-        arqon_promises::check(events).into_iter().map(tell).collect::<Vec<_>>()
+        arqon_promises::check(events).into_iter().map(to_anomaly).collect::<Vec<_>>()
     };
     history.queues.iter().flat_map(of_topic).collect()
 }
 
-/// When each job was sent, and what its author was told; by partition.
+/// The partition, send time and outcome of each published job.
 pub(super) fn writes(events: &[Event]) -> impl Iterator<Item = (u32, u64, Outcome)> + '_ {
     let mut answers = HashMap::new();
     for event in events {
@@ -40,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_queue_that_breaks_a_promise_is_found_and_its_jobs_count_as_writes() {
+    fn queue_violations_are_reported_and_jobs_count_as_writes() {
         let event = |at_ns, fact| Event { at_ns, client: 1, partition: 2, fact };
         let events = vec![
             event(1, Fact::Publishes { job: 7, wish: Wish::default() }),
@@ -49,8 +48,8 @@ mod tests {
             event(4, Fact::Stands { offset: 0, job: Some(7), first: 0, letter: None }),
             event(5, Fact::Closed),
         ];
-        let told: Vec<_> = writes(&events).collect();
-        assert_eq!(told, [(2, 1, Outcome::Ok { offset: 0, time: 3 }), (2, 2, Outcome::Unknown)]);
+        let reported: Vec<_> = writes(&events).collect();
+        assert_eq!(reported, [(2, 1, Outcome::Ok { offset: 0, time: 3 }), (2, 2, Outcome::Unknown)]);
         let mut history = History::default();
         history.queues.insert("q.jobs".into(), events);
         let found = check(&history);
@@ -58,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_may_be_told_of_a_queue_is_an_anomaly_of_this_judge() {
+    fn every_queue_rule_is_a_known_anomaly() {
         for (rule, _) in arqon_promises::RULES {
             assert!(super::super::ANOMALIES.iter().any(|(name, _)| *name == rule), "{rule}");
         }

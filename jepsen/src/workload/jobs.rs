@@ -1,5 +1,5 @@
-//! Queues whose jobs have times, priorities, keys and ids, are cancelled and replayed. Clients and judge are those of the
-//! simulation, too; the history has what they note.
+//! The `jobs` and `replay` workloads: jobs with delays, priorities, keys and ids, which are cancelled and replayed. The
+//! clients and checker are shared with the simulation, and their facts are recorded in the history.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,9 +9,9 @@ use tokio::{task::JoinSet, time::timeout};
 use super::{Error, Kind, Shared, finish, key};
 use crate::{check::CONVERGE_SECONDS_MAX, cluster::endpoint, history::Line};
 
-/// Mean time between two batches of a client: more jobs than workers do would keep the end waiting.
+/// Mean interval between a client's batches. A backlog would delay the end of the run.
 const PACE: Duration = Duration::from_millis(300);
-const SET_UP_TIME_MAX: Duration = Duration::from_secs(60);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// All clients of one topic.
 pub(super) struct Clients {
@@ -47,15 +47,15 @@ pub(super) async fn start(shared: &Arc<Shared>, kind: Kind) -> Result<Clients, E
         patience: Duration::from_secs(CONVERGE_SECONDS_MAX),
         note: Arc::new(note),
     };
-    let set_up = timeout(SET_UP_TIME_MAX, arqon_promises::set_up(&setup)).await;
-    set_up.map_err(|_| Error(format!("cannot create topic {topic} in time")))?;
+    let set_up = timeout(SETUP_TIMEOUT, arqon_promises::set_up(&setup)).await;
+    set_up.map_err(|_| Error(format!("timed out creating topic {topic}")))?;
     let (mut tasks, ending) = (JoinSet::new(), Ending::default());
     tasks.spawn(arqon_promises::run(setup, ending.clone()));
     Ok(Clients { tasks, ending })
 }
 
 impl Clients {
-    /// Waits until every job has come to its end, and was read.
+    /// Waits until every job has finished and been read back.
     pub(super) async fn finish(mut self) {
         self.ending.set();
         finish(&mut self.tasks).await;

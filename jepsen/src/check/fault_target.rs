@@ -1,29 +1,28 @@
-//! Which part of a node a fault struck: the type of the file that was damaged, the point at which the node ended.
-//! What the nemesis tells as the proof of a fault begins with it.
+//! Extracts what a fault hit from the start of its detail: the type of the corrupted file, or the crash point.
 //!
-//! | fault | what its detail begins with | part |
+//! | fault | start of the detail | part |
 //! |---|---|---|
 //! | `bit-flip`, `file-damage` | `logs/4-15/checkpoint-newest-0018-0007: ` | `checkpoint` |
 //! | `fail-point` | `vote-named after 2 times` | `vote-named` |
 
 use crate::history::Fault;
 
-/// Faults of files.
-pub(crate) const OF_FILES: [&str; 2] = ["bit-flip", "file-damage"];
-/// The fault that ends a node at a point of its code.
-pub(crate) const AT_POINTS: &str = "fail-point";
+/// Faults that corrupt files.
+pub(crate) const FILE_FAULTS: [&str; 2] = ["bit-flip", "file-damage"];
+/// The fault that stops a node at a crash point.
+pub(crate) const CRASH_POINT_FAULT: &str = "fail-point";
 
-/// The part that `fault` struck, where it tells one.
+/// The file type or crash point that `fault` hit, if its detail names one.
 pub(super) fn of(fault: &Fault) -> Option<String> {
     let detail = fault.detail.as_deref()?;
-    if fault.f == AT_POINTS {
+    if fault.f == CRASH_POINT_FAULT {
         return detail.split_whitespace().next().map(str::to_owned);
     }
-    let (path, _) = detail.split_once(": ").filter(|_| OF_FILES.contains(&fault.f.as_str()))?;
+    let (path, _) = detail.split_once(": ").filter(|_| FILE_FAULTS.contains(&fault.f.as_str()))?;
     Some(file_type(path.rsplit('/').next()?).to_owned())
 }
 
-/// The type of a file of a data directory, by its name.
+/// Derives the type of a data file from its name.
 fn file_type(name: &str) -> &str {
     match name.rsplit_once('.') {
         Some((_, "seg")) => "segment",
@@ -42,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_told_by_their_type() {
+    fn file_faults_yield_the_file_type() {
         for (path, wanted) in [
             ("logs/4-15/checkpoint-newest-00000000000000018688-00000000000000000007", "checkpoint"),
             ("logs/4-15/00000000000000002350-00000000000000001038.seg", "segment"),
@@ -55,11 +54,11 @@ mod tests {
             assert_eq!(flipped.as_deref(), Some(wanted), "{path}");
             assert_eq!(part("file-damage", &format!("{path}: deleted")).as_deref(), Some(wanted), "{path}");
         }
-        assert_eq!(part("bit-flip", "nothing to damage was found"), None);
+        assert_eq!(part("bit-flip", "found no file to corrupt"), None);
     }
 
     #[test]
-    fn points_are_told_by_their_name_and_other_faults_have_no_part() {
+    fn crash_points_yield_their_name_and_other_faults_nothing() {
         assert_eq!(part("fail-point", "vote-named after 2 times: reached").as_deref(), Some("vote-named"));
         assert_eq!(part("power-cut-one", "node 1: 4096 bytes lost"), None);
         assert_eq!(of(&Fault { f: "fail-point".into(), ..Fault::default() }), None);

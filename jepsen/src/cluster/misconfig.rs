@@ -1,4 +1,4 @@
-//! Nodes that were set up wrong: with the number of another one, or with certificates of another CA.
+//! Misconfigured nodes: a duplicate node number, or certificates from an untrusted CA.
 
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -7,8 +7,8 @@ use toml::{Table, Value};
 use super::{Cluster, Error, Exit, admin, certificates};
 
 impl Cluster {
-    /// Starts another node with the configuration of node `number`, as if it had been copied to a host with an empty disk,
-    /// and waits until it ends. `None`: it did not within `limit`, and was ended.
+    /// Starts a second process with the configuration of node `number` and an empty data directory, and waits for it to
+    /// exit. Returns `None` if it had to be killed after `limit`.
     ///
     /// # Errors
     /// The process cannot be started.
@@ -24,7 +24,7 @@ impl Cluster {
         }
         let path = path.with_extension("copy.toml");
         write(&path, &config)?;
-        // The process of the node itself is kept meanwhile.
+        // The original node keeps running.
         let own = self.nodes[index].child.take();
         let own_config = std::mem::replace(&mut self.nodes[index].config, path);
         let own_log = self.nodes[index].log.with_extension("copy.log");
@@ -39,15 +39,15 @@ impl Cluster {
             self.running.set(number, pid);
         }
         if let Some(mut copy) = copy {
-            // It may have ended just now.
+            // It may have just exited.
             let _ = copy.kill().await;
         }
-        // What is left of it is in nobody's way.
+        // Cleanup is best effort.
         let _ = fs::remove_dir_all(data);
         ended
     }
 
-    /// From its next start on a node has certificates of its own CA, or of another one.
+    /// Switches a node between trusted and untrusted certificates from its next start.
     ///
     /// # Errors
     /// Its configuration cannot be read or written.
@@ -57,22 +57,22 @@ impl Cluster {
         write(&path, &config)
     }
 
-    /// What a node answers to `/readyz`, headers and all; `None` when there is no answer in time.
-    pub(crate) async fn says(&self, number: u64) -> Option<String> {
+    /// A node's raw `/readyz` response, including headers; `None` on error or timeout.
+    pub(crate) async fn readiness(&self, number: u64) -> Option<String> {
         admin::get(&self.nodes[self.index(number).ok()?].admin, "/readyz").await
     }
 
     fn config(&self, index: usize) -> Result<(Table, PathBuf), Error> {
         let path = self.nodes[index].config.clone();
-        let wrong = |error: String| Error::new(format!("{}: {error}", path.display()));
-        let text = fs::read_to_string(&path).map_err(|error| wrong(error.to_string()))?;
-        let config = toml::from_str(&text).map_err(|error: toml::de::Error| wrong(error.to_string()))?;
+        let to_error = |error: String| Error::new(format!("{}: {error}", path.display()));
+        let text = fs::read_to_string(&path).map_err(|error| to_error(error.to_string()))?;
+        let config = toml::from_str(&text).map_err(|error: toml::de::Error| to_error(error.to_string()))?;
         Ok((config, path))
     }
 }
 
 fn write(path: &std::path::Path, config: &Table) -> Result<(), Error> {
-    let wrong = |error: String| Error::new(format!("{}: {error}", path.display()));
-    let text = toml::to_string(config).map_err(|error| wrong(error.to_string()))?;
-    fs::write(path, text).map_err(|error| wrong(error.to_string()))
+    let to_error = |error: String| Error::new(format!("{}: {error}", path.display()));
+    let text = toml::to_string(config).map_err(|error| to_error(error.to_string()))?;
+    fs::write(path, text).map_err(|error| to_error(error.to_string()))
 }

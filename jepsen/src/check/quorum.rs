@@ -1,31 +1,30 @@
-//! When a majority of the nodes was able to talk to each other, by the faults that the history names.
+//! Works out from the recorded faults when a quorum of nodes was connected.
 //!
-//! | fault | what it takes away |
+//! | fault | what is unavailable |
 //! |---|---|
-//! | a node that is killed, stopped or without power, or whose disk is slow | that node |
-//! | a node whose disk fails or is full, or whose files are damaged | that node, until some seconds later |
-//! | halves, one way, bridge | the links of which packets are dropped |
-//! | a ring, all nodes at once, changes of members, crash points | everything: nobody can tell what was left |
-//! | the others | nothing |
+//! | a node is killed, paused or without power, or has a slow disk | that node |
+//! | a node has a failing or full disk, or corrupted files | that node, until some seconds later |
+//! | halves, one-way, bridge | the links that drop packets |
+//! | ring, all nodes at once, membership changes, crash points | everything, because the effect is unknown |
+//! | all others | nothing |
 //!
-//! A node whose disk failed starts itself anew after a pause, and one that has lost something may need what another one
-//! has.
+//! The extra seconds are needed because a node restarts itself some time after a disk failure, and a node that lost
+//! data may have to fetch it from another.
 
 use super::liveness::NANOS;
 use crate::history::{Fault, History};
 
-/// A fault whose end is not told goes on for so long, in nanoseconds.
+/// Assumed duration of a fault with no recorded end, in nanoseconds.
 const FAULT_NANOS_MAX: u64 = 10 * NANOS;
-/// So long after one of [`DISK_FAULTS`] its node may still be away, or lack something, in nanoseconds.
-const MENDING_NANOS: u64 = 10 * NANOS;
+/// How long a node may still be down or missing data after one of [`DISK_FAULTS`], in nanoseconds.
+const RECOVERY_NANOS: u64 = 10 * NANOS;
 const DISK_FAULTS: [&str; 5] = ["bit-flip", "file-damage", "eio-write", "eio-fsync", "disk-full"];
 
-/// The longest time within `begin..end` in which a majority of the nodes was able to talk: its length and its begin, in
-/// nanoseconds.
+/// Returns the length and start, in nanoseconds, of the longest interval within `begin..end` with a connected quorum.
 pub(super) fn longest(history: &History, begin: u64, end: u64) -> (u64, u64) {
     let until = |fault: &Fault| {
-        let mending = if DISK_FAULTS.contains(&fault.f.as_str()) { MENDING_NANOS } else { 0 };
-        fault.ended.unwrap_or(fault.time + FAULT_NANOS_MAX) + mending
+        let recovery = if DISK_FAULTS.contains(&fault.f.as_str()) { RECOVERY_NANOS } else { 0 };
+        fault.ended.unwrap_or(fault.time + FAULT_NANOS_MAX) + recovery
     };
     let faults: Vec<&Fault> = history.faults.iter().filter(|fault| fault.time < end && until(fault) > begin).collect();
     let mut changes: Vec<u64> = faults.iter().flat_map(|fault| [fault.time, until(fault)]).collect();
@@ -35,7 +34,7 @@ pub(super) fn longest(history: &History, begin: u64, end: u64) -> (u64, u64) {
     let (mut longest, mut since) = ((0, begin), None);
     for part in changes.windows(2) {
         let now = faults.iter().filter(|fault| (fault.time..until(fault)).contains(&part[0]));
-        if is_there(members(history, part[0]), now.copied()) {
+        if has_quorum(members(history, part[0]), now.copied()) {
             let since = *since.get_or_insert(part[0]);
             longest = longest.max((part[1] - since, since));
         } else {
@@ -45,16 +44,16 @@ pub(super) fn longest(history: &History, begin: u64, end: u64) -> (u64, u64) {
     longest
 }
 
-/// The nodes that there are at a time, as far as faults that strike all of them tell: some join, and others leave.
+/// The cluster members at `time`, taken from the latest fault that lists all nodes. Membership can change during a run.
 fn members(history: &History, time: u64) -> &[u64] {
-    let strikes_all = |f: &str| f.starts_with("partition-") || ["roll", "power-cut-all"].contains(&f);
-    let told = history.faults.iter().filter(|fault| fault.time <= time && strikes_all(&fault.f));
-    told.max_by_key(|fault| fault.time).map_or(&history.nodes, |fault| &fault.nodes)
+    let affects_all = |f: &str| f.starts_with("partition-") || ["roll", "power-cut-all"].contains(&f);
+    let reported = history.faults.iter().filter(|fault| fault.time <= time && affects_all(&fault.f));
+    reported.max_by_key(|fault| fault.time).map_or(&history.nodes, |fault| &fault.nodes)
 }
 
-/// Whether more than half of `nodes` hear each other while these faults go on.
-fn is_there<'a>(nodes: &[u64], faults: impl Iterator<Item = &'a Fault>) -> bool {
-    let (mut away, mut cut) = (Vec::new(), Vec::new());
+/// Whether more than half of `nodes` can reach each other during these faults.
+fn has_quorum<'a>(nodes: &[u64], faults: impl Iterator<Item = &'a Fault>) -> bool {
+    let (mut unavailable, mut cut) = (Vec::new(), Vec::new());
     for fault in faults {
         let half = fault.nodes.len() / 2;
         match fault.f.as_str() {
@@ -62,9 +61,9 @@ fn is_there<'a>(nodes: &[u64], faults: impl Iterator<Item = &'a Fault>) -> bool 
             | "slow-disk" | "foreign-ca" | "refill" | "bit-flip" | "file-damage"
                 if fault.node != Some(0) =>
             {
-                away.extend(fault.node);
+                unavailable.extend(fault.node);
             }
-            // As the nemesis cuts them.
+            // These splits must match the nemesis.
             "partition-halves" => cut.push((&fault.nodes[..half], &fault.nodes[half..])),
             "partition-one-way" => cut.push(fault.nodes.split_at(1.min(fault.nodes.len()))),
             "partition-bridge" => cut.push((&fault.nodes[..half], fault.nodes.get(half + 1..).unwrap_or_default())),
@@ -73,13 +72,14 @@ fn is_there<'a>(nodes: &[u64], faults: impl Iterator<Item = &'a Fault>) -> bool 
             _ => return false,
         }
     }
-    let there: Vec<u64> = nodes.iter().copied().filter(|node| !away.contains(node)).collect();
-    // There are five nodes at most.
-    (0_u32..1 << there.len()).any(|chosen| {
+    let available: Vec<u64> = nodes.iter().copied().filter(|node| !unavailable.contains(node)).collect();
+    // There are at most five nodes, so try every subset.
+    (0_u32..1 << available.len()).any(|chosen| {
         let is_chosen =
-            |node: &u64| there.iter().position(|other| other == node).is_some_and(|at| chosen >> at & 1 == 1);
-        let hear = |(one, other): &(&[u64], &[u64])| !(one.iter().any(is_chosen) && other.iter().any(is_chosen));
-        chosen.count_ones() as usize > nodes.len() / 2 && cut.iter().all(hear)
+            |node: &u64| available.iter().position(|other| other == node).is_some_and(|at| chosen >> at & 1 == 1);
+        let is_connected =
+            |(one, other): &(&[u64], &[u64])| !(one.iter().any(is_chosen) && other.iter().any(is_chosen));
+        chosen.count_ones() as usize > nodes.len() / 2 && cut.iter().all(is_connected)
     })
 }
 
@@ -92,13 +92,13 @@ mod tests {
         Fault { f: f.into(), node: Some(node), nodes: nodes.to_vec(), time, ended, ..Fault::default() }
     }
 
-    /// Seconds of the longest such time between 0 and 100 s.
+    /// The longest time with a quorum between 0 and 100 s, in seconds.
     fn seconds(faults: Vec<Fault>) -> u64 {
         longest(&History { nodes: vec![1, 2, 3], faults, ..History::default() }, 0, 100 * NANOS).0 / NANOS
     }
 
     #[test]
-    fn two_of_three_are_a_majority_and_one_is_none() {
+    fn two_of_three_nodes_are_a_quorum_and_one_is_not() {
         assert_eq!(seconds(vec![]), 100);
         assert_eq!(seconds(vec![fault("kill", 1, &[1], (10, 30)), fault("pause", 1, &[1], (50, 60))]), 100);
         assert_eq!(seconds(vec![fault("kill", 1, &[1], (10, 30)), fault("pause", 2, &[2], (20, 60))]), 70);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_cut_off_is_missed_only_where_another_one_is_away() {
+    fn partition_loses_quorum_only_if_the_majority_side_loses_a_node() {
         let halves = || fault("partition-halves", 0, &[2, 1, 3], (20, 90));
         assert_eq!(seconds(vec![halves()]), 100);
         assert_eq!(seconds(vec![halves(), fault("kill", 2, &[2], (0, 100))]), 100);
@@ -115,8 +115,8 @@ mod tests {
         assert_eq!(seconds(vec![fault("partition-bridge", 0, &[1, 2, 3], (20, 90))]), 100);
         assert_eq!(seconds(vec![fault("partition-ring", 0, &[1, 2, 3], (20, 90))]), 20);
         let halves_of_four = fault("partition-halves", 0, &[1, 2, 4, 3], (20, 90));
-        assert_eq!(seconds(vec![halves_of_four]), 20, "two of four are no majority");
-        let (all, away) = (fault("roll", 0, &[1, 2, 4], (5, 6)), fault("pause", 4, &[4], (10, 90)));
-        assert_eq!(seconds(vec![all, away, fault("kill", 2, &[2], (20, 90))]), 20, "node 3 has left");
+        assert_eq!(seconds(vec![halves_of_four]), 20, "two of four are not a quorum");
+        let (all, unavailable) = (fault("roll", 0, &[1, 2, 4], (5, 6)), fault("pause", 4, &[4], (10, 90)));
+        assert_eq!(seconds(vec![all, unavailable, fault("kill", 2, &[2], (20, 90))]), 20, "node 3 has left");
     }
 }

@@ -1,5 +1,4 @@
-//! Faults of the network between the nodes. Clients reach every node all the time, which is worse for the
-//! cluster than if they did not.
+//! Network faults between nodes. Clients can always reach every node, which is the harder case for the cluster.
 
 use rand::{RngExt, seq::SliceRandom};
 use tokio::time::Instant;
@@ -14,13 +13,13 @@ use crate::{
     host::{Network, PacketDrop},
 };
 
-/// How long the network is bad, in milliseconds.
-const BAD_MS: (u64, u64) = (500, 10_000);
-/// A link that is slow, in kbit/s, and how long packets may wait there, in milliseconds.
+/// Duration of a network fault, in milliseconds.
+const FAULT_MS: (u64, u64) = (500, 10_000);
+/// Bandwidth of a slow link in kbit/s, and its maximum queueing delay in milliseconds.
 const SLOW_KBIT: (u32, u32) = (500, 8_000);
 const SLOW_MS: (u32, u32) = (20, 500);
 
-/// Everybody in `at` misses everybody in `from`.
+/// Rules by which every node in `at` drops all packets from every node in `from`.
 fn between(at: &[u64], from: &[u64]) -> Vec<PacketDrop> {
     let pairs = at.iter().flat_map(|at| from.iter().map(move |from| (*at, *from)));
     pairs.filter(|(at, from)| at != from).map(|(at, from)| PacketDrop { at, from, percent: 100 }).collect()
@@ -30,7 +29,7 @@ fn both_ways(one: &[u64], other: &[u64]) -> Vec<PacketDrop> {
     [between(one, other), between(other, one)].concat()
 }
 
-/// Who misses whom, for nodes in an order by chance; `forward` chooses between the two ways round.
+/// The drop rules of a partition over the shuffled `nodes`. `forward` selects the direction of a one-way partition.
 fn partition(fault: Fault, nodes: &[u64], forward: bool) -> Vec<PacketDrop> {
     let half = nodes.len() / 2;
     let (one, rest) = nodes.split_at(half);
@@ -53,7 +52,7 @@ fn partition(fault: Fault, nodes: &[u64], forward: bool) -> Vec<PacketDrop> {
 
 impl Nemesis<'_> {
     fn network(&self) -> Result<&Network, Error> {
-        self.cluster.network().ok_or_else(|| Error::new("the nodes have no network of their own"))
+        self.cluster.network().ok_or_else(|| Error::new("network faults need network namespaces"))
     }
 
     pub(super) async fn drop_packets(&mut self, fault: Fault) -> Result<Option<Active>, Error> {
@@ -67,13 +66,13 @@ impl Nemesis<'_> {
         };
         self.begins(fault, 0, &nodes).await;
         self.network()?.drop_packets(&drops).await?;
-        let until = Instant::now() + self.time(BAD_MS.0, BAD_MS.1);
+        let until = Instant::now() + self.time(FAULT_MS.0, FAULT_MS.1);
         Ok(Some(Active { fault, label: 0, nodes: Vec::new(), until, undo: Undo::Packets }))
     }
 
-    pub(super) async fn let_packets_through(&mut self, active: &Active) -> Result<(), Error> {
+    pub(super) async fn stop_dropping_packets(&mut self, active: &Active) -> Result<(), Error> {
         let count = self.network()?.drop_nothing().await?;
-        self.struck(active.fault, active.label, count > 0, format!("{count} packets dropped"));
+        self.record_proof(active.fault, active.label, count > 0, format!("{count} packets dropped"));
         Ok(())
     }
 
@@ -86,7 +85,7 @@ impl Nemesis<'_> {
             let delay = self.random.random_range(SLOW_MS.0..=SLOW_MS.1);
             self.network()?.slow(*node, kbit, delay).await?;
         }
-        let until = Instant::now() + self.time(BAD_MS.0, BAD_MS.1);
+        let until = Instant::now() + self.time(FAULT_MS.0, FAULT_MS.1);
         Ok(Some(Active { fault, label: 0, nodes: Vec::new(), until, undo: Undo::Speed }))
     }
 
@@ -95,7 +94,7 @@ impl Nemesis<'_> {
         for node in self.cluster.nodes() {
             count += self.network()?.full_speed(node).await?;
         }
-        self.struck(active.fault, active.label, count > 0, format!("packets had to wait {count} times"));
+        self.record_proof(active.fault, active.label, count > 0, format!("packets were delayed {count} times"));
         Ok(())
     }
 }
@@ -111,14 +110,14 @@ mod tests {
     }
 
     #[test]
-    fn partitions_cut_what_their_names_say() {
+    fn each_partition_kind_drops_the_expected_links() {
         let nodes = [1, 2, 3];
         assert_eq!(pairs(Fault::PartitionHalves, &nodes, true), [(1, 2), (1, 3), (2, 1), (3, 1)]);
         assert_eq!(pairs(Fault::PartitionOneWay, &nodes, true), [(1, 2), (1, 3)]);
         assert_eq!(pairs(Fault::PartitionOneWay, &nodes, false), [(2, 1), (3, 1)]);
-        // 2 hears both, they do not hear each other.
+        // Node 2 reaches both others, which cannot reach each other.
         assert_eq!(pairs(Fault::PartitionBridge, &nodes, true), [(1, 3), (3, 1)]);
-        // Each hears the next one only.
+        // Each node receives only from the next one.
         assert_eq!(pairs(Fault::PartitionRing, &nodes, true), [(1, 3), (2, 1), (3, 2)]);
         assert_eq!(pairs(Fault::PartitionHalves, &[1, 2, 3, 4, 5], true).len(), 12);
     }

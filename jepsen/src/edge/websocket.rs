@@ -1,4 +1,4 @@
-//! A client that may send any bytes: WebSocket by hand, to a Shield.
+//! A minimal WebSocket client that can send arbitrary bytes to a Shield.
 
 use std::time::Duration;
 
@@ -11,31 +11,31 @@ use tokio::{
 };
 use wire::frame::Body;
 
-use super::{PATIENCE, text};
+use super::{TIMEOUT, text};
 
 pub(super) const TEXT: u8 = 1;
 pub(super) const BINARY: u8 = 2;
 const CLOSE: u8 = 8;
-/// Asks for a WebSocket, but for its last line.
+/// The WebSocket upgrade request, without its last header.
 const UPGRADE: &str = "GET /v1/ws HTTP/1.1\r\nhost: edge\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\
     sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\nsec-websocket-protocol: arqonbus.v1\r\n";
 
-/// What a Shield sends.
+/// What was received from the Shield.
 #[derive(Debug)]
-pub(super) enum Heard {
+pub(super) enum Received {
     Answer(Box<wire::Frame>),
-    /// It closes, with this code.
+    /// A close frame with this code.
     Closed(u16),
-    /// The connection has ended.
+    /// The connection was closed.
     Gone,
 }
 
-pub(super) struct Raw {
+pub(super) struct RawSocket {
     pub(super) stream: TcpStream,
     received: BytesMut,
 }
 
-/// The request for a WebSocket.
+/// The complete WebSocket upgrade request.
 pub(super) fn upgrade(token: &str) -> String {
     format!("{UPGRADE}authorization: Bearer {token}\r\n\r\n")
 }
@@ -44,7 +44,7 @@ pub(super) fn frame(request_id: u64, body: Option<Body>) -> Result<Bytes, String
     encode_frame(&wire::Frame { request_id, body }, 0).map_err(text)
 }
 
-/// One message; the mask of clients is there and changes nothing.
+/// Encodes one WebSocket message. The mask that clients must send is all zeroes.
 pub(super) fn message(kind: u8, content: &[u8]) -> Vec<u8> {
     let mut out = vec![0x80 | kind];
     match content.len() {
@@ -63,13 +63,14 @@ pub(super) fn message(kind: u8, content: &[u8]) -> Vec<u8> {
     out
 }
 
-impl Raw {
+impl RawSocket {
     pub(super) async fn connect(address: &str) -> Result<Self, String> {
-        let stream = timeout(PATIENCE, TcpStream::connect(address)).await.map_err(|_| "nobody takes connections")?;
+        let stream =
+            timeout(TIMEOUT, TcpStream::connect(address)).await.map_err(|_| "timed out connecting to the Shield")?;
         Ok(Self { stream: stream.map_err(text)?, received: BytesMut::new() })
     }
 
-    /// Shakes hands; gives the status where the client is refused.
+    /// Performs the handshake. Returns the HTTP status if the client is rejected.
     pub(super) async fn open(address: &str, token: &str) -> Result<Result<Self, u16>, String> {
         let mut raw = Self::connect(address).await?;
         raw.write(upgrade(token).as_bytes()).await?;
@@ -78,57 +79,57 @@ impl Raw {
                 break at + 4;
             }
             if !raw.read().await? {
-                return Err("the Shield ended a handshake".to_owned());
+                return Err("the Shield closed the connection during the handshake".to_owned());
             }
         };
         let head = raw.received.split_to(end);
         let status = std::str::from_utf8(&head).ok().and_then(|head| head.split(' ').nth(1)?.parse().ok());
-        match status.ok_or("the Shield does not speak HTTP")? {
+        match status.ok_or("the Shield's response is not HTTP")? {
             101 => {
                 raw.write(&message(BINARY, &frame(0, Some(Body::Hello(wire::Hello::default())))?)).await?;
                 match raw.next().await? {
-                    Heard::Answer(frame) if matches!(frame.body, Some(Body::Welcome(_))) => Ok(Ok(raw)),
-                    other => Err(format!("no welcome but {other:?}")),
+                    Received::Answer(frame) if matches!(frame.body, Some(Body::Welcome(_))) => Ok(Ok(raw)),
+                    other => Err(format!("expected Welcome, got {other:?}")),
                 }
             }
             status => Ok(Err(status)),
         }
     }
 
-    /// Whoever has been closed on meanwhile will hear of it.
+    /// Ignores write errors: the next read reports a closed connection.
     pub(super) async fn write(&mut self, bytes: &[u8]) -> Result<(), String> {
-        match timeout(PATIENCE, self.stream.write_all(bytes)).await {
+        match timeout(TIMEOUT, self.stream.write_all(bytes)).await {
             Ok(_) => Ok(()),
-            Err(_) => Err("the Shield reads nothing and does not end it".to_owned()),
+            Err(_) => Err("write timed out: the Shield neither reads nor closes the connection".to_owned()),
         }
     }
 
     async fn read(&mut self) -> Result<bool, String> {
-        let read = timeout(PATIENCE, self.stream.read_buf(&mut self.received)).await;
-        let read = read.map_err(|_| format!("nothing came within {} s", PATIENCE.as_secs()))?;
+        let read = timeout(TIMEOUT, self.stream.read_buf(&mut self.received)).await;
+        let read = read.map_err(|_| format!("no response within {} s", TIMEOUT.as_secs()))?;
         Ok(read.unwrap_or(0) > 0)
     }
 
-    /// The next answer, or how the connection ended.
-    pub(super) async fn next(&mut self) -> Result<Heard, String> {
+    /// The next response, or how the connection ended.
+    pub(super) async fn next(&mut self) -> Result<Received, String> {
         loop {
             if let Some((kind, content)) = self.take() {
                 match kind {
                     BINARY => {
                         let (frame, _) = decode_frame(content).map_err(text)?;
-                        return Ok(Heard::Answer(Box::new(frame)));
+                        return Ok(Received::Answer(Box::new(frame)));
                     }
-                    CLOSE => return Ok(Heard::Closed(content.get(..2).map_or(0, |mut code| code.get_u16()))),
+                    CLOSE => return Ok(Received::Closed(content.get(..2).map_or(0, |mut code| code.get_u16()))),
                     _ => continue,
                 }
             }
             if !self.read().await? {
-                return Ok(Heard::Gone);
+                return Ok(Received::Gone);
             }
         }
     }
 
-    /// A whole message out of what was received.
+    /// Takes one complete message from the receive buffer.
     fn take(&mut self) -> Option<(u8, Bytes)> {
         let head = self.received.get(..2)?;
         let (kind, size) = (head[0] & 0xf, usize::from(head[1]));
@@ -144,8 +145,8 @@ impl Raw {
         Some((kind, self.received.split_to(size).freeze()))
     }
 
-    /// Writes one byte after the other, with a pause after each.
-    pub(super) async fn dribble(&mut self, bytes: &[u8], pause: Duration) -> Result<(), String> {
+    /// Writes one byte at a time, pausing after each.
+    pub(super) async fn write_slowly(&mut self, bytes: &[u8], pause: Duration) -> Result<(), String> {
         for byte in bytes {
             self.write(&[*byte]).await?;
             tokio::time::sleep(pause).await;
