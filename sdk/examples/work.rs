@@ -1,5 +1,5 @@
-//! Answers each job with its payload in capitals, until Ctrl-C: `work SERVERS JOBS RESULTS`, with
-//! the token in `ARQON_TOKEN`.
+//! Completes each job with its payload in upper case, until Ctrl-C: `work SERVERS JOBS RESULTS`, with the token in
+//! `ARQON_TOKEN`.
 
 use std::{env, error::Error, time::Duration};
 
@@ -25,9 +25,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
             }
         });
     }
-    let given_back = worker.close_within(Duration::from_secs(10)).await;
-    if given_back > 0 {
-        eprintln!("{given_back} jobs were still running; others have them now");
+    let requeued = worker.close_within(Duration::from_secs(10)).await;
+    if requeued > 0 {
+        eprintln!("{requeued} jobs were still running and were requeued");
     }
     Ok(())
 }

@@ -1,5 +1,13 @@
 //! The plain consumer: reads partitions from a position on, without a group.
 
+mod feed;
+pub(crate) mod group;
+mod member;
+pub(crate) mod offsets;
+mod order;
+pub(crate) mod position;
+mod reader;
+
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use arqon_proto::{limits::POLL_WAIT_MS_MAX, wire};
@@ -10,29 +18,18 @@ use tokio::{
 };
 use wire::ErrorCode;
 
-use crate::{
-    Error, Event, Position,
-    client::{Meant, list_offsets},
+use self::{
     feed::Feed,
-    order::Readings,
-    position::Place,
-    reader::{Chunk, News, Source},
-    router::Router,
+    offsets::{ExpectedTopic, From, list_offsets},
+    order::ReadOrder,
+    position::{Cursor, Position},
+    reader::{Chunk, ReaderMessage, Source},
 };
-
-/// A position in a partition.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum From {
-    /// The earliest retained record.
-    #[default]
-    Earliest,
-    /// After the last record.
-    Latest,
-    /// This offset.
-    Offset(u64),
-    /// The first record appended at or after this time, in ms since 1970.
-    Time(u64),
-}
+use crate::{
+    error::{Error, invalid_name},
+    event::Event,
+    transport::router::Router,
+};
 
 /// What a [`Consumer`] reads.
 #[derive(Clone, Debug)]
@@ -83,7 +80,7 @@ impl Default for ConsumerOptions {
 #[derive(Debug)]
 pub struct Consumer {
     ready: VecDeque<Chunk>,
-    news: mpsc::Receiver<Result<News, Error>>,
+    messages: mpsc::Receiver<Result<ReaderMessage, Error>>,
     position: Position,
     failed: Option<Error>,
     stop_at_end: bool,
@@ -91,11 +88,12 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// Reads `topic` from where the options say.
+    /// Opens a consumer at [`ConsumerOptions::from`].
     pub(crate) async fn open(router: Arc<Router>, topic: &str, options: ConsumerOptions) -> Result<Self, Error> {
+        arqon_proto::check_topic(topic).map_err(invalid_name)?;
         let deadline = Instant::now() + router.options.connect_timeout;
         loop {
-            let description = router.describe_anew(topic).await?;
+            let description = router.describe_fresh(topic).await?;
             let position = Position::new(description.topic.as_str().into(), description.topic_id.clone());
             match Self::start(&router, &description, position, &options).await {
                 // The server that returned the metadata did not yet know that the topic was re-created.
@@ -107,7 +105,7 @@ impl Consumer {
         }
     }
 
-    /// Reads on from `position`.
+    /// Opens a consumer at `position`.
     pub(crate) async fn resume(
         router: Arc<Router>,
         position: &Position,
@@ -115,39 +113,39 @@ impl Consumer {
     ) -> Result<Self, Error> {
         let (topic, deadline) = (position.topic(), Instant::now() + router.options.connect_timeout);
         loop {
-            let description = router.describe_anew(topic).await?;
+            let description = router.describe_fresh(topic).await?;
             let has_ids = !position.topic_id().is_empty() && !description.topic_id.is_empty();
             let is_same = !has_ids || description.topic_id == position.topic_id();
-            // Partitions are never taken away.
+            // Partitions are never removed.
             if is_same && description.partitions.len() >= position.partition_count() {
                 return Self::start(&router, &description, position.clone(), &options).await;
             }
             // The metadata may be stale, but the leader is not.
             if !is_same {
-                let recoveries = position.place(0).map_or(0, |place| place.recoveries);
-                let meant = Meant { topic_id: position.topic_id().clone(), recoveries };
-                list_offsets(&router, topic, 0, From::Earliest, None, meant).await?;
+                let recoveries = position.cursor(0).map_or(0, |cursor| cursor.recoveries);
+                let expected = ExpectedTopic { topic_id: position.topic_id().clone(), recoveries };
+                list_offsets(&router, topic, 0, From::Earliest, None, expected).await?;
             }
             if Instant::now() >= deadline {
-                let reason = "it is not the one in which the position was taken";
+                let reason = "the position belongs to the deleted topic";
                 return Err(Error::server(
                     ErrorCode::TopicRecreated,
-                    format!("topic {topic:?} was made again: {reason}"),
+                    format!("topic {topic:?} was re-created: {reason}"),
                 ));
             }
             sleep(router.options.backoff_max).await;
         }
     }
 
-    /// Reads a partition from `place` on.
+    /// Reads a partition from `cursor` on.
     pub(crate) async fn at(
         router: &Arc<Router>,
         description: &wire::TopicDescription,
-        (partition, place): (u32, Place),
+        (partition, cursor): (u32, Cursor),
         options: &ConsumerOptions,
     ) -> Result<Self, Error> {
         let mut position = Position::new(description.topic.as_str().into(), description.topic_id.clone());
-        position.set(partition, place);
+        position.set(partition, cursor);
         let options = ConsumerOptions { partitions: Some(vec![partition]), ..options.clone() };
         Self::start(router, description, position, &options).await
     }
@@ -161,36 +159,36 @@ impl Consumer {
         position.identify(description);
         let partitions = chosen_partitions(description, options.partitions.as_deref())?;
         if options.any_replica_of.is_some() && router.is_websocket() {
-            return Err(Error::invalid("any_replica_of", "needs TCP servers, not a Shield"));
+            return Err(Error::invalid("any_replica_of", "needs TCP connections to brokers, not a Shield"));
         }
         let node = options.any_replica_of;
-        let mut places = Vec::with_capacity(partitions.len());
+        let mut cursors = Vec::with_capacity(partitions.len());
         for at in partitions {
             let partition = at.partition;
             let list = |from, recoveries| {
-                let meant = Meant { topic_id: position.topic_id().clone(), recoveries };
-                list_offsets(router, position.topic(), partition, from, node, meant)
+                let expected = ExpectedTopic { topic_id: position.topic_id().clone(), recoveries };
+                list_offsets(router, position.topic(), partition, from, node, expected)
             };
             let known = position.partition_count();
-            let place = match position.place(partition) {
-                Some(place) => place,
+            let cursor = match position.cursor(partition) {
+                Some(cursor) => cursor,
                 // Added since the position was taken, so that all its events are unread.
-                None if known > 0 && partition as usize >= known => Place { offset: 0, recoveries: at.recoveries },
+                None if known > 0 && partition as usize >= known => Cursor { offset: 0, recoveries: at.recoveries },
                 None => {
                     let from = if known > 0 { From::Earliest } else { options.from };
-                    Place { offset: list(from, at.recoveries).await?, recoveries: at.recoveries }
+                    Cursor { offset: list(from, at.recoveries).await?, recoveries: at.recoveries }
                 }
             };
             let end = match options.stop_at_end {
-                true => Some(list(From::Latest, place.recoveries).await?),
+                true => Some(list(From::Latest, cursor.recoveries).await?),
                 false => None,
             };
-            places.push((partition, place, end));
+            cursors.push((partition, cursor, end));
         }
-        places.iter().for_each(|(partition, place, _)| position.set(*partition, *place));
+        cursors.iter().for_each(|(partition, cursor, _)| position.set(*partition, *cursor));
         let grows = !options.stop_at_end && options.partitions.is_none();
-        // One message for all: each partition's reader holds the next one ready.
-        let (sender, news) = mpsc::channel(1);
+        // A capacity of one is enough, because each partition's reader holds its next message ready.
+        let (sender, messages) = mpsc::channel(1);
         let source = Source {
             router: router.clone(),
             topic: position.topic().into(),
@@ -199,16 +197,16 @@ impl Consumer {
             node,
             bytes_max: options.bytes_max,
             wait_ms: options.wait.as_millis().min(u128::from(POLL_WAIT_MS_MAX)) as u32,
-            readings: watch::Sender::new(Readings::new(grows, description.first_partition_count)),
-            news: sender,
+            order: watch::Sender::new(ReadOrder::new(grows, description.first_partition_count)),
+            messages: sender,
         };
         let mut feed = Feed::new(source.into(), description.partitions.len());
-        feed.read(places);
+        feed.read(cursors);
         let feed = match grows {
             true => tokio::spawn(feed.run_and_grow()).abort_handle(),
             false => tokio::spawn(feed.run()).abort_handle(),
         };
-        Ok(Self { ready: VecDeque::new(), news, position, failed: None, stop_at_end: options.stop_at_end, feed })
+        Ok(Self { ready: VecDeque::new(), messages, position, failed: None, stop_at_end: options.stop_at_end, feed })
     }
 
     /// Returns the next event, or `None` at the end (only with `stop_at_end`). Cancel-safe: dropping the future loses
@@ -239,14 +237,14 @@ impl Consumer {
             if let Some(error) = &self.failed {
                 return Err(error.clone());
             }
-            match self.news.recv().await {
-                Some(Ok(News::Events(chunks))) => self.ready = chunks.into(),
-                Some(Ok(News::Added(partitions))) => {
-                    partitions.into_iter().for_each(|(partition, place)| self.position.set(partition, place));
+            match self.messages.recv().await {
+                Some(Ok(ReaderMessage::Events(chunks))) => self.ready = chunks.into(),
+                Some(Ok(ReaderMessage::Added(partitions))) => {
+                    partitions.into_iter().for_each(|(partition, cursor)| self.position.set(partition, cursor));
                 }
                 Some(Err(error)) if error.is_transient() && self.stop_at_end => return Err(error),
                 Some(Err(error)) if error.is_transient() => {
-                    tracing::warn!(topic = self.position.topic(), %error, "reading goes on when this is over");
+                    tracing::warn!(topic = self.position.topic(), %error, "fetch failed; retrying");
                 }
                 Some(Err(error)) => self.failed = Some(error),
                 None if self.stop_at_end => return Ok(None),
@@ -291,12 +289,12 @@ fn chosen_partitions<'a>(
     let known = &description.partitions;
     let Some(wanted) = wanted else { return Ok(known.iter().collect()) };
     if wanted.is_empty() {
-        return Err(Error::invalid("partitions", "names no partition"));
+        return Err(Error::invalid("partitions", "is empty"));
     }
     match wanted.iter().find(|partition| known.iter().all(|at| at.partition != **partition)) {
         Some(unknown) => Err(Error::invalid(
             "partitions",
-            format!("names {unknown}, but the last partition is {}", known.len().saturating_sub(1)),
+            format!("contains {unknown}, but the last partition is {}", known.len().saturating_sub(1)),
         )),
         None => Ok(known.iter().filter(|at| wanted.contains(&at.partition)).collect()),
     }

@@ -10,9 +10,9 @@ use std::{
 use arqon_proto::limits::TOKEN_SIZE_MAX;
 use futures_util::future::{BoxFuture, FutureExt};
 
-use crate::Error;
+use crate::error::Error;
 
-type Ask = dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync;
+type Callback = dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync;
 
 /// A token source and a trusted CA, for [`crate::Client::connect_with`].
 ///
@@ -37,7 +37,7 @@ pub struct Credentials {
 enum Source {
     Fixed(Arc<str>),
     File(PathBuf),
-    Call(Arc<Ask>),
+    Call(Arc<Callback>),
 }
 
 impl Credentials {
@@ -63,11 +63,11 @@ impl Credentials {
         F: Future<Output = Result<String, E>> + Send + 'static,
         E: fmt::Display,
     {
-        let ask = move || {
+        let callback = move || {
             let given = give();
             async move { given.await.map_err(|error| error.to_string()) }.boxed()
         };
-        Source::Call(Arc::new(ask)).into()
+        Source::Call(Arc::new(callback)).into()
     }
 
     /// Trusts the certificates in this file (PEM), as [`crate::Options::ca`] does, and reads it again for each connection.
@@ -85,23 +85,24 @@ impl Credentials {
         matches!(self.source, Source::File(_))
     }
 
-    /// The token as it is now.
+    /// Reads the current token from its source.
     pub(crate) async fn read_token(&self) -> Result<Arc<str>, Error> {
         match &self.source {
             Source::Fixed(token) => Ok(token.clone()),
             Source::File(path) => {
-                let refuse = |reason: String| Error::invalid("token_file", format!("{}: {reason}", path.display()));
-                let text = fs::read_to_string(path).map_err(|error| refuse(error.to_string()))?;
-                checked(&text).ok_or_else(|| refuse("it holds no token".to_owned()))
+                let invalid = |reason: String| Error::invalid("token_file", format!("{}: {reason}", path.display()));
+                let text = fs::read_to_string(path).map_err(|error| invalid(error.to_string()))?;
+                parse_token(&text).ok_or_else(|| invalid("the file does not contain a token".to_owned()))
             }
-            Source::Call(ask) => {
-                let text = ask().await.map_err(|reason| Error::invalid("token", format!("is not given: {reason}")))?;
-                checked(&text).ok_or_else(|| Error::invalid("token", "is not given: what was returned is none"))
+            Source::Call(callback) => {
+                let text =
+                    callback().await.map_err(|reason| Error::invalid("token", format!("callback failed: {reason}")))?;
+                parse_token(&text).ok_or_else(|| Error::invalid("token", "callback did not return a valid token"))
             }
         }
     }
 
-    /// The CA in the file, if there is to be one.
+    /// Reads the CA file, if one is configured.
     pub(crate) fn read_ca(&self) -> Result<Option<Vec<u8>>, Error> {
         let Some(path) = &self.ca_file else { return Ok(None) };
         fs::read(path).map(Some).map_err(|error| Error::invalid("ca_file", format!("{}: {error}", path.display())))
@@ -134,7 +135,7 @@ impl fmt::Debug for Credentials {
 }
 
 /// Extracts the token from `text`. `None` if it is not plausible, for example in a partly written file.
-fn checked(text: &str) -> Option<Arc<str>> {
+fn parse_token(text: &str) -> Option<Arc<str>> {
     let token = text.trim();
     let is_token = !token.is_empty() && token.len() <= TOKEN_SIZE_MAX && token.bytes().all(|b| b.is_ascii_graphic());
     is_token.then(|| token.into())
@@ -144,6 +145,6 @@ fn checked(text: &str) -> Option<Arc<str>> {
 pub fn warn_if_public(secret: &Path) {
     let is_public = |of: io::Result<fs::Metadata>| of.is_ok_and(|of| of.permissions().mode() & 0o004 != 0);
     if is_public(fs::metadata(secret)) {
-        tracing::warn!(file = %secret.display(), "every user of this machine can read this secret: chmod 600 takes that back");
+        tracing::warn!(file = %secret.display(), "secret file is world-readable; restrict it with chmod 600");
     }
 }

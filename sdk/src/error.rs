@@ -160,16 +160,16 @@ impl Error {
 
     /// The error for a token that a Shield rejected.
     #[cfg(feature = "websocket")]
-    pub(crate) fn refused_token(exact: ErrorCode, message: String) -> Self {
+    pub(crate) fn rejected_token(exact: ErrorCode, message: String) -> Self {
         let code = ErrorCode::AuthenticationFailed.into();
         wire::Error { code, exact: exact.into(), message, ..Default::default() }.into()
     }
 
     /// The error for an event that a policy blocked or quarantined.
     pub(crate) fn blocked(event: &wire::BlockedRecord) -> Self {
-        let did = if event.quarantined { "a policy puts the event aside" } else { "a policy blocks the event" };
+        let action = if event.quarantined { "a policy quarantined the event" } else { "a policy blocked the event" };
         let reasons = event.reasons.join("; ");
-        let message = if reasons.is_empty() { did.to_owned() } else { format!("{did}: {reasons}") };
+        let message = if reasons.is_empty() { action.to_owned() } else { format!("{action}: {reasons}") };
         let (code, field) = (ErrorCode::PolicyBlocked.into(), "payload".to_owned());
         wire::Error { code, message, field, blocked: vec![event.clone()], ..Default::default() }.into()
     }
@@ -195,18 +195,10 @@ impl From<wire::Error> for Error {
     }
 }
 
-/// An event that was rejected, with the reason.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{error}")]
-pub struct SendError {
-    /// Why the event was rejected.
-    pub error: Error,
-    /// The event as it was given.
-    pub event: Box<crate::NewEvent>,
+pub(crate) fn invalid_name(error: arqon_proto::NameError) -> Error {
+    Error::invalid(error.field, format!("{:?} is not valid: {}", error.name, error.rule))
 }
 
-impl From<SendError> for Error {
-    fn from(refused: SendError) -> Self {
-        refused.error
-    }
+pub(crate) fn timed_out(what: &str, reason: &str) -> Error {
+    Error::TimedOut { what: what.to_owned(), reason: reason.to_owned() }
 }

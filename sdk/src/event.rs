@@ -10,7 +10,7 @@ use bytes::Bytes;
 use uuid::Builder;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::Error;
+use crate::error::Error;
 
 /// A consumed event, assembled from the batch header, broker metadata and the record. Fields common to a topic or
 /// batch are shared, and the payload and key point into the receive buffer.
@@ -240,15 +240,15 @@ pub(crate) struct Events {
     time_ms: u64,
     producer_id: Bytes,
     base_sequence: u64,
-    /// Where any event has a cause.
+    /// Present only if an event of the batch has a cause.
     causes: Option<Box<StampIndex>>,
-    /// The schema of the last event; others of the batch mostly have it too.
+    /// The previous event's schema, reused because events of one batch usually share it.
     schema: Arc<str>,
 }
 
 impl Events {
     /// # Errors
-    /// Stamps that are malformed, or records that do not decompress.
+    /// The broker metadata is malformed, or the records do not decompress.
     pub(crate) fn new(origin: Origin, batch: &Batch) -> Result<Self, DecodeError> {
         let header = &batch.header;
         let causes = match may_have_causes(&batch.stamps) {
@@ -281,10 +281,10 @@ impl Events {
         self.end = self.end.min(offset);
     }
 
-    /// The next event whose offset `wants`; `None` after the last.
+    /// The next event whose offset satisfies `wants`; `None` after the last.
     ///
     /// # Errors
-    /// Records that are malformed.
+    /// A record is malformed.
     pub(crate) fn next(&mut self, mut wants: impl FnMut(u64) -> bool) -> Result<Option<Event>, DecodeError> {
         while self.next < self.end {
             let offset = self.next;
@@ -344,7 +344,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_reads_as_it_was_written() {
+    fn event_round_trips() {
         for compression in [Compression::None, Compression::Lz4] {
             let payload = vec![7u8; 500];
             let new = NewEvent::new(payload.clone())
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_event_names_its_field() {
+    fn invalid_event_error_names_the_field() {
         let error = NewEvent::new(vec![0; 2 << 20]).checked(|_| ()).unwrap_err().to_string();
         assert_eq!(
             error,

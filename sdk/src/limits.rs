@@ -24,39 +24,39 @@ pub const LANE_QUEUE: usize = 128;
 /// A producer sends a batch at this size if the window allows. Otherwise the batch grows to the producer's own limit.
 pub const BATCH_SIZE: usize = 256 << 10;
 /// Buffers of resolved batches that a producer keeps for the next ones, and their size.
-pub const SPARE_COUNT_MAX: usize = 8;
-/// See [`SPARE_COUNT_MAX`].
-pub const SPARE_SIZE_MAX: usize = 2 << 20;
+pub const POOLED_BUFFER_COUNT_MAX: usize = 8;
+/// See [`POOLED_BUFFER_COUNT_MAX`].
+pub const POOLED_BUFFER_SIZE_MAX: usize = 2 << 20;
 /// In-flight depth per partition up to which batches skip the linger: one is being fsynced while the next is sent.
 pub const EAGER_DEPTH: usize = 2;
-/// Batches that a producer may have under way before all further ones linger.
+/// In-flight batches per producer above which all further batches linger.
 pub const EAGER_COUNT_MAX: usize = 5;
 /// Connect timeout when asking one of several servers for fresher leader metadata.
-pub const OTHER_DIAL_TIME_MAX: Duration = Duration::from_millis(500);
+pub const FALLBACK_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval for checking batch timeouts.
 pub const TICK_MAX: Duration = Duration::from_millis(250);
 /// Longest linger of a producer.
 pub const LINGER_MAX: Duration = Duration::from_millis(5);
 /// A worker's pending lease requests per partition.
-pub const WORK_COUNT_MAX: usize = 4;
+pub const LEASE_REQUEST_COUNT_MAX: usize = 4;
 /// Jobs that one worker may hold.
 pub const PARALLELISM_MAX: usize = 10_000;
 /// Redirections (`NOT_LEADER` naming a leader) that are followed without a pause.
 pub const REDIRECT_COUNT_MAX: u32 = 3;
 /// Interval at which consumers and producers poll for added partitions when they are not notified.
-pub const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+pub const METADATA_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval for re-reading a token file and for updating connections that use an older token.
 pub const TOKEN_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum backoff before calling a token callback again after it returned no new token.
-pub const TOKEN_PAUSE_MAX: Duration = Duration::from_secs(30);
+pub const TOKEN_BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// Ids of events that a producer remembers.
 pub const RECENT_ID_COUNT: usize = 16_384;
 /// How long an event is remembered after its unknown outcome is resolved.
-pub const UNCLEAR_TIME: Duration = Duration::from_secs(60);
+pub const UNKNOWN_OUTCOME_RETENTION: Duration = Duration::from_secs(60);
 /// With up to this many awaited jobs in a partition, only their results are fetched. With more, all results are read.
-pub const NAMED_JOB_COUNT_MAX: usize = 500;
+pub const FILTERED_JOB_COUNT_MAX: usize = 500;
 /// Assumed bound on clock skew between leaders. The search for a result starts this long before the job was written.
-pub const CLOCK_SLACK: Duration = Duration::from_secs(15);
+pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(15);
 /// How far back a partition is scanned to find a stream's last chunk.
 pub const STREAM_SEARCH_SIZE_MAX: usize = 256 << 20;
 /// Streams without an end that a reader remembers.

@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use crate::Error;
+use crate::error::Error;
 
 /// How a [`crate::Client`] connects and retries. Start from [`Options::new`].
 #[derive(Clone)]
@@ -66,7 +66,7 @@ impl Options {
             }
         }
         let Some(first) = out.first() else {
-            return Err(Error::invalid("servers", "names no server"));
+            return Err(Error::invalid("servers", "is empty"));
         };
         if out.iter().any(|address| address.is_websocket() != first.is_websocket()) {
             return Err(Error::invalid("servers", "mixes host:port with ws:// addresses"));
@@ -97,27 +97,27 @@ pub(crate) enum Address {
 
 impl Address {
     pub(crate) fn parse(text: &str, has_ca: bool) -> Result<Self, Error> {
-        let refuse = |reason: &str| Err(Error::invalid("servers", format!("has {text:?}: {reason}")));
+        let invalid = |reason: &str| Err(Error::invalid("servers", format!("has {text:?}: {reason}")));
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
         if matches!(scheme, "wss" | "tls") && !has_ca {
-            return refuse("TLS needs the certificate of the CA to trust, and none is given (ca)");
+            return invalid("TLS needs a CA certificate; set the ca option");
         }
         if matches!(scheme, "ws" | "wss") {
             if !cfg!(feature = "websocket") {
-                return refuse("arqon-sdk was built without its feature \"websocket\"");
+                return invalid("arqon-sdk was built without the \"websocket\" feature");
             }
             let (host, path) = rest.split_once('/').map_or((rest, "v1/ws"), |(host, path)| (host, path));
             if !has_port(host) {
-                return refuse(&format!("the port is missing, as in {scheme}://host:7710"));
+                return invalid(&format!("the port is missing, as in {scheme}://host:7710"));
             }
             let path = if path.is_empty() { "v1/ws" } else { path };
             return Ok(Self::WebSocket(format!("{scheme}://{host}/{path}")));
         }
         if text.contains("://") && scheme != "tls" {
-            return refuse("use host:port or ws://host:port/v1/ws");
+            return invalid("use host:port or ws://host:port/v1/ws");
         }
         if !has_port(rest) {
-            return refuse("the port is missing, as in host:7700");
+            return invalid("the port is missing, as in host:7700");
         }
         Ok(Self::Tcp(rest.to_owned()))
     }
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_are_split_at_commas_and_named_once() {
+    fn servers_are_split_at_commas_and_deduplicated() {
         assert_eq!(addresses(&["a:1, b:2", "a:1"]).unwrap(), ["a:1", "b:2"]);
         assert_eq!(
             addresses(&["ws://a:1", "ws://b:2/", "ws://c:3/x"]).unwrap(),
@@ -164,9 +164,9 @@ mod tests {
     }
 
     #[test]
-    fn wrong_servers_are_refused_by_name() {
+    fn invalid_addresses_are_rejected() {
         for (servers, part) in [
-            (&["", " , "][..], "names no server"),
+            (&["", " , "][..], "is empty"),
             (&["a"], "\"a\": the port is missing"),
             (&["a:0"], "the port is missing"),
             (&["ws://a"], "the port is missing"),
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn with_a_ca_servers_may_ask_for_tls() {
+    fn tls_addresses_are_accepted_with_a_ca() {
         let with_ca =
             |servers: &[&str]| Options { ca: Some(b"x".to_vec()), ..Options::new(servers.iter().copied(), "t") };
         let addresses = |servers: &[&str]| {
@@ -191,8 +191,6 @@ mod tests {
         assert_eq!(addresses(&["tls://a:1,a:1"]).unwrap(), ["a:1"]);
         assert_eq!(addresses(&["wss://a:1"]).unwrap(), ["wss://a:1/v1/ws"]);
         assert!(addresses(&["wss://a"]).unwrap_err().to_string().contains("as in wss://host:7710"));
-        let error = crate::tls::connector(b"x").map(|_| ()).unwrap_err();
-        assert_eq!(error.to_string(), "ca holds no certificate in PEM");
     }
 
     #[test]

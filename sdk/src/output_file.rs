@@ -151,7 +151,7 @@ impl Target {
                 metadata => metadata?,
             };
             if metadata.is_dir() {
-                return Err(io::Error::new(ErrorKind::IsADirectory, "it is a folder"));
+                return Err(io::Error::new(ErrorKind::IsADirectory, "it is a directory"));
             }
             if !metadata.is_symlink() {
                 return Ok(if metadata.is_file() { Self::Regular(path, Some(metadata)) } else { Self::Special });

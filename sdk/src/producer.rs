@@ -1,8 +1,13 @@
 //! The batching, idempotent producer.
 
-mod building;
+mod accumulator;
+mod buffer_pool;
+mod dedup;
+pub(crate) mod delivery;
+mod in_flight;
+pub(crate) mod lane;
 mod layout;
-mod recent;
+mod pipeline;
 
 use std::{
     fmt,
@@ -21,12 +26,17 @@ use tokio::{
 use wire::{Durability, ErrorCode};
 
 use self::{
-    building::{Added, Shared},
+    accumulator::{Added, Shared},
+    delivery::{Delivery, Outcome, Receipt},
     layout::Layouts,
+    pipeline::SendAt,
 };
 use crate::{
-    Client, Delivery, Error, JobHandle, NewEvent, Receipt, SendError, limits, line::Leaves, outcome::Outcome,
-    wish::placing_key,
+    error::Error,
+    event::NewEvent,
+    jobs::{handle::JobHandle, options::partition_key, results::Results},
+    limits,
+    transport::router::Router,
 };
 
 /// Batching and durability settings of a [`Producer`].
@@ -112,6 +122,22 @@ impl ProducerOptions {
     }
 }
 
+/// An event that was rejected, with the reason.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{error}")]
+pub struct SendError {
+    /// Why the event was rejected.
+    pub error: Error,
+    /// The event as it was given.
+    pub event: Box<NewEvent>,
+}
+
+impl From<SendError> for Error {
+    fn from(rejected: SendError) -> Self {
+        rejected.error
+    }
+}
+
 /// An idempotent producer for one topic. Cheap to clone; clones share buffers and ordering.
 ///
 /// Within a partition, events are stored in `send` order. Each carries a producer id and a sequence number, so an event
@@ -135,7 +161,8 @@ pub struct Producer {
 }
 
 struct Inner {
-    client: Client,
+    router: Arc<Router>,
+    results: Arc<Results>,
     layouts: Arc<Layouts>,
     /// The cluster format version at the last lookup; `None` if this is not a jobs topic.
     jobs_format: Option<AtomicU32>,
@@ -143,8 +170,8 @@ struct Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.layouts.shared.is_left.store(true, Ordering::Relaxed);
-        self.layouts.news.notify_one();
+        self.layouts.shared.is_abandoned.store(true, Ordering::Relaxed);
+        self.layouts.changed.notify_one();
     }
 }
 
@@ -156,10 +183,11 @@ impl fmt::Debug for Producer {
 
 impl Producer {
     pub(crate) fn open(
-        client: Client,
+        router: Arc<Router>,
+        results: Arc<Results>,
         description: &wire::TopicDescription,
         options: ProducerOptions,
-        ends_at_failure: bool,
+        stops_on_failure: bool,
     ) -> Result<Self, Error> {
         let topic = description.topic.as_str();
         let partition_count = description.partitions.len() as u32;
@@ -167,15 +195,15 @@ impl Producer {
             return Err(Error::invalid("topic", format!("{topic} has no partitions")));
         }
         options.check(partition_count)?;
-        let (router, has_keys) = (client.router().clone(), options.partition.is_none());
-        let shared = Arc::new(Shared::new(topic, router.options.request_timeout, options, ends_at_failure));
-        let layouts = Arc::new(Layouts::new(router, shared, partition_count));
+        let has_keys = options.partition.is_none();
+        let shared = Arc::new(Shared::new(topic, router.options.request_timeout, options, stops_on_failure));
+        let layouts = Arc::new(Layouts::new(router.clone(), shared, partition_count));
         if has_keys {
-            tokio::spawn(layouts.clone().look_after());
+            tokio::spawn(layouts.clone().watch_partitions());
         }
         let holds_jobs = description.class == TopicClass::Jobs.name();
         let jobs_format = holds_jobs.then(|| AtomicU32::new(description.format));
-        Ok(Self { inner: Arc::new(Inner { client, layouts, jobs_format }) })
+        Ok(Self { inner: Arc::new(Inner { router, results, layouts, jobs_format }) })
     }
 
     fn shared(&self) -> &Arc<Shared> {
@@ -211,9 +239,9 @@ impl Producer {
 
     /// # Errors
     /// The job's options are invalid, or the cluster might not support them yet.
-    async fn check_wishes(&self, event: &NewEvent) -> Result<(), Error> {
+    async fn check_job_options(&self, event: &NewEvent) -> Result<(), Error> {
         let Some(known) = &self.inner.jobs_format else { return Ok(()) };
-        event.check_wishes()?;
+        event.check_job_options()?;
         if known.load(Ordering::Relaxed) >= FORMAT_JOBS {
             return Ok(());
         }
@@ -222,24 +250,25 @@ impl Producer {
         if format >= FORMAT_JOBS {
             return Ok(());
         }
-        let told = if format == 0 { "tells no format".to_owned() } else { format!("has format {format}") };
+        let reported =
+            if format == 0 { "does not report its format".to_owned() } else { format!("has format {format}") };
         Err(Error::server(
             ErrorCode::UpgradeUnfinished,
             format!(
-                "times, priorities, ids and the order of jobs need a cluster of format {FORMAT_JOBS}, and this one {told}: \
-                 upgrade all nodes, then `arqon cluster finish-upgrade`"
+                "job options (delay, expiry, priority, id, order) need cluster format {FORMAT_JOBS}, but this cluster {reported}: \
+                 upgrade all nodes, then run `arqon cluster finish-upgrade`"
             ),
         ))
     }
 
     async fn queue(&self, event: &NewEvent) -> Result<Delivery, Error> {
-        if event.has_wishes() {
-            self.check_wishes(event).await?;
+        if event.has_job_options() {
+            self.check_job_options(event).await?;
         }
-        let room = &self.shared().room;
+        let buffer_space = &self.shared().buffer_space;
         let taken = event.checked(|record| {
             let size = record.encoded_size();
-            match room.try_acquire_many(size as u32) {
+            match buffer_space.try_acquire_many(size as u32) {
                 Ok(permit) => Ok(self.add(event, &record, permit)),
                 Err(_) => Err(size),
             }
@@ -247,7 +276,7 @@ impl Producer {
         match taken {
             Ok(delivery) => delivery,
             Err(size) => {
-                let permit = room.acquire_many(size as u32).await.map_err(|_| Error::Closed)?;
+                let permit = buffer_space.acquire_many(size as u32).await.map_err(|_| Error::Closed)?;
                 event.checked(|record| self.add(event, &record, permit)).flatten()
             }
         }
@@ -257,20 +286,20 @@ impl Producer {
     fn add(&self, event: &NewEvent, record: &RecordParts<'_>, permit: SemaphorePermit<'_>) -> Result<Delivery, Error> {
         let (layouts, shared) = (&self.inner.layouts, self.shared());
         if event.id.is_none()
-            && let Some(delivery) = shared.recent.join(record, shared.request_timeout)
+            && let Some(delivery) = shared.dedup.join(record, shared.request_timeout)
         {
             return Ok(delivery);
         }
         loop {
-            let lines = layouts.newest();
+            let pipelines = layouts.newest();
             let partition = match shared.options.partition {
                 Some(partition) => partition,
                 None => {
                     let headers = record.headers.iter().map(|(name, value)| (&**name, &**value));
-                    lines.layout.partition(placing_key(record.key, headers))
+                    pipelines.layout.partition(partition_key(record.key, headers))
                 }
             };
-            match layouts.line(lines, partition).add(|building| building.add(record, event.id))? {
+            match layouts.pipeline(pipelines, partition).add(|accumulator| accumulator.add(record, event.id))? {
                 Added::New(delivery) => {
                     // The permit is released when the batch is resolved.
                     permit.forget();
@@ -278,7 +307,7 @@ impl Producer {
                 }
                 Added::Known(delivery) => return Ok(delivery),
                 // The next layout is there already.
-                Added::Outgrown => {}
+                Added::Superseded => {}
             }
         }
     }
@@ -301,9 +330,10 @@ impl Producer {
     /// Same as [`Producer::publish`]. [`Error::Invalid`] if the topic is not a jobs topic; nothing is written then.
     pub async fn submit(&self, job: NewEvent) -> Result<JobHandle, Error> {
         if !self.takes_jobs() {
-            return Err(Error::invalid("topic", format!("{} holds no jobs", self.shared().topic)));
+            return Err(Error::invalid("topic", format!("{} is not a jobs topic", self.shared().topic)));
         }
-        Ok(self.inner.client.job(&self.publish(job).await?))
+        let Receipt { topic, partition, offset, time_ms, .. } = self.publish(job).await?;
+        Ok(JobHandle::new(self.inner.router.clone(), self.inner.results.clone(), topic, partition, offset, time_ms))
     }
 
     /// Sends all buffered events without lingering and waits until each is written or rejected. Each event's outcome
@@ -326,13 +356,13 @@ impl Producer {
     /// Like [`Producer::close`], but waits at most `grace`. Returns the number of pending events that failed or are
     /// unconfirmed; their deliveries report the reasons.
     pub async fn close_within(&self, grace: Duration) -> u64 {
-        let outcomes = self.let_go(true);
+        let outcomes = self.release_batches(true);
         let wait = async {
             for outcome in &outcomes {
                 outcome.clone().unwritten_count().await;
             }
         };
-        let _is_over = timeout(grace, wait).await;
+        let _timed_out = timeout(grace, wait).await;
         let mut count = 0;
         for outcome in outcomes {
             let event_count = outcome.event_count();
@@ -344,7 +374,7 @@ impl Producer {
     }
 
     async fn finish(&self, closes: bool) -> Result<(), Error> {
-        for outcome in self.let_go(closes) {
+        for outcome in self.release_batches(closes) {
             // Per-event outcomes are reported through the deliveries.
             outcome.clone().unwritten_count().await;
             if outcome.is_closed() {
@@ -355,12 +385,12 @@ impl Producer {
     }
 
     /// Releases all buffered batches for sending and returns the outcomes to await.
-    fn let_go(&self, closes: bool) -> Vec<Arc<Outcome>> {
+    fn release_batches(&self, closes: bool) -> Vec<Arc<Outcome>> {
         if closes {
-            self.shared().room.close();
+            self.shared().buffer_space.close();
         }
-        let lines = self.inner.layouts.open();
-        lines.flat_map(|line| line.add(|building| (building.flush(closes), Leaves::Now))).collect()
+        let pipelines = self.inner.layouts.open();
+        pipelines.flat_map(|pipeline| pipeline.add(|accumulator| (accumulator.flush(closes), SendAt::Now))).collect()
     }
 }
 
@@ -372,22 +402,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_out_of_bounds_are_refused_by_name() {
-        let refused = |change: fn(&mut ProducerOptions)| {
+    fn out_of_range_options_are_rejected_by_name() {
+        let rejected = |change: fn(&mut ProducerOptions)| {
             let mut options = ProducerOptions::default();
             change(&mut options);
             options.check(4).unwrap_err().to_string()
         };
-        assert!(refused(|o| o.linger = Duration::from_secs(1)).starts_with("linger "));
-        assert!(refused(|o| o.batch_size = 0).starts_with("batch_size "));
-        assert!(refused(|o| o.in_flight_max = 6).starts_with("in_flight_max "));
-        assert!(refused(|o| o.buffer_size = 1).starts_with("buffer_size "));
-        assert!(refused(|o| o.partition = Some(4)).starts_with("partition "));
+        assert!(rejected(|o| o.linger = Duration::from_secs(1)).starts_with("linger "));
+        assert!(rejected(|o| o.batch_size = 0).starts_with("batch_size "));
+        assert!(rejected(|o| o.in_flight_max = 6).starts_with("in_flight_max "));
+        assert!(rejected(|o| o.buffer_size = 1).starts_with("buffer_size "));
+        assert!(rejected(|o| o.partition = Some(4)).starts_with("partition "));
         ProducerOptions::default().check(4).unwrap();
     }
 
     #[test]
-    fn keys_go_where_the_documents_say() {
+    fn keys_are_partitioned_by_xxh3() {
         // Other clients compute the same: these values are part of the protocol.
         let partitions: Vec<u32> = ["", "a", "job-1", "job-2"].map(|key| partition_of(key.as_bytes(), 12)).to_vec();
         assert_eq!(partitions, ["", "a", "job-1", "job-2"].map(|key| (xxh3_64(key.as_bytes()) % 12) as u32));

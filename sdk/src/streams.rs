@@ -12,6 +12,7 @@
 //! first event, and a resuming writer finds the last chunk without decoding other streams' events.
 
 mod reader;
+mod resume;
 mod writer;
 
 pub use reader::{StreamItem, StreamReader, StreamReaderOptions};
@@ -19,21 +20,21 @@ pub use writer::{StreamOptions, StreamWriter};
 
 use arqon_proto::{TopicClass, job_id_stamp, limits, partition_of, wire};
 
-use crate::Error;
+use crate::error::Error;
 
 const NUMBER_HEADER: &str = "arqonbus-stream-number";
 const RESUMED_HEADER: &str = "arqonbus-stream-resumed";
 const ERROR_HEADER: &str = "arqonbus-stream-error";
-/// What the names of all headers begin with that are not the stream's own.
+/// The prefix of reserved header names.
 const PREFIX: &str = "arqonbus-stream-";
 
 /// # Errors
-/// [`Error::Invalid`] for an id that no stream has, or a topic that is for something else.
+/// [`Error::Invalid`] if the id is empty or too long, or the topic is not a streams topic.
 fn check(topic: &wire::TopicDescription, id: &str) -> Result<(), Error> {
     if id.is_empty() || id.len() > limits::KEY_SIZE_MAX {
         return Err(Error::invalid(
             "stream",
-            format!("has an id of {} bytes, not 1 to {}", id.len(), limits::KEY_SIZE_MAX),
+            format!("id has {} bytes, it must have 1 to {}", id.len(), limits::KEY_SIZE_MAX),
         ));
     }
     check_topic(topic)
@@ -43,27 +44,28 @@ fn check_topic(topic: &wire::TopicDescription) -> Result<(), Error> {
     if topic.class == TopicClass::Streams.name() {
         return Ok(());
     }
-    let reason = format!("{:?} is of class {}: streams are in topics like lab.streams", topic.topic, topic.class);
+    let reason =
+        format!("{:?} has class {}; streams need a streams topic, such as lab.streams", topic.topic, topic.class);
     Err(Error::invalid("topic", reason))
 }
 
-/// The id of whoever writes the stream.
+/// The producer id that every writer of the stream uses.
 fn producer_id(id: &str) -> [u8; 16] {
     job_id_stamp(id)
 }
 
-/// Where a stream is, the present place first: one that began before partitions were added has stayed where it was.
-fn places(topic: &wire::TopicDescription, id: &str) -> Vec<u32> {
+/// The partitions that may hold a stream, current mapping first. A stream stays in its partition when others are added.
+fn candidate_partitions(topic: &wire::TopicDescription, id: &str) -> Vec<u32> {
     let count = (topic.partitions.len() as u32).max(1);
     let first = match topic.first_partition_count {
         0 => count,
         first => first.min(count),
     };
-    let mut places = Vec::new();
+    let mut candidate_partitions = Vec::new();
     for partition in (first..=count).rev().map(|count| partition_of(id.as_bytes(), count)) {
-        if !places.contains(&partition) {
-            places.push(partition);
+        if !candidate_partitions.contains(&partition) {
+            candidate_partitions.push(partition);
         }
     }
-    places
+    candidate_partitions
 }

@@ -1,15 +1,10 @@
-//! Topic creation from applications.
+//! Settings of a new topic.
 
 use std::time::Duration;
 
 use arqon_proto::wire;
-use wire::frame::Body;
 
-use crate::{
-    Client, Error,
-    client::invalid_name,
-    router::{Patience, Target},
-};
+use crate::error::Error;
 
 /// Settings for [`crate::Client::create_topic`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +36,7 @@ impl Default for TopicOptions {
 
 impl TopicOptions {
     /// On the wire 0 selects a default, so a 0 from the caller is refused here.
-    fn check(&self) -> Result<(), Error> {
+    pub(crate) fn check(&self) -> Result<(), Error> {
         let numbers = [
             ("partitions", Some(u128::from(self.partitions)), "1"),
             ("replication", self.replication.map(u128::from), "1"),
@@ -64,35 +59,6 @@ impl TopicOptions {
             retention_bytes: self.retention_size.unwrap_or(0),
             attempts_max: self.attempts_max.unwrap_or(0),
             ..Default::default()
-        }
-    }
-}
-
-impl Client {
-    /// Creates `topic` and returns its description. An existing topic is left unchanged. A jobs topic (a name ending in
-    /// `.jobs`) also gets a results topic and a dead-letter topic. Requires the `admin` permission on the topic.
-    ///
-    /// ```no_run
-    /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
-    /// use arqon_sdk::TopicOptions;
-    /// client.create_topic("orders.events", TopicOptions { partitions: 6, ..Default::default() }).await?;
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// `VALIDATION_ERROR` naming the invalid option, `AUTHORIZATION_DENIED` (also through a Shield, because only
-    /// brokers create topics), or no reachable server.
-    pub async fn create_topic(&self, topic: &str, options: TopicOptions) -> Result<wire::TopicDescription, Error> {
-        arqon_proto::check_topic(topic).map_err(invalid_name)?;
-        options.check()?;
-        let create = Body::CreateTopic(wire::CreateTopic { config: Some(options.config(topic)) });
-        let what = format!("make topic {topic}");
-        match self.router().request(&Target::Any, &create, &[], Patience::safe(0), &what).await? {
-            (Body::TopicDescription(made), _) => {
-                self.router().forget_topic(topic);
-                Ok(made)
-            }
-            _ => Err(Error::unexpected(&what)),
         }
     }
 }

@@ -1,4 +1,5 @@
-// A page that reads and writes a stream of numbers, and has jobs done. Each writer counts its numbers, so that a lost one would show.
+// A page that publishes and plots a series of numbers, and submits jobs. Each writer numbers its events, so that a lost
+// one shows.
 import { connect } from "../dist/arqonbus.js";
 
 const NUMBERS = "demo.numbers";
@@ -11,7 +12,7 @@ const find = (selector) => document.querySelector(selector);
 const me = `page-${Math.random().toString(36).slice(2, 8)}`;
 let client;
 
-// What the address has behind its # goes to no server.
+// The URL fragment is never sent to a server.
 const given = new URLSearchParams(location.hash.slice(1));
 const access = find("#access");
 const [url, token] = [access.elements.url, access.elements.token];
@@ -38,36 +39,36 @@ function start() {
     });
     follow();
   } catch (error) {
-    refuse(error);
+    showLogin(error);
   }
 }
 
 function show({ state, error }) {
-  const words = { connecting: "Connecting", open: "Connected", waiting: "Connecting again", closed: "Not connected" };
+  const words = { connecting: "Connecting", open: "Connected", waiting: "Reconnecting", closed: "Not connected" };
   const status = find("#status");
   status.dataset.state = state;
   status.textContent = error && state !== "closed" ? `${words[state]}: ${error.message}` : words[state];
-  if (state === "closed" && error) refuse(error);
+  if (state === "closed" && error) showLogin(error);
 }
 
-function refuse(error) {
+function showLogin(error) {
   access.hidden = false;
-  tell("#refusal", error);
+  showError("#refusal", error);
 }
 
-function tell(place, error) {
-  const hint = error.code === "TARGET_NOT_FOUND" ? `. Make it with: arqon topic create ${error.field}` : "";
-  find(place).textContent = error.message + hint;
+function showError(selector, error) {
+  const hint = error.code === "TARGET_NOT_FOUND" ? `. Create it with: arqon topic create ${error.field}` : "";
+  find(selector).textContent = error.message + hint;
 }
 
-// Numbers that others send, and our own.
+// Numbers from all writers, including this page.
 const writers = new Map();
 
 function follow() {
   find("#refusal").textContent = "";
   read().catch((error) => {
-    tell("#numbers-problem", error);
-    // Somebody may make the topic.
+    showError("#numbers-problem", error);
+    // Retry, because the topic may be created later.
     if (error.code === "TARGET_NOT_FOUND") setTimeout(follow, 2_000);
   });
 }
@@ -90,8 +91,8 @@ async function read() {
   }
 }
 
-function add(place, count) {
-  if (count > 0) find(place).value = Number(find(place).value) + count;
+function add(selector, count) {
+  if (count > 0) find(selector).value = Number(find(selector).value) + count;
 }
 
 function newLine(writer) {
@@ -109,7 +110,7 @@ function newLine(writer) {
 
 let clock;
 
-// The line moves with the clock of the bus, which may differ from ours.
+// The chart follows the bus's clock, which may differ from ours.
 function draw() {
   const latest = Math.max(...[...writers.values()].map(({ points }) => points.at(-1)?.[0] ?? 0));
   if (latest > (clock?.latest ?? 0))
@@ -143,7 +144,7 @@ find("#send").addEventListener("click", ({ currentTarget: button }) => {
 function send() {
   value = Math.min(95, Math.max(5, value + (Math.random() - 0.5) * 16));
   const number = { writer: me, count: sent++, value: Math.round(value * 10) / 10 };
-  client.publish(NUMBERS, number, { key: me }).catch((error) => tell("#numbers-problem", error));
+  client.publish(NUMBERS, number, { key: me }).catch((error) => showError("#numbers-problem", error));
 }
 
 find("#job").addEventListener("submit", async (event) => {
@@ -151,7 +152,7 @@ find("#job").addEventListener("submit", async (event) => {
   const text = event.target.elements.text;
   const [item, state, result] = ["li", "span", "strong"].map((name) => document.createElement(name));
   item.append(state, result);
-  state.textContent = `${text.value}: waits for a worker`;
+  state.textContent = `${text.value}: waiting for a worker`;
   find("#jobs").prepend(item);
   const job = text.value;
   text.value = "";
@@ -160,7 +161,7 @@ find("#job").addEventListener("submit", async (event) => {
     [item.dataset.state, state.textContent, result.textContent] = ["done", job, done.text()];
   } catch (error) {
     [item.dataset.state, state.textContent] = ["failed", job];
-    tell("#jobs li strong", error);
+    showError("#jobs li strong", error);
     result.textContent = error.message;
   }
 });

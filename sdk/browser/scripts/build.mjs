@@ -1,4 +1,5 @@
-// Writes dist/arqonbus.js, one module for pages and for bundlers. With --tests it writes build/ instead: the tests as Node runs them.
+// Builds dist/arqonbus.js, one module for pages and bundlers. With --tests, builds the tests for Node into build/
+// instead.
 import { readdirSync, readFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { gzipSync } from "node:zlib";

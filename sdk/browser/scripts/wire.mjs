@@ -1,5 +1,5 @@
-// Writes src/wire.ts and src/codes.ts: what a browser speaks of the client protocol, as TypeScript. The messages come from the descriptors that the Rust
-// build keeps beside its own code, so that no protobuf compiler is needed.
+// Generates src/wire.ts and src/codes.ts: the subset of the client protocol that a browser uses. The messages come from
+// the descriptors that the Rust build keeps, so no protobuf compiler is needed.
 import { spawnSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
@@ -10,8 +10,8 @@ import {
   FileDescriptorSetSchema,
 } from "@bufbuild/protobuf/wkt";
 
-// Whatever is not named here is passed over when it comes, as protobuf has it.
-const SPOKEN = {
+// The fields to generate. Protobuf decoding skips all others.
+const USED_FIELDS = {
   Frame: `request_id hello welcome error produce produced fetch fetched describe_topic topic_description credit ping pong
     list_offsets offsets_listed describe_job job_description`,
   Hello: "version token client credit_bytes version_max",
@@ -62,13 +62,13 @@ const raise = (problem) => {
   throw new Error(problem);
 };
 
-const messageType = Object.entries(SPOKEN).map(([name, fields]) => {
+const messageType = Object.entries(USED_FIELDS).map(([name, fields]) => {
   const message = named(
     files.flatMap((file) => file.messageType),
     name,
   );
-  const spoken = fields.split(/\s+/).filter(Boolean);
-  return { ...message, field: spoken.map((field) => named(message.field, field)) };
+  const used = fields.split(/\s+/).filter(Boolean);
+  return { ...message, field: used.map((field) => named(message.field, field)) };
 });
 const enumType = ENUMS.map((name) =>
   named(
@@ -77,7 +77,7 @@ const enumType = ENUMS.map((name) =>
   ),
 );
 const common = { package: "arqonbus.v1", syntax: "proto3" };
-// The codes are part of what the library shows; the messages are not.
+// The codes are part of the public API; the messages are not.
 const protoFile = [
   { ...common, name: "codes.proto", enumType },
   { ...common, name: "wire.proto", dependency: ["codes.proto"], messageType },

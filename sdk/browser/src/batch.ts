@@ -1,7 +1,8 @@
 /**
- * Record batches, as docs/reference/format.md has them.
+ * Record batches, as specified in docs/reference/format.md.
  *
- * A batch is `header, 128 bytes | stamps | records`, a record `32 bytes | schema | key | headers | extension | payload`.
+ * A batch is `header, 128 bytes | stamps | records`.
+ * A record is `32 bytes | schema | key | headers | extension | payload`.
  */
 import { decompress } from "fzstd";
 import { decompressBlock } from "lz4js";
@@ -29,7 +30,7 @@ const DATA = 1;
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 
-/** An event that is to be written. */
+/** An event to encode. */
 export interface NewRecord {
   type: number;
   schema: string;
@@ -38,7 +39,7 @@ export interface NewRecord {
   payload: Uint8Array;
 }
 
-/** Who writes a batch, and which of his it is: the bus takes each one once. */
+/** The producer id, epoch and sequence number by which the broker deduplicates a batch. */
 export interface ProducerStamp {
   id: Uint8Array;
   epoch: number;
@@ -125,16 +126,16 @@ export function encodeBatch(records: readonly Uint8Array[], producer: ProducerSt
   return batch;
 }
 
-/** One batch as it was read. */
+/** A fetched batch. */
 export interface Batch {
   baseOffset: number;
   /** The offset after its last record. */
   next: number;
-  /** Takes the records apart. */
+  /** Decodes the records. */
   events: () => BusEvent[];
 }
 
-/** The batches of an answer, which stand back to back. */
+/** Decodes the consecutive batches of a response. */
 export function* decodeBatches(bytes: Uint8Array, topic: string, partition: number): Generator<Batch> {
   while (bytes.length > 0) {
     const batch = decodeBatch(bytes, topic, partition);
@@ -145,12 +146,13 @@ export function* decodeBatches(bytes: Uint8Array, topic: string, partition: numb
 
 function decodeBatch(bytes: Uint8Array, topic: string, partition: number): Batch & { size: number } {
   const header = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
-  if (bytes.length < HEADER_SIZE || header.getUint32(0, true) !== MAGIC) throw badData("a batch does not begin as one");
+  if (bytes.length < HEADER_SIZE || header.getUint32(0, true) !== MAGIC) throw badData("a batch has an invalid header");
   if (crc32(bytes.subarray(0, 124)) !== header.getUint32(124, true)) throw badData("the header of a batch is damaged");
-  if (header.getUint8(4) !== VERSION) throw badData(`a batch has version ${header.getUint8(4)}, this library knows 1`);
+  if (header.getUint8(4) !== VERSION)
+    throw badData(`a batch has version ${header.getUint8(4)}, this library supports only 1`);
   const size = header.getUint32(8, true);
   const recordsAt = HEADER_SIZE + header.getUint32(12, true);
-  if (size > bytes.length || recordsAt > size) throw badData("a batch is cut off");
+  if (size > bytes.length || recordsAt > size) throw badData("a batch is truncated");
   const baseOffset = Number(header.getBigUint64(72, true));
   const count = header.getUint32(20, true);
   const events = (): BusEvent[] => {
@@ -173,20 +175,21 @@ function decodeBatch(bytes: Uint8Array, topic: string, partition: number): Batch
 
 function decompressed(stored: Uint8Array, compression: number, size: number): Uint8Array {
   if (compression === 0) return stored;
-  if (size > BATCH_RECORDS_SIZE_MAX) throw badData("a batch is over its limit");
+  if (size > BATCH_RECORDS_SIZE_MAX) throw badData("a batch exceeds the size limit");
   const records = new Uint8Array(size);
   if (compression === 1) {
-    if (decompressBlock(stored, records, 0, stored.length, 0) !== size) throw badData("an LZ4 block has another size");
+    if (decompressBlock(stored, records, 0, stored.length, 0) !== size)
+      throw badData("an LZ4 block has the wrong size");
     return records;
   }
   if (compression === 2) return decompress(stored, records);
-  throw badData(`a batch has the compression ${compression}, which this library does not know`);
+  throw badData(`a batch uses the unsupported compression ${compression}`);
 }
 
 type RecordFields = Pick<BusEvent, "id" | "key" | "schema" | "headers" | "payload">;
 
 function decodeRecord(records: Uint8Array, start: number): [RecordFields, number] {
-  const cut = badData.bind(undefined, "a record is cut off");
+  const cut = badData.bind(undefined, "a record is truncated");
   if (start + RECORD_SIZE_MIN > records.length) throw cut();
   const view = new DataView(records.buffer, records.byteOffset, records.length);
   const end = start + 4 + view.getUint32(start, true);
@@ -218,10 +221,10 @@ export function hex(bytes: Uint8Array): string {
 function causeOf(stamps: Stamps, index: number): Cause | undefined {
   const stamp = stamps.stamps[index] as Stamps["stamps"][number] | undefined;
   const source = stamps.sources[stamp?.source ?? -1] as Stamps["sources"][number] | undefined;
-  if (!stamp || !source) throw badData("the stamps of a batch do not fit its records");
+  if (!stamp || !source) throw badData("the broker metadata of a batch does not match its records");
   if (!source.topic) return undefined;
   const { topic, partition, group, operatorId: operator, operatorVersion, replayId: replay } = source;
-  // Where a job was published, should it have been handed out elsewhere.
+  // Use the job's original offset, in case it was delivered from another one.
   const offset = stamp.first ?? stamp.offset;
   const topicId = hex(source.topicId);
   const cause = { topic, topicId, partition, offset, group, operator, operatorVersion, attempt: stamp.attempt, replay };

@@ -2,7 +2,7 @@ import { encodeRecord } from "./batch.js";
 import { BusError, invalid } from "./error.js";
 import type { BusEvent } from "./event.js";
 import { CLOSE_MS_MAX, UNWRITTEN_SIZE_MAX } from "./limits.js";
-import type { Entry } from "./line.js";
+import type { Entry } from "./pipeline.js";
 import { Link, type ConnectOptions, type Status } from "./link.js";
 import { bytesOf, encodePayload, type Payload } from "./payload.js";
 import { Publisher } from "./publisher.js";
@@ -15,33 +15,33 @@ import type { TopicDescription } from "./wire.js";
 const EVENT = 0;
 const JOB = 1;
 const JOB_ID = "arqonbus-job-id";
-/** Headers that tell a queue something. Clusters below this format pass over them in silence. */
-const WISH = /^arqonbus-(delay-ms|due-ms|ttl-ms|expires-ms|priority|job-id|in-order)$/;
-const WISH_FORMAT = 4;
+/** Job option headers. Clusters with an older format silently ignore them. */
+const JOB_OPTION = /^arqonbus-(delay-ms|due-ms|ttl-ms|expires-ms|priority|job-id|in-order)$/;
+const JOB_OPTIONS_FORMAT = 4;
 
 export interface PublishOptions {
-  /** Events of one key stay in order. */
+  /** Events with the same key stay in order. */
   key?: string | Uint8Array;
-  /** What the payload is, as in `example.order.v1`. */
+  /** The versioned schema name, such as `example.order.v1`. */
   schema?: string;
   headers?: Record<string, string>;
-  /** Stops waiting. An event that is under way then may still be written. */
+  /** Aborts the wait. An event that is already in flight may still be written. */
   signal?: AbortSignal;
 }
 
-/** What the queue is to do with a job (docs/guides/queues.md). */
+/** Job options (see docs/guides/queues.md). */
 export interface SubmitOptions extends PublishOptions {
-  /** Submitted again with the same id, it is still one job. */
+  /** Idempotency key: submitting the same id again does not create a second job. */
   id?: string;
-  /** From -9 to 9, higher ones first. */
+  /** From -9 to 9. Higher priorities are delivered first. */
   priority?: number;
-  /** No worker gets it before. */
+  /** The job is not delivered until this delay has passed. */
   delayMs?: number;
-  /** No worker begins with it later. */
+  /** The job expires if no worker starts it within this time. */
   timeToLiveMs?: number;
 }
 
-/** Makes a client, which connects by itself and stays connected until it is closed. */
+/** Creates a client, which connects in the background and reconnects until it is closed. */
 export function connect(options: ConnectOptions): Client {
   return new Client(options);
 }
@@ -62,41 +62,41 @@ export class Client {
     this.results = new Results(this.link, this.describe);
   }
 
-  /** How the connection is; `onStatus` hears of changes. */
+  /** The connection status. `onStatus` is called when it changes. */
   get status(): Status {
     return this.link.status;
   }
 
   /**
-   * Resolves when the event is on the disks of a majority, however long that takes and whatever connections are lost meanwhile. Events that
-   * are published one after the other are written in this order within their partition, each once.
+   * Resolves when the event is fsynced on a quorum, retrying through lost connections without a timeout. Within a
+   * partition, events are written once each, in call order.
    */
   async publish(topic: string, payload: Payload, options: PublishOptions = {}): Promise<Receipt> {
     return await this.write(topic, payload, options);
   }
 
   /**
-   * Submits a job and resolves with its result. Rejects with `JOB_FAILED` when that says that the job has failed, and with `NO_RESULT` when
-   * there is none.
+   * Submits a job and resolves with its result. Rejects with `JOB_FAILED` if the result reports a failure, and with
+   * `NO_RESULT` if the job ends without one.
    */
   async submit(topic: string, job: Payload, options: SubmitOptions = {}): Promise<BusEvent> {
     const { id, priority, delayMs, timeToLiveMs, ...rest } = options;
-    const wishes = {
+    const jobOptions = {
       [JOB_ID]: id,
       "arqonbus-priority": priority,
       "arqonbus-delay-ms": delayMs,
       "arqonbus-ttl-ms": timeToLiveMs,
     };
     const headers = { ...rest.headers };
-    for (const [name, wish] of Object.entries(wishes)) if (wish !== undefined) headers[name] = String(wish);
+    for (const [name, option] of Object.entries(jobOptions)) if (option !== undefined) headers[name] = String(option);
     return await this.result(await this.write(topic, job, { ...rest, headers }), rest);
   }
 
-  /** As `submit`, of a job that was published before, perhaps by the page as it was before it was loaded again. */
+  /** Like `submit`, for a job that was published earlier, for example before the page was reloaded. */
   async result(job: Receipt, { signal }: { signal?: AbortSignal } = {}): Promise<BusEvent> {
     const result = await this.results.of(job, signal);
-    const place = `${job.topic}/${job.partition}/${job.offset}`;
-    if (!result) throw new BusError("NO_RESULT", `the job ${place} has ended without a result`);
+    const location = `${job.topic}/${job.partition}/${job.offset}`;
+    if (!result) throw new BusError("NO_RESULT", `the job ${location} has ended without a result`);
     const failure = result.jobError();
     if (failure !== undefined) throw new BusError("JOB_FAILED", failure, { result });
     return result;
@@ -108,7 +108,7 @@ export class Client {
     return new Subscription(this.link, this.describe, options);
   }
 
-  /** Takes nothing new, has what is under way written if that takes less than 10 s, and ends the connection and all subscriptions. */
+  /** Stops accepting events, waits up to 10 s for pending ones, and closes the connection and all subscriptions. */
   async close(): Promise<void> {
     this.isClosing = true;
     const emptied = new Promise<void>((resolve) => (this.emptied = resolve));
@@ -124,14 +124,14 @@ export class Client {
   }
 
   private readonly describe = async (topic: string, signal?: AbortSignal): Promise<TopicDescription> => {
-    return (await this.link.ask({ $case: "describeTopic", value: { topic } }, "topicDescription", signal)).value;
+    return (await this.link.request({ $case: "describeTopic", value: { topic } }, "topicDescription", signal)).value;
   };
 
   private write(topic: string, payload: unknown, options: PublishOptions): Promise<Receipt> {
     checkTopic(topic);
     const { key: given = "", schema = "", headers = {}, signal } = options;
     const key = bytesOf(given);
-    if (!key) throw invalid("key", "is neither text nor bytes");
+    if (!key) throw invalid("key", "must be text or bytes");
     const type = topic.endsWith(".jobs") ? JOB : EVENT;
     const record = encodeRecord({
       type,
@@ -143,7 +143,10 @@ export class Client {
     signal?.throwIfAborted();
     if (this.isClosing) throw new BusError("CLOSED", "the client is closed");
     if (this.unwrittenSize + record.length > UNWRITTEN_SIZE_MAX) {
-      throw new BusError("OVERLOADED", `${this.unwritten.size} events are not written yet: wait for some of them`);
+      throw new BusError(
+        "OVERLOADED",
+        `${this.unwritten.size} events fill the send buffer; wait for some to be acknowledged`,
+      );
     }
     return new Promise((resolve, reject) => {
       const settle = (): void => {
@@ -155,14 +158,14 @@ export class Client {
       const entry: Entry = {
         serial: this.serial++,
         record,
-        // All submissions of an id must meet where the first one is known.
+        // All submissions of a job id must reach the same partition to be deduplicated.
         key: key.length > 0 ? key : (bytesOf(headers[JOB_ID]) ?? key),
-        format: type === JOB && Object.keys(headers).some((name) => WISH.test(name)) ? WISH_FORMAT : 0,
+        format: type === JOB && Object.keys(headers).some((name) => JOB_OPTION.test(name)) ? JOB_OPTIONS_FORMAT : 0,
         isWithdrawn: false,
-        isUnderWay: false,
-        written: ({ wasThere, timeMs, ...place }) => {
+        isInFlight: false,
+        written: ({ isDuplicate, timeMs, ...location }) => {
           settle();
-          resolve({ topic, ...place, ...(timeMs > 0 && !wasThere && { timeMs }) });
+          resolve({ topic, ...location, ...(timeMs > 0 && !isDuplicate && { timeMs }) });
         },
         failed: (error) => {
           settle();
@@ -171,8 +174,10 @@ export class Client {
       };
       const abort = (): void => {
         const cause: unknown = signal?.reason;
-        if (entry.isUnderWay) {
-          entry.failed(new BusError("UNKNOWN_OUTCOME", "it was under way, and may or may not be written", { cause }));
+        if (entry.isInFlight) {
+          entry.failed(
+            new BusError("UNKNOWN_OUTCOME", "the event was in flight and may or may not be written", { cause }),
+          );
         } else {
           entry.isWithdrawn = true;
           settle();
@@ -195,5 +200,5 @@ export class Client {
 }
 
 function checkTopic(topic: unknown): void {
-  if (typeof topic !== "string" || !topic) throw invalid("topic", "is no name");
+  if (typeof topic !== "string" || !topic) throw invalid("topic", "must be a non-empty string");
 }

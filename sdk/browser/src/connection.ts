@@ -1,7 +1,7 @@
 import { asBusError, badData, BusError, fromWire } from "./error.js";
 import { decodeFrame, encodeFrame, type Body } from "./frame.js";
 import {
-  BUFFERED_LOOK_MS,
+  BUFFERED_POLL_MS,
   BUFFERED_SIZE_MAX,
   CREDIT_HELD_SIZE_MAX,
   CREDIT_SIZE,
@@ -14,18 +14,18 @@ import type { Welcome } from "./wire.js";
 /** The subprotocol of the client protocol, version 1. */
 export const SUBPROTOCOL = "arqonbus.v1";
 const CLIENT = "arqonbus-browser";
-const LOOK_MS = 5_000;
+const KEEPALIVE_CHECK_MS = 5_000;
 
-/** The answer to a request. */
-export interface Answer {
+/** The response to a request. */
+export interface WireResponse {
   body: Body;
   batches: Uint8Array;
-  /** Gives back the credit that the batches have used: the Shield may send as much again. */
-  taken: () => void;
+  /** Returns the flow-control credit that the batches used, so that the Shield may send more. */
+  releaseCredit: () => void;
 }
 
 interface Waiting {
-  resolve: (answer: Answer) => void;
+  resolve: (response: WireResponse) => void;
   reject: (error: BusError) => void;
 }
 
@@ -36,32 +36,32 @@ export class Connection {
   readonly ended: Promise<BusError>;
   /** Aborted when it has ended. */
   readonly over: AbortSignal;
-  /** The largest message that the Shield takes. */
+  /** The largest message that the Shield accepts. */
   frameSizeMax = Infinity;
 
   private readonly waiting = new Map<number, Waiting>();
   private requestId = 0;
   private held = 0;
   private readonly ending = new AbortController();
-  /** When something came last, and when a sign of life was asked for. */
-  private heard = 0;
-  private asked = Date.now();
+  /** When the last message arrived, and when the last ping was sent. */
+  private lastReceived = 0;
+  private lastPing = Date.now();
   private readonly timer: ReturnType<typeof setInterval>;
   private finish!: (error: BusError) => void;
-  private greet!: Waiting["resolve"];
+  private onWelcome!: Waiting["resolve"];
 
   constructor(private readonly socket: WebSocket) {
     this.over = this.ending.signal;
     this.ended = new Promise((resolve) => (this.finish = resolve));
     this.welcomed = new Promise((resolve, reject) => {
-      this.greet = ({ body }) => {
+      this.onWelcome = ({ body }) => {
         if (body.$case !== "welcome") return;
         this.frameSizeMax = body.value.frameSizeMax || Infinity;
         resolve(body.value);
       };
       void this.ended.then(reject);
     });
-    // Whoever waits for it hears of it; nobody has to.
+    // Avoid an unhandled rejection if nothing awaits it.
     this.welcomed.catch(() => undefined);
     socket.binaryType = "arraybuffer";
     socket.onopen = () => {
@@ -71,22 +71,22 @@ export class Connection {
       });
     };
     socket.onmessage = ({ data }) => {
-      this.hear(data as ArrayBuffer);
+      this.onMessage(data as ArrayBuffer);
     };
     socket.onclose = ({ code, reason }) => {
-      this.end(closed(code, reason, socket.url, this.heard > 0));
+      this.end(closed(code, reason, socket.url, this.lastReceived > 0));
     };
-    // Browsers tell of the end as well, but not every program does.
+    // Browsers also fire `close`, but not every WebSocket implementation does.
     socket.onerror = () => {
-      if (this.heard === 0) this.end(unreachable(socket.url, "no connection could be made"));
+      if (this.lastReceived === 0) this.end(unreachable(socket.url, "the connection failed"));
     };
     this.timer = setInterval(() => {
-      this.look();
-    }, LOOK_MS);
+      this.checkKeepalive();
+    }, KEEPALIVE_CHECK_MS);
   }
 
-  /** Sends at once, so that requests arrive in the order of the calls. */
-  request(body: Body, batches?: Uint8Array): Promise<Answer> {
+  /** Sends immediately, so that requests arrive in call order. */
+  request(body: Body, batches?: Uint8Array): Promise<WireResponse> {
     return new Promise((resolve, reject) => {
       if (this.over.aborted) {
         reject(new BusError("UNREACHABLE", "the connection has ended"));
@@ -103,14 +103,14 @@ export class Connection {
     });
   }
 
-  /** Whether the browser keeps up with sending. */
-  get hasRoom(): boolean {
+  /** Whether the socket's send buffer has capacity. */
+  get hasCapacity(): boolean {
     return this.over.aborted || this.socket.bufferedAmount < BUFFERED_SIZE_MAX;
   }
 
-  /** Browsers do not tell when there is room again. */
-  async room(): Promise<void> {
-    while (!this.hasRoom) await sleep(BUFFERED_LOOK_MS);
+  /** Polls, because browsers have no event for a drained send buffer. */
+  async waitForCapacity(): Promise<void> {
+    while (!this.hasCapacity) await sleep(BUFFERED_POLL_MS);
   }
 
   end(error: BusError): void {
@@ -128,44 +128,44 @@ export class Connection {
   private send(requestId: number, body: Body, batches?: Uint8Array): void {
     const message = encodeFrame({ requestId, body }, batches);
     if (message.length > this.frameSizeMax) {
-      const sizes = `a message of ${message.length} bytes, and the Shield takes ${this.frameSizeMax}`;
-      throw new BusError("VALIDATION_ERROR", `the payload makes ${sizes}`, { field: "payload" });
+      const sizes = `${message.length} bytes, the Shield's limit is ${this.frameSizeMax}`;
+      throw new BusError("VALIDATION_ERROR", `the message with this payload has ${sizes}`, { field: "payload" });
     }
     this.socket.send(message);
   }
 
-  private hear(message: ArrayBuffer): void {
-    this.heard = Date.now();
+  private onMessage(message: ArrayBuffer): void {
+    this.lastReceived = Date.now();
     try {
       const { frame, batches } = decodeFrame(new Uint8Array(message));
       const { requestId, body } = frame;
       const waiting = this.waiting.get(requestId);
       this.waiting.delete(requestId);
-      const answer = body && { body, batches, taken: this.hold(batches.length) };
+      const response = body && { body, batches, releaseCredit: this.hold(batches.length) };
       if (body?.$case === "error") {
         const error = fromWire(body.value);
         if (waiting) waiting.reject(error);
         else if (requestId === 0) this.end(error);
-      } else if (requestId === 0 && answer) {
-        this.greet(answer);
-      } else if (answer && waiting) {
-        waiting.resolve(answer);
+      } else if (requestId === 0 && response) {
+        this.onWelcome(response);
+      } else if (response && waiting) {
+        waiting.resolve(response);
       } else {
-        answer?.taken();
-        waiting?.reject(badData("an answer came that this library does not know"));
+        response?.releaseCredit();
+        waiting?.reject(badData("the response has an unknown type"));
       }
     } catch (error) {
       this.end(asBusError(error));
     }
   }
 
-  /** Holds credit back until the batches are read. A subscription that nobody reads must not stop the others. */
+  /** Withholds credit until the batches are read, up to a limit: an unread subscription must not block the others. */
   private hold(size: number): () => void {
-    const give = (): void => {
+    const sendCredit = (): void => {
       if (size > 0 && !this.over.aborted) this.send(0, { $case: "credit", value: { bytes: size } });
     };
     if (this.held + size > CREDIT_HELD_SIZE_MAX) {
-      give();
+      sendCredit();
       return () => undefined;
     }
     this.held += size;
@@ -174,22 +174,22 @@ export class Connection {
       if (isHeld) {
         isHeld = false;
         this.held -= size;
-        give();
+        sendCredit();
       }
     };
   }
 
-  /** A network that is gone tells nobody. */
-  private look(): void {
+  /** Detects a dead connection, which the browser does not report. */
+  private checkKeepalive(): void {
     const now = Date.now();
-    const silence = now - Math.max(this.heard, this.asked);
-    if (this.heard === 0) {
-      if (silence > HANDSHAKE_MS_MAX) this.end(unreachable(this.socket.url, "it does not answer in time"));
+    const silence = now - Math.max(this.lastReceived, this.lastPing);
+    if (this.lastReceived === 0) {
+      if (silence > HANDSHAKE_MS_MAX) this.end(unreachable(this.socket.url, "the handshake timed out"));
     } else if (silence > SILENCE_MS_MAX) {
-      if (this.asked > this.heard) {
-        this.end(new BusError("CONNECTION_LOST", "the Shield gives no sign of life"));
+      if (this.lastPing > this.lastReceived) {
+        this.end(new BusError("CONNECTION_LOST", "the Shield did not respond to a ping"));
       } else {
-        this.asked = now;
+        this.lastPing = now;
         this.send(0, { $case: "ping", value: {} });
       }
     }
@@ -197,20 +197,20 @@ export class Connection {
 }
 
 /** The error that a close code stands for (docs/reference/protocol.md). */
-function closed(code: number, reason: string, url: string, wasWelcome: boolean): BusError {
+function closed(code: number, reason: string, url: string, wasOpen: boolean): BusError {
   const details = { closeCode: code };
-  const say = (text: string): string => `${reason || text} (${code})`;
-  if (code === 4401) return new BusError("AUTHENTICATION_FAILED", say("the token is refused"), details);
-  if (code === 4402) return new BusError("AUTHENTICATION_FAILED", say("the token is revoked"), details);
-  if (code === 4403) return new BusError("AUTHORIZATION_DENIED", say("pages from here are not allowed"), details);
-  if (code === 4429) return new BusError("OVERLOADED", say("there are too many connections"), details);
-  if (!wasWelcome && code === 1006) return unreachable(url, "no connection could be made");
-  return new BusError("CONNECTION_LOST", say("the connection ended"), details);
+  const describe = (text: string): string => `${reason || text} (${code})`;
+  if (code === 4401) return new BusError("AUTHENTICATION_FAILED", describe("the token was rejected"), details);
+  if (code === 4402) return new BusError("AUTHENTICATION_FAILED", describe("the token is revoked"), details);
+  if (code === 4403) return new BusError("AUTHORIZATION_DENIED", describe("this origin is not allowed"), details);
+  if (code === 4429) return new BusError("OVERLOADED", describe("there are too many connections"), details);
+  if (!wasOpen && code === 1006) return unreachable(url, "the connection failed");
+  return new BusError("CONNECTION_LOST", describe("the connection ended"), details);
 }
 
 function unreachable(url: string, reason: string): BusError {
-  // The query has the token.
+  // Strip the query, which contains the token.
   const [address, query] = url.split("?", 2);
-  const hint = query ? ", or the token is refused: pages are not told" : "";
+  const hint = query ? ", or the token was rejected (browsers do not report which)" : "";
   return new BusError("UNREACHABLE", `cannot reach ${address}: ${reason}${hint}`);
 }

@@ -2,7 +2,7 @@ import type { BusEvent } from "./event.js";
 import { ErrorCode } from "./codes.js";
 import type { BlockedRecord, Duplicate, Error as WireError } from "./wire.js";
 
-/** What went wrong: the codes of servers, which docs/reference/protocol.md explains, and those of this library. */
+/** An error code: one from a server (see docs/reference/protocol.md), or one of this library's own. */
 export type BusErrorCode =
   | Exclude<keyof typeof ErrorCode, "UNSPECIFIED">
   /** No Shield answers at the URL. */
@@ -10,11 +10,11 @@ export type BusErrorCode =
   | "CONNECTION_LOST"
   /** The client was closed. */
   | "CLOSED"
-  /** An argument is refused before anything is sent; `field` names it. */
+  /** An argument is invalid and nothing was sent; `field` names it. */
   | "INVALID"
-  /** Bytes came that are not what they should be. */
+  /** A server sent malformed data. */
   | "BAD_DATA"
-  /** The result of the job says that it has failed; `result` has it. */
+  /** The job's result reports a failure; it is in `result`. */
   | "JOB_FAILED"
   /** The job has ended without a result. */
   | "NO_RESULT";
@@ -32,21 +32,21 @@ export interface Details {
   result?: BusEvent;
 }
 
-/** Everything that this library throws, but for the reasons of abort signals. The message is one line. */
+/** Every error that this library throws, except the reasons of abort signals. The message is one line. */
 export class BusError extends Error {
   override readonly name = "BusError";
   readonly code: BusErrorCode;
   /** The argument, header or name at fault, where there is one. */
   readonly field: string;
-  /** Says more than `code` where a token is refused, such as `TOKEN_EXPIRED`. */
+  /** More specific than `code` for a rejected token, such as `TOKEN_EXPIRED`. */
   readonly exact: BusErrorCode;
-  /** How long the server asks to wait; 0 when it does not. */
+  /** The retry delay that the server asks for, or 0. */
   readonly retryAfterMs: number;
-  /** With `OFFSET_OUT_OF_RANGE`: the first offset that is still there. */
+  /** With `OFFSET_OUT_OF_RANGE`: the earliest retained offset. */
   readonly logStart: number | undefined;
-  /** With which code the Shield closed the connection. */
+  /** The WebSocket close code, if the Shield closed the connection. */
   readonly closeCode: number | undefined;
-  /** With `JOB_FAILED`: what the worker has given, or the bus for him. */
+  /** With `JOB_FAILED`: the result, written by the worker or by the bus. */
   readonly result: BusEvent | undefined;
   /** @internal */
   readonly duplicates: Duplicate[];
@@ -78,7 +78,7 @@ export function badData(problem: string): BusError {
   return new BusError("BAD_DATA", problem);
 }
 
-/** An error that a server answered with. @internal */
+/** Converts a server's error response. @internal */
 export function fromWire(error: WireError): BusError {
   const code = codeName(error.code) ?? "INTERNAL_ERROR";
   return new BusError(code, error.message, {
@@ -96,7 +96,7 @@ function codeName(code: ErrorCode): BusErrorCode | undefined {
   return name === "UNSPECIFIED" ? undefined : name;
 }
 
-/** What anything thrown is to those who wait. @internal */
+/** Wraps any thrown value as a `BusError`. @internal */
 export function asBusError(thrown: unknown): BusError {
   if (thrown instanceof BusError) return thrown;
   return new BusError("BAD_DATA", thrown instanceof Error ? thrown.message : String(thrown), { cause: thrown });

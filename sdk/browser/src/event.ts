@@ -3,10 +3,10 @@ import { OUTCOMES, outcomeOf, payloadError, type Outcome } from "./outcome.js";
 
 const decoder = new TextDecoder();
 
-/** The event that another one came from, and who made it of that. */
+/** The event that caused another one, and the operator that processed it. */
 export interface Cause {
   readonly topic: string;
-  /** In hex: another topic may have the name by now. Empty for topics of the first release. */
+  /** In hex. Distinguishes the topic from a later one with the same name. Empty for topics of the first release. */
   readonly topicId: string;
   readonly partition: number;
   readonly offset: number;
@@ -14,7 +14,7 @@ export interface Cause {
   readonly operator: string;
   readonly operatorVersion: string;
   readonly attempt: number;
-  /** Empty for all but results of a replay. */
+  /** The replay id; empty unless this is the result of a replay. */
   readonly replay: string;
   /** The outcome that a result states, if any. `BusEvent.outcome()` also covers results without one. */
   readonly outcome?: Outcome;
@@ -22,16 +22,16 @@ export interface Cause {
 
 type Fields = Omit<BusEvent, "text" | "json" | "outcome" | "jobError">;
 
-/** An event that was read. */
+/** A consumed event. */
 export class BusEvent {
   declare readonly topic: string;
   declare readonly partition: number;
   declare readonly offset: number;
-  /** When it was written by the clock of the bus, in ms since 1970. */
+  /** Append time by the broker's clock, in ms since the Unix epoch. */
   declare readonly timeMs: number;
   /** UUID. */
   declare readonly id: string;
-  /** Empty when it has none, and so is `schema`. */
+  /** Empty if the event has no key. The same applies to `schema`. */
   declare readonly key: string;
   declare readonly schema: string;
   declare readonly headers: Readonly<Record<string, string>>;
@@ -61,14 +61,14 @@ export class BusEvent {
     return decoder.decode(this.payload);
   }
 
-  /** The payload as JSON. Its shape is what the writer has made it: check it where you do not know him. */
+  /** Parses the payload as JSON. Its shape is not checked, so validate it if you do not trust the writer. */
   // eslint-disable-next-line @typescript-eslint/no-unnecessary-type-parameters -- it spares a cast
   json<T = unknown>(): T {
     try {
       return JSON.parse(this.text()) as T;
     } catch (cause) {
-      const place = `${this.topic}/${this.partition}/${this.offset}`;
-      throw new BusError("BAD_DATA", `the payload of ${place} is no JSON`, { cause });
+      const location = `${this.topic}/${this.partition}/${this.offset}`;
+      throw new BusError("BAD_DATA", `the payload of ${location} is not valid JSON`, { cause });
     }
   }
 }

@@ -1,7 +1,7 @@
 import { badData } from "./error.js";
 import { Frame } from "./wire.js";
 
-/** What a frame asks or answers. */
+/** The request or response in a frame. */
 export type Body = NonNullable<Frame["body"]>;
 
 /** A frame as one message: `4 size of the rest | 4 size of the header | header | batches`. */
@@ -16,11 +16,12 @@ export function encodeFrame(frame: Frame, batches: Uint8Array = new Uint8Array()
   return message;
 }
 
-/** Takes a message apart; the batches are a view of it. */
+/** Decodes a message. The batches are a view of it, not a copy. */
 export function decodeFrame(message: Uint8Array): { frame: Frame; batches: Uint8Array } {
   const sizes = new DataView(message.buffer, message.byteOffset, message.length);
-  if (message.length < 8 || sizes.getUint32(0, true) !== message.length - 4) throw badData("a message is no frame");
+  if (message.length < 8 || sizes.getUint32(0, true) !== message.length - 4)
+    throw badData("a message is not a valid frame");
   const end = 8 + sizes.getUint32(4, true);
-  if (end > message.length) throw badData("a frame ends within its header");
+  if (end > message.length) throw badData("a frame header is truncated");
   return { frame: Frame.decode(message.subarray(8, end)), batches: message.subarray(end) };
 }

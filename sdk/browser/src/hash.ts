@@ -1,6 +1,6 @@
 /**
- * XXH3-64 without a seed, by which all clients find the partition of a key. The libraries that have it are WebAssembly, which pages with a
- * strict content security policy do not run. The steps and constants are those of xxhash.h, version 0.8.
+ * Unseeded XXH3-64, which all clients use to map a key to a partition. Existing libraries use WebAssembly, which a
+ * strict content security policy blocks. The steps and constants are those of xxhash.h, version 0.8.
  */
 
 const MASK = (1n << 64n) - 1n;

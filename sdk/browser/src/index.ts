@@ -1,4 +1,4 @@
-/** ArqonBus for browsers: docs/guides/browser.md says how it is used. */
+/** ArqonBus for browsers. See docs/guides/browser.md. */
 export { connect, type Client, type PublishOptions, type SubmitOptions } from "./client.js";
 export { BusError, type BusErrorCode } from "./error.js";
 export type { BusEvent, Cause } from "./event.js";

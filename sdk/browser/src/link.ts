@@ -1,4 +1,4 @@
-import { Connection, SUBPROTOCOL, type Answer } from "./connection.js";
+import { Connection, SUBPROTOCOL, type WireResponse } from "./connection.js";
 import { asBusError, BusError, invalid } from "./error.js";
 import type { Body } from "./frame.js";
 import { TIMER_MS_MAX } from "./limits.js";
@@ -6,46 +6,46 @@ import { abortable, Backoff, isTransient, sleep } from "./retry.js";
 import type { Welcome } from "./wire.js";
 
 const PATH = "/v1/ws";
-/** What a WebSocket is told as a subprotocol cannot have other characters; no JWT has them. */
+/** The characters that a token may have to fit into a WebSocket subprotocol. A JWT has no others. */
 const TOKEN = /^[\w.~+-]+$/;
 const RENEWAL_MS_MIN = 1_000;
-/** A connection that lasted for so long was a good one. */
+/** A connection that lasts this long resets the backoff. */
 const STABLE_MS = 10_000;
-/** The first pause before another try at a request, and the longest one. */
-const REQUEST_PAUSES_MS = [100, 3_000] as const;
+/** The initial and maximum backoff for retrying a request. */
+const REQUEST_BACKOFF_MS = [100, 3_000] as const;
 
 export interface ConnectOptions {
-  /** Of a Shield, such as `wss://bus.example.com`; may be relative to the page. `/v1/ws` is added where there is no path. */
+  /** The Shield's URL, such as `wss://bus.example.com`; may be relative to the page. The default path is `/v1/ws`. */
   url: string | URL;
-  /** Gives a token whenever one is needed: at the start, before the last one ends, and after one was refused. */
+  /** Returns a token. Called at startup, before the current token expires, and after a token is rejected. */
   getToken: () => string | Promise<string>;
-  /** How the token is shown. Proxies may log a `query`: it is for Shields that do not know the other way yet. */
+  /** How the token is sent. Use `query` only for older Shields, because proxies may log it. */
   tokenIn?: "subprotocol" | "query";
-  /** Hears of every change of the connection. */
+  /** Called whenever the connection status changes. */
   onStatus?: (status: Status) => void;
-  /** Before a lost connection is made anew it waits for a random time up to the first of these, then up to twice that, and so on. */
+  /** Reconnect backoff: a random delay of up to `first`, doubling with each failure up to `longest`. */
   retryMs?: { first: number; longest: number };
-  /** For programs without a WebSocket of their own. */
+  /** For runtimes without a global WebSocket. */
   WebSocket?: typeof WebSocket;
 }
 
-/** How the connection is. */
+/** The connection status. */
 export interface Status {
-  /** `waiting`: it is away, and soon tried again. `closed`: by `close()`, or because the first token was refused. */
+  /** `waiting`: disconnected, and retrying soon. `closed`: by `close()`, or because the first token was rejected. */
   readonly state: "connecting" | "open" | "waiting" | "closed";
   /** Why it is not open. */
   readonly error?: BusError;
 }
 
-/** Not every program has a window. */
+/** Not every runtime has a window. */
 const page = globalThis as unknown as Partial<Window>;
 
 type Value<Case extends Body["$case"]> = Extract<Body, { $case: Case }>["value"];
 
-/** Keeps one connection to a Shield, whatever comes between. @internal */
+/** Maintains one connection to a Shield, reconnecting as needed. @internal */
 export class Link {
   status: Status = { state: "connecting" };
-  /** The present connection, once it is welcome. */
+  /** The current connection, once its handshake is complete. */
   live: Connection | undefined;
 
   private readonly url: URL;
@@ -60,10 +60,10 @@ export class Link {
 
   constructor(private readonly options: ConnectOptions) {
     this.url = shieldUrl(options.url);
-    if (typeof options.getToken !== "function") throw invalid("getToken", "is no function");
+    if (typeof options.getToken !== "function") throw invalid("getToken", "must be a function");
     const { first, longest } = options.retryMs ?? { first: 1_000, longest: 15_000 };
     this.backoff = new Backoff(first, longest);
-    this.expect();
+    this.resetNext();
     const online = (): void => {
       this.wake();
     };
@@ -71,24 +71,25 @@ export class Link {
     void this.run();
   }
 
-  /** The present connection or the next one. Fails when there will be none. */
+  /** The current or next connection. Rejects once the link is closed. */
   connected(): Promise<Connection> {
     return this.next;
   }
 
-  /** Asks until there is an answer that another try would not change. For requests that may come twice. */
-  async ask<Case extends Body["$case"]>(
+  /** Sends an idempotent request, and retries it until it succeeds or fails permanently. */
+  async request<Case extends Body["$case"]>(
     request: Body,
-    answer: Case,
+    response: Case,
     signal?: AbortSignal,
-  ): Promise<Omit<Answer, "body"> & { value: Value<Case> }> {
-    const backoff = new Backoff(...REQUEST_PAUSES_MS);
+  ): Promise<Omit<WireResponse, "body"> & { value: Value<Case> }> {
+    const backoff = new Backoff(...REQUEST_BACKOFF_MS);
     for (;;) {
       signal?.throwIfAborted();
       try {
         const connection = await abortable(this.next, signal);
         const { body, ...rest } = await awaited(connection.request(request), signal);
-        if (body.$case !== answer) throw new BusError("BAD_DATA", `${body.$case} is no answer to ${request.$case}`);
+        if (body.$case !== response)
+          throw new BusError("BAD_DATA", `unexpected response ${body.$case} to ${request.$case}`);
         return { ...rest, value: body.value as Value<Case> };
       } catch (error) {
         if (!(error instanceof BusError) || !isTransient(error)) throw error;
@@ -97,7 +98,7 @@ export class Link {
     }
   }
 
-  /** Ends the connection, and everything that waits for it. */
+  /** Closes the connection and fails everything that waits for it. */
   close(error: BusError): void {
     if (this.over.signal.aborted) return;
     this.over.abort();
@@ -105,26 +106,26 @@ export class Link {
     this.dialled?.end(error);
     this.wake();
     this.failed(error);
-    // Those who come later must hear it too.
-    this.expect();
+    // Later callers must get the error too.
+    this.resetNext();
     this.failed(error);
-    this.tell({ state: "closed", ...(error.code !== "CLOSED" && { error }) });
+    this.setStatus({ state: "closed", ...(error.code !== "CLOSED" && { error }) });
   }
 
-  private expect(): void {
+  private resetNext(): void {
     this.next = new Promise((resolve, reject) => {
       [this.opened, this.failed] = [resolve, reject];
     });
-    // Nobody may be waiting.
+    // Avoid an unhandled rejection if nothing awaits it.
     this.next.catch(() => undefined);
   }
 
-  private tell(status: Status): void {
+  private setStatus(status: Status): void {
     this.status = status;
     try {
       this.options.onStatus?.(status);
     } catch (error) {
-      // The page's own mistake, which its console is to show.
+      // This is a bug in the application's callback, so let it reach the console.
       queueMicrotask(() => {
         throw error;
       });
@@ -132,44 +133,44 @@ export class Link {
   }
 
   private async run(): Promise<void> {
-    const isOver = (): boolean => this.over.signal.aborted;
-    let [wasIn, refusals] = [false, 0];
+    const isClosed = (): boolean => this.over.signal.aborted;
+    let [wasConnected, rejections] = [false, 0];
     let error: BusError | undefined;
-    // Whoever made the client has it before he hears of it.
+    // Yield, so that `connect` returns before the first `onStatus` call.
     await Promise.resolve();
-    while (!isOver()) {
-      this.tell({ state: "connecting", ...(error && { error }) });
+    while (!isClosed()) {
+      this.setStatus({ state: "connecting", ...(error && { error }) });
       try {
         const [connection, welcome] = await this.dial();
         const since = Date.now();
-        [wasIn, refusals] = [true, 0];
+        [wasConnected, rejections] = [true, 0];
         this.live = connection;
         this.opened(connection);
-        this.tell({ state: "open" });
+        this.setStatus({ state: "open" });
         void this.renew(connection, welcome.tokenMs);
         error = await connection.ended;
         if (Date.now() - since > STABLE_MS) this.backoff.reset();
       } catch (thrown) {
         error = asBusError(thrown);
       }
-      if (isOver()) return;
+      if (isClosed()) return;
       if (this.live) {
         this.live = undefined;
-        this.expect();
+        this.resetNext();
       }
-      const isRefused = isRefusal(error);
-      refusals += Number(isRefused);
-      if (isRefused && refusals > 1 && !wasIn) {
+      const isRejected = isRejection(error);
+      rejections += Number(isRejected);
+      if (isRejected && rejections > 1 && !wasConnected) {
         this.close(error);
         return;
       }
-      this.tell({ state: "waiting", error });
-      // The next token may be good.
-      if (!isRefused || refusals > 1) await this.pause(this.backoff.after(error));
+      this.setStatus({ state: "waiting", error });
+      // After the first rejection, retry immediately with a new token.
+      if (!isRejected || rejections > 1) await this.pause(this.backoff.after(error));
     }
   }
 
-  /** Ends early when the browser has a network again. */
+  /** Sleeps, but wakes early when the browser goes online. */
   private async pause(ms: number): Promise<void> {
     const early = new AbortController();
     this.wake = () => {
@@ -193,8 +194,8 @@ export class Link {
     try {
       return new (this.options.WebSocket ?? WebSocket)(url, protocols);
     } catch (cause) {
-      // Such as ws: in a page that came with https:.
-      throw invalid("url", `is refused by the browser: ${(cause as Error).message}`);
+      // For example, a ws: URL in a page that was loaded over https:.
+      throw invalid("url", `was rejected by the browser: ${(cause as Error).message}`);
     }
   }
 
@@ -207,14 +208,14 @@ export class Link {
       throw new BusError("UNREACHABLE", `getToken failed: ${reason}`, { cause });
     }
     const text = typeof token === "string" ? token.trim() : "";
-    if (!TOKEN.test(text)) throw invalid("getToken", `gave ${text ? "text that is no token" : "no token"}`);
+    if (!TOKEN.test(text)) throw invalid("getToken", `returned ${text ? "an invalid token" : "no token"}`);
     return text;
   }
 
-  /** Shows the next token on the living connection, long before the present one ends. */
-  private async renew(connection: Connection, lastsMs: number): Promise<void> {
-    // Older Shields do not say how long it lasts, and take no other.
-    let end = lastsMs > 0 ? Date.now() + lastsMs : Infinity;
+  /** Re-authenticates the open connection with a new token, well before the current one expires. */
+  private async renew(connection: Connection, lifetimeMs: number): Promise<void> {
+    // Older Shields neither report the token's lifetime nor support re-authentication.
+    let end = lifetimeMs > 0 ? Date.now() + lifetimeMs : Infinity;
     while (!connection.over.aborted && end < Infinity) {
       const pause = Math.max(((end - Date.now()) * 2) / 3, RENEWAL_MS_MIN);
       await sleep(Math.min(pause, TIMER_MS_MAX), connection.over);
@@ -225,13 +226,13 @@ export class Link {
         const { body } = await connection.request({ $case: "hello", value: hello });
         if (body.$case === "welcome") [this.token, end] = [token, Date.now() + body.value.tokenMs];
       } catch {
-        // The connection lasts as long as the token that it has, and then tells why it ends.
+        // The connection lasts until its current token expires, and then reports why it closed.
       }
     }
   }
 }
 
-function isRefusal({ closeCode, code }: BusError): boolean {
+function isRejection({ closeCode, code }: BusError): boolean {
   return (
     closeCode === 4401 ||
     closeCode === 4402 ||
@@ -241,15 +242,15 @@ function isRefusal({ closeCode, code }: BusError): boolean {
   );
 }
 
-/** An answer that comes after an abort is read by nobody. */
-async function awaited(answer: Promise<Answer>, signal: AbortSignal | undefined): Promise<Answer> {
+/** Awaits a response. If the wait is aborted, returns the response's credit when it arrives. */
+async function awaited(response: Promise<WireResponse>, signal: AbortSignal | undefined): Promise<WireResponse> {
   try {
-    return await abortable(answer, signal);
+    return await abortable(response, signal);
   } catch (error) {
     if (signal?.aborted) {
-      answer.then(
-        ({ taken }) => {
-          taken();
+      response.then(
+        ({ releaseCredit }) => {
+          releaseCredit();
         },
         () => undefined,
       );
@@ -263,10 +264,10 @@ function shieldUrl(given: string | URL): URL {
   try {
     url = new URL(given, page.location?.href);
   } catch {
-    throw invalid("url", `is ${JSON.stringify(given)}, and should be as in wss://bus.example.com`);
+    throw invalid("url", `is ${JSON.stringify(given)}, expected a URL such as wss://bus.example.com`);
   }
   url.protocol = url.protocol.replace("http", "ws");
-  if (!url.protocol.startsWith("ws")) throw invalid("url", `has the protocol ${url.protocol} and not wss:`);
+  if (!url.protocol.startsWith("ws")) throw invalid("url", `has the protocol ${url.protocol}, expected wss:`);
   if (url.pathname === "/") url.pathname = PATH;
   url.hash = "";
   return url;

@@ -1,5 +1,5 @@
 declare module "lz4js" {
-  /** Gives the index after the last byte written to `target`. */
+  /** Returns the index after the last byte written to `target`. */
   export function decompressBlock(
     source: Uint8Array,
     target: Uint8Array,

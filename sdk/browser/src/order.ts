@@ -1,33 +1,34 @@
 import type { Layout } from "./wire.js";
 
 interface Reading {
-  /** The next event that is not handed out. */
+  /** The next event to deliver. */
   next: number;
-  /** Missing until a server has answered; empty where it does not tell. */
+  /** Undefined until the first response; empty if the server does not report layouts. */
   layouts: readonly Layout[] | undefined;
-  /** The highest count behind whose mark events were handed out. */
+  /** The highest partition count whose mark delivery has passed. */
   passed: number;
 }
 
-/** What must change before an event may be handed out: this partition is to tell its layouts, or to be read further. */
-export type Obstacle = { untold: number } | { unread: number };
+/** Why an event cannot be delivered yet: another partition must report its layouts, or be read further. */
+export type Blocker = { unknownMark: number } | { unread: number };
 
 /**
- * Keeps the events of one key in order when partitions are added to a topic that is read.
+ * Preserves per-key order for a subscription when partitions are added to its topic.
  *
- * A key goes to another partition then. Each partition tells from which offset on its records were written by clients that knew how many
- * partitions there are (a layout). Nothing behind such a mark is handed out before all that lies ahead of the marks of the others.
+ * Adding partitions can move a key to another partition. Each partition reports a mark: the offset from which its
+ * records were written with a given partition count (a layout). Records after a mark are delivered only after all
+ * records before the marks of the other partitions.
  */
 export class Order {
   private readonly readings = new Map<number, Reading>();
 
-  /** `firstCount` is with how many partitions the topic was made: no key has moved among them. */
+  /** `firstCount` is the topic's initial partition count; no key has moved among those partitions. */
   constructor(
     private readonly grows: boolean,
     private readonly firstCount: number,
   ) {}
 
-  /** The highest number of partitions that any of them has told. */
+  /** The highest partition count that any partition has reported. */
   get partitionCount(): number {
     return Math.max(0, ...this.counts());
   }
@@ -38,11 +39,11 @@ export class Order {
 
   learn(partition: number, layouts: readonly Layout[]): void {
     const reading = this.readings.get(partition);
-    // Answers may overtake each other; no layout is ever taken back.
+    // Responses may arrive out of order, and layouts are never removed.
     if (reading && (reading.layouts?.length ?? -1) < layouts.length) reading.layouts = layouts;
   }
 
-  /** The events from `from` to `next` are handed out. */
+  /** Records that the events from `from` to `next` are delivered. */
   pass(partition: number, from: number, next: number): void {
     const reading = this.readings.get(partition);
     if (!reading) return;
@@ -50,27 +51,27 @@ export class Order {
     reading.passed = Math.max(reading.passed, countAt(reading, from));
   }
 
-  /** The first offset behind `offset` from which on events may have to wait. */
+  /** The first offset after `offset` at which events may have to wait. */
   markAfter(partition: number, offset: number): number {
     return this.readings.get(partition)?.layouts?.find((layout) => layout.offset > offset)?.offset ?? Infinity;
   }
 
-  /** What keeps the events of `partition` from `offset` on. */
-  obstacle(partition: number, offset: number): Obstacle | undefined {
+  /** What blocks delivery of `partition` from `offset` on, if anything. */
+  blocker(partition: number, offset: number): Blocker | undefined {
     const reading = this.readings.get(partition);
     const count = reading ? countAt(reading, offset) : 0;
     if (count <= Math.max(reading?.passed ?? 0, this.firstCount)) return undefined;
-    // The lowest one was there from the beginning, and knows whether there were ever fewer.
+    // The lowest partition is the oldest, so its layouts show whether the topic ever had fewer partitions.
     const lowest = Math.min(...this.readings.keys());
-    if (!this.readings.get(lowest)?.layouts) return { untold: lowest };
-    // Keys can have come from any partition that there was before; from the first count on they have not moved.
+    if (!this.readings.get(lowest)?.layouts) return { unknownMark: lowest };
+    // A key may have moved here from any partition of the previous layout. No key moved within the first layout.
     const previous = Math.max(0, ...this.counts().filter((known) => known < count));
     for (let other = 0; other < previous; other++) {
       const its = this.readings.get(other);
       if (other === partition || (!its && !this.grows)) continue;
       if (!its) return { unread: other };
       const mark = its.layouts?.find((layout) => layout.partitionCount >= count);
-      if (!mark) return { untold: other };
+      if (!mark) return { unknownMark: other };
       if (its.next < mark.offset) return { unread: other };
     }
     return undefined;
@@ -81,7 +82,7 @@ export class Order {
   }
 }
 
-/** By how many partitions the record at `offset` was written; 0 where that is not told. */
+/** The partition count with which the record at `offset` was written; 0 if not reported. */
 function countAt({ layouts }: Reading, offset: number): number {
   return layouts?.findLast((layout) => layout.offset <= offset)?.partitionCount ?? 0;
 }

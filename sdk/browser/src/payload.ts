@@ -5,7 +5,7 @@ const encoder = new TextEncoder();
 /** Bytes are sent as they are and text as UTF-8; everything else is sent as JSON. */
 export type Payload = string | number | boolean | object | null;
 
-/** The bytes of text, or a view of bytes; nothing for other values. @internal */
+/** The bytes of a string or binary value; `undefined` for other values. @internal */
 export function bytesOf(value: unknown): Uint8Array | undefined {
   if (typeof value === "string") return encoder.encode(value);
   if (value instanceof ArrayBuffer) return new Uint8Array(value);
@@ -24,14 +24,14 @@ function json(payload: unknown): string {
   try {
     text = JSON.stringify(payload, (name, value: unknown) => {
       if (typeof value !== "number" || Number.isFinite(value)) return value;
-      const place = name && ` in ${JSON.stringify(name)}`;
-      throw invalid("payload", `has ${String(value)}${place}, which JSON does not know`);
+      const location = name && ` in ${JSON.stringify(name)}`;
+      throw invalid("payload", `has ${String(value)}${location}, which JSON cannot represent`);
     });
   } catch (error) {
     if (error instanceof BusError) throw error;
-    throw invalid("payload", `is no JSON: ${(error as Error).message.split("\n", 1)[0]}`);
+    throw invalid("payload", `is not valid JSON: ${(error as Error).message.split("\n", 1)[0]}`);
   }
-  // Functions are nothing to JSON, and files, maps and sets are empty objects.
+  // JSON would encode a function as nothing, and a file, map or set as an empty object.
   if (typeof text === "string" && (text !== "{}" || kind === "Object")) return text;
-  throw invalid("payload", `is ${kind}: give text, bytes or what JSON can hold`);
+  throw invalid("payload", `is ${kind}; pass text, bytes or a JSON-serializable value`);
 }

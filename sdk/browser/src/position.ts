@@ -2,15 +2,15 @@ import { hex } from "./batch.js";
 import { invalid } from "./error.js";
 
 /** The next event of one partition. */
-export interface Place {
+export interface Cursor {
   offset: number;
-  /** How often the partition had lost its majority for good: offsets may have come again since. */
+  /** How often the partition was recovered after a permanent loss of quorum. A recovery may reuse offsets. */
   recoveries: number;
 }
 
-/** How far somebody has read a topic. As text it is the same in all clients: `v1:TOPIC:ID:OFFSETS`. */
+/** A subscription's offsets in a topic. All clients use the same text form: `v1:TOPIC:ID:OFFSETS`. */
 export class Position {
-  readonly places = new Map<number, Place>();
+  readonly cursors = new Map<number, Cursor>();
 
   constructor(
     readonly topic: string,
@@ -18,28 +18,28 @@ export class Position {
   ) {}
 
   static parse(text: string): Position {
-    const [version, topic, id, places, ...rest] = text.trim().split(":");
-    if (version !== "v1" || !places || rest.length > 0 || !/^([0-9a-f]{32})?$/i.test(id)) {
-      throw invalid("from", `is ${JSON.stringify(text)}, and no position of a subscription`);
+    const [version, topic, id, cursors, ...rest] = text.trim().split(":");
+    if (version !== "v1" || !cursors || rest.length > 0 || !/^([0-9a-f]{32})?$/i.test(id)) {
+      throw invalid("from", `is ${JSON.stringify(text)}, which is not a subscription position`);
     }
     const position = new Position(
       topic,
       Uint8Array.from(id.match(/../g) ?? [], (byte) => parseInt(byte, 16)),
     );
-    places.split(",").forEach((place, partition) => {
-      if (!place) return;
-      const [, offset, recoveries] = /^(\d+)(?:r(\d+))?$/.exec(place) ?? [];
-      if (!offset) throw invalid("from", `has the offset ${JSON.stringify(place)}, which is none`);
-      position.places.set(partition, { offset: Number(offset), recoveries: Number(recoveries || 0) });
+    cursors.split(",").forEach((cursor, partition) => {
+      if (!cursor) return;
+      const [, offset, recoveries] = /^(\d+)(?:r(\d+))?$/.exec(cursor) ?? [];
+      if (!offset) throw invalid("from", `has the invalid offset ${JSON.stringify(cursor)}`);
+      position.cursors.set(partition, { offset: Number(offset), recoveries: Number(recoveries || 0) });
     });
     return position;
   }
 
   toString(): string {
-    const places = Array.from({ length: Math.max(-1, ...this.places.keys()) + 1 }, (_, partition) => {
-      const place = this.places.get(partition);
-      return place ? `${place.offset}${place.recoveries ? `r${place.recoveries}` : ""}` : "";
+    const cursors = Array.from({ length: Math.max(-1, ...this.cursors.keys()) + 1 }, (_, partition) => {
+      const cursor = this.cursors.get(partition);
+      return cursor ? `${cursor.offset}${cursor.recoveries ? `r${cursor.recoveries}` : ""}` : "";
     });
-    return `v1:${this.topic}:${hex(this.topicId)}:${places.join()}`;
+    return `v1:${this.topic}:${hex(this.topicId)}:${cursors.join()}`;
   }
 }

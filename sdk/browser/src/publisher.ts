@@ -1,29 +1,29 @@
 import { BusError } from "./error.js";
 import { xxh3 } from "./hash.js";
-import { Line, type Entry } from "./line.js";
+import { Pipeline, type Entry } from "./pipeline.js";
 import type { Link } from "./link.js";
 import { sleep } from "./retry.js";
 import type { TopicDescription } from "./wire.js";
 
-/** Who describes a topic that has grown may not have heard of it yet. */
-const GROWTH_PAUSE_MS = 250;
+/** Retry delay for a server that does not know the new partitions yet. */
+const GROWTH_RETRY_MS = 250;
 
 /**
- * Divides the events of one topic among its partitions.
+ * Assigns the events of one topic to its partitions.
  *
- * When the topic gets more of them, a key may belong to another one. Events of one key must not overtake each other, so nothing goes the new
- * way before it is known of everything that went the old one whether it is written; what is not goes first then.
+ * Adding partitions can move a key to another partition. To preserve per-key order, nothing is sent with the new count
+ * until the outcome of everything sent with the old count is known. The unwritten events are then sent first.
  */
 export class Publisher {
   private partitionCount = 0;
-  /** What the cluster may use and store; 0 where it does not tell. */
+  /** The cluster format version; 0 if not reported. */
   private format = 0;
-  private lines = new Map<number, Line>();
-  /** They wait until it is known how many partitions there are. */
+  private pipelines = new Map<number, Pipeline>();
+  /** Events that wait for the partition count. */
   private held: Entry[] = [];
   private isGrowing = false;
-  /** Where events without a key go. */
-  private turn = Math.floor(Math.random() * 1_000);
+  /** The round-robin counter for events without a key. */
+  private roundRobin = Math.floor(Math.random() * 1_000);
 
   constructor(
     private readonly link: Link,
@@ -33,7 +33,7 @@ export class Publisher {
 
   add(entry: Entry): void {
     if (this.partitionCount > 0 && !this.isGrowing) {
-      this.place(entry);
+      this.route(entry);
       return;
     }
     this.held.push(entry);
@@ -42,8 +42,8 @@ export class Publisher {
 
   end(error: BusError): void {
     this.fail(error);
-    this.lines.forEach((line) => {
-      line.end(error);
+    this.pipelines.forEach((pipeline) => {
+      pipeline.end(error);
     });
   }
 
@@ -55,7 +55,7 @@ export class Publisher {
     });
   }
 
-  /** Finds out how many partitions there are: more than `known`. */
+  /** Fetches metadata until the topic has more than `known` partitions, then releases the held events. */
   private async begin(known = 0): Promise<void> {
     try {
       for (;;) {
@@ -64,13 +64,13 @@ export class Publisher {
           [this.partitionCount, this.format] = [partitions.length, format];
           break;
         }
-        await sleep(GROWTH_PAUSE_MS);
+        await sleep(GROWTH_RETRY_MS);
       }
       const held = this.held;
       this.held = [];
       this.isGrowing = false;
       held.forEach((entry) => {
-        this.place(entry);
+        this.route(entry);
       });
     } catch (error) {
       this.isGrowing = false;
@@ -79,45 +79,47 @@ export class Publisher {
     }
   }
 
-  private place(entry: Entry): void {
+  private route(entry: Entry): void {
     if (entry.format > this.format) {
-      const problem = "the queue does not know yet what the job asks for: finish the upgrade of the cluster";
+      const problem = "the cluster does not support job options yet; run `arqon cluster finish-upgrade`";
       entry.failed(new BusError("UPGRADE_UNFINISHED", problem));
       return;
     }
-    this.line(this.partitionOf(entry.key)).add(entry);
+    this.pipeline(this.partitionOf(entry.key)).add(entry);
   }
 
   private partitionOf(key: Uint8Array): number {
     if (key.length > 0) return Number(xxh3(key) % BigInt(this.partitionCount));
-    // What is published together goes together.
-    if (!this.line(this.turn % this.partitionCount).hasWaiting) this.turn += 1;
-    return this.turn % this.partitionCount;
+    // Events published in the same tick go to the same partition.
+    if (!this.pipeline(this.roundRobin % this.partitionCount).hasWaiting) this.roundRobin += 1;
+    return this.roundRobin % this.partitionCount;
   }
 
-  private line(partition: number): Line {
-    const known = this.lines.get(partition);
+  private pipeline(partition: number): Pipeline {
+    const known = this.pipelines.get(partition);
     if (known) return known;
-    const line: Line = new Line(this.link, this.topic, partition, this.partitionCount, () => {
-      if (this.lines.get(partition) === line) this.grow();
+    const pipeline: Pipeline = new Pipeline(this.link, this.topic, partition, this.partitionCount, () => {
+      if (this.pipelines.get(partition) === pipeline) this.grow();
     });
-    this.lines.set(partition, line);
-    return line;
+    this.pipelines.set(partition, pipeline);
+    return pipeline;
   }
 
   private grow(): void {
-    const lines = [...this.lines.values()];
+    const pipelines = [...this.pipelines.values()];
     if (!this.isGrowing) {
       this.isGrowing = true;
-      lines.forEach((line) => {
-        line.outgrow();
+      pipelines.forEach((pipeline) => {
+        pipeline.supersede();
       });
     }
-    if (lines.length === 0 || !lines.every((line) => line.isSettled)) return;
-    const returned = lines.flatMap((line) => line.takeBack()).sort((one, other) => one.serial - other.serial);
-    returned.forEach((entry) => (entry.isUnderWay = false));
+    if (pipelines.length === 0 || !pipelines.every((pipeline) => pipeline.isSettled)) return;
+    const returned = pipelines
+      .flatMap((pipeline) => pipeline.takeBack())
+      .sort((one, other) => one.serial - other.serial);
+    returned.forEach((entry) => (entry.isInFlight = false));
     this.held = [...returned, ...this.held];
-    this.lines = new Map();
+    this.pipelines = new Map();
     void this.begin(this.partitionCount);
   }
 }

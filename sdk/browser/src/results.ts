@@ -1,97 +1,101 @@
 import { hex } from "./batch.js";
 import { JobState } from "./codes.js";
-import { Desk, type Job, type Source } from "./desk.js";
+import { ResultReader, type Job, type Source } from "./result-reader.js";
 import type { BusEvent } from "./event.js";
-import { CLOCK_SLACK_MS } from "./limits.js";
+import { CLOCK_SKEW_MS_MAX } from "./limits.js";
 import type { Link } from "./link.js";
 import { abortable, sleep } from "./retry.js";
 import type { TopicDescription } from "./wire.js";
 
-/** A job that has no result yet is asked about after this time, then after twice as long, and so on: it may be done without one. */
-const ASK_PAUSE_MS = 1_000;
-const ASK_PAUSE_MS_MAX = 60_000;
+/** Initial interval for polling the status of a job, which may finish without a result. Doubles after each poll. */
+const STATUS_POLL_MS = 1_000;
+const STATUS_POLL_MS_MAX = 60_000;
 
-/** Where an event stands. */
+/** Where an event is stored. */
 export interface Receipt {
   readonly topic: string;
   readonly partition: number;
   readonly offset: number;
-  /** When it was written by the clock of the bus, in ms since 1970; missing where the answer got lost that told it. */
+  /** Append time by the broker's clock, in ms since the Unix epoch. Missing if the first response was lost. */
   readonly timeMs?: number;
 }
 
-/** Whether a job has ended, and where it stands: another one may have its id. */
-type Ask = () => Promise<{ offset: number; hasEnded: boolean }>;
+/** Returns whether a job has ended, and its original offset, which differs for a duplicate job id. */
+type GetStatus = () => Promise<{ offset: number; hasEnded: boolean }>;
 
-/** Finds out how jobs end. @internal */
+/** Waits for the results of jobs. @internal */
 export class Results {
-  private readonly desks = new Map<string, Desk>();
+  private readonly resultReaders = new Map<string, ResultReader>();
 
   constructor(
     private readonly link: Link,
     private readonly describe: (topic: string, signal?: AbortSignal) => Promise<TopicDescription>,
   ) {}
 
-  /** Waits until a job has ended. Gives its result, or nothing when it has none. */
+  /** Waits until a job has ended. Returns its result, or `undefined` if it has none. */
   async of(receipt: Receipt, signal: AbortSignal | undefined): Promise<BusEvent | undefined> {
     const { topic, partition } = receipt;
     const description = await this.describe(topic, signal);
-    const job = { ...lifeOf(description, partition), offset: receipt.offset };
-    const ask: Ask = async () => {
-      const { value } = await this.link.ask({ $case: "describeJob", value: job }, "jobDescription", signal);
+    const job = { ...identityOf(description, partition), offset: receipt.offset };
+    const getStatus: GetStatus = async () => {
+      const { value } = await this.link.request({ $case: "describeJob", value: job }, "jobDescription", signal);
       return { offset: value.offset, hasEnded: value.state === JobState.DONE || value.state === JobState.GONE };
     };
-    const known = receipt.timeMs === undefined ? await ask() : { offset: receipt.offset, hasEnded: false };
+    const known = receipt.timeMs === undefined ? await getStatus() : { offset: receipt.offset, hasEnded: false };
     if (!description.resultsTopic) {
-      await untilEnded(ask, known.hasEnded, signal);
+      await untilEnded(getStatus, known.hasEnded, signal);
       return undefined;
     }
-    const source = lifeOf(await this.describe(description.resultsTopic, signal), partition);
-    const at = { $case: "timeMs" as const, value: Math.max(0, (receipt.timeMs ?? 0) - CLOCK_SLACK_MS) };
-    const listed = await this.link.ask({ $case: "listOffsets", value: { ...source, at } }, "offsetsListed", signal);
+    const source = identityOf(await this.describe(description.resultsTopic, signal), partition);
+    const at = { $case: "timeMs" as const, value: Math.max(0, (receipt.timeMs ?? 0) - CLOCK_SKEW_MS_MAX) };
+    const listed = await this.link.request({ $case: "listOffsets", value: { ...source, at } }, "offsetsListed", signal);
     const start = listed.value.offset;
     const topicIds = [hex(description.topicId), ...(description.identified ? [] : [""])];
     const wanted = { topic, topicIds, offset: known.offset };
-    return await this.wait(this.desk(source), wanted, start, ask, known.hasEnded, signal);
+    return await this.wait(this.resultReader(source), wanted, start, getStatus, known.hasEnded, signal);
   }
 
   private async wait(
-    desk: Desk,
+    resultReader: ResultReader,
     job: Job,
     start: number,
-    ask: Ask,
+    getStatus: GetStatus,
     hasEnded: boolean,
     signal: AbortSignal | undefined,
   ): Promise<BusEvent | undefined> {
     const over = new AbortController();
     try {
-      const found = abortable(desk.wait(job, start, over.signal), signal);
-      const ended = untilEnded(ask, hasEnded, over.signal);
+      const found = abortable(resultReader.wait(job, start, over.signal), signal);
+      const ended = untilEnded(getStatus, hasEnded, over.signal);
       const result = await Promise.race([found, ended]);
-      return result ?? (await desk.find(job, start, signal));
+      return result ?? (await resultReader.find(job, start, signal));
     } finally {
       over.abort();
     }
   }
 
-  private desk(source: Source): Desk {
+  private resultReader(source: Source): ResultReader {
     const name = `${source.topic}/${source.partition}/${hex(source.topicId)}/${source.recoveries}`;
-    const desk = this.desks.get(name) ?? new Desk(this.link, source);
-    this.desks.set(name, desk);
-    return desk;
+    const resultReader = this.resultReaders.get(name) ?? new ResultReader(this.link, source);
+    this.resultReaders.set(name, resultReader);
+    return resultReader;
   }
 }
 
-async function untilEnded(ask: Ask, hasEnded: boolean, signal: AbortSignal | undefined): Promise<undefined> {
-  for (let pause = ASK_PAUSE_MS; !hasEnded; pause = Math.min(2 * pause, ASK_PAUSE_MS_MAX)) {
+async function untilEnded(
+  getStatus: GetStatus,
+  hasEnded: boolean,
+  signal: AbortSignal | undefined,
+): Promise<undefined> {
+  for (let pause = STATUS_POLL_MS; !hasEnded; pause = Math.min(2 * pause, STATUS_POLL_MS_MAX)) {
     await sleep(pause, signal);
     if (signal?.aborted) return;
-    ({ hasEnded } = await ask());
+    ({ hasEnded } = await getStatus());
   }
 }
 
-/** The present life of a partition: another topic may get the name. */
-function lifeOf(description: TopicDescription, partition: number): Source {
+/** The identity of a partition, which distinguishes it from one of a re-created topic. */
+function identityOf(description: TopicDescription, partition: number): Source {
   const { topic, topicId, partitions } = description;
   const recoveries = partitions.find((known) => known.partition === partition)?.recoveries ?? 0;
   return { topic, partition, topicId, recoveries };

@@ -1,16 +1,16 @@
 import type { BusError } from "./error.js";
 
-/** Whether the same request may succeed later without anybody changing anything. */
+/** Whether the same request may succeed later without intervention. */
 export function isTransient(error: BusError): boolean {
-  return isUnclear(error) || isNotDone(error);
+  return isOutcomeUnknown(error) || isNotApplied(error);
 }
 
-/** Whether what was asked for may have been done all the same. */
-export function isUnclear(error: BusError): boolean {
+/** Whether the request may have taken effect despite the error. */
+export function isOutcomeUnknown(error: BusError): boolean {
   return error.code === "CONNECTION_LOST" || error.code === "UNKNOWN_OUTCOME";
 }
 
-function isNotDone({ code }: BusError): boolean {
+function isNotApplied({ code }: BusError): boolean {
   return (
     code === "UNREACHABLE" ||
     code === "NOT_LEADER" ||
@@ -21,7 +21,7 @@ function isNotDone({ code }: BusError): boolean {
   );
 }
 
-/** Pauses that double, each drawn anew from the whole range, so that the clients of a lost server do not come back together. */
+/** Exponential backoff with full jitter, so that the clients of a failed server do not reconnect together. */
 export class Backoff {
   private failures = 0;
 
@@ -34,7 +34,7 @@ export class Backoff {
     this.failures = 0;
   }
 
-  /** Never less than the server asks for. */
+  /** The next delay. Never less than the server asks for. */
   after(error?: BusError): number {
     const range = Math.min(this.maxMs, this.minMs * 2 ** this.failures);
     this.failures = Math.min(this.failures + 1, 20);

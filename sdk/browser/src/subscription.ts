@@ -1,33 +1,36 @@
 import { decodeBatches, type Batch } from "./batch.js";
-import type { Answer } from "./connection.js";
+import type { WireResponse } from "./connection.js";
 import { asBusError, BusError, invalid } from "./error.js";
 import type { BusEvent } from "./event.js";
 import { FETCH_SIZE, FETCH_WAIT_MS } from "./limits.js";
 import type { Link } from "./link.js";
 import { Order } from "./order.js";
-import { Position, type Place } from "./position.js";
+import { Position, type Cursor } from "./position.js";
 import { sleep } from "./retry.js";
 import type { Fetched, Layout, ListOffsets, TopicDescription } from "./wire.js";
 
-/** A partition at its end tells of a new layout only when its long-poll ends, and who describes the topic may hear of it later. */
-const ASK_PAUSE_MS = 100;
+/**
+ * Polling interval for layouts and metadata. A partition at its end reports a new layout only when its long poll
+ * returns, and topic metadata may lag behind that.
+ */
+const RETRY_DELAY_MS = 100;
 
 export interface SubscribeOptions {
   topic: string;
   /**
-   * Where to begin: at the first event that is kept (the default), with those that come from now on, at a time, at an offset in each
-   * partition, or at the `position` of an earlier subscription.
+   * Where to start: at the earliest retained event (the default), after the latest event, at a time, at an offset in
+   * each partition, or at the `position` of an earlier subscription.
    */
   from?: "earliest" | "latest" | Date | number | (string & {});
-  /** All when left out, also those that are added later. */
+  /** The partitions to read. Defaults to all, including those that are added later. */
   partitions?: readonly number[];
   /** Ends the subscription. */
   signal?: AbortSignal;
 }
 
-type Fetch = Omit<Answer, "body"> & { value: Fetched };
+type Fetch = Omit<WireResponse, "body"> & { value: Fetched };
 
-/** What one fetch has brought, or a part of it. */
+/** All or part of one fetch response. */
 interface Chunk {
   partition: number;
   from: number;
@@ -35,20 +38,20 @@ interface Chunk {
   begin: () => void;
 }
 
-/** Reads a topic: in order within each partition, none skipped, none twice, whatever connections are lost meanwhile. */
+/** Reads a topic in order within each partition, without gaps or duplicates, across reconnects. */
 export class Subscription implements AsyncIterableIterator<BusEvent, undefined> {
-  /** Settled when it is noted from where on it reads: nothing that is published after that is missed. */
+  /** Resolves once the start offsets are known. No event published after that is missed. */
   readonly started: Promise<void>;
 
   private readonly over = new AbortController();
   private readonly ready: Chunk[] = [];
-  private readonly events = this.readOn();
+  private readonly events = this.readUntilEnd();
   private readonly topic: string;
   private readonly grows: boolean;
-  private stands: Position | undefined;
+  private current: Position | undefined;
   private order = new Order(false, 0);
   private failure: BusError | undefined;
-  private news = bell();
+  private wakeup = oneShot();
   private isAdding = false;
 
   /** @internal */
@@ -63,7 +66,7 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
     const from =
       typeof options.from === "string" && options.from.includes(":") ? Position.parse(options.from) : undefined;
     if (from && from.topic !== this.topic)
-      throw invalid("from", `is a position in ${from.topic}, and the topic is ${this.topic}`);
+      throw invalid("from", `is a position in ${from.topic}, not in ${this.topic}`);
     const start = from ? undefined : startOf(options.from ?? "earliest");
     signal?.addEventListener(
       "abort",
@@ -79,9 +82,9 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
     });
   }
 
-  /** Behind the last event that was handed out, as text: another subscription goes on there, also in other clients. */
+  /** The position after the last delivered event, as text. A subscription in any client can resume from it. */
   get position(): string {
-    return this.stands?.toString() ?? "";
+    return this.current?.toString() ?? "";
   }
 
   next(): Promise<IteratorResult<BusEvent, undefined>> {
@@ -100,7 +103,7 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
 
   private end(): void {
     this.over.abort();
-    this.news.ring();
+    this.wakeup.notify();
     this.ready.forEach((chunk) => {
       chunk.begin();
     });
@@ -108,12 +111,12 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
 
   private fail(error: unknown): void {
     const failure = asBusError(error);
-    // Whoever has closed the client need not be told.
+    // Closing the client is not an error for the subscription.
     if (!this.over.signal.aborted && failure.code !== "CLOSED") this.failure = failure;
     this.end();
   }
 
-  private async *readOn(): AsyncGenerator<BusEvent, undefined> {
+  private async *readUntilEnd(): AsyncGenerator<BusEvent, undefined> {
     try {
       yield* this.read();
     } finally {
@@ -129,16 +132,16 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
         chunk.begin();
         for (const event of chunk.batches.flatMap((batch) => batch.events())) {
           if (event.offset < chunk.from) continue;
-          const place = this.stands?.places.get(chunk.partition);
-          if (place) place.offset = event.offset + 1;
+          const cursor = this.current?.cursors.get(chunk.partition);
+          if (cursor) cursor.offset = event.offset + 1;
           yield event;
           if (this.over.signal.aborted && !this.failure) return undefined;
         }
       } else if (this.failure) {
         throw this.failure;
       } else {
-        await this.news.rung;
-        this.news = bell();
+        await this.wakeup.notified;
+        this.wakeup = oneShot();
       }
     }
   }
@@ -150,39 +153,39 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
     const { partitions: wanted } = this.options;
     const unknown = wanted?.find((partition) => topic.partitions.every((known) => known.partition !== partition));
     if (unknown !== undefined)
-      throw invalid("partitions", `has ${unknown}, the topic has ${topic.partitions.length} from 0`);
+      throw invalid("partitions", `contains ${unknown}, but the last partition is ${topic.partitions.length - 1}`);
     const partitions = topic.partitions.filter(({ partition }) => wanted?.includes(partition) ?? true);
-    const places = partitions.map(async ({ partition, recoveries }): Promise<[number, Place]> => {
-      const known = from?.places.get(partition);
+    const cursors = partitions.map(async ({ partition, recoveries }): Promise<[number, Cursor]> => {
+      const known = from?.cursors.get(partition);
       if (known) return [partition, known];
       if (typeof this.options.from === "number") return [partition, { offset: this.options.from, recoveries }];
       const at = start ?? { $case: "earliest", value: true };
       const request = { topic: this.topic, partition, at, topicId: position.topicId, recoveries };
-      const { value } = await this.link.ask({ $case: "listOffsets", value: request }, "offsetsListed", signal);
+      const { value } = await this.link.request({ $case: "listOffsets", value: request }, "offsetsListed", signal);
       return [partition, { offset: value.offset, recoveries }];
     });
     this.order = new Order(this.grows, topic.firstPartitionCount);
-    this.stands = position;
-    this.follow(await Promise.all(places));
+    this.current = position;
+    this.follow(await Promise.all(cursors));
   }
 
-  private follow(places: [number, Place][]): void {
-    // Known to all before one of them begins: they may have to wait for each other.
-    for (const [partition, place] of places) {
-      this.stands?.places.set(partition, { ...place });
-      this.order.begin(partition, place.offset);
+  private follow(cursors: [number, Cursor][]): void {
+    // Register all partitions before reading any, because they may have to wait for each other.
+    for (const [partition, cursor] of cursors) {
+      this.current?.cursors.set(partition, { ...cursor });
+      this.order.begin(partition, cursor.offset);
     }
-    for (const [partition, place] of places) {
-      this.followOne(partition, place).catch((error: unknown) => {
+    for (const [partition, cursor] of cursors) {
+      this.followOne(partition, cursor).catch((error: unknown) => {
         this.fail(error);
       });
     }
   }
 
-  private async followOne(partition: number, { offset: next, recoveries }: Place): Promise<void> {
-    // The first answer comes at once: others may wait for what it tells of the partition.
+  private async followOne(partition: number, { offset: next, recoveries }: Cursor): Promise<void> {
+    // Do not long-poll on the first fetch: other partitions may be waiting for this one's layouts.
     for (let waitMs = 0; !this.over.signal.aborted; waitMs = FETCH_WAIT_MS) {
-      const { value, batches, taken } = await this.fetch(partition, next, recoveries, waitMs);
+      const { value, batches, releaseCredit } = await this.fetch(partition, next, recoveries, waitMs);
       this.learn(partition, value.layouts);
       const fresh = [...decodeBatches(batches, this.topic, partition)].filter((batch) => batch.next > next);
       if (fresh.length > 0 && fresh[0].baseOffset > next) {
@@ -190,44 +193,44 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
         throw new BusError("BAD_DATA", problem);
       }
       while (fresh.length > 0) {
-        // No batch reaches over a mark.
+        // No batch spans a mark.
         const mark = this.order.markAfter(partition, next);
         const later = fresh.findIndex((batch) => batch.baseOffset >= mark);
         const ahead = fresh.splice(0, later < 0 ? fresh.length : Math.max(later, 1));
-        await this.turn(partition, next);
+        await this.waitUntilUnblocked(partition, next);
         const from = next;
         next = ahead[ahead.length - 1].next;
         await this.deliver(partition, from, next, ahead);
       }
-      taken();
+      releaseCredit();
     }
   }
 
   private async fetch(partition: number, offset: number, recoveries: number, waitMs: number): Promise<Fetch> {
-    const topicId = this.stands?.topicId ?? new Uint8Array();
-    const place = { topic: this.topic, partition, offset, topicId, recoveries };
-    const value = { ...place, waitMs, bytesMax: FETCH_SIZE, linearizable: false, jobs: [] };
-    return await this.link.ask({ $case: "fetch", value }, "fetched", this.over.signal);
+    const topicId = this.current?.topicId ?? new Uint8Array();
+    const cursor = { topic: this.topic, partition, offset, topicId, recoveries };
+    const value = { ...cursor, waitMs, bytesMax: FETCH_SIZE, linearizable: false, jobs: [] };
+    return await this.link.request({ $case: "fetch", value }, "fetched", this.over.signal);
   }
 
-  /** Waits until the events from `offset` on may be handed out. */
-  private async turn(partition: number, offset: number): Promise<void> {
+  /** Waits until the events from `offset` on may be delivered. */
+  private async waitUntilUnblocked(partition: number, offset: number): Promise<void> {
     for (;;) {
-      const obstacle = this.order.obstacle(partition, offset);
-      if (!obstacle || this.over.signal.aborted) return;
-      await sleep(ASK_PAUSE_MS, this.over.signal);
-      const other = "untold" in obstacle && this.stands?.places.get(obstacle.untold);
+      const blocker = this.order.blocker(partition, offset);
+      if (!blocker || this.over.signal.aborted) return;
+      await sleep(RETRY_DELAY_MS, this.over.signal);
+      const other = "unknownMark" in blocker && this.current?.cursors.get(blocker.unknownMark);
       if (!other) continue;
-      // Its own reader may hear of it late.
-      const { value, taken } = await this.fetch(obstacle.untold, other.offset, other.recoveries, 0);
-      taken();
-      this.learn(obstacle.untold, value.layouts);
+      // Fetch its layouts directly, because its own reader may be in a long poll.
+      const { value, releaseCredit } = await this.fetch(blocker.unknownMark, other.offset, other.recoveries, 0);
+      releaseCredit();
+      this.learn(blocker.unknownMark, value.layouts);
     }
   }
 
   private learn(partition: number, layouts: Layout[]): void {
     this.order.learn(partition, layouts);
-    const known = this.stands?.places.size ?? 0;
+    const known = this.current?.cursors.size ?? 0;
     if (!this.grows || this.isAdding || this.order.partitionCount <= known) return;
     this.isAdding = true;
     this.add(known).catch((error: unknown) => {
@@ -235,7 +238,7 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
     });
   }
 
-  /** Reads the partitions too that the topic has got meanwhile. */
+  /** Starts reading the partitions that were added to the topic. */
   private async add(known: number): Promise<void> {
     for (;;) {
       const { partitions } = await this.describe(this.topic, this.over.signal);
@@ -244,25 +247,25 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
         this.follow(partitions.slice(known).map(({ partition, recoveries }) => [partition, { offset: 0, recoveries }]));
         return;
       }
-      await sleep(ASK_PAUSE_MS, this.over.signal);
+      await sleep(RETRY_DELAY_MS, this.over.signal);
     }
   }
 
-  /** Hands events over, and returns when somebody begins to read them. */
+  /** Queues events for delivery, and resolves when the application starts reading them. */
   private deliver(partition: number, from: number, next: number, batches: Batch[]): Promise<void> {
     return new Promise((resolve) => {
       this.ready.push({ partition, from, batches, begin: resolve });
       this.order.pass(partition, from, next);
-      this.news.ring();
+      this.wakeup.notify();
     });
   }
 }
 
-/** Rings once for whoever waits. */
-function bell(): { rung: Promise<void>; ring: () => void } {
-  let ring!: () => void;
-  const rung = new Promise<void>((resolve) => (ring = resolve));
-  return { rung, ring };
+/** A one-shot notification. */
+function oneShot(): { notified: Promise<void>; notify: () => void } {
+  let notify!: () => void;
+  const notified = new Promise<void>((resolve) => (notify = resolve));
+  return { notified, notify };
 }
 
 function startOf(from: NonNullable<SubscribeOptions["from"]>): ListOffsets["at"] {
@@ -270,5 +273,5 @@ function startOf(from: NonNullable<SubscribeOptions["from"]>): ListOffsets["at"]
   if (from === "latest") return { $case: "latest", value: true };
   if (from instanceof Date && from.getTime() >= 0) return { $case: "timeMs", value: from.getTime() };
   if (typeof from === "number" && Number.isSafeInteger(from) && from >= 0) return undefined;
-  throw invalid("from", `is ${JSON.stringify(from)}, and not "earliest", "latest", a Date, an offset or a position`);
+  throw invalid("from", `is ${JSON.stringify(from)}, expected "earliest", "latest", a Date, an offset or a position`);
 }

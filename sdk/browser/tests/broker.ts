@@ -1,18 +1,18 @@
-/** A Shield with a topic behind it, as docs/reference/protocol.md describes them, that loses connections, answers and its patience. */
+/** A fake Shield with one topic, following docs/reference/protocol.md. It drops connections and responses at random. */
 import { crc32 } from "../src/checksum.js";
 import { decodeFrame, encodeFrame, type Body } from "../src/frame.js";
 import { ErrorCode } from "../src/codes.js";
 import type { Fetch, Layout, Produce } from "../src/wire.js";
 
-/** A batch with such an event is refused. */
+/** A batch that contains an event with this schema is rejected. */
 export const BAD_SCHEMA = "bad.v1";
 
-type Refusal = Exclude<keyof typeof ErrorCode, "UNSPECIFIED">;
+type RejectionCode = Exclude<keyof typeof ErrorCode, "UNSPECIFIED">;
 
 interface Producer {
   epoch: number;
   next: number;
-  /** The latest ones; of older ones it is forgotten where they stand. */
+  /** The latest batches. The offsets of older ones are forgotten. */
   batches: { sequence: number; count: number; offset: number }[];
 }
 
@@ -29,19 +29,19 @@ class Partition {
     const sequence = Number(header.getBigUint64(56, true));
     const id = String(bytes.subarray(40, 56));
     const producer = this.producers.get(id);
-    if (!producer && sequence > 0) return refusal("UNKNOWN_PRODUCER");
-    if (producer && epoch < producer.epoch) return refusal("PRODUCER_FENCED");
+    if (!producer && sequence > 0) return rejection("UNKNOWN_PRODUCER");
+    if (producer && epoch < producer.epoch) return rejection("PRODUCER_FENCED");
     const known = producer?.epoch === epoch ? producer : { epoch, next: 0, batches: [] };
-    if (sequence > known.next) return refusal("OUT_OF_ORDER");
+    if (sequence > known.next) return rejection("OUT_OF_ORDER");
     if (sequence < known.next) {
       const duplicates = Array.from({ length: Math.min(records, known.next - sequence) }, (_, index) => {
         const at = sequence + index;
         const batch = known.batches.find((batch) => batch.sequence <= at && at < batch.sequence + batch.count);
         return { sequence: at, offset: batch && batch.offset + at - batch.sequence };
       });
-      return refusal("DUPLICATE", duplicates);
+      return rejection("DUPLICATE", duplicates);
     }
-    if (counted < count) return refusal("PARTITIONS_ADDED");
+    if (counted < count) return rejection("PARTITIONS_ADDED");
     if (this.layouts.at(-1)?.partitionCount !== count) this.layouts.push({ partitionCount: count, offset: this.end });
     const baseOffset = this.end;
     this.end += records;
@@ -59,9 +59,9 @@ class Partition {
   }
 }
 
-function refusal(code: Refusal, duplicates: { sequence: number; offset: number | undefined }[] = []): Body {
+function rejection(code: RejectionCode, duplicates: { sequence: number; offset: number | undefined }[] = []): Body {
   const rest = {
-    message: "as the test wants it",
+    message: "injected fault",
     field: "",
     retryAfterMs: 0,
     logStart: 0,
@@ -71,7 +71,7 @@ function refusal(code: Refusal, duplicates: { sequence: number; offset: number |
   return { $case: "error", value: { code: ErrorCode[code], duplicates, ...rest } };
 }
 
-/** Numbers from 0 to 1 that follow from a seed. */
+/** A seeded generator of numbers from 0 to 1. */
 export function randomFrom(seed: number): () => number {
   return () => {
     seed = (seed + 0x6d2b79f5) | 0;
@@ -84,9 +84,9 @@ export function randomFrom(seed: number): () => number {
 export class Broker {
   readonly partitions: Partition[] = [];
   readonly sockets = new Set<Socket>();
-  /** How often a message meets trouble. */
-  trouble = 0;
-  /** Refuses tokens that are not here, where there are any. */
+  /** The probability of a fault for each message. */
+  faultRate = 0;
+  /** The accepted tokens. If empty, all tokens are accepted. */
   readonly tokens = new Set<string>();
   cuts = 0;
 
@@ -101,7 +101,7 @@ export class Broker {
     while (this.partitions.length < count) this.partitions.push(new Partition());
   }
 
-  /** What a client is given as its WebSocket. */
+  /** The WebSocket class to pass to a client. */
   get WebSocket(): typeof WebSocket {
     // eslint-disable-next-line @typescript-eslint/no-this-alias -- the class below has a `this` of its own
     const broker = this;
@@ -130,16 +130,16 @@ export class Broker {
       case "fetch":
         return await this.fetch(body.value);
       default:
-        throw new Error(`${body.$case} is nothing that a client sends`);
+        throw new Error(`${body.$case} is not a client request`);
     }
   }
 
   produce({ partition, partitionCount }: Produce, batch: Uint8Array): Body {
     const chance = this.random();
-    if (chance < this.trouble / 3) return refusal("OVERLOADED");
-    if (new TextDecoder().decode(batch).includes(BAD_SCHEMA)) return refusal("VALIDATION_ERROR");
+    if (chance < this.faultRate / 3) return rejection("OVERLOADED");
+    if (new TextDecoder().decode(batch).includes(BAD_SCHEMA)) return rejection("VALIDATION_ERROR");
     const answer = this.partitions[partition].produce(batch, partitionCount, this.partitions.length);
-    return chance < this.trouble ? refusal("UNKNOWN_OUTCOME") : answer;
+    return chance < this.faultRate ? rejection("UNKNOWN_OUTCOME") : answer;
   }
 
   private async fetch({ partition, offset, waitMs }: Fetch): Promise<[Body, Uint8Array?]> {
@@ -150,7 +150,7 @@ export class Broker {
       waited += 100
     )
       await pause(100);
-    // A few batches at a time, so that there is something to lose.
+    // Return only a few batches at a time, so that a lost connection can interrupt the read.
     const batches = log.filter(({ next }) => next > offset).slice(0, 3);
     const bytes = new Uint8Array(batches.reduce((size, batch) => size + batch.bytes.length, 0));
     batches.reduce((at, batch) => (bytes.set(batch.bytes, at), at + batch.bytes.length), 0);
@@ -171,8 +171,8 @@ export class Socket {
   onclose: ((event: { code: number; reason: string }) => void) | null = null;
   readonly url: string;
   private isOpen = true;
-  /** Writes go on in the order in which they came. */
-  private turn = Promise.resolve();
+  /** Writes are applied in arrival order. */
+  private writeQueue = Promise.resolve();
 
   constructor(
     private readonly broker: Broker,
@@ -192,20 +192,20 @@ export class Socket {
       this.greet(requestId, body.value.token || (this.protocols[1] ?? "").replace("arqonbus.bearer.", ""));
     } else if (body.$case === "produce") {
       const { value } = body;
-      this.turn = this.turn.then(async () => {
+      this.writeQueue = this.writeQueue.then(async () => {
         await pause(this.broker.random() * 20);
-        // What a Shield had when its client was lost may be written all the same.
+        // A request that the Shield received before the connection closed may still be written.
         if (!this.isOpen && this.broker.random() < 0.5) return;
         const answer = this.broker.produce(value, batches);
-        if (this.broker.random() < this.broker.trouble) this.cut(1006);
+        if (this.broker.random() < this.broker.faultRate) this.cut(1006);
         void pause(this.broker.random() * 40).then(() => {
-          this.say(requestId, answer);
+          this.respond(requestId, answer);
         });
       });
     } else {
       void this.broker.answer(body).then(([answer, bytes]) => {
-        if (this.broker.random() < this.broker.trouble) this.cut(1006);
-        this.say(requestId, answer, bytes);
+        if (this.broker.random() < this.broker.faultRate) this.cut(1006);
+        this.respond(requestId, answer, bytes);
       });
     }
   }
@@ -215,7 +215,7 @@ export class Socket {
     this.broker.sockets.delete(this);
   }
 
-  /** Ends the connection as the network does it, or a Shield. */
+  /** Closes the connection, as the network or a Shield would. */
   cut(code: number, reason = ""): void {
     if (!this.isOpen) return;
     this.broker.cuts += 1;
@@ -229,10 +229,10 @@ export class Socket {
       return;
     }
     const rest = { version: 1, tenant: "acme", tokenMs: 3_600_000 };
-    this.say(requestId, { $case: "welcome", value: { frameSizeMax: 16 << 20, ...rest } });
+    this.respond(requestId, { $case: "welcome", value: { frameSizeMax: 16 << 20, ...rest } });
   }
 
-  private say(requestId: number, body: Body, batches?: Uint8Array): void {
+  private respond(requestId: number, body: Body, batches?: Uint8Array): void {
     if (this.isOpen) this.onmessage?.({ data: encodeFrame({ requestId, body }, batches).buffer });
   }
 }

@@ -10,7 +10,7 @@ function options(broker: Broker, getToken: ConnectOptions["getToken"], statuses:
   return { url: "https://bus.example.com", getToken, retryMs, onStatus, WebSocket: broker.WebSocket };
 }
 
-test("a first token that is refused twice is told to everybody, and ends it", async () => {
+test("two rejected initial tokens close the client and fail all calls", async () => {
   const broker = new Broker(randomFrom(1), 1);
   broker.tokens.add("good");
   const statuses: Status[] = [];
@@ -19,12 +19,12 @@ test("a first token that is refused twice is told to everybody, and ends it", as
   const refused = { name: "BusError", code: "AUTHENTICATION_FAILED", closeCode: 4401, message: /not ours/ };
   await assert.rejects(client.publish("t.events", "x"), refused);
   await assert.rejects(client.subscribe({ topic: "t.events" }).next(), refused);
-  assert.equal(asked, 2, "the second token might have been good");
+  assert.equal(asked, 2, "a second token is tried");
   assert.equal(statuses.at(-1)?.state, "closed");
   assert.equal(client.status.error?.closeCode, 4401);
 });
 
-test("after a token was refused the next one is asked for, and what waits goes on", async () => {
+test("a revoked token is replaced, and pending events are written", async () => {
   const broker = new Broker(randomFrom(2), 1);
   broker.tokens.add("one");
   let token = "one";
@@ -34,14 +34,14 @@ test("after a token was refused the next one is asked for, and what waits goes o
   broker.tokens.add("two");
   for (const socket of broker.sockets) socket.cut(4402);
   const receipt = client.publish("t.events", "after");
-  // Logged out: everything is refused until the user is back.
+  // The user is logged out: every token is rejected until the next login.
   while (client.status.error?.closeCode !== 4401) await new Promise((resolve) => setTimeout(resolve, 1));
   token = "two";
   assert.equal((await receipt).offset, 1);
   await client.close();
 });
 
-test("closing waits for what is under way, and ends subscriptions", async () => {
+test("close waits for in-flight events, and ends subscriptions", async () => {
   const broker = new Broker(randomFrom(3), 2);
   const client = connect(options(broker, () => "a.b.c"));
   const events = client.subscribe({ topic: "t.events" });
@@ -53,7 +53,7 @@ test("closing waits for what is under way, and ends subscriptions", async () => 
   await assert.rejects(client.publish("t.events", "late"), { code: "CLOSED" });
 });
 
-test("an event is given up with its signal, and not written later", async () => {
+test("an event aborted before it is sent is never written", async () => {
   const broker = new Broker(randomFrom(4), 1);
   const client = connect(options(broker, () => "a.b.c"));
   const never = new AbortController();
@@ -64,7 +64,7 @@ test("an event is given up with its signal, and not written later", async () => 
   await client.close();
 });
 
-test("a subscription goes on where another one stood", async () => {
+test("a subscription resumes from a saved position", async () => {
   const broker = new Broker(randomFrom(5), 2);
   const client = connect(options(broker, () => "a.b.c"));
   const keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
@@ -79,11 +79,11 @@ test("a subscription goes on where another one stood", async () => {
   await client.close();
 });
 
-test("wrong arguments are named before anything is sent", async () => {
+test("invalid arguments are rejected before anything is sent", async () => {
   const broker = new Broker(randomFrom(6), 1);
   const good = options(broker, () => "a.b.c");
   assert.throws(() => connect({ ...good, url: "bus" }), { field: "url" });
-  assert.throws(() => connect({ ...good, url: "ftp://bus" }), /url has the protocol ftp: and not wss:/);
+  assert.throws(() => connect({ ...good, url: "ftp://bus" }), /url has the protocol ftp:, expected wss:/);
   const client = connect(good);
   assert.throws(() => client.subscribe({ topic: "t.events", from: "yesterday" }), { field: "from" });
   assert.throws(() => client.subscribe({ topic: "t.events", from: "v1:u.events::0" }), /a position in u\.events/);

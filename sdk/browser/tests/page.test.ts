@@ -1,4 +1,4 @@
-/** The story: the example page runs in a browser, sends and gets numbers and has a job done, while its Shield is killed. */
+/** Runs the example page in a browser. It publishes, subscribes and submits a job while its Shield is killed. */
 import assert from "node:assert/strict";
 import { spawn, spawnSync, type ChildProcess } from "node:child_process";
 import { once } from "node:events";
@@ -53,8 +53,8 @@ before(async () => {
   directory = mkdtempSync(join(tmpdir(), "arqon-page-"));
   const parameters = ["up", "--nodes", "1", "--data", directory, "--json", "--log-level", "error"];
   cluster = spawn(PROGRAM ?? "", parameters, { stdio: ["ignore", "pipe", "inherit"] });
-  const [line] = (await once(createInterface({ input: cluster.stdout ?? process.stdin }), "line")) as [string];
-  up = JSON.parse(line) as Up;
+  const [pipeline] = (await once(createInterface({ input: cluster.stdout ?? process.stdin }), "line")) as [string];
+  up = JSON.parse(pipeline) as Up;
   for (const topic of ["demo.numbers", "demo.jobs"]) arqon(["topic", "create", topic]);
   const types: Record<string, string> = { html: "text/html", css: "text/css", js: "text/javascript" };
   files = createServer(({ url = "" }, response) => {
@@ -82,7 +82,7 @@ async function open(token: string): Promise<Page> {
   return page;
 }
 
-test("numbers come once and in order both ways, and a job its result, while a Shield is killed", options, async () => {
+test("events stay ordered and a job completes while a Shield is killed", options, async () => {
   const page = await open(up.token);
   const status = (state: string): Promise<void> => page.locator(`#status[data-state=${state}]`).waitFor();
   const received = (least: number): Promise<unknown> =>
@@ -95,7 +95,7 @@ test("numbers come once and in order both ways, and a job its result, while a Sh
   await received(5);
   process.kill(up.pids[1], "SIGKILL");
   await status("waiting");
-  // Others go on writing, and so does the page.
+  // Another client keeps publishing, and so does the page.
   const numbers = Array.from({ length: 300 }, (_, count) => JSON.stringify({ writer: "<b>ada</b>", count, value: 20 }));
   arqon(["publish", "demo.numbers", "--key", "ada"], numbers.join("\n"));
   await page.fill("#job input", "<i>grace</i>");
@@ -112,7 +112,7 @@ test("numbers come once and in order both ways, and a job its result, while a Sh
   const written = arqon(["consume", "demo.numbers", "--from", "earliest", "--limit", String(total)])
     .trim()
     .split("\n");
-  const own = written.map((line) => JSON.parse(line) as { writer: string; count: number });
+  const own = written.map((pipeline) => JSON.parse(pipeline) as { writer: string; count: number });
   const counts = own.filter(({ writer }) => writer.startsWith("page-")).map(({ count }) => count);
   assert.ok(counts.length > 15);
   assert.deepEqual(
@@ -122,7 +122,7 @@ test("numbers come once and in order both ways, and a job its result, while a Sh
   await page.close();
 });
 
-test("a job of a queue that was made again gets its own result", options, async () => {
+test("a job of a re-created queue gets its own result", options, async () => {
   const page = await open(up.token);
   await page.locator("#status[data-state=open]").waitFor();
   for (const [name, ...how] of [["ada"], ["grace"], ["edsger", "--all"]]) {
@@ -136,7 +136,7 @@ test("a job of a queue that was made again gets its own result", options, async 
   await page.close();
 });
 
-test("the page says why a token is refused, and takes another", options, async () => {
+test("the page shows why a token was rejected and accepts another", options, async () => {
   const page = await open("not.a.token");
   await page.locator("#refusal", { hasText: "4401" }).waitFor();
   await page.fill("#access [name=token]", up.token);

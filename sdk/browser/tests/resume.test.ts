@@ -1,10 +1,10 @@
-/** The story: a phone in a train publishes and reads. Its connection dies again and again, with answers on their way. */
+/** A phone on a train publishes and subscribes. Its connection drops repeatedly, with responses in flight. */
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { connect, type BusError, type Client } from "../src/index.js";
 import { BAD_SCHEMA, Broker, pause, randomFrom } from "./broker.js";
 
-// Pauses are as long as in life, and the clock runs faster.
+// Use realistic delays with a clock that runs 50 times faster.
 const { setTimeout: slow } = globalThis;
 globalThis.setTimeout = ((act: () => void, ms = 0) => slow(act, ms / 50)) as typeof setTimeout;
 
@@ -13,7 +13,7 @@ const KEYS = 10;
 const SEEDS = Number(process.env.RESUME_SEEDS ?? 10);
 const FIRST = Number(process.env.RESUME_FIRST ?? 1);
 
-describe("each event comes once and in order, whatever connections are lost", { concurrency: true }, () => {
+describe("each event is delivered once and in order despite lost connections", { concurrency: true }, () => {
   for (let seed = FIRST; seed < FIRST + SEEDS; seed++) {
     test(`RESUME_FIRST=${seed}`, async () => {
       const broker = new Broker(randomFrom(seed), 1 + (seed % 3));
@@ -26,7 +26,7 @@ describe("each event comes once and in order, whatever connections are lost", { 
       try {
         await travel(broker, client, seed % 2 === 0);
       } finally {
-        broker.trouble = 0;
+        broker.faultRate = 0;
         await client.close();
       }
     });
@@ -36,7 +36,7 @@ describe("each event comes once and in order, whatever connections are lost", { 
 async function travel(broker: Broker, client: Client, grows: boolean): Promise<void> {
   const events = client.subscribe({ topic: "train.events", from: "latest" });
   await events.started;
-  broker.trouble = 0.1;
+  broker.faultRate = 0.1;
   const receipts = publish(broker, client, grows);
   const wanted = Array.from({ length: EVENTS }, (_, number) => number).filter((number) => !isBad(number));
   const found: number[] = [];
@@ -50,13 +50,13 @@ async function travel(broker: Broker, client: Client, grows: boolean): Promise<v
     const ofKey = (number: number): boolean => number % KEYS === key;
     assert.deepEqual(found.filter(ofKey), wanted.filter(ofKey), `key ${key}`);
   }
-  assert.deepEqual(await receipts, places, "everybody was told where his event stands");
+  assert.deepEqual(await receipts, places, "every receipt has the right position");
   const written = broker.partitions.reduce((sum, { end }) => sum + end, 0);
   assert.equal(written, wanted.length);
   assert.ok(broker.cuts > 1, "connections were lost");
 }
 
-/** Gives the place of each event, or the code of its refusal. */
+/** Returns each event's partition and offset, or its error code. */
 async function publish(broker: Broker, client: Client, grows: boolean): Promise<string[]> {
   const places: Promise<string>[] = [];
   for (let number = 0; number < EVENTS; number++) {

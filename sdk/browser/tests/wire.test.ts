@@ -33,13 +33,13 @@ test("a flipped bit is noticed", () => {
   }
 });
 
-test("a frame is written as ever", () => {
+test("a frame of the first release round-trips", () => {
   const { frame, batches } = decodeFrame(fixture("frame-v1-fetch"));
   assert.equal(frame.body?.$case === "fetch" && frame.body.value.topic, "nvm.results");
   assert.deepEqual(encodeFrame(frame, batches), fixture("frame-v1-fetch"));
 });
 
-test("what is written is read again", () => {
+test("a record round-trips", () => {
   const headers: [string, string][] = [
     ["language", "en"],
     ["__proto__", "Größe"],
@@ -58,8 +58,8 @@ test("what is written is read again", () => {
   assert.deepEqual(Object.entries(event.headers), headers);
 });
 
-test("keys go to the partitions where all clients look for them", () => {
-  // As the library xxhash of the Rust client has it, one key for each way of hashing.
+test("key hashes match the Rust client", () => {
+  // Expected values from the Rust client's xxhash library, with one key for each size class of the algorithm.
   const hashes: [string, bigint][] = [
     ["a", 16629034431890738719n],
     ["order-17", 2543671532102667198n],
@@ -71,13 +71,13 @@ test("keys go to the partitions where all clients look for them", () => {
   for (const [key, hash] of hashes) assert.equal(xxh3(encodePayload(key)), hash, key);
 });
 
-test("a payload that JSON would lose is refused by name", () => {
+test("a payload that JSON cannot represent is rejected", () => {
   const refused: [unknown, RegExp][] = [
     [{ volts: [1, NaN] }, /^payload has NaN in "1"/],
     [new Map([[1, 2]]), /^payload is Map/],
     [new Blob(["x"]), /^payload is Blob/],
     [undefined, /^payload is Undefined/],
-    [10n, /^payload is no JSON: .*BigInt/],
+    [10n, /^payload is not valid JSON: .*BigInt/],
   ];
   for (const [payload, message] of refused) {
     assert.throws(() => encodePayload(payload), { code: "INVALID", field: "payload", message });

@@ -1,12 +1,12 @@
-//! What the client itself costs: publish, read and work against a server that does nothing.
+//! Measures the client's own CPU cost of publishing, consuming and working, against a no-op server.
 //!
 //! ```text
 //!   cargo run --release -p arqon-sdk --example speed -- publish 128 --window 4096 --seconds 5
 //!   ... read 1024 | work 1024 | work-many 1024 | single 1024          (add --ws to go through WebSocket)
 //! ```
 //!
-//! The server is a process of its own, so that the CPU time shown is that of the client alone. With
-//! `--server host:port` it is a real one: ARQON_TOKEN holds its token, and it has `speed.jobs`.
+//! The server runs in a separate process, so the CPU time shown is the client's alone. With
+//! `--server host:port` a real server is used. It needs the topic `speed.jobs`, and its token in ARQON_TOKEN.
 
 #![expect(clippy::unwrap_used, reason = "a measurement stops at the first fault")]
 
@@ -111,7 +111,7 @@ async fn measure(arguments: &Arguments) {
         "read" => read(&client, arguments).await,
         "work" => work(&client, arguments).await,
         "work-many" => work_many(&client, arguments).await,
-        other => panic!("no case {other}"),
+        other => panic!("unknown case {other}"),
     };
     let (seconds, cpu) = (begin.elapsed().as_secs_f64(), cpu_seconds() - cpu);
     println!(

@@ -1,4 +1,4 @@
-//! The server that does nothing: it takes every batch, and has jobs and events without end.
+//! A no-op server: it accepts every batch, and serves an endless supply of jobs and events.
 
 use arqon_proto::{
     Batch, BatchBuilder, Compression, Header, Offset, Record, decode_frame, encode_frame, frame_size, wire,
@@ -49,7 +49,7 @@ struct Sink {
 }
 
 impl Sink {
-    /// The frame's answer.
+    /// The response to `frame`.
     fn answer(&mut self, frame: Bytes) -> Option<Vec<Bytes>> {
         let (frame, payload) = decode_frame::<wire::Frame>(frame).ok()?;
         let mut batches = Vec::new();

@@ -8,13 +8,13 @@ from typing import Any, Generic, TypeAlias, TypeVar, final
 
 from .event import Cause, JobOutcome
 
-_Got_co = TypeVar("_Got_co", covariant=True)
+_T_co = TypeVar("_T_co", covariant=True)
 
 @final
-class Pending(Generic[_Got_co]):
+class Pending(Generic[_T_co]):
     """A lazy operation. It runs once, when `wait` or `start` is called."""
 
-    def wait(self, timeout: float | None = None) -> _Got_co:
+    def wait(self, timeout: float | None = None) -> _T_co:
         """Blocks until done, or raises `TimedOut` after `timeout` seconds.
 
         In the main thread, an exception from a signal handler ends the wait within 20 ms.
@@ -44,8 +44,8 @@ class TokenCalls:
     def __new__(cls) -> TokenCalls: ...
     def wait(self) -> bool:
         """Blocks until a token is needed. Returns `False` once the client is dropped."""
-    def give(self, token: str) -> None: ...
-    def refuse(self, reason: str) -> None: ...
+    def succeed(self, token: str) -> None: ...
+    def fail(self, reason: str) -> None: ...
 
 def next_log_lines() -> list[tuple[int, str]]:
     """Waits for log lines and returns them as (`logging` level, text)."""
@@ -123,12 +123,12 @@ class Client:
         parallelism: int = 4,
         lease: float | None = None,
         replays: str = "no",
-        keeps_places: bool = False,
+        keeps_slots: bool = False,
     ) -> Pending[Worker]:
         """Opens a worker.
 
         Without `group` it joins `default_group`, or else `default`, and warns if that is an additional group of the
-        queue. With `keeps_places`, a settled job holds its slot until `Job.release` is called.
+        queue. With `keeps_slots`, a settled job holds its slot until `Job.release` is called.
         """
     def check_worker(self, topic: str, group: str) -> Pending[None]:
         """Raises `AccessDenied` unless the token may lease the jobs and publish their results."""
@@ -397,22 +397,22 @@ class Job:
         """Frees the job's slot. An unsettled job counts as failed."""
 
 @final
-class Answers:
+class ResultPublisher:
     """Tracks the results of one worker's jobs.
 
     A job gets an error result after `limit` seconds. If its handler keeps running, `shutdown` begins and the
-    process exits with code 1. With `takes_ahead`, the worker prefetches as many jobs as its handlers can finish in
+    process exits with code 1. With `prefetches`, the worker prefetches as many jobs as its handlers can finish in
     a short time.
     """
 
     def __new__(
-        cls, worker: Worker, topic: str, group: str, schema: str, limit: float, takes_ahead: bool, shutdown: Shutdown
-    ) -> Answers: ...
-    def begin(self, job: Job, job_id: str) -> Answer:
+        cls, worker: Worker, topic: str, group: str, schema: str, limit: float, prefetches: bool, shutdown: Shutdown
+    ) -> ResultPublisher: ...
+    def begin(self, job: Job, job_id: str) -> JobResult:
         """Marks the start of the job's handler. `job_id` is JSON."""
 
 @final
-class Answer:
+class JobResult:
     """The single result of a running job. The first result sent wins."""
 
     def publish(self, result: NewEvent) -> Pending[Receipt]:
@@ -471,7 +471,7 @@ class Shutdown:
     @property
     def has_begun(self) -> bool: ...
     @property
-    def refusal(self) -> BaseException | None:
+    def fatal_error(self) -> BaseException | None:
         """The error, if the bus rejected the operator permanently."""
     @property
     def has_failed(self) -> bool:

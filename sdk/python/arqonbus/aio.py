@@ -15,43 +15,43 @@ from typing import Any, Generic, Literal, Self, TypeVar, Unpack, cast, overload
 
 from . import _core, arrays, artifacts
 from ._core import Client, Event, NewEvent, Pending, Producer, Receipt, Topic
-from .artifacts import Content, read_aside
+from .artifacts import Content, read_in_thread
 from .client import WEEK
 from .connection import CLOSE_SECONDS, Connection, Token, connecting, logger
-from .consumer import Item, OnChange, changed
+from .consumer import Item, OnChange, apply_change
 from .errors import BusError
 from .event import EventOptions, JobOptions, Payload, Seconds, new_event, seconds, start_of
 from .operator import AsyncOperatorMixin
 from .process import guard_exit
 from .streams import AsyncStreamWriter, StreamItem, StreamOptions, item_of
 from .sweep import AsyncSweep, Progress, check_queue
-from .worker import JobParts, result_of
+from .worker import JobBase, result_of
 
-Got = TypeVar("Got")
+T = TypeVar("T")
 
-TURN = 64
+YIELD_INTERVAL = 64
 """How many ready items are returned in a row before yielding to the event loop."""
 
 
-class Turns:
-    """Yields to the event loop on every `TURN`th call."""
+class Yielder:
+    """Yields to the event loop on every `YIELD_INTERVAL`th call."""
 
     def __init__(self) -> None:
         self._count = 0
 
     async def __call__(self) -> None:
         self._count += 1
-        if self._count % TURN == 0:
+        if self._count % YIELD_INTERVAL == 0:
             await asyncio.sleep(0)
 
 
-class Arrivals:
+class LoopDispatcher:
     """Delivers operation outcomes to the tasks of one event loop. Rust wakes the loop through a file descriptor."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._mailbox = _core.Mailbox()
         self._numbers = itertools.count()
-        self._turns = Turns()
+        self._yield_sometimes = Yielder()
         self._waiting: dict[int, asyncio.Future[_core.Outcome]] = {}
         loop.add_reader(self._mailbox.fileno(), self._deliver)
 
@@ -61,7 +61,7 @@ class Arrivals:
             if future is not None and not future.done():
                 future.set_result(outcome)
 
-    async def wait(self, pending: _core.Pending[Got]) -> Got:
+    async def wait(self, pending: _core.Pending[T]) -> T:
         number = next(self._numbers)
         future = self._waiting[number] = asyncio.get_running_loop().create_future()
         try:
@@ -70,24 +70,24 @@ class Arrivals:
                 outcome = await future
             else:
                 del self._waiting[number]
-                await self._turns()
+                await self._yield_sometimes()
         except BaseException:
             self._waiting.pop(number, None)
             self._mailbox.cancel(number)
             raise
-        return cast(Got, outcome.get())
+        return cast(T, outcome.get())
 
 
-_arrivals: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, Arrivals] = weakref.WeakKeyDictionary()
+_dispatchers: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, LoopDispatcher] = weakref.WeakKeyDictionary()
 
 
-async def outcome(pending: _core.Pending[Got]) -> Got:
+async def outcome(pending: _core.Pending[T]) -> T:
     """Waits in the running event loop."""
     loop = asyncio.get_running_loop()
-    arrivals = _arrivals.get(loop)
-    if arrivals is None:
-        arrivals = _arrivals[loop] = Arrivals(loop)
-    return await arrivals.wait(pending)
+    dispatcher = _dispatchers.get(loop)
+    if dispatcher is None:
+        dispatcher = _dispatchers[loop] = LoopDispatcher(loop)
+    return await dispatcher.wait(pending)
 
 
 class AsyncDelivery:
@@ -104,21 +104,21 @@ class AsyncSource(ABC, Generic[Item]):
     """The asyncio version of `Source`. Cancelling `next` loses no item."""
 
     def __init__(self) -> None:
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._process = os.getpid()
 
     async def next(self) -> Item | None:
         """Returns the next item, or `None` when there are no more."""
         if os.getpid() != self._process:
             raise _core.forked()
-        async with self._turn:
+        async with self._lock:
             return await self._next()
 
     @abstractmethod
     async def _next(self) -> Item | None: ...
 
     @abstractmethod
-    def _ending(self) -> Pending[object]: ...
+    def _close_operation(self) -> Pending[object]: ...
 
     async def __aiter__(self) -> AsyncIterator[Item]:
         while (item := await self.next()) is not None:
@@ -132,14 +132,14 @@ class AsyncSource(ABC, Generic[Item]):
         self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None
     ) -> None:
         if os.getpid() == self._process:
-            await outcome(self._ending())
+            await outcome(self._close_operation())
 
 
 class AsyncReader(AsyncSource[Event]):
     """The asyncio version of `Reader`."""
 
     async def close(self) -> None:
-        await outcome(self._ending())
+        await outcome(self._close_operation())
 
 
 class AsyncConsumer(AsyncReader):
@@ -147,11 +147,11 @@ class AsyncConsumer(AsyncReader):
 
     def __init__(self, connection: Connection, core: _core.Consumer) -> None:
         super().__init__()
-        self._core, self._turns = core, Turns()
-        connection.parts.add(self)
+        self._core, self._yield_sometimes = core, Yielder()
+        connection.resources.add(self)
 
     async def _next(self) -> Event | None:
-        await self._turns()
+        await self._yield_sometimes()
         while (event := self._core.take()) is None:
             if not await outcome(self._core.ready()):
                 return None
@@ -161,7 +161,7 @@ class AsyncConsumer(AsyncReader):
     def position(self) -> str:
         return self._core.position()
 
-    def _ending(self) -> Pending[None]:
+    def _close_operation(self) -> Pending[None]:
         return self._core.close()
 
 
@@ -170,21 +170,21 @@ class AsyncGroupConsumer(AsyncReader):
 
     def __init__(self, connection: Connection, core: _core.GroupConsumer, on_change: OnChange | None) -> None:
         super().__init__()
-        self._core, self._on_change, self._turns = core, on_change, Turns()
+        self._core, self._on_change, self._yield_sometimes = core, on_change, Yielder()
         self.partitions: set[int] = set()
-        connection.parts.add(self)
+        connection.resources.add(self)
 
     async def _next(self) -> Event | None:
-        await self._turns()
+        await self._yield_sometimes()
         while True:
-            came = self._core.take()
-            if isinstance(came, tuple):
-                change = changed(self.partitions, came)
-                heard = None if self._on_change is None else self._on_change(change)
-                if inspect.isawaitable(heard):
-                    await heard
-            elif came is not None:
-                return came
+            item = self._core.take()
+            if isinstance(item, tuple):
+                change = apply_change(self.partitions, item)
+                returned = None if self._on_change is None else self._on_change(change)
+                if inspect.isawaitable(returned):
+                    await returned
+            elif item is not None:
+                return item
             elif not await outcome(self._core.ready()):
                 return None
 
@@ -197,7 +197,7 @@ class AsyncGroupConsumer(AsyncReader):
     async def position(self) -> str:
         return await outcome(self._core.position())
 
-    def _ending(self) -> Pending[None]:
+    def _close_operation(self) -> Pending[None]:
         return self._core.close()
 
 
@@ -206,24 +206,24 @@ class AsyncStreamReader(AsyncSource[StreamItem]):
 
     def __init__(self, connection: Connection, core: _core.StreamReader) -> None:
         super().__init__()
-        self._core, self._turns = core, Turns()
-        connection.parts.add(self)
+        self._core, self._yield_sometimes = core, Yielder()
+        connection.resources.add(self)
 
     async def _next(self) -> StreamItem | None:
-        await self._turns()
-        while (came := self._core.take()) is None:
+        await self._yield_sometimes()
+        while (item := self._core.take()) is None:
             if not await outcome(self._core.ready()):
                 return None
-        return item_of(came)
+        return item_of(item)
 
     async def close(self) -> None:
-        await outcome(self._ending())
+        await outcome(self._close_operation())
 
-    def _ending(self) -> Pending[None]:
+    def _close_operation(self) -> Pending[None]:
         return self._core.close()
 
 
-class AsyncJob(JobParts):
+class AsyncJob(JobBase):
     """The asyncio version of `Job`."""
 
     async def complete(
@@ -254,7 +254,7 @@ class AsyncWorker(AsyncSource[AsyncJob]):
     def __init__(self, connection: Connection, core: _core.Worker) -> None:
         super().__init__()
         self._core = core
-        connection.parts.add(self)
+        connection.resources.add(self)
 
     async def _next(self) -> AsyncJob | None:
         while (job := self._core.take()) is None:
@@ -275,7 +275,7 @@ class AsyncWorker(AsyncSource[AsyncJob]):
     async def close(self, grace: Seconds = 0.0) -> int:
         return await outcome(self._core.close(seconds(grace)))
 
-    def _ending(self) -> _core.Pending[Any]:
+    def _close_operation(self) -> _core.Pending[Any]:
         return self._core.close(0.0)
 
 
@@ -338,9 +338,11 @@ class AsyncBusClient(AsyncOperatorMixin):
         retention_size: int | None = None,
         attempts_max: int | None = None,
     ) -> Topic:
-        kept = None if retention is None else seconds(retention)
-        made = self._core.create_topic(topic, partitions, replication, kept, retention_size, attempts_max)
-        return await outcome(made)
+        retention_seconds = None if retention is None else seconds(retention)
+        pending = self._core.create_topic(
+            topic, partitions, replication, retention_seconds, retention_size, attempts_max
+        )
+        return await outcome(pending)
 
     async def describe_topic(self, topic: str) -> Topic:
         return await outcome(self._core.describe_topic(topic))
@@ -362,8 +364,8 @@ class AsyncBusClient(AsyncOperatorMixin):
         return receipt or await outcome((await self._producer(topic)).publish(event))
 
     async def publish_many(self, topic: str, events: Iterable[Payload | NewEvent]) -> list[Receipt]:
-        made = [event if isinstance(event, (bytes, NewEvent)) else new_event(event) for event in events]
-        return await outcome((await self._producer(topic)).publish_many(made))
+        encoded_events = [event if isinstance(event, (bytes, NewEvent)) else new_event(event) for event in events]
+        return await outcome((await self._producer(topic)).publish_many(encoded_events))
 
     async def send(self, topic: str, payload: Payload = b"", **options: Unpack[EventOptions]) -> AsyncDelivery:
         guard_exit()
@@ -480,7 +482,7 @@ class AsyncBusClient(AsyncOperatorMixin):
         return AsyncSweep(self._core, producer, topic, parameters, name, operator_version, under_way, progress, options)
 
     async def put_artifact(self, jobs_topic: str, content: Content) -> str:
-        return await artifacts.put(self._core, jobs_topic, content, outcome, read_aside)
+        return await artifacts.put(self._core, jobs_topic, content, outcome, read_in_thread)
 
     @overload
     async def get_artifact(self, artifact: str) -> bytes: ...
@@ -522,7 +524,7 @@ class AsyncBusClient(AsyncOperatorMixin):
         await outcome(self._core.renew_token(token))
 
     async def close(self) -> None:
-        steps = self._connection.ending(CLOSE_SECONDS)
+        steps = self._connection.close_operations(CLOSE_SECONDS)
         try:
             pending = next(steps)
             while True:

@@ -43,8 +43,8 @@ def from_tensor(value: Any) -> Any:
     try:
         return value.numpy(force=True)
     except (TypeError, RuntimeError) as problem:
-        wrong = f"payload is a tensor that numpy cannot represent ({problem}); convert it first, as with .float()"
-        raise Invalid(wrong, "INVALID", field="payload") from None
+        message = f"payload is a tensor that numpy cannot represent ({problem}); convert it first, as with .float()"
+        raise Invalid(message, "INVALID", field="payload") from None
 
 
 def headers_for(payload: Any, size: int, given: Mapping[str, str] | None) -> Mapping[str, str] | None:
@@ -101,12 +101,12 @@ def _numpy() -> Any:
 def decode(payload: bytes, headers: Mapping[str, str]) -> Any:
     """Implements `Event.array`."""
     if DTYPE_HEADER not in headers:
-        wrong = f"payload is not an array: the header {DTYPE_HEADER} is missing; use numpy.frombuffer for raw bytes"
-        raise Invalid(wrong, "INVALID", field="payload")
+        message = f"payload is not an array: the header {DTYPE_HEADER} is missing; use numpy.frombuffer for raw bytes"
+        raise Invalid(message, "INVALID", field="payload")
     typestr, shape = headers[DTYPE_HEADER], headers.get(SHAPE_HEADER)
-    wrong = f"payload of {len(payload)} bytes is not an array of {DTYPE_HEADER} {typestr!r}, {SHAPE_HEADER} {shape!r}"
+    message = f"payload of {len(payload)} bytes is not an array of {DTYPE_HEADER} {typestr!r}, {SHAPE_HEADER} {shape!r}"
     if shape is None or _size_of(headers) != len(payload):
-        raise Invalid(wrong, "INVALID", field="payload")
+        raise Invalid(message, "INVALID", field="payload")
     numpy = _numpy()
     try:
         fields = headers.get(FIELDS_HEADER)
@@ -114,7 +114,7 @@ def decode(payload: bytes, headers: Mapping[str, str]) -> Any:
         # `frombuffer` refuses a dtype that holds objects.
         return numpy.frombuffer(bytearray(payload), dtype).reshape(_shape_of(shape))
     except (TypeError, ValueError, SyntaxError, LookupError, MemoryError, RecursionError) as problem:
-        raise Invalid(f"{wrong}: {problem}", "INVALID", field="payload") from None
+        raise Invalid(f"{message}: {problem}", "INVALID", field="payload") from None
 
 
 def to_npy(array: Any) -> memoryview:
@@ -131,5 +131,5 @@ def from_npy(artifact: str, content: bytes) -> Any:
     try:
         return _numpy().lib.format.read_array(io.BytesIO(content), allow_pickle=False)
     except ValueError as problem:
-        wrong = f"artifact {artifact} is not an array in .npy format, as put_array stores it: {problem}"
-        raise Invalid(wrong, "INVALID", field="artifact") from None
+        message = f"artifact {artifact} is not an array in .npy format, as put_array stores it: {problem}"
+        raise Invalid(message, "INVALID", field="artifact") from None

@@ -37,11 +37,11 @@ PIECE_SIZE = 1 << 20
 Read = Callable[[Readable], Awaitable[bytes | None]]
 
 
-async def read_here(file: Readable) -> bytes | None:
+async def read_blocking(file: Readable) -> bytes | None:
     return file.read(PIECE_SIZE)
 
 
-async def read_aside(file: Readable) -> bytes | None:
+async def read_in_thread(file: Readable) -> bytes | None:
     """Reads in a thread to avoid blocking the event loop."""
     return await asyncio.to_thread(file.read, PIECE_SIZE)
 
@@ -60,6 +60,6 @@ async def put(core: _core.Client, jobs_topic: str, content: Content, wait: Wait,
     writer = await wait(_core.write_artifact(core, jobs_topic))
     while piece := await read(file):
         if isinstance(piece, str):
-            raise Invalid("content: the file is open for text: open it with mode 'rb'", "INVALID", field="content")
+            raise Invalid("content: the file is open in text mode; open it with mode 'rb'", "INVALID", field="content")
         await wait(writer.write(piece))
     return await wait(writer.finish())

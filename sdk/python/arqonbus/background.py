@@ -10,20 +10,20 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from .operator import Operator
 
-_at_work: dict[tuple[object, ...], Operator] = {}
-"""Keyed by the identity from `Operator.places`."""
+_running: dict[tuple[object, ...], Operator] = {}
+"""Keyed by the identity from `Operator.identities`."""
 
 
 def enter(operator: Operator) -> None:
     """Records a started operator, and stops an equivalent older one from leasing jobs."""
-    for topic, place in operator.places().items():
-        before, _at_work[place] = _at_work.get(place), operator
+    for topic, identity in operator.identities().items():
+        before, _running[identity] = _running.get(identity), operator
         if before is not None and before is not operator:
-            before.give_way(topic)
+            before.hand_over(topic)
 
 
 def leave(operator: Operator) -> None:
     """Removes an operator that has ended."""
-    for place, other in list(_at_work.items()):
+    for identity, other in list(_running.items()):
         if other is operator:
-            del _at_work[place]
+            del _running[identity]

@@ -10,12 +10,12 @@ from typing import Any, Literal, Self, Unpack, overload
 
 from . import _core, arrays, artifacts
 from ._core import Client, Event, NewEvent, Producer, Receipt, Topic
-from .artifacts import Content, read_here
+from .artifacts import Content, read_blocking
 from .connection import CLOSE_SECONDS, Connection, Token, connecting, logger, target_of
 from .consumer import Consumer, GroupConsumer, OnChange
 from .errors import BusError
 from .event import EventOptions, JobOptions, Payload, Seconds, new_event, seconds, start_of
-from .job import blocking, done
+from .job import blocking, run_blocking
 from .operator import OperatorMixin
 from .process import guard_exit
 from .streams import StreamOptions, StreamReader, StreamWriter
@@ -94,8 +94,10 @@ class BusClient(OperatorMixin):
         Events are kept for `retention` (`None`: no limit), or up to `retention_size` bytes per partition. A job is
         attempted up to `attempts_max` times (default 5).
         """
-        kept = None if retention is None else seconds(retention)
-        return self._core.create_topic(topic, partitions, replication, kept, retention_size, attempts_max).wait()
+        retention_seconds = None if retention is None else seconds(retention)
+        return self._core.create_topic(
+            topic, partitions, replication, retention_seconds, retention_size, attempts_max
+        ).wait()
 
     def describe_topic(self, topic: str) -> Topic:
         return self._core.describe_topic(topic).wait()
@@ -128,8 +130,8 @@ class BusClient(OperatorMixin):
 
         Once every write has finished, raises the error of the first one that failed.
         """
-        made = [event if isinstance(event, (bytes, NewEvent)) else new_event(event) for event in events]
-        return self._producer(topic).publish_many(made).wait()
+        encoded_events = [event if isinstance(event, (bytes, NewEvent)) else new_event(event) for event in events]
+        return self._producer(topic).publish_many(encoded_events).wait()
 
     def send(self, topic: str, payload: Payload = b"", **options: Unpack[EventOptions]) -> Delivery:
         """Sends one event without waiting for its receipt. Blocks only while 32 MiB are in flight (backpressure).
@@ -295,7 +297,7 @@ class BusClient(OperatorMixin):
         `content` is a file path, bytes or an open file. Content uploaded in the last few hours is not sent again,
         unless it is passed as an open file.
         """
-        return done(artifacts.put(self._core, jobs_topic, content, blocking, read_here))
+        return run_blocking(artifacts.put(self._core, jobs_topic, content, blocking, read_blocking))
 
     @overload
     def get_artifact(self, artifact: str) -> bytes: ...

@@ -38,7 +38,7 @@ def target_of(url: str | Iterable[str] | None, token: Token | None) -> tuple[str
     if token is None and (file := _variable("ARQON_TOKEN_FILE")):
         token = Path(file)
     if token is None:
-        advice = "give token=, or set ARQONBUS_TOKEN (`arqon up` prints one)"
+        advice = "pass token=, or set ARQONBUS_TOKEN (`arqon up` prints one)"
         raise Invalid(f"token is missing: {advice}", "INVALID", field="token")
     return url if isinstance(url, str) else ",".join(url), token
 
@@ -51,7 +51,7 @@ def connecting(
     timeout: float,
     name: str | None,
 ) -> _core.Pending[_core.Client]:
-    """Connects."""
+    """Returns the operation that connects to the bus."""
     servers, token = target_of(url, token)
     if ca is None and (file := _variable("ARQON_CA")):
         ca = file
@@ -59,14 +59,14 @@ def connecting(
     if isinstance(token, str):
         options["token"] = token
     elif callable(token):
-        options["token_calls"] = _answered(token)
+        options["token_calls"] = _serve_token_requests(token)
     else:
         options["token_file"] = os.fspath(token)
     if isinstance(ca, bytes):
         options["ca"] = ca
     elif ca is not None:
         options["ca_file"] = os.fspath(ca)
-    _follow_log()
+    _start_log_thread()
     return _core.connect(servers, **options)
 
 
@@ -74,7 +74,7 @@ def _variable(*names: str) -> str | None:
     return next((value for name in names if (value := os.environ.get(name))), None)
 
 
-def _answered(token: Callable[[], str]) -> _core.TokenCalls:
+def _serve_token_requests(token: Callable[[], str]) -> _core.TokenCalls:
     """Starts a thread that calls `token` on demand until the client is dropped."""
     calls = _core.TokenCalls()
 
@@ -84,25 +84,25 @@ def _answered(token: Callable[[], str]) -> _core.TokenCalls:
                 given = token()
                 if not isinstance(given, str):
                     raise TypeError(f"it returned {type(given).__name__}, not str")
-                calls.give(given)
+                calls.succeed(given)
             except Exception as problem:  # noqa: BLE001 - user code may raise anything
-                calls.refuse(f"{type(problem).__name__}: {problem}")
+                calls.fail(f"{type(problem).__name__}: {problem}")
 
     threading.Thread(target=answer, name="arqonbus-token", daemon=True).start()
     return calls
 
 
-_log_follower: threading.Thread | None = None
+_log_thread: threading.Thread | None = None
 
 
-def _follow_log() -> None:
+def _start_log_thread() -> None:
     """Starts the thread that forwards Rust logs to `logging`. A forked child needs its own."""
-    global _log_follower
-    if _log_follower is None or not _log_follower.is_alive():
-        _log_follower = threading.Thread(target=_log_lines, name="arqonbus-log", daemon=True)
+    global _log_thread
+    if _log_thread is None or not _log_thread.is_alive():
+        _log_thread = threading.Thread(target=_log_lines, name="arqonbus-log", daemon=True)
         # Python 3.12 starts no threads once the main thread has ended, as in an `atexit` function.
         with suppress(RuntimeError):
-            _log_follower.start()
+            _log_thread.start()
 
 
 def _log_lines() -> None:
@@ -111,10 +111,10 @@ def _log_lines() -> None:
             logger.log(level, "%s", text)
 
 
-class Part(Protocol):
+class Resource(Protocol):
     """A resource that is opened from a client and closed with it."""
 
-    def _ending(self) -> _core.Pending[Any]: ...
+    def _close_operation(self) -> _core.Pending[Any]: ...
 
 
 class Connection:
@@ -126,7 +126,7 @@ class Connection:
         self.target: tuple[str, Token] | None = None
         """The servers and token, if known. Identifies clients of the same bus."""
         self.producers: dict[str, _core.Producer] = {}
-        self.parts: weakref.WeakSet[Part] = weakref.WeakSet()
+        self.resources: weakref.WeakSet[Resource] = weakref.WeakSet()
         _open.add(self)
         if is_child():
             guard_exit()
@@ -140,7 +140,7 @@ class Connection:
             raise Closed("the client is closed", "CLOSED")
         return self._core
 
-    def ending(self, limit: float) -> Generator[_core.Pending[Any], Any, None]:
+    def close_operations(self, limit: float) -> Generator[_core.Pending[Any], Any, None]:
         """Yields the operations to wait for, in order, to close the client. No new operation can start.
 
         Raises `UnknownOutcome` if a sent event is not confirmed as written.
@@ -151,11 +151,11 @@ class Connection:
         end = time.monotonic() + limit
         self._core = None
         _open.discard(self)
-        for part in list(self.parts):
+        for resource in list(self.resources):
             try:
-                yield part._ending()
+                yield resource._close_operation()
             except BusError as problem:
-                logger.warning("not ended as it should: %s", problem)
+                logger.warning("cannot close a resource cleanly: %s", problem)
         unwritten = 0
         while self.producers:
             _, producer = self.producers.popitem()
@@ -164,8 +164,8 @@ class Connection:
             raise UnknownOutcome(f"{unwritten} events that were sent may not be written", "UNKNOWN_OUTCOME")
 
     def end(self, limit: float) -> None:
-        """Runs `ending` in this thread."""
-        steps, end = self.ending(limit), time.monotonic() + limit
+        """Runs `close_operations` in this thread."""
+        steps, end = self.close_operations(limit), time.monotonic() + limit
         try:
             pending = next(steps)
             while True:
@@ -192,4 +192,4 @@ def close_all() -> None:
             end()
         except BusError as problem:
             # Print to stderr so that this is seen even if logs are not.
-            print(f"arqonbus: at the end of the program: {problem}", file=sys.stderr)
+            print(f"arqonbus: at exit: {problem}", file=sys.stderr)

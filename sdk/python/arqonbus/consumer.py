@@ -43,7 +43,7 @@ class Source(ABC, Generic[Item]):
 
     def __init__(self) -> None:
         # Reentrant: Ctrl-C between two instructions can leave the main thread holding the lock.
-        self._turn = RLock()
+        self._lock = RLock()
         self._process = os.getpid()
 
     def next(self, timeout: float | None = None) -> Item | None:
@@ -53,20 +53,20 @@ class Source(ABC, Generic[Item]):
             raise _core.forked()
         remaining = Remaining(timeout)
         if timeout is None:
-            with self._turn:
+            with self._lock:
                 return self._next(remaining)
-        if not self._turn.acquire(timeout=max(0.0, timeout)):
+        if not self._lock.acquire(timeout=max(0.0, timeout)):
             return None
         try:
             return self._next(remaining)
         finally:
-            self._turn.release()
+            self._lock.release()
 
     @abstractmethod
     def _next(self, remaining: Remaining) -> Item | None: ...
 
     @abstractmethod
-    def _ending(self) -> Pending[object]: ...
+    def _close_operation(self) -> Pending[object]: ...
 
     def __iter__(self) -> Iterator[Item]:
         while (item := self.next()) is not None:
@@ -79,7 +79,7 @@ class Source(ABC, Generic[Item]):
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         if os.getpid() == self._process:
-            self._ending().wait()
+            self._close_operation().wait()
 
 
 class Reader(Source[Event]):
@@ -87,7 +87,7 @@ class Reader(Source[Event]):
 
     def close(self) -> None:
         """Stops consuming. A group consumer commits its offsets, and its partitions are reassigned immediately."""
-        self._ending().wait()
+        self._close_operation().wait()
 
 
 class Consumer(Reader):
@@ -97,7 +97,7 @@ class Consumer(Reader):
         """Use `BusClient.consume`."""
         super().__init__()
         self._core = core
-        connection.parts.add(self)
+        connection.resources.add(self)
 
     def _next(self, remaining: Remaining) -> Event | None:
         while (event := self._core.take()) is None:
@@ -110,7 +110,7 @@ class Consumer(Reader):
         """The position after the last returned event. Store it and resume with `consume(start=position)`."""
         return self._core.position()
 
-    def _ending(self) -> Pending[None]:
+    def _close_operation(self) -> Pending[None]:
         return self._core.close()
 
 
@@ -127,17 +127,17 @@ class GroupConsumer(Reader):
         self._core, self._on_change = core, on_change
         self.partitions: set[int] = set()
         """The currently assigned partitions."""
-        connection.parts.add(self)
+        connection.resources.add(self)
 
     def _next(self, remaining: Remaining) -> Event | None:
         while True:
-            came = self._core.take()
-            if isinstance(came, tuple):
-                change = changed(self.partitions, came)
+            item = self._core.take()
+            if isinstance(item, tuple):
+                change = apply_change(self.partitions, item)
                 if self._on_change is not None:
                     self._on_change(change)
-            elif came is not None:
-                return came
+            elif item is not None:
+                return item
             elif not self._core.ready(remaining()).wait():
                 return None
 
@@ -157,12 +157,12 @@ class GroupConsumer(Reader):
         """The position after the last returned events in the assigned partitions."""
         return self._core.position().wait()
 
-    def _ending(self) -> Pending[None]:
+    def _close_operation(self) -> Pending[None]:
         return self._core.close()
 
 
-def changed(partitions: set[int], came: tuple[str, list[int]]) -> Change:
+def apply_change(partitions: set[int], item: tuple[str, list[int]]) -> Change:
     """Applies an assignment change to `partitions`."""
-    change = Change(*came)
+    change = Change(*item)
     (partitions.update if change.kind == "assigned" else partitions.difference_update)(change.partitions)
     return change

@@ -142,15 +142,15 @@ def json_of(value: object) -> bytes:
         text = ENCODER.encode(value)
     except (TypeError, ValueError) as problem:
         try:
-            place = _misfit(value, "")
+            location = _find_unencodable(value, "")
         except RecursionError:
-            place = None
-        at = f" at {place.removeprefix('.')}" if place else ""
-        raise Invalid(f"payload is no JSON{at}: {problem}", "INVALID", field="payload") from None
+            location = None
+        at = f" at {location.removeprefix('.')}" if location else ""
+        raise Invalid(f"payload is not valid JSON{at}: {problem}", "INVALID", field="payload") from None
     return text.encode()
 
 
-def _misfit(value: Any, path: str) -> str | None:
+def _find_unencodable(value: Any, path: str) -> str | None:
     """Returns the path of the first value that JSON cannot represent, such as `.x.y[3]`."""
     if isinstance(value, float):
         return None if math.isfinite(value) else path
@@ -161,10 +161,10 @@ def _misfit(value: Any, path: str) -> str | None:
     elif isinstance(value, list | tuple):
         parts = ((f"{path}[{index}]", part) for index, part in enumerate(value))
     elif callable(getattr(value, "tolist", None)):
-        return _misfit(value.tolist(), path)
+        return _find_unencodable(value.tolist(), path)
     else:
         return path
-    return next((found for name, part in parts if (found := _misfit(part, name)) is not None), None)
+    return next((found for name, part in parts if (found := _find_unencodable(part, name)) is not None), None)
 
 
 def _is_scalar(value: object) -> bool:
@@ -182,12 +182,12 @@ def _raw(field: str, value: object, kinds: str) -> bytes:
     try:
         view = memoryview(cast("Buffer", None if _is_scalar(value) else value))
     except (TypeError, ValueError):
-        wrong = f"{field} is {type(value).__name__}, and must be {kinds}"
-        raise Invalid(wrong, "INVALID", field=field) from None
+        message = f"{field} is {type(value).__name__}, it must be {kinds}"
+        raise Invalid(message, "INVALID", field=field) from None
     # Strip field names, which appear between colons.
     if ADDRESSES.search(re.sub(":[^:]*:", "", view.format)):
-        wrong = f"{field} is {type(value).__name__} with objects in it, whose bytes are addresses in memory"
-        raise Invalid(f"{wrong}: give numbers, or the list that `tolist()` makes", "INVALID", field=field)
+        message = f"{field} is {type(value).__name__} and contains objects, whose bytes are memory addresses"
+        raise Invalid(f"{message}; pass numbers, or the result of `tolist()`", "INVALID", field=field)
     return view.tobytes()
 
 
@@ -197,7 +197,7 @@ def _plain_value(value: Any) -> Any:
         return dict(value)
     if callable(getattr(value, "tolist", None)):
         return value.tolist()
-    raise TypeError(f"{type(value).__name__} has no form there")
+    raise TypeError(f"{type(value).__name__} is not JSON serializable")
 
 
 ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=_plain_value)

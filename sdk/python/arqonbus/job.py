@@ -21,7 +21,7 @@ from .worker import Replay
 if TYPE_CHECKING:
     from .running import Run, Subscription
 
-Got = TypeVar("Got")
+T = TypeVar("T")
 
 ERROR_TEXT_MAX = 1_000
 TRACEBACK_SIZE_MAX = 16 << 10
@@ -29,7 +29,7 @@ TRACEBACK_SIZE_MAX = 16 << 10
 JOB_ID_SIZE_MAX = 1_000
 SWEEP_JOB_ID = re.compile(r"/[0-9a-f]{32}/[0-9]+/[0-9]+$")
 """The end of the ids that a named sweep generates."""
-REFUSED = {"INVALID", "VALIDATION_ERROR", "POLICY_BLOCKED"}
+REJECTED = {"INVALID", "VALIDATION_ERROR", "POLICY_BLOCKED"}
 """Error codes that reject this result, although a different result may be accepted."""
 FATAL = {"AUTHENTICATION_FAILED", "AUTHORIZATION_DENIED", "TARGET_NOT_FOUND", "UNSUPPORTED_VERSION"}
 """Error codes that reject the operator permanently."""
@@ -39,7 +39,7 @@ class Retry(Exception):
     """Raise this in a handler to retry the job after `delay`, or by default after an increasing backoff."""
 
     def __init__(self, delay: Seconds | None = None, reason: str = "") -> None:
-        super().__init__(reason or "its handler asked for another try")
+        super().__init__(reason or "its handler requested a retry")
         self.delay = None if delay is None else seconds(delay)
 
     def settling(self, job: _core.Job) -> _core.Pending[None]:
@@ -57,21 +57,21 @@ class JobOver(BusError):
 class Wait(Protocol):
     """A way to wait for an operation: by blocking the thread, or in the event loop."""
 
-    def __call__(self, pending: _core.Pending[Got], /) -> Awaitable[Got]: ...
+    def __call__(self, pending: _core.Pending[T], /) -> Awaitable[T]: ...
 
 
-async def blocking(pending: _core.Pending[Got]) -> Got:
+async def blocking(pending: _core.Pending[T]) -> T:
     """Waits in this thread."""
     return pending.wait()
 
 
-def done(steps: Coroutine[Any, Any, Got]) -> Got:
+def run_blocking(steps: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine that blocks instead of suspending, and returns its result."""
     try:
         steps.send(None)
     except StopIteration as end:
-        return cast(Got, end.value)
-    raise RuntimeError("a step waits for an event loop")
+        return cast(T, end.value)
+    raise RuntimeError("a blocking coroutine tried to suspend")
 
 
 def read(event: _core.Event, schema: str) -> dict[str, Any]:
@@ -87,11 +87,11 @@ def read(event: _core.Event, schema: str) -> dict[str, Any]:
     raise ValueError("the job's payload is not a JSON object")
 
 
-def _refuse_constant(name: str) -> None:
-    raise ValueError(f"{name} is no number there")
+def _reject_constant(name: str) -> None:
+    raise ValueError(f"{name} is not a valid JSON number")
 
 
-DECODER = json.JSONDecoder(parse_constant=_refuse_constant)
+DECODER = json.JSONDecoder(parse_constant=_reject_constant)
 
 
 def job_id_of(event: _core.Event, payload: dict[str, Any]) -> str | int | float:
@@ -122,101 +122,101 @@ class Task:
         self.job = job
         self._wait = wait
         self.payload: dict[str, Any] = {}
-        self.unfit = ""
+        self.rejection = ""
         """Why the job must not reach the handler, or empty."""
         try:
             self.payload = read(job.event, subscription.schema)
         except ValueError as problem:
-            self.unfit = str(problem)
+            self.rejection = str(problem)
         if not subscription.options.get("replay_safe", True) and job.replay and not Replay(*job.replay).effects:
-            self.unfit = "the handler is not replay_safe, and the replay allows no effects"
+            self.rejection = "the handler is not replay_safe, and the replay allows no effects"
         self.id = job_id_of(job.event, self.payload)
         self._receipt: _core.Receipt | None = None
         self._deadline = time.monotonic() + subscription.job_timeout
         run.enter(self)
-        self._answer = subscription.answers.begin(job, json.dumps(self.id))
+        self._job_result = subscription.result_publisher.begin(job, json.dumps(self.id))
 
     def __repr__(self) -> str:
         event = self.job.event
         return f"{event.topic}/{event.partition}@{event.offset}"
 
     @property
-    def is_late(self) -> bool:
+    def has_timed_out(self) -> bool:
         """Whether the handler has exceeded its timeout."""
         return time.monotonic() > self._deadline
 
     async def publish(self, result: _core.NewEvent) -> _core.Receipt:
         """Publishes the result. If an earlier result's outcome is still unknown, resends that one instead."""
         try:
-            receipt: _core.Receipt = await self._wait(self._answer.publish(result))
+            receipt: _core.Receipt = await self._wait(self._job_result.publish(result))
         except LeaseLost as problem:
-            raise JobOver(f"the job {self} is over: {problem}", "JOB_OVER") from None
+            raise JobOver(f"the job {self} has ended: {problem}", "JOB_OVER") from None
         if self._receipt is None:
             self._receipt = receipt
         else:
-            logger.warning("%s has a result: another one was left out", self)
+            logger.warning("%s already has a result; the second one was ignored", self)
         return receipt
 
-    async def end(self, given: object) -> None:
+    async def end(self, returned: object) -> None:
         """Settles the job with what its handler returned or raised."""
-        self._answer.handler_ended()
-        if isinstance(given, BaseException) and not isinstance(given, Retry):
-            _report(self, given)
-        if self._receipt is None and self._wait is blocking and not isinstance(given, Retry):
+        self._job_result.handler_ended()
+        if isinstance(returned, BaseException) and not isinstance(returned, Retry):
+            _report(self, returned)
+        if self._receipt is None and self._wait is blocking and not isinstance(returned, Retry):
             # Publish in the background so that the next job can start.
-            self._answer.conclude(self._result(given))
+            self._job_result.conclude(self._result(returned))
             self.run.leave(self)
             return
         try:
             if self._receipt is not None:
                 return
-            if isinstance(given, Retry):
-                await self._wait(given.settling(self.job))
+            if isinstance(returned, Retry):
+                await self._wait(returned.settling(self.job))
             else:
-                await self._conclude(self._result(given))
+                await self._conclude(self._result(returned))
         except JobOver as problem:
             logger.warning("%s", problem)
         except LeaseLost:
-            logger.info("%s was given back before", self)
+            logger.info("%s was already returned to the queue", self)
         except BusError as problem:
-            logger.warning("%s goes back: %s", self, problem)
+            logger.warning("%s will be retried: %s", self, problem)
             if problem.code in FATAL:
                 self.run.fail(problem)
         finally:
-            self._answer.end()
+            self._job_result.end()
             self.run.leave(self)
 
     async def _conclude(self, result: _core.NewEvent) -> None:
         """Publishes the result, retrying through outages so that the finished work is not repeated."""
-        is_refused = False
+        was_rejected = False
         while self._receipt is None:
             try:
                 await self.publish(result)
             except BusError as problem:
-                if problem.code in REFUSED and not is_refused:
-                    is_refused, result = True, self._failure(f"the result is refused: {problem}")
+                if problem.code in REJECTED and not was_rejected:
+                    was_rejected, result = True, self._failure(f"the result is refused: {problem}")
                 elif not problem.retryable:
                     raise
 
-    def _result(self, given: object) -> _core.NewEvent:
-        if self.unfit:
-            return self._failure(self.unfit)
-        if given is None:
+    def _result(self, returned: object) -> _core.NewEvent:
+        if self.rejection:
+            return self._failure(self.rejection)
+        if returned is None:
             return self._failure("the handler returned nothing and published no result")
         try:
-            if isinstance(given, _core.NewEvent):
-                return given
-            if isinstance(given, BaseException):
-                headers = _exception_headers(given) if self.subscription.options.get("tracebacks", True) else None
-                return self._failure(f"{type(given).__name__}: {given}", headers)
-            number = number_of(given)
-            return new_event(json_of(number) if isinstance(number, int | float) else cast(Payload, given))
+            if isinstance(returned, _core.NewEvent):
+                return returned
+            if isinstance(returned, BaseException):
+                headers = _exception_headers(returned) if self.subscription.options.get("tracebacks", True) else None
+                return self._failure(f"{type(returned).__name__}: {returned}", headers)
+            number = number_of(returned)
+            return new_event(json_of(number) if isinstance(number, int | float) else cast(Payload, returned))
         except Exception as problem:  # noqa: BLE001 - the handler may return anything
             return self._failure(f"the result is refused: {problem}")
 
     def _failure(self, text: str, headers: dict[str, str] | None = None) -> _core.NewEvent:
         """Builds a failed result with a one-line error message."""
-        line = "".join(letter if letter.isprintable() else " " for letter in text[:ERROR_TEXT_MAX])
+        line = "".join(character if character.isprintable() else " " for character in text[:ERROR_TEXT_MAX])
         return _core.NewEvent(
             json.dumps({"job_id": self.id, "error": line}).encode(), headers=headers, outcome="failed"
         )
@@ -240,8 +240,8 @@ def _exception_headers(problem: BaseException) -> dict[str, str]:
 def _report(task: Task, problem: BaseException) -> None:
     """Logs where a handler failed. The message may contain job data, so it is logged only at debug level."""
     handler = problem.__traceback__ and problem.__traceback__.tb_next
-    place = f" at {handler.tb_frame.f_code.co_filename}:{handler.tb_lineno}" if handler else ""
-    logger.warning("%s: its handler raised %s%s", task, type(problem).__name__, place)
+    location = f" at {handler.tb_frame.f_code.co_filename}:{handler.tb_lineno}" if handler else ""
+    logger.warning("%s: its handler raised %s%s", task, type(problem).__name__, location)
     logger.debug("%s", task, exc_info=problem)
 
 
@@ -249,7 +249,7 @@ current: ContextVar[Task | None] = ContextVar("arqonbus_job", default=None)
 """The job whose handler is running in this context."""
 
 
-class MessageParts:
+class MessageBase:
     """Properties shared by `JobMessage` and `AsyncJobMessage`."""
 
     def __init__(self, task: Task) -> None:
@@ -288,15 +288,15 @@ class MessageParts:
         return f"JobMessage({self._task}, attempt={self.attempt})"
 
 
-class JobMessage(MessageParts):
+class JobMessage(MessageBase):
     """The job passed to a handler."""
 
     def complete(self, payload: Payload = b"", **options: Unpack[EventOptions]) -> _core.Receipt:
         """Publishes the result, from any thread, until the handler ends."""
-        return done(self._task.publish(new_event(payload, **options)))
+        return run_blocking(self._task.publish(new_event(payload, **options)))
 
 
-class AsyncJobMessage(MessageParts):
+class AsyncJobMessage(MessageBase):
     """The job passed to an `async` handler."""
 
     async def complete(self, payload: Payload = b"", **options: Unpack[EventOptions]) -> _core.Receipt:

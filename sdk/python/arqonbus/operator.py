@@ -14,7 +14,7 @@ from . import _core, background
 from .connection import Connection, logger
 from .errors import BusError, Invalid
 from .event import Seconds, seconds
-from .job import AsyncJobMessage, JobMessage, NoJob, Retry, Task, Wait, blocking, current, done
+from .job import AsyncJobMessage, JobMessage, NoJob, Retry, Task, Wait, blocking, current, run_blocking
 from .process import exit_child
 from .running import Run, Subscription
 from .signals import is_main_task, stop_handlers
@@ -27,13 +27,13 @@ Handler = Callable[["BusClient", JobMessage], object]
 AsyncHandler = Callable[["AsyncBusClient", AsyncJobMessage], Awaitable[object]]
 
 HOUR = 3_600.0
-LAST_REQUEST = 2.0
+LAST_REQUEST_SECONDS = 2.0
 """Seconds for which a stopped worker may still receive jobs. The jobs it returns are delayed this long."""
-PAUSE = 1.0
+RESTART_DELAY = 1.0
 """Seconds between restart attempts."""
-LATE = 0.1
+CANCEL_DELAY = 0.1
 """Seconds after a job's timeout by which it has its error result, so that its handler can be cancelled."""
-KNOWN = {
+ALLOWED_VALUES = {
     "hardware_profile": ("cpu", "gpu", "fpga", "audio", "optical"),
     "stage": ("prototype", "staging", "production"),
     "resource_limits": ("max_parallel_jobs", "max_energy_joules", "max_runs"),
@@ -89,8 +89,10 @@ class SubscribeOptions(TypedDict, total=False):
 
 def _check(field: str, *values: str) -> None:
     for value in values:
-        if value not in KNOWN[field]:
-            raise Invalid(f"{field}: {value!r} is none of {', '.join(KNOWN[field])}", "INVALID", field=field)
+        if value not in ALLOWED_VALUES[field]:
+            raise Invalid(
+                f"{field}: {value!r} is not one of {', '.join(ALLOWED_VALUES[field])}", "INVALID", field=field
+            )
 
 
 class Operator:
@@ -107,7 +109,7 @@ class Operator:
         self._replaced: set[str] = set()
         """Topics that a later operator of this process has taken over."""
         self._is_wanted = False
-        self._news = threading.Event()
+        self._wakeup = threading.Event()
         """Set when a slot may be free for another run, or when the operator is stopped."""
 
     def subscribe(self, topic: str, handler: Callable[[Any, Any], Any], options: SubscribeOptions) -> None:
@@ -121,9 +123,9 @@ class Operator:
                 subscription.handler = handler
                 if subscription.options == options:
                     return
-        logger.warning("subscribe: what is new for %s but its handler counts after `stop` and another start", topic)
+        logger.warning("subscribe: changes to %s other than its handler take effect after `stop` and a restart", topic)
 
-    def places(self) -> dict[str, tuple[object, ...]]:
+    def identities(self) -> dict[str, tuple[object, ...]]:
         """Returns an identity key per topic. Operators with the same key are duplicates."""
         process, registered = os.getpid(), self._registration
         return {
@@ -138,10 +140,10 @@ class Operator:
             for topic, (_, options) in self.subscriptions.items()
         }
 
-    def give_way(self, topic: str) -> None:
+    def hand_over(self, topic: str) -> None:
         """Hands `topic` over to a newer operator. Running jobs may finish."""
         name = self._registration["operator_id"]
-        logger.warning("operator %s was begun again for %s: the one before it takes no more jobs", name, topic)
+        logger.warning("operator %s was started again for %s; the previous one stops leasing jobs", name, topic)
         self._replaced.add(topic)
         self._retire()
 
@@ -157,29 +159,29 @@ class Operator:
 
     async def register(self, wait: Wait, names: tuple[str, str], options: OperatorOptions) -> None:
         operator_id, operator_type = names
-        told: dict[str, Any] = {"version": "1", "stage": "staging", "hardware_profile": "cpu", **options}
-        limits = {"max_parallel_jobs": 4, **told.pop("resource_limits", {})}
-        _check("hardware_profile", told["hardware_profile"])
-        _check("stage", told["stage"])
+        fields: dict[str, Any] = {"version": "1", "stage": "staging", "hardware_profile": "cpu", **options}
+        limits = {"max_parallel_jobs": 4, **fields.pop("resource_limits", {})}
+        _check("hardware_profile", fields["hardware_profile"])
+        _check("stage", fields["stage"])
         _check("resource_limits", *limits)
         if limits["max_parallel_jobs"] not in range(1, 1_001):
             raise Invalid("resource_limits: max_parallel_jobs must be 1 to 1000", "INVALID", field="resource_limits")
         if self.run is not None:
-            wrong = "operator_id: this client has an operator at work: call stop() first"
-            raise Invalid(wrong, "INVALID", field="operator_id")
+            message = "operator_id: this client already runs an operator; call stop() first"
+            raise Invalid(message, "INVALID", field="operator_id")
         await self.leave(wait)
-        self._registration = {"operator_id": operator_id, "operator_type": operator_type, **told, **limits}
+        self._registration = {"operator_id": operator_id, "operator_type": operator_type, **fields, **limits}
         await self._announce(wait)
 
     async def _announce(self, wait: Wait) -> _core.Presence:
         self._presence = await wait(self._connection.core.register_operator(**self._registration))
-        self._connection.parts.add(self)
+        self._connection.resources.add(self)
         return self._presence
 
     async def leave(self, wait: Wait) -> None:
         """Deregisters the operator."""
         presence, self._presence = self._presence, None
-        self._connection.parts.discard(self)
+        self._connection.resources.discard(self)
         if presence is not None:
             await wait(presence.leave())
 
@@ -188,7 +190,7 @@ class Operator:
         for is_missing, advice in (
             (not self._registration, "call register_operator first"),
             (not self.subscriptions, "call subscribe first"),
-            (self.run is not None, "the operator is at work already, and `stop` ends it"),
+            (self.run is not None, "the operator is already running; call `stop` first"),
         ):
             if is_missing:
                 raise Invalid(f"{called}: {advice}", "INVALID", field=called)
@@ -202,35 +204,37 @@ class Operator:
         # Validate all subscriptions before leasing any job.
         subscriptions = [await self._subscription(wait, topic) for topic in topics]
         workers = [(one, await wait(self._worker(one, presence.instance, job_count_max))) for one in subscriptions]
-        self.run = Run(presence, workers, job_count_max, drain, self._news, wait is blocking)
+        self.run = Run(presence, workers, job_count_max, drain, self._wakeup, wait is blocking)
         return self.run
 
-    def follow(self, runs: Sequence[Run]) -> Run | None:
+    def restart(self, runs: Sequence[Run]) -> Run | None:
         """Starts a new run after handlers got stuck; they keep their slots. Returns `None` if no run should follow."""
-        before, has_told = runs[-1], False
+        before, has_logged = runs[-1], False
         while True:
-            self._news.clear()
+            self._wakeup.clear()
             if not self._is_wanted or len(self._replaced) == len(self.subscriptions):
                 return None
-            late = sum(run.late_count for run in runs)
-            room = self._registration["max_parallel_jobs"] - late
+            stuck_count = sum(run.timed_out_count for run in runs)
+            slots = self._registration["max_parallel_jobs"] - stuck_count
             try:
-                if room > 0:
-                    run = done(self._begin(blocking, before.drain, room))
+                if slots > 0:
+                    run = run_blocking(self._begin(blocking, before.drain, slots))
                     break
             except BusError as problem:
                 if not problem.retryable:
                     before.fail(problem)
                     return None
-                self._news.wait(PAUSE)
+                self._wakeup.wait(RESTART_DELAY)
                 continue
-            if not has_told:
-                has_told = True
-                logger.error("every place has a handler that goes on after its job_timeout: restart this process")
-            self._news.wait()
-        run.attendant = before.attendant
-        if late:
-            logger.warning("places of handlers that go on after their job_timeout: %d; places left: %d", late, room)
+            if not has_logged:
+                has_logged = True
+                logger.error(
+                    "every slot has a handler that is still running after its job_timeout; restart this process"
+                )
+            self._wakeup.wait()
+        run.supervisor = before.supervisor
+        if stuck_count:
+            logger.warning("handlers still running after their job_timeout: %d; slots left: %d", stuck_count, slots)
         # A stop or replacement requested in the meantime reached only the previous run.
         self._retire()
         return run
@@ -240,7 +244,9 @@ class Operator:
         operator_type = self._registration["operator_type"]
         results_topic = (await wait(core.describe_topic(topic))).results_topic
         if not results_topic:
-            raise Invalid(f"topic: {topic} is no queue; the name of one ends in .jobs", "INVALID", field="topic")
+            raise Invalid(
+                f"topic: {topic} is not a jobs topic; use a name that ends in .jobs", "INVALID", field="topic"
+            )
         group = options.get("group", operator_type)
         await wait(core.check_worker(topic, group))
         await wait(core.describe_topic(results_topic))
@@ -267,7 +273,7 @@ class Operator:
             parallelism=job_count_max,
             lease=seconds(options.get("lease", 30.0)),
             replays=options.get("replays", "no"),
-            keeps_places=True,
+            keeps_slots=True,
         )
 
     async def close(self, wait: Wait) -> None:
@@ -280,18 +286,18 @@ class Operator:
 
     def stop(self) -> None:
         self._is_wanted = False
-        self._news.set()
+        self._wakeup.set()
         if self.run is not None:
             self.run.shutdown.begin()
 
-    def _ending(self) -> _core.Pending[Any]:
+    def _close_operation(self) -> _core.Pending[Any]:
         """The shutdown that closing the client waits for. Running jobs may finish, as after Ctrl-C."""
         self.stop()
-        assert self._presence is not None, "it is there as long as the client knows of this"
+        assert self._presence is not None, "the operator is registered while the connection tracks it"
         return self.run.shutdown.wait() if self.run else self._presence.leave()
 
 
-class OperatorParts:
+class OperatorBase:
     """Operator support shared by the synchronous and asyncio clients."""
 
     _connection: Connection
@@ -302,7 +308,7 @@ class OperatorParts:
     def _operator(self) -> Operator:
         return Operator(self._connection)
 
-    def _answering(self, topic: str) -> Task | None:
+    def _task_completed_by(self, topic: str) -> Task | None:
         """Returns the job that a publish to `topic` would complete, or `None` for an ordinary event."""
         task, here = self._task, current.get()
         if task is None and here is not None and here.run is self._operator.run:
@@ -313,7 +319,7 @@ class OperatorParts:
         """Raises `NoJob` for this operator's results topics, where an ordinary event would complete no job."""
         if topic in self._operator.results_topics:
             advice = "publish them with `publish` or `job.complete`, in the handler of the job"
-            raise NoJob(f"{topic} takes the results of jobs: {advice}", "NO_JOB", field="topic")
+            raise NoJob(f"{topic} only accepts job results: {advice}", "NO_JOB", field="topic")
 
     def _task_for(self, run: Run, subscription: Subscription, job: _core.Job, wait: Wait) -> tuple[Self, Task]:
         """Returns a client copy bound to the job, and the job's `Task`."""
@@ -323,13 +329,13 @@ class OperatorParts:
         return bound, task
 
 
-class OperatorMixin(OperatorParts):
+class OperatorMixin(OperatorBase):
     """The operator methods of `BusClient`."""
 
     def _publish_result(self, topic: str, event: _core.NewEvent) -> _core.Receipt | None:
         """Publishes the event as the current job's result. Returns `None` if it is an ordinary event."""
-        task = self._answering(topic)
-        return None if task is None else done(task.publish(event))
+        task = self._task_completed_by(topic)
+        return None if task is None else run_blocking(task.publish(event))
 
     def register_operator(
         self, operator_id: str, operator_type: str = "generic", **options: Unpack[OperatorOptions]
@@ -339,7 +345,7 @@ class OperatorMixin(OperatorParts):
         `operator_id` identifies it in results and listings; several processes may share it. `operator_type` is a
         name of your choice, such as `embedder`. Replays select operators by type, and it is the default group.
         """
-        done(self._operator.register(blocking, (operator_id, operator_type), options))
+        run_blocking(self._operator.register(blocking, (operator_id, operator_type), options))
 
     def subscribe(self, topic: str, handler: Handler, **options: Unpack[SubscribeOptions]) -> None:
         """Sets `handler(bus, job)` as the function that `run_forever` calls for each job of `topic`.
@@ -349,7 +355,7 @@ class OperatorMixin(OperatorParts):
         subsequent jobs. See `SubscribeOptions`.
         """
         if iscoroutinefunction(handler):
-            raise Invalid("handler: an `async def` wants an AsyncBusClient", "INVALID", field="handler")
+            raise Invalid("handler: an `async def` handler needs an AsyncBusClient", "INVALID", field="handler")
         self._operator.subscribe(topic, handler, options)
 
     def run_forever(self, *, drain: Seconds = 20.0, signals: bool = True) -> None:
@@ -362,9 +368,9 @@ class OperatorMixin(OperatorParts):
         The application's own signal handlers still run. With `signals=False`, or outside the main thread, signals
         do not stop the operator.
         """
-        run = done(self._operator.open(blocking, seconds(drain)))
+        run = run_blocking(self._operator.open(blocking, seconds(drain)))
         with run.signals(signals):
-            self._attend(run, signals)
+            self._serve(run, signals)
         run.check()
 
     def start(self, *, drain: Seconds = 20.0) -> None:
@@ -372,10 +378,12 @@ class OperatorMixin(OperatorParts):
 
         Replaces an operator with the same id and topic that this process started earlier with `start`.
         """
-        run = done(self._operator.open(blocking, seconds(drain), "start"))
+        run = run_blocking(self._operator.open(blocking, seconds(drain), "start"))
         background.enter(self._operator)
-        run.attendant = threading.Thread(target=self._attend_aside, args=(run,), name="arqonbus-operator", daemon=True)
-        run.attendant.start()
+        run.supervisor = threading.Thread(
+            target=self._serve_in_background, args=(run,), name="arqonbus-operator", daemon=True
+        )
+        run.supervisor.start()
 
     def stop(self) -> None:
         """Stops leasing jobs. After `start`, waits for running jobs and raises any error that ended the operator."""
@@ -383,31 +391,31 @@ class OperatorMixin(OperatorParts):
         if run is None:
             return
         self._operator.stop()
-        if run.attendant is not None and current.get() is None:
-            run.attendant.join()
+        if run.supervisor is not None and current.get() is None:
+            run.supervisor.join()
             last, self._operator.ended = self._operator.ended or run, None
             last.check()
 
-    def _attend_aside(self, run: Run) -> None:
+    def _serve_in_background(self, run: Run) -> None:
         """Processes jobs in the background. Continues after a stuck handler, since it may run unattended."""
         runs: list[Run] = []
         following: Run | None = run
         try:
             while following is not None:
-                self._have_done(following)
-                runs = [*(before for before in runs if before.late_count), following]
+                self._run_handlers(following)
+                runs = [*(before for before in runs if before.timed_out_count), following]
                 if not following.is_stuck:
                     return
-                done(following.close(blocking))
-                following = self._operator.follow(runs)
+                run_blocking(following.close(blocking))
+                following = self._operator.restart(runs)
         finally:
             background.leave(self._operator)
-            done(self._operator.close(blocking))
+            run_blocking(self._operator.close(blocking))
 
-    def _attend(self, run: Run, signals: bool) -> None:
+    def _serve(self, run: Run, signals: bool) -> None:
         """Processes jobs until shutdown."""
         try:
-            self._have_done(run)
+            self._run_handlers(run)
         except (KeyboardInterrupt, SystemExit):
             if not signals or stop_handlers.count < 2:
                 # A signal handler of the application raised it: running jobs may finish first.
@@ -415,57 +423,57 @@ class OperatorMixin(OperatorParts):
                 run.shutdown.wait().wait()
             raise
         finally:
-            done(self._operator.close(blocking))
+            run_blocking(self._operator.close(blocking))
 
-    def _have_done(self, run: Run) -> None:
+    def _run_handlers(self, run: Run) -> None:
         for subscription, worker in run.workers:
-            turn = threading.Lock()
+            take_lock = threading.Lock()
             for _ in range(run.job_count_max):
                 # Daemon threads, because the interpreter would wait for an executor's threads at exit.
-                arguments = run, subscription, worker, turn
+                arguments = run, subscription, worker, take_lock
                 threading.Thread(target=self._work, args=arguments, name="arqonbus-job", daemon=True).start()
         run.shutdown.wait().wait()
-        if (refusal := run.shutdown.refusal) is not None:
-            run.fail(refusal)
+        if (fatal_error := run.shutdown.fatal_error) is not None:
+            run.fail(fatal_error)
 
-    def _work(self, run: Run, subscription: Subscription, worker: _core.Worker, turn: threading.Lock) -> None:
+    def _work(self, run: Run, subscription: Subscription, worker: _core.Worker, take_lock: threading.Lock) -> None:
         """Processes jobs one at a time."""
         try:
             while True:
                 if (job := worker.take()) is None:
                     # Only one thread waits for the next job, to avoid contention.
-                    with turn:
+                    with take_lock:
                         while (job := worker.take()) is None:
                             if not worker.ready().wait():
                                 return
-                with run.room:
-                    self._do(run, subscription, job)
+                with run.slots:
+                    self._run_job(run, subscription, job)
         except BaseException as problem:  # noqa: BLE001 - the main thread raises it
             run.fail(problem)
 
-    def _do(self, run: Run, subscription: Subscription, job: _core.Job) -> None:
+    def _run_job(self, run: Run, subscription: Subscription, job: _core.Job) -> None:
         bus, task = self._task_for(run, subscription, job, blocking)
-        given: object = None
+        returned: object = None
         here = current.set(task)
         try:
-            if not task.unfit:
-                given = subscription.handler(bus, JobMessage(task))
+            if not task.rejection:
+                returned = subscription.handler(bus, JobMessage(task))
         except BaseException as problem:  # noqa: BLE001 - user code may raise anything
-            given = problem
+            returned = problem
         finally:
             current.reset(here)
         if os.getpid() != run.process:
-            exit_child(given)
-        done(task.end(given))
+            exit_child(returned)
+        run_blocking(task.end(returned))
 
 
-class AsyncOperatorMixin(OperatorParts):
+class AsyncOperatorMixin(OperatorBase):
     """The operator methods of `AsyncBusClient`, for `async` handlers. See `OperatorMixin`."""
 
     _wait: ClassVar[Wait]
 
     async def _publish_result(self, topic: str, event: _core.NewEvent) -> _core.Receipt | None:
-        task = self._answering(topic)
+        task = self._task_completed_by(topic)
         return None if task is None else await task.publish(event)
 
     async def register_operator(
@@ -513,24 +521,24 @@ class AsyncOperatorMixin(OperatorParts):
                 if (job := worker.take()) is None:
                     is_open = await self._wait(worker.ready())
                     continue
-                handler = asyncio.create_task(self._do(run, subscription, job))
+                handler = asyncio.create_task(self._run_job(run, subscription, job))
                 handlers.add(handler)
                 handler.add_done_callback(handlers.discard)
         except Exception as problem:  # noqa: BLE001 - `run_forever` raises it
             run.fail(problem)
 
-    async def _do(self, run: Run, subscription: Subscription, job: _core.Job) -> None:
+    async def _run_job(self, run: Run, subscription: Subscription, job: _core.Job) -> None:
         bus, task = self._task_for(run, subscription, job, self._wait)
         current.set(task)
-        given: object = None
+        returned: object = None
         try:
-            async with run.async_room, asyncio.timeout(subscription.job_timeout + LATE):
-                if not task.unfit:
-                    given = await subscription.handler(bus, AsyncJobMessage(task))
+            async with run.async_slots, asyncio.timeout(subscription.job_timeout + CANCEL_DELAY):
+                if not task.rejection:
+                    returned = await subscription.handler(bus, AsyncJobMessage(task))
         except asyncio.CancelledError:
-            given = Retry(LAST_REQUEST, "its operator stopped")
+            returned = Retry(LAST_REQUEST_SECONDS, "its operator stopped")
         except BaseException as problem:  # noqa: BLE001 - user code may raise anything
-            given = problem
+            returned = problem
         if os.getpid() != run.process:
-            exit_child(given)
-        await task.end(given)
+            exit_child(returned)
+        await task.end(returned)

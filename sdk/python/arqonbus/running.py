@@ -31,7 +31,7 @@ class Subscription:
     group: str
     result_schema: str
     job_timeout: float
-    answers: _core.Answers = field(init=False)
+    result_publisher: _core.ResultPublisher = field(init=False)
 
 
 class Run:
@@ -43,33 +43,33 @@ class Run:
         workers: Sequence[tuple[Subscription, _core.Worker]],
         job_count_max: int,
         drain: float,
-        news: threading.Event,
-        takes_ahead: bool,
+        wakeup: threading.Event,
+        prefetches: bool,
     ) -> None:
-        """`news` is set when a timed-out handler returns. `takes_ahead` enables prefetching of jobs."""
+        """`wakeup` is set when a timed-out handler returns. `prefetches` enables prefetching of jobs."""
         self.process = os.getpid()
         self.workers = workers
         self.drain = drain
         self.job_count_max = job_count_max
         self.shutdown = _core.Shutdown([worker for _, worker in workers], drain)
         for subscription, worker in workers:
-            subscription.answers = _core.Answers(
+            subscription.result_publisher = _core.ResultPublisher(
                 worker,
                 subscription.results_topic,
                 subscription.group,
                 subscription.result_schema,
                 subscription.job_timeout,
-                takes_ahead,
+                prefetches,
                 self.shutdown,
             )
         is_shared = len(workers) > 1
-        self.room = threading.Semaphore(job_count_max) if is_shared else nullcontext()
+        self.slots = threading.Semaphore(job_count_max) if is_shared else nullcontext()
         """Limits concurrent handlers across topics. A single worker enforces the limit itself."""
-        self.async_room = asyncio.Semaphore(job_count_max) if is_shared else nullcontext()
-        self.attendant: threading.Thread | None = None
+        self.async_slots = asyncio.Semaphore(job_count_max) if is_shared else nullcontext()
+        self.supervisor: threading.Thread | None = None
         """The thread that waits for shutdown when the operator runs in the background."""
         self._presence = presence
-        self._news = news
+        self._wakeup = wakeup
         self._tasks: set[Task] = set()
         self._is_closed = False
         self._lock = threading.Lock()
@@ -86,14 +86,14 @@ class Run:
             self._tasks.discard(task)
             if not self._is_closed:
                 self._presence.set_running(len(self._tasks))
-        if task.is_late:
-            self._news.set()
+        if task.has_timed_out:
+            self._wakeup.set()
 
     @property
-    def late_count(self) -> int:
+    def timed_out_count(self) -> int:
         """The number of handlers still running past their timeout."""
         with self._lock:
-            return sum(task.is_late for task in self._tasks)
+            return sum(task.has_timed_out for task in self._tasks)
 
     @property
     def is_stuck(self) -> bool:
@@ -103,9 +103,9 @@ class Run:
     def fail(self, problem: BaseException) -> None:
         """Shuts down after a fatal error. Running jobs may finish."""
         self._failure = self._failure or problem
-        if self.attendant is not None:
+        if self.supervisor is not None:
             # Log it: in the background, `check` may never be called.
-            logger.error("the operator ends: %r", problem)
+            logger.error("the operator is stopping after an error: %r", problem)
         self.shutdown.begin()
 
     async def close(self, wait: Wait) -> None:
@@ -122,7 +122,7 @@ class Run:
         if self._failure is not None:
             raise self._failure
         if self.shutdown.has_failed:
-            raise TimedOut("a handler goes on after its job_timeout: another process has to take over", "TIMED_OUT")
+            raise TimedOut("a handler is still running after its job_timeout; restart this process", "TIMED_OUT")
 
     def signals(self, is_wanted: bool) -> AbstractContextManager[None]:
         """Inside this block SIGINT and SIGTERM stop the run, if `is_wanted` and this is the main thread."""

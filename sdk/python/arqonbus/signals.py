@@ -56,7 +56,7 @@ class StopHandlers:
     | has a handler of the application | runs that handler and stops the operator; never ends the process |
     | is ignored by the application, or handled by C code | is left alone |
 
-    Rust learns of signals through the wakeup fd, which works while other code holds the interpreter's lock.
+    Rust learns of signals through the wakeup fd, which works while other code holds the GIL.
     """
 
     def __init__(self) -> None:
@@ -121,7 +121,7 @@ class StopHandlers:
             return
         self.count += 1
         if self.count == 1 and self._shutdowns:
-            logger.info("stopping: jobs in work may end")
+            logger.info("stopping; waiting for running jobs to finish")
         elif number == signal.SIGINT:
             raise KeyboardInterrupt
         else:
@@ -131,55 +131,55 @@ class StopHandlers:
 stop_handlers = StopHandlers()
 
 
-class Interrupts:
+class DeferredInterrupts:
     """Defers Ctrl-C until the current step of a sweep is done. Interrupting a step would lose a job."""
 
     def __init__(self) -> None:
         self._before: Callable[[int, FrameType | None], object] | None = None
-        self._may_come, self._came = False, False
+        self._is_allowed, self._is_pending = False, False
 
     def __enter__(self) -> None:
         before = signal.getsignal(signal.SIGINT)
         # Only Python-level handlers can be deferred.
         if callable(before) and is_main_thread():
             self._before = before
-            signal.signal(signal.SIGINT, self._hear)
+            signal.signal(signal.SIGINT, self._on_signal)
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         before = self.uninstall()
-        if before is not None and self._came:
-            self._came = False
+        if before is not None and self._is_pending:
+            self._is_pending = False
             before(signal.SIGINT, None)
 
     def uninstall(self) -> Callable[[int, FrameType | None], object] | None:
         """Restores the previous handler, and returns it."""
-        if self._before is not None and signal.getsignal(signal.SIGINT) == self._hear:
+        if self._before is not None and signal.getsignal(signal.SIGINT) == self._on_signal:
             signal.signal(signal.SIGINT, self._before)
         before, self._before = self._before, None
         return before
 
-    def _hear(self, number: int, frame: FrameType | None) -> None:
-        if self._may_come and self._before is not None:
+    def _on_signal(self, number: int, frame: FrameType | None) -> None:
+        if self._is_allowed and self._before is not None:
             self._before(number, frame)
         else:
-            self._came = True
+            self._is_pending = True
 
     @contextmanager
-    def welcome(self) -> Iterator[None]:
+    def allowed(self) -> Iterator[None]:
         """Allows interrupts inside this block, including one that was deferred."""
-        self._may_come = True
+        self._is_allowed = True
         try:
-            if self._came and self._before is not None:
-                self._came = False
+            if self._is_pending and self._before is not None:
+                self._is_pending = False
                 self._before(signal.SIGINT, None)
             yield
         finally:
-            self._may_come = False
+            self._is_allowed = False
 
 
 def after_fork() -> None:
     """Restores the application's signal handlers in a forked child."""
-    while isinstance(interrupts := getattr(signal.getsignal(signal.SIGINT), "__self__", None), Interrupts):
+    while isinstance(interrupts := getattr(signal.getsignal(signal.SIGINT), "__self__", None), DeferredInterrupts):
         if interrupts.uninstall() is None:
             break
     stop_handlers.reset()

@@ -79,8 +79,8 @@ KINDS: dict[str, Callable[..., StreamItem]] = {
 }
 
 
-def item_of(came: tuple[str, tuple[object, ...]]) -> StreamItem:
-    kind, fields = came
+def item_of(item: tuple[str, tuple[object, ...]]) -> StreamItem:
+    kind, fields = item
     return KINDS[kind](*fields)
 
 
@@ -91,28 +91,28 @@ class StreamReader(Source[StreamItem]):
         """Use `BusClient.read_streams`."""
         super().__init__()
         self._core = core
-        connection.parts.add(self)
+        connection.resources.add(self)
 
     def _next(self, remaining: Remaining) -> StreamItem | None:
-        while (came := self._core.take()) is None:
+        while (item := self._core.take()) is None:
             if not self._core.ready(remaining()).wait():
                 return None
-        return item_of(came)
+        return item_of(item)
 
     def close(self) -> None:
-        self._ending().wait()
+        self._close_operation().wait()
 
-    def _ending(self) -> _core.Pending[None]:
+    def _close_operation(self) -> _core.Pending[None]:
         return self._core.close()
 
 
-class WriterParts:
+class WriterBase:
     """State shared by `StreamWriter` and `AsyncStreamWriter`."""
 
     def __init__(self, connection: Connection, core: _core.StreamWriter, stream: str) -> None:
         """Use `begin_stream` or `resume_stream` of the client."""
         self._core, self.stream = core, stream
-        connection.parts.add(self)
+        connection.resources.add(self)
         guard_exit()
 
     @property
@@ -120,7 +120,7 @@ class WriterParts:
         """The sequence number of the next chunk."""
         return self._core.next_number
 
-    def _ending(self) -> _core.Pending[None]:
+    def _close_operation(self) -> _core.Pending[None]:
         return self._core.close()
 
     def _leaving(self, error: BaseException | None) -> _core.Pending[None]:
@@ -128,7 +128,7 @@ class WriterParts:
         return self._core.end(None if error is None else f"{type(error).__name__}: {error}".rstrip(": "))
 
 
-class StreamWriter(WriterParts):
+class StreamWriter(WriterBase):
     """Writes the chunks of one stream, in order and exactly once.
 
     Leaving a `with` block ends the stream. An exception aborts it, and readers receive the reason. A stream that is
@@ -154,9 +154,13 @@ class StreamWriter(WriterParts):
         """Ends the stream once all chunks are written."""
         self._core.end().wait()
 
-    def give_up(self, reason: str) -> None:
+    def abort(self, reason: str) -> None:
         """Aborts the stream. Readers receive the reason."""
         self._core.end(reason).wait()
+
+    def give_up(self, reason: str) -> None:
+        """Deprecated alias of `abort`."""
+        self.abort(reason)
 
     def close(self) -> None:
         """Flushes queued chunks and closes the writer, leaving the stream open."""
@@ -169,10 +173,10 @@ class StreamWriter(WriterParts):
         try:
             self._leaving(error).wait()
         except BusError as problem:
-            left(self.stream, problem, error)
+            handle_end_failure(self.stream, problem, error)
 
 
-class AsyncStreamWriter(WriterParts):
+class AsyncStreamWriter(WriterBase):
     """The asyncio version of `StreamWriter`."""
 
     def __init__(self, connection: Connection, core: _core.StreamWriter, stream: str, wait: Wait) -> None:
@@ -191,8 +195,12 @@ class AsyncStreamWriter(WriterParts):
     async def end(self) -> None:
         await self._wait(self._core.end())
 
-    async def give_up(self, reason: str) -> None:
+    async def abort(self, reason: str) -> None:
         await self._wait(self._core.end(reason))
+
+    async def give_up(self, reason: str) -> None:
+        """Deprecated alias of `abort`."""
+        await self.abort(reason)
 
     async def close(self) -> None:
         await self._wait(self._core.close())
@@ -206,13 +214,13 @@ class AsyncStreamWriter(WriterParts):
         try:
             await self._wait(self._leaving(error))
         except BusError as problem:
-            left(self.stream, problem, error)
+            handle_end_failure(self.stream, problem, error)
 
 
-def left(stream: str, problem: BusError, error: BaseException | None) -> None:
+def handle_end_failure(stream: str, problem: BusError, error: BaseException | None) -> None:
     """Handles a failure to end a stream. Never masks the original exception, and ignores an already closed writer."""
     if problem.code == "CLOSED":
         return
     if error is None:
         raise problem
-    logger.warning("stream %s is open still: %s", stream, problem)
+    logger.warning("cannot end stream %s, which stays open: %s", stream, problem)

@@ -22,18 +22,18 @@ from . import _core
 from .connection import logger
 from .errors import BusError, Invalid, JobFailed, NoResult
 from .event import JobOptions, new_event
-from .job import done
-from .signals import Interrupts
+from .job import run_blocking
+from .signals import DeferredInterrupts
 from .worker import result_of
 
-CANCELLING = 100
+CANCEL_BATCH_SIZE = 100
 """Batch size for inspecting and cancelling jobs."""
 NAME_SIZE_MAX = 900
 """Limit on a sweep's name in bytes. The name is part of its job ids."""
 QUIET_SECONDS = 0.1
 """The progress line is drawn after this delay."""
-NOT_AT_WORK = {"scheduled", "waiting", "retrying"}
-OVER = {"done", "gone"}
+NOT_STARTED = {"scheduled", "waiting", "retrying"}
+FINISHED = {"done", "gone"}
 
 
 class Bar(Protocol):
@@ -74,7 +74,7 @@ class SweepPoint:
 
         A result field with the same name as a parameter gets the prefix `result_`.
         """
-        told: dict[str, Any] = {"error": None if self.error is None else str(self.error)}
+        fields: dict[str, Any] = {"error": None if self.error is None else str(self.error)}
         if self.result is not None and self.error is None:
             try:
                 result = self.result.json()
@@ -84,18 +84,18 @@ class SweepPoint:
             if members.get("error") is not None:
                 # It is a value here, such as the error of a fit. The column `error` says whether the job failed.
                 members["result_error"] = members.pop("error")
-            told = members | told
-        names = {name: f"result_{name}" if name in self.parameters else name for name in told}
-        return {**self.parameters, **{names[name]: value for name, value in told.items()}}
+            fields = members | fields
+        names = {name: f"result_{name}" if name in self.parameters else name for name in fields}
+        return {**self.parameters, **{names[name]: value for name, value in fields.items()}}
 
 
-class Line:
+class ProgressLine:
     """The terminal progress line. Shown only during a wait, so it never mixes with the application's output."""
 
     def __init__(self, topic: str, total: int | None, shows: bool) -> None:
         self._of = "" if total is None else f" of {total}"
         self._topic, self._shows = topic, shows and sys.stderr is not None and sys.stderr.isatty()
-        self._is_drawn, self._began, self._drawn = False, time.monotonic(), 0.0
+        self._is_drawn, self._started, self._drawn = False, time.monotonic(), 0.0
         self.count, self.failed = 0, 0
 
     def draw(self) -> None:
@@ -108,7 +108,7 @@ class Line:
 
     def refresh(self) -> None:
         """Redraws periodically when results arrive continuously."""
-        if self._shows and time.monotonic() - max(self._drawn, self._began) > QUIET_SECONDS:
+        if self._shows and time.monotonic() - max(self._drawn, self._started) > QUIET_SECONDS:
             self.draw()
 
     def clear(self) -> None:
@@ -125,7 +125,7 @@ class Line:
 
 
 @dataclass
-class Trial:
+class SweepJob:
     """A job of a sweep."""
 
     number: int
@@ -137,19 +137,21 @@ class Trial:
     handle: _core.JobHandle | None = field(default=None, repr=False)
 
 
-class Ended(NamedTuple):
+class CancelCounts(NamedTuple):
     """Job counts after a sweep is cancelled."""
 
     cancelled: int
-    going_on: int
+    running: int
 
 
 def check_queue(topic: _core.Topic) -> None:
     if topic.topic_class != "jobs":
-        raise Invalid(f"topic: {topic.name} has no workers: jobs are in topics like nvm.jobs", "INVALID", field="topic")
+        raise Invalid(
+            f"topic: {topic.name} is not a jobs topic; use a name that ends in .jobs", "INVALID", field="topic"
+        )
 
 
-class Steps(ABC):
+class SweepBase(ABC):
     """Logic shared by `Sweep` and `AsyncSweep`, which differ in how they wait."""
 
     def __init__(
@@ -165,10 +167,12 @@ class Steps(ABC):
         options: JobOptions,
     ) -> None:
         """Use `BusClient.map`. The first jobs are submitted here."""
-        self._waiting: dict[int, Trial] = {}
+        self._waiting: dict[int, SweepJob] = {}
         for option in ("job_id", "event_id"):
             if option in options:
-                raise Invalid(f"{option} is of one job alone: give the sweep a name", "INVALID", field=option)
+                raise Invalid(
+                    f"{option} identifies a single job; give the sweep a name instead", "INVALID", field=option
+                )
         if name is not None and not 0 < len(name.encode()) <= NAME_SIZE_MAX:
             raise Invalid(f"name must have 1 to {NAME_SIZE_MAX} bytes", "INVALID", field="name")
         if under_way < 1:
@@ -180,33 +184,33 @@ class Steps(ABC):
         self._core, self._producer = core, producer
         self._parameters: Iterator[Mapping[str, Any]] | None = iter(parameters)
         self._numbers, self._tickets = itertools.count(), itertools.count()
-        self._equal: Counter[str] = Counter()
-        self._under_way_max = under_way
+        self._occurrences: Counter[str] = Counter()
+        self._in_flight_max = under_way
         self._mailbox = _core.Mailbox()
-        self._came: deque[tuple[int, _core.Outcome]] = deque()
+        self._ready: deque[tuple[int, _core.Outcome]] = deque()
         self._points: dict[int, SweepPoint] = {}
         self._arrived: list[SweepPoint] = []
         self._is_cancelled = False
-        self._refusal: BusError | None = None
+        self._fatal_error: BusError | None = None
         total = len(parameters) if isinstance(parameters, Sized) else None
-        self._line = Line(topic, total, progress is True)
+        self._line = ProgressLine(topic, total, progress is True)
         self._bar = progress(total=total, desc=topic) if callable(progress) else None
         self._submit_more()
 
     @abstractmethod
-    async def _rung(self, mailbox: _core.Mailbox) -> None:
-        """Waits until there is something in a mailbox."""
+    async def _wait_readable(self, mailbox: _core.Mailbox) -> None:
+        """Waits until `mailbox` has an outcome."""
 
     def __del__(self) -> None:
         """Stops waiting for results. The jobs keep running."""
-        for ticket, trial in self._waiting.items():
-            if trial.handle is not None:
+        for ticket, job in self._waiting.items():
+            if job.handle is not None:
                 self._mailbox.cancel(ticket)
 
     # One job
 
     def _submit_more(self) -> None:
-        while self._parameters is not None and len(self._waiting) < self._under_way_max:
+        while self._parameters is not None and len(self._waiting) < self._in_flight_max:
             try:
                 parameters = next(self._parameters)
             except StopIteration:
@@ -214,54 +218,54 @@ class Steps(ABC):
                 return
             if not isinstance(parameters, Mapping):
                 given = f"parameters must be dicts, not {type(parameters).__name__}"
-                self._refusal = Invalid(given, "INVALID", field="parameters")
-                raise self._refusal
-            trial = Trial(next(self._numbers), parameters)
+                self._fatal_error = Invalid(given, "INVALID", field="parameters")
+                raise self._fatal_error
+            job = SweepJob(next(self._numbers), parameters)
             try:
                 if self._name is not None:
-                    trial.job_id = self._job_id(self._name, parameters)
-                self._submit(trial)
+                    job.job_id = self._job_id(self._name, parameters)
+                self._submit(job)
             except Invalid as problem:
-                self._end(trial, None, problem)
+                self._end(job, None, problem)
 
     def _job_id(self, name: str, parameters: Mapping[str, Any]) -> str:
         """Returns an id that is stable across sweeps with this name. Repeated parameter sets get distinct ids."""
         text = json.dumps(json.loads(new_event(parameters).payload), sort_keys=True)
         digest = sha256(text.encode()).hexdigest()[:32]
-        self._equal[digest] += 1
-        return f"{name}/{digest}/{self._equal[digest]}"
+        self._occurrences[digest] += 1
+        return f"{name}/{digest}/{self._occurrences[digest]}"
 
-    def _submit(self, trial: Trial) -> None:
+    def _submit(self, job: SweepJob) -> None:
         options = self._options.copy()
-        if trial.job_id:
-            options["job_id"] = f"{trial.job_id}/{trial.repeats}"
-        trial.receipt = trial.handle = None
-        self._start(trial, self._producer.publish(new_event(trial.parameters, **options)))
+        if job.job_id:
+            options["job_id"] = f"{job.job_id}/{job.repeats}"
+        job.receipt = job.handle = None
+        self._start(job, self._producer.publish(new_event(job.parameters, **options)))
 
-    def _start(self, trial: Trial, pending: _core.Pending[Any]) -> None:
+    def _start(self, job: SweepJob, pending: _core.Pending[Any]) -> None:
         ticket = next(self._tickets)
-        self._waiting[ticket] = trial
+        self._waiting[ticket] = job
         outcome = pending.start(self._mailbox, ticket)
         if outcome is not None:
-            self._came.append((ticket, outcome))
+            self._ready.append((ticket, outcome))
 
-    def _hear(self, trial: Trial, outcome: _core.Outcome) -> None:
+    def _on_outcome(self, job: SweepJob, outcome: _core.Outcome) -> None:
         """Advances a job after its previous operation has finished."""
-        if trial.handle is None:
+        if job.handle is None:
             try:
                 receipt = outcome.get()
             except Invalid as problem:
-                self._end(trial, None, problem)
+                self._end(job, None, problem)
             except BusError as problem:
                 if not problem.retryable and problem.code != "UNKNOWN_OUTCOME":
                     raise
                 # A long outage. Resending is safe: an identical event from this client is deduplicated.
-                self._submit(trial)
+                self._submit(job)
             else:
                 assert isinstance(receipt, _core.Receipt)
-                trial.receipt = receipt
-                trial.handle = self._core.job(receipt.topic, receipt.partition, receipt.offset, receipt.time_ms)
-                self._start(trial, trial.handle.result())
+                job.receipt = receipt
+                job.handle = self._core.job(receipt.topic, receipt.partition, receipt.offset, receipt.time_ms)
+                self._start(job, job.handle.result())
             return
         ended = outcome.get()
         assert isinstance(ended, _core.Event | str)
@@ -271,12 +275,12 @@ class Steps(ABC):
             is_outdated = self._operator_version not in (None, version)
         except (JobFailed, NoResult) as problem:
             error, is_outdated = problem, problem.code != "SETTLED"
-        is_of_before = trial.receipt is not None and trial.receipt.duplicate
-        if trial.job_id and is_of_before and is_outdated and not self._is_cancelled:
-            trial.repeats += 1
-            self._submit(trial)
+        is_from_earlier_sweep = job.receipt is not None and job.receipt.duplicate
+        if job.job_id and is_from_earlier_sweep and is_outdated and not self._is_cancelled:
+            job.repeats += 1
+            self._submit(job)
         else:
-            self._end(trial, ended if isinstance(ended, _core.Event) else None, error)
+            self._end(job, ended if isinstance(ended, _core.Event) else None, error)
 
     def _count_version(self, version: str) -> None:
         """Warns once for each operator version that differs from the expected one, or from those of earlier results."""
@@ -293,9 +297,9 @@ class Steps(ABC):
                 "%s mixes operator versions %s: %s", sweep, ", ".join(sorted(self.operator_versions)), advice
             )
 
-    def _end(self, trial: Trial, result: _core.Event | None, error: BusError | None) -> None:
-        point = SweepPoint(trial.number, trial.parameters, result, error)
-        self._points[trial.number] = point
+    def _end(self, job: SweepJob, result: _core.Event | None, error: BusError | None) -> None:
+        point = SweepPoint(job.number, job.parameters, result, error)
+        self._points[job.number] = point
         self._arrived.append(point)
         if error is None and point.operator_version is not None:
             self._count_version(point.operator_version)
@@ -306,10 +310,10 @@ class Steps(ABC):
 
     # All jobs
 
-    async def _go_on(self) -> bool:
+    async def _advance(self) -> bool:
         """Waits for progress. Returns `False` if nothing is pending. Raises errors that affect all jobs."""
-        if self._refusal is not None:
-            raise self._refusal
+        if self._fatal_error is not None:
+            raise self._fatal_error
         self._submit_more()
         if not self._waiting:
             self._line.end()
@@ -318,27 +322,27 @@ class Steps(ABC):
                 self._bar = None
             return False
         self._line.refresh()
-        while not self._came:
-            self._came.extend(self._mailbox.take())
-            if not self._came:
-                await self._rung(self._mailbox)
-        while self._came:
-            ticket, outcome = self._came.popleft()
+        while not self._ready:
+            self._ready.extend(self._mailbox.take())
+            if not self._ready:
+                await self._wait_readable(self._mailbox)
+        while self._ready:
+            ticket, outcome = self._ready.popleft()
             try:
-                self._hear(self._waiting.pop(ticket), outcome)
+                self._on_outcome(self._waiting.pop(ticket), outcome)
             except BusError as problem:
-                self._refusal = problem
+                self._fatal_error = problem
                 raise
         return True
 
-    async def _wait(self, is_there: Callable[[], bool]) -> bool:
-        """Waits until `is_there()`, or returns `False` if it cannot become true. An interrupt cancels the sweep."""
+    async def _wait(self, is_ready: Callable[[], bool]) -> bool:
+        """Waits until `is_ready()`, or returns `False` if it cannot become true. An interrupt cancels the sweep."""
         try:
-            while not is_there():
-                if not await self._go_on():
-                    return is_there()
+            while not is_ready():
+                if not await self._advance():
+                    return is_ready()
         except (KeyboardInterrupt, asyncio.CancelledError):
-            await self._give_up()
+            await self._cancel_and_report()
             raise
         finally:
             self._line.clear()
@@ -349,8 +353,8 @@ class Steps(ABC):
         return self._points.get(number)
 
     async def _arrival(self, count: int) -> SweepPoint | None:
-        is_there = await self._wait(lambda: len(self._arrived) > count)
-        return self._arrived[count] if is_there else None
+        is_ready = await self._wait(lambda: len(self._arrived) > count)
+        return self._arrived[count] if is_ready else None
 
     async def _rows(self) -> list[dict[str, Any]]:
         await self._wait(lambda: False)
@@ -359,33 +363,33 @@ class Steps(ABC):
             return [{"operator_version": point.operator_version} | point.row() for point in points]
         return [point.row() for point in points]
 
-    async def _cancel(self) -> Ended:
+    async def _cancel(self) -> CancelCounts:
         self._parameters, self._is_cancelled = None, True
-        while any(trial.handle is None for trial in self._waiting.values()):
-            await self._go_on()
-        trials = list(self._waiting.values())
-        cancelled, going_on = 0, 0
-        for first in range(0, len(trials), CANCELLING):
-            handles = [trial.handle for trial in trials[first : first + CANCELLING] if trial.handle is not None]
+        while any(job.handle is None for job in self._waiting.values()):
+            await self._advance()
+        jobs = list(self._waiting.values())
+        cancelled, running = 0, 0
+        for first in range(0, len(jobs), CANCEL_BATCH_SIZE):
+            handles = [job.handle for job in jobs[first : first + CANCEL_BATCH_SIZE] if job.handle is not None]
             states = await self._all([handle.describe() for handle in handles])
-            waiting = [handle for handle, state in zip(handles, states, strict=True) if state.state in NOT_AT_WORK]
+            waiting = [handle for handle, state in zip(handles, states, strict=True) if state.state in NOT_STARTED]
             # A job that can no longer be cancelled is already done.
             cancelled += sum(await self._all([handle.cancel("the sweep was cancelled") for handle in waiting]))
-            going_on += sum(state.state not in NOT_AT_WORK | OVER for state in states)
-        return Ended(cancelled, going_on)
+            running += sum(state.state not in NOT_STARTED | FINISHED for state in states)
+        return CancelCounts(cancelled, running)
 
     async def _all(self, pendings: Sequence[_core.Pending[Any]]) -> list[Any]:
         """Runs operations concurrently and returns their results."""
         mailbox = _core.Mailbox()
-        came = {
+        outcomes = {
             number: outcome for number, pending in enumerate(pendings) if (outcome := pending.start(mailbox, number))
         }
-        while len(came) < len(pendings):
-            await self._rung(mailbox)
-            came.update(mailbox.take())
-        return [came[number].get() for number in range(len(pendings))]
+        while len(outcomes) < len(pendings):
+            await self._wait_readable(mailbox)
+            outcomes.update(mailbox.take())
+        return [outcomes[number].get() for number in range(len(pendings))]
 
-    async def _give_up(self) -> None:
+    async def _cancel_and_report(self) -> None:
         """Cancels the sweep and reports on stderr what happened to its jobs."""
         if self._is_cancelled:
             return
@@ -394,13 +398,13 @@ class Steps(ABC):
             ended = await self._cancel()
             self._line.clear()
         except BusError as problem:
-            print(f"{self.topic}: the jobs are not cancelled: {problem}", file=sys.stderr)
+            print(f"{self.topic}: cannot cancel the jobs: {problem}", file=sys.stderr)
             return
-        going_on = f"; {ended.going_on} at work {'goes' if ended.going_on == 1 else 'go'} on" if ended.going_on else ""
-        print(f"{self.topic}: {ended.cancelled} jobs cancelled that had not begun{going_on}", file=sys.stderr)
+        running = f"; {ended.running} still running" if ended.running else ""
+        print(f"{self.topic}: {ended.cancelled} unstarted jobs cancelled{running}", file=sys.stderr)
 
 
-class Sweep(Steps):
+class Sweep(SweepBase):
     """The jobs of `BusClient.map`. Iterating yields one `SweepPoint` per parameter set, in input order.
 
     More jobs are submitted while the caller waits for results. Use it from one thread at a time. Ctrl-C during a
@@ -408,29 +412,29 @@ class Sweep(Steps):
     """
 
     @cached_property
-    def _interrupts(self) -> Interrupts:
-        return Interrupts()
+    def _interrupts(self) -> DeferredInterrupts:
+        return DeferredInterrupts()
 
-    async def _rung(self, mailbox: _core.Mailbox) -> None:
-        bell = select.poll()
-        bell.register(mailbox.fileno(), select.POLLIN)
-        with self._interrupts.welcome():
-            if not bell.poll(QUIET_SECONDS * 1_000):
+    async def _wait_readable(self, mailbox: _core.Mailbox) -> None:
+        poller = select.poll()
+        poller.register(mailbox.fileno(), select.POLLIN)
+        with self._interrupts.allowed():
+            if not poller.poll(QUIET_SECONDS * 1_000):
                 self._line.draw()
-                bell.poll()
+                poller.poll()
 
-    async def _go_on(self) -> bool:
-        with self._interrupts.welcome():
+    async def _advance(self) -> bool:
+        with self._interrupts.allowed():
             pass
-        return await super()._go_on()
+        return await super()._advance()
 
-    async def _wait(self, is_there: Callable[[], bool]) -> bool:
+    async def _wait(self, is_ready: Callable[[], bool]) -> bool:
         with self._interrupts:
-            return await super()._wait(is_there)
+            return await super()._wait(is_ready)
 
     def __iter__(self) -> Iterator[SweepPoint]:
         for number in itertools.count():
-            point = done(self._point(number))
+            point = run_blocking(self._point(number))
             if point is None:
                 return
             yield point
@@ -438,7 +442,7 @@ class Sweep(Steps):
     def as_completed(self) -> Iterator[SweepPoint]:
         """Yields the points in completion order."""
         for count in itertools.count():
-            point = done(self._arrival(count))
+            point = run_blocking(self._arrival(count))
             if point is None:
                 return
             yield point
@@ -448,7 +452,7 @@ class Sweep(Steps):
 
         If operator versions are mixed, each row includes `operator_version`.
         """
-        return done(self._rows())
+        return run_blocking(self._rows())
 
     def to_pandas(self) -> Any:
         """Returns the rows as a `pandas.DataFrame`. Requires pandas."""
@@ -457,39 +461,39 @@ class Sweep(Steps):
 
     def cancel(self) -> int:
         """Stops submitting, cancels the jobs that have not started, and returns their count. Running jobs continue."""
-        return done(self._cancel()).cancelled
+        return run_blocking(self._cancel()).cancelled
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         if error is not None:
-            done(self._give_up())
+            run_blocking(self._cancel_and_report())
 
 
-class AsyncSweep(Steps):
+class AsyncSweep(SweepBase):
     """The asyncio version of `Sweep`. Cancelling a waiting task cancels the jobs that have not started."""
 
-    async def _rung(self, mailbox: _core.Mailbox) -> None:
+    async def _wait_readable(self, mailbox: _core.Mailbox) -> None:
         loop = asyncio.get_running_loop()
-        rung = asyncio.Event()
-        loop.add_reader(mailbox.fileno(), rung.set)
+        readable = asyncio.Event()
+        loop.add_reader(mailbox.fileno(), readable.set)
         line = loop.call_later(QUIET_SECONDS, self._line.draw)
         try:
-            await rung.wait()
+            await readable.wait()
         finally:
             line.cancel()
             loop.remove_reader(mailbox.fileno())
 
     @cached_property
-    def _turn(self) -> asyncio.Lock:
+    def _lock(self) -> asyncio.Lock:
         return asyncio.Lock()
 
-    async def _go_on(self) -> bool:
+    async def _advance(self) -> bool:
         known = len(self._arrived)
-        async with self._turn:
+        async with self._lock:
             # Another task may already have received the result that this one needs.
-            return len(self._arrived) > known or await super()._go_on()
+            return len(self._arrived) > known or await super()._advance()
 
     async def __aiter__(self) -> AsyncIterator[SweepPoint]:
         for number in itertools.count():
@@ -522,4 +526,4 @@ class AsyncSweep(Steps):
         self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None
     ) -> None:
         if error is not None:
-            await self._give_up()
+            await self._cancel_and_report()

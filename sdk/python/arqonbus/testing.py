@@ -20,7 +20,7 @@ import pytest
 
 from .client import BusClient
 
-END_SECONDS = 20
+EXIT_TIMEOUT = 20
 
 
 class LocalBus:
@@ -39,11 +39,11 @@ class LocalBus:
         with self._process.stdout as output:
             line = output.readline()
         if not line:
-            raise RuntimeError(f"{self.program} up does not start: exit code {self._process.wait(END_SECONDS)}")
-        told = json.loads(line)
-        self.url: str = told["server"]
-        self.token: str = told["token"]
-        self._parts = [os.pidfd_open(process) for process in told["pids"]]
+            raise RuntimeError(f"{self.program} up failed to start: exit code {self._process.wait(EXIT_TIMEOUT)}")
+        info = json.loads(line)
+        self.url: str = info["server"]
+        self.token: str = info["token"]
+        self._pidfds = [os.pidfd_open(process) for process in info["pids"]]
 
     def connect(self, *, timeout: float = 30.0) -> BusClient:
         return BusClient.connect(self.url, token=self.token, timeout=timeout)
@@ -52,16 +52,16 @@ class LocalBus:
         """Kills all processes of the bus immediately, to simulate a machine failure."""
         self._process.kill()
         self._process.wait()
-        for part in self._parts:
+        for pidfd in self._pidfds:
             with suppress(ProcessLookupError):
-                signal.pidfd_send_signal(part, signal.SIGKILL)
+                signal.pidfd_send_signal(pidfd, signal.SIGKILL)
             # The pidfd becomes readable once the process has exited and its ports are free.
-            select.select([part], [], [])
-            os.close(part)
+            select.select([pidfd], [], [])
+            os.close(pidfd)
 
     def close(self) -> None:
         self._process.terminate()
-        self._process.wait(END_SECONDS)
+        self._process.wait(EXIT_TIMEOUT)
 
     def __enter__(self) -> Self:
         return self

@@ -22,7 +22,7 @@ class Replay(NamedTuple):
     """Whether external side effects are allowed, such as payments, email or hardware."""
 
 
-class JobParts:
+class JobBase:
     """Properties shared by `Job` and `AsyncJob`."""
 
     def __init__(self, core: _core.Job) -> None:
@@ -69,7 +69,7 @@ class JobParts:
         return repr(self._core)
 
 
-class Job(JobParts):
+class Job(JobBase):
     """A leased job. Settle it once, from any thread. The lease is renewed for as long as the work takes.
 
     A job that is garbage-collected without being settled fails and is retried.
@@ -116,7 +116,7 @@ class Worker(Source[Job]):
         """Use `BusClient.worker`."""
         super().__init__()
         self._core = core
-        connection.parts.add(self)
+        connection.resources.add(self)
 
     def _next(self, remaining: Remaining) -> Job | None:
         while (job := self._core.take()) is None:
@@ -140,7 +140,7 @@ class Worker(Source[Job]):
         """Stops, waits up to `grace` for running jobs, and requeues the rest. Returns the number requeued."""
         return self._core.close(seconds(grace)).wait()
 
-    def _ending(self) -> _core.Pending[Any]:
+    def _close_operation(self) -> _core.Pending[Any]:
         return self._core.close(0.0)
 
 
@@ -172,7 +172,7 @@ class JobHandle:
 def result_of(ended: _core.Event | str) -> _core.Event:
     """Returns the result of a successful job. Otherwise raises `JobFailed` or `NoResult`."""
     if isinstance(ended, str):
-        raise NoResult(f"the job is {ended}: there is no result", ended.upper())
+        raise NoResult(f"the job is {ended} and has no result", ended.upper())
     error = ended.job_error
     if error is None:
         return ended

@@ -1,4 +1,4 @@
-//! Artifacts: contents too large for an event, by their names.
+//! Artifacts: data too large for an event, referenced by name.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -7,13 +7,13 @@ use bytes::Bytes;
 use pyo3::{prelude::*, types::PyBytes};
 use tokio::sync::Mutex;
 
-use crate::{client::Client, error, pending::Pending, process::Kept};
+use crate::{client::Client, error, pending::Pending, process::ProcessLocal};
 
-/// Room that is made ahead for a content whose size its manifest tells.
-const AHEAD_SIZE_MAX: u64 = 1 << 30;
+/// Maximum memory to preallocate based on the size in a manifest.
+const PREALLOCATED_SIZE_MAX: u64 = 1 << 30;
 
 /// # Errors
-/// `Invalid` for what is no name of an artifact.
+/// `Invalid` if `name` is not an artifact name.
 pub fn artifact_of(name: &str) -> PyResult<Artifact> {
     name.parse().map_err(|problem| error::invalid("artifact", &format!("{name:?}: {problem}")))
 }
@@ -40,7 +40,7 @@ pub fn get_artifact(client: &Client, artifact: &str, file: PathBuf) -> PyResult<
     Ok(Pending::new(async move { client.get_artifact(&artifact, &file, &|_, _| {}).await }))
 }
 
-/// A content as Python has it.
+/// Converts to Python `bytes`.
 struct Content(Vec<u8>);
 
 impl<'py> IntoPyObject<'py> for Content {
@@ -58,7 +58,7 @@ pub fn read_artifact(client: &Client, artifact: &str) -> PyResult<Pending> {
     let (client, artifact) = (client.inner()?.clone(), artifact_of(artifact)?);
     Ok(Pending::new(async move {
         let mut reader = client.artifact_reader(&artifact).await?;
-        let mut content = Vec::with_capacity(reader.size().min(AHEAD_SIZE_MAX) as usize);
+        let mut content = Vec::with_capacity(reader.size().min(PREALLOCATED_SIZE_MAX) as usize);
         while let Some(bytes) = reader.next().await? {
             content.extend_from_slice(&bytes);
         }
@@ -66,16 +66,16 @@ pub fn read_artifact(client: &Client, artifact: &str) -> PyResult<Pending> {
     }))
 }
 
-/// Takes a content piece by piece. When a piece is interrupted it takes no more, since part of that may be written.
+/// Uploads an artifact in pieces. An interrupted write aborts the upload, because part of it may have been written.
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct ArtifactWriter(Kept<Arc<Mutex<Option<arqon_sdk::ArtifactWriter>>>>);
+pub struct ArtifactWriter(ProcessLocal<Arc<Mutex<Option<arqon_sdk::ArtifactWriter>>>>);
 
 #[pyfunction]
 pub fn write_artifact(client: &Client, jobs_topic: String) -> PyResult<Pending> {
     let client = client.inner()?.clone();
     Ok(Pending::new(async move {
         let writer = client.artifact_writer(&jobs_topic).await?;
-        Ok(ArtifactWriter(Kept::new(Arc::new(Mutex::new(Some(writer))))))
+        Ok(ArtifactWriter(ProcessLocal::new(Arc::new(Mutex::new(Some(writer))))))
     }))
 }
 
@@ -84,10 +84,10 @@ impl ArtifactWriter {
     fn write(&self, piece: &[u8]) -> PyResult<Pending> {
         let (shared, piece) = (self.0.get()?.clone(), Bytes::copy_from_slice(piece));
         Ok(Pending::new(async move {
-            let mut place = shared.lock().await;
-            let mut writer = place.take().ok_or(Error::Closed)?;
+            let mut slot = shared.lock().await;
+            let mut writer = slot.take().ok_or(Error::Closed)?;
             writer.write(&piece).await?;
-            *place = Some(writer);
+            *slot = Some(writer);
             Ok(())
         }))
     }

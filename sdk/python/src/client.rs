@@ -1,4 +1,4 @@
-//! The client, from which everything else comes.
+//! The client, which opens all other objects.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::{
     log,
     pending::{Pending, seconds_of},
     presence::{Presence, Registration, ResourceLimits},
-    process::Kept,
+    process::ProcessLocal,
     producer::Producer,
     sockets,
     token::TokenCalls,
@@ -25,18 +25,18 @@ use crate::{
     worker::Worker,
 };
 
-/// Pause between two tries to reach a server that is waited for.
-const CONNECT_PAUSE: Duration = Duration::from_millis(250);
+/// Delay between attempts to connect while waiting for a server.
+const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct Client(Kept<arqon_sdk::Client>);
+pub struct Client(ProcessLocal<arqon_sdk::Client>);
 
 #[pyfunction]
 #[pyo3(signature = (
     servers, *, token = None, token_file = None, token_calls = None, ca = None, ca_file = None, client_name = None,
     request_timeout = None, wait = 0.0
 ))]
-#[expect(clippy::too_many_arguments, reason = "Python gives them by name")]
+#[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
 pub fn connect(
     servers: String,
     token: Option<String>,
@@ -60,7 +60,7 @@ pub fn connect(
         (Some(token), None, None) => Credentials::token(token.trim()),
         (None, Some(file), None) => Credentials::token_file(file),
         (None, None, Some(credentials)) => credentials,
-        _ => return Err(error::invalid("token", "must be given, once")),
+        _ => return Err(error::invalid("token", "must be set in exactly one way")),
     };
     if let Some(file) = ca_file {
         credentials = credentials.ca_file(file);
@@ -70,9 +70,9 @@ pub fn connect(
         let end = Instant::now() + wait;
         loop {
             match arqon_sdk::Client::connect_with(options.clone(), credentials.clone()).await {
-                Ok(client) => return Ok(Client(Kept::new(client))),
-                Err(error) if error.is_transient() && Instant::now() + CONNECT_PAUSE < end => {
-                    sleep(CONNECT_PAUSE).await
+                Ok(client) => return Ok(Client(ProcessLocal::new(client))),
+                Err(error) if error.is_transient() && Instant::now() + CONNECT_RETRY_DELAY < end => {
+                    sleep(CONNECT_RETRY_DELAY).await
                 }
                 Err(error) => return Err(error),
             }
@@ -91,15 +91,16 @@ impl From {
         if let Ok(offset) = start.extract::<u64>() {
             return Ok(Self::Start(Start::Offset(offset)));
         }
-        let refuse = || error::invalid("start", "must be \"earliest\", \"latest\", an offset, a time or a position");
-        let text: String = start.extract().map_err(|_| refuse())?;
+        let invalid_start =
+            || error::invalid("start", "must be \"earliest\", \"latest\", an offset, a time or a position");
+        let text: String = start.extract().map_err(|_| invalid_start())?;
         let start = match &*text {
             "earliest" => Start::Earliest,
             "latest" => Start::Latest,
             text => match text.strip_prefix('@') {
-                Some(time_ms) => Start::Time(time_ms.parse().map_err(|_| refuse())?),
+                Some(time_ms) => Start::Time(time_ms.parse().map_err(|_| invalid_start())?),
                 None => {
-                    let position: Position = text.parse().map_err(|_| refuse())?;
+                    let position: Position = text.parse().map_err(|_| invalid_start())?;
                     if position.topic() != topic {
                         let reason = format!("is a position in {}, not in {topic}", position.topic());
                         return Err(error::invalid("start", &reason));
@@ -119,7 +120,7 @@ impl From {
     }
 }
 
-/// Where to read from, but for a position.
+/// Parses a start argument that must not be a saved position.
 ///
 /// # Errors
 /// `Invalid`.
@@ -211,9 +212,9 @@ impl Client {
 
     #[pyo3(signature = (
         topic, *, group = None, default_group = None, name = None, operator_id = None, parallelism = 4, lease = None,
-        replays = "no", keeps_places = false
+        replays = "no", keeps_slots = false
     ))]
-    #[expect(clippy::too_many_arguments, reason = "Python gives them by name")]
+    #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn worker(
         &self,
         topic: String,
@@ -224,7 +225,7 @@ impl Client {
         parallelism: usize,
         lease: Option<f64>,
         replays: &str,
-        keeps_places: bool,
+        keeps_slots: bool,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let replays = match replays {
@@ -244,10 +245,10 @@ impl Client {
             let results_topic = client.describe_topic(&topic).await?.results_topic;
             let mut worker = client.replay_worker(&topic, options, replays).await?;
             worker.set_group_named(is_group_named);
-            if keeps_places {
+            if keeps_slots {
                 worker.isolate_without_timeout();
             }
-            Ok(Worker::new(worker, &results_topic, keeps_places))
+            Ok(Worker::new(worker, &results_topic, keeps_slots))
         }))
     }
 
@@ -265,7 +266,7 @@ impl Client {
         operator_id, operator_type, *, version, stage, hardware_profile, supported_schemas = Vec::new(),
         capabilities = Vec::new(), max_parallel_jobs = 4, max_energy_joules = 0.0, max_runs = 0, instance = String::new()
     ))]
-    #[expect(clippy::too_many_arguments, reason = "Python gives them by name")]
+    #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn register_operator(
         &self,
         operator_id: String,

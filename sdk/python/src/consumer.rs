@@ -1,4 +1,4 @@
-//! Reads a topic on its own.
+//! The standalone consumer.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -10,20 +10,20 @@ use crate::{
     error,
     event::Event,
     pending::Pending,
-    process::{Kept, Process},
-    turns::Turns,
+    preemptible::PreemptibleLock,
+    process::{Process, ProcessLocal},
 };
 
-/// Waiting and taking are two steps: an event that came when nobody waited any more is the next one, and not lost.
+/// Waiting and taking are separate steps, so an event that arrives after a cancelled wait is not lost.
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct Consumer(Kept<Arc<Shared>>);
+pub struct Consumer(ProcessLocal<Arc<Shared>>);
 
 struct Shared {
-    reading: Turns<Reading>,
+    reading: PreemptibleLock<Reading>,
     before: Arc<Before>,
 }
 
-/// While somebody waits, and until he takes the event: the position before it.
+/// The position before the next event, from the start of a wait until Python takes that event.
 type Before = Mutex<Option<Position>>;
 
 fn locked(before: &Before) -> MutexGuard<'_, Option<Position>> {
@@ -41,8 +41,9 @@ struct Reading {
 impl Consumer {
     pub fn new(consumer: arqon_sdk::Consumer) -> Self {
         let before = Arc::default();
-        let reading = Turns::new(Reading { consumer: Some(consumer), next: None, before: Arc::clone(&before) });
-        Self(Kept::new(Arc::new(Shared { reading, before })))
+        let reading =
+            PreemptibleLock::new(Reading { consumer: Some(consumer), next: None, before: Arc::clone(&before) });
+        Self(ProcessLocal::new(Arc::new(Shared { reading, before })))
     }
 }
 
@@ -50,14 +51,14 @@ impl Consumer {
 impl Consumer {
     fn take(&self, py: Python<'_>) -> PyResult<Option<Event>> {
         let shared = self.0.get()?;
-        let Some(mut reading) = shared.reading.look() else { return Ok(None) };
+        let Some(mut reading) = shared.reading.try_lock() else { return Ok(None) };
         let next = match reading.next.take() {
             Some(next) => Some(next),
             None => {
                 let Some(consumer) = &mut reading.consumer else { return Ok(None) };
                 let _runtime = Process::current().runtime.enter();
                 let next = consumer.next().now_or_never().transpose();
-                next.map_err(|failed| error::raised(py, &failed))?.flatten()
+                next.map_err(|failed| error::exception_for(py, &failed))?.flatten()
             }
         };
         if next.is_some() {
@@ -70,7 +71,7 @@ impl Consumer {
     fn ready(&self, timeout: Option<f64>) -> PyResult<Pending> {
         let shared = self.0.get()?.clone();
         Pending::ready(timeout, async move {
-            let is_there = shared.reading.wait(|reading| {
+            let is_ready = shared.reading.wait(|reading| {
                 async {
                     if reading.next.is_none()
                         && let Some(consumer) = &mut reading.consumer
@@ -82,7 +83,7 @@ impl Consumer {
                 }
                 .boxed()
             });
-            is_there.await
+            is_ready.await
         })
     }
 
@@ -91,7 +92,7 @@ impl Consumer {
         if let Some(before) = &*locked(&shared.before) {
             return Ok(before.to_string());
         }
-        let reading = shared.reading.look();
+        let reading = shared.reading.try_lock();
         let position = reading.and_then(|reading| Some(reading.consumer.as_ref()?.position().to_string()));
         position.ok_or_else(|| error::closed(py))
     }

@@ -1,4 +1,4 @@
-//! Errors of Rust as exceptions of Python: `errors.py` has their classes.
+//! Converts Rust errors to the Python exceptions defined in `errors.py`.
 
 use arqon_sdk::Error;
 use pyo3::{prelude::*, sync::PyOnceLock};
@@ -16,8 +16,8 @@ fn exception(py: Python<'_>, message: &str, code: &str, retryable: bool, field: 
     }
 }
 
-/// The exception that tells `error`.
-pub fn raised(py: Python<'_>, error: &Error) -> PyErr {
+/// The Python exception for `error`.
+pub fn exception_for(py: Python<'_>, error: &Error) -> PyErr {
     let field = match error {
         Error::Server { field, .. } | Error::Invalid { field, .. } => field,
         _ => "",
@@ -26,22 +26,22 @@ pub fn raised(py: Python<'_>, error: &Error) -> PyErr {
     exception(py, &error.to_string(), error.code_name(), error.is_transient(), field, retry_after)
 }
 
-/// An argument that cannot be used.
+/// The exception for an invalid argument.
 pub fn invalid(field: &str, reason: &str) -> PyErr {
     Python::attach(|py| exception(py, &format!("{field} {reason}"), "INVALID", false, field, None))
 }
 
 #[pyfunction]
 pub fn forked() -> PyErr {
-    let message = "this client belongs to the parent of this process: a process that is forked has to connect anew \
+    let message = "this client belongs to the parent of this process: a forked process must reconnect \
                    (call BusClient.connect() in the child, for example in the initializer of the pool)";
     Python::attach(|py| exception(py, message, "FORKED", false, "", None))
 }
 
 pub fn timed_out(py: Python<'_>, seconds: f64) -> PyErr {
-    exception(py, &format!("not done within {seconds} s"), "TIMED_OUT", true, "", None)
+    exception(py, &format!("timed out after {seconds} s"), "TIMED_OUT", true, "", None)
 }
 
 pub fn closed(py: Python<'_>) -> PyErr {
-    raised(py, &Error::Closed)
+    exception_for(py, &Error::Closed)
 }

@@ -20,7 +20,7 @@ use crate::{artifacts::artifact_of, error, pending::seconds_of};
 
 const TYPE_PREFIX: &str = "EVENT_TYPE_";
 
-/// An event that is not written yet. The producer checks it.
+/// An event to publish. The producer validates it.
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct NewEvent(arqon_sdk::NewEvent);
 
@@ -38,7 +38,7 @@ impl NewEvent {
         delay = None, due_ms = None, time_to_live = None, expires_ms = None, priority = None, job_id = None, in_order = false,
         artifacts = Vec::new(), outcome = None
     ))]
-    #[expect(clippy::too_many_arguments, reason = "Python gives them by name")]
+    #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn new(
         payload: &[u8],
         schema: Option<String>,
@@ -70,8 +70,7 @@ impl NewEvent {
         event.headers.retain(|(name, _)| name != OUTCOME_HEADER);
         if let Some(name) = outcome {
             let stated = Outcome::from_name(name).filter(|known| matches!(known, Outcome::Succeeded | Outcome::Failed));
-            let invalid =
-                || error::invalid("outcome", &format!("is {name:?}, and must be \"succeeded\" or \"failed\""));
+            let invalid = || error::invalid("outcome", &format!("is {name:?}, it must be \"succeeded\" or \"failed\""));
             event = event.outcome(stated.ok_or_else(invalid)?);
         }
         if let Some(name) = event_type {
@@ -122,11 +121,11 @@ impl NewEvent {
     }
 }
 
-/// An event as it was read.
+/// A consumed event.
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct Event {
     event: arqon_sdk::Event,
-    /// Made when it is first asked for.
+    /// Created on first access.
     payload: PyOnceLock<Py<PyBytes>>,
 }
 
@@ -281,7 +280,7 @@ impl Event {
 
     fn text(&self, py: Python<'_>) -> PyResult<&str> {
         let payload = &self.event.payload;
-        std::str::from_utf8(payload).map_err(|wrong| PyUnicodeDecodeError::new_err_from_utf8(py, payload, wrong))
+        std::str::from_utf8(payload).map_err(|invalid| PyUnicodeDecodeError::new_err_from_utf8(py, payload, invalid))
     }
 
     fn json(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {

@@ -55,7 +55,7 @@ impl Buffers {
     }
 }
 
-/// Keeps the interpreter's lock, so that other threads stop as they would in `os._exit`.
+/// Keeps the GIL, so that other threads stop as they would in `os._exit`.
 #[pyfunction]
 pub fn flush_before_exit(timeout: f64) -> PyResult<()> {
     let timeout = seconds_of("timeout", timeout)?;
@@ -93,7 +93,7 @@ fn terminate() {
 
 /// Delays the default action of SIGTERM until the buffers are flushed. Does nothing if the application handles or ignores the signal.
 ///
-/// A Python handler would not do: it cannot run while C code holds the interpreter's lock, and `Pool.terminate` would hang.
+/// A Python handler would not do: it cannot run while C code holds the GIL, and `Pool.terminate` would hang.
 #[pyfunction]
 pub fn flush_on_sigterm(timeout: f64) -> PyResult<()> {
     let timeout = seconds_of("timeout", timeout)?;

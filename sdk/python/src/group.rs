@@ -1,4 +1,4 @@
-//! Reads the partitions of a topic that a group gives it.
+//! The group consumer.
 
 use std::sync::Arc;
 
@@ -10,24 +10,24 @@ use crate::{
     error,
     event::Event,
     pending::Pending,
-    process::{Kept, Process},
-    turns::Turns,
+    preemptible::PreemptibleLock,
+    process::{Process, ProcessLocal},
 };
 
-/// As [`crate::consumer::Consumer`], of a group.
+/// Like [`crate::consumer::Consumer`], as a member of a consumer group.
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct GroupConsumer(Kept<Arc<Turns<Reading>>>);
+pub struct GroupConsumer(ProcessLocal<Arc<PreemptibleLock<Reading>>>);
 
 /// `None` when it is closed.
 type Reading = Option<arqon_sdk::GroupConsumer>;
 
 impl GroupConsumer {
     pub fn new(consumer: arqon_sdk::GroupConsumer) -> Self {
-        Self(Kept::new(Arc::new(Turns::new(Some(consumer)))))
+        Self(ProcessLocal::new(Arc::new(PreemptibleLock::new(Some(consumer)))))
     }
 }
 
-fn made(py: Python<'_>, next: Next) -> PyResult<Py<PyAny>> {
+fn to_python(py: Python<'_>, next: Next) -> PyResult<Py<PyAny>> {
     match next {
         Next::Event(event) => Event::from(event).into_py_any(py),
         Next::Assigned(partitions) => ("assigned", partitions).into_py_any(py),
@@ -39,26 +39,26 @@ fn made(py: Python<'_>, next: Next) -> PyResult<Py<PyAny>> {
 #[pymethods]
 impl GroupConsumer {
     fn take(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        let Some(mut reading) = self.0.get()?.look() else { return Ok(None) };
+        let Some(mut reading) = self.0.get()?.try_lock() else { return Ok(None) };
         let Some(consumer) = &mut *reading else { return Ok(None) };
         let _runtime = Process::current().runtime.enter();
         let next = consumer.next().now_or_never().transpose();
-        let next = next.map_err(|failed| error::raised(py, &failed))?;
-        next.map(|next| made(py, next)).transpose()
+        let next = next.map_err(|failed| error::exception_for(py, &failed))?;
+        next.map(|next| to_python(py, next)).transpose()
     }
 
     #[pyo3(signature = (timeout = None))]
     fn ready(&self, timeout: Option<f64>) -> PyResult<Pending> {
         let shared = self.0.get()?.clone();
         Pending::ready(timeout, async move {
-            let is_there = shared.wait(|reading| {
+            let is_ready = shared.wait(|reading| {
                 async {
                     reading.as_mut().ok_or(Error::Closed)?.ready().await?;
                     Ok(true)
                 }
                 .boxed()
             });
-            is_there.await
+            is_ready.await
         })
     }
 
@@ -80,7 +80,7 @@ impl GroupConsumer {
     fn close(&self) -> PyResult<Pending> {
         let shared = self.0.get()?.clone();
         shared.close();
-        Ok(Pending::lasting(async move {
+        Ok(Pending::uncancellable(async move {
             let consumer = shared.enter().await.take();
             match consumer {
                 Some(consumer) => consumer.close().await,

@@ -1,12 +1,12 @@
-//! A job as its author sees it.
+//! The submitter's handle to a job.
 
 use arqon_sdk::{JobOutcome, wire};
 use pyo3::prelude::*;
 
-use crate::{error, event::Event, pending::Pending, process::Kept};
+use crate::{error, event::Event, pending::Pending, process::ProcessLocal};
 
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct JobHandle(Kept<arqon_sdk::JobHandle>);
+pub struct JobHandle(ProcessLocal<arqon_sdk::JobHandle>);
 
 #[derive(IntoPyObject)]
 #[expect(clippy::large_enum_variant, reason = "it is turned into a Python value at once")]
@@ -24,9 +24,11 @@ impl JobHandle {
             time_ms,
             durability: arqon_sdk::Durability::MajorityFsync,
         };
-        // It checks the name.
-        client.job_at(topic, partition, offset).map_err(|failed| Python::attach(|py| error::raised(py, &failed)))?;
-        Ok(Self(Kept::new(client.job(&receipt))))
+        // Called only to validate the topic name.
+        client
+            .job_at(topic, partition, offset)
+            .map_err(|failed| Python::attach(|py| error::exception_for(py, &failed)))?;
+        Ok(Self(ProcessLocal::new(client.job(&receipt))))
     }
 }
 
@@ -54,7 +56,7 @@ impl JobHandle {
     }
 }
 
-/// How a job is.
+/// The status of a job.
 #[pyclass(frozen, get_all, module = "arqonbus._core")]
 pub struct JobState {
     state: String,
@@ -70,7 +72,7 @@ pub struct JobState {
 impl From<wire::JobDescription> for JobState {
     fn from(known: wire::JobDescription) -> Self {
         let state = known.state().as_str_name().trim_start_matches("JOB_STATE_").to_lowercase();
-        // Of several groups, the one that is furthest.
+        // With several groups, report the one with the most attempts.
         let progress = known.groups.into_iter().max_by_key(|group| group.attempt).unwrap_or_default();
         Self {
             state,

@@ -14,7 +14,7 @@ use crate::{
     error,
     event::{Event, NewEvent},
     pending::{Pending, seconds_of},
-    process::Kept,
+    process::ProcessLocal,
     receipt::Receipt,
 };
 
@@ -24,15 +24,16 @@ pub struct Job {
     attempt: u32,
     replay: Option<(String, String, bool)>,
     results_topic: Arc<str>,
-    pub held: Kept<Arc<Held>>,
+    pub held: ProcessLocal<Arc<Held>>,
 }
 
-/// Python may keep a job for long after it is settled, but not its place among the jobs in work.
+/// The part of a job that holds its slot. Python may keep a job object long after it is settled, so this is released
+/// separately.
 pub struct Held {
     job: Mutex<Option<Arc<arqon_sdk::Job>>>,
     /// Dropped with the job; a worker that closes waits for that.
     running: Mutex<Option<watch::Receiver<()>>>,
-    keeps_place: bool,
+    keeps_slot: bool,
     is_settled: AtomicBool,
     was_lost: AtomicBool,
 }
@@ -52,11 +53,11 @@ impl Held {
         self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 
-    /// What came of an attempt to settle the job.
+    /// Records the outcome of an attempt to settle the job.
     pub fn settled<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
         if matches!(outcome, Ok(_) | Err(Error::LeaseLost)) {
             self.is_settled.store(true, Ordering::Relaxed);
-            if !self.keeps_place {
+            if !self.keeps_slot {
                 self.release();
             }
         }
@@ -69,7 +70,7 @@ impl Job {
         py: Python<'_>,
         job: arqon_sdk::Job,
         results_topic: Arc<str>,
-        keeps_place: bool,
+        keeps_slot: bool,
         running: watch::Receiver<()>,
     ) -> PyResult<Self> {
         let replay = job.replay().cloned();
@@ -78,17 +79,17 @@ impl Job {
             attempt: job.attempt,
             results_topic: replay.as_ref().map_or(results_topic, |replay| replay.results_topic.as_str().into()),
             replay: replay.map(|replay| (replay.id, replay.results_topic, replay.effects)),
-            held: Kept::new(Arc::new(Held {
+            held: ProcessLocal::new(Arc::new(Held {
                 job: Mutex::new(Some(Arc::new(job))),
                 running: Mutex::new(Some(running)),
-                keeps_place,
+                keeps_slot,
                 is_settled: AtomicBool::new(false),
                 was_lost: AtomicBool::new(false),
             })),
         })
     }
 
-    /// Settles the job in the background, so that nobody can interrupt it half way.
+    /// Settles the job in the background, so that it cannot be interrupted halfway.
     fn settle<T>(
         &self,
         settle: impl for<'a> FnOnce(&'a arqon_sdk::Job) -> BoxFuture<'a, Result<T, Error>> + Send + 'static,
@@ -97,7 +98,7 @@ impl Job {
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
         let held = self.held.get()?.clone();
-        Ok(Pending::lasting(async move {
+        Ok(Pending::uncancellable(async move {
             let job = held.job().clone().ok_or(Error::LeaseLost)?;
             let outcome = settle(&job).await;
             drop(job);
@@ -142,7 +143,7 @@ impl Job {
     fn complete(&self, result: &NewEvent, results_topic: Option<String>) -> PyResult<Pending> {
         let (topic, result) = (results_topic.unwrap_or_else(|| self.results_topic.to_string()), result.event().clone());
         if topic.is_empty() {
-            return Err(error::invalid("results_topic", "must be given: the topic of the job has none"));
+            return Err(error::invalid("results_topic", "is required, because the job's topic has no results topic"));
         }
         self.settle(move |job| {
             async move {
@@ -181,11 +182,11 @@ impl Job {
     }
 }
 
-/// Acknowledges all of them, in as few requests as possible. Gives the numbers of those that were lost.
+/// Acknowledges `jobs` in as few requests as possible. Returns the indexes of those whose lease was lost.
 #[pyfunction]
 pub fn ack_all(jobs: Vec<Bound<'_, Job>>) -> PyResult<Pending> {
     let held = jobs.iter().map(|job| job.get().held.get().cloned()).collect::<PyResult<Vec<_>>>()?;
-    Ok(Pending::lasting(async move {
+    Ok(Pending::uncancellable(async move {
         let jobs: Vec<_> = held.iter().map(|held| held.job().clone()).collect();
         let there: Vec<_> = jobs.iter().flatten().cloned().collect();
         let mut outcomes = arqon_sdk::Job::ack_each(&there).await.into_iter();

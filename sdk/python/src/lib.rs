@@ -1,16 +1,15 @@
-//! The compiled half of the Python package `arqonbus`: the Rust client, as the files in `arqonbus/` want it.
+//! The compiled half of the Python package `arqonbus`: bindings to the Rust client for the code in `arqonbus/`.
 //!
 //! ```text
-//!   Python threads ── Pending::wait ────────┐ (without the interpreter's lock)
+//!   Python threads ── Pending::wait ────────┐ (without the GIL)
 //!   event loops ───── Pending::start ───────┼── runtime of the process ── arqon_sdk
 //!        ▲                                  │
 //!        └── Mailbox ◄── outcomes ──────────┘
 //! ```
 //!
-//! No thread of Rust ever touches the interpreter: those that wait for its lock could neither renew leases meanwhile, nor end
-//! when the interpreter does. What Rust has to tell waits in queues, where threads of Python look for it.
+//! Rust threads never call into the interpreter. A thread that waits for the GIL could not renew leases, nor exit with
+//! the interpreter. Rust puts its output in queues instead, and Python threads poll them.
 
-mod answer;
 mod artifacts;
 mod client;
 mod consumer;
@@ -22,19 +21,20 @@ mod handle;
 mod job;
 mod log;
 mod mailbox;
-mod pace;
 mod pending;
+mod preemptible;
+mod prefetch;
 mod presence;
 mod process;
 mod producer;
 mod queue;
 mod receipt;
+mod result;
 mod shutdown;
 mod sockets;
 mod streams;
 mod token;
 mod topic;
-mod turns;
 mod worker;
 
 use pyo3::prelude::*;
@@ -43,7 +43,6 @@ use pyo3::prelude::*;
 mod _core {
     #[pymodule_export]
     use crate::{
-        answer::{Answer, Answers},
         artifacts::{ArtifactWriter, find_artifact, get_artifact, put_artifact, read_artifact, write_artifact},
         client::{Client, connect},
         consumer::Consumer,
@@ -61,6 +60,7 @@ mod _core {
         producer::{Producer, settled},
         queue::{dead_letters, handle_dead_letters, pause_queue},
         receipt::{Delivery, Receipt},
+        result::{JobResult, ResultPublisher},
         shutdown::Shutdown,
         sockets::sockets,
         streams::{StreamReader, StreamWriter, read_streams, write_stream},

@@ -1,4 +1,4 @@
-//! What the Rust client logs, on its way to the logger `arqonbus`.
+//! Forwards the Rust client's logs to the Python logger `arqonbus`.
 
 use std::{
     collections::VecDeque,
@@ -19,19 +19,25 @@ use tracing::{
 
 use crate::process::Process;
 
-/// Lines that wait for Python; those that come when it is full are counted.
+/// Maximum lines queued for Python. Further lines are dropped and counted.
 const LINE_COUNT_MAX: usize = 1_024;
-/// The client, and this library.
+/// The targets to forward: the client and this library.
 const OWN: [&str; 2] = ["arqon_sdk", "_core"];
-/// What goes wrong there is waited out. Python shows warnings also where nobody has set up logging, and nobody has to do anything.
-const WAITING: [&str; 5] =
-    ["_core::presence", "arqon_sdk::consumer", "arqon_sdk::flight", "arqon_sdk::leases", "arqon_sdk::worker"];
+/// Modules whose errors are retried. Their warnings are logged as INFO, because they need no action and Python prints
+/// warnings even if logging is not configured.
+const RETRYING: [&str; 5] = [
+    "_core::presence",
+    "arqon_sdk::consumer",
+    "arqon_sdk::producer::in_flight",
+    "arqon_sdk::worker::leases",
+    "arqon_sdk::worker",
+];
 
 /// The lines of one process.
 #[derive(Default)]
 pub struct Log {
     lines: Mutex<Lines>,
-    came: Notify,
+    notify: Notify,
 }
 
 #[derive(Default)]
@@ -47,7 +53,7 @@ impl Log {
             LINE_COUNT_MAX => lines.lost_count += 1,
             _ => lines.waiting.push_back((level, text)),
         }
-        self.came.notify_one();
+        self.notify.notify_one();
     }
 
     async fn next(&self) -> Vec<(u8, String)> {
@@ -55,17 +61,17 @@ impl Log {
             let lines = std::mem::take(&mut *self.lines.lock().unwrap_or_else(PoisonError::into_inner));
             let mut waiting = Vec::from(lines.waiting);
             if lines.lost_count > 0 {
-                waiting.push((WARNING, format!("{} lines of the log are left out", lines.lost_count)));
+                waiting.push((WARNING, format!("{} log lines were dropped", lines.lost_count)));
             }
             if !waiting.is_empty() {
                 return waiting;
             }
-            self.came.notified().await;
+            self.notify.notified().await;
         }
     }
 }
 
-// As `logging` has them.
+// The levels of Python's `logging`.
 const DEBUG: u8 = 10;
 const INFO: u8 = 20;
 const WARNING: u8 = 30;
@@ -92,10 +98,10 @@ impl Subscriber for Collector {
 
     fn event(&self, event: &Event<'_>) {
         let metadata = event.metadata();
-        let is_waited_out = WAITING.contains(&metadata.target()) && metadata.fields().field("error").is_some();
+        let is_retried = RETRYING.contains(&metadata.target()) && metadata.fields().field("error").is_some();
         let level = match *metadata.level() {
             Level::ERROR => ERROR,
-            Level::WARN if !is_waited_out => WARNING,
+            Level::WARN if !is_retried => WARNING,
             Level::WARN => INFO,
             Level::INFO => INFO,
             _ => DEBUG,
@@ -122,18 +128,18 @@ impl Visit for Line {
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        let _a_string_takes_all = match field.name() {
+        let _infallible = match field.name() {
             "message" => write!(self.message, "{value:?}"),
             name => write!(self.fields, " {name}={value:?}"),
         };
     }
 }
 
-/// Logs from now on.
+/// Installs the log subscriber, once.
 pub fn listen() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        // Nobody else in this library has one.
+        // No other code in this library sets a subscriber.
         let _is_set = tracing::subscriber::set_global_default(Collector { spans: AtomicU64::new(1) });
     });
 }

@@ -1,4 +1,4 @@
-//! Outcomes on their way to an event loop of Python, which watches a socket for them.
+//! Delivers outcomes to a Python event loop, which watches a socket for them.
 
 use std::{
     collections::HashMap,
@@ -14,27 +14,27 @@ use tokio::task::AbortHandle;
 
 use crate::{
     error,
-    pending::{Made, Work},
-    process::{Kept, Process},
+    pending::{ToPython, Work},
+    process::{Process, ProcessLocal},
 };
 
-/// One for each event loop. It holds no more than what the loop has asked for.
+/// One per event loop. Bounded by the number of operations that the loop has started.
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct Mailbox {
-    shared: Kept<Arc<Shared>>,
+    shared: ProcessLocal<Arc<Shared>>,
     /// Readable while there are outcomes.
-    bell: UnixStream,
+    wakeup_reader: UnixStream,
 }
 
 struct Shared {
     state: Mutex<State>,
-    ring: UnixStream,
+    wakeup_writer: UnixStream,
 }
 
 #[derive(Default)]
 struct State {
     running: HashMap<u64, AbortHandle>,
-    done: Vec<(u64, Result<Made, Error>)>,
+    done: Vec<(u64, Result<ToPython, Error>)>,
 }
 
 impl Shared {
@@ -42,28 +42,28 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn deliver(&self, number: u64, outcome: Result<Made, Error>) {
+    fn deliver(&self, number: u64, outcome: Result<ToPython, Error>) {
         let mut state = self.state();
         if state.running.remove(&number).is_none() {
             return;
         }
         state.done.push((number, outcome));
         if state.done.len() == 1 {
-            // A bell that cannot take another byte has been rung often enough.
-            let _is_rung = (&self.ring).write(&[1]);
+            // If the socket is full, a wakeup is already pending.
+            let _may_be_full = (&self.wakeup_writer).write(&[1]);
         }
     }
 }
 
 impl Mailbox {
-    /// Begins `work`, and gives its outcome where that is there at once.
+    /// Starts `work`, and returns its outcome if that is ready immediately.
     pub fn start(&self, number: u64, mut work: Work) -> PyResult<Option<Outcome>> {
         let (shared, runtime) = (self.shared.get()?, &Process::current().runtime);
         let _runtime = runtime.enter();
         if let Some(outcome) = (&mut work).now_or_never() {
             return Ok(Some(outcome.into()));
         }
-        // Whoever is done waits here until the handle is noted.
+        // Hold the lock, so that the task cannot deliver before its handle is recorded.
         let mut state = shared.state();
         let mailbox = shared.clone();
         let task = runtime.spawn(async move {
@@ -79,22 +79,25 @@ impl Mailbox {
 impl Mailbox {
     #[new]
     fn new() -> PyResult<Self> {
-        let (ring, bell) = UnixStream::pair()?;
-        ring.set_nonblocking(true)?;
-        bell.set_nonblocking(true)?;
-        Ok(Self { shared: Kept::new(Arc::new(Shared { state: Mutex::default(), ring })), bell })
+        let (wakeup_writer, wakeup_reader) = UnixStream::pair()?;
+        wakeup_writer.set_nonblocking(true)?;
+        wakeup_reader.set_nonblocking(true)?;
+        Ok(Self {
+            shared: ProcessLocal::new(Arc::new(Shared { state: Mutex::default(), wakeup_writer })),
+            wakeup_reader,
+        })
     }
 
     fn fileno(&self) -> i32 {
-        self.bell.as_raw_fd()
+        self.wakeup_reader.as_raw_fd()
     }
 
     fn take(&self) -> PyResult<Vec<(u64, Outcome)>> {
-        // First, because a forked child shares the bell and must not consume its parent's wakeup.
+        // Check for a fork first: a child shares the socket and must not consume its parent's wakeup.
         let shared = self.shared.get()?;
         let mut bytes = [0; 64];
         loop {
-            match (&self.bell).read(&mut bytes) {
+            match (&self.wakeup_reader).read(&mut bytes) {
                 Ok(64) => {}
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 _ => break,
@@ -111,12 +114,12 @@ impl Mailbox {
     }
 }
 
-/// How an operation has ended.
+/// The result of a finished operation.
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct Outcome(Mutex<Option<Result<Made, Error>>>);
+pub struct Outcome(Mutex<Option<Result<ToPython, Error>>>);
 
-impl From<Result<Made, Error>> for Outcome {
-    fn from(outcome: Result<Made, Error>) -> Self {
+impl From<Result<ToPython, Error>> for Outcome {
+    fn from(outcome: Result<ToPython, Error>) -> Self {
         Self(Mutex::new(Some(outcome)))
     }
 }
@@ -125,9 +128,9 @@ impl From<Result<Made, Error>> for Outcome {
 impl Outcome {
     fn get(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         match self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            Some(Ok(made)) => made(py),
-            Some(Err(failed)) => Err(error::raised(py, &failed)),
-            None => Err(error::invalid("outcome", "was taken already")),
+            Some(Ok(to_python)) => to_python(py),
+            Some(Err(failed)) => Err(error::exception_for(py, &failed)),
+            None => Err(error::invalid("outcome", "was already taken")),
         }
     }
 }

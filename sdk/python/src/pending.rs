@@ -1,4 +1,4 @@
-//! An operation that somebody waits for: a thread, or an event loop.
+//! A lazy operation that a thread or an event loop waits for.
 
 use std::{
     future::Future,
@@ -18,22 +18,22 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::{
     error,
     mailbox::{Mailbox, Outcome},
-    process::{Kept, Process},
+    process::{Process, ProcessLocal},
 };
 
-/// The main thread looks for signals this often.
+/// How often the main thread checks for signals while it waits.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(20);
-/// Longer ones are none.
+/// Longer timeouts are capped at this value.
 const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);
 
-/// Makes the Python value of what an operation gave, once a thread of Python asks.
-pub type Made = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
-pub type Work = BoxFuture<'static, Result<Made, Error>>;
+/// Converts an operation's result to a Python value. Called on a Python thread.
+pub type ToPython = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
+pub type Work = BoxFuture<'static, Result<ToPython, Error>>;
 
-/// An operation that has not begun.
+/// An operation that has not started.
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct Pending {
-    work: Mutex<Option<Kept<Work>>>,
+    work: Mutex<Option<ProcessLocal<Work>>>,
 }
 
 impl Pending {
@@ -41,43 +41,43 @@ impl Pending {
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        let made = |value: T| -> Made { Box::new(|py| value.into_py_any(py)) };
-        let work = work.map_ok(made).or_else(|error| async move {
+        let to_python = |value: T| -> ToPython { Box::new(|py| value.into_py_any(py)) };
+        let work = work.map_ok(to_python).or_else(|error| async move {
             if matches!(error, Error::Closed) && Process::current().buffers.is_exiting() {
                 // The final flush has closed the producers. The application must not react to that in its last milliseconds.
                 std::future::pending::<()>().await;
             }
             Err(error)
         });
-        Self { work: Mutex::new(Some(Kept::new(work.boxed()))) }
+        Self { work: Mutex::new(Some(ProcessLocal::new(work.boxed()))) }
     }
 
-    /// For what must not be left half done: once begun, it goes on to its end although nobody waits any more.
-    pub fn lasting<T>(work: impl Future<Output = Result<T, Error>> + Send + 'static) -> Self
+    /// For work that must not be interrupted: once started, it runs to completion even if the wait is cancelled.
+    pub fn uncancellable<T>(work: impl Future<Output = Result<T, Error>> + Send + 'static) -> Self
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
         Self::new(async { tokio::spawn(work).await.unwrap_or(Err(Error::Closed)) })
     }
 
-    /// Whether there is something to take; `None` when that is not known within so many seconds.
+    /// Resolves to whether there is an item to take, or to `None` after `timeout` seconds.
     pub fn ready(
         timeout: Option<f64>,
         work: impl Future<Output = Result<Option<bool>, Error>> + Send + 'static,
     ) -> PyResult<Self> {
         let limit = timeout.map(|seconds| seconds_of("timeout", seconds)).transpose()?;
         Ok(Self::new(async move {
-            let is_there = match limit {
+            let is_ready = match limit {
                 Some(limit) => within(limit, work).await.transpose()?,
                 None => Some(work.await?),
             };
-            Ok(is_there.map(|is_there| is_there.unwrap_or(false)))
+            Ok(is_ready.map(|is_ready| is_ready.unwrap_or(false)))
         }))
     }
 
     fn take(&self) -> PyResult<Work> {
         let work = self.work.lock().unwrap_or_else(PoisonError::into_inner).take();
-        work.ok_or_else(|| error::invalid("operation", "was waited for already"))?.take()
+        work.ok_or_else(|| error::invalid("operation", "was already awaited"))?.take()
     }
 }
 
@@ -88,8 +88,8 @@ impl Pending {
         let end = timeout.map(|seconds| seconds_of("timeout", seconds)).transpose()?;
         let work = self.take()?;
         match wait(py, work, end)? {
-            Some(Ok(made)) => made(py),
-            Some(Err(failed)) => Err(error::raised(py, &failed)),
+            Some(Ok(to_python)) => to_python(py),
+            Some(Err(failed)) => Err(error::exception_for(py, &failed)),
             None => Err(error::timed_out(py, timeout.unwrap_or_default())),
         }
     }
@@ -99,7 +99,7 @@ impl Pending {
     }
 }
 
-/// Runs `work` to its end in this thread, without the interpreter's lock; `None` when that takes longer than `limit`.
+/// Runs `work` in this thread without holding the GIL. Returns `None` if it takes longer than `limit`.
 pub fn wait<T: Send>(
     py: Python<'_>,
     work: impl Future<Output = T> + Send,
@@ -108,19 +108,19 @@ pub fn wait<T: Send>(
     let runtime = &Process::current().runtime;
     let mut work = pin!(work);
     {
-        // Much is there already, and then nobody has to wait.
+        // Fast path: many operations are ready immediately.
         let _runtime = runtime.enter();
         if let Some(done) = work.as_mut().now_or_never() {
             return Ok(Some(done));
         }
     }
-    let hears_signals = is_main_thread(py)?;
+    let checks_signals = is_main_thread(py)?;
     let end = limit.map(|limit| Instant::now() + limit);
     loop {
-        let look = hears_signals.then(|| Instant::now() + SIGNAL_INTERVAL);
-        let pause = match (look, end) {
-            (Some(look), Some(end)) => Some(look.min(end)),
-            (look, end) => look.or(end),
+        let signal_check = checks_signals.then(|| Instant::now() + SIGNAL_INTERVAL);
+        let pause = match (signal_check, end) {
+            (Some(signal_check), Some(end)) => Some(signal_check.min(end)),
+            (signal_check, end) => signal_check.or(end),
         };
         let done = py.detach(|| {
             runtime.block_on(async {
@@ -140,7 +140,7 @@ pub fn wait<T: Send>(
     }
 }
 
-/// `work`, or `None` when `limit` is over first.
+/// Runs `work`, or returns `None` after `limit`.
 pub async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
     match select(pin!(work), pin!(sleep_until(Instant::now() + limit))).await {
         Either::Left((done, _)) => Some(done),
@@ -148,17 +148,17 @@ pub async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option
     }
 }
 
-/// Only there does Python handle signals.
+/// Python handles signals only in the main thread.
 fn is_main_thread(py: Python<'_>) -> PyResult<bool> {
     static THREADING: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
     let threading = THREADING.get_or_try_init(py, || py.import("threading").map(Bound::unbind))?.bind(py);
     Ok(threading.call_method0("current_thread")?.is(threading.call_method0("main_thread")?))
 }
 
-/// A time that Python gave in seconds.
+/// Converts seconds from Python to a duration.
 ///
 /// # Errors
-/// `Invalid`, naming `field`, for what is no time.
+/// `Invalid`, naming `field`, if the value is negative or not a number.
 pub fn seconds_of(field: &str, seconds: f64) -> PyResult<Duration> {
     if seconds == f64::INFINITY {
         return Ok(TIMEOUT_MAX);

@@ -1,4 +1,4 @@
-//! Keeps the bus told that an operator is there, whatever the interpreter is busy with.
+//! Registers an operator and sends its heartbeats, independently of the GIL.
 
 use std::{
     sync::{
@@ -17,18 +17,18 @@ use uuid::Uuid;
 
 use crate::{
     pending::{Pending, within},
-    process::Kept,
+    process::ProcessLocal,
 };
 
 const TOPIC: &str = "system.control.operators";
-/// Of so many heartbeats one is a registration: the log that holds them forgets old events.
+/// Every nth heartbeat is a full registration, because retention deletes old events from the topic.
 const REGISTRATION_EVERY: u64 = 12;
-/// After a longer one the bus may have forgotten the operator.
+/// After a longer silence, the bus may have removed the operator.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// Time to say goodbye: a bus that is away does not hold up the end.
+/// Timeout for deregistering, so that an unavailable bus does not delay the shutdown.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// `OperatorRegistration` of control.proto, which the small client does not have.
+/// A copy of `OperatorRegistration` in control.proto, which is not built without the `control` feature.
 #[derive(Clone, PartialEq, Message)]
 pub struct Registration {
     #[prost(string, tag = "1")]
@@ -75,14 +75,14 @@ struct Heartbeat {
 }
 
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct Presence(Kept<Keeper>);
+pub struct Presence(ProcessLocal<Heartbeater>);
 
-struct Keeper {
+struct Heartbeater {
     operator: Arc<Operator>,
     heartbeats: AbortHandle,
 }
 
-impl Drop for Keeper {
+impl Drop for Heartbeater {
     fn drop(&mut self) {
         self.heartbeats.abort();
     }
@@ -108,31 +108,31 @@ impl Operator {
         self.announce("arqonbus.operator.registration.v1", self.registration.encode_to_vec()).await
     }
 
-    async fn beat(&self, leaving: bool) -> Result<(), Error> {
+    async fn send_heartbeat(&self, leaving: bool) -> Result<(), Error> {
         let Registration { operator_id, instance, .. } = self.registration.clone();
         let heartbeat =
             Heartbeat { operator_id, running_jobs: self.running.load(Ordering::Relaxed), leaving, instance };
         self.announce("arqonbus.operator.heartbeat.v1", heartbeat.encode_to_vec()).await
     }
 
-    async fn keep(&self) {
-        for beat in 1u64.. {
-            // Not by the clock of timers, which stands while a machine sleeps.
+    async fn run(&self) {
+        for count in 1u64.. {
+            // Use the wall clock, because the monotonic clock stops while the machine is suspended.
             let silent_since = SystemTime::now();
             sleep(Duration::from_millis(OPERATOR_HEARTBEAT_MS)).await;
-            let was_away = silent_since.elapsed().is_ok_and(|time| time > SILENCE_MAX);
-            let is_uncertain = was_away || self.is_uncertain.load(Ordering::Relaxed);
-            let is_registration = is_uncertain || beat % REGISTRATION_EVERY == 0;
-            let written = if is_registration { self.register().await } else { self.beat(false).await };
+            let was_suspended = silent_since.elapsed().is_ok_and(|time| time > SILENCE_MAX);
+            let is_uncertain = was_suspended || self.is_uncertain.load(Ordering::Relaxed);
+            let is_registration = is_uncertain || count % REGISTRATION_EVERY == 0;
+            let written = if is_registration { self.register().await } else { self.send_heartbeat(false).await };
             if let Err(error) = written {
-                tracing::warn!(operator = self.registration.operator_id, %error, "heartbeat not written");
+                tracing::warn!(operator = self.registration.operator_id, %error, "cannot publish the heartbeat");
             }
         }
     }
 }
 
 impl Presence {
-    /// Registers. Without an instance it gets a name that no other process has.
+    /// Registers the operator. Generates a unique instance name if none is set.
     pub async fn begin(client: Client, mut registration: Registration) -> Result<Self, Error> {
         if registration.instance.is_empty() {
             let start: String = registration.operator_id.chars().take(100).collect();
@@ -142,9 +142,9 @@ impl Presence {
         let (running, is_uncertain) = (AtomicU32::new(0), AtomicBool::new(false));
         let operator = Arc::new(Operator { producer, registration, running, is_uncertain });
         operator.register().await?;
-        let keeper = operator.clone();
-        let heartbeats = tokio::spawn(async move { keeper.keep().await }).abort_handle();
-        Ok(Self(Kept::new(Keeper { operator, heartbeats })))
+        let heartbeater = operator.clone();
+        let heartbeats = tokio::spawn(async move { heartbeater.run().await }).abort_handle();
+        Ok(Self(ProcessLocal::new(Heartbeater { operator, heartbeats })))
     }
 }
 
@@ -160,21 +160,21 @@ impl Presence {
         Ok(())
     }
 
-    /// Once more, where the bus does not know the operator any longer.
+    /// Registers again if the bus no longer knows the operator.
     fn register(&self) -> PyResult<Pending> {
         let operator = self.0.get()?.operator.clone();
         Ok(Pending::new(async move { operator.register().await }))
     }
 
     fn leave(&self) -> PyResult<Pending> {
-        let keeper = self.0.get()?;
-        keeper.heartbeats.abort();
-        let operator = keeper.operator.clone();
+        let heartbeater = self.0.get()?;
+        heartbeater.heartbeats.abort();
+        let operator = heartbeater.operator.clone();
         Ok(Pending::new(async move {
-            match within(LEAVE_TIMEOUT, operator.beat(true)).await {
+            match within(LEAVE_TIMEOUT, operator.send_heartbeat(true)).await {
                 Some(Ok(())) => {}
-                Some(Err(error)) => tracing::warn!(%error, "the bus could not be told that this operator leaves"),
-                None => tracing::warn!("the bus could not be told in time that this operator leaves"),
+                Some(Err(error)) => tracing::warn!(%error, "cannot deregister the operator"),
+                None => tracing::warn!("deregistering the operator timed out"),
             }
             Ok(())
         }))

@@ -1,4 +1,4 @@
-//! What belongs to this process and not to one that is forked from it.
+//! Per-process state, which a forked child must not use.
 
 use std::{
     mem,
@@ -16,21 +16,21 @@ use tokio::{
 
 use crate::{error, exit::Buffers, log::Log, sockets::Sockets};
 
-/// How often this process was forked off: a child has one more than its parent.
+/// The fork depth of this process: one more than its parent's.
 static GENERATION: AtomicU32 = AtomicU32::new(0);
 static FIRST: OnceLock<Process> = OnceLock::new();
 
-/// Threads of the runtime: they only move bytes, whatever the program computes.
+/// Runtime threads. They only do I/O, so their number does not depend on the application's load.
 const THREAD_COUNT: usize = 2;
 
-/// The threads and queues of one process. Those of its parent are no threads here: they are left alone, as any of their locks
-/// may have been held when the process was forked.
+/// The threads and queues of one process. A forked child never touches its parent's: the threads do not exist in the
+/// child, and any lock may have been held at the fork.
 pub struct Process {
     generation: u32,
     pub runtime: Runtime,
     pub log: Log,
-    /// Producers that Python has forgotten, and whose events are still under way.
-    pub forgotten: watch::Sender<usize>,
+    /// The number of producers that Python dropped and that are still flushing.
+    pub flushing: watch::Sender<usize>,
     pub buffers: Buffers,
     pub sockets: Sockets,
     child: OnceLock<Box<Process>>,
@@ -59,9 +59,9 @@ impl Process {
             Builder::new_multi_thread().worker_threads(THREAD_COUNT).thread_name("arqonbus").enable_all().build();
         Self {
             generation: GENERATION.load(Ordering::Relaxed),
-            runtime: runtime.expect("a process that runs has threads left"),
+            runtime: runtime.expect("the process can start the runtime's threads"),
             log: Log::default(),
-            forgotten: watch::Sender::new(0),
+            flushing: watch::Sender::new(0),
             buffers: Buffers::default(),
             sockets: Sockets::default(),
             child: OnceLock::new(),
@@ -69,21 +69,21 @@ impl Process {
     }
 }
 
-/// Python calls it in each process that is forked, before anything else runs there.
+/// Called by Python in each forked child, before any other code runs there.
 #[pyfunction]
 pub fn after_fork() {
     GENERATION.fetch_add(1, Ordering::Relaxed);
-    // Parent and child, or two children, would go on with the same random numbers: ids of producers and events come from them.
-    let _without_entropy_nothing_helps = rand::rng().reseed();
+    // Otherwise parent and children would generate the same random numbers, and so the same producer and event ids.
+    let _reseeded = rand::rng().reseed();
 }
 
-/// A part of the client, which is of no use in a forked process.
-pub struct Kept<T> {
+/// A value that may be used only in the process that created it. A forked child leaks it instead of dropping it.
+pub struct ProcessLocal<T> {
     generation: u32,
     value: Option<T>,
 }
 
-impl<T> Kept<T> {
+impl<T> ProcessLocal<T> {
     pub fn new(value: T) -> Self {
         Self { generation: GENERATION.load(Ordering::Relaxed), value: Some(value) }
     }
@@ -113,7 +113,7 @@ impl<T> Kept<T> {
     }
 }
 
-impl<T> Drop for Kept<T> {
+impl<T> Drop for ProcessLocal<T> {
     fn drop(&mut self) {
         if !self.is_ours() {
             mem::forget(self.value.take());

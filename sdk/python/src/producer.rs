@@ -13,21 +13,21 @@ use crate::{
     event::NewEvent,
     exit::Buffer,
     pending::{Pending, seconds_of, within},
-    process::{Kept, Process},
+    process::{Process, ProcessLocal},
     receipt::{Delivery, Receipt},
 };
 
-/// For so long is tried to write the events of a producer that was forgotten.
-const FORGOTTEN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for flushing a producer that was dropped without being closed.
+const DROP_FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct Producer(Kept<Arc<arqon_sdk::Producer>>);
+pub struct Producer(ProcessLocal<Arc<arqon_sdk::Producer>>);
 
 impl Producer {
     pub fn new(producer: arqon_sdk::Producer) -> Self {
         let producer = Arc::new(producer);
         Process::current().buffers.add(&producer);
-        Self(Kept::new(producer))
+        Self(ProcessLocal::new(producer))
     }
 }
 
@@ -37,7 +37,7 @@ impl Buffer for arqon_sdk::Producer {
     }
 }
 
-/// Who forgets a producer has not taken back what was sent with it.
+/// Dropping a producer does not cancel the events that it has accepted.
 impl Drop for Producer {
     fn drop(&mut self) {
         let Some(producer) = self.0.ours().cloned() else { return };
@@ -45,22 +45,22 @@ impl Drop for Producer {
     }
 }
 
-/// Goes on with what somebody has begun and forgotten.
+/// Finishes the work of a dropped object in the background.
 pub fn finish(work: impl Future<Output = Result<(), Error>> + Send + 'static) {
     let process = Process::current();
-    process.forgotten.send_modify(|count| *count += 1);
+    process.flushing.send_modify(|count| *count += 1);
     process.runtime.spawn(async move {
-        let _is_written = within(FORGOTTEN_TIMEOUT, work).await;
-        process.forgotten.send_modify(|count| *count -= 1);
+        let _is_written = within(DROP_FLUSH_TIMEOUT, work).await;
+        process.flushing.send_modify(|count| *count -= 1);
     });
 }
 
-/// Waits until nothing is under way any more that forgotten producers have sent.
+/// Waits until all dropped producers have finished flushing.
 #[pyfunction]
 pub fn settled() -> Pending {
     Pending::new(async {
-        let mut forgotten = Process::current().forgotten.subscribe();
-        let _none_is_left = forgotten.wait_for(|count| *count == 0).await;
+        let mut flushing = Process::current().flushing.subscribe();
+        let _none_is_left = flushing.wait_for(|count| *count == 0).await;
         Ok(())
     })
 }
@@ -69,7 +69,7 @@ pub fn settled() -> Pending {
 impl Producer {
     fn submit(&self, job: &NewEvent) -> PyResult<Pending> {
         if !self.0.get()?.takes_jobs() {
-            return Err(crate::error::invalid("topic", "holds no jobs: they are in topics like nvm.jobs"));
+            return Err(crate::error::invalid("topic", "is not a jobs topic; use a name that ends in .jobs"));
         }
         self.publish(job)
     }
@@ -92,8 +92,8 @@ impl Producer {
             for event in events {
                 match producer.send(event).await {
                     Ok(delivery) => deliveries.push(delivery),
-                    Err(refused) => {
-                        failed = Some(refused.error);
+                    Err(rejected) => {
+                        failed = Some(rejected.error);
                         break;
                     }
                 }

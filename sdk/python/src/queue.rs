@@ -1,4 +1,4 @@
-//! Looking after a queue: holding its workers, and jobs that were given up.
+//! Queue administration: pause, resume and dead letters.
 
 use pyo3::prelude::*;
 

@@ -1,4 +1,4 @@
-//! Where an event stands, and the promise to tell that.
+//! Receipts, and deliveries that resolve to them.
 
 use std::sync::Arc;
 
@@ -6,20 +6,20 @@ use arqon_sdk::{Completed, Error};
 use pyo3::prelude::*;
 use tokio::sync::Mutex;
 
-use crate::{pending::Pending, process::Kept};
+use crate::{pending::Pending, process::ProcessLocal};
 
 #[pyclass(frozen, get_all, module = "arqonbus._core")]
 pub struct Receipt {
     pub topic: String,
     pub partition: u32,
-    /// -1 where another one stands and its place is not known.
+    /// -1 if another attempt's result is stored and its offset is unknown.
     pub offset: i64,
     pub time_ms: u64,
     pub duplicate: bool,
 }
 
 impl Receipt {
-    /// Of the result of a job.
+    /// The receipt of a job's result.
     pub fn of_result(topic: String, partition: u32, completed: &Completed) -> Self {
         let offset = completed.offset.and_then(|offset| i64::try_from(offset).ok()).unwrap_or(-1);
         Self { topic, partition, offset, time_ms: 0, duplicate: completed.duplicate }
@@ -33,7 +33,7 @@ impl From<arqon_sdk::Receipt> for Receipt {
             partition: receipt.partition,
             offset: i64::try_from(receipt.offset).unwrap_or(i64::MAX),
             time_ms: receipt.time_ms,
-            duplicate: receipt.was_there(),
+            duplicate: receipt.is_duplicate(),
         }
     }
 }
@@ -56,30 +56,30 @@ impl Receipt {
     }
 }
 
-/// An event that was sent.
+/// The pending receipt of a sent event.
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct Delivery(Kept<Arc<Mutex<State>>>);
+pub struct Delivery(ProcessLocal<Arc<Mutex<State>>>);
 
 enum State {
-    UnderWay(arqon_sdk::Delivery),
+    InFlight(arqon_sdk::Delivery),
     Known(Result<arqon_sdk::Receipt, Error>),
 }
 
 impl Delivery {
     pub fn new(delivery: arqon_sdk::Delivery) -> Self {
-        Self(Kept::new(Arc::new(Mutex::new(State::UnderWay(delivery)))))
+        Self(ProcessLocal::new(Arc::new(Mutex::new(State::InFlight(delivery)))))
     }
 }
 
 #[pymethods]
 impl Delivery {
-    /// Any number of times.
+    /// May be called repeatedly.
     fn receipt(&self) -> PyResult<Pending> {
         let state = self.0.get()?.clone();
         Ok(Pending::new(async move {
             let mut state = state.lock().await;
             let outcome = match &mut *state {
-                State::UnderWay(delivery) => delivery.await,
+                State::InFlight(delivery) => delivery.await,
                 State::Known(outcome) => outcome.clone(),
             };
             *state = State::Known(outcome.clone());

@@ -1,4 +1,4 @@
-//! The end of a program that works, which signals begin although the interpreter may not run for minutes.
+//! Graceful shutdown of an operator. Signals start it even if the interpreter is blocked for minutes.
 
 use std::{
     os::{fd::AsRawFd, unix::net::UnixStream as Socket},
@@ -17,28 +17,28 @@ use tokio::{io::AsyncReadExt, net::UnixStream, sync::watch, time::sleep};
 use crate::{
     error,
     pending::{Pending, seconds_of, within},
-    process::{Kept, Process},
+    process::{Process, ProcessLocal},
     worker::{self, Worker},
 };
 
-/// Time to give jobs back when a second signal asks for the end.
-const GIVE_BACK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Then Python may still end by itself, or go on after `disarm`.
-const HURRIED_GRACE: Duration = Duration::from_secs(1);
+/// Timeout for returning jobs after a second signal.
+const REQUEUE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time after that for Python to exit by itself, or to call `disarm`.
+const FORCED_EXIT_GRACE: Duration = Duration::from_secs(1);
 /// Time to flush buffered events before a forced exit.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// ```text
-///   signal or `begin` ──► workers stop, drain, give back ──► `wait` returns ──► grace ──► exit 0, or 1 after `fail`
-///                              └── second signal: give back ──► 1 s ──► exit 128 + signal
+///   signal or `begin` ──► workers stop, drain, requeue   ──► `wait` returns ──► grace ──► exit 0, or 1 after `fail`
+///                              └── second signal: requeue ──► 1 s ──► exit 128 + signal
 /// ```
 ///
 /// The process is forced to exit only after `fail`, or by signals for which the application has no handler.
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct Shutdown {
-    /// Python's own signal handlers, which are C, write to it.
+    /// The wakeup fd, which Python's C-level signal handlers write to.
     signals: Socket,
-    shared: Kept<Arc<Shared>>,
+    shared: ProcessLocal<Arc<Shared>>,
 }
 
 pub struct Shared {
@@ -46,36 +46,36 @@ pub struct Shared {
     drain: Duration,
     grace: Duration,
     begun: watch::Sender<bool>,
-    /// How many jobs were given back.
+    /// How many jobs were returned to the queue.
     ended: watch::Sender<Option<usize>>,
     disarmed: watch::Sender<bool>,
     /// The signals that would end the process if the operator did not handle them.
     fatal_signals: Mutex<Vec<i32>>,
     has_failed: AtomicBool,
-    refusal: Mutex<Option<Error>>,
+    fatal_error: Mutex<Option<Error>>,
 }
 
 impl Shared {
-    /// Begins, since the bus refuses what this process does.
-    pub fn refuse(&self, refusal: Error) {
-        self.refusal.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(refusal);
+    /// Starts the shutdown because the bus has rejected this operator.
+    pub fn reject(&self, fatal_error: Error) {
+        self.fatal_error.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(fatal_error);
         self.begun.send_replace(true);
     }
 
-    /// Begins, since this process cannot go on: it exits with code 1.
+    /// Starts the shutdown because this process cannot continue. It exits with code 1.
     pub fn fail(&self) {
         self.has_failed.store(true, Ordering::Relaxed);
         self.begun.send_replace(true);
     }
 
     async fn run(&self, mut signals: UnixStream) {
-        let (code, is_hurried) = tokio::select! {
+        let (code, is_forced) = tokio::select! {
             () = self.drain() => (1, false),
             exit = self.listen(&mut signals) => exit,
         };
-        if is_hurried {
-            let _is_told = within(GIVE_BACK_TIMEOUT, self.close_workers(Duration::ZERO)).await;
-            sleep(HURRIED_GRACE).await;
+        if is_forced {
+            let _timed_out = within(REQUEUE_TIMEOUT, self.close_workers(Duration::ZERO)).await;
+            sleep(FORCED_EXIT_GRACE).await;
         }
         // In a task of its own: `disarm` must not cancel the exit once the producers are closed.
         tokio::spawn(exit(code));
@@ -120,19 +120,19 @@ impl Shared {
     }
 }
 
-/// Waits for a signal that asks this process to end.
+/// Waits for SIGINT or SIGTERM.
 async fn stop_signal(signals: &mut UnixStream) -> i32 {
     loop {
         match signals.read_u8().await.map(i32::from) {
             Ok(signal @ (libc::SIGINT | libc::SIGTERM)) => return signal,
             Ok(_) => {}
-            // Nobody sends any more.
+            // The write end is closed, so no signal will arrive.
             Err(_) => std::future::pending().await,
         }
     }
 }
 
-/// Without the interpreter, which may not be able to end.
+/// Exits without involving the interpreter, which may be blocked.
 async fn exit(code: i32) {
     Process::current().buffers.flush(FLUSH_TIMEOUT).await;
     // SAFETY: it only ends the process.
@@ -150,9 +150,9 @@ impl Shutdown {
     #[new]
     #[pyo3(signature = (workers, drain = 20.0, grace = 5.0))]
     fn new(workers: Vec<Bound<'_, Worker>>, drain: f64, grace: f64) -> PyResult<Self> {
-        let (signals, heard) = Socket::pair()?;
+        let (signals, signal_reader) = Socket::pair()?;
         signals.set_nonblocking(true)?;
-        heard.set_nonblocking(true)?;
+        signal_reader.set_nonblocking(true)?;
         let shared = Arc::new(Shared {
             workers: workers.iter().map(|worker| worker.get().shared().cloned()).collect::<PyResult<_>>()?,
             drain: seconds_of("drain", drain)?,
@@ -162,20 +162,20 @@ impl Shutdown {
             disarmed: watch::Sender::new(false),
             fatal_signals: Mutex::default(),
             has_failed: AtomicBool::new(false),
-            refusal: Mutex::default(),
+            fatal_error: Mutex::default(),
         });
         let (runtime, running) = (&Process::current().runtime, shared.clone());
         let _runtime = runtime.enter();
-        let heard = UnixStream::from_std(heard)?;
+        let signal_reader = UnixStream::from_std(signal_reader)?;
         runtime.spawn(async move {
             let mut disarmed = running.disarmed.subscribe();
             tokio::select! {
                 biased;
                 _ = disarmed.wait_for(|disarmed| *disarmed) => {}
-                () = running.run(heard) => {}
+                () = running.run(signal_reader) => {}
             }
         });
-        Ok(Self { signals, shared: Kept::new(shared) })
+        Ok(Self { signals, shared: ProcessLocal::new(shared) })
     }
 
     fn fileno(&self) -> i32 {
@@ -203,17 +203,17 @@ impl Shutdown {
     }
 
     #[getter]
-    fn refusal(&self, py: Python<'_>) -> PyResult<Option<PyErr>> {
-        let refusal = self.shared.get()?.refusal.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        Ok(refusal.map(|refusal| error::raised(py, &refusal)))
+    fn fatal_error(&self, py: Python<'_>) -> PyResult<Option<PyErr>> {
+        let fatal_error = self.shared.get()?.fatal_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        Ok(fatal_error.map(|fatal_error| error::exception_for(py, &fatal_error)))
     }
 
     fn wait(&self) -> PyResult<Pending> {
         let shared = self.shared.get()?.clone();
         Ok(Pending::new(async move {
             let mut ended = shared.ended.subscribe();
-            let given_back = ended.wait_for(Option::is_some).await.ok().and_then(|count| *count);
-            Ok(given_back.unwrap_or_default())
+            let requeued = ended.wait_for(Option::is_some).await.ok().and_then(|count| *count);
+            Ok(requeued.unwrap_or_default())
         }))
     }
 

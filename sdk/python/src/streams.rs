@@ -1,4 +1,4 @@
-//! Streams of numbered chunks: writes one, reads one or all of a topic.
+//! Stream writers and readers.
 
 use std::{
     collections::HashMap,
@@ -20,13 +20,13 @@ use crate::{
     error,
     exit::Buffer,
     pending::{Pending, within},
-    process::{Kept, Process},
+    preemptible::PreemptibleLock,
+    process::{Process, ProcessLocal},
     producer::finish,
-    turns::Turns,
 };
 
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct StreamWriter(Kept<Arc<Writing>>);
+pub struct StreamWriter(ProcessLocal<Arc<Writing>>);
 
 struct Writing {
     /// `None` when it is closed.
@@ -54,7 +54,7 @@ pub fn write_stream(
         let next_number = AtomicU64::new(writer.next_number());
         let writing = Arc::new(Writing { writer: Mutex::new(Some(writer)), next_number });
         Process::current().buffers.add(&writing);
-        Ok(StreamWriter(Kept::new(writing)))
+        Ok(StreamWriter(ProcessLocal::new(writing)))
     }))
 }
 
@@ -104,31 +104,31 @@ impl StreamWriter {
 
     fn flush(&self) -> PyResult<Pending> {
         let writing = self.0.get()?.clone();
-        Ok(Pending::lasting(async move { writing.with(|writer| writer.flush().boxed()).await }))
+        Ok(Pending::uncancellable(async move { writing.with(|writer| writer.flush().boxed()).await }))
     }
 
     #[pyo3(signature = (error = None))]
     fn end(&self, error: Option<String>) -> PyResult<Pending> {
         let writing = self.0.get()?.clone();
-        Ok(Pending::lasting(async move {
-            let mut place = writing.writer.lock().await;
-            let writer = place.as_mut().ok_or(Error::Closed)?;
+        Ok(Pending::uncancellable(async move {
+            let mut slot = writing.writer.lock().await;
+            let writer = slot.as_mut().ok_or(Error::Closed)?;
             match error {
-                Some(reason) => writer.give_up(&reason).await?,
+                Some(reason) => writer.abort(&reason).await?,
                 None => writer.end().await?,
             }
-            *place = None;
+            *slot = None;
             Ok(())
         }))
     }
 
     fn close(&self) -> PyResult<Pending> {
         let writing = self.0.get()?.clone();
-        Ok(Pending::lasting(async move { writing.close().await }))
+        Ok(Pending::uncancellable(async move { writing.close().await }))
     }
 }
 
-/// Who forgets a writer has not taken back what was written with it.
+/// Dropping a writer does not cancel the chunks that it has accepted.
 impl Drop for StreamWriter {
     fn drop(&mut self) {
         if let Some(writing) = self.0.ours().cloned() {
@@ -137,9 +137,9 @@ impl Drop for StreamWriter {
     }
 }
 
-/// As [`crate::consumer::Consumer`], of streams.
+/// Like [`crate::consumer::Consumer`], for streams.
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct StreamReader(Kept<Arc<Turns<Reading>>>);
+pub struct StreamReader(ProcessLocal<Arc<PreemptibleLock<Reading>>>);
 
 struct Reading {
     /// `None` when it is closed.
@@ -161,13 +161,13 @@ pub fn read_streams(
     let options = StreamReaderOptions { stream, from, stop_at_end };
     Ok(Pending::new(async move {
         let reader = Some(client.stream_reader(&topic, options).await?);
-        Ok(StreamReader(Kept::new(Arc::new(Turns::new(Reading { reader, next: None })))))
+        Ok(StreamReader(ProcessLocal::new(Arc::new(PreemptibleLock::new(Reading { reader, next: None })))))
     }))
 }
 
 /// The name of a class in `streams.py`, and its fields.
-fn made(py: Python<'_>, item: StreamItem) -> PyResult<Option<Py<PyAny>>> {
-    let made = match item {
+fn to_python(py: Python<'_>, item: StreamItem) -> PyResult<Option<Py<PyAny>>> {
+    let to_python = match item {
         StreamItem::Start { stream, schema, headers } => ("start", (stream, schema, headers)).into_py_any(py),
         StreamItem::Chunk { stream, number, payload, time_ms } => {
             ("chunk", (stream, number, PyBytes::new(py, &payload), time_ms)).into_py_any(py)
@@ -176,30 +176,30 @@ fn made(py: Python<'_>, item: StreamItem) -> PyResult<Option<Py<PyAny>>> {
         StreamItem::End { stream, count, error } => ("end", (stream, count, error)).into_py_any(py),
         _ => return Ok(None),
     };
-    made.map(Some)
+    to_python.map(Some)
 }
 
 #[pymethods]
 impl StreamReader {
     fn take(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        let Some(mut reading) = self.0.get()?.look() else { return Ok(None) };
+        let Some(mut reading) = self.0.get()?.try_lock() else { return Ok(None) };
         let next = match reading.next.take() {
             Some(next) => Some(next),
             None => {
                 let Some(reader) = &mut reading.reader else { return Ok(None) };
                 let _runtime = Process::current().runtime.enter();
                 let next = reader.next().now_or_never().transpose();
-                next.map_err(|failed| error::raised(py, &failed))?.flatten()
+                next.map_err(|failed| error::exception_for(py, &failed))?.flatten()
             }
         };
-        next.map_or(Ok(None), |next| made(py, next))
+        next.map_or(Ok(None), |next| to_python(py, next))
     }
 
     #[pyo3(signature = (timeout = None))]
     fn ready(&self, timeout: Option<f64>) -> PyResult<Pending> {
         let shared = self.0.get()?.clone();
         Pending::ready(timeout, async move {
-            let is_there = shared.wait(|reading| {
+            let is_ready = shared.wait(|reading| {
                 async {
                     if reading.next.is_none()
                         && let Some(reader) = &mut reading.reader
@@ -210,7 +210,7 @@ impl StreamReader {
                 }
                 .boxed()
             });
-            is_there.await
+            is_ready.await
         })
     }
 

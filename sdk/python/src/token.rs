@@ -1,4 +1,4 @@
-//! Tokens from a function of the program.
+//! Gets tokens from a Python callback.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -6,27 +6,27 @@ use arqon_sdk::Credentials;
 use pyo3::prelude::*;
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
 
-use crate::process::{Kept, Process};
+use crate::process::{Process, ProcessLocal};
 
 type Reply = oneshot::Sender<Result<String, String>>;
 
-/// Calls for a token, which a thread of Python answers one after the other.
+/// Token requests, which a Python thread answers one at a time.
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct TokenCalls {
-    calls: Kept<Arc<AsyncMutex<mpsc::Receiver<Reply>>>>,
+    calls: ProcessLocal<Arc<AsyncMutex<mpsc::Receiver<Reply>>>>,
     caller: Mutex<Option<mpsc::Sender<Reply>>>,
     answering: Mutex<Option<Reply>>,
 }
 
 impl TokenCalls {
-    /// What the client asks; `None` the second time.
+    /// The credentials that send their requests here. Returns `None` after the first call.
     pub fn credentials(&self) -> Option<Credentials> {
         let caller = self.caller.lock().unwrap_or_else(PoisonError::into_inner).take()?;
         Some(Credentials::token_from_async(move || {
             let caller = caller.clone();
             async move {
                 let (reply, answer) = oneshot::channel();
-                let gone = |_| "nobody gives tokens any more".to_owned();
+                let gone = |_| "the token thread has stopped".to_owned();
                 caller.send(reply).await.map_err(|_| gone(()))?;
                 answer.await.map_err(|_| gone(()))?
             }
@@ -35,8 +35,8 @@ impl TokenCalls {
 
     fn answer(&self, answer: Result<String, String>) {
         let reply = self.answering.lock().unwrap_or_else(PoisonError::into_inner).take();
-        // Who asked may have gone.
-        let _is_heard = reply.map(|reply| reply.send(answer));
+        // The requester may be gone.
+        let _delivered = reply.map(|reply| reply.send(answer));
     }
 }
 
@@ -45,7 +45,7 @@ impl TokenCalls {
     #[new]
     fn new() -> Self {
         let (caller, calls) = mpsc::channel(1);
-        let calls = Kept::new(Arc::new(AsyncMutex::new(calls)));
+        let calls = ProcessLocal::new(Arc::new(AsyncMutex::new(calls)));
         Self { calls, caller: Mutex::new(Some(caller)), answering: Mutex::default() }
     }
 
@@ -57,11 +57,11 @@ impl TokenCalls {
         Ok(is_wanted)
     }
 
-    fn give(&self, token: String) {
+    fn succeed(&self, token: String) {
         self.answer(Ok(token));
     }
 
-    fn refuse(&self, reason: String) {
+    fn fail(&self, reason: String) {
         self.answer(Err(reason));
     }
 }

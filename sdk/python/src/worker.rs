@@ -1,4 +1,4 @@
-//! Takes jobs, for any number of threads or tasks.
+//! The worker, shared by any number of threads or tasks.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -9,27 +9,27 @@ use tokio::{sync::watch, time::Instant};
 use crate::{
     error,
     job::Job,
-    pace::Pace,
     pending::{Pending, seconds_of, within},
-    process::{Kept, Process},
-    turns::Turns,
+    preemptible::PreemptibleLock,
+    prefetch::Prefetch,
+    process::{Process, ProcessLocal},
 };
 
 /// How long a worker without running jobs waits for its last requests. A reachable bus answers a request for jobs within 1 s.
 const LAST_REQUESTS_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct Worker(Kept<Arc<Shared>>);
+pub struct Worker(ProcessLocal<Arc<Shared>>);
 
 pub struct Shared {
-    taking: Turns<Taking>,
+    taking: PreemptibleLock<Taking>,
     /// Where the results of its jobs go.
     results_topic: Arc<str>,
-    /// The place of a settled job is free when the program says so.
-    keeps_places: bool,
+    /// Whether a settled job keeps its slot until the application releases it.
+    keeps_slots: bool,
     /// Has one receiver for each job that Python holds.
     running: watch::Sender<()>,
-    pub pace: Pace,
+    pub prefetch: Prefetch,
 }
 
 struct Taking {
@@ -39,7 +39,7 @@ struct Taking {
 }
 
 impl Shared {
-    /// Takes no more jobs, waits up to `grace` until those in work are over, and gives the rest back. Gives their number.
+    /// Stops leasing, waits up to `grace` for running jobs, and requeues the rest. Returns the number requeued.
     pub async fn close(&self, grace: Duration) -> usize {
         let deadline = Instant::now() + grace;
         self.taking.close();
@@ -54,12 +54,12 @@ impl Shared {
         self.taking.is_closed()
     }
 
-    /// For others to have at once.
+    /// Returns prefetched jobs for immediate redelivery.
     pub async fn put_back_unseen(&self) {
         self.taking.enter().await.worker.put_back_unseen();
     }
 
-    /// Takes no more jobs.
+    /// Stops leasing jobs.
     fn stop(self: &Arc<Self>) {
         self.taking.close();
         let shared = self.clone();
@@ -68,7 +68,7 @@ impl Shared {
 }
 
 impl Taking {
-    /// Requests no more jobs, and gives back those that Python has not seen.
+    /// Stops leasing, and returns the jobs that Python has not received.
     async fn stop(&mut self) {
         let unseen = std::mem::take(&mut self.next);
         // If the bus does not answer, the jobs are retried when their leases expire.
@@ -78,11 +78,11 @@ impl Taking {
 }
 
 impl Worker {
-    pub fn new(worker: arqon_sdk::Worker, results_topic: &str, keeps_places: bool) -> Self {
-        let pace = Pace::new(worker.places().clone());
-        let taking = Turns::new(Taking { worker, next: VecDeque::new() });
+    pub fn new(worker: arqon_sdk::Worker, results_topic: &str, keeps_slots: bool) -> Self {
+        let prefetch = Prefetch::new(worker.places().clone());
+        let taking = PreemptibleLock::new(Taking { worker, next: VecDeque::new() });
         let (results_topic, running) = (results_topic.into(), watch::Sender::new(()));
-        Self(Kept::new(Arc::new(Shared { taking, results_topic, keeps_places, running, pace })))
+        Self(ProcessLocal::new(Arc::new(Shared { taking, results_topic, keeps_slots, running, prefetch })))
     }
 
     pub fn shared(&self) -> PyResult<&Arc<Shared>> {
@@ -97,29 +97,29 @@ impl Worker {
         if shared.taking.is_closed() {
             return Ok(None);
         }
-        let Some(mut taking) = shared.taking.look() else { return Ok(None) };
+        let Some(mut taking) = shared.taking.try_lock() else { return Ok(None) };
         let next = match taking.next.pop_front() {
             Some(next) => Some(next),
             None => {
                 let _runtime = Process::current().runtime.enter();
                 let next = taking.worker.next().now_or_never().transpose();
-                next.map_err(|failed| error::raised(py, &failed))?.flatten()
+                next.map_err(|failed| error::exception_for(py, &failed))?.flatten()
             }
         };
         if next.is_some() {
-            shared.pace.took();
+            shared.prefetch.took();
         }
         let held =
-            |job| Job::new(py, job, shared.results_topic.clone(), shared.keeps_places, shared.running.subscribe());
+            |job| Job::new(py, job, shared.results_topic.clone(), shared.keeps_slots, shared.running.subscribe());
         next.map(held).transpose()
     }
 
-    /// There may be several to take then, up to `count_max`.
+    /// Waits until up to `count_max` jobs can be taken.
     #[pyo3(signature = (timeout = None, count_max = 1))]
     fn ready(&self, timeout: Option<f64>, count_max: usize) -> PyResult<Pending> {
         let shared = self.0.get()?.clone();
         Pending::ready(timeout, async move {
-            let is_there = shared.taking.wait(move |taking| {
+            let is_ready = shared.taking.wait(move |taking| {
                 async move {
                     if taking.next.is_empty() {
                         taking.next = taking.worker.next_many(count_max).await?.unwrap_or_default().into();
@@ -128,7 +128,7 @@ impl Worker {
                 }
                 .boxed()
             });
-            is_there.await
+            is_ready.await
         })
     }
 
@@ -139,6 +139,6 @@ impl Worker {
 
     fn close(&self, grace: f64) -> PyResult<Pending> {
         let (shared, grace) = (self.0.get()?.clone(), seconds_of("grace", grace)?);
-        Ok(Pending::lasting(async move { Ok(shared.close(grace).await) }))
+        Ok(Pending::uncancellable(async move { Ok(shared.close(grace).await) }))
     }
 }

@@ -29,7 +29,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.fixture
 def topic(bus: BusClient) -> str:
-    """A topic of its own for each test."""
+    """A new topic for each test."""
     name = f"test-{os.getpid()}-{next(_numbers)}.events"
     bus.create_topic(name)
     return name
@@ -37,7 +37,7 @@ def topic(bus: BusClient) -> str:
 
 @pytest.fixture
 def jobs(bus: BusClient) -> str:
-    """A queue of its own for each test."""
+    """A new queue for each test."""
     name = f"test-{os.getpid()}-{next(_numbers)}.jobs"
     bus.create_topic(name)
     return name
@@ -48,7 +48,7 @@ Start = Callable[..., "subprocess.Popen[str]"]
 
 @pytest.fixture
 def start(local_bus: LocalBus) -> Start:
-    """Starts a program that finds the bus in its environment."""
+    """Starts a program with the bus address and token in its environment."""
 
     def begin(program: str, *arguments: str) -> subprocess.Popen[str]:
         environment = os.environ | {"ARQONBUS_URL": local_bus.url, "ARQONBUS_TOKEN": local_bus.token}

@@ -1,4 +1,4 @@
-"""The same within an event loop."""
+"""The asyncio client."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -49,7 +49,7 @@ def test_publish_read_submit_and_work(local_bus: LocalBus, topic: str, jobs: str
 
 
 def test_a_cancelled_wait_loses_nothing(local_bus: LocalBus, bus: BusClient, topic: str) -> None:
-    """The story: a loop reads with a time-out, and events come when the time is just over."""
+    """A loop reads with a timeout, and events arrive just as it expires."""
     count = 300
 
     async def main() -> None:
@@ -74,7 +74,7 @@ def test_a_cancelled_wait_loses_nothing(local_bus: LocalBus, bus: BusClient, top
     run(main())
 
 
-def test_others_have_their_turn_while_events_abound(local_bus: LocalBus, bus: BusClient, topic: str) -> None:
+def test_busy_consumer_yields_to_other_tasks(local_bus: LocalBus, bus: BusClient, topic: str) -> None:
     bus.publish_many(topic, [b"x"] * 20_000)
 
     async def main() -> None:
@@ -96,7 +96,7 @@ def test_others_have_their_turn_while_events_abound(local_bus: LocalBus, bus: Bu
     run(main())
 
 
-def test_a_group_tells_coroutines_of_its_changes(local_bus: LocalBus, bus: BusClient, topic: str) -> None:
+def test_on_change_may_be_a_coroutine(local_bus: LocalBus, bus: BusClient, topic: str) -> None:
     bus.publish(topic, b"0")
 
     async def main() -> None:
@@ -118,7 +118,7 @@ def test_a_group_tells_coroutines_of_its_changes(local_bus: LocalBus, bus: BusCl
     run(main())
 
 
-def test_time_outs_are_those_of_asyncio(local_bus: LocalBus, jobs: str) -> None:
+def test_asyncio_timeouts_apply(local_bus: LocalBus, jobs: str) -> None:
     async def main() -> None:
         async with await AsyncBusClient.connect(local_bus.url, token=local_bus.token) as bus:
             handle = await bus.submit(jobs, b"")

@@ -44,7 +44,7 @@ def test_arrays_come_back_as_they_were_sent(bus: BusClient, topic: str) -> None:
         assert event.array().flags.writeable
 
 
-def test_plain_bytes_are_no_array(bus: BusClient, topic: str) -> None:
+def test_plain_bytes_have_no_array_headers(bus: BusClient, topic: str) -> None:
     bus.publish_many(topic, [b"ab", bytearray(b"ab"), memoryview(b"ab"), "ab", [1, 2]])
     events = list(bus.consume(topic, stop_at_end=True))
     assert [event.headers for event in events] == [{}] * 5
@@ -74,7 +74,7 @@ def test_malformed_fields_are_refused(bus: BusClient, topic: str, fields: str) -
 
 def test_a_tensor_is_sent_as_its_array(bus: BusClient, topic: str, monkeypatch: pytest.MonkeyPatch) -> None:
     class Tensor:
-        """As a tensor of torch that requires a gradient."""
+        """Imitates a torch tensor that requires a gradient."""
 
         def numpy(self, *, force: bool = False) -> Any:
             if not force:

@@ -1,4 +1,4 @@
-"""Contents that are too large for an event."""
+"""Artifacts: data too large for an event."""
 
 import asyncio
 import io
@@ -29,23 +29,23 @@ def test_a_job_and_its_result_name_artifacts(bus: BusClient, jobs: str, tmp_path
     assert (tmp_path / "bells.wav").read_bytes() == CONTENT[::-1]
 
 
-def test_the_same_content_has_one_name_wherever_it_comes_from(bus: BusClient, jobs: str, tmp_path: Path) -> None:
+def test_equal_content_gets_the_same_name(bus: BusClient, jobs: str, tmp_path: Path) -> None:
     name = bus.put_artifact(jobs, io.BytesIO(CONTENT))
     (tmp_path / "copy").write_bytes(CONTENT)
     assert bus.put_artifact(jobs, CONTENT) == bus.put_artifact(jobs, str(tmp_path / "copy")) == name
     assert bus.get_artifact(bus.put_artifact(jobs, b"")) == b""
 
 
-def test_wrong_names_and_files_are_named(bus: BusClient, topic: str, jobs: str, tmp_path: Path) -> None:
+def test_errors_name_the_invalid_argument(bus: BusClient, topic: str, jobs: str, tmp_path: Path) -> None:
     with pytest.raises(Invalid, match="nowhere"):
         bus.put_artifact(jobs, tmp_path / "nowhere")
-    with pytest.raises(Invalid, match="open for text"):
+    with pytest.raises(Invalid, match="open in text mode"):
         bus.put_artifact(jobs, io.StringIO("text"))  # type: ignore[arg-type]
-    with pytest.raises(Invalid, match="addresses in memory"):
+    with pytest.raises(Invalid, match="memory addresses"):
         bus.put_artifact(jobs, numpy.array(["text"], dtype=object))
     with pytest.raises(Invalid, match="sound.wav"):
         bus.submit(jobs, b"", artifacts=["sound.wav"])
-    with pytest.raises(Invalid, match="artifacts are put for a topic of jobs"):
+    with pytest.raises(Invalid, match="artifacts need a jobs topic"):
         bus.put_artifact(topic, b"")
     name = bus.put_artifact(jobs, b"here")
     with pytest.raises(NotFound):

@@ -117,7 +117,7 @@ os._exit(0)
         assert "3 events that were sent may not be written" in process.communicate("\n", timeout=60)[1]
 
 
-def test_a_child_that_ends_gives_back_its_jobs(script: Start, bus: BusClient, jobs: str) -> None:
+def test_exiting_child_requeues_its_jobs(script: Start, bus: BusClient, jobs: str) -> None:
     bus.submit(jobs, b"")
     program = f"""
 def take():

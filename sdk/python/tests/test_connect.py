@@ -1,4 +1,4 @@
-"""Finding the bus, and being let in."""
+"""Connecting and authenticating."""
 
 import itertools
 import logging
@@ -16,14 +16,14 @@ from arqonbus.testing import LocalBus
 
 
 @pytest.fixture
-def nobody() -> Iterator[str]:
-    """An address of this machine that is taken, and where nobody listens."""
+def unused_address() -> Iterator[str]:
+    """A local address that is bound but not listening."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{taken.getsockname()[1]}"
 
 
-def test_the_environment_tells_where_and_as_whom(local_bus: LocalBus, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_server_and_token_come_from_the_environment(local_bus: LocalBus, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("ARQON_SERVER", "ARQON_TOKEN", "ARQON_TOKEN_FILE", "ARQON_CA"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("ARQONBUS_URL", local_bus.url)
@@ -33,16 +33,16 @@ def test_the_environment_tells_where_and_as_whom(local_bus: LocalBus, monkeypatc
     monkeypatch.setenv("ARQONBUS_TOKEN", local_bus.token)
     BusClient.connect().close()
     monkeypatch.setenv("ARQON_TOKEN", "wrong")
-    with pytest.raises(AccessDenied) as refused:
+    with pytest.raises(AccessDenied) as rejected:
         BusClient.connect()
-    assert (refused.value.code, refused.value.retryable) == ("AUTHENTICATION_FAILED", False)
+    assert (rejected.value.code, rejected.value.retryable) == ("AUTHENTICATION_FAILED", False)
 
 
-def test_a_token_comes_from_a_file_or_a_function(local_bus: LocalBus, tmp_path: Path, nobody: str) -> None:
+def test_a_token_comes_from_a_file_or_a_function(local_bus: LocalBus, tmp_path: Path, unused_address: str) -> None:
     file = tmp_path / "token"
     file.write_text(local_bus.token + "\n")
     file.chmod(0o600)
-    BusClient.connect([nobody, local_bus.url], token=file).close()
+    BusClient.connect([unused_address, local_bus.url], token=file).close()
     asked = []
 
     def give() -> str:
@@ -61,30 +61,30 @@ def test_a_token_comes_from_a_file_or_a_function(local_bus: LocalBus, tmp_path: 
         BusClient.connect(local_bus.url, token=tmp_path / "missing")
 
 
-def test_certificates_to_trust_are_read(local_bus: LocalBus, tmp_path: Path) -> None:
+def test_invalid_ca_is_rejected(local_bus: LocalBus, tmp_path: Path) -> None:
     with pytest.raises(Invalid, match="missing.pem"):
         BusClient.connect(local_bus.url, token="t", ca=tmp_path / "missing.pem")
-    with pytest.raises(Invalid) as refused:
+    with pytest.raises(Invalid) as rejected:
         BusClient.connect(local_bus.url, token="t", ca=b"no certificate")
-    assert refused.value.field == "ca"
+    assert rejected.value.field == "ca"
 
 
-def test_no_server_is_an_error_unless_one_is_waited_for(nobody: str) -> None:
+def test_connect_retries_only_for_the_wait_time(unused_address: str) -> None:
     began = time.monotonic()
-    with pytest.raises(Unavailable, match=nobody) as away:
-        BusClient.connect(nobody, token="t")
-    assert away.value.retryable
+    with pytest.raises(Unavailable, match=unused_address) as unavailable:
+        BusClient.connect(unused_address, token="t")
+    assert unavailable.value.retryable
     assert time.monotonic() - began < 2
     with pytest.raises(Unavailable):
-        BusClient.connect(nobody, token="t", wait=1)
+        BusClient.connect(unused_address, token="t", wait=1)
     assert time.monotonic() - began > 0.7
     for wrong in ("localhost", "", "http://localhost:80"):
-        with pytest.raises(Invalid) as refused:
+        with pytest.raises(Invalid) as rejected:
             BusClient.connect(wrong, token="t")
-        assert refused.value.field == "servers"
+        assert rejected.value.field == "servers"
 
 
-def test_the_log_tells_of_the_connection_and_of_no_secret(
+def test_log_mentions_the_connection_but_not_the_token(
     local_bus: LocalBus, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
     file = tmp_path / "token"
@@ -94,13 +94,13 @@ def test_the_log_tells_of_the_connection_and_of_no_secret(
         end = time.monotonic() + 10
         while not any("connected" in line.message for line in caplog.records) and time.monotonic() < end:
             os.sched_yield()
-    told = {line.levelname: line.message for line in caplog.records}
-    assert str(file) in told["WARNING"]
-    assert local_bus.url in told["DEBUG"]
+    output = {line.levelname: line.message for line in caplog.records}
+    assert str(file) in output["WARNING"]
+    assert local_bus.url in output["DEBUG"]
     assert local_bus.token not in caplog.text
 
 
-def test_an_outage_is_waited_out(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_client_retries_through_an_outage(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with LocalBus(tmp_path / "data") as local, local.connect() as bus:
         bus.create_topic("some.events")
         events = bus.consume("some.events")

@@ -1,4 +1,4 @@
-"""The examples of the documents: they run, one after the other, print what the page says, and have the types that they should."""
+"""The examples in the docs run in order, print the documented output, and pass type checks."""
 
 import re
 from collections.abc import Callable
@@ -20,14 +20,14 @@ def test_the_examples_print_what_the_page_says(start: Callable[..., "Popen[str]"
     assert (out, errors) == ("".join(blocks("docs/guides/python.md", "text")), "")
 
 
-def test_the_readme_tells_how_to_begin(start: Callable[..., "Popen[str]"]) -> None:
+def test_readme_example_runs(start: Callable[..., "Popen[str]"]) -> None:
     (program,) = blocks("README.md", "python")
     assert start(program).communicate(timeout=60) == ("{'brewed': 2}\n", "")
 
 
 @pytest.mark.parametrize("page", ["docs/guides/python.md", "README.md"])
-def test_the_examples_have_their_types(tmp_path: Path, page: str) -> None:
+def test_examples_type_check(tmp_path: Path, page: str) -> None:
     program = tmp_path / "examples.py"
     program.write_text("\n".join(blocks(page, "python")))
-    told, errors, code = api.run(["--strict", "--cache-dir", str(tmp_path / "cache"), str(program)])
-    assert code == 0, told + errors
+    output, errors, code = api.run(["--strict", "--cache-dir", str(tmp_path / "cache"), str(program)])
+    assert code == 0, output + errors

@@ -55,14 +55,14 @@ def test_a_payload_is_written_as_a_reader_expects(bus: BusClient, topic: str, pa
         RECORDS[0],
     ],
 )
-def test_what_is_no_payload_is_refused_by_name(bus: BusClient, topic: str, payload: Any) -> None:
-    with pytest.raises(Invalid, match=r"^payload ") as refused:
+def test_unsupported_payload_is_rejected(bus: BusClient, topic: str, payload: Any) -> None:
+    with pytest.raises(Invalid, match=r"^payload ") as rejected:
         bus.publish(topic, payload)
-    assert (refused.value.code, refused.value.field, refused.value.retryable) == ("INVALID", "payload", False)
+    assert (rejected.value.code, rejected.value.field, rejected.value.retryable) == ("INVALID", "payload", False)
     assert read(bus, topic) == []
 
 
-def test_a_number_that_json_does_not_have_is_found_for_the_user() -> None:
+def test_nan_error_names_its_path() -> None:
     with pytest.raises(Invalid, match=r"at x\.y\[3\]: "):
         new_event({"w": 1.0, "x": {"y": numpy.array([0.0, 1.0, 2.0, numpy.nan])}})
 
@@ -73,7 +73,7 @@ def test_a_key_is_text_or_bytes(key: Any) -> None:
         new_event(b"", key=key)
 
 
-def test_an_event_comes_as_it_was_sent(bus: BusClient, topic: str) -> None:
+def test_event_round_trips(bus: BusClient, topic: str) -> None:
     before = datetime.now(UTC) - timedelta(minutes=1)
     receipt = bus.publish(topic, {"x": 1}, schema="test.point.v1", key="ada", headers={"unit": "mm"})
     assert (receipt.topic, receipt.offset, receipt.duplicate) == (topic, 0, False)
@@ -101,19 +101,19 @@ def test_an_event_with_an_id_is_written_once(bus: BusClient, topic: str) -> None
     assert read(bus, topic) == [b"once"]
 
 
-def test_reading_goes_on_at_a_stored_position(bus: BusClient, topic: str) -> None:
+def test_consumer_resumes_from_a_saved_position(bus: BusClient, topic: str) -> None:
     bus.publish_many(topic, [b"0", b"1", b"2", b"3"])
     with bus.consume(topic) as events:
         assert [event.payload for event in itertools.islice(events, 2)] == [b"0", b"1"]
         position = events.position
-    assert events.position == position, "it can be asked for after the end"
+    assert events.position == position, "the position is available after close"
     assert read(bus, topic, start=position) == [b"2", b"3"]
     assert read(bus, topic, start=3) == [b"3"]
     with bus.consume(topic, start="latest") as events:
         assert events.next(timeout=0.05) is None
         assert events.position.endswith(":4")
         bus.publish(topic, b"4")
-        assert events.position.endswith(":4"), "nobody has the event yet"
+        assert events.position.endswith(":4"), "the event is not taken yet"
         event = events.next()
         assert event is not None
         assert event.payload == b"4"
@@ -122,7 +122,7 @@ def test_reading_goes_on_at_a_stored_position(bus: BusClient, topic: str) -> Non
         bus.consume("other.events", start=position)
 
 
-def test_a_group_shares_partitions_and_remembers(bus: BusClient) -> None:
+def test_group_members_share_partitions(bus: BusClient) -> None:
     topic = "shared.events"
     bus.create_topic(topic, partitions=4)
     bus.publish_many(topic, [new_event(str(number), key=str(number)) for number in range(100)])
@@ -151,14 +151,14 @@ def test_a_group_shares_partitions_and_remembers(bus: BusClient) -> None:
     assert [change.kind for change in changes][:2] == ["assigned", "revoked"]
 
 
-def test_a_commit_counts_only_what_was_given(bus: BusClient, topic: str) -> None:
+def test_commit_covers_only_returned_events(bus: BusClient, topic: str) -> None:
     with bus.consume(topic, group="one", commit_interval=None) as events:
         assert events.next(timeout=0.5) is None
         bus.publish_many(topic, [b"0", b"1"])
         event = events.next()
         assert event is not None
         assert event.payload == b"0"
-        # The next one arrives while nobody takes it.
+        # Prefetch the next event without taking it.
         ready = events._core.ready().wait()
         assert ready
         events.commit()
@@ -181,19 +181,19 @@ def test_a_commit_does_not_wait_for_events(bus: BusClient, topic: str) -> None:
         assert not reader.is_alive()
 
 
-def test_errors_say_what_to_do_with_them(bus: BusClient) -> None:
+def test_errors_have_a_code_and_a_field(bus: BusClient) -> None:
     with pytest.raises(NotFound) as unknown:
         bus.publish("nowhere.events", b"")
     assert (unknown.value.code, unknown.value.retryable) == ("TARGET_NOT_FOUND", False)
     assert isinstance(unknown.value, LookupError)
-    with pytest.raises(Invalid, match="no spaces") as refused:
+    with pytest.raises(Invalid, match="no spaces") as rejected:
         bus.publish("no spaces", b"")
-    assert refused.value.field == "topic"
+    assert rejected.value.field == "topic"
     with pytest.raises(TypeError, match="shema"):
         bus.publish("some.events", b"", shema="x.y.v1")  # type: ignore[call-arg]
 
 
-def test_a_closed_client_says_so(bus: BusClient, topic: str) -> None:
+def test_closed_client_raises_closed(bus: BusClient, topic: str) -> None:
     events = bus.consume(topic)
     reader = threading.Thread(target=lambda: list(events))
     reader.start()
@@ -206,7 +206,7 @@ def test_a_closed_client_says_so(bus: BusClient, topic: str) -> None:
     bus.close()
 
 
-def test_json_is_json(bus: BusClient, topic: str) -> None:
+def test_dict_payload_is_valid_json(bus: BusClient, topic: str) -> None:
     document = {"text": 'ä"\n', "deep": [{"n": 1.5}], "none": None}
     bus.publish(topic, document)
     assert [json.loads(payload) for payload in read(bus, topic)] == [document]

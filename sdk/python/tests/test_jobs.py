@@ -32,23 +32,21 @@ def test_a_job_comes_back_with_its_result(bus: BusClient, jobs: str) -> None:
     assert handle.describe().state == "done"
 
 
-def test_a_job_of_a_queue_that_was_made_again_gets_its_own_result(
-    local_bus: LocalBus, bus: BusClient, jobs: str
-) -> None:
+def test_job_of_a_recreated_queue_gets_its_own_result(local_bus: LocalBus, bus: BusClient, jobs: str) -> None:
     environment = os.environ | {"ARQON_SERVER": local_bus.url, "ARQON_TOKEN": local_bus.token}
 
     def arqon(*arguments: str) -> None:
         subprocess.run([local_bus.program, *arguments], env=environment, check=True, timeout=60)
 
-    for life, how in enumerate([[], ["--all"], []]):
-        handle = bus.submit(jobs, {"life": life})
+    for round_number, how in enumerate([[], ["--all"], []]):
+        handle = bus.submit(jobs, {"life": round_number})
         arqon("work", jobs, "--group", "g", "--limit", "1", "--exec", "cat")
-        assert handle.result(timeout=60).json() == {"life": life}
+        assert handle.result(timeout=60).json() == {"life": round_number}
         arqon("topic", "delete", jobs, "--yes", *how)
         arqon("topic", "create", jobs)
 
 
-def test_wishes_of_a_job_are_kept(bus: BusClient, jobs: str) -> None:
+def test_job_options_are_applied(bus: BusClient, jobs: str) -> None:
     soon = datetime.now(UTC) + timedelta(seconds=1.5)
     bus.submit(jobs, b"scheduled", at=soon)
     bus.submit(jobs, b"low", priority=-5)
@@ -93,7 +91,7 @@ def test_jobs_of_one_key_wait_for_each_other(bus: BusClient, jobs: str) -> None:
         second.ack()
 
 
-def test_a_job_that_fails_is_tried_again(bus: BusClient, jobs: str) -> None:
+def test_failed_job_is_retried(bus: BusClient, jobs: str) -> None:
     handle = bus.submit(jobs, b"hard")
     with bus.worker(jobs) as worker:
         job = worker.next()
@@ -101,7 +99,7 @@ def test_a_job_that_fails_is_tried_again(bus: BusClient, jobs: str) -> None:
         job.put_back()
         job = worker.next()
         assert job is not None
-        assert job.attempt == 1, "nobody had begun"
+        assert job.attempt == 1, "the job was not started"
         job.retry(0, "no luck")
         job = worker.next()
         assert job is not None
@@ -114,14 +112,14 @@ def test_a_job_that_fails_is_tried_again(bus: BusClient, jobs: str) -> None:
     assert failed.value.code == "JOB_FAILED"
 
 
-def test_a_job_that_expires_in_the_hand_of_a_busy_worker_is_not_begun(bus: BusClient, jobs: str) -> None:
+def test_prefetched_job_that_expires_is_not_started(bus: BusClient, jobs: str) -> None:
     bus.submit(jobs, b"slow")
     brief = bus.submit(jobs, b"brief", ttl=1)
     bus.submit(jobs, b"patient", ttl=3600)
     with bus.worker(jobs) as worker:
         slow = worker.next()
         assert slow is not None
-        time.sleep(1.2)  # The work, which takes longer than the next job lives.
+        time.sleep(1.2)  # Work for longer than the next job's TTL.
         slow.ack()
         job = worker.next()
         assert job is not None
@@ -131,8 +129,8 @@ def test_a_job_that_expires_in_the_hand_of_a_busy_worker_is_not_begun(bus: BusCl
             brief.result(timeout=60)
 
 
-def test_jobs_are_submitted_to_queues_alone(bus: BusClient, topic: str) -> None:
-    with pytest.raises(Invalid, match="holds no jobs"):
+def test_submit_requires_a_jobs_topic(bus: BusClient, topic: str) -> None:
+    with pytest.raises(Invalid, match="is not a jobs topic"):
         bus.submit(topic, b"", delay=3600)
     assert bus.offset_at(topic, 0, "latest") == 0
 
@@ -149,7 +147,7 @@ def test_a_paused_group_waits_and_others_do_not(bus: BusClient, jobs: str) -> No
         bus.pause_queue(jobs, "")
 
 
-def test_dead_letters_are_listed_tried_again_and_dropped(bus: BusClient, jobs: str) -> None:
+def test_dead_letters_are_listed_retried_and_dropped(bus: BusClient, jobs: str) -> None:
     jobs = jobs.replace(".jobs", "-once.jobs")
     bus.create_topic(jobs, partitions=2, attempts_max=1)
     handles = [bus.submit(jobs, {"n": n}, key=str(n)) for n in range(6)]
@@ -167,8 +165,8 @@ def test_dead_letters_are_listed_tried_again_and_dropped(bus: BusClient, jobs: s
         assert len(bus.dead_letters(jobs, limit=2)) == 2
         with pytest.raises(Invalid, match="letters"):
             bus.drop_dead_letters(jobs, [letters[0], failed.value.result])
-        with ThreadPoolExecutor(4) as people:
-            assert sum(people.map(lambda _: bus.retry_dead_letters(jobs, letters[3:4]), range(4))) == 1
+        with ThreadPoolExecutor(4) as threads:
+            assert sum(threads.map(lambda _: bus.retry_dead_letters(jobs, letters[3:4]), range(4))) == 1
         assert bus.drop_dead_letters(jobs, letters[:2]) == 2
         assert sorted(letter.json()["n"] for letter in bus.dead_letters(jobs)) == [2, 4, 5]
         job = worker.next()
@@ -176,7 +174,7 @@ def test_dead_letters_are_listed_tried_again_and_dropped(bus: BusClient, jobs: s
         assert (job.json(), job.attempt) == ({"n": 3}, 1)
 
 
-def test_a_cancelled_job_is_lost_to_its_worker(bus: BusClient, jobs: str) -> None:
+def test_result_of_a_cancelled_job_is_a_duplicate(bus: BusClient, jobs: str) -> None:
     handle = bus.submit(jobs, b"")
     with bus.worker(jobs) as worker:
         job = worker.next()
@@ -222,7 +220,7 @@ def test_many_small_jobs_are_taken_and_acknowledged_together(bus: BusClient, job
     assert sorted(done) == list(range(500))
 
 
-def test_what_a_worker_holds_at_its_end_goes_to_others(bus: BusClient, jobs: str) -> None:
+def test_close_requeues_running_jobs(bus: BusClient, jobs: str) -> None:
     bus.submit(jobs, b"")
     worker = bus.worker(jobs)
     job = worker.next()
@@ -251,7 +249,7 @@ def test_a_loop_that_keeps_its_last_job_gets_the_next(bus: BusClient, jobs: str)
     assert len({job.event.offset for job in held}) == 3
 
 
-def test_jobs_of_the_past_say_that_they_are(bus: BusClient, local_bus: LocalBus, jobs: str) -> None:
+def test_replayed_job_names_its_replay(bus: BusClient, local_bus: LocalBus, jobs: str) -> None:
     with pytest.raises(Invalid, match="operator_id"):
         bus.worker(jobs, replays="only")
     handle = bus.submit(jobs, b"old")

@@ -1,4 +1,4 @@
-"""Signals, forks and the end of the interpreter: what happens to programs and notebooks."""
+"""Signals, forks and interpreter exit."""
 
 import signal
 import subprocess
@@ -16,7 +16,9 @@ def ended(process: subprocess.Popen[str]) -> tuple[int, str, str]:
     return process.returncode, out, errors
 
 
-def test_ctrl_c_ends_any_wait_and_the_client_goes_on(start: Start, bus: BusClient, topic: str, jobs: str) -> None:
+def test_ctrl_c_interrupts_any_wait_and_the_client_stays_usable(
+    start: Start, bus: BusClient, topic: str, jobs: str
+) -> None:
     bus.submit(jobs, b"")
     program = f"""
 jobs, topic = {jobs!r}, {topic!r}
@@ -40,7 +42,7 @@ print(events.next().text(), group.next().text())
     assert process.stdout is not None
     for name in ("event", "group", "result", "job"):
         assert process.stdout.readline().strip() == name
-        time.sleep(0.2)  # it waits now: nothing outside of the process can see that
+        time.sleep(0.2)  # let it block; that cannot be observed from outside
         sent = time.monotonic()
         process.send_signal(signal.SIGINT)
         assert float(process.stdout.readline()) - sent < 0.1, name
@@ -90,7 +92,7 @@ def child(number):
     try:
         bus.publish({topic!r}, b"")
     except Forked as refused:
-        assert "connect anew" in str(refused) and refused.code == "FORKED", refused
+        assert "must reconnect" in str(refused) and refused.code == "FORKED", refused
     else:
         sys.exit("a forked client works")
     try:
@@ -116,7 +118,7 @@ print(sorted(event.text() for event in bus.consume({topic!r}, stop_at_end=True))
     assert (code, out) == (0, "['0', '1', '2', '3', 'parent', 'parent again']\n"), errors
 
 
-def test_the_interpreter_ends_with_all_open(start: Start, bus: BusClient, topic: str, jobs: str) -> None:
+def test_interpreter_exits_cleanly_with_open_clients(start: Start, bus: BusClient, topic: str, jobs: str) -> None:
     bus.submit(jobs, b"")
     program = f"""
 import asyncio, gc
@@ -144,12 +146,12 @@ for _ in range(1000):
     assert time.monotonic() - began < 10
     with bus.consume(topic, stop_at_end=True) as events:
         written = [event.payload for event in events]
-    assert (written.count(b"x" * 1_000), written.count(b"lost client")) == (1_000, 1), "what was sent is written"
+    assert (written.count(b"x" * 1_000), written.count(b"lost client")) == (1_000, 1), "all sent events are written"
     with bus.worker(jobs) as worker:
-        assert worker.next(timeout=5) is not None, "the job was given back"
+        assert worker.next(timeout=5) is not None, "the job was requeued"
 
 
-def test_nothing_stops_while_others_wait(start: Start, topic: str) -> None:
+def test_waiting_releases_the_gil(start: Start, topic: str) -> None:
     program = f"""
 events = bus.consume({topic!r})
 threading.Thread(target=events.next, daemon=True).start()

@@ -28,11 +28,11 @@ def streams(bus: BusClient, topic: str) -> str:
 
 
 def short(item: StreamItem) -> object:
-    """What a reader hears, without what differs in each run."""
+    """An item without the fields that vary between runs."""
     return (item.number, item.payload) if isinstance(item, StreamChunk) else item
 
 
-def test_a_reader_gets_the_chunks_in_order_and_hears_of_gaps(bus: BusClient, streams: str) -> None:
+def test_reader_gets_chunks_and_gaps_in_order(bus: BusClient, streams: str) -> None:
     samples = numpy.arange(6, dtype="<i2")
     with bus.begin_stream(streams, "microphone", schema="lab.audio.v1", headers={"rate": "48000"}) as writer:
         assert [writer.write(samples), writer.write(samples[::2]), writer.write(memoryview(b"raw"))] == [0, 1, 2]
@@ -52,7 +52,7 @@ def test_a_reader_gets_the_chunks_in_order_and_hears_of_gaps(bus: BusClient, str
     ]
 
 
-def test_an_exception_gives_the_stream_up_and_readers_hear_why(bus: BusClient, streams: str) -> None:
+def test_exception_aborts_the_stream_with_a_reason(bus: BusClient, streams: str) -> None:
     with pytest.raises(OSError, match="unplugged"), bus.begin_stream(streams, "camera") as writer:
         writer.write(b"frame")
         raise OSError("unplugged")
@@ -61,7 +61,7 @@ def test_an_exception_gives_the_stream_up_and_readers_hear_why(bus: BusClient, s
         writer.write(b"too late")
 
 
-def test_a_stream_goes_on_after_its_program_has_died(local_bus: LocalBus, bus: BusClient, streams: str) -> None:
+def test_stream_resumes_after_its_writer_is_gone(local_bus: LocalBus, bus: BusClient, streams: str) -> None:
     with local_bus.connect() as before:
         before.begin_stream(streams, "trace").write(b"0")
     with bus.resume_stream(streams, "trace") as writer:
@@ -72,13 +72,13 @@ def test_a_stream_goes_on_after_its_program_has_died(local_bus: LocalBus, bus: B
         bus.resume_stream(streams, "trace")
 
 
-def test_a_second_writer_ends_the_first(bus: BusClient, streams: str) -> None:
+def test_second_writer_fences_the_first(bus: BusClient, streams: str) -> None:
     first = bus.begin_stream(streams, "both")
     with bus.begin_stream(streams, "both"):
-        with pytest.raises(BusError) as refused:
+        with pytest.raises(BusError) as rejected:
             first.write(b"lost")
             first.flush()
-        assert refused.value.code == "PRODUCER_FENCED"
+        assert rejected.value.code == "PRODUCER_FENCED"
     with pytest.raises(Invalid, match=r"lab\.streams"):
         bus.begin_stream(streams.replace(".streams", ".events"), "both")
 

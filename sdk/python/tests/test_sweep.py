@@ -1,4 +1,4 @@
-"""One job for each set of parameters."""
+"""Parameter sweeps."""
 
 import asyncio
 import io
@@ -22,7 +22,7 @@ Start = Callable[..., "Popen[str]"]
 
 @contextmanager
 def squares(bus: BusClient, jobs: str, worked: list[int] | None = None, bad: int | None = None) -> Iterator[None]:
-    """Somebody squares what the jobs name; `bad` fails."""
+    """Runs a worker that squares each job's number. The number `bad` fails."""
     worker = bus.worker(jobs)
 
     def work() -> None:
@@ -62,28 +62,28 @@ def test_results_come_in_the_order_of_their_parameters_and_as_a_table(bus: BusCl
     assert sorted(point.number for point in sweep.as_completed()) == list(range(21))
 
 
-def test_the_table_is_one_of_pandas(bus: BusClient, jobs: str) -> None:
+def test_to_pandas_returns_a_dataframe(bus: BusClient, jobs: str) -> None:
     pytest.importorskip("pandas")
     with squares(bus, jobs):
         table = bus.map(jobs, numbers(5)).to_pandas()
     assert table["square"].tolist() == [0, 1, 4, 9, 16]
 
 
-def test_a_repeated_sweep_does_only_what_has_no_result(bus: BusClient, jobs: str) -> None:
+def test_repeated_sweep_runs_only_jobs_without_a_result(bus: BusClient, jobs: str) -> None:
     worked: list[int] = []
     with squares(bus, jobs, worked, bad=3):
         assert sum(point.error is not None for point in bus.map(jobs, numbers(8), name="squares")) == 1
     with squares(bus, jobs, worked):
         again = bus.map(jobs, [*numbers(10), {"number": 1}], name="squares")
         assert [point.json()["square"] for point in again] == [*(number**2 for number in range(10)), 1]
-        # What has failed, what is new, and what is wanted once more.
+        # Only the failed job, the new ones and the repeated parameter set are run.
         assert sorted(worked[8:]) == [1, 3, 8, 9]
         worked.clear()
         assert [point.error for point in bus.map(jobs, numbers(10), name="squares")] == [None] * 10
         assert worked == []
 
 
-def test_a_cancelled_sweep_ends_what_has_not_begun_and_can_be_repeated(bus: BusClient, jobs: str) -> None:
+def test_cancel_drops_unstarted_jobs_and_the_sweep_can_be_repeated(bus: BusClient, jobs: str) -> None:
     sweep = bus.map(jobs, numbers(30), under_way=20, name="cancelled")
     with bus.worker(jobs, parallelism=1) as worker:
         job = worker.next(timeout=10)
@@ -112,7 +112,7 @@ with BusClient.connect() as bus, bus.map({jobs!r}, ({{"number": number}} for num
         process.send_signal(signal.SIGINT)
         _, errors = process.communicate(timeout=30)
     # The twelfth may not have been submitted yet.
-    assert re.search(r"jobs: 1[01] jobs cancelled that had not begun; 1 at work goes on\n", errors), errors
+    assert re.search(r"jobs: 1[01] unstarted jobs cancelled; 1 still running\n", errors), errors
     assert process.returncode != 0
 
 
@@ -121,7 +121,7 @@ def test_ctrl_c_counts_no_job_that_is_done(bus: BusClient, jobs: str, capsys: py
         bus.map(jobs, numbers(30), name="squares").rows()
     with pytest.raises(KeyboardInterrupt), bus.map(jobs, numbers(30), name="squares"):
         raise KeyboardInterrupt
-    assert capsys.readouterr().err == f"{jobs}: 0 jobs cancelled that had not begun\n"
+    assert capsys.readouterr().err == f"{jobs}: 0 unstarted jobs cancelled\n"
 
 
 def test_ctrl_c_within_a_step_waits_for_its_end(bus: BusClient, jobs: str) -> None:
@@ -140,7 +140,7 @@ def test_ctrl_c_within_a_step_waits_for_its_end(bus: BusClient, jobs: str) -> No
 
 
 class Terminal(io.StringIO):
-    """A standard error that is looked at."""
+    """A fake stderr that claims to be a terminal."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -155,7 +155,7 @@ class Terminal(io.StringIO):
         return super().write(text)
 
 
-def test_a_terminal_has_a_line_and_a_pipe_has_none(
+def test_progress_line_is_shown_only_on_a_terminal(
     bus: BusClient, jobs: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     terminal = Terminal()
@@ -178,26 +178,26 @@ def test_a_terminal_has_a_line_and_a_pipe_has_none(
     assert capsys.readouterr() == ("", "")
 
 
-def test_tqdm_is_told_of_each(bus: BusClient, jobs: str) -> None:
-    told: list[Any] = []
+def test_progress_bar_is_updated_for_each_job(bus: BusClient, jobs: str) -> None:
+    output: list[Any] = []
 
     class Bar:
         def __init__(self, **options: Any) -> None:
-            told.append(options)
+            output.append(options)
 
         def update(self, n: int) -> None:
-            told.append(n)
+            output.append(n)
 
         def close(self) -> None:
-            told.append("closed")
+            output.append("closed")
 
     with squares(bus, jobs):
         bus.map(jobs, numbers(3), progress=Bar).rows()
-    assert told == [{"total": 3, "desc": jobs}, 1, 1, 1, "closed"]
+    assert output == [{"total": 3, "desc": jobs}, 1, 1, 1, "closed"]
 
 
-def test_what_no_sweep_can_be_is_refused(bus: BusClient, topic: str, jobs: str) -> None:
-    with pytest.raises(Invalid, match="has no workers"):
+def test_invalid_sweep_is_rejected(bus: BusClient, topic: str, jobs: str) -> None:
+    with pytest.raises(Invalid, match="is not a jobs topic"):
         bus.map(topic, numbers(1))
     with pytest.raises(NotFound):
         bus.map("nowhere.jobs", numbers(1))

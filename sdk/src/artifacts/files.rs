@@ -9,17 +9,17 @@ use std::{
 use ring::digest::{Context, SHA256};
 use tokio::{sync::mpsc, task::spawn_blocking};
 
-use super::FRESH_MS;
-use crate::{Artifact, Client, Error, OutputFile};
+use super::{Artifact, ArtifactReader, ArtifactWriter, REUSE_AGE_MS_MAX, topic::ArtifactTopic};
+use crate::{error::Error, output_file::OutputFile, session::Session};
 
 const PIECE_SIZE: usize = 1 << 20;
 
-/// What a file refuses, by its path.
+/// Wraps an I/O error with the file's path.
 fn file_error(path: &Path, error: &io::Error) -> Error {
     Error::invalid("file", format!("{}: {error}", path.display()))
 }
 
-/// The content of a file; two pieces are read ahead.
+/// Reads a file in pieces on a blocking thread, two pieces ahead.
 fn read(path: &Path) -> mpsc::Receiver<Result<Vec<u8>, Error>> {
     let (sender, pieces) = mpsc::channel(2);
     let path = path.to_owned();
@@ -29,7 +29,7 @@ fn read(path: &Path) -> mpsc::Receiver<Result<Vec<u8>, Error>> {
             loop {
                 let mut piece = Vec::with_capacity(PIECE_SIZE);
                 let size = (&file).take(PIECE_SIZE as u64).read_to_end(&mut piece)?;
-                // Nobody wants more when the receiver is gone.
+                // Stop at the end of the file, or if the receiver is dropped.
                 if size == 0 || sender.blocking_send(Ok(piece)).is_err() {
                     return Ok(());
                 }
@@ -42,67 +42,52 @@ fn read(path: &Path) -> mpsc::Receiver<Result<Vec<u8>, Error>> {
     pieces
 }
 
-impl Client {
-    /// Uploads a file as an artifact for jobs of `jobs_topic`. If an artifact with the same content exists, returns it
-    /// without uploading. `progress` is called periodically with the number of bytes written.
-    ///
-    /// # Errors
-    /// [`Error::Invalid`] naming the file if it is unreadable or too large for the topic, or the errors of
-    /// [`Client::artifact_writer`] and [`crate::ArtifactWriter::write`].
-    pub async fn put_artifact(
-        &self,
-        jobs_topic: &str,
-        file: &Path,
-        progress: &(dyn Fn(u64) + Send + Sync),
-    ) -> Result<Artifact, Error> {
-        let kind = std::fs::metadata(file).map_err(|error| file_error(file, &error))?;
-        let keeper = self.artifact_keeper(jobs_topic).await?;
-        // A pipe can be read only once.
-        if kind.is_file() || kind.is_dir() {
-            keeper.check_size(kind.len())?;
-            let mut content = Context::new(&SHA256);
-            let mut pieces = read(file);
-            while let Some(piece) = pieces.recv().await {
-                content.update(&piece?);
-            }
-            let mut digest = [0; 32];
-            digest.copy_from_slice(content.finish().as_ref());
-            if let Some(known) = self.find_sealed(&keeper, &digest, FRESH_MS).await? {
-                return Ok(known);
-            }
-        }
-        let mut writer = self.writer_to(keeper).await?;
+/// Uploads `file`, unless a recent artifact has the same content.
+pub(crate) async fn upload(
+    session: &Session,
+    jobs_topic: &str,
+    file: &Path,
+    progress: &(dyn Fn(u64) + Send + Sync),
+) -> Result<Artifact, Error> {
+    let kind = std::fs::metadata(file).map_err(|error| file_error(file, &error))?;
+    let store = ArtifactTopic::open(session, jobs_topic).await?;
+    // A pipe can be read only once.
+    if kind.is_file() || kind.is_dir() {
+        store.check_size(kind.len())?;
+        let mut content = Context::new(&SHA256);
         let mut pieces = read(file);
         while let Some(piece) = pieces.recv().await {
-            writer.write(&piece?).await?;
-            progress(writer.size());
+            content.update(&piece?);
         }
-        writer.finish().await
+        let mut digest = [0; 32];
+        digest.copy_from_slice(content.finish().as_ref());
+        if let Some(known) = store.find_sealed(&digest, REUSE_AGE_MS_MAX).await? {
+            return Ok(known);
+        }
     }
+    let mut writer = ArtifactWriter::open(store).await?;
+    let mut pieces = read(file);
+    while let Some(piece) = pieces.recv().await {
+        writer.write(&piece?).await?;
+        progress(writer.size());
+    }
+    writer.finish().await
+}
 
-    /// Downloads an artifact to a file, which is replaced atomically after the digest is verified. An existing file
-    /// keeps its mode, a symlink is followed, and a FIFO or device gets the bytes as they arrive. `progress` is called
-    /// periodically with the bytes received and the total.
-    ///
-    /// # Errors
-    /// [`Error::Invalid`] naming the file if it cannot be written, or the errors of [`Client::artifact_reader`] and
-    /// [`crate::ArtifactReader::next`].
-    pub async fn get_artifact(
-        &self,
-        artifact: &Artifact,
-        file: &Path,
-        progress: &(dyn Fn(u64, u64) + Send + Sync),
-    ) -> Result<(), Error> {
-        let mut reader = self.artifact_reader(artifact).await?;
-        let (path, mut size) = (file.to_owned(), 0);
-        let mut output = blocking(file, move || OutputFile::create(&path)).await?;
-        while let Some(bytes) = reader.next().await? {
-            size += bytes.len() as u64;
-            output = blocking(file, move || output.write_all(&bytes).map(|()| output)).await?;
-            progress(size, reader.size());
-        }
-        blocking(file, move || output.commit()).await
+/// Writes the rest of `reader` to `file`.
+pub(crate) async fn download(
+    mut reader: ArtifactReader,
+    file: &Path,
+    progress: &(dyn Fn(u64, u64) + Send + Sync),
+) -> Result<(), Error> {
+    let (path, mut size) = (file.to_owned(), 0);
+    let mut output = blocking(file, move || OutputFile::create(&path)).await?;
+    while let Some(bytes) = reader.next().await? {
+        size += bytes.len() as u64;
+        output = blocking(file, move || output.write_all(&bytes).map(|()| output)).await?;
+        progress(size, reader.size());
     }
+    blocking(file, move || output.commit()).await
 }
 
 /// Runs file I/O for `path` on a blocking thread.

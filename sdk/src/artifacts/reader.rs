@@ -1,20 +1,24 @@
 //! Downloads one artifact in chunks.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
-use arqon_proto::{ARTIFACT_CHUNK_SCHEMA, ARTIFACT_MANIFEST_SCHEMA, EventType};
+use arqon_proto::{
+    ARTIFACT_CHUNK_SCHEMA, ARTIFACT_MANIFEST_SCHEMA, EventType,
+    wire::{self, ErrorCode},
+};
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 
-use super::Manifest;
+use super::{Artifact, Manifest};
 use crate::{
-    Artifact, Client, Consumer, ConsumerOptions, Error, Event, From,
-    event::{Events, Origin},
-    wire::{self, ErrorCode},
+    consumer::{Consumer, ConsumerOptions, offsets::From},
+    error::Error,
+    event::{Event, Events, Origin},
+    transport::{fetch::fetch_raw, router::Router},
 };
 
-/// Events of others between two chunks that are read over; beyond that the reader looks for the next chunk.
-const PASSED_COUNT_MAX: u64 = 16;
+/// Maximum unrelated events to skip between two chunks. Beyond that, the reader seeks to the next chunk.
+const SKIPPED_COUNT_MAX: u64 = 16;
 
 /// Downloads an artifact in chunks, buffering a few megabytes. The last chunk is returned only after the digest of the
 /// whole content is verified.
@@ -31,7 +35,7 @@ const PASSED_COUNT_MAX: u64 = 16;
 /// # Ok(()) }
 /// ```
 pub struct ArtifactReader {
-    client: Client,
+    router: Arc<Router>,
     artifact: Artifact,
     size: u64,
     read_size: u64,
@@ -39,7 +43,7 @@ pub struct ArtifactReader {
     partition: u32,
     /// Ranges of chunks that are not read yet: next offset and count.
     chunks: VecDeque<(u64, u64)>,
-    /// And where it stands.
+    /// The consumer and its next offset.
     consumer: Option<(Consumer, u64)>,
     failed: Option<Error>,
 }
@@ -50,12 +54,12 @@ impl std::fmt::Debug for ArtifactReader {
     }
 }
 
-/// Says what an error means for an artifact, where it means something.
+/// Rewords an error that means that the artifact was deleted.
 fn missing(artifact: &Artifact, error: Error) -> Error {
     match error.code() {
         Some(ErrorCode::OffsetOutOfRange | ErrorCode::TargetNotFound) => {
-            let reason = "no job and no result that is kept names it, or its topic was deleted";
-            Error::server(ErrorCode::TargetNotFound, format!("{artifact} is gone: {reason}"))
+            let reason = "no retained job or result references it, or its topic was deleted";
+            Error::server(ErrorCode::TargetNotFound, format!("{artifact} no longer exists: {reason}"))
         }
         _ => error,
     }
@@ -65,15 +69,36 @@ fn damaged(artifact: &Artifact, problem: &str) -> Error {
     Error::server(ErrorCode::Damaged, format!("{artifact} is damaged: {problem}"))
 }
 
-impl Client {
-    /// Opens an artifact attached to a job or result. Requires permission to subscribe to the artifact's topic.
-    ///
-    /// # Errors
-    /// `TARGET_NOT_FOUND` if it was deleted, `DAMAGED` if its location holds other data, or `AUTHORIZATION_DENIED`.
-    pub async fn artifact_reader(&self, artifact: &Artifact) -> Result<ArtifactReader, Error> {
-        let manifest = self.manifest(artifact).await?;
-        Ok(ArtifactReader {
-            client: self.clone(),
+/// Reads the manifest at the location that `artifact` names.
+pub(super) async fn read_manifest(router: &Router, artifact: &Artifact) -> Result<Manifest, Error> {
+    let Artifact { topic, partition, offset, .. } = artifact;
+    let fetch = wire::Fetch {
+        topic: topic.clone(),
+        partition: *partition,
+        offset: *offset,
+        bytes_max: 1,
+        ..Default::default()
+    };
+    let fetched = fetch_raw(router, fetch, None).await.inspect_err(|error| router.artifact_failed(error));
+    let fetched = fetched.map_err(|error| missing(artifact, error))?;
+    let nothing = || damaged(artifact, "there is no manifest at its offset");
+    let batch = fetched.batches.first().ok_or_else(nothing)?;
+    let origin = Origin { topic: topic.as_str().into(), tenant: "".into(), partition: *partition };
+    let event = Events::new(origin, batch).and_then(|mut events| events.next(|at| at == *offset));
+    let event = event.map_err(|cause| damaged(artifact, &cause.to_string()))?.ok_or_else(nothing)?;
+    let is_manifest = |event: &Event| *event.schema == *ARTIFACT_MANIFEST_SCHEMA && event.r#type == EventType::Event;
+    let manifest = is_manifest(&event).then(|| Manifest::decode(&event.payload)).flatten().ok_or_else(nothing)?;
+    if manifest.digest != artifact.sha256() {
+        return Err(damaged(artifact, "the manifest at its offset belongs to another artifact"));
+    }
+    Ok(manifest)
+}
+
+impl ArtifactReader {
+    pub(crate) async fn open(router: Arc<Router>, artifact: &Artifact) -> Result<Self, Error> {
+        let manifest = read_manifest(&router, artifact).await?;
+        Ok(Self {
+            router,
             artifact: artifact.clone(),
             size: manifest.size,
             read_size: 0,
@@ -85,33 +110,6 @@ impl Client {
         })
     }
 
-    pub(super) async fn manifest(&self, artifact: &Artifact) -> Result<Manifest, Error> {
-        let Artifact { topic, partition, offset, .. } = artifact;
-        let fetch = wire::Fetch {
-            topic: topic.clone(),
-            partition: *partition,
-            offset: *offset,
-            bytes_max: 1,
-            ..Default::default()
-        };
-        let fetched = self.fetch_raw(fetch).await.inspect_err(|error| self.router().artifact_failed(error));
-        let fetched = fetched.map_err(|error| missing(artifact, error))?;
-        let nothing = || damaged(artifact, "there is no manifest at its place");
-        let batch = fetched.batches.first().ok_or_else(nothing)?;
-        let origin = Origin { topic: topic.as_str().into(), tenant: "".into(), partition: *partition };
-        let event = Events::new(origin, batch).and_then(|mut events| events.next(|at| at == *offset));
-        let event = event.map_err(|cause| damaged(artifact, &cause.to_string()))?.ok_or_else(nothing)?;
-        let is_manifest =
-            |event: &Event| *event.schema == *ARTIFACT_MANIFEST_SCHEMA && event.r#type == EventType::Event;
-        let manifest = is_manifest(&event).then(|| Manifest::decode(&event.payload)).flatten().ok_or_else(nothing)?;
-        if manifest.digest != artifact.sha256() {
-            return Err(damaged(artifact, "another artifact is at its place"));
-        }
-        Ok(manifest)
-    }
-}
-
-impl ArtifactReader {
     /// Bytes of the whole content.
     #[must_use]
     pub fn size(&self) -> u64 {
@@ -134,7 +132,7 @@ impl ArtifactReader {
         self.content.update(&chunk);
         let is_whole = || read_size == self.size && self.content.clone().finish().as_ref() == self.artifact.digest;
         if is_last && !is_whole() {
-            let error = damaged(&self.artifact, "its content has another SHA-256");
+            let error = damaged(&self.artifact, "the SHA-256 of its content does not match");
             self.failed = Some(error.clone());
             return Err(error);
         }
@@ -148,7 +146,7 @@ impl ArtifactReader {
 
     /// The chunk at an offset.
     async fn chunk(&mut self, wanted: u64) -> Result<Bytes, Error> {
-        let is_near = |next: u64| (next..=next + PASSED_COUNT_MAX).contains(&wanted);
+        let is_near = |next: u64| (next..=next + SKIPPED_COUNT_MAX).contains(&wanted);
         if !self.consumer.as_ref().is_some_and(|(_, next)| is_near(*next)) {
             let options = ConsumerOptions {
                 from: From::Offset(wanted),
@@ -157,7 +155,7 @@ impl ArtifactReader {
                 bytes_max: 4 << 20,
                 ..Default::default()
             };
-            let consumer = self.client.consumer(&self.artifact.topic, options).await;
+            let consumer = Consumer::open(self.router.clone(), &self.artifact.topic, options).await;
             self.consumer = Some((consumer.map_err(|error| missing(&self.artifact, error))?, wanted));
         }
         while let Some((consumer, next)) = &mut self.consumer {

@@ -2,14 +2,21 @@
 
 use std::collections::VecDeque;
 
-use arqon_proto::{ARTIFACT_CHUNK_SCHEMA, ARTIFACT_MANIFEST_SCHEMA, digest_text, limits};
+use arqon_proto::{ARTIFACT_CHUNK_SCHEMA, ARTIFACT_MANIFEST_SCHEMA, digest_text, limits, wire};
 use bytes::{Bytes, BytesMut};
 use ring::digest::{Context, SHA256};
 use tokio::time::{Duration, Instant};
 
-use super::{FRESH_MS, Keeper, Manifest, now_ms, sealed};
+use super::{Artifact, Manifest, REUSE_AGE_MS_MAX, now_ms, seal_batch, topic::ArtifactTopic};
 use crate::{
-    Artifact, Client, Delivery, Error, NewEvent, Producer, ProducerOptions, Receipt, limits::ARTIFACT_BUFFER_SIZE, wire,
+    error::Error,
+    event::NewEvent,
+    limits::ARTIFACT_BUFFER_SIZE,
+    producer::{
+        Producer, ProducerOptions,
+        delivery::{Delivery, Receipt},
+    },
+    transport::fetch::fetch_raw,
 };
 
 /// Bytes of one event.
@@ -31,16 +38,15 @@ const CHUNK_SIZE: usize = limits::PAYLOAD_SIZE_MAX;
 /// # Ok(()) }
 /// ```
 pub struct ArtifactWriter {
-    client: Client,
-    keeper: Keeper,
+    store: ArtifactTopic,
     partition: u32,
     producer: Producer,
-    began: Instant,
+    started: Instant,
     content: Context,
     size: u64,
-    /// What does not fill a chunk yet.
+    /// Buffered bytes that do not fill a chunk yet.
     rest: BytesMut,
-    under_way: VecDeque<Delivery>,
+    in_flight: VecDeque<Delivery>,
     first: Option<Receipt>,
     chunks: Vec<(u64, u64)>,
     failed: Option<Error>,
@@ -48,44 +54,31 @@ pub struct ArtifactWriter {
 
 impl std::fmt::Debug for ArtifactWriter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "ArtifactWriter({}/{}, {} bytes)", self.keeper.topic, self.partition, self.size)
+        write!(f, "ArtifactWriter({}/{}, {} bytes)", self.store.topic, self.partition, self.size)
     }
 }
 
-impl Client {
-    /// Starts uploading an artifact for jobs of `jobs_topic` or their results. The first upload creates the artifacts
-    /// topic, such as `genesis.artifacts` for `genesis.jobs`.
-    ///
-    /// # Errors
-    /// [`Error::Invalid`] if it is not a jobs topic. `AUTHORIZATION_DENIED` without permission to publish to the
-    /// artifacts topic, or without `admin` if that topic does not exist yet. `UPGRADE_UNFINISHED`.
-    pub async fn artifact_writer(&self, jobs_topic: &str) -> Result<ArtifactWriter, Error> {
-        self.writer_to(self.artifact_keeper(jobs_topic).await?).await
-    }
-
-    pub(super) async fn writer_to(&self, keeper: Keeper) -> Result<ArtifactWriter, Error> {
-        let partition = rand::random_range(0..keeper.partition_count.max(1));
+impl ArtifactWriter {
+    pub(crate) async fn open(store: ArtifactTopic) -> Result<Self, Error> {
+        let partition = rand::random_range(0..store.partition_count.max(1));
         let options =
             ProducerOptions { partition: Some(partition), buffer_size: ARTIFACT_BUFFER_SIZE, ..Default::default() };
-        let producer = self.producer(&keeper.topic, options).await?;
-        Ok(ArtifactWriter {
-            client: self.clone(),
-            keeper,
+        let producer = store.session.producer(&store.topic, options, false).await?;
+        Ok(Self {
+            store,
             partition,
             producer,
-            began: Instant::now(),
+            started: Instant::now(),
             content: Context::new(&SHA256),
             size: 0,
             rest: BytesMut::with_capacity(CHUNK_SIZE),
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             first: None,
             chunks: Vec::new(),
             failed: None,
         })
     }
-}
 
-impl ArtifactWriter {
     /// The number of bytes passed to the writer so far.
     #[must_use]
     pub fn size(&self) -> u64 {
@@ -98,7 +91,7 @@ impl ArtifactWriter {
     /// A failed write, such as `TOPIC_FULL`, after which the writer accepts no more data. The same applies if the
     /// upload takes over 12 hours. [`Error::Invalid`] if the content is too large for the topic.
     pub async fn write(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
-        if let Err(error) = self.keeper.check_size(self.size + bytes.len() as u64) {
+        if let Err(error) = self.store.check_size(self.size + bytes.len() as u64) {
             return Err(self.failed.get_or_insert(error).clone());
         }
         while !bytes.is_empty() {
@@ -124,28 +117,31 @@ impl ArtifactWriter {
     }
 
     async fn try_send(&mut self) -> Result<(), Error> {
-        if self.began.elapsed() > Duration::from_millis(FRESH_MS) {
+        if self.started.elapsed() > Duration::from_millis(REUSE_AGE_MS_MAX) {
             return Err(Error::TimedOut {
-                what: "putting an artifact".to_owned(),
-                reason: format!("{} bytes were written in 12 hours, and the first ones may go soon", self.size),
+                what: "artifact upload".to_owned(),
+                reason: format!(
+                    "not finished after 12 hours ({} bytes written); retention may soon delete the first chunks",
+                    self.size
+                ),
             });
         }
         let chunk: Bytes = self.rest.split().freeze();
         self.rest.reserve(CHUNK_SIZE);
         let event = NewEvent::new(chunk).schema(ARTIFACT_CHUNK_SCHEMA).id(uuid::Uuid::now_v7().into_bytes());
         let delivery = self.producer.send(event).await?;
-        self.under_way.push_back(delivery);
-        // So many are under way at once.
-        while self.under_way.len() > crate::limits::IN_FLIGHT_COUNT_MAX {
-            self.arrive().await?;
+        self.in_flight.push_back(delivery);
+        // Limit the number of chunks in flight.
+        while self.in_flight.len() > crate::limits::IN_FLIGHT_COUNT_MAX {
+            self.await_oldest_chunk().await?;
         }
         Ok(())
     }
 
-    /// Waits for the first chunk that is under way.
-    async fn arrive(&mut self) -> Result<(), Error> {
-        let Some(delivery) = self.under_way.pop_front() else { return Ok(()) };
-        let receipt = delivery.await.inspect_err(|error| self.client.router().artifact_failed(error))?;
+    /// Waits for the receipt of the oldest in-flight chunk.
+    async fn await_oldest_chunk(&mut self) -> Result<(), Error> {
+        let Some(delivery) = self.in_flight.pop_front() else { return Ok(()) };
+        let receipt = delivery.await.inspect_err(|error| self.store.session.router.artifact_failed(error))?;
         match self.chunks.last_mut() {
             Some((first, count)) if *first + *count == receipt.offset => *count += 1,
             _ => self.chunks.push((receipt.offset, 1)),
@@ -159,15 +155,15 @@ impl ArtifactWriter {
     /// # Errors
     /// Same as [`ArtifactWriter::write`]. No artifact is created then.
     pub async fn finish(mut self) -> Result<Artifact, Error> {
-        // An empty one has a chunk too: its place in time.
+        // An empty artifact gets a chunk too, which provides its timestamp.
         if !self.rest.is_empty() || self.size == 0 {
             self.send().await?;
         }
         if let Some(error) = self.failed {
             return Err(error);
         }
-        while !self.under_way.is_empty() {
-            self.arrive().await?;
+        while !self.in_flight.is_empty() {
+            self.await_oldest_chunk().await?;
         }
         let time_ms = self.first_time_ms().await?;
         let mut digest = [0; 32];
@@ -182,32 +178,33 @@ impl ArtifactWriter {
         let key = manifest.digest.clone();
         let id = uuid::Uuid::now_v7().into_bytes();
         let event = NewEvent::new(manifest.encode()).schema(ARTIFACT_MANIFEST_SCHEMA).key(key.clone()).id(id);
-        let batch = sealed(&digest, now_ms() / FRESH_MS, Some(event))?;
-        let (client, keeper) = (&self.client, &self.keeper);
-        match client.write_sealed(keeper, &digest, &batch).await {
+        let batch = seal_batch(&digest, now_ms() / REUSE_AGE_MS_MAX, Some(event))?;
+        let store = &self.store;
+        match store.write_sealed(&digest, &batch).await {
             Ok(produced) => {
-                let partition = arqon_proto::partition_of(key.as_bytes(), keeper.partition_count);
-                Ok(Artifact { topic: keeper.topic.clone(), partition, offset: produced.base_offset, time_ms, digest })
+                let partition = arqon_proto::partition_of(key.as_bytes(), store.partition_count);
+                Ok(Artifact { topic: store.topic.clone(), partition, offset: produced.base_offset, time_ms, digest })
             }
-            // Somebody else may have put the same just now.
-            Err(error) => match client.find_sealed(keeper, &digest, limits::ARTIFACT_NAMED_MS_MAX - FRESH_MS / 4).await
-            {
-                Ok(Some(artifact)) => Ok(artifact),
-                _ => Err(error),
-            },
+            // Another client may have just uploaded the same content.
+            Err(error) => {
+                match store.find_sealed(&digest, limits::ARTIFACT_NAMED_MS_MAX - REUSE_AGE_MS_MAX / 4).await {
+                    Ok(Some(artifact)) => Ok(artifact),
+                    _ => Err(error),
+                }
+            }
         }
     }
 
     async fn first_time_ms(&self) -> Result<u64, Error> {
-        let lost = || Error::unexpected(&format!("the leader of {}/{}", self.keeper.topic, self.partition));
+        let lost = || Error::unexpected(&format!("the leader of {}/{}", self.store.topic, self.partition));
         let first = self.first.as_ref().ok_or_else(lost)?;
         if first.time_ms > 0 {
             return Ok(first.time_ms);
         }
-        // Its first answer was lost, and the second one does not tell.
-        let (topic, partition, offset) = (self.keeper.topic.clone(), self.partition, first.offset);
+        // The first response was lost, and the response to the retry has no time.
+        let (topic, partition, offset) = (self.store.topic.clone(), self.partition, first.offset);
         let fetch = wire::Fetch { topic, partition, offset, bytes_max: 1, ..Default::default() };
-        let fetched = self.client.fetch_raw(fetch).await?;
+        let fetched = fetch_raw(&self.store.session.router, fetch, None).await?;
         fetched.batches.first().map(|batch| batch.header.time_ms).ok_or_else(lost)
     }
 }

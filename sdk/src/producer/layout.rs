@@ -23,81 +23,85 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::building::{Building, Open, Returned, Shared};
-use crate::{
-    Error,
-    flight::{Epochs, Flight, Stamping},
+use super::{
+    accumulator::{Accumulator, OpenBatch, Returned, Shared},
+    in_flight::{EpochSource, InFlight, Sequencing},
     lane::tick,
+    pipeline::{PipelineHandle, SendAt},
+};
+use crate::{
+    error::{Error, timed_out},
+    jobs::options::partition_key,
     limits,
-    line::{Leaves, LineHandle},
-    retry::{Backoff, Verdict, judge},
-    router::{Router, timed_out},
-    wish::placing_key,
+    transport::{
+        retry::{Backoff, RetryClass, classify},
+        router::Router,
+    },
 };
 
 /// The mapping of events to partitions for one partition count.
 pub(super) struct Layout {
     pub(super) partition_count: u32,
-    pub(super) turn: Turn,
-    /// Batches that have left and are not resolved.
-    under_way: AtomicUsize,
-    /// Batches that ever left.
-    left_count: AtomicU64,
-    is_held: AtomicBool,
+    pub(super) round_robin: RoundRobin,
+    /// Batches that are sent and not resolved.
+    in_flight: AtomicUsize,
+    /// The total number of batches sent.
+    sent_count: AtomicU64,
+    is_paused: AtomicBool,
     returned: Mutex<Vec<Returned>>,
-    arrived: Notify,
-    /// Wakes the task that looks after the layouts.
-    news: Arc<Notify>,
+    resolved_signal: Notify,
+    /// Wakes the task that watches the partition count.
+    changed: Arc<Notify>,
 }
 
 impl Layout {
-    pub(super) fn new(partition_count: u32, stay: Duration, is_held: bool, news: Arc<Notify>) -> Self {
+    pub(super) fn new(partition_count: u32, sticky_time: Duration, is_paused: bool, changed: Arc<Notify>) -> Self {
         Self {
             partition_count,
-            turn: Turn::new(partition_count, stay),
-            under_way: AtomicUsize::new(0),
-            left_count: AtomicU64::new(0),
-            is_held: AtomicBool::new(is_held),
+            round_robin: RoundRobin::new(partition_count, sticky_time),
+            in_flight: AtomicUsize::new(0),
+            sent_count: AtomicU64::new(0),
+            is_paused: AtomicBool::new(is_paused),
             returned: Mutex::default(),
-            arrived: Notify::new(),
-            news,
+            resolved_signal: Notify::new(),
+            changed,
         }
     }
 
     /// The partition for `key`. With an empty key, any partition may be chosen.
     pub(super) fn partition(&self, key: &[u8]) -> u32 {
         match key {
-            [] => self.turn.partition(),
+            [] => self.round_robin.partition(),
             key => partition_of(key, self.partition_count),
         }
     }
 
-    pub(super) fn under_way(&self) -> usize {
-        self.under_way.load(Ordering::Relaxed)
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight.load(Ordering::Relaxed)
     }
 
-    pub(super) fn is_held(&self) -> bool {
-        self.is_held.load(Ordering::Acquire)
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused.load(Ordering::Acquire)
     }
 
-    pub(super) fn batch_leaves(&self) {
-        self.under_way.fetch_add(1, Ordering::Relaxed);
-        self.left_count.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn batch_sent(&self) {
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
+        self.sent_count.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn batch_arrived(&self) {
-        if self.under_way.fetch_sub(1, Ordering::AcqRel) == 1 {
-            self.arrived.notify_waiters();
+    pub(super) fn batch_resolved(&self) {
+        if self.in_flight.fetch_sub(1, Ordering::AcqRel) == 1 {
+            self.resolved_signal.notify_waiters();
         }
     }
 
-    /// Takes a batch that was refused because there are more partitions.
-    pub(super) fn give_back(&self, batch: Returned, was_under_way: bool) {
+    /// Takes back a batch that was rejected because partitions were added.
+    pub(super) fn give_back(&self, batch: Returned, was_in_flight: bool) {
         self.returned.lock().unwrap_or_else(PoisonError::into_inner).push(batch);
-        if was_under_way {
-            self.batch_arrived();
+        if was_in_flight {
+            self.batch_resolved();
         }
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     fn take_returned(&self) -> Vec<Returned> {
@@ -108,45 +112,45 @@ impl Layout {
         !self.returned.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
-    /// Waits until no batch is under way.
-    async fn all_arrived(&self) {
+    /// Waits until no batch is in flight.
+    async fn all_resolved(&self) {
         loop {
-            let arrived = self.arrived.notified();
-            tokio::pin!(arrived);
-            arrived.as_mut().enable();
-            if self.under_way.load(Ordering::Acquire) == 0 {
+            let resolved_signal = self.resolved_signal.notified();
+            tokio::pin!(resolved_signal);
+            resolved_signal.as_mut().enable();
+            if self.in_flight.load(Ordering::Acquire) == 0 {
                 return;
             }
-            arrived.await;
+            resolved_signal.await;
         }
     }
 }
 
 /// Round-robin state for events without a key.
-pub(super) struct Turn {
+pub(super) struct RoundRobin {
     partition_count: u32,
     partition: AtomicU32,
-    began: Instant,
-    /// When it moved last, in microseconds after `began`.
+    started: Instant,
+    /// When the partition last changed, in microseconds after `started`.
     moved_us: AtomicU64,
     /// How long to stick to one partition, so that events sent together are batched together.
-    stay: Duration,
+    sticky_time: Duration,
 }
 
-impl Turn {
-    fn new(partition_count: u32, stay: Duration) -> Self {
+impl RoundRobin {
+    fn new(partition_count: u32, sticky_time: Duration) -> Self {
         let partition = AtomicU32::new(rand::random_range(0..partition_count));
-        Self { partition_count, partition, began: Instant::now(), moved_us: AtomicU64::new(0), stay }
+        Self { partition_count, partition, started: Instant::now(), moved_us: AtomicU64::new(0), sticky_time }
     }
 
     pub(super) fn partition(&self) -> u32 {
         self.partition.load(Ordering::Relaxed)
     }
 
-    /// A batch to `partition` takes no more events; `is_full` says that it had its share of them.
+    /// Records that a batch for `partition` is closed, and moves on if it was full or the sticky time has passed.
     pub(super) fn batch_closed(&self, partition: u32, is_full: bool) {
-        let now = self.began.elapsed();
-        if !is_full && now < Duration::from_micros(self.moved_us.load(Ordering::Relaxed)) + self.stay {
+        let now = self.started.elapsed();
+        if !is_full && now < Duration::from_micros(self.moved_us.load(Ordering::Relaxed)) + self.sticky_time {
             return;
         }
         let next = (partition + 1) % self.partition_count;
@@ -157,98 +161,98 @@ impl Turn {
 }
 
 /// The send pipelines of one layout, one per partition.
-pub(super) struct Lines {
+pub(super) struct Pipelines {
     pub(super) layout: Arc<Layout>,
-    handles: Vec<OnceLock<LineHandle<Building>>>,
-    next: OnceLock<Arc<Lines>>,
+    handles: Vec<OnceLock<PipelineHandle<Accumulator>>>,
+    next: OnceLock<Arc<Pipelines>>,
 }
 
-impl Lines {
+impl Pipelines {
     fn new(layout: Layout) -> Self {
         let handles = (0..layout.partition_count).map(|_| OnceLock::new()).collect();
         Self { layout: Arc::new(layout), handles, next: OnceLock::new() }
     }
 
-    fn open(&self) -> impl Iterator<Item = &LineHandle<Building>> {
+    fn open(&self) -> impl Iterator<Item = &PipelineHandle<Accumulator>> {
         self.handles.iter().filter_map(OnceLock::get)
     }
 }
 
-/// All lines of one producer.
+/// All pipelines of one producer.
 pub(super) struct Layouts {
     router: Arc<Router>,
     pub(super) shared: Arc<Shared>,
-    first: Arc<Lines>,
-    pub(super) news: Arc<Notify>,
+    first: Arc<Pipelines>,
+    pub(super) changed: Arc<Notify>,
 }
 
 impl Layouts {
     pub(super) fn new(router: Arc<Router>, shared: Arc<Shared>, partition_count: u32) -> Self {
-        let news: Arc<Notify> = Arc::default();
-        let layout = Layout::new(partition_count, shared.options.linger, false, news.clone());
-        let layouts = Self { router, shared, first: Arc::new(Lines::new(layout)), news };
+        let changed: Arc<Notify> = Arc::default();
+        let layout = Layout::new(partition_count, shared.options.linger, false, changed.clone());
+        let layouts = Self { router, shared, first: Arc::new(Pipelines::new(layout)), changed };
         if layouts.shared.options.producer_id.is_some() && layouts.shared.options.producer_epoch > 0 {
             // Fencing order between producers is fixed now, not when each partition gets its first event.
             let partitions = match layouts.shared.options.partition {
                 Some(partition) => partition..partition + 1,
                 None => 0..partition_count,
             };
-            partitions.for_each(|partition| layouts.line(&layouts.first, partition).add(|_| ((), Leaves::Now)));
+            partitions.for_each(|partition| layouts.pipeline(&layouts.first, partition).add(|_| ((), SendAt::Now)));
         }
         layouts
     }
 
-    fn all(&self) -> impl Iterator<Item = &Arc<Lines>> {
-        std::iter::successors(Some(&self.first), |lines| lines.next.get())
+    fn all(&self) -> impl Iterator<Item = &Arc<Pipelines>> {
+        std::iter::successors(Some(&self.first), |pipelines| pipelines.next.get())
     }
 
-    pub(super) fn newest(&self) -> &Arc<Lines> {
-        let mut lines = &self.first;
-        while let Some(next) = lines.next.get() {
-            lines = next;
+    pub(super) fn newest(&self) -> &Arc<Pipelines> {
+        let mut pipelines = &self.first;
+        while let Some(next) = pipelines.next.get() {
+            pipelines = next;
         }
-        lines
+        pipelines
     }
 
-    /// Every line that was ever used.
-    pub(super) fn open(&self) -> impl Iterator<Item = &LineHandle<Building>> {
-        self.all().flat_map(|lines| lines.open())
+    /// Every pipeline that has been opened.
+    pub(super) fn open(&self) -> impl Iterator<Item = &PipelineHandle<Accumulator>> {
+        self.all().flat_map(|pipelines| pipelines.open())
     }
 
-    pub(super) fn line<'a>(&self, lines: &'a Lines, partition: u32) -> &'a LineHandle<Building> {
+    pub(super) fn pipeline<'a>(&self, pipelines: &'a Pipelines, partition: u32) -> &'a PipelineHandle<Accumulator> {
         let Self { router, shared, first, .. } = self;
-        lines.handles[partition as usize].get_or_init(|| {
+        pipelines.handles[partition as usize].get_or_init(|| {
             let options = &shared.options;
-            let is_first = std::ptr::eq(lines, &**first);
-            let epochs = match options.producer_id {
+            let is_first = std::ptr::eq(pipelines, &**first);
+            let epoch_source = match options.producer_id {
                 // A random id has no earlier writers, except this producer's previous layouts.
-                None if is_first => Epochs::Own,
-                _ => Epochs::Asked { ends_when_fenced: options.producer_epoch > 0 },
+                None if is_first => EpochSource::Local,
+                _ => EpochSource::Broker { stops_when_fenced: options.producer_epoch > 0 },
             };
-            let stamping = Stamping {
+            let sequencing = Sequencing {
                 id: shared.producer_id,
                 epoch: options.producer_epoch,
-                epochs,
-                ends_at_failure: shared.ends_at_failure,
+                epoch_source,
+                stops_on_failure: shared.stops_on_failure,
             };
-            let building = Building::new(shared.clone(), lines.layout.clone(), partition);
-            LineHandle::open(building, tick(router), |hear| {
-                Flight::new(router.clone(), &shared.topic, partition, options.in_flight_max, Some(stamping), hear)
+            let accumulator = Accumulator::new(shared.clone(), pipelines.layout.clone(), partition);
+            PipelineHandle::open(accumulator, tick(router), |sink| {
+                InFlight::new(router.clone(), &shared.topic, partition, options.in_flight_max, Some(sequencing), sink)
             })
         })
     }
 
     /// Checks for added partitions, periodically and when a batch is rejected for that reason. Exits once the
     /// producers are dropped and nothing is left to write.
-    pub(super) async fn look_after(self: Arc<Self>) {
+    pub(super) async fn watch_partitions(self: Arc<Self>) {
         let mut seen_count = 0;
         loop {
-            let is_left = self.shared.is_left.load(Ordering::Relaxed);
-            if is_left && self.is_idle() {
+            let is_abandoned = self.shared.is_abandoned.load(Ordering::Relaxed);
+            if is_abandoned && self.is_idle() {
                 return;
             }
-            let pause = if is_left { limits::TICK_MAX } else { limits::LOOK_INTERVAL };
-            let has_news = timeout(pause, self.news.notified()).await.is_ok();
+            let pause = if is_abandoned { limits::TICK_MAX } else { limits::METADATA_REFRESH_INTERVAL };
+            let was_notified = timeout(pause, self.changed.notified()).await.is_ok();
             let newest = self.newest().clone();
             let known = newest.layout.partition_count;
             if newest.layout.has_returned() {
@@ -256,34 +260,35 @@ impl Layouts {
                     Ok(count) => self.grow(&newest, count).await,
                     Err(error) => newest.layout.take_returned().into_iter().for_each(|batch| batch.fail(&error)),
                 }
-            } else if !has_news {
-                let left_count = newest.layout.left_count.load(Ordering::Relaxed);
-                let was_used = std::mem::replace(&mut seen_count, left_count) != left_count;
+            } else if !was_notified {
+                let sent_count = newest.layout.sent_count.load(Ordering::Relaxed);
+                let was_used = std::mem::replace(&mut seen_count, sent_count) != sent_count;
                 if was_used && let Some(count) = self.partition_count().await.ok().filter(|count| *count > known) {
                     self.grow(&newest, count).await;
                 }
             }
-            // Their outcome was not known when the others moved.
-            let late = self.all().filter(|lines| lines.next.get().is_some());
-            let late: Vec<_> = late.flat_map(|lines| lines.layout.take_returned()).collect();
+            // These batches still had an unknown outcome when the others were repartitioned.
+            let late = self.all().filter(|pipelines| pipelines.next.get().is_some());
+            let late: Vec<_> = late.flat_map(|pipelines| pipelines.layout.take_returned()).collect();
             if !late.is_empty() {
-                self.put_first(self.newest(), late);
+                self.push_front(self.newest(), late);
             }
         }
     }
 
     fn is_idle(&self) -> bool {
-        let is_idle = |lines: &Arc<Lines>| lines.layout.under_way() == 0 && !lines.layout.has_returned();
-        self.all().all(is_idle) && self.open().all(LineHandle::is_empty)
+        let is_idle =
+            |pipelines: &Arc<Pipelines>| pipelines.layout.in_flight() == 0 && !pipelines.layout.has_returned();
+        self.all().all(is_idle) && self.open().all(PipelineHandle::is_empty)
     }
 
     async fn partition_count(&self) -> Result<u32, Error> {
-        Ok(self.router.look_again(&self.shared.topic).await?.partitions.len() as u32)
+        Ok(self.router.refresh_topic(&self.shared.topic).await?.partitions.len() as u32)
     }
 
     /// The cluster's current format version, as reported by a server.
     pub(super) async fn format(&self) -> Result<u32, Error> {
-        Ok(self.router.describe_anew(&self.shared.topic).await?.format)
+        Ok(self.router.describe_fresh(&self.shared.topic).await?.format)
     }
 
     /// Waits until a server reports more than `known` partitions, and returns the count.
@@ -294,10 +299,10 @@ impl Layouts {
         loop {
             let error = match timeout_at(deadline, self.partition_count()).await {
                 Ok(Ok(count)) if count > known => return Ok(count),
-                Ok(Ok(_)) => timed_out(&what, "its new partitions are not known everywhere yet"),
-                Ok(Err(error)) if judge(&error) == Verdict::Final => return Err(error),
+                Ok(Ok(_)) => timed_out(&what, "not all nodes know the new partitions yet"),
+                Ok(Err(error)) if classify(&error) == RetryClass::Fatal => return Err(error),
                 Ok(Err(error)) => error,
-                Err(_) => return Err(timed_out(&what, "no answer")),
+                Err(_) => return Err(timed_out(&what, "no response")),
             };
             let pause = backoff.after(&error);
             if Instant::now() + pause >= deadline {
@@ -307,57 +312,59 @@ impl Layouts {
         }
     }
 
-    /// Divides events among `partition_count` partitions from now on.
-    async fn grow(&self, old: &Arc<Lines>, partition_count: u32) {
+    /// Switches to a layout with `partition_count` partitions.
+    async fn grow(&self, old: &Arc<Pipelines>, partition_count: u32) {
         let topic = &self.shared.topic;
-        tracing::info!(%topic, from = old.layout.partition_count, to = partition_count, "the topic has more partitions");
-        let layout = Layout::new(partition_count, self.shared.options.linger, true, self.news.clone());
-        let new = Arc::new(Lines::new(layout));
+        tracing::info!(%topic, from = old.layout.partition_count, to = partition_count, "partitions were added to the topic");
+        let layout = Layout::new(partition_count, self.shared.options.linger, true, self.changed.clone());
+        let new = Arc::new(Pipelines::new(layout));
         // Link the new layout first: a sender that finds the old one closed looks for it.
         let _only_this_task_adds_layouts = old.next.set(new.clone());
-        let lines = (0..old.layout.partition_count).map(|partition| self.line(old, partition));
-        let unsent: Vec<_> = lines.flat_map(|line| line.add(|building| (building.outgrow(), Leaves::Later))).collect();
+        let pipelines = (0..old.layout.partition_count).map(|partition| self.pipeline(old, partition));
+        let unsent: Vec<_> = pipelines
+            .flat_map(|pipeline| pipeline.add(|accumulator| (accumulator.supersede(), SendAt::Later)))
+            .collect();
         // Batches whose outcome is still unknown after the timeout do not block the others.
-        let patience = self.shared.request_timeout + limits::TICK_MAX;
-        let _is_over = timeout(patience, old.layout.all_arrived()).await;
+        let wait_max = self.shared.request_timeout + limits::TICK_MAX;
+        let _timed_out = timeout(wait_max, old.layout.all_resolved()).await;
         let mut batches = old.layout.take_returned();
         batches.extend(unsent);
-        self.put_first(&new, batches);
-        new.layout.is_held.store(false, Ordering::Release);
-        new.open().for_each(|line| line.add(|_| ((), Leaves::Now)));
+        self.push_front(&new, batches);
+        new.layout.is_paused.store(false, Ordering::Release);
+        new.open().for_each(|pipeline| pipeline.add(|_| ((), SendAt::Now)));
     }
 
     /// Repartitions the events of `batches` and queues them ahead of all others.
-    fn put_first(&self, lines: &Arc<Lines>, batches: Vec<Returned>) {
-        let layout = &lines.layout;
-        let mut by_partition: BTreeMap<u32, Vec<Open>> = BTreeMap::new();
+    fn push_front(&self, pipelines: &Arc<Pipelines>, batches: Vec<Returned>) {
+        let layout = &pipelines.layout;
+        let mut by_partition: BTreeMap<u32, Vec<OpenBatch>> = BTreeMap::new();
         for Returned { batch, resolver } in batches {
-            let mut places = Vec::new();
+            let mut event_refs = Vec::new();
             let moved = records(&batch, |_, record| {
-                let partition = layout.partition(placing_key(record.key, record.headers()));
+                let partition = layout.partition(partition_key(record.key, record.headers()));
                 let open = by_partition.entry(partition).or_default();
                 let record = record.to_record();
                 let soft_size = self.shared.options.batch_size.min(limits::BATCH_SIZE);
                 let last = open.last_mut().filter(|last| last.size() < soft_size);
                 let delivery = last.and_then(|last| last.append(&record.parts(), Some(record.id)));
                 let delivery = delivery.or_else(|| {
-                    open.push(Open::new(&self.shared, layout, partition));
+                    open.push(OpenBatch::new(&self.shared, layout, partition));
                     open.last_mut()?.append(&record.parts(), Some(record.id))
                 });
-                places.extend(delivery.map(|delivery| delivery.place()));
+                event_refs.extend(delivery.map(|delivery| delivery.event_ref()));
                 Ok::<_, DecodeError>(())
             });
             match moved {
-                Ok(()) => resolver.outcome.move_to(places),
+                Ok(()) => resolver.outcome.move_to(event_refs),
                 Err(source) => {
-                    let server = "this program".to_owned();
+                    let server = "this client".to_owned();
                     Returned { batch, resolver }.fail(&Error::BadData { server, source });
                 }
             }
-            layout.turn.batch_closed(layout.turn.partition(), true);
+            layout.round_robin.batch_closed(layout.round_robin.partition(), true);
         }
         for (partition, batches) in by_partition {
-            self.line(lines, partition).add(|building| (building.put_first(batches), Leaves::Now));
+            self.pipeline(pipelines, partition).add(|accumulator| (accumulator.push_front(batches), SendAt::Now));
         }
     }
 }
@@ -367,17 +374,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_turn_moves_after_a_linger_or_a_full_batch() {
-        let hour = Turn::new(3, Duration::from_secs(3_600));
+    fn round_robin_advances_after_a_linger_or_a_full_batch() {
+        let hour = RoundRobin::new(3, Duration::from_secs(3_600));
         let first = hour.partition();
         hour.batch_closed(first, false);
-        assert_eq!(hour.partition(), first, "sent together, kept together");
+        assert_eq!(hour.partition(), first, "events sent together stay in one partition");
         hour.batch_closed(first, true);
         assert_eq!(hour.partition(), (first + 1) % 3);
         hour.batch_closed(first, true);
-        assert_eq!(hour.partition(), (first + 1) % 3, "it was another's turn");
+        assert_eq!(hour.partition(), (first + 1) % 3, "only the current partition advances it");
 
-        let none = Turn::new(3, Duration::ZERO);
+        let none = RoundRobin::new(3, Duration::ZERO);
         let partitions: Vec<_> = (0..3)
             .map(|_| {
                 let partition = none.partition();

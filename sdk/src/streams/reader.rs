@@ -1,12 +1,25 @@
 //! Reads the streams of a topic, or one of them.
 
-use std::collections::{HashMap, VecDeque};
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+};
 
 use arqon_proto::{EventType, wire::ErrorCode};
 use bytes::Bytes;
 
-use super::{ERROR_HEADER, NUMBER_HEADER, PREFIX, RESUMED_HEADER, check, check_topic, places};
-use crate::{Client, Consumer, ConsumerOptions, Error, Event, From, limits::STREAM_COUNT_MAX, position::Place};
+use super::{ERROR_HEADER, NUMBER_HEADER, PREFIX, RESUMED_HEADER, candidate_partitions, check, check_topic};
+use crate::{
+    consumer::{
+        Consumer, ConsumerOptions,
+        offsets::{ExpectedTopic, From, list_offsets},
+        position::Cursor,
+    },
+    error::Error,
+    event::Event,
+    limits::STREAM_COUNT_MAX,
+    transport::router::Router,
+};
 
 /// What a [`StreamReader`] reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -81,7 +94,7 @@ pub enum StreamItem {
 /// ```
 #[derive(Debug)]
 pub struct StreamReader {
-    client: Client,
+    router: Arc<Router>,
     options: StreamReaderOptions,
     consumer: Consumer,
     streams: Streams,
@@ -89,17 +102,13 @@ pub struct StreamReader {
     is_over: bool,
 }
 
-impl Client {
-    /// Opens a reader for one or all streams of `topic`.
-    ///
-    /// # Errors
-    /// [`Error::Invalid`] for an invalid id or topic, or the errors of [`Client::consumer`].
-    pub async fn stream_reader(&self, topic: &str, options: StreamReaderOptions) -> Result<StreamReader, Error> {
-        let description = self.describe_topic(topic).await?;
+impl StreamReader {
+    pub(crate) async fn open(router: Arc<Router>, topic: &str, options: StreamReaderOptions) -> Result<Self, Error> {
+        let description = router.describe_topic(topic).await?;
         let partitions = match &options.stream {
             Some(id) => {
                 check(&description, id)?;
-                Some(places(&description, id))
+                Some(candidate_partitions(&description, id))
             }
             None => {
                 check_topic(&description)?;
@@ -108,13 +117,10 @@ impl Client {
         };
         let reads =
             ConsumerOptions { partitions, from: options.from, stop_at_end: options.stop_at_end, ..Default::default() };
-        let consumer = self.consumer(topic, reads).await?;
-        let (client, streams, ready) = (self.clone(), Streams::default(), VecDeque::new());
-        Ok(StreamReader { client, options, consumer, streams, ready, is_over: false })
+        let consumer = Consumer::open(router.clone(), topic, reads).await?;
+        Ok(Self { router, options, consumer, streams: Streams::default(), ready: VecDeque::new(), is_over: false })
     }
-}
 
-impl StreamReader {
     /// Returns the next item. Returns `None` after the end of the selected stream, or with `stop_at_end` at the end of
     /// the topic. A stream whose writer died never ends, so apply your own timeout. Cancel-safe.
     ///
@@ -134,29 +140,31 @@ impl StreamReader {
                 Ok(Some(event)) => {
                     let is_wanted = self.options.stream.as_ref().is_none_or(|id| event.key == id.as_bytes());
                     if is_wanted {
-                        self.ready.extend(self.streams.hear(event));
+                        self.ready.extend(self.streams.on_event(event));
                     }
                 }
                 Ok(None) => return Ok(None),
-                Err(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => self.go_on_at_log_start().await?,
+                Err(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => self.resume_at_log_start().await?,
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Reads on behind what was deleted.
-    async fn go_on_at_log_start(&mut self) -> Result<(), Error> {
+    /// Reopens the consumer after the deleted records.
+    async fn resume_at_log_start(&mut self) -> Result<(), Error> {
         let mut position = self.consumer.position().clone();
         let mut partitions = Vec::new();
         for partition in 0..position.partition_count() as u32 {
-            let Some(place) = position.place(partition) else { continue };
-            let log_start = self.client.list_offsets(position.topic(), partition, From::Earliest).await?;
-            position.set(partition, Place { offset: place.offset.max(log_start), ..place });
+            let Some(cursor) = position.cursor(partition) else { continue };
+            let log_start =
+                list_offsets(&self.router, position.topic(), partition, From::Earliest, None, ExpectedTopic::default())
+                    .await?;
+            position.set(partition, Cursor { offset: cursor.offset.max(log_start), ..cursor });
             partitions.push(partition);
         }
         let partitions = self.options.stream.is_some().then_some(partitions);
         let reads = ConsumerOptions { partitions, stop_at_end: self.options.stop_at_end, ..Default::default() };
-        self.consumer = self.client.consumer_from(&position, reads).await?;
+        self.consumer = Consumer::resume(self.router.clone(), &position, reads).await?;
         Ok(())
     }
 }
@@ -168,8 +176,8 @@ struct Streams {
 }
 
 impl Streams {
-    /// What an event of a topic of streams means to a reader.
-    fn hear(&mut self, event: Event) -> Vec<StreamItem> {
+    /// Converts one event of a streams topic into items.
+    fn on_event(&mut self, event: Event) -> Vec<StreamItem> {
         let Ok(stream) = String::from_utf8(event.key.to_vec()) else { return Vec::new() };
         let number = event.headers.get(NUMBER_HEADER).and_then(|number| number.parse::<u64>().ok());
         let known = self.next.get(&stream).copied();
@@ -178,14 +186,14 @@ impl Streams {
         match (event.r#type, number) {
             (EventType::StreamStart, _) => {}
             (EventType::StreamChunk | EventType::StreamEnd, Some(number)) if number >= known.unwrap_or(0) => {}
-            // Nothing that a writer of this library makes.
+            // No writer of this library produces such an event.
             _ => {
-                tracing::warn!(topic = %event.topic, offset = event.offset, stream, "an event that is no part of a stream is passed over");
+                tracing::warn!(topic = %event.topic, offset = event.offset, stream, "skipping an event that is not part of a stream");
                 return out;
             }
         }
         if let Some(count) = known.filter(|_| is_new) {
-            let error = Some("somebody has begun the stream anew".to_owned());
+            let error = Some("another writer restarted the stream".to_owned());
             out.push(StreamItem::End { stream: stream.clone(), count, error });
         }
         if known.is_none() || is_new {
@@ -217,7 +225,7 @@ impl Streams {
             *known = next;
             return;
         }
-        // Streams whose writers died stay here. One that is forgotten and goes on begins once more, with a gap.
+        // Streams whose writers died are never removed. An evicted stream that continues starts again, with a gap.
         if self.next.len() >= STREAM_COUNT_MAX
             && let Some(forgotten) = self.next.keys().next().cloned()
         {
@@ -236,10 +244,10 @@ mod tests {
         Event { key: "m".into(), r#type: event_type, headers, ..Default::default() }
     }
 
-    /// What a reader hears, in short.
-    fn heard(events: &[Event]) -> Vec<String> {
+    /// The items that a reader yields for `events`, in short form.
+    fn summarize(events: &[Event]) -> Vec<String> {
         let mut streams = Streams::default();
-        let items = events.iter().flat_map(|event| streams.hear(event.clone()));
+        let items = events.iter().flat_map(|event| streams.on_event(event.clone()));
         let short = |item| match item {
             StreamItem::Start { .. } => "start".to_owned(),
             StreamItem::Chunk { number, .. } => number.to_string(),
@@ -252,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_hears_of_whatever_is_missing() {
+    fn missing_chunks_are_reported_as_gaps() {
         let (stream_start, stream_chunk, stream_end) =
             (EventType::StreamStart, EventType::StreamChunk, EventType::StreamEnd);
         let start = event(stream_start, &[]);
@@ -269,7 +277,7 @@ mod tests {
             ),
             (
                 &[start.clone(), chunk("0"), start.clone(), chunk("0")],
-                &["start", "0", "end 1 somebody has begun the stream anew", "start", "0"],
+                &["start", "0", "end 1 another writer restarted the stream", "start", "0"],
             ),
             (
                 &[start.clone(), chunk("4"), chunk("4"), chunk("x"), event(EventType::Event, &[])],
@@ -278,9 +286,9 @@ mod tests {
             (&[end("3")], &["start", "0..3", "end 3"]),
         ];
         for (events, expected) in cases {
-            assert_eq!(heard(events), expected);
+            assert_eq!(summarize(events), expected);
         }
-        let given_up = event(stream_end, &[(NUMBER_HEADER, "0"), (ERROR_HEADER, "no power")]);
-        assert_eq!(heard(&[start, given_up]), ["start", "end 0 no power"]);
+        let aborted = event(stream_end, &[(NUMBER_HEADER, "0"), (ERROR_HEADER, "no power")]);
+        assert_eq!(summarize(&[start, aborted]), ["start", "end 0 no power"]);
     }
 }

@@ -1,6 +1,6 @@
-//! A bus in memory that speaks the client frames on TCP and WebSocket, with faults on request.
-//! It keeps the rules that clients can see: sequences, leases, one result a job, leaders.
-#![allow(dead_code, reason = "each crate has tests that use their own part")]
+//! An in-memory broker that speaks the client protocol over TCP and WebSocket, with fault injection. It implements the
+//! rules that clients can observe: sequence numbers, leases, one result per job, and leaders.
+#![allow(dead_code, reason = "each crate's tests use a different subset")]
 
 #[path = "../../../testing/support/loopback.rs"]
 mod loopback;
@@ -32,20 +32,20 @@ use wire::{ErrorCode, frame::Body};
 
 pub use state::{State, error};
 
-/// What happens to one request.
+/// A fault to inject into one request.
 #[derive(Clone, Debug)]
 pub enum Fault {
-    /// It is answered with this error and not done.
+    /// The request is rejected with this error.
     Refuse(wire::Error),
-    /// It is done, then the connection ends without an answer.
-    DoneThenLost,
-    /// The connection ends, nothing is done.
+    /// The request is applied, then the connection closes without a response.
+    AppliedThenLost,
+    /// The connection closes, and the request is not applied.
     Lost,
-    /// It is done and never answered.
-    Mute,
-    /// It is neither done nor answered.
-    Unheard,
-    /// It is answered with these bytes instead of a frame.
+    /// The request is applied, but gets no response.
+    NoResponse,
+    /// The request is not applied and gets no response.
+    Ignored,
+    /// The response is these bytes instead of a frame.
     Garbage(&'static [u8]),
 }
 
@@ -107,12 +107,12 @@ impl Bus {
         self.addresses.iter().map(ToString::to_string).collect()
     }
 
-    /// The next requests of `kind` meet these faults, one each; `None` lets one pass.
+    /// Injects one fault into each of the next requests of `kind`; `None` lets a request pass.
     pub fn faults(&self, kind: Kind, faults: impl IntoIterator<Item = Option<Fault>>) {
         self.shared.faults.lock().unwrap().entry(kind).or_default().extend(faults);
     }
 
-    /// Ends a node and its connections; leaders stay where they are.
+    /// Stops a node and closes its connections. Leadership does not move.
     pub async fn kill(&mut self, node: usize) {
         if let Some(Node { stop, task }) = self.nodes[node].take() {
             stop.send_replace(true);
@@ -191,9 +191,9 @@ async fn websocket(stream: TcpStream, node: usize, shared: Arc<Shared>) {
         assert_eq!(header("sec-websocket-protocol"), "arqonbus.v1");
         token = header("authorization").trim_start_matches("Bearer ").to_owned();
         if token == "wrong" {
-            let mut refused = tokio_tungstenite::tungstenite::http::Response::new(Some("token is wrong".to_owned()));
-            *refused.status_mut() = tokio_tungstenite::tungstenite::http::StatusCode::UNAUTHORIZED;
-            return Err(refused);
+            let mut rejected = tokio_tungstenite::tungstenite::http::Response::new(Some("token is wrong".to_owned()));
+            *rejected.status_mut() = tokio_tungstenite::tungstenite::http::StatusCode::UNAUTHORIZED;
+            return Err(rejected);
         }
         response.headers_mut().insert("sec-websocket-protocol", HeaderValue::from_static("arqonbus.v1"));
         Ok(response)
@@ -221,7 +221,7 @@ struct Session {
     node: usize,
     shared: Arc<Shared>,
     out: mpsc::Sender<Bytes>,
-    /// Requests that wait; they end with the session.
+    /// Pending long polls and sends. They end with the session.
     waiting: JoinSet<()>,
     lost: Arc<Notify>,
     through_shield: bool,
@@ -250,9 +250,9 @@ impl Session {
                 true
             }
             Some(Fault::Lost) => false,
-            Some(Fault::Unheard) => true,
-            Some(Fault::Mute) => self.handle(id, body, payload, false),
-            Some(Fault::DoneThenLost) => {
+            Some(Fault::Ignored) => true,
+            Some(Fault::NoResponse) => self.handle(id, body, payload, false),
+            Some(Fault::AppliedThenLost) => {
                 self.handle(id, body, payload, false);
                 false
             }
@@ -295,7 +295,7 @@ impl Session {
         self.shared.state.lock().unwrap()
     }
 
-    /// The node that checks leadership; behind a Shield it never says NOT_LEADER.
+    /// The node whose leadership is checked; `None` behind a Shield, which never returns NOT_LEADER.
     fn node_view(&self) -> Option<usize> {
         (!self.through_shield).then_some(self.node)
     }
@@ -356,5 +356,5 @@ fn kind_of(body: &Body) -> Option<Kind> {
 }
 
 pub fn refuse(code: ErrorCode) -> Option<Fault> {
-    Some(Fault::Refuse(error(code, "as the test asked", "")))
+    Some(Fault::Refuse(error(code, "injected fault", "")))
 }

@@ -1,4 +1,4 @@
-//! What the bus in memory knows.
+//! The state of the in-memory broker.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -17,23 +17,23 @@ pub struct State {
     pub addresses: Vec<String>,
     /// `NOT_LEADER` answers name the leader.
     pub names_leader: bool,
-    /// Whom nodes that are cut off from the others take for the leader of everything; `None`: nobody.
-    pub cut_off: HashMap<usize, Option<usize>>,
-    /// Tokens that are refused.
-    pub ended_tokens: BTreeSet<String>,
-    /// Nodes that refuse each client, as those do that lack the key of its token.
-    pub refusing: BTreeSet<usize>,
-    /// What the cluster may use; 0: it does not tell.
+    /// Partitioned nodes, each with the node that it believes leads every partition, if any.
+    pub partitioned: HashMap<usize, Option<usize>>,
+    /// Tokens that are rejected.
+    pub expired_tokens: BTreeSet<String>,
+    /// Nodes that reject every client, as if they lacked the token's signing key.
+    pub rejecting: BTreeSet<usize>,
+    /// The cluster format version; 0 if not reported.
     pub format: u32,
     /// Requests seen, by the name of their body.
     pub seen: HashMap<&'static str, u32>,
-    topics_made: u32,
+    topic_count: u32,
 }
 
 pub struct Topic {
     pub partitions: Vec<Partition>,
     pub leaders: Vec<usize>,
-    /// Empty as of an older server, which tells no layouts either: see [`State::create_known`].
+    /// Empty to imitate an older server, which reports no layouts either. See [`State::create_known`].
     pub id: Bytes,
 }
 
@@ -47,7 +47,7 @@ pub struct Partition {
     producers: HashMap<[u8; 16], ProducerState>,
     opened: HashMap<[u8; 16], u32>,
     pub results: HashMap<Bytes, u64>,
-    /// Jobs by the ids of their authors.
+    /// The offset of the first job with each job id.
     ids: HashMap<String, u64>,
     pub queues: HashMap<String, Queue>,
 }
@@ -64,16 +64,16 @@ pub struct Queue {
     pub next: u64,
     /// Leased jobs and their attempt.
     pub leased: BTreeMap<u64, u32>,
-    /// When their leases end.
+    /// When each lease expires.
     ends: HashMap<u64, Instant>,
     lease_time: Duration,
-    /// Jobs given back and the attempts made.
+    /// Requeued jobs and their attempt counts.
     pub pending: BTreeMap<u64, u32>,
     pub settled: Vec<u64>,
     pub renewals: u32,
-    /// Leased jobs that nobody has begun, as their workers told.
+    /// Leased jobs that their workers reported as unstarted.
     pub waiting: BTreeSet<u64>,
-    /// How often each job was handed out and not begun.
+    /// How often each job was leased without being started.
     unstarted: HashMap<u64, u32>,
     /// Delay and reason of each failed attempt.
     pub failures: Vec<(u32, String)>,
@@ -86,8 +86,8 @@ impl Queue {
         ended.into_iter().for_each(|offset| self.end_lease(offset));
     }
 
-    /// Nobody has begun the `unstarted` ones of `leases`.
-    fn tell(&mut self, leases: &[LeaseRef], unstarted: &[LeaseRef]) {
+    /// Marks `unstarted` as unstarted, and the rest of `leases` as started.
+    fn report_starts(&mut self, leases: &[LeaseRef], unstarted: &[LeaseRef]) {
         let held = |lease: &&LeaseRef| self.leased.get(&lease.offset) == Some(&lease.attempt);
         let begun: Vec<u64> = leases.iter().filter(held).map(|lease| lease.offset).collect();
         let waiting: Vec<u64> = unstarted.iter().filter(held).map(|lease| lease.offset).collect();
@@ -120,15 +120,15 @@ impl State {
         );
     }
 
-    /// As a server makes a topic that tells who it is. Another one of that name is gone.
+    /// Creates a topic with an id and layouts, like a current server. Replaces any topic with the same name.
     pub fn create_known(&mut self, topic: &str, partition_count: usize) {
         self.create(topic, 0);
-        self.topics_made += 1;
-        self.topic(topic).id = u128::from(self.topics_made).to_be_bytes().to_vec().into();
+        self.topic_count += 1;
+        self.topic(topic).id = u128::from(self.topic_count).to_be_bytes().to_vec().into();
         self.grow(topic, partition_count);
     }
 
-    /// Adds partitions to a topic that tells who it is.
+    /// Adds partitions to a topic that has an id.
     pub fn grow(&mut self, topic: &str, partition_count: usize) {
         let node_count = self.addresses.len();
         let found = self.topic(topic);
@@ -139,12 +139,12 @@ impl State {
         }
     }
 
-    fn check_meant(&self, name: &str, topic_id: &Bytes, partition: u32, recoveries: u32) -> Result<(), wire::Error> {
+    fn check_topic_id(&self, name: &str, topic_id: &Bytes, partition: u32, recoveries: u32) -> Result<(), wire::Error> {
         let Some(topic) = self.topics.get(name).filter(|_| !topic_id.is_empty()) else { return Ok(()) };
         let known = topic.partitions.get(partition as usize).map_or(0, |partition| partition.recoveries);
         match topic.id == topic_id && known == recoveries {
             true => Ok(()),
-            false => Err(error(ErrorCode::TopicRecreated, &format!("topic {name:?} was deleted and made again"), name)),
+            false => Err(error(ErrorCode::TopicRecreated, &format!("topic {name:?} was deleted and re-created"), name)),
         }
     }
 
@@ -176,21 +176,21 @@ impl State {
         let found = self.topics.get_mut(topic).ok_or(unknown.clone())?;
         let leader = *found.leaders.get(partition as usize).ok_or(unknown)?;
         if node.is_some_and(|node| node != leader) {
-            let mut refused = error(ErrorCode::NotLeader, "another node leads", "");
+            let mut rejected = error(ErrorCode::NotLeader, "another node is the leader", "");
             if names_leader {
-                refused.leader_address = addresses[leader].clone();
+                rejected.leader_address = addresses[leader].clone();
             }
-            return Err(refused);
+            return Err(rejected);
         }
         Ok(&mut found.partitions[partition as usize])
     }
 
     pub fn handle(&mut self, node: Option<usize>, body: &Body, payload: &Bytes) -> Answer {
         match body {
-            Body::Hello(hello) if hello.token == "wrong" || self.ended_tokens.contains(&hello.token) => {
+            Body::Hello(hello) if hello.token == "wrong" || self.expired_tokens.contains(&hello.token) => {
                 Err(error(ErrorCode::AuthenticationFailed, "token is wrong", "token"))
             }
-            Body::Hello(_) if node.is_some_and(|node| self.refusing.contains(&node)) => {
+            Body::Hello(_) if node.is_some_and(|node| self.rejecting.contains(&node)) => {
                 *self.seen.entry("refused").or_default() += 1;
                 Err(error(ErrorCode::AuthenticationFailed, "the token has a wrong signature", ""))
             }
@@ -206,17 +206,17 @@ impl State {
                 self.produce(node, produce, payload)
             }
             Body::DescribeJob(job) => {
-                self.check_meant(&job.topic, &job.topic_id, job.partition, job.recoveries)?;
+                self.check_topic_id(&job.topic, &job.topic_id, job.partition, job.recoveries)?;
                 self.led(node, &job.topic, job.partition)?.describe_job(job)
             }
             Body::Fetch(fetch) => {
                 *self.seen.entry("fetch").or_default() += 1;
-                self.check_meant(&fetch.topic, &fetch.topic_id, fetch.partition, fetch.recoveries)?;
+                self.check_topic_id(&fetch.topic, &fetch.topic_id, fetch.partition, fetch.recoveries)?;
                 let node = node.filter(|_| !fetch.any_replica);
                 self.led(node, &fetch.topic, fetch.partition)?.fetch(fetch)
             }
             Body::ListOffsets(list) => {
-                self.check_meant(&list.topic, &list.topic_id, list.partition, list.recoveries)?;
+                self.check_topic_id(&list.topic, &list.topic_id, list.partition, list.recoveries)?;
                 let node = node.filter(|_| !list.any_replica);
                 let partition = self.led(node, &list.topic, list.partition)?;
                 let offset = match list.at {
@@ -234,7 +234,7 @@ impl State {
             Body::Nack(nack) => {
                 let partition = self.led(node, &nack.topic, nack.partition)?;
                 let queue = partition.queues.entry(nack.group.clone()).or_default();
-                queue.tell(&nack.leases, if nack.unstarted { &nack.leases } else { &[] });
+                queue.report_starts(&nack.leases, if nack.unstarted { &nack.leases } else { &[] });
                 if !nack.unstarted {
                     queue.failures.push((nack.delay_ms, nack.reason.clone()));
                 }
@@ -243,8 +243,8 @@ impl State {
             Body::Renew(renew) => {
                 let partition = self.led(node, &renew.topic, renew.partition)?;
                 let queue = partition.queues.entry(renew.group.clone()).or_default();
-                queue.tell(&renew.leases, &renew.unstarted);
-                let how = if renew.only_tells { "tell" } else { "renew" };
+                queue.report_starts(&renew.leases, &renew.unstarted);
+                let how = if renew.only_tells { "report" } else { "renew" };
                 partition.settle(&renew.group, &renew.leases, how)
             }
             _ => Err(error(ErrorCode::ValidationError, "not a request", "body")),
@@ -256,7 +256,7 @@ impl State {
         let unknown = error(ErrorCode::TargetNotFound, &format!("topic {topic} does not exist"), "topic");
         let found = self.topics.get(topic).ok_or(unknown)?;
         let nodes: Vec<u64> = (1..=self.addresses.len() as u64).collect();
-        let believed = node.and_then(|node| self.cut_off.get(&node));
+        let believed = node.and_then(|node| self.partitioned.get(&node));
         let partitions = found.leaders.iter().enumerate().map(|(partition, leader)| {
             let leader = believed.copied().unwrap_or(Some(*leader));
             wire::PartitionDescription {
@@ -282,18 +282,19 @@ impl State {
     }
 
     fn produce(&mut self, node: Option<usize>, produce: &wire::Produce, payload: &Bytes) -> Answer {
-        // Servers of before know neither epochs that are asked for nor which events a sequence stands for.
+        // Older servers neither assign epochs nor compare a duplicate's content.
         let is_new = self.topics.get(&produce.topic).is_some_and(|topic| !topic.id.is_empty());
         let partition = self.led(node, &produce.topic, produce.partition)?;
         if is_new && payload.is_empty() {
             let producer_epoch = partition.open_producer(&produce.producer_id);
             return Ok((Body::Produced(wire::Produced { producer_epoch, ..Default::default() }), Vec::new()));
         }
-        let bad = |refused: arqon_proto::DecodeError| error(ErrorCode::ValidationError, &refused.to_string(), "batch");
+        let bad =
+            |rejected: arqon_proto::DecodeError| error(ErrorCode::ValidationError, &rejected.to_string(), "batch");
         let mut bytes = payload.clone();
         let mut batch = Batch::split_from(&mut bytes).map_err(bad)?;
         check_records(&batch).map_err(bad)?;
-        let mut refused = Ok(());
+        let mut rejected = Ok(());
         let mut blocked = Vec::new();
         arqon_proto::records(&batch, |index, record| {
             if record.payload == b"blocked" {
@@ -301,12 +302,12 @@ impl State {
                 blocked.push(wire::BlockedRecord { record: index, reasons, quarantined: false });
             }
             if record.payload == b"poison" {
-                refused = Err(error(ErrorCode::PolicyBlocked, "poison is not allowed", "payload"));
+                rejected = Err(error(ErrorCode::PolicyBlocked, "poison is not allowed", "payload"));
             }
             Ok::<_, arqon_proto::DecodeError>(())
         })
         .map_err(bad)?;
-        refused?;
+        rejected?;
         if !blocked.is_empty() {
             return Err(wire::Error { blocked, ..error(ErrorCode::PolicyBlocked, "some are blocked", "payload") });
         }
@@ -352,7 +353,7 @@ impl Partition {
         *given
     }
 
-    /// A batch that stands in the log is a duplicate, and no other is.
+    /// A batch is a duplicate only if the log holds the same records under the same sequence.
     fn check_repeat(&self, batch: &Batch, partition_count: u32) -> Result<(), wire::Error> {
         let header = &batch.header;
         let place = |header: &arqon_proto::Header| (header.producer_id, header.producer_epoch, header.base_sequence);
@@ -364,10 +365,13 @@ impl Partition {
                 ..Default::default()
             };
             let duplicates = (0..u64::from(header.record_count)).map(duplicate).collect();
-            return Err(wire::Error { duplicates, ..error(ErrorCode::Duplicate, "the batch is known", "sequence") });
+            return Err(wire::Error {
+                duplicates,
+                ..error(ErrorCode::Duplicate, "the batch is a duplicate", "sequence")
+            });
         }
         if partition_count > 0 && self.layouts.last().is_some_and(|layout| partition_count < layout.partition_count) {
-            return Err(error(ErrorCode::PartitionsAdded, "the topic has more partitions", "partition_count"));
+            return Err(error(ErrorCode::PartitionsAdded, "partitions were added to the topic", "partition_count"));
         }
         let is_present = self.producers.get(&header.producer_id).is_some_and(|now| now.epoch == header.producer_epoch);
         match is_present && known.is_some() {
@@ -399,15 +403,15 @@ impl Partition {
         }
         if sequence < state.next {
             let offset = state.recent.iter().find(|known| known.0 == sequence).map(|known| known.2);
-            let mut refused = error(ErrorCode::Duplicate, "the batch is known", "sequence");
-            refused.duplicates = (0..u64::from(count))
+            let mut rejected = error(ErrorCode::Duplicate, "the batch is a duplicate", "sequence");
+            rejected.duplicates = (0..u64::from(count))
                 .map(|index| wire::Duplicate {
                     sequence: sequence + index,
                     offset: offset.map(|offset| offset + index),
                     ..Default::default()
                 })
                 .collect();
-            return Err(refused);
+            return Err(rejected);
         }
         state.next += u64::from(count);
         state.recent.push((sequence, count, next));
@@ -421,7 +425,7 @@ impl Partition {
         if tokens.is_empty() {
             return Ok(());
         }
-        let mut refused = error(ErrorCode::Duplicate, "a result stands already", "lease_tokens");
+        let mut rejected = error(ErrorCode::Duplicate, "a result is already stored", "lease_tokens");
         let mut stamps = Vec::new();
         let mut answered = Vec::new();
         for (result, token) in (self.next..).zip(tokens) {
@@ -433,12 +437,12 @@ impl Partition {
             stamps.push((source, offset.parse().unwrap(), attempt.parse().unwrap()));
             if let Some(known) = self.results.get(&job) {
                 let sequence = offset.parse().unwrap();
-                refused.duplicates.push(wire::Duplicate { sequence, offset: Some(*known), ..Default::default() });
+                rejected.duplicates.push(wire::Duplicate { sequence, offset: Some(*known), ..Default::default() });
             }
             answered.push((job, result));
         }
-        if !refused.duplicates.is_empty() {
-            return Err(refused);
+        if !rejected.duplicates.is_empty() {
+            return Err(rejected);
         }
         self.results.extend(answered);
         batch.set_stamps(encode_stamps(stamps));
@@ -457,9 +461,9 @@ impl Partition {
 
     fn fetch(&mut self, fetch: &wire::Fetch) -> Answer {
         if fetch.offset < self.log_start || fetch.offset > self.next {
-            let mut refused = error(ErrorCode::OffsetOutOfRange, "offset is not there", "offset");
-            refused.log_start = self.log_start;
-            return Err(refused);
+            let mut rejected = error(ErrorCode::OffsetOutOfRange, "offset is out of range", "offset");
+            rejected.log_start = self.log_start;
+            return Err(rejected);
         }
         let topic = if fetch.offset == self.next { "(nothing)".to_owned() } else { fetch.topic.clone() };
         let fetched = wire::Fetched {
@@ -533,7 +537,7 @@ impl Partition {
                     queue.settled.push(lease.offset);
                 }
                 "nack" => queue.end_lease(lease.offset),
-                "tell" => {}
+                "report" => {}
                 _ => {
                     queue.renewals += 1;
                     queue.ends.insert(lease.offset, Instant::now() + queue.lease_time);
@@ -543,7 +547,7 @@ impl Partition {
         Ok((Body::Settled(settled), Vec::new()))
     }
 
-    /// Takes a lease away, as if it had run out.
+    /// Expires a lease immediately.
     pub fn expire(&mut self, group: &str, offset: u64) {
         let queue = self.queues.get_mut(group).unwrap();
         assert!(queue.leased.contains_key(&offset));

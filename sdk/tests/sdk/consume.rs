@@ -1,4 +1,4 @@
-//! What a consumer promises: every event once, in order, or an error that says what is missing.
+//! A consumer delivers every event once and in order, or fails with an error that says what is missing.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ async fn read_all(client: &Client, options: ConsumerOptions) -> Result<Vec<u64>,
 }
 
 #[tokio::test]
-async fn reading_starts_where_it_is_told_and_ends_at_the_end() {
+async fn consumer_reads_from_the_start_position_to_the_end() {
     let (_bus, client) = bus_with(100, 1).await;
     let start = async |from| read_all(&client, ConsumerOptions { from, ..Default::default() }).await.unwrap();
     assert_eq!(start(From::Earliest).await, (0..100).collect::<Vec<_>>());
@@ -52,7 +52,7 @@ async fn lost_connections_and_new_leaders_neither_skip_nor_repeat() {
         [
             None,
             Some(Fault::Lost),
-            Some(Fault::DoneThenLost),
+            Some(Fault::AppliedThenLost),
             None,
             refuse(ErrorCode::NotLeader),
             refuse(ErrorCode::Overloaded),
@@ -64,13 +64,13 @@ async fn lost_connections_and_new_leaders_neither_skip_nor_repeat() {
 }
 
 #[tokio::test]
-async fn the_tail_is_followed() {
+async fn consumer_follows_the_tail() {
     let (_bus, client) = bus_with(1, 1).await;
     let mut consumer = client.consumer("t", ConsumerOptions::default()).await.unwrap();
     assert_eq!(consumer.next().await.unwrap().unwrap().offset, 0);
     let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
     for offset in 1..5 {
-        // A wait that is given up loses nothing.
+        // A cancelled wait loses no event.
         assert!(tokio::time::timeout(Duration::from_millis(1), consumer.next()).await.is_err());
         producer.publish(NewEvent::new("x")).await.unwrap();
         assert_eq!(consumer.next().await.unwrap().unwrap().offset, offset);
@@ -93,7 +93,7 @@ async fn each_replica_can_be_read_by_its_node() {
 }
 
 #[tokio::test]
-async fn a_gap_in_the_offsets_is_an_error_and_stays_one() {
+async fn offset_gap_is_a_fatal_error() {
     let (bus, client) = bus_with(50, 1).await;
     let missing = {
         let mut state = bus.state();
@@ -105,7 +105,7 @@ async fn a_gap_in_the_offsets_is_an_error_and_stays_one() {
     for _ in 0..2 {
         let error = loop {
             match consumer.next().await {
-                Ok(event) => assert!(event.is_some(), "the end without an error"),
+                Ok(event) => assert!(event.is_some(), "reached the end without an error"),
                 Err(error) => break error,
             }
         };
@@ -115,7 +115,7 @@ async fn a_gap_in_the_offsets_is_an_error_and_stays_one() {
 }
 
 #[tokio::test]
-async fn deleted_and_damaged_records_are_errors_not_silence() {
+async fn deleted_and_corrupt_records_are_reported() {
     let (bus, client) = bus_with(50, 1).await;
     bus.state().partition("t", 0).log_start = 30;
     let options = ConsumerOptions { from: From::Offset(3), ..Default::default() };
@@ -131,18 +131,18 @@ async fn deleted_and_damaged_records_are_errors_not_silence() {
     assert!(error.to_string().contains("t/0") && error.to_string().contains("checksum"), "{error}");
 }
 
-/// The story: all servers are gone for longer than any request may take. A service that follows a topic in the simplest loop
-/// goes on when they are back; a script that reads to the end is told.
+/// All servers are down for longer than the request timeout. A consumer that tails the topic continues when they are
+/// back; one with `stop_at_end` gets a transient error.
 #[tokio::test]
-async fn an_outage_is_waited_out_by_those_who_follow_and_told_to_those_who_read_to_the_end() {
+async fn outage_is_retried_when_tailing_and_reported_with_stop_at_end() {
     let (mut bus, client) = bus_with(3_000, 1).await;
-    // It has so little time that the outage is told soon: on a busy machine anything that it does may take longer.
+    // The short timeout reports the outage quickly. On a busy machine any request may exceed it, so opening is retried.
     let mut options = Options::new(bus.servers(), "token");
     options.request_timeout = Duration::from_millis(500);
     options.backoff_max = Duration::from_millis(10);
-    let hasty = Client::connect(options).await.expect("the bus is there");
+    let short_timeout = Client::connect(options).await.expect("the bus is running");
     let open = async |options: ConsumerOptions| loop {
-        match hasty.consumer("t", options.clone()).await {
+        match short_timeout.consumer("t", options.clone()).await {
             Ok(consumer) => break consumer,
             Err(error) => assert!(error.is_transient(), "{error}"),
         }
@@ -151,17 +151,17 @@ async fn an_outage_is_waited_out_by_those_who_follow_and_told_to_those_who_read_
     let mut follows = open(ConsumerOptions { from: From::Latest, wait, ..Default::default() }).await;
     let mut ends = open(ConsumerOptions { stop_at_end: true, bytes_max: 1, ..Default::default() }).await;
     bus.kill(0).await;
-    let told = async {
+    let reported = async {
         loop {
             match ends.next().await {
-                Ok(event) => assert!(event.is_some(), "the end before the last event"),
+                Ok(event) => assert!(event.is_some(), "reached the end before the last event"),
                 Err(error) => break error,
             }
         }
     };
     let error = tokio::select! {
         event = follows.next() => panic!("{event:?}"),
-        error = told => error,
+        error = reported => error,
     };
     assert!(error.is_transient() && error.to_string().starts_with("fetch from t/0 timed out: "), "{error}");
     bus.restart(0).await;

@@ -1,4 +1,4 @@
-//! Tokens that end, at servers that do not tell when.
+//! Token expiry, with servers that do not report a token's lifetime.
 
 use std::sync::{
     Arc,
@@ -9,13 +9,13 @@ use arqon_sdk::{Client, Credentials, NewEvent, Options, ProducerOptions, wire::E
 
 use crate::fake::Bus;
 
-/// A bus with the topic `t`, and a function that gives the tokens `token-0`, `token-1` and so on.
+/// A bus with the topic `t`, and a callback that returns the tokens `token-0`, `token-1` and so on.
 async fn bus() -> (Bus, Credentials) {
     let bus = Bus::start(1).await;
     bus.state().create("t", 1);
     let given = Arc::new(AtomicUsize::new(0));
     let credentials = Credentials::token_from(move || match given.fetch_add(1, Ordering::Relaxed) {
-        // The first time after the start there is none yet.
+        // The first refresh fails.
         1 => Err("not now"),
         number => Ok(format!("token-{number}")),
     });
@@ -23,12 +23,12 @@ async fn bus() -> (Bus, Credentials) {
 }
 
 #[tokio::test]
-async fn a_token_that_a_server_refuses_is_replaced_and_nobody_is_told() {
+async fn rejected_token_is_refreshed_transparently() {
     let (mut bus, credentials) = bus().await;
     let client = Client::connect_with(Options::new(bus.servers(), ""), credentials).await.unwrap();
     let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
     producer.publish(NewEvent::new("a")).await.unwrap();
-    bus.state().ended_tokens.insert("token-0".into());
+    bus.state().expired_tokens.insert("token-0".into());
     bus.kill(0).await;
     bus.restart(0).await;
     producer.publish(NewEvent::new("b")).await.unwrap();
@@ -36,22 +36,22 @@ async fn a_token_that_a_server_refuses_is_replaced_and_nobody_is_told() {
 }
 
 #[tokio::test]
-async fn a_token_that_is_refused_at_the_start_ends_the_program() {
+async fn rejected_first_token_fails_connect() {
     let (bus, credentials) = bus().await;
-    bus.state().ended_tokens.insert("token-0".into());
-    let refused = Client::connect_with(Options::new(bus.servers(), ""), credentials).await.err().unwrap();
-    assert_eq!(refused.code(), Some(ErrorCode::AuthenticationFailed));
+    bus.state().expired_tokens.insert("token-0".into());
+    let rejected = Client::connect_with(Options::new(bus.servers(), ""), credentials).await.err().unwrap();
+    assert_eq!(rejected.code(), Some(ErrorCode::AuthenticationFailed));
 }
 
-/// The story: one node was set up with another key for tokens.
+/// One node is configured with a different token key.
 #[tokio::test]
-async fn a_server_that_alone_refuses_a_client_is_passed_over() {
+async fn single_rejecting_server_is_skipped() {
     let bus = Bus::start(3).await;
     bus.state().create("t", 1);
     bus.lead("t", 0, 1);
-    bus.state().refusing.insert(1);
+    bus.state().rejecting.insert(1);
     let options = Options::new(bus.servers(), "token");
-    // Whichever server a client begins with.
+    // Repeat, because a client picks its first server at random.
     for _ in 0..8 {
         Client::connect(options.clone()).await.unwrap();
     }
@@ -66,9 +66,9 @@ async fn a_server_that_alone_refuses_a_client_is_passed_over() {
         bus.lead("t", 0, 2);
     };
     let (published, ()) = tokio::join!(published, another_leads);
-    published.expect("it waits until a node leads that lets it in");
+    published.expect("the publish waits for a leader that accepts the token");
 
-    bus.state().refusing.extend([0, 2]);
-    let refused = Client::connect(options).await.err().unwrap();
-    assert_eq!(refused.code(), Some(ErrorCode::AuthenticationFailed), "all refuse it");
+    bus.state().rejecting.extend([0, 2]);
+    let rejected = Client::connect(options).await.err().unwrap();
+    assert_eq!(rejected.code(), Some(ErrorCode::AuthenticationFailed), "all nodes reject the token");
 }

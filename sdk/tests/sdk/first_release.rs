@@ -1,4 +1,4 @@
-//! Programs written against the first release, 947deac: they compile as they are, and do what they did.
+//! Programs written against the first release (947deac) still compile unchanged and behave the same.
 
 use std::{sync::Arc, time::Duration};
 
@@ -63,7 +63,7 @@ fn all_worker_options() -> WorkerOptions {
 }
 
 #[tokio::test]
-async fn what_it_published_read_and_worked_on_is_as_it_was() {
+async fn first_release_produce_consume_and_work_apis_are_unchanged() {
     let bus = Bus::start(1).await;
     for topic in ["x.jobs", "x.results"] {
         bus.state().create(topic, 2);
@@ -108,7 +108,7 @@ async fn what_it_published_read_and_worked_on_is_as_it_was() {
 }
 
 #[tokio::test]
-async fn requests_of_the_wire_go_through_the_client_as_they_did() {
+async fn first_release_wire_apis_are_unchanged() {
     let bus = Bus::start(1).await;
     bus.state().create("t", 1);
     let client = Client::lazy(all_options(bus.servers())).unwrap();
@@ -122,13 +122,13 @@ async fn requests_of_the_wire_go_through_the_client_as_they_did() {
     assert_eq!((committed, log_start, batches.len()), (0, 0, 0));
     let (answer, _) = client.request(frame::Body::Fetch(fetch), Vec::new()).await.unwrap();
     assert!(matches!(answer, frame::Body::Fetched(_)));
-    let refused: Result<Submitted, Error> = client.submit(wire::Produce::default(), Bytes::new()).await;
-    let refused = refused.map(|_| ()).unwrap_err();
-    assert_eq!((refused.code(), refused.is_transient(), refused.retry_after()), (None, false, None));
-    assert_eq!(refused.code_name(), "INVALID");
+    let rejected: Result<Submitted, Error> = client.submit(wire::Produce::default(), Bytes::new()).await;
+    let rejected = rejected.map(|_| ()).unwrap_err();
+    assert_eq!((rejected.code(), rejected.is_transient(), rejected.retry_after()), (None, false, None));
+    assert_eq!(rejected.code_name(), "INVALID");
 }
 
-/// Programs reached the control plane through the SDK: its types are there with default features.
+/// Programs used the control plane through the SDK, so its types must be available with the default features.
 #[expect(dead_code, reason = "it only has to compile")]
 fn control_plane(control: wire::control_client::ControlClient<()>) -> (Arc<[u8]>, wire::CreateTopicRequest) {
     drop(control);

@@ -1,4 +1,4 @@
-//! What the author of a job is promised: his wishes are known where the job goes, and its end is told to him.
+//! Submitting jobs: options are never silently ignored, and the submitter learns how each job ended.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -9,8 +9,8 @@ use tokio::time::timeout;
 
 use crate::fake::{Bus, Fault, Kind, refuse};
 
-/// What takes longer never comes.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Long enough that only a hang exceeds it.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn bus(partition_count: usize, format: u32) -> (Bus, Client) {
     let bus = Bus::start(2).await;
@@ -39,13 +39,13 @@ async fn worker(client: &Client) -> Worker {
 }
 
 #[tokio::test]
-async fn a_wish_is_refused_where_a_server_would_pass_over_it() {
+async fn job_options_are_rejected_if_the_cluster_would_ignore_them() {
     let (bus, client) = bus(1, 3).await;
     let jobs = producer(&client, "x.jobs").await;
     let later = || NewEvent::new("later").delay(Duration::from_secs(9));
-    let refused = jobs.send(later()).await.unwrap_err();
-    assert_eq!((refused.error.code(), *refused.event), (Some(ErrorCode::UpgradeUnfinished), later()));
-    assert!(refused.error.to_string().contains("finish-upgrade"), "{}", refused.error);
+    let rejected = jobs.send(later()).await.unwrap_err();
+    assert_eq!((rejected.error.code(), *rejected.event), (Some(ErrorCode::UpgradeUnfinished), later()));
+    assert!(rejected.error.to_string().contains("finish-upgrade"), "{}", rejected.error);
     assert!(bus.state().payloads("x.jobs", 0).is_empty(), "nothing is written");
     jobs.publish(NewEvent::new("plain")).await.unwrap();
     producer(&client, "x.events").await.publish(later()).await.unwrap();
@@ -54,9 +54,9 @@ async fn a_wish_is_refused_where_a_server_would_pass_over_it() {
     jobs.publish(later()).await.unwrap();
     let asked = bus.state().seen["describe"];
     jobs.publish(later()).await.unwrap();
-    assert_eq!(bus.state().seen["describe"], asked, "what is known is not asked for again");
-    let refused = jobs.send(NewEvent::new("x").priority(10)).await.unwrap_err();
-    assert!(refused.error.to_string().starts_with("arqonbus-priority "), "{}", refused.error);
+    assert_eq!(bus.state().seen["describe"], asked, "the cluster format is cached");
+    let rejected = jobs.send(NewEvent::new("x").priority(10)).await.unwrap_err();
+    assert!(rejected.error.to_string().starts_with("arqonbus-priority "), "{}", rejected.error);
 }
 
 #[tokio::test]
@@ -64,15 +64,15 @@ async fn each_submission_of_an_id_gets_the_receipt_of_the_first() {
     let (bus, client) = bus(8, 4).await;
     let submit = async |client: &Client, id: &str| {
         let jobs = producer(client, "x.jobs").await;
-        // They go to other partitions in turn.
+        // Events without a key advance the round-robin partition.
         jobs.publish(NewEvent::new("other")).await.unwrap();
         jobs.publish(NewEvent::new("x").job_id(id)).await.unwrap()
     };
     let first = submit(&client, "order-17").await;
-    assert!(!first.was_there());
+    assert!(!first.is_duplicate());
     for _ in 0..5 {
         let again = submit(&connect(&bus).await, "order-17").await;
-        assert!(again.was_there());
+        assert!(again.is_duplicate());
         assert_eq!((again.partition, again.offset), (first.partition, first.offset));
     }
     let mut partitions = BTreeSet::new();
@@ -83,13 +83,13 @@ async fn each_submission_of_an_id_gets_the_receipt_of_the_first() {
 }
 
 #[tokio::test]
-async fn results_come_to_all_who_wait_whatever_is_lost() {
+async fn all_waiters_get_their_results_despite_faults() {
     let (bus, client) = bus(2, 4).await;
     let jobs = producer(&client, "x.jobs").await;
     let mut waiting = tokio::task::JoinSet::new();
     for number in 0..100 {
         let receipt = jobs.publish(NewEvent::new(number.to_string()).key(number.to_string())).await.unwrap();
-        // Some wait twice for the same job.
+        // Some jobs have two waiters.
         for _ in 0..1 + number % 2 {
             let job = client.job(&receipt);
             waiting.spawn(async move { (number, job.result().await.unwrap()) });
@@ -102,45 +102,45 @@ async fn results_come_to_all_who_wait_whatever_is_lost() {
             Some(Fault::Lost),
             refuse(ErrorCode::NotLeader),
             refuse(ErrorCode::Overloaded),
-            Some(Fault::DoneThenLost),
+            Some(Fault::AppliedThenLost),
         ],
     );
     let mut worker = worker(&client).await;
     for count in 0..100 {
-        let job = timeout(PATIENCE, worker.next()).await.unwrap().unwrap().unwrap();
+        let job = timeout(TIMEOUT, worker.next()).await.unwrap().unwrap().unwrap();
         job.complete("x.results", NewEvent::new(job.event.payload.clone())).await.unwrap();
         if count == 50 {
             (0..2).for_each(|partition| bus.lead("x.results", partition, 1 - partition as usize));
         }
     }
-    let ended = timeout(PATIENCE, waiting.join_all()).await.unwrap();
+    let ended = timeout(TIMEOUT, waiting.join_all()).await.unwrap();
     assert_eq!(ended.len(), 150);
     for (number, outcome) in ended {
         assert_eq!(outcome.result().unwrap().payload, number.to_string());
     }
-    // One that is waited for late finds its result as well, also by its place alone.
+    // A late waiter finds the result too, even with only the job's partition and offset.
     let late = Receipt { partition: 0, offset: 0, ..jobs.publish(NewEvent::new("last")).await.unwrap() };
     assert!(client.job(&late).result().await.unwrap().result().is_some());
     assert!(client.job_at("x.jobs", 1, 3).unwrap().result().await.unwrap().result().is_some());
 }
 
 #[tokio::test]
-async fn a_job_that_is_done_without_a_result_is_told_as_that() {
+async fn acked_job_without_a_result_is_reported_as_settled() {
     let (bus, client) = bus(1, 4).await;
     let receipt = producer(&client, "x.jobs").await.publish(NewEvent::new("quiet")).await.unwrap();
     let job = client.job(&receipt);
     let waiting = tokio::spawn(async move { job.result().await });
     let mut worker = worker(&client).await;
     worker.next().await.unwrap().unwrap().ack().await.unwrap();
-    assert_eq!(timeout(PATIENCE, waiting).await.unwrap().unwrap().unwrap(), JobOutcome::Settled);
-    // The same when its results may have been dropped: nobody can tell.
+    assert_eq!(timeout(TIMEOUT, waiting).await.unwrap().unwrap().unwrap(), JobOutcome::Settled);
+    // If retention may have deleted the result, the outcome is unknown.
     bus.state().partition("x.results", 0).log_start = 5;
     bus.state().partition("x.results", 0).next = 5;
     assert_eq!(client.job(&receipt).result().await.unwrap(), JobOutcome::Gone);
 }
 
 #[tokio::test]
-async fn whoever_waits_hears_that_the_topic_is_another_one() {
+async fn waiter_fails_when_the_topic_is_recreated() {
     let (bus, client) = bus(1, 4).await;
     let receipt = producer(&client, "x.jobs").await.publish(NewEvent::new("x")).await.unwrap();
     let job = client.job(&receipt);
@@ -151,6 +151,6 @@ async fn whoever_waits_hears_that_the_topic_is_another_one() {
     bus.state().create_known("x.jobs", 1);
     bus.state().create_known("x.results", 1);
     bus.shared.changed.notify_waiters();
-    let told = timeout(PATIENCE, waiting).await.unwrap().unwrap().unwrap_err();
-    assert_eq!(told.code(), Some(ErrorCode::TopicRecreated));
+    let reported = timeout(TIMEOUT, waiting).await.unwrap().unwrap().unwrap_err();
+    assert_eq!(reported.code(), Some(ErrorCode::TopicRecreated));
 }

@@ -1,11 +1,11 @@
-//! What programs are promised, against a bus that fails as it is told.
+//! Tests of the SDK's guarantees against an in-memory broker with fault injection.
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 #[path = "../fake/mod.rs"]
 mod fake;
 
 mod consume;
-mod consume_anew;
+mod consume_resume;
 mod credentials;
 mod first_release;
 mod jobs;

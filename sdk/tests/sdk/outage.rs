@@ -1,4 +1,4 @@
-//! Loops as the documentation has them, `while let Some(..) = next().await?`, do not end in an outage.
+//! The documented loop, `while let Some(..) = next().await?`, survives an outage.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use crate::fake::Bus;
 
 #[tokio::test]
-async fn a_worker_waits_an_outage_out_and_says_so_where_it_is_asked_to() {
+async fn worker_survives_an_outage_and_next_or_outage_reports_it() {
     let mut bus = Bus::start(1).await;
     bus.state().create("x.jobs", 1);
     bus.state().create("x.results", 1);
@@ -17,9 +17,9 @@ async fn a_worker_waits_an_outage_out_and_says_so_where_it_is_asked_to() {
     let client = Client::connect(options.clone()).await.unwrap();
     let mut worker = client.worker("x.jobs", WorkerOptions::default()).await.unwrap();
     bus.kill(0).await;
-    let told = worker.next_or_outage().await.unwrap_err();
-    assert!(told.is_transient(), "{told}");
-    // It is told again within a second, so that `next` has met it.
+    let reported = worker.next_or_outage().await.unwrap_err();
+    assert!(reported.is_transient(), "{reported}");
+    // The outage is reported again within a second, so `next` sees it during this wait.
     let waited = timeout(Duration::from_millis(1_500), worker.next()).await;
     assert!(waited.is_err(), "{waited:?}");
     bus.restart(0).await;

@@ -1,4 +1,4 @@
-//! What a producer promises: every acknowledged event stands once, in order, whatever fails.
+//! Every acknowledged event is stored once and in order, whatever fails.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -23,7 +23,7 @@ async fn bus(topic: &str, partition_count: usize, node_count: usize) -> (Bus, Cl
     (bus, client)
 }
 
-/// Publishes numbered events to one partition and expects each one's receipt to say where it is.
+/// Publishes numbered events to one partition and checks the offset in each receipt.
 async fn publish_numbered(bus: &Bus, client: &Client, count: usize, batch_size: usize) {
     let options = ProducerOptions { batch_size, ..Default::default() };
     let producer = client.producer("t", options).await.unwrap();
@@ -39,7 +39,7 @@ async fn publish_numbered(bus: &Bus, client: &Client, count: usize, batch_size: 
 }
 
 #[tokio::test]
-async fn events_come_back_as_they_were_on_both_carriers() {
+async fn events_round_trip_over_tcp_and_websocket() {
     let bus = Bus::start(3).await;
     bus.state().create("t", 4);
     let shield = vec![format!("ws://{}", bus.address(0))];
@@ -72,7 +72,7 @@ async fn events_come_back_as_they_were_on_both_carriers() {
 }
 
 #[tokio::test]
-async fn receipts_come_in_any_order_to_any_task_even_when_the_producer_is_gone() {
+async fn deliveries_resolve_in_any_order_after_the_producer_is_dropped() {
     let (bus, client) = bus("t", 1, 1).await;
     bus.faults(Kind::Produce, [None, Some(Fault::Lost)]);
     let options = ProducerOptions { buffer_size: 2 << 20, batch_size: 3_000, ..Default::default() };
@@ -97,14 +97,14 @@ async fn receipts_come_in_any_order_to_any_task_even_when_the_producer_is_gone()
     let mut consumer = client.consumer("t", stop).await.unwrap();
     let mut ids = std::collections::HashSet::new();
     while let Some(event) = consumer.next().await.unwrap() {
-        assert_eq!((event.id[6] >> 4, event.id[8] >> 6), (7, 0b10), "a UUIDv7 was made");
+        assert_eq!((event.id[6] >> 4, event.id[8] >> 6), (7, 0b10), "the generated id is a UUIDv7");
         ids.insert(event.id);
     }
     assert_eq!(ids.len(), 2_000);
 }
 
 #[tokio::test]
-async fn a_full_buffer_lets_senders_wait_and_no_event_is_lost() {
+async fn full_buffer_applies_backpressure_without_losing_events() {
     let (bus, client) = bus("t", 2, 1).await;
     let options = ProducerOptions { buffer_size: 1_179_648, ..Default::default() };
     let producer = client.producer("t", options).await.unwrap();
@@ -124,9 +124,12 @@ async fn a_full_buffer_lets_senders_wait_and_no_event_is_lost() {
 }
 
 #[tokio::test]
-async fn a_batch_whose_answer_is_lost_stands_once_and_its_receipt_is_right() {
+async fn batch_with_a_lost_response_is_stored_once_with_correct_receipts() {
     let (bus, client) = bus("t", 1, 1).await;
-    bus.faults(Kind::Produce, [None, Some(Fault::DoneThenLost), Some(Fault::Lost), None, Some(Fault::DoneThenLost)]);
+    bus.faults(
+        Kind::Produce,
+        [None, Some(Fault::AppliedThenLost), Some(Fault::Lost), None, Some(Fault::AppliedThenLost)],
+    );
     publish_numbered(&bus, &client, 200, 300).await;
 }
 
@@ -137,7 +140,7 @@ async fn pipelined_batches_keep_their_order_through_any_mix_of_failures() {
     let faults = (0..120).map(|_| {
         choice = choice.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         match (choice >> 16) % 8 {
-            0 => Some(Fault::DoneThenLost),
+            0 => Some(Fault::AppliedThenLost),
             1 => Some(Fault::Lost),
             2 => refuse(ErrorCode::Overloaded),
             3 => refuse(ErrorCode::NotLeader),
@@ -150,7 +153,7 @@ async fn pipelined_batches_keep_their_order_through_any_mix_of_failures() {
 }
 
 #[tokio::test]
-async fn a_new_leader_is_found_by_its_name_or_by_asking() {
+async fn new_leader_is_found_by_redirect_or_metadata() {
     for names_leader in [true, false] {
         let (bus, client) = bus("t", 1, 3).await;
         bus.state().names_leader = names_leader;
@@ -164,13 +167,13 @@ async fn a_new_leader_is_found_by_its_name_or_by_asking() {
 }
 
 #[tokio::test]
-async fn a_dead_leader_is_waited_for_until_another_leads() {
+async fn publish_waits_for_a_new_leader() {
     let (mut bus, client) = bus("t", 1, 3).await;
     let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
     producer.publish(NewEvent::new("0")).await.unwrap();
     bus.kill(0).await;
     let waiting = tokio::spawn(async move { producer.publish(NewEvent::new("1")).await });
-    // The client has to find out from the others that the dead node still counts as leader.
+    // Wait until the client has asked the other nodes, which still report the dead node as leader.
     let asked = bus.state().seen["describe"];
     while bus.state().seen["describe"] < asked + 2 {
         tokio::task::yield_now().await;
@@ -181,7 +184,7 @@ async fn a_dead_leader_is_waited_for_until_another_leads() {
 }
 
 #[tokio::test]
-async fn a_refused_event_fails_alone_and_those_after_it_are_written_in_order() {
+async fn rejected_event_fails_alone_and_later_events_stay_in_order() {
     let (bus, client) = bus("t", 1, 1).await;
     let options = ProducerOptions { batch_size: 1, ..Default::default() };
     let producer = client.producer("t", options).await.unwrap();
@@ -198,9 +201,9 @@ async fn a_refused_event_fails_alone_and_those_after_it_are_written_in_order() {
         }
     }
     assert_eq!(written.len(), 27);
-    let stand = bus.state().payloads("t", 0);
+    let stored = bus.state().payloads("t", 0);
     let expected: Vec<_> = written.iter().map(|(payload, _)| payload.clone()).collect();
-    assert_eq!(stand, expected);
+    assert_eq!(stored, expected);
     assert!(written.iter().enumerate().all(|(index, (_, offset))| *offset == index as u64));
 }
 
@@ -209,23 +212,23 @@ async fn events_that_a_policy_blocks_fail_and_the_rest_of_their_batches_is_writt
     some_are_blocked(Vec::new()).await;
 }
 
-/// The story: a node was killed while a batch was on its way, and for one blocked event all others of it failed.
+/// Regression test: after a node was killed with a batch in flight, one blocked event failed the whole batch.
 #[tokio::test]
 async fn the_rest_of_a_blocked_batch_is_written_though_a_connection_is_lost() {
-    for calm_count in 0..6 {
-        some_are_blocked((0..calm_count).map(|_| None).chain([Some(Fault::Lost)]).collect()).await;
+    for fault_free_count in 0..6 {
+        some_are_blocked((0..fault_free_count).map(|_| None).chain([Some(Fault::Lost)]).collect()).await;
     }
 }
 
 #[tokio::test]
-async fn nothing_is_doubled_of_a_batch_that_was_written_before_a_policy_blocks_some_of_it() {
+async fn batch_written_before_a_policy_blocks_it_is_not_duplicated() {
     let (bus, client) = bus("t", 1, 1).await;
     let producer = client.producer("t", ProducerOptions { in_flight_max: 1, ..Default::default() }).await.unwrap();
     let blocked = vec![arqon_sdk::wire::BlockedRecord::default()];
-    let refusal = arqon_sdk::wire::Error { code: ErrorCode::PolicyBlocked.into(), blocked, ..Default::default() };
-    bus.faults(Kind::Produce, [None, Some(Fault::DoneThenLost), Some(Fault::Refuse(refusal))]);
+    let rejection = arqon_sdk::wire::Error { code: ErrorCode::PolicyBlocked.into(), blocked, ..Default::default() };
+    bus.faults(Kind::Produce, [None, Some(Fault::AppliedThenLost), Some(Fault::Refuse(rejection))]);
     let mut deliveries = Vec::new();
-    // The first one leaves alone.
+    // The first event is sent in a batch of its own.
     for payload in ["a", "b", "c"] {
         deliveries.push(producer.send(NewEvent::new(payload)).await.unwrap());
     }
@@ -255,7 +258,7 @@ async fn some_are_blocked(faults: Vec<Option<Fault>>) {
             }
             Err(error) => {
                 assert_eq!(number % 50, 7, "{error}");
-                assert_eq!(error.to_string(), "POLICY_BLOCKED: a policy blocks the event: it says so");
+                assert_eq!(error.to_string(), "POLICY_BLOCKED: a policy blocked the event: it says so");
             }
         }
     }
@@ -265,12 +268,12 @@ async fn some_are_blocked(faults: Vec<Option<Fault>>) {
     producer.publish(NewEvent::new("next")).await.unwrap();
 }
 
-/// The refusal is about the second try; the first one may stand, and here it does.
+/// The rejection applies to the retry. The first attempt may have been written, and here it was.
 #[tokio::test]
-async fn a_refusal_after_an_unclear_try_is_an_unknown_outcome() {
+async fn rejection_after_a_lost_response_is_an_unknown_outcome() {
     let (bus, client) = bus("t", 1, 1).await;
     let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
-    bus.faults(Kind::Produce, [Some(Fault::DoneThenLost), refuse(ErrorCode::PolicyBlocked)]);
+    bus.faults(Kind::Produce, [Some(Fault::AppliedThenLost), refuse(ErrorCode::PolicyBlocked)]);
     let error = producer.publish(NewEvent::new("x")).await.unwrap_err();
     assert_eq!(error.code_name(), "UNKNOWN_OUTCOME", "{error}");
     assert!(error.to_string().contains("POLICY_BLOCKED"), "{error}");
@@ -278,7 +281,7 @@ async fn a_refusal_after_an_unclear_try_is_an_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn a_producer_that_the_bus_forgot_goes_on() {
+async fn producer_recovers_from_unknown_producer() {
     let (bus, client) = bus("t", 1, 1).await;
     let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
     producer.publish(NewEvent::new("0")).await.unwrap();
@@ -288,7 +291,7 @@ async fn a_producer_that_the_bus_forgot_goes_on() {
 }
 
 #[tokio::test]
-async fn a_producer_with_an_epoch_ends_when_a_later_one_writes() {
+async fn producer_with_an_epoch_is_fenced_by_a_later_one() {
     let (bus, client) = bus("t", 1, 1).await;
     bus.state().create_known("t", 2);
     let with_epoch =
@@ -304,7 +307,7 @@ async fn a_producer_with_an_epoch_ends_when_a_later_one_writes() {
     let new = client.producer("t", with_epoch(2)).await.unwrap();
     for partition in 0..2 {
         new.publish(event("new", partition)).await.unwrap();
-        // The old one has not written to the second partition before: it does not take over there.
+        // The old producer is fenced on the second partition too, although it never wrote there.
         for _ in 0..2 {
             let error = old.publish(event("too late", partition)).await.unwrap_err();
             assert_eq!(error.code_name(), "PRODUCER_FENCED");
@@ -316,7 +319,7 @@ async fn a_producer_with_an_epoch_ends_when_a_later_one_writes() {
 }
 
 #[tokio::test]
-async fn a_silent_server_ends_in_an_unknown_outcome_within_the_time_given() {
+async fn unresponsive_server_gives_an_unknown_outcome_at_the_timeout() {
     let bus = Bus::start(1).await;
     bus.state().create("t", 1);
     let mut options = options(bus.servers());
@@ -324,25 +327,25 @@ async fn a_silent_server_ends_in_an_unknown_outcome_within_the_time_given() {
     options.attempt_timeout = Duration::from_millis(100);
     let client = Client::connect(options).await.unwrap();
     let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
-    bus.faults(Kind::Produce, std::iter::repeat_n(Some(Fault::Mute), 1_000));
+    bus.faults(Kind::Produce, std::iter::repeat_n(Some(Fault::NoResponse), 1_000));
     let error = producer.publish(NewEvent::new("x")).await.unwrap_err();
     assert_eq!(error.code_name(), "UNKNOWN_OUTCOME", "{error}");
     assert!(error.to_string().contains("produce to t/0"), "{error}");
 }
 
 #[tokio::test]
-async fn a_bad_event_comes_back_with_its_error() {
+async fn invalid_event_is_returned_with_its_error() {
     let (_bus, client) = bus("t", 1, 1).await;
     let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
     let event = NewEvent::new("kept").schema("no version");
-    let refused = producer.send(event).await.unwrap_err();
-    assert!(refused.error.to_string().starts_with("schema"), "{refused}");
-    assert_eq!(&refused.event.payload[..], b"kept");
+    let rejected = producer.send(event).await.unwrap_err();
+    assert!(rejected.error.to_string().starts_with("schema"), "{rejected}");
+    assert_eq!(&rejected.event.payload[..], b"kept");
 }
 
 #[tokio::test]
-async fn failures_to_connect_are_one_line_that_names_the_thing() {
-    // Below the ports that others are given: nobody listens there.
+async fn connection_errors_are_one_line_and_name_the_cause() {
+    // The port is below the ephemeral range, so nothing listens on it.
     let unused = "127.0.0.1:9".to_owned();
     let error = Client::connect(options(vec![unused.clone()])).await.unwrap_err().to_string();
     assert!(error.starts_with(&format!("cannot reach {unused}: ")) && !error.contains('\n'), "{error}");
@@ -361,38 +364,38 @@ async fn failures_to_connect_are_one_line_that_names_the_thing() {
     assert_eq!(error.code_name(), "TARGET_NOT_FOUND");
 }
 
-/// The story: nodes that have just started do not know the topics yet.
+/// Nodes that have just started do not know the topics yet.
 #[tokio::test]
-async fn a_node_that_cannot_describe_a_topic_yet_is_passed_over_or_waited_for() {
+async fn starting_node_is_skipped_or_retried_for_metadata() {
     let starting = |retry_after_ms| {
-        let refusal = error(ErrorCode::Overloaded, "node 1 is starting", "");
-        Some(Fault::Refuse(arqon_sdk::wire::Error { retry_after_ms, ..refusal }))
+        let rejection = error(ErrorCode::Overloaded, "node 1 is starting", "");
+        Some(Fault::Refuse(arqon_sdk::wire::Error { retry_after_ms, ..rejection }))
     };
     let (bus, client) = bus("t", 1, 3).await;
-    // Another node knows: there is no need to wait as long as the first one asks.
+    // Another node knows the topic, so the first node's retry delay is ignored.
     bus.faults(Kind::Describe, [starting(3_600_000)]);
     assert_eq!(client.describe_topic("t").await.unwrap().partitions.len(), 1);
-    // No node knows: it is asked again.
+    // No node knows the topic yet, so the request is retried.
     let client = Client::connect(options(bus.servers())).await.unwrap();
     bus.faults(Kind::Describe, [starting(1), starting(1), starting(1), None]);
     assert_eq!(client.describe_topic("t").await.unwrap().partitions.len(), 1);
-    // One that is not starting says that there is no such topic, and it is right.
+    // A running node's "not found" takes precedence over nodes that are starting.
     bus.faults(Kind::Describe, [None, starting(1), starting(1)]);
     assert_eq!(client.describe_topic("nope").await.unwrap_err().code(), Some(ErrorCode::TargetNotFound));
 }
 
-/// The story: the disk of a node failed it, or its network. Clients could still reach it and went by what it said of
-/// the leaders, for as long as it was there: that there were none, or one that was gone.
+/// Regression test: a node lost its disk or was partitioned, but clients could still reach it. They kept trusting its
+/// metadata, which named no leader or a dead one.
 #[tokio::test]
-async fn a_node_that_is_cut_off_does_not_keep_its_clients_from_the_leader() {
+async fn stale_metadata_of_a_partitioned_node_does_not_hide_the_leader() {
     let (mut bus, _) = bus("t", 1, 3).await;
     bus.lead("t", 0, 1);
     bus.kill(2).await;
     for (round, believed) in [None, Some(2)].into_iter().enumerate() {
-        bus.state().cut_off.insert(0, believed);
-        // Which server a client asks first is left to chance.
+        bus.state().partitioned.insert(0, believed);
+        // Repeat, because a client picks its first server at random.
         for client in 0..8 {
-            let connected = Client::connect(options(bus.servers())).await.expect("two nodes are there");
+            let connected = Client::connect(options(bus.servers())).await.expect("two nodes are running");
             let producer = connected.producer("t", ProducerOptions::default()).await.unwrap();
             let published = producer.publish(NewEvent::new("x")).await.unwrap();
             assert_eq!(published.offset, round as u64 * 8 + client);
@@ -401,19 +404,19 @@ async fn a_node_that_is_cut_off_does_not_keep_its_clients_from_the_leader() {
 }
 
 #[tokio::test]
-async fn without_an_id_a_produce_of_unknown_outcome_is_not_sent_again() {
+async fn produce_without_a_producer_id_is_not_retried_after_an_unknown_outcome() {
     let (bus, client) = bus("t", 1, 1).await;
     let mut builder = arqon_proto::BatchBuilder::new();
     builder.push(&arqon_proto::Record { payload: "x".into(), ..Default::default() }).unwrap();
     let mut bytes = bytes::BytesMut::new();
     builder.build(Compression::None, None).encode_into(&mut bytes);
     let produce = arqon_sdk::wire::Produce { topic: "t".into(), ..Default::default() };
-    bus.faults(Kind::Produce, [Some(Fault::DoneThenLost)]);
+    bus.faults(Kind::Produce, [Some(Fault::AppliedThenLost)]);
     let body = arqon_sdk::frame::Body::Produce(produce);
     let error = client.request(body.clone(), vec![bytes.clone().freeze()]).await.unwrap_err();
     assert_eq!(error.code_name(), "UNKNOWN_OUTCOME");
     assert_eq!(bus.state().payloads("t", 0).len(), 1);
     bus.faults(Kind::Produce, [refuse(ErrorCode::Overloaded)]);
     client.request(body, vec![bytes.freeze()]).await.unwrap();
-    assert_eq!(bus.state().payloads("t", 0).len(), 2, "what was certainly not done is done");
+    assert_eq!(bus.state().payloads("t", 0).len(), 2, "a request that had no effect is retried");
 }

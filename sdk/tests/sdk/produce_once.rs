@@ -1,5 +1,4 @@
-//! Each event is written once and each receipt is for its event: when services start again, when their callers try
-//! again, and when topics grow.
+//! Each event is written once and gets the right receipt, across restarts, application retries and added partitions.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -41,7 +40,7 @@ fn at(bus: &Bus, receipt: &Receipt) -> Bytes {
     bus.state().payloads("t", receipt.partition)[receipt.offset as usize].clone()
 }
 
-/// As a service does it.
+/// Retries transient errors, as an application would. Returns the receipt and the number of failures.
 async fn publish_until_written(producer: &Producer, event: &NewEvent) -> (Receipt, u32) {
     let mut failure_count = 0;
     loop {
@@ -53,16 +52,19 @@ async fn publish_until_written(producer: &Producer, event: &NewEvent) -> (Receip
     }
 }
 
-/// The story: a service with a fixed producer id starts again, and its sequences begin again. Then a leader freezes.
-/// New events were acknowledged with the offsets of old ones, and never written.
+/// Regression test: a service with a fixed producer id restarted its sequence numbers, and then a leader froze. New
+/// events were acknowledged with the offsets of old ones, and never written.
 #[tokio::test]
-async fn a_service_that_starts_again_with_its_id_gets_receipts_for_its_new_events() {
+async fn restarted_producer_with_a_fixed_id_gets_correct_receipts() {
     let (bus, client) = bus(1).await;
-    for life in 0..4 {
+    for run in 0..4 {
         let producer = client.producer("t", with_id()).await.unwrap();
-        bus.faults(Kind::Produce, [Some(Fault::Lost), Some(Fault::DoneThenLost), None, Some(Fault::DoneThenLost)]);
+        bus.faults(
+            Kind::Produce,
+            [Some(Fault::Lost), Some(Fault::AppliedThenLost), None, Some(Fault::AppliedThenLost)],
+        );
         for number in 0..3 {
-            let payload = format!("life {life}, event {number}");
+            let payload = format!("life {run}, event {number}");
             let receipt = producer.publish(NewEvent::new(payload.clone())).await.unwrap();
             assert_eq!(at(&bus, &receipt), payload);
         }
@@ -71,10 +73,10 @@ async fn a_service_that_starts_again_with_its_id_gets_receipts_for_its_new_event
 }
 
 #[tokio::test]
-async fn two_copies_of_a_service_with_one_id_write_each_event_once() {
+async fn concurrent_producers_with_one_id_write_each_event_once() {
     let (bus, client) = bus(1).await;
     let mut copies = JoinSet::new();
-    // The first one has made up the id.
+    // The first producer generates the id.
     let first = client.producer("t", ProducerOptions::default()).await.unwrap();
     let with_its_id = ProducerOptions { producer_id: Some(first.producer_id()), ..Default::default() };
     let second = client.producer("t", with_its_id).await.unwrap();
@@ -94,10 +96,10 @@ async fn two_copies_of_a_service_with_one_id_write_each_event_once() {
     assert_eq!(bus.state().payloads("t", 0).len(), 200);
 }
 
-/// An answer does not come, and another copy writes before the connection ends and the batch is sent again.
+/// A response is lost, and another instance writes before the connection closes and the batch is resent.
 #[tokio::test]
-async fn a_batch_of_unknown_outcome_is_found_when_another_copy_has_taken_over() {
-    for fault in [Fault::Mute, Fault::Unheard] {
+async fn unknown_outcome_is_resolved_after_another_producer_takes_over() {
+    for fault in [Fault::NoResponse, Fault::Ignored] {
         let (mut bus, client) = bus(1).await;
         let first = client.producer("t", with_id()).await.unwrap();
         first.publish(NewEvent::new("a")).await.unwrap();
@@ -113,9 +115,9 @@ async fn a_batch_of_unknown_outcome_is_found_when_another_copy_has_taken_over() 
     }
 }
 
-/// The story: a loop on `is_transient` put one order at two offsets.
+/// Regression test: a retry loop on `is_transient` wrote one order twice.
 #[tokio::test]
-async fn trying_again_after_an_unknown_outcome_writes_once() {
+async fn retry_after_an_unknown_outcome_writes_once() {
     let bus = Bus::start(1).await;
     bus.state().create_known("t", 3);
     let client = connect(&bus, Duration::from_secs(1)).await;
@@ -123,15 +125,15 @@ async fn trying_again_after_an_unknown_outcome_writes_once() {
     for (number, event) in
         [NewEvent::new("0"), NewEvent::new("1").id([1; 16]), NewEvent::new("2").key("k")].into_iter().enumerate()
     {
-        // It is written at once, and nobody says so for longer than the request's time.
-        bus.faults(Kind::Produce, std::iter::repeat_n(Some(Fault::Mute), 3));
+        // The event is written immediately, but no response arrives within the request timeout.
+        bus.faults(Kind::Produce, std::iter::repeat_n(Some(Fault::NoResponse), 3));
         let (receipt, failure_count) = publish_until_written(&producer, &event).await;
         assert_eq!(at(&bus, &receipt), event.payload);
-        assert!(failure_count > 0, "the faults are over too soon to show anything");
+        assert!(failure_count > 0, "the faults ended before the request timed out");
         let written: usize = (0..3).map(|partition| bus.state().payloads("t", partition).len()).sum();
         assert_eq!(written, number + 1);
     }
-    // The same once more, later, is another event: unless its id says that it is not.
+    // A later identical event is a new event, unless it has the same id.
     producer.publish(NewEvent::new("0")).await.unwrap();
     producer.publish(NewEvent::new("other").id([1; 16])).await.unwrap();
     let written: usize = (0..3).map(|partition| bus.state().payloads("t", partition).len()).sum();
@@ -139,10 +141,10 @@ async fn trying_again_after_an_unknown_outcome_writes_once() {
 }
 
 #[tokio::test]
-async fn a_refusal_after_an_unclear_try_is_found_out_by_trying_again() {
+async fn retry_resolves_a_rejection_after_a_lost_response() {
     let (bus, client) = bus(1).await;
     let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
-    bus.faults(Kind::Produce, [Some(Fault::DoneThenLost), refuse(ErrorCode::PolicyBlocked)]);
+    bus.faults(Kind::Produce, [Some(Fault::AppliedThenLost), refuse(ErrorCode::PolicyBlocked)]);
     let (receipt, failure_count) = publish_until_written(&producer, &NewEvent::new("x")).await;
     assert_eq!((receipt.offset, failure_count), (0, 1));
     assert_eq!(producer.publish(NewEvent::new("y")).await.unwrap().offset, 1);
@@ -150,13 +152,13 @@ async fn a_refusal_after_an_unclear_try_is_found_out_by_trying_again() {
 }
 
 #[tokio::test]
-async fn events_with_one_id_are_written_once_unless_the_first_was_refused() {
+async fn events_with_one_id_are_written_once_unless_the_first_was_rejected() {
     let (bus, client) = bus(3).await;
     let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
     let mut deliveries = Vec::new();
     for _ in 0..5 {
         deliveries.push(producer.send(NewEvent::new("x").id(ID)).await.unwrap());
-        // The turn of another partition comes.
+        // Advance the round-robin partition.
         producer.publish(NewEvent::new("between")).await.unwrap();
     }
     let mut receipts = Vec::new();
@@ -166,14 +168,14 @@ async fn events_with_one_id_are_written_once_unless_the_first_was_refused() {
     assert!(receipts.iter().all(|receipt| *receipt == receipts[0]), "{receipts:?}");
     assert_eq!(at(&bus, &receipts[0]), "x");
 
-    let refused = producer.publish(NewEvent::new("poison").id([8; 16])).await.unwrap_err();
-    assert_eq!(refused.code(), Some(ErrorCode::PolicyBlocked));
+    let rejected = producer.publish(NewEvent::new("poison").id([8; 16])).await.unwrap_err();
+    assert_eq!(rejected.code(), Some(ErrorCode::PolicyBlocked));
     let receipt = producer.publish(NewEvent::new("good").id([8; 16])).await.unwrap();
     assert_eq!(at(&bus, &receipt), "good");
 }
 
-/// The story: partitions were added under running producers, which went on as before, so that the events of a key stood
-/// in two partitions, the newer ones before the older ones.
+/// Regression test: running producers ignored added partitions, so a key's events ended up in two partitions, out of
+/// order.
 #[tokio::test]
 async fn events_of_a_key_stay_in_order_when_partitions_are_added() {
     let (bus, client) = bus(2).await;
@@ -184,14 +186,14 @@ async fn events_of_a_key_stay_in_order_when_partitions_are_added() {
         if let Some(partition_count) =
             [(100, 5), (200, 7)].into_iter().find_map(|(at, to)| (at == number).then_some(to))
         {
-            // Some are written, others are under way.
+            // Some events are written, and others are still in flight.
             for (event, delivery) in deliveries.drain(..1_000) {
                 receipts.push((event, delivery.await.unwrap()));
             }
             bus.state().grow("t", partition_count);
         }
         if number % 50 == 10 {
-            bus.faults(Kind::Produce, [Some(Fault::Lost), None, Some(Fault::DoneThenLost)]);
+            bus.faults(Kind::Produce, [Some(Fault::Lost), None, Some(Fault::AppliedThenLost)]);
         }
         for key in &keys {
             let event = NewEvent::new(format!("{key} {number}")).key(key.clone());
@@ -207,12 +209,12 @@ async fn events_of_a_key_stay_in_order_when_partitions_are_added() {
     }
     assert_eq!(written.iter().map(Vec::len).sum::<usize>(), 300 * keys.len());
     let mut numbers: BTreeMap<String, Vec<u32>> = BTreeMap::new();
-    // A key's partitions in the order in which it had them.
+    // Visit each key's partitions in the order in which it was mapped to them.
     for key in &keys {
         let mut partitions: Vec<u32> = [2, 5, 7].iter().map(|count| partition_of(key.as_bytes(), *count)).collect();
         partitions.dedup();
         if partitions.len() == 3 && partitions[0] == partitions[2] {
-            // It came back to where it was: the order over partitions cannot be read off the log.
+            // The key returned to its first partition, so its order cannot be reconstructed from the logs.
             continue;
         }
         for partition in partitions {
@@ -221,7 +223,7 @@ async fn events_of_a_key_stay_in_order_when_partitions_are_added() {
             numbers.entry(key.clone()).or_default().extend(own);
         }
     }
-    assert!(numbers.len() > 10, "most keys can be judged");
+    assert!(numbers.len() > 10, "most keys can be checked");
     for (key, numbers) in numbers {
         assert_eq!(numbers, (0..300).collect::<Vec<_>>(), "{key}");
     }
@@ -230,11 +232,11 @@ async fn events_of_a_key_stay_in_order_when_partitions_are_added() {
 }
 
 #[tokio::test]
-async fn an_end_that_does_not_wait_for_ever_tells_how_many_are_left() {
+async fn close_within_returns_the_unconfirmed_count() {
     let (bus, client) = bus(1).await;
     let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
     producer.publish(NewEvent::new("written")).await.unwrap();
-    bus.faults(Kind::Produce, std::iter::repeat_n(Some(Fault::Mute), 1_000));
+    bus.faults(Kind::Produce, std::iter::repeat_n(Some(Fault::NoResponse), 1_000));
     let mut deliveries = Vec::new();
     for _ in 0..30 {
         deliveries.push(producer.send(NewEvent::new("x")).await.unwrap());
@@ -246,15 +248,15 @@ async fn an_end_that_does_not_wait_for_ever_tells_how_many_are_left() {
     assert_eq!(producer.close_within(Duration::from_secs(30)).await, 0);
 }
 
-/// The story: events were handed over, `main` ended, and thousands of them were lost without a word.
+/// Regression test: `main` returned while events were buffered, and thousands were lost silently.
 #[test]
-fn events_that_are_lost_with_the_program_are_counted_in_a_warning() {
+fn events_lost_at_shutdown_are_counted_in_a_warning() {
     let log = Log::default();
     tracing::subscriber::with_default(log.clone(), || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let (bus, client) = bus(2).await;
-            bus.faults(Kind::Produce, std::iter::repeat_n(Some(Fault::Mute), 1_000));
+            bus.faults(Kind::Produce, std::iter::repeat_n(Some(Fault::NoResponse), 1_000));
             let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
             for number in 0..100 {
                 drop(producer.send(NewEvent::new("x").key(number.to_string())).await.unwrap());

@@ -1,4 +1,4 @@
-//! What a worker promises: bounded, fair, one result a job, nothing forgotten.
+//! Workers are bounded and fair, store one result per job, and lose no job.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -6,10 +6,9 @@ use arqon_sdk::{Client, Error, Job, NewEvent, Options, ProducerOptions, Worker, 
 
 use crate::fake::{Bus, Fault, Kind, refuse};
 
-/// What takes longer never comes.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Much longer than a slow machine takes for one job, where jobs must come again that were granted in an answer that
-/// was lost.
+/// Long enough that only a hang exceeds it.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// For tests in which jobs from a lost response must be redelivered. Much longer than one job takes on a slow machine.
 const SHORT_LEASE: Duration = Duration::from_secs(5);
 
 async fn bus_with(jobs: usize, partition_count: usize) -> (Bus, Client) {
@@ -29,7 +28,7 @@ async fn bus_with(jobs: usize, partition_count: usize) -> (Bus, Client) {
     (bus, client)
 }
 
-/// With leases that do not end while a test runs.
+/// A worker whose leases do not expire during a test.
 async fn worker(client: &Client, parallelism: usize) -> Worker {
     worker_with(client, parallelism, Duration::from_secs(30)).await
 }
@@ -52,8 +51,8 @@ fn results(bus: &Bus, partition_count: u32) -> Vec<bytes::Bytes> {
 async fn every_job_of_every_partition_gets_its_one_result() {
     let (bus, client) = bus_with(200, 4).await;
     bus.faults(Kind::Work, [None, Some(Fault::Lost), refuse(ErrorCode::NotLeader), refuse(ErrorCode::Overloaded)]);
-    bus.faults(Kind::Ack, [Some(Fault::DoneThenLost), None, Some(Fault::Lost)]);
-    bus.faults(Kind::Produce, [Some(Fault::DoneThenLost), None, Some(Fault::Lost)]);
+    bus.faults(Kind::Ack, [Some(Fault::AppliedThenLost), None, Some(Fault::Lost)]);
+    bus.faults(Kind::Produce, [Some(Fault::AppliedThenLost), None, Some(Fault::Lost)]);
     let mut worker = worker_with(&client, 8, SHORT_LEASE).await;
     let mut running = tokio::task::JoinSet::new();
     for _ in 0..200 {
@@ -64,7 +63,7 @@ async fn every_job_of_every_partition_gets_its_one_result() {
     for completed in running.join_all().await {
         assert!(!completed.duplicate && completed.offset.is_some());
     }
-    assert_eq!(worker.stop(PATIENCE).await, 0);
+    assert_eq!(worker.stop(TIMEOUT).await, 0);
     assert!(worker.next().await.unwrap().is_none());
     let distinct: HashSet<_> = results(&bus, 4).into_iter().collect();
     assert_eq!((distinct.len(), results(&bus, 4).len()), (200, 200));
@@ -77,7 +76,7 @@ async fn every_job_of_every_partition_gets_its_one_result() {
 }
 
 #[tokio::test]
-async fn many_jobs_are_acknowledged_together_and_the_lost_one_is_told() {
+async fn ack_all_reports_lost_leases() {
     let (bus, client) = bus_with(300, 2).await;
     bus.faults(Kind::Ack, [Some(Fault::Lost), refuse(ErrorCode::NotLeader)]);
     let mut worker = worker_with(&client, 64, SHORT_LEASE).await;
@@ -93,15 +92,15 @@ async fn many_jobs_are_acknowledged_together_and_the_lost_one_is_told() {
             bus.state().partition("x.jobs", first.0).expire("g", first.1);
         }
         let count = jobs.len();
-        let refused = Job::ack_all(jobs).await;
-        assert_eq!(refused.len(), usize::from(is_lost));
-        for (job, error) in &refused {
+        let rejected = Job::ack_all(jobs).await;
+        assert_eq!(rejected.len(), usize::from(is_lost));
+        for (job, error) in &rejected {
             assert_eq!(lost, Some((job.event.partition, job.event.offset)));
             assert!(matches!(error, Error::LeaseLost), "{error}");
         }
-        acknowledged += count - refused.len();
+        acknowledged += count - rejected.len();
     }
-    assert_eq!(worker.stop(PATIENCE).await, 0, "every place is free again");
+    assert_eq!(worker.stop(TIMEOUT).await, 0, "all slots are free again");
 }
 
 #[tokio::test]
@@ -121,7 +120,7 @@ async fn no_more_jobs_are_held_than_allowed() {
 }
 
 #[tokio::test]
-async fn every_place_is_used_though_requests_wait_for_company() {
+async fn all_slots_are_used_although_lease_requests_are_batched() {
     let (bus, client) = bus_with(2_000, 1).await;
     let mut worker = worker(&client, 97).await;
     let mut held = Vec::new();
@@ -130,17 +129,17 @@ async fn every_place_is_used_though_requests_wait_for_company() {
             held.extend(worker.next_many(97).await.unwrap().unwrap());
         }
         assert_eq!(held.len(), 97);
-        // A few at a time: too few for more than one request.
+        // Free only a few slots at a time, too few for an additional request.
         assert!(Job::ack_all(held.drain(..5).collect()).await.is_empty());
     }
     let settled = |bus: &Bus| bus.state().partition("x.jobs", 0).queues["g"].settled.len();
     assert_eq!(settled(&bus), 50);
     assert!(Job::ack_all(held).await.is_empty());
-    assert_eq!((settled(&bus), worker.stop(PATIENCE).await), (142, 0), "every place is free again");
+    assert_eq!((settled(&bus), worker.stop(TIMEOUT).await), (142, 0), "all slots are free again");
 }
 
 #[tokio::test]
-async fn a_job_that_is_dropped_or_given_back_comes_again() {
+async fn dropped_or_nacked_job_is_redelivered() {
     let (_bus, client) = bus_with(1, 1).await;
     let mut worker = worker(&client, 2).await;
     drop(next(&mut worker).await);
@@ -154,7 +153,7 @@ async fn a_job_that_is_dropped_or_given_back_comes_again() {
 }
 
 #[tokio::test]
-async fn a_result_too_large_leaves_the_job_in_hand() {
+async fn oversized_result_leaves_the_job_leased() {
     let (bus, client) = bus_with(1, 1).await;
     let mut worker = worker(&client, 1).await;
     let job = next(&mut worker).await;
@@ -165,7 +164,7 @@ async fn a_result_too_large_leaves_the_job_in_hand() {
 }
 
 #[tokio::test]
-async fn results_travel_together_and_what_is_refused_is_one_of_them_alone() {
+async fn results_are_batched_and_a_rejected_one_fails_alone() {
     let (bus, client) = bus_with(30, 1).await;
     let mut worker = worker(&client, 30).await;
     let mut jobs = Vec::new();
@@ -183,7 +182,7 @@ async fn results_travel_together_and_what_is_refused_is_one_of_them_alone() {
     let request_count = bus.state().partition("x.results", 0).batches.len();
     assert!(request_count < 10, "{request_count} requests for 20 results");
 
-    // Somebody else has answered the first of these, and the second gets a result that is refused.
+    // Another worker has completed the first of these jobs, and the second gets a result that is rejected.
     let job = format!("x.jobs@{}", second[0].event.offset);
     bus.state().partition("x.results", 0).results.insert(job.into(), 7);
     let mut results = ["r"; 10];
@@ -197,14 +196,14 @@ async fn results_travel_together_and_what_is_refused_is_one_of_them_alone() {
 }
 
 #[tokio::test]
-async fn a_lost_lease_is_noticed_and_only_the_first_result_stands() {
+async fn lost_lease_is_noticed_and_only_the_first_result_is_stored() {
     let (bus, client) = bus_with(1, 1).await;
-    // Renewed after a third of it.
+    // The lease is renewed after a third of its duration.
     let mut worker = worker_with(&client, 2, Duration::from_secs(3)).await;
     let first = next(&mut worker).await;
     bus.state().partition("x.jobs", 0).expire("g", 0);
     bus.shared.changed.notify_waiters();
-    tokio::time::timeout(PATIENCE, first.lost()).await.expect("the renewal tells");
+    tokio::time::timeout(TIMEOUT, first.lost()).await.expect("the renewal reports the lost lease");
     assert!(first.is_lost());
     let second = next(&mut worker).await;
     assert_eq!(second.attempt, 2);
@@ -226,30 +225,30 @@ async fn leases_are_renewed_while_the_job_lives() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, renewed).await.expect("two jobs, renewed twice");
+    tokio::time::timeout(TIMEOUT, renewed).await.expect("two jobs, renewed twice");
     assert!(held.iter().all(|job| !job.is_lost()));
 }
 
 #[tokio::test]
-async fn stopping_gives_back_what_was_not_handed_out_and_waits_for_the_rest() {
+async fn stop_returns_prefetched_jobs_and_waits_for_running_ones() {
     let (bus, client) = bus_with(10, 1).await;
     let mut worker = worker(&client, 4).await;
     let held = next(&mut worker).await;
-    // As long as a slow machine takes to give the others back.
+    // Long enough for a slow machine to return the other jobs.
     assert_eq!(worker.stop(Duration::from_secs(3)).await, 1, "one is still held");
     {
         let mut state = bus.state();
         let queue = &state.partition("x.jobs", 0).queues["g"];
-        assert_eq!(queue.leased.len(), 1, "the others were given back");
+        assert_eq!(queue.leased.len(), 1, "the others were requeued");
     }
     assert!(worker.next().await.unwrap().is_none());
     held.complete("x.results", NewEvent::new("r")).await.unwrap();
     drop(held);
-    assert_eq!(worker.stop(PATIENCE).await, 0);
+    assert_eq!(worker.stop(TIMEOUT).await, 0);
 }
 
 #[tokio::test]
-async fn whoever_closes_hands_what_does_not_end_in_time_to_others_at_once() {
+async fn close_within_requeues_unfinished_jobs_immediately() {
     let (_bus, client) = bus_with(3, 1).await;
     let mut closing = worker(&client, 3).await;
     let (slow, quick) = (next(&mut closing).await, next(&mut closing).await);
@@ -260,7 +259,7 @@ async fn whoever_closes_hands_what_does_not_end_in_time_to_others_at_once() {
         slow
     });
     assert_eq!(closing.close_within(Duration::from_secs(2)).await, 1);
-    let slow = tokio::time::timeout(PATIENCE, working).await.expect("it hears that the job is gone").unwrap();
+    let slow = tokio::time::timeout(TIMEOUT, working).await.expect("the job reports its lost lease").unwrap();
     let late = slow.complete("x.results", NewEvent::new("late")).await;
     assert!(matches!(late, Err(Error::LeaseLost)), "{late:?}");
     drop(slow);
@@ -268,12 +267,12 @@ async fn whoever_closes_hands_what_does_not_end_in_time_to_others_at_once() {
     let mut attempts = [next(&mut other).await, next(&mut other).await].map(|job| (job.event.offset, job.attempt));
     attempts.sort_unstable();
     assert_eq!(attempts, [(0, 2), (2, 1)]);
-    assert_eq!(closing.close_within(PATIENCE).await, 0, "nothing is held any more");
+    assert_eq!(closing.close_within(TIMEOUT).await, 0, "nothing is held any more");
 }
 
-/// A node that has just started has yet to read who the operators are.
+/// A node that has just started does not know the registered operators yet.
 #[tokio::test]
-async fn an_operator_that_is_not_known_yet_gets_its_jobs_a_little_later() {
+async fn unknown_operator_error_is_retried() {
     let (bus, client) = bus_with(1, 1).await;
     let mut unknown = crate::fake::error(ErrorCode::TargetNotFound, "operator \"shim\" does not exist", "shim");
     bus.faults(Kind::Work, [Some(Fault::Refuse(unknown.clone())), Some(Fault::Refuse(unknown.clone()))]);
@@ -288,12 +287,12 @@ async fn an_operator_that_is_not_known_yet_gets_its_jobs_a_little_later() {
 }
 
 #[tokio::test]
-async fn what_cannot_work_is_refused_by_name() {
+async fn invalid_options_and_missing_permissions_are_reported() {
     let (bus, client) = bus_with(1, 1).await;
-    let refused = async |options| client.worker("x.jobs", options).await.unwrap_err().to_string();
-    assert!(refused(WorkerOptions { parallelism: 0, ..Default::default() }).await.starts_with("parallelism "));
-    assert!(refused(WorkerOptions { lease: Duration::ZERO, ..Default::default() }).await.starts_with("lease "));
-    assert!(refused(WorkerOptions { group: "a b".into(), ..Default::default() }).await.starts_with("group "));
+    let rejected = async |options| client.worker("x.jobs", options).await.unwrap_err().to_string();
+    assert!(rejected(WorkerOptions { parallelism: 0, ..Default::default() }).await.starts_with("parallelism "));
+    assert!(rejected(WorkerOptions { lease: Duration::ZERO, ..Default::default() }).await.starts_with("lease "));
+    assert!(rejected(WorkerOptions { group: "a b".into(), ..Default::default() }).await.starts_with("group "));
     assert!(client.worker("nope", WorkerOptions::default()).await.is_err());
     bus.faults(Kind::Work, [refuse(ErrorCode::AuthorizationDenied)]);
     let mut worker = worker(&client, 1).await;
@@ -302,17 +301,17 @@ async fn what_cannot_work_is_refused_by_name() {
     }
 }
 
-/// The story: a node was killed after it had written a result and before it said so. The worker's next try was told that a result
-/// stood already, and took it for another worker's.
+/// Regression test: a node was killed after writing a result but before responding. The retry got `DUPLICATE`, and the
+/// worker reported its own result as another worker's.
 #[tokio::test]
-async fn a_result_whose_receipt_got_lost_is_the_workers_own() {
+async fn own_result_with_a_lost_receipt_is_not_a_duplicate() {
     let (bus, client) = bus_with(2, 1).await;
     let (mut first, mut second) = (worker(&client, 1).await, worker(&client, 1).await);
     let (one, other) = (next(&mut first).await, next(&mut second).await);
-    bus.faults(Kind::Produce, [Some(Fault::DoneThenLost)]);
+    bus.faults(Kind::Produce, [Some(Fault::AppliedThenLost)]);
     let completed = one.complete("x.results", NewEvent::new("mine")).await.unwrap();
     assert!(!completed.duplicate && completed.offset == Some(0), "{completed:?}");
-    // Somebody else has answered the other one.
+    // Another worker completes the second job.
     let token = other.lease_token().clone();
     let again = wire::Produce { topic: "x.results".into(), lease_tokens: vec![token], ..Default::default() };
     let mut batch = bytes::BytesMut::new();

@@ -1,4 +1,4 @@
-//! What uses up a job's attempts: work that was begun, and nothing else.
+//! Only a job that was started consumes an attempt.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use arqon_sdk::{Client, NewEvent, Options, ProducerOptions, Worker, WorkerOption
 
 use crate::fake::{Bus, Kind, refuse};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn bus_with(jobs: usize) -> (Bus, Client) {
     let bus = Bus::start(2).await;
@@ -29,8 +29,8 @@ async fn worker(client: &Client) -> Worker {
     client.worker("x.jobs", options).await.unwrap()
 }
 
-/// Jobs that the worker holds, without the one that the program has: the leader must know that nobody has begun them.
-async fn until_all_wait(bus: &Bus) -> Vec<u64> {
+/// Waits until the leader knows that the three prefetched jobs are unstarted. Returns the offsets of all four leases.
+async fn until_prefetched_are_unstarted(bus: &Bus) -> Vec<u64> {
     let all = async {
         loop {
             {
@@ -43,21 +43,21 @@ async fn until_all_wait(bus: &Bus) -> Vec<u64> {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, all).await.expect("four jobs are held, and three wait")
+    tokio::time::timeout(TIMEOUT, all).await.expect("four jobs are leased, three of them unstarted")
 }
 
-/// The first job kills its worker each time; three others are in its hands.
+/// The first job kills its worker every time, while three others are prefetched.
 #[tokio::test]
-async fn a_worker_that_is_killed_uses_up_the_attempt_of_its_running_job_alone() {
+async fn killed_worker_consumes_only_the_running_jobs_attempt() {
     let (bus, client) = bus_with(4).await;
     for attempt in 1..=6 {
         let mut worker = worker(&client).await;
         let job = worker.next().await.unwrap().unwrap();
         assert_eq!((job.event.offset, job.attempt), (0, attempt));
-        for offset in until_all_wait(&bus).await {
+        for offset in until_prefetched_are_unstarted(&bus).await {
             bus.state().partition("x.jobs", 0).expire("g", offset);
         }
-        // Whatever this one says now comes too late.
+        // The leases have expired, so anything that this worker sends now is ignored.
     }
     let mut worker = worker(&client).await;
     for offset in 0..4 {
@@ -68,7 +68,7 @@ async fn a_worker_that_is_killed_uses_up_the_attempt_of_its_running_job_alone() 
 }
 
 #[tokio::test]
-async fn a_stop_and_a_job_that_is_put_back_cost_nothing() {
+async fn stop_and_put_back_consume_no_attempt() {
     let (bus, client) = bus_with(4).await;
     for _ in 0..6 {
         let mut worker = worker(&client).await;
@@ -76,16 +76,16 @@ async fn a_stop_and_a_job_that_is_put_back_cost_nothing() {
         assert_eq!(job.attempt, 1);
         job.put_back().await.unwrap();
         drop(job);
-        assert_eq!(worker.stop(PATIENCE).await, 0);
+        assert_eq!(worker.stop(TIMEOUT).await, 0);
     }
     let mut state = bus.state();
     let queue = &state.partition("x.jobs", 0).queues["g"];
     assert!(queue.leased.is_empty() && queue.failures.is_empty());
 }
 
-/// No program may have a job that its leader takes for untouched.
+/// The application must never have a job that the leader considers unstarted.
 #[tokio::test]
-async fn a_job_that_waited_is_handed_out_when_its_leader_knows() {
+async fn prefetched_job_is_delivered_only_after_its_start_is_reported() {
     let (bus, client) = bus_with(40).await;
     let mut worker = worker(&client).await;
     for at in 0..40 {
@@ -96,7 +96,7 @@ async fn a_job_that_waited_is_handed_out_when_its_leader_knows() {
         let is_waiting = bus.state().partition("x.jobs", 0).queues["g"].waiting.contains(&job.event.offset);
         assert!(!is_waiting, "job {at}");
         if at % 3 == 0 {
-            // Longer than a program that only collects jobs.
+            // Long enough that the worker does not treat the calls as back to back.
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         job.ack().await.unwrap();
@@ -104,14 +104,14 @@ async fn a_job_that_waited_is_handed_out_when_its_leader_knows() {
 }
 
 #[tokio::test]
-async fn a_failed_job_waits_longer_each_time_and_says_why() {
+async fn failed_job_backs_off_exponentially_and_records_its_reason() {
     let (bus, client) = bus_with(1).await;
     let mut worker = worker(&client).await;
     let next = async |worker: &mut Worker| worker.next().await.unwrap().unwrap();
     next(&mut worker).await.fail("the printer is out of paper").await.unwrap();
     drop(next(&mut worker).await);
     next(&mut worker).await.fail("é".repeat(1_000)).await.unwrap();
-    // As asked.
+    // These two use the given delay.
     next(&mut worker).await.nack(Duration::ZERO).await.unwrap();
     next(&mut worker).await.retry(Duration::from_millis(70), "busy").await.unwrap();
     for _ in 0..5 {
@@ -146,7 +146,7 @@ async fn a_running_worker_takes_the_jobs_of_partitions_that_are_added() {
     }
     let mut partitions = std::collections::BTreeSet::new();
     for _ in 0..12 {
-        let job = tokio::time::timeout(PATIENCE, worker.next()).await.expect("a job in time").unwrap().unwrap();
+        let job = tokio::time::timeout(TIMEOUT, worker.next()).await.expect("a job in time").unwrap().unwrap();
         partitions.insert(job.event.partition);
         job.ack().await.unwrap();
     }

@@ -8,12 +8,12 @@ from arqonbus.testing import LocalBus
 
 @pytest.fixture(scope="session")
 def data(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder of `node`."""
+    """The data directory of `node`."""
     return tmp_path_factory.mktemp("node")
 
 
 @pytest.fixture(scope="session")
 def node(data: Path) -> Iterator[LocalBus]:
-    """A bus of its own for tests that kill it."""
+    """A separate bus for tests that kill it."""
     with LocalBus(data) as node:
         yield node

@@ -1,4 +1,4 @@
-"""Handlers of programs with an event loop."""
+"""Operators with asyncio handlers."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -12,7 +12,7 @@ Handler = Callable[[AsyncBusClient, AsyncJobMessage], Awaitable[object]]
 
 
 async def while_serving(local_bus: LocalBus, jobs: str, handler: Handler, work: Callable[[], object]) -> None:
-    """Does something else while the handler works on the queue."""
+    """Runs `work` in a thread while `handler` serves the queue."""
     async with await AsyncBusClient.connect(local_bus.url, token=local_bus.token) as bus:
         await bus.register_operator("test-1", resource_limits={"max_parallel_jobs": 20})
         bus.subscribe(jobs, handler, job_timeout=1.0)
@@ -22,7 +22,7 @@ async def while_serving(local_bus: LocalBus, jobs: str, handler: Handler, work: 
         await running
 
 
-def test_async_handlers_end_their_jobs_like_others(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
+def test_async_handlers_settle_jobs_like_sync_handlers(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
     results = jobs.replace(".jobs", ".results")
     globally: list[AsyncBusClient] = []
 
@@ -64,7 +64,7 @@ def test_async_handlers_end_their_jobs_like_others(bus: BusClient, jobs: str, lo
     asyncio.run(while_serving(local_bus, jobs, handle, check))
 
 
-def test_async_handlers_run_side_by_side(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
+def test_async_handlers_run_concurrently(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
     here = 0
     all_here = asyncio.Event()
 
@@ -83,7 +83,7 @@ def test_async_handlers_run_side_by_side(bus: BusClient, jobs: str, local_bus: L
     asyncio.run(while_serving(local_bus, jobs, handle, check))
 
 
-def test_a_cancelled_run_gives_its_jobs_back(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
+def test_cancelled_run_requeues_its_jobs(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
     async def work() -> None:
         begun = asyncio.Event()
 

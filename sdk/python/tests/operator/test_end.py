@@ -1,4 +1,4 @@
-"""How an operator ends: by signals, by what the bus refuses, and by handlers that do not."""
+"""Operator shutdown: signals, fatal errors, and handlers that never return."""
 
 import logging
 import os
@@ -32,7 +32,7 @@ bus.run_forever({drain})
 print("ended", flush=True)
 """
 HOLD_LOCK = "ctypes.PyDLL(None).sleep(60)"
-"""C code that does not let go of the interpreter's lock."""
+"""C code that holds the GIL."""
 
 
 def begin(start: Start, jobs: str, work: str, drain: str = "", options: str = "") -> "subprocess.Popen[str]":
@@ -43,12 +43,12 @@ def begin(start: Start, jobs: str, work: str, drain: str = "", options: str = ""
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_after_a_signal_jobs_in_work_may_end(start: Start, bus: BusClient, jobs: str, number: signal.Signals) -> None:
+def test_running_jobs_finish_after_a_signal(start: Start, bus: BusClient, jobs: str, number: signal.Signals) -> None:
     job, next_job = bus.submit(jobs, {}), None
     process = begin(start, jobs, "sys.stdin.readline()")
     process.send_signal(number)
     with bus.worker(jobs, group="generic") as other:
-        # The program takes no more jobs, soon after the signal.
+        # The program stops leasing jobs soon after the signal.
         while next_job is None:
             bus.submit(jobs, {})
             next_job = other.next(timeout=0.2)
@@ -59,7 +59,7 @@ def test_after_a_signal_jobs_in_work_may_end(start: Start, bus: BusClient, jobs:
     assert job.result().json() == {"done": True}
 
 
-def test_what_does_not_end_in_time_goes_to_others(start: Start, bus: BusClient, jobs: str) -> None:
+def test_jobs_that_outlast_the_drain_are_requeued(start: Start, bus: BusClient, jobs: str) -> None:
     bus.submit(jobs, {})
     process = begin(start, jobs, "time.sleep(60)", drain="drain=0.2")
     process.terminate()
@@ -71,19 +71,19 @@ def test_what_does_not_end_in_time_goes_to_others(start: Start, bus: BusClient, 
         job.ack()
 
 
-def test_a_second_signal_ends_at_once(start: Start, bus: BusClient, jobs: str) -> None:
+def test_second_signal_exits_immediately(start: Start, bus: BusClient, jobs: str) -> None:
     bus.submit(jobs, {})
     process = begin(start, jobs, "time.sleep(60)")
     began = time.monotonic()
     process.send_signal(signal.SIGINT)
     process.send_signal(signal.SIGTERM)
     assert process.wait(30) != 0
-    assert time.monotonic() - began < 15, "it does not wait for the job"
+    assert time.monotonic() - began < 15, "the process does not wait for the job"
     with bus.worker(jobs, group="generic") as other:
-        assert other.next(timeout=10) is not None, "it was given back: its lease would last for 30 s"
+        assert other.next(timeout=10) is not None, "the job was requeued before its 30 s lease expired"
 
 
-def test_code_that_holds_the_interpreter_is_no_obstacle(start: Start, bus: BusClient, jobs: str) -> None:
+def test_shutdown_works_while_the_gil_is_held(start: Start, bus: BusClient, jobs: str) -> None:
     bus.submit(jobs, {})
     process = begin(start, jobs, HOLD_LOCK, drain="drain=0.2")
     process.terminate()
@@ -92,9 +92,7 @@ def test_code_that_holds_the_interpreter_is_no_obstacle(start: Start, bus: BusCl
         assert other.next(timeout=10) is not None
 
 
-def test_a_handler_that_never_ends_is_answered_for_and_ends_the_process(
-    start: Start, bus: BusClient, jobs: str
-) -> None:
+def test_stuck_handler_fails_its_job_and_exits_the_process(start: Start, bus: BusClient, jobs: str) -> None:
     job = bus.submit(jobs, {"job_id": "long"})
     process = begin(start, jobs, HOLD_LOCK, options=", job_timeout=0.5")
     with pytest.raises(JobFailed, match="did not end within 0.5 s") as failed:
@@ -103,7 +101,7 @@ def test_a_handler_that_never_ends_is_answered_for_and_ends_the_process(
     assert process.wait(30) == 1
 
 
-def test_a_handler_that_is_late_does_not_end_the_process(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
+def test_handler_that_returns_late_does_not_exit_the_process(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
     answered = threading.Event()
 
     def handle(_: BusClient, job: JobMessage) -> dict[str, bool]:
@@ -122,7 +120,7 @@ def test_a_handler_that_is_late_does_not_end_the_process(bus: BusClient, jobs: s
         own.stop()
 
 
-def test_an_operator_begun_again_takes_the_place_of_the_one_before(
+def test_restarted_operator_replaces_the_previous_one(
     bus: BusClient, jobs: str, local_bus: LocalBus, caplog: pytest.LogCaptureFixture
 ) -> None:
     begun, go = threading.Event(), threading.Event()
@@ -140,20 +138,20 @@ def test_an_operator_begun_again_takes_the_place_of_the_one_before(
         in_work = bus.submit(jobs, {})
         assert begun.wait(30)
         second.start()
-        assert f"test-1 was begun again for {jobs}: the one before it takes no more jobs" in caplog.text
+        assert f"test-1 was started again for {jobs}; the previous one stops leasing jobs" in caplog.text
         points = bus.map(jobs, [{"number": number} for number in range(40)])
         assert {point.json()["by"] for point in points} == {"second"}
         go.set()
         assert in_work.result(timeout=30).json() == {"by": "first"}
         first.stop()
-        # The way back is the same.
+        # The first operator can replace the second in the same way.
         first.subscribe(jobs, lambda _, job: {"by": "first again"})
         first.start()
         second.stop()
         assert bus.submit(jobs, {}).result(timeout=30).json() == {"by": "first again"}
 
 
-def test_operators_that_do_other_things_leave_each_other_alone(
+def test_operators_with_different_ids_do_not_replace_each_other(
     bus: BusClient, jobs: str, local_bus: LocalBus, caplog: pytest.LogCaptureFixture
 ) -> None:
     with local_bus.connect() as first, local_bus.connect() as second:
@@ -166,7 +164,7 @@ def test_operators_that_do_other_things_leave_each_other_alone(
     assert not caplog.records
 
 
-def test_another_handler_has_the_jobs_from_then_on(
+def test_subscribing_again_replaces_the_handler(
     bus: BusClient, jobs: str, local_bus: LocalBus, caplog: pytest.LogCaptureFixture
 ) -> None:
     with local_bus.connect() as own:
@@ -176,23 +174,23 @@ def test_another_handler_has_the_jobs_from_then_on(
         assert bus.submit(jobs, {}).result(timeout=30).json() == {"version": 1}
         own.subscribe(jobs, lambda _, job: {"version": 2})
         assert bus.submit(jobs, {}).result(timeout=30).json() == {"version": 2}
-        with pytest.raises(Invalid, match="^start: .* at work already"):
+        with pytest.raises(Invalid, match="^start: .* already running"):
             own.start()
         assert not caplog.records
         own.subscribe(jobs, lambda _, job: {"version": 3}, group="another")
-        assert "counts after `stop`" in caplog.text
+        assert "take effect after `stop`" in caplog.text
         assert bus.submit(jobs, {}).result(timeout=30).json() == {"version": 3}
 
 
 def arqon(node: LocalBus, *arguments: str) -> str:
-    """What the program prints."""
+    """Runs the CLI and returns its output."""
     environment = os.environ | {"ARQON_SERVER": node.url, "ARQON_TOKEN": node.token}
     command = [node.program, *arguments]
     return subprocess.run(command, env=environment, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
 
 
 def run(bus: BusClient) -> None:
-    """As `run_forever`, which ends in any case."""
+    """Like `run_forever`, but stops after 30 s."""
     limit = threading.Timer(30, bus.stop)
     limit.start()
     try:
@@ -201,7 +199,7 @@ def run(bus: BusClient) -> None:
         limit.cancel()
 
 
-def test_a_thread_that_goes_on_ends_the_run(bus: BusClient, jobs: str) -> None:
+def test_stuck_handler_ends_the_run(bus: BusClient, jobs: str) -> None:
     go = threading.Event()
     bus.register_operator("test-1")
     bus.subscribe(jobs, lambda _, job: go.wait(60), job_timeout=0.2)
@@ -211,18 +209,18 @@ def test_a_thread_that_goes_on_ends_the_run(bus: BusClient, jobs: str) -> None:
     go.set()
 
 
-@pytest.mark.parametrize("room", [2, 1])
-def test_in_the_background_others_work_beside_a_thread_that_goes_on(
-    bus: BusClient, jobs: str, local_bus: LocalBus, monkeypatch: pytest.MonkeyPatch, room: int
+@pytest.mark.parametrize("slot_count", [2, 1])
+def test_background_operator_continues_after_a_stuck_handler(
+    bus: BusClient, jobs: str, local_bus: LocalBus, monkeypatch: pytest.MonkeyPatch, slot_count: int
 ) -> None:
-    go, has_told = threading.Event(), threading.Event()
+    go, has_logged = threading.Event(), threading.Event()
 
-    def hear(record: logging.LogRecord) -> bool:
-        if "after its job_timeout" in record.getMessage() or "places left: 1" in record.getMessage():
-            has_told.set()
+    def on_record(record: logging.LogRecord) -> bool:
+        if "after its job_timeout" in record.getMessage() or "slots left: 1" in record.getMessage():
+            has_logged.set()
         return True
 
-    monkeypatch.setattr(logging.getLogger("arqonbus"), "filters", [hear])
+    monkeypatch.setattr(logging.getLogger("arqonbus"), "filters", [on_record])
 
     def handle(_: BusClient, job: JobMessage) -> dict[str, bool]:
         if job.payload["hangs"]:
@@ -230,13 +228,13 @@ def test_in_the_background_others_work_beside_a_thread_that_goes_on(
         return {"done": True}
 
     with local_bus.connect() as own:
-        own.register_operator("test-1", resource_limits={"max_parallel_jobs": room})
+        own.register_operator("test-1", resource_limits={"max_parallel_jobs": slot_count})
         own.subscribe(jobs, handle, job_timeout=0.2)
         own.start()
         with pytest.raises(JobFailed, match="did not end"):
             bus.submit(jobs, {"hangs": True}).result(timeout=30)
-        assert has_told.wait(30)
-        if room == 1:
+        assert has_logged.wait(30)
+        if slot_count == 1:
             go.set()
         for _ in range(3):
             assert bus.submit(jobs, {"hangs": False}).result(timeout=30).json() == {"done": True}
@@ -244,7 +242,7 @@ def test_in_the_background_others_work_beside_a_thread_that_goes_on(
         own.stop()
 
 
-def test_a_refused_token_ends_the_run(node: LocalBus, data: Path) -> None:
+def test_missing_permission_ends_the_run(node: LocalBus, data: Path) -> None:
     with node.connect() as bus:
         bus.create_topic("denied.jobs")
     names = ["--tenant", "local", "--subject", "test", "--permission", "execute:generic"]

@@ -1,4 +1,4 @@
-"""The genesis worker on the bus: through a program of its users, through the HTTP shim, and from its notebook."""
+"""The genesis worker, run through its users' Python program, through the HTTP shim, and from its notebook."""
 
 import base64
 import importlib
@@ -29,7 +29,7 @@ SCHEMA = "arqonbus.genesis.job.v1"
 
 
 class Worker:
-    """The Flask service, which can be made to think for as long as a test wants."""
+    """The Flask service, with responses that a test can hold back."""
 
     def __init__(self, app: Flask) -> None:
         self._free = 0
@@ -42,13 +42,13 @@ class Worker:
         threading.Thread(target=self._server.serve_forever, daemon=True).start()
 
     def answer(self, count: int) -> None:
-        """Answers so many requests more; others wait."""
+        """Allows `count` more responses. Other requests wait."""
         with self._changed:
             self._free += count
             self._changed.notify_all()
 
     def wait_until_held(self, count: int) -> None:
-        """Until so many requests wait."""
+        """Waits until `count` requests are held."""
         with self._changed:
             assert self._changed.wait_for(lambda: self._held == count, 60)
 
@@ -79,7 +79,7 @@ def worker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Worker]:
 
 @contextmanager
 def running(command: list[str], environment: dict[str, str]) -> Iterator[None]:
-    """A program that is asked to end, and does so in order."""
+    """Runs a program, then sends SIGTERM and expects a clean exit."""
     process = subprocess.Popen(command, env=os.environ | environment)
     try:
         yield
@@ -90,7 +90,7 @@ def running(command: list[str], environment: dict[str, str]) -> Iterator[None]:
 
 
 def program(node: LocalBus, worker: Worker, _: Path) -> AbstractContextManager[None]:
-    """What the users of the bus wrote before there was one."""
+    """The operator that users wrote before the SDK existed."""
     environment = {"ARQONBUS_URL": node.url, "ARQONBUS_TOKEN": node.token, "GENESIS_DISTILL_URL": worker.url}
     return running([sys.executable, str(PROGRAM)], environment)
 
@@ -110,7 +110,7 @@ url = "{worker.url}"
 
 
 def job_of(number: int) -> dict[str, object]:
-    """A checkerboard that no other number has."""
+    """A job with a checkerboard that is unique to `number`."""
     y, x = np.mgrid[:24, :24]
     light = np.where((x // 7 + y // 7) % 2 == 0, 200, number)
     file = io.BytesIO()
@@ -139,14 +139,15 @@ def test_program_and_shim_give_equal_results(bus: BusClient, node: LocalBus, wor
     assert results[0] == results[1]
 
 
-def test_a_hundred_jobs_come_through_an_outage_with_one_result_each(
+def test_jobs_survive_an_outage_with_one_result_each(
     bus: BusClient, node: LocalBus, worker: Worker, tmp_path: Path
 ) -> None:
     jobs = {f"outage-{number}": {**job_of(number), "job_id": f"outage-{number}"} for number in range(100)}
     submitted = [bus.submit("genesis.jobs", job, schema=SCHEMA) for job in jobs.values()]
     with program(node, worker, tmp_path), shim(node, worker, tmp_path):
         worker.answer(20)
-        # All that both can do at a time. None of them asks for more, so that no answer with jobs is lost, whose leases would have to end.
+        # Both operators are now full and send no lease requests, so no response with jobs can be lost and wait for its
+        # leases to expire.
         worker.wait_until_held(8)
         assert worker.callers == {"program", "shim"}
         node.kill()
@@ -168,4 +169,6 @@ def test_the_notebook_runs_from_its_first_cell_to_its_last(node: LocalBus, monke
     notebook = nbformat.read(GENESIS / "distill.ipynb", as_version=4)  # type: ignore[no-untyped-call]
     NotebookClient(notebook, timeout=120, resources={"metadata": {"path": str(GENESIS)}}).execute()
     engine = [cell.source for cell in notebook.cells if "engine" in cell.metadata.get("tags", [])]
-    assert "\n\n\n".join(engine) + "\n" == (GENESIS / "webserver" / "engine.py").read_text(), "the service has another"
+    assert "\n\n\n".join(engine) + "\n" == (GENESIS / "webserver" / "engine.py").read_text(), (
+        "engine.py differs from the notebook"
+    )

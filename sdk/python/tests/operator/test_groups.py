@@ -1,4 +1,4 @@
-"""Every group of a queue gets every job, so a second one must not come about unnoticed."""
+"""Every group of a queue gets every job, so a second group must not be created unnoticed."""
 
 from collections.abc import Callable
 from subprocess import Popen

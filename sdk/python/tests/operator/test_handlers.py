@@ -1,4 +1,4 @@
-"""What becomes of a job, whatever its handler does."""
+"""The result of a job, for everything that a handler can do."""
 
 import json
 import logging
@@ -20,7 +20,7 @@ Serve = Callable[..., BusClient]
 
 @pytest.fixture
 def serve(local_bus: LocalBus, jobs: str) -> Iterator[Serve]:
-    """Has a handler work on the queue of the test."""
+    """Starts an operator with the given handler on the test's queue."""
     with local_bus.connect() as bus:
 
         def begin(handler: Handler, **options: Any) -> BusClient:
@@ -42,7 +42,7 @@ def error_of(bus: BusClient, jobs: str, payload: Any, **options: Any) -> str:
     return str(result["error"])
 
 
-def test_jobs_are_json_objects_and_others_fail_unseen(bus: BusClient, jobs: str, serve: Serve) -> None:
+def test_non_object_payload_fails_without_reaching_the_handler(bus: BusClient, jobs: str, serve: Serve) -> None:
     seen: list[dict[str, Any]] = []
 
     def handle(_: BusClient, job: JobMessage) -> dict[str, Any]:
@@ -64,7 +64,7 @@ def test_jobs_are_json_objects_and_others_fail_unseen(bus: BusClient, jobs: str,
     assert seen == [payload]
 
 
-def test_numbers_that_json_does_not_have_are_refused(bus: BusClient, jobs: str, serve: Serve) -> None:
+def test_nan_in_a_result_is_rejected(bus: BusClient, jobs: str, serve: Serve) -> None:
     def handle(own: BusClient, job: JobMessage) -> object:
         if job.payload["publishes"]:
             with pytest.raises(Invalid, match="payload"):
@@ -73,10 +73,10 @@ def test_numbers_that_json_does_not_have_are_refused(bus: BusClient, jobs: str, 
 
     serve(handle)
     for publishes in (True, False):
-        assert "the result is refused: payload is no JSON" in error_of(bus, jobs, {"publishes": publishes})
+        assert "the result is refused: payload is not valid JSON" in error_of(bus, jobs, {"publishes": publishes})
 
 
-def test_a_job_of_another_schema_fails_unseen(bus: BusClient, jobs: str, serve: Serve) -> None:
+def test_schema_mismatch_fails_without_reaching_the_handler(bus: BusClient, jobs: str, serve: Serve) -> None:
     serve(lambda _, job: job.payload, schema="test.job.v1")
     assert bus.submit(jobs, {}, schema="test.job.v1").result().json() == {}
     assert bus.submit(jobs, {}).result().json() == {}
@@ -85,12 +85,12 @@ def test_a_job_of_another_schema_fails_unseen(bus: BusClient, jobs: str, serve: 
     )
 
 
-def test_what_a_handler_publishes_to_the_results_is_the_result(bus: BusClient, jobs: str, topic: str) -> None:
+def test_publishing_to_the_results_topic_completes_the_job(bus: BusClient, jobs: str, topic: str) -> None:
     results = jobs.replace(".jobs", ".results")
 
     def handle(own: BusClient, job: JobMessage) -> str:
         own.publish(topic, "an ordinary event")
-        # The client that everybody knows works as well as the argument.
+        # The global client works as well as the handler's argument.
         client = bus if job.payload["client"] == "global" else own
         receipt = client.publish(topic=results, schema="test.result.v2", payload={"by": job.payload["client"]})
         assert (receipt.topic, receipt.duplicate) == (results, False)
@@ -109,7 +109,7 @@ def test_what_a_handler_publishes_to_the_results_is_the_result(bus: BusClient, j
     assert [event.text() for event in bus.consume(topic, stop_at_end=True)] == ["an ordinary event"] * 2
 
 
-def test_a_second_result_is_left_out(bus: BusClient, jobs: str, serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
+def test_second_result_is_ignored(bus: BusClient, jobs: str, serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
     receipts: list[Receipt] = []
 
     def handle(_: BusClient, job: JobMessage) -> None:
@@ -120,10 +120,10 @@ def test_a_second_result_is_left_out(bus: BusClient, jobs: str, serve: Serve, ca
     own.stop()
     assert [receipt.duplicate for receipt in receipts] == [False, True]
     assert receipts[0].offset == receipts[1].offset
-    assert "another one was left out" in caplog.text
+    assert "the second one was ignored" in caplog.text
 
 
-def test_without_a_published_result_the_returned_value_counts(bus: BusClient, jobs: str, serve: Serve) -> None:
+def test_return_value_is_the_result_if_none_was_published(bus: BusClient, jobs: str, serve: Serve) -> None:
     values = {"dict": {"x": 1}, "text": "text", "bytes": b"\x00\xff", "list": [1, 2], "none": None, "odd": object()}
     serve(lambda _, job: values[job.payload["value"]])
     for name, payload in {"dict": b'{"x":1}', "text": b"text", "bytes": b"\x00\xff", "list": b"[1,2]"}.items():
@@ -133,13 +133,13 @@ def test_without_a_published_result_the_returned_value_counts(bus: BusClient, jo
     assert "the result is refused" in error_of(bus, jobs, {"value": "odd"})
 
 
-def test_a_returned_number_is_one_in_json(bus: BusClient, jobs: str, serve: Serve) -> None:
+def test_returned_number_is_encoded_as_json(bus: BusClient, jobs: str, serve: Serve) -> None:
     values = [1.5, 7, True, numpy.float64(1.5), numpy.int64(7), numpy.bool_(True)]
-    unfit = [float("nan"), numpy.float32("inf"), numpy.array([None])]
-    serve(lambda _, job: [*values, *unfit][job.payload["value"]])
+    unencodable = [float("nan"), numpy.float32("inf"), numpy.array([None])]
+    serve(lambda _, job: [*values, *unencodable][job.payload["value"]])
     points = bus.map(jobs, [{"value": value} for value in range(len(values))])
     assert [point.json() for point in points] == [1.5, 7, True] * 2
-    for value in range(len(values), len(values) + len(unfit)):
+    for value in range(len(values), len(values) + len(unencodable)):
         assert "the result is refused" in error_of(bus, jobs, {"value": value})
 
 
@@ -156,11 +156,11 @@ def test_a_handler_that_raises_gives_an_error(
         assert error.startswith(f"{kind}: two lines of secrets")
         assert len(error) <= 1_000
         assert f"raised {kind} at {__file__}:" in caplog.text
-    assert "secrets" not in caplog.text, "logs have no data unless they are asked for it"
+    assert "secrets" not in caplog.text, "job data is logged only at debug level"
     assert "KeyError: 'raises'" in error_of(bus, jobs, {})
 
 
-def test_whatever_a_job_or_a_handler_brings_the_operator_goes_on(bus: BusClient, jobs: str, serve: Serve) -> None:
+def test_operator_survives_pathological_jobs_and_results(bus: BusClient, jobs: str, serve: Serve) -> None:
     class Mute(Exception):
         def __str__(self) -> str:
             raise RuntimeError("no words")
@@ -184,7 +184,7 @@ def test_whatever_a_job_or_a_handler_brings_the_operator_goes_on(bus: BusClient,
             error_of(bus, jobs, b'{"job_id": %s, "gives": "%s"}' % (job_id, gives))
 
 
-def test_retry_gives_the_job_back(bus: BusClient, jobs: str, serve: Serve) -> None:
+def test_retry_requeues_the_job(bus: BusClient, jobs: str, serve: Serve) -> None:
     def handle(own: BusClient, job: JobMessage) -> dict[str, object]:
         if job.attempt == 1:
             raise Retry(0.2, "the printer is out of paper")
@@ -196,7 +196,7 @@ def test_retry_gives_the_job_back(bus: BusClient, jobs: str, serve: Serve) -> No
     assert bus.submit(jobs, {}).result().json() == {"attempt": 2, "reasons": ["the printer is out of paper"]}
 
 
-def test_results_come_from_handlers_while_they_work(bus: BusClient, jobs: str, serve: Serve) -> None:
+def test_results_can_be_published_only_while_the_handler_runs(bus: BusClient, jobs: str, serve: Serve) -> None:
     results = jobs.replace(".jobs", ".results")
     late: list[tuple[BusClient, JobMessage]] = []
 
@@ -221,7 +221,7 @@ def test_results_come_from_handlers_while_they_work(bus: BusClient, jobs: str, s
             publish(results, {})
 
 
-def test_handlers_run_side_by_side_and_jobs_wait_for_a_free_one(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
+def test_handlers_run_concurrently_up_to_the_limit(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
     together, go = threading.Barrier(3), threading.Event()
 
     def handle(_: BusClient, job: JobMessage) -> dict[str, str]:
@@ -236,7 +236,7 @@ def test_handlers_run_side_by_side_and_jobs_wait_for_a_free_one(bus: BusClient, 
         own.start()
         submitted = [bus.submit(jobs, {}) for _ in range(3)]
         together.wait(30)
-        # Both have their results, and no thread is free: the third job is for whoever else is there.
+        # Both handlers have published but still occupy their slots, so the third job goes to another worker.
         with bus.worker(jobs, group="nvm") as other:
             third = other.next(timeout=30)
             assert third is not None
@@ -247,8 +247,8 @@ def test_handlers_run_side_by_side_and_jobs_wait_for_a_free_one(bus: BusClient, 
         own.stop()
 
 
-def test_jobs_that_wait_behind_a_slow_one_go_to_others(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
-    """The story: a handler is quick, so that its program takes many jobs ahead; then one takes long."""
+def test_prefetched_jobs_behind_a_slow_one_are_requeued(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
+    """A fast handler makes the operator prefetch many jobs, and then one job is slow."""
     begun, go = threading.Event(), threading.Event()
 
     def handle(_: BusClient, job: JobMessage) -> dict[str, bool]:
@@ -267,7 +267,7 @@ def test_jobs_that_wait_behind_a_slow_one_go_to_others(bus: BusClient, jobs: str
             for _ in range(99):
                 job = other.next(timeout=30)
                 assert job is not None
-                assert job.attempt == 1, "nobody had begun with it"
+                assert job.attempt == 1, "the job was not started"
                 job.ack()
         go.set()
         own.stop()
@@ -285,7 +285,7 @@ def test_subscribing_leases_nothing(bus: BusClient, jobs: str, local_bus: LocalB
             job.ack()
 
 
-def test_what_cannot_work_is_said_at_once(bus: BusClient, jobs: str) -> None:
+def test_invalid_setup_is_rejected_immediately(bus: BusClient, jobs: str) -> None:
     async def handle(_: object, __: object) -> None:
         pass
 
@@ -307,7 +307,7 @@ def test_what_cannot_work_is_said_at_once(bus: BusClient, jobs: str) -> None:
         bus.subscribe(jobs, handle)
 
 
-def test_logs_have_the_whole_story_when_asked(
+def test_debug_log_includes_the_exception(
     bus: BusClient, jobs: str, serve: Serve, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG, logger="arqonbus")

@@ -1,11 +1,11 @@
-"""Results while the bus is away."""
+"""Publishing results during an outage."""
 
 from arqonbus import BusClient, BusError, JobMessage
 from arqonbus.testing import LocalBus
 
 
-def test_an_error_does_not_take_the_place_of_a_success(node: LocalBus) -> None:
-    """The usual handler publishes an error when anything raises, also when that was the publishing of its success."""
+def test_error_does_not_replace_a_success_with_an_unknown_outcome(node: LocalBus) -> None:
+    """A typical handler publishes an error on any exception, even one raised while publishing its success."""
 
     def handle(own: BusClient, job: JobMessage) -> None:
         node.kill()

@@ -85,7 +85,7 @@ TWO_OPERATORS = "await asyncio.gather(*[(await async_operator()).run_forever(sig
         pytest.param(run_async(run=TWO_OPERATORS), signal.SIGTERM, id="two operators"),
     ],
 )
-def test_a_signal_drains_the_operator_and_all_is_restored(
+def test_signal_drains_the_operator_and_handlers_are_restored(
     script: Start, bus: BusClient, jobs: str, program: str, number: signal.Signals
 ) -> None:
     job = bus.submit(jobs, {})
@@ -195,7 +195,7 @@ asyncio.run(main())
 
 
 def test_an_idle_operator_stops_while_the_bus_is_down(node: LocalBus) -> None:
-    """Neither the drain time nor the request timeout is waited for: both are longer than this test may take."""
+    """`stop` must wait for neither the drain time nor the request timeout, which both exceed the test's limit."""
     with node.connect(timeout=600) as bus, ThreadPoolExecutor(1) as thread:
         bus.create_topic("idle.jobs")
         bus.register_operator("test-1")

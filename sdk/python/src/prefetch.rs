@@ -1,0 +1,87 @@
+//! Adaptive prefetch: a worker leases as many extra jobs as its handlers can finish in a short time.
+//!
+//! A single job costs three requests: lease, result and ack. Prefetched jobs share them. If no handler takes the
+//! prefetched jobs, they are returned as unstarted.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use arqon_sdk::Places;
+use tokio::time::sleep;
+
+use crate::{process::Process, worker::Shared};
+
+/// How much handler time to prefetch.
+const PREFETCH_TIME: Duration = Duration::from_millis(20);
+const PREFETCH_COUNT_MAX: usize = 256;
+/// Prefetched jobs are returned if no handler takes a job for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(25);
+
+pub struct Prefetch {
+    places: Places,
+    /// The number of concurrent handlers.
+    handler_count: usize,
+    /// The moving average of a handler's run time, in microseconds.
+    handler_us: AtomicU64,
+    taken_count: AtomicU64,
+    is_watched: AtomicBool,
+}
+
+impl Prefetch {
+    pub fn new(places: Places) -> Self {
+        let handler_us = AtomicU64::new(PREFETCH_TIME.as_micros() as u64);
+        let (taken_count, is_watched) = (AtomicU64::new(0), AtomicBool::new(false));
+        Self { handler_count: places.count(), places, handler_us, taken_count, is_watched }
+    }
+
+    /// Records that a handler took a job.
+    pub fn took(&self) {
+        self.taken_count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn prefetch_count(&self) -> usize {
+        let time = PREFETCH_TIME.as_micros() as usize * self.handler_count;
+        (time / self.handler_us.load(Ordering::Relaxed).max(1) as usize).saturating_sub(self.handler_count)
+    }
+
+    /// Records a handler's run time, and adjusts the number of slots.
+    pub fn ended(&self, worker: &Arc<Shared>, time: Duration) {
+        let before = self.handler_us.load(Ordering::Relaxed);
+        let time_us = time.min(Duration::from_secs(1)).as_micros() as u64;
+        // Concurrent updates may overwrite each other, which is harmless.
+        self.handler_us.store((before * 7 + time_us) / 8, Ordering::Relaxed);
+        let count = self.handler_count + self.prefetch_count().min(PREFETCH_COUNT_MAX);
+        if count == self.handler_count && self.places.count() == count {
+            return;
+        }
+        self.places.set(count);
+        if !self.is_watched.swap(true, Ordering::AcqRel) {
+            Process::current().runtime.spawn(watch(worker.clone()));
+        }
+    }
+}
+
+/// Returns prefetched jobs when the handlers stall. Runs until the extra slots are gone or the worker is closed.
+async fn watch(worker: Arc<Shared>) {
+    let prefetch = &worker.prefetch;
+    let mut taken_count = prefetch.taken_count.load(Ordering::Relaxed);
+    loop {
+        sleep(IDLE_TIMEOUT).await;
+        let before = std::mem::replace(&mut taken_count, prefetch.taken_count.load(Ordering::Relaxed));
+        if before != taken_count {
+            continue;
+        }
+        prefetch.handler_us.store(PREFETCH_TIME.as_micros() as u64, Ordering::Relaxed);
+        prefetch.places.set(prefetch.handler_count);
+        worker.put_back_unseen().await;
+        if prefetch.places.count() == prefetch.handler_count || worker.is_closed() {
+            break;
+        }
+    }
+    prefetch.is_watched.store(false, Ordering::Release);
+}

@@ -1,0 +1,367 @@
+//! Publishes the single result of a job that an operator's handler runs.
+//!
+//! | the handler publishes | effect |
+//! |---|---|
+//! | for the first time | the event becomes the result |
+//! | while the first outcome is unknown | the first result is resent |
+//! | after a result is stored | ignored as a duplicate |
+//! | after the job or its lease has ended | rejected |
+//!
+//! A returned result is published in the background while the handler runs the next job.
+
+use std::{
+    sync::{
+        Arc, Mutex as StdMutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use arqon_sdk::{Completed, Error, EventType, NewEvent, Outcome, wire::ErrorCode};
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use pyo3::prelude::*;
+use tokio::{
+    sync::{Mutex, mpsc, watch},
+    task::AbortHandle,
+    time::{Instant, sleep, sleep_until},
+};
+
+use crate::{
+    event,
+    job::{Held, Job},
+    pending::{Pending, seconds_of},
+    process::{Process, ProcessLocal},
+    receipt::Receipt,
+    shutdown::{self, Shutdown},
+    worker::{self, Worker},
+};
+
+/// Grace period for a timed-out handler to return before the process is shut down.
+const TIMEOUT_GRACE: Duration = Duration::from_secs(5);
+/// Results that arrive within this time are published together.
+const LINGER: Duration = Duration::from_millis(2);
+/// Maximum results to take from the queue at once.
+const RESULT_COUNT_MAX: usize = 1_024;
+
+/// Publishes the results of one subscription and enforces its job timeout.
+#[pyclass(frozen, module = "arqonbus._core")]
+pub struct ResultPublisher(ProcessLocal<Arc<Subscription>>);
+
+struct Subscription {
+    topic: String,
+    group: String,
+    schema: String,
+    /// The job timeout.
+    limit: Duration,
+    worker: Arc<worker::Shared>,
+    /// Whether the worker prefetches jobs.
+    prefetches: bool,
+    shutdown: Arc<shutdown::Shared>,
+    /// The jobs whose handlers are running, and some that have ended, oldest first.
+    open: StdMutex<Vec<Weak<Shared>>>,
+    /// Notified when `open` stops being empty.
+    has_open: watch::Sender<()>,
+    results: mpsc::UnboundedSender<(Arc<Shared>, NewEvent)>,
+}
+
+#[pyclass(frozen, module = "arqonbus._core")]
+pub struct JobResult(ProcessLocal<Arc<Shared>>);
+
+struct Shared {
+    held: Arc<Held>,
+    subscription: Arc<Subscription>,
+    /// Encoded as JSON.
+    job_id: String,
+    started: Instant,
+    state: Mutex<State>,
+    handler: StdMutex<Handler>,
+    has_ended: AtomicBool,
+}
+
+#[derive(Default)]
+struct State {
+    /// The first result that was sent. It may have been written, so no other result may replace it.
+    sent: Option<NewEvent>,
+    stored: Option<Completed>,
+}
+
+enum Handler {
+    Running,
+    /// The handler timed out, and this task publishes an error result for it.
+    TimedOut(AbortHandle),
+    Ended,
+}
+
+impl Subscription {
+    fn open(&self) -> MutexGuard<'_, Vec<Weak<Shared>>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts the timeout of a job's handler.
+    fn add(&self, job_result: &Arc<Shared>) {
+        let mut open = self.open();
+        if open.len() == open.capacity() {
+            open.retain(|job_result| job_result.upgrade().is_some_and(|job_result| job_result.is_running()));
+        }
+        open.push(Arc::downgrade(job_result));
+        if open.len() == 1 {
+            self.has_open.send_replace(());
+        }
+    }
+
+    /// The job whose handler has been running longest.
+    fn oldest(&self) -> Option<Arc<Shared>> {
+        let mut open = self.open();
+        let is_running = |job_result: &Weak<Shared>| job_result.upgrade().filter(|job_result| job_result.is_running());
+        let found = open.iter().enumerate().find_map(|(index, job_result)| Some((index, is_running(job_result)?)));
+        let ended_count = found.as_ref().map_or(open.len(), |(index, _)| *index);
+        open.drain(..ended_count);
+        found.map(|(_, job_result)| job_result)
+    }
+}
+
+impl Shared {
+    fn handler(&self) -> MutexGuard<'_, Handler> {
+        self.handler.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_running(&self) -> bool {
+        matches!(*self.handler(), Handler::Running)
+    }
+
+    /// Stops the handler's timeout.
+    fn handler_ended(&self) {
+        let before = std::mem::replace(&mut *self.handler(), Handler::Ended);
+        match before {
+            Handler::Running if self.subscription.prefetches => {
+                self.subscription.worker.prefetch.ended(&self.subscription.worker, self.started.elapsed());
+            }
+            Handler::TimedOut(task) => task.abort(),
+            Handler::Running | Handler::Ended => {}
+        }
+    }
+
+    async fn publish(&self, result: NewEvent) -> Result<Receipt, Error> {
+        let mut state = self.state.lock().await;
+        let job =
+            self.held.job().clone().filter(|_| !self.has_ended.load(Ordering::Relaxed)).ok_or(Error::LeaseLost)?;
+        let topic = &self.subscription.topic;
+        let receipt = |completed: &Completed| Receipt::of_result(topic.clone(), job.event.partition, completed);
+        if let Some(stored) = &state.stored {
+            return Ok(receipt(&Completed { duplicate: true, ..stored.clone() }));
+        }
+        let result = state.sent.get_or_insert_with(|| self.with_defaults(result, &job)).clone();
+        let outcome = self.held.settled(job.complete(topic, result).await);
+        match &outcome {
+            Ok(completed) => state.stored = Some(completed.clone()),
+            Err(error) if rejects_result(error) => state.sent = None,
+            Err(_) => {}
+        }
+        outcome.map(|completed| receipt(&completed))
+    }
+
+    /// Publishes the result, retrying through outages so that the finished work is not repeated.
+    async fn conclude(self: Arc<Self>, mut result: NewEvent) {
+        let mut was_rejected = false;
+        loop {
+            let Err(error) = self.publish(result.clone()).await else { break };
+            if rejects_result(&error) && !was_rejected {
+                was_rejected = true;
+                result = self.failure(&format!("the result is refused: {error}"));
+            } else if !error.is_transient() {
+                self.abandon(error);
+                break;
+            }
+        }
+        self.end();
+    }
+
+    fn abandon(&self, error: Error) {
+        let job = self.held.job().clone();
+        if matches!(error, Error::LeaseLost) {
+            tracing::warn!(?job, "result discarded: the lease is lost");
+            return;
+        }
+        tracing::warn!(?job, %error, "cannot publish the result; the job will be retried");
+        if rejects_operator(&error) {
+            self.subscription.shutdown.reject(error);
+        }
+    }
+
+    /// Ends the job and frees its slot. A job without a result fails and is retried.
+    fn end(&self) {
+        self.has_ended.store(true, Ordering::Relaxed);
+        self.held.release();
+    }
+
+    /// Fills in the fields that the handler did not set.
+    fn with_defaults(&self, mut result: NewEvent, job: &arqon_sdk::Job) -> NewEvent {
+        result.id = Some(job.event.result_id(&self.subscription.group));
+        result.event_type = EventType::JobResult;
+        if result.schema.is_empty() {
+            result.schema.clone_from(&self.subscription.schema);
+        }
+        if result.key.is_empty() {
+            result.key = job.event.key.clone();
+        }
+        result
+    }
+
+    /// Builds a failed result with a one-line error message.
+    fn failure(&self, text: &str) -> NewEvent {
+        let line = text.replace(char::is_control, " ").replace('\\', r"\\").replace('"', r#"\""#);
+        NewEvent::new(format!(r#"{{"job_id":{},"error":"{line}"}}"#, self.job_id)).outcome(Outcome::Failed)
+    }
+}
+
+/// Whether the error rejects only this result, so that a different one may be accepted.
+fn rejects_result(error: &Error) -> bool {
+    matches!(error, Error::Invalid { .. })
+        || matches!(error.code(), Some(ErrorCode::ValidationError | ErrorCode::PolicyBlocked))
+}
+
+/// Whether the error rejects the operator permanently.
+fn rejects_operator(error: &Error) -> bool {
+    use ErrorCode::{AuthenticationFailed, AuthorizationDenied, TargetNotFound, UnsupportedVersion};
+    matches!(error.code(), Some(AuthenticationFailed | AuthorizationDenied | TargetNotFound | UnsupportedVersion))
+}
+
+/// Fails the jobs whose handlers time out, until the subscription is dropped.
+async fn enforce_timeouts(subscription: Weak<Subscription>, mut has_open: watch::Receiver<()>) {
+    while let Some(due) = subscription.upgrade().map(|subscription| check_timeouts(&subscription)) {
+        let is_ready = match due {
+            Some(due) => tokio::select! {
+                () = sleep_until(due) => true,
+                changed = has_open.changed() => changed.is_ok(),
+            },
+            None => has_open.changed().await.is_ok(),
+        };
+        if !is_ready {
+            return;
+        }
+    }
+}
+
+/// Handles the expired timeouts, and returns when the next one expires.
+fn check_timeouts(subscription: &Subscription) -> Option<Instant> {
+    loop {
+        let oldest = subscription.oldest()?;
+        let due = oldest.started + subscription.limit;
+        if due > Instant::now() {
+            return Some(due);
+        }
+        let mut handler = oldest.handler();
+        if matches!(*handler, Handler::Running) {
+            *handler = Handler::TimedOut(tokio::spawn(fail_timed_out(oldest.clone())).abort_handle());
+        }
+    }
+}
+
+/// Publishes an error result for a timed-out handler. If the handler keeps running, shuts the process down so that
+/// another one can take over.
+async fn fail_timed_out(job_result: Arc<Shared>) {
+    let seconds = job_result.subscription.limit.as_secs_f64();
+    tracing::warn!(job = ?*job_result.held.job(), "handler timed out; failing its job");
+    let late = job_result.failure(&format!("the handler did not end within {seconds} s"));
+    if let Err(error) = job_result.publish(late).await {
+        tracing::warn!(%error, "cannot publish the result of a timed-out job");
+    }
+    sleep(TIMEOUT_GRACE.min(job_result.subscription.limit)).await;
+    job_result.subscription.shutdown.fail();
+    job_result.end();
+}
+
+/// Publishes the results that handlers return, until the subscription is dropped. The first one is sent immediately.
+async fn write_results(mut queued: mpsc::UnboundedReceiver<(Arc<Shared>, NewEvent)>) {
+    let (mut received, mut in_flight) = (Vec::new(), FuturesUnordered::new());
+    let (mut is_open, mut next_read) = (true, Instant::now());
+    while is_open || !in_flight.is_empty() {
+        let may_read = next_read <= Instant::now();
+        tokio::select! {
+            count = queued.recv_many(&mut received, RESULT_COUNT_MAX), if is_open && may_read => {
+                is_open = count > 0;
+                next_read = Instant::now() + LINGER;
+                in_flight.extend(received.drain(..).map(|(job_result, result)| job_result.conclude(result)));
+            }
+            Some(()) = in_flight.next() => {}
+            () = sleep_until(next_read), if !may_read => {}
+        }
+    }
+}
+
+#[pymethods]
+impl ResultPublisher {
+    #[new]
+    fn new(
+        worker: &Worker,
+        topic: String,
+        group: String,
+        schema: String,
+        limit: f64,
+        prefetches: bool,
+        shutdown: &Shutdown,
+    ) -> PyResult<Self> {
+        let limit = seconds_of("job_timeout", limit)?;
+        let (results, queued) = mpsc::unbounded_channel();
+        let has_open = watch::Sender::new(());
+        let opened = has_open.subscribe();
+        let subscription = Arc::new(Subscription {
+            topic,
+            group,
+            schema,
+            limit,
+            worker: worker.shared()?.clone(),
+            prefetches,
+            shutdown: shutdown.shared()?.clone(),
+            open: StdMutex::default(),
+            has_open,
+            results,
+        });
+        let runtime = &Process::current().runtime;
+        runtime.spawn(enforce_timeouts(Arc::downgrade(&subscription), opened));
+        runtime.spawn(write_results(queued));
+        Ok(Self(ProcessLocal::new(subscription)))
+    }
+
+    fn begin(&self, job: &Job, job_id: String) -> PyResult<JobResult> {
+        let subscription = self.0.get()?;
+        let job_result = Arc::new(Shared {
+            held: job.held.get()?.clone(),
+            subscription: subscription.clone(),
+            job_id,
+            started: Instant::now(),
+            state: Mutex::default(),
+            handler: StdMutex::new(Handler::Running),
+            has_ended: AtomicBool::new(false),
+        });
+        subscription.add(&job_result);
+        Ok(JobResult(ProcessLocal::new(job_result)))
+    }
+}
+
+#[pymethods]
+impl JobResult {
+    fn publish(&self, result: &event::NewEvent) -> PyResult<Pending> {
+        let (shared, result) = (self.0.get()?.clone(), result.event().clone());
+        Ok(Pending::uncancellable(async move { shared.publish(result).await }))
+    }
+
+    fn handler_ended(&self) -> PyResult<()> {
+        self.0.get()?.handler_ended();
+        Ok(())
+    }
+
+    fn conclude(&self, result: &event::NewEvent) -> PyResult<()> {
+        let shared = self.0.get()?;
+        if let Err(unsent) = shared.subscription.results.send((shared.clone(), result.event().clone())) {
+            // The runtime is shutting down, so nothing can be published.
+            unsent.0.0.end();
+        }
+        Ok(())
+    }
+
+    fn end(&self) -> PyResult<()> {
+        self.0.get()?.end();
+        Ok(())
+    }
+}

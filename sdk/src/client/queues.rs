@@ -1,0 +1,128 @@
+//! Queue administration: pause, resume and dead letters.
+
+use std::collections::BTreeMap;
+
+use arqon_proto::wire::{self, frame::Body};
+
+use super::Client;
+use crate::{
+    error::{Error, invalid_name},
+    event::Event,
+    jobs::dead_letters::DeadLetters,
+    transport::router::Target,
+};
+
+impl Client {
+    /// Pauses delivery of `topic` to `group`, or with `None` to all current and future groups. Workers may finish the
+    /// jobs they hold, and new jobs are still accepted. Requires the `admin` permission on the topic.
+    ///
+    /// # Errors
+    /// `VALIDATION_ERROR` if it is not a jobs topic, `AUTHORIZATION_DENIED` (also through a Shield), or a timeout.
+    /// After a timeout some partitions may be paused; the call is safe to retry.
+    pub async fn pause_queue(&self, topic: &str, group: Option<&str>) -> Result<(), Error> {
+        self.set_pause(topic, group, true).await
+    }
+
+    /// Resumes `group`, though a topic-wide pause still applies to it. With `None`, lifts every pause on the topic.
+    ///
+    /// # Errors
+    /// Same as [`Client::pause_queue`].
+    pub async fn resume_queue(&self, topic: &str, group: Option<&str>) -> Result<(), Error> {
+        self.set_pause(topic, group, false).await
+    }
+
+    async fn set_pause(&self, topic: &str, group: Option<&str>, paused: bool) -> Result<(), Error> {
+        // On the wire an empty name stands for all.
+        group.map_or(Ok(()), |group| arqon_proto::check_tenant("group", group)).map_err(invalid_name)?;
+        let request = wire::PauseQueueRequest { topic: topic.into(), group: group.unwrap_or_default().into(), paused };
+        match self.admin_request(topic, Body::PauseQueue(request)).await? {
+            Body::QueuePaused(_) => Ok(()),
+            _ => Err(Error::unexpected(topic)),
+        }
+    }
+
+    /// Lists the open dead letters of `topic`: those not yet retried or dropped. Reading them requires permission to
+    /// subscribe to `<topic>.dead`.
+    ///
+    /// ```no_run
+    /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
+    /// let (mut letters, mut again) = (client.dead_letters("demo.jobs").await?, Vec::new());
+    /// println!("{} jobs were dead-lettered", letters.count());
+    /// while let Some(letter) = letters.next().await? {
+    ///     if letter.headers["arqonbus-dead-reason"].contains("timed out") {
+    ///         again.push(letter);
+    ///     }
+    /// }
+    /// client.retry_dead_letters("demo.jobs", &again).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// `VALIDATION_ERROR` if it is not a jobs topic, `AUTHORIZATION_DENIED` (also through a Shield), or a timeout.
+    pub async fn dead_letters(&self, topic: &str) -> Result<DeadLetters, Error> {
+        match self
+            .admin_request(topic, Body::ListDeadLetters(wire::ListDeadLettersRequest { topic: topic.into() }))
+            .await?
+        {
+            Body::DeadLettersListed(listed) => Ok(DeadLetters::new(self.clone(), listed)),
+            _ => Err(Error::unexpected(topic)),
+        }
+    }
+
+    /// Requeues each open dead letter in `letters` as a new job with a fresh attempt count. Idempotent. Returns how
+    /// many were open, which may be too low after a lost response. Requires the `admin` permission on the jobs topic.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if an event is not a dead letter of `topic`; nothing is changed then. Otherwise the same as
+    /// [`Client::pause_queue`].
+    pub async fn retry_dead_letters(&self, topic: &str, letters: &[Event]) -> Result<u64, Error> {
+        self.handle_dead_letters(topic, letters, true).await
+    }
+
+    /// Closes dead letters permanently and returns how many were open. Their events remain until retention ends.
+    ///
+    /// # Errors
+    /// Same as [`Client::retry_dead_letters`].
+    pub async fn drop_dead_letters(&self, topic: &str, letters: &[Event]) -> Result<u64, Error> {
+        self.handle_dead_letters(topic, letters, false).await
+    }
+
+    async fn handle_dead_letters(&self, topic: &str, letters: &[Event], retry: bool) -> Result<u64, Error> {
+        let mut by_partition = BTreeMap::<u32, Vec<u64>>::new();
+        for letter in letters {
+            if letter.topic.strip_suffix(".dead") != Some(topic) {
+                return Err(Error::invalid(
+                    "letters",
+                    format!("contains an event from {}, expected {topic}.dead", letter.topic),
+                ));
+            }
+            by_partition.entry(letter.partition).or_default().push(letter.offset);
+        }
+        let mut count = 0;
+        for (partition, offsets) in by_partition {
+            for offsets in offsets.chunks(arqon_proto::limits::LETTER_COUNT_MAX).map(<[u64]>::to_vec) {
+                let request = wire::HandleDeadLettersRequest { topic: topic.into(), partition, offsets, retry };
+                match self.admin_request(topic, Body::HandleDeadLetters(request)).await? {
+                    Body::DeadLettersHandled(handled) => count += u64::from(handled.count),
+                    _ => return Err(Error::unexpected(topic)),
+                }
+            }
+        }
+        Ok(count)
+    }
+
+    /// Sends an idempotent admin request to any node, which forwards it to the leaders.
+    async fn admin_request(&self, topic: &str, request: Body) -> Result<Body, Error> {
+        arqon_proto::check_topic(topic).map_err(invalid_name)?;
+        let what = format!("manage queue {topic}");
+        Ok(self.router().request(&Target::Any, &request, &[], 0, &what).await?.0)
+    }
+}
+
+impl DeadLetters {
+    /// Creates a reader for the dead letters listed in a control-plane response.
+    #[must_use]
+    pub fn new(client: Client, listed: wire::ListDeadLettersResponse) -> Self {
+        Self::open(client.session.router, listed)
+    }
+}

@@ -1,0 +1,40 @@
+//! Topic creation.
+
+use arqon_proto::wire;
+use wire::frame::Body;
+
+use super::Client;
+use crate::{
+    error::{Error, invalid_name},
+    topic::TopicOptions,
+    transport::router::Target,
+};
+
+impl Client {
+    /// Creates `topic` and returns its description. An existing topic is left unchanged. A jobs topic (a name ending in
+    /// `.jobs`) also gets a results topic and a dead-letter topic. Requires the `admin` permission on the topic.
+    ///
+    /// ```no_run
+    /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
+    /// use arqon_sdk::TopicOptions;
+    /// client.create_topic("orders.events", TopicOptions { partitions: 6, ..Default::default() }).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// `VALIDATION_ERROR` naming the invalid option, `AUTHORIZATION_DENIED` (also through a Shield, because only
+    /// brokers create topics), or no reachable server.
+    pub async fn create_topic(&self, topic: &str, options: TopicOptions) -> Result<wire::TopicDescription, Error> {
+        arqon_proto::check_topic(topic).map_err(invalid_name)?;
+        options.check()?;
+        let create = Body::CreateTopic(wire::CreateTopic { config: Some(options.config(topic)) });
+        let what = format!("create topic {topic}");
+        match self.router().request(&Target::Any, &create, &[], 0, &what).await? {
+            (Body::TopicDescription(created), _) => {
+                self.router().forget_topic(topic);
+                Ok(created)
+            }
+            _ => Err(Error::unexpected(&what)),
+        }
+    }
+}

@@ -1,0 +1,303 @@
+//! The submitter's handle to a job: inspect it, await its result or cancel it.
+
+use std::{fmt, future::Future, sync::Arc, time::Duration};
+
+use arqon_proto::wire;
+use tokio::{sync::OnceCell, time::sleep};
+use wire::{ErrorCode, JobDescription, JobState, frame::Body};
+
+use super::results::{Results, ResultsPartition, is_result_of};
+use crate::{
+    error::Error,
+    event::Event,
+    limits,
+    transport::{
+        fetch::fetch_raw,
+        retry::Backoff,
+        router::{Router, Target},
+    },
+};
+
+/// Initial interval for polling the status of a job, which may finish without a result. Doubles after each poll.
+const STATUS_POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const STATUS_POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+/// A handle to a published job. Cheap to clone.
+///
+/// Describing or cancelling the job requires permission to publish to its topic. Awaiting the result requires
+/// permission to subscribe to the results topic.
+///
+/// ```no_run
+/// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
+/// use arqon_sdk::{JobOutcome, NewEvent, ProducerOptions};
+/// let producer = client.producer("demo.jobs", ProducerOptions::default()).await?;
+/// let job = producer.submit(NewEvent::new("ada")).await?;
+/// match job.result().await? {
+///     JobOutcome::Result(result) => println!("{:?}, failed: {:?}", result.payload, result.job_error()),
+///     JobOutcome::Settled => println!("done, without a result"),
+///     JobOutcome::Gone => println!("no longer kept"),
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct JobHandle {
+    router: Arc<Router>,
+    results: Arc<Results>,
+    topic: Arc<str>,
+    partition: u32,
+    offset: u64,
+    /// Append time. 0 if unknown, in which case the job may also be a duplicate of another with the same id.
+    time_ms: u64,
+    /// Topic metadata from the first lookup, kept because the topic may be re-created under the same name.
+    description: Arc<OnceCell<Arc<wire::TopicDescription>>>,
+}
+
+/// How a job ended.
+#[derive(Clone, Debug, PartialEq)]
+pub enum JobOutcome {
+    /// The job has a result. Use [`Event::job_error`] to check whether it failed.
+    Result(Box<Event>),
+    /// A worker acknowledged the job without a result.
+    Settled,
+    /// The job is no longer retained, or finished so long ago that its result may have been deleted.
+    Gone,
+}
+
+impl JobOutcome {
+    /// The result, if there is one.
+    #[must_use]
+    pub fn result(&self) -> Option<&Event> {
+        match self {
+            Self::Result(result) => Some(result),
+            Self::Settled | Self::Gone => None,
+        }
+    }
+}
+
+impl fmt::Debug for JobHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "JobHandle({}/{}/{})", self.topic, self.partition, self.offset)
+    }
+}
+
+impl JobHandle {
+    pub(crate) fn new(
+        router: Arc<Router>,
+        results: Arc<Results>,
+        topic: Arc<str>,
+        partition: u32,
+        offset: u64,
+        time_ms: u64,
+    ) -> Self {
+        let description = Arc::new(OnceCell::new_with(router.cached_topic(&topic)));
+        Self { router, results, topic, partition, offset, time_ms, description }
+    }
+
+    /// Topic, partition and offset, by which [`crate::Client::job_at`] finds the job again.
+    #[must_use]
+    pub fn location(&self) -> (&str, u32, u64) {
+        (&self.topic, self.partition, self.offset)
+    }
+
+    /// The former name of [`JobHandle::location`].
+    #[deprecated(note = "use `location`")]
+    #[must_use]
+    pub fn place(&self) -> (&str, u32, u64) {
+        self.location()
+    }
+
+    /// Returns the job's status: whether and why it is waiting, which worker has it, and why attempts failed.
+    ///
+    /// # Errors
+    /// `OFFSET_OUT_OF_RANGE` if nothing was published at this offset, `TOPIC_RECREATED`, missing permission or timeout.
+    pub async fn describe(&self) -> Result<JobDescription, Error> {
+        let (topic_id, recoveries) = self.topic_identity().await?;
+        let (topic, partition, offset) = (self.topic.to_string(), self.partition, self.offset);
+        let request = wire::DescribeJob { topic, partition, offset, topic_id, recoveries, ..Default::default() };
+        self.request_job(Body::DescribeJob(request), "describe").await
+    }
+
+    /// Cancels the job. It is not delivered again, any lease is revoked, and its result is an error that starts with
+    /// `CANCELLED` and includes `reason`. Returns `true` if this or an earlier call cancelled it, and `false` if it had
+    /// already finished.
+    ///
+    /// # Errors
+    /// Same as [`JobHandle::describe`], and `UPGRADE_UNFINISHED` if not all nodes support cancellation yet.
+    pub async fn cancel(&self, reason: impl Into<String>) -> Result<bool, Error> {
+        let (topic_id, recoveries) = self.topic_identity().await?;
+        let (topic, partition, offset, reason) = (self.topic.to_string(), self.partition, self.offset, reason.into());
+        let request = wire::CancelJob { topic, partition, offset, reason, topic_id, recoveries };
+        Ok(self.request_job(Body::CancelJob(request), "cancel").await?.cancelled)
+    }
+
+    /// Waits for the job to finish, without a timeout and across reconnects and leader changes. If several groups
+    /// process the topic, returns the first result.
+    ///
+    /// All waiters of one client share one reader per partition.
+    ///
+    /// # Errors
+    /// Only permanent errors: `TOPIC_RECREATED`, no permission to read the results, or `OFFSET_OUT_OF_RANGE` if nothing
+    /// was published at this offset.
+    pub async fn result(&self) -> Result<JobOutcome, Error> {
+        let (mut offset, mut is_finished) = (self.offset, false);
+        if self.time_ms == 0 {
+            let known = self.with_retries(|| self.describe()).await?;
+            (offset, is_finished) = (known.offset, has_ended(&known));
+        }
+        let source = self.with_retries(|| self.results_partition()).await?;
+        let Some(source) = source else {
+            while !is_finished {
+                sleep(STATUS_POLL_INTERVAL_MIN).await;
+                is_finished = has_ended(&self.with_retries(|| self.describe()).await?);
+            }
+            return Ok(JobOutcome::Settled);
+        };
+        let start = self.with_retries(|| self.start(&source, offset)).await?;
+        if is_finished {
+            return self.ended(&source, offset, start, start).await;
+        }
+        let (results, jobs) = (&self.results, self.described().await?);
+        let mut found = results.wait(&self.router, &source, jobs, offset, start);
+        let mut pause = STATUS_POLL_INTERVAL_MIN;
+        loop {
+            let poll_due = async {
+                sleep(pause).await;
+                results.status_permit().await
+            };
+            let status_permit = tokio::select! {
+                biased;
+                result = &mut found => {
+                    return result.unwrap_or(Err(Error::Closed)).map(|result| JobOutcome::Result(Box::new(result)));
+                }
+                status_permit = poll_due => status_permit,
+            };
+            pause = (pause * 2).min(STATUS_POLL_INTERVAL_MAX);
+            let known = self.with_retries(|| self.describe()).await?;
+            drop(status_permit);
+            if has_ended(&known)
+                && let Some(scanned_to) = results.scanned_to(&source, jobs, offset)
+            {
+                return self.ended(&source, offset, start, scanned_to).await;
+            }
+        }
+    }
+
+    /// The outcome of a job that is known to be finished. Its result, if any, is stored after `scanned_to`.
+    async fn ended(
+        &self,
+        source: &ResultsPartition,
+        offset: u64,
+        start: u64,
+        scanned_to: u64,
+    ) -> Result<JobOutcome, Error> {
+        Ok(match self.with_retries(|| self.find(source, offset, scanned_to)).await? {
+            (Some(result), _) => JobOutcome::Result(Box::new(result)),
+            // If the log now starts at or after `start`, retention may have deleted the result.
+            (None, log_start) if log_start == 0 || start > log_start => JobOutcome::Settled,
+            _ => JobOutcome::Gone,
+        })
+    }
+
+    /// Scans the results from `from` to the current end. Returns the job's result, if found, and the log start offset.
+    async fn find(&self, source: &ResultsPartition, offset: u64, from: u64) -> Result<(Option<Event>, u64), Error> {
+        let (jobs, mut next, mut end) = (self.described().await?, from, None);
+        loop {
+            // The first fetch is linearizable, so it covers every write that was acknowledged before it.
+            let scanned_to = source.fetch(&self.router, next, vec![offset], Duration::ZERO, end.is_none()).await;
+            let found = match scanned_to {
+                Err(Error::Server { code: ErrorCode::OffsetOutOfRange, details, .. }) if details.log_start > next => {
+                    next = details.log_start;
+                    continue;
+                }
+                scanned_to => scanned_to?,
+            };
+            if let Some(result) = found.results.into_iter().find(|result| is_result_of(result, jobs, offset)) {
+                return Ok((Some(result), found.log_start));
+            }
+            let end = *end.get_or_insert(found.end);
+            if found.next >= end || found.next <= next {
+                return Ok((None, found.log_start));
+            }
+            next = found.next;
+        }
+    }
+
+    /// The offset at which the search for the result starts: shortly before the job was written, if that time is known.
+    async fn start(&self, source: &ResultsPartition, offset: u64) -> Result<u64, Error> {
+        let written_ms = match self.time_ms {
+            0 => self.written_ms(offset).await,
+            written_ms => written_ms,
+        };
+        let from_ms = written_ms.saturating_sub(limits::CLOCK_SKEW_MAX.as_millis() as u64);
+        self.results.offset_at(&self.router, source, from_ms).await
+    }
+
+    /// The job's append time; 0 if its record is deleted or the token may not read it.
+    async fn written_ms(&self, offset: u64) -> u64 {
+        let fetch = wire::Fetch {
+            topic: self.topic.to_string(),
+            partition: self.partition,
+            offset,
+            bytes_max: 1,
+            ..Default::default()
+        };
+        let fetched = fetch_raw(&self.router, fetch, None).await;
+        fetched.ok().and_then(|fetched| Some(fetched.batches.first()?.header.time_ms)).unwrap_or_default()
+    }
+
+    async fn described(&self) -> Result<&Arc<wire::TopicDescription>, Error> {
+        self.description.get_or_try_init(|| self.router.describe_with_retries(&self.topic)).await
+    }
+
+    /// The expected topic id and the partition's recovery count.
+    async fn topic_identity(&self) -> Result<(bytes::Bytes, u32), Error> {
+        let topic = self.described().await?;
+        Ok((topic.topic_id.clone(), recoveries(topic, self.partition)))
+    }
+
+    /// Where the result will be stored; `None` if the topic has no results topic.
+    async fn results_partition(&self) -> Result<Option<ResultsPartition>, Error> {
+        let name = &self.described().await?.results_topic;
+        if name.is_empty() {
+            return Ok(None);
+        }
+        let topic = self.router.describe_with_retries(name).await?;
+        Ok(Some(ResultsPartition {
+            topic: name.as_str().into(),
+            partition: self.partition,
+            topic_id: topic.topic_id.clone(),
+            recoveries: recoveries(&topic, self.partition),
+        }))
+    }
+
+    async fn request_job(&self, request: Body, verb: &str) -> Result<JobDescription, Error> {
+        let target = Target::Leader { topic: self.topic.to_string(), partition: self.partition };
+        let what = format!("{verb} job {}/{}/{}", self.topic, self.partition, self.offset);
+        match self.router.request(&target, &request, &[], 0, &what).await? {
+            (Body::JobDescription(known), _) => Ok(known),
+            _ => Err(Error::unexpected(&what)),
+        }
+    }
+
+    /// Retries until success or a permanent error.
+    async fn with_retries<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        request_job: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let mut backoff = Backoff::new(&self.router.options);
+        loop {
+            match request_job().await {
+                Err(error) if error.is_transient() => sleep(backoff.after(&error)).await,
+                answer => return answer,
+            }
+        }
+    }
+}
+
+fn has_ended(known: &JobDescription) -> bool {
+    matches!(known.state(), JobState::Done | JobState::Gone)
+}
+
+fn recoveries(topic: &wire::TopicDescription, partition: u32) -> u32 {
+    topic.partitions.iter().find(|known| known.partition == partition).map_or(0, |known| known.recoveries)
+}

@@ -1,0 +1,232 @@
+//! The send pipeline of one partition: a source of batches, and the [`InFlight`] window that sends them.
+//!
+//! ```text
+//!   source --next--> window --> connection          a kick runs one round: process the pending
+//!      ^                ^           |               events, then send as many batches as the
+//!    callers          inputs <--- responses         window allows
+//! ```
+//!
+//! There is no task switch between a caller and the socket, or between a response and its waiter. The thread that has
+//! an event runs the round itself; if a round is already running, that thread runs another one afterwards. One driver
+//! task per pipeline does all the waiting: for a leader, a backoff, a linger or a timeout.
+
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep_until},
+};
+
+use super::in_flight::{InFlight, Input, InputSink, Item};
+
+/// When a change to the batch source causes a send.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SendAt {
+    /// Immediately, on the caller's thread.
+    Now,
+    /// When the caller's task yields, including whatever it adds until then.
+    Soon,
+    /// When the linger ends or another event occurs.
+    Later,
+}
+
+/// Where the batches of a pipeline come from.
+pub(crate) trait BatchSource: Send + 'static {
+    /// A batch that is not finished.
+    type Batch;
+
+    /// The next batch to send, given `in_flight` batches in flight.
+    fn next(&mut self, in_flight: usize) -> Option<Self::Batch>;
+
+    /// Finishes a batch. May be slow, because the source is not locked meanwhile.
+    fn finish(batch: Self::Batch) -> Item;
+
+    /// When the next lingering batch is due.
+    fn due(&self) -> Option<Instant>;
+
+    /// Whether no batch is queued.
+    fn is_empty(&self) -> bool;
+}
+
+pub(crate) struct Pipeline<S> {
+    front: Mutex<Front<S>>,
+    flight: Mutex<InFlight>,
+    input: Mutex<Vec<Input>>,
+    waits: Mutex<Vec<BoxFuture<'static, Input>>>,
+    kick_count: AtomicUsize,
+    driver: Notify,
+    /// How often the driver of a busy pipeline checks for timeouts.
+    tick: Duration,
+}
+
+struct Front<S> {
+    source: S,
+    /// The driver's next wake-up time; `None` if it sleeps until notified.
+    driver_wakes: Option<Instant>,
+    /// Whether the window had capacity after the last round.
+    has_capacity: bool,
+    closed: bool,
+}
+
+impl<S: BatchSource> Front<S> {
+    /// Whether the driver must be woken. A batch that `send_at` now needs no linger timer; if the window is full, the
+    /// next response sends it.
+    fn wakes_driver(&mut self, send_at: bool) -> bool {
+        let due = self.source.due().filter(|_| self.has_capacity && !send_at);
+        let wakes = match (self.driver_wakes, due) {
+            (None, due) => due.or_else(|| (!self.source.is_empty()).then(Instant::now)),
+            (Some(wakes), Some(due)) if due < wakes => Some(due),
+            _ => return false,
+        };
+        self.driver_wakes = wakes.or(self.driver_wakes);
+        wakes.is_some()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A handle to a pipeline. Queued batches are still sent after the last handle is dropped.
+pub(crate) struct PipelineHandle<S: BatchSource>(Arc<Pipeline<S>>);
+
+impl<S: BatchSource> Drop for PipelineHandle<S> {
+    fn drop(&mut self) {
+        lock(&self.0.front).closed = true;
+        self.0.driver.notify_one();
+    }
+}
+
+impl<S: BatchSource> PipelineHandle<S> {
+    /// Opens a pipeline. `flight` builds its [`InFlight`] from the callback that delivers inputs to it.
+    pub(crate) fn open(source: S, tick: Duration, flight: impl FnOnce(InputSink) -> InFlight) -> Self {
+        let pipeline = Arc::new_cyclic(|pipeline: &Weak<Pipeline<S>>| {
+            let pipeline = pipeline.clone();
+            let sink = move |input| {
+                if let Some(pipeline) = pipeline.upgrade() {
+                    lock(&pipeline.input).push(input);
+                    pipeline.kick();
+                }
+            };
+            Pipeline {
+                front: Mutex::new(Front { source, driver_wakes: None, has_capacity: true, closed: false }),
+                flight: Mutex::new(flight(Arc::new(sink))),
+                input: Mutex::default(),
+                waits: Mutex::default(),
+                kick_count: AtomicUsize::new(0),
+                driver: Notify::new(),
+                tick,
+            }
+        });
+        tokio::spawn(pipeline.clone().drive());
+        Self(pipeline)
+    }
+
+    /// Changes the batch source with `with`, which returns when the next send should happen.
+    pub(crate) fn add<T>(&self, with: impl FnOnce(&mut S) -> (T, SendAt)) -> T {
+        let pipeline = &self.0;
+        let mut front = lock(&pipeline.front);
+        let (out, send_at) = with(&mut front.source);
+        let wakes = front.wakes_driver(send_at == SendAt::Now) || send_at == SendAt::Soon;
+        drop(front);
+        if send_at == SendAt::Now {
+            pipeline.kick();
+        }
+        if wakes {
+            pipeline.driver.notify_one();
+        }
+        out
+    }
+
+    /// Whether no batch is queued or in flight.
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.0.flight).is_empty() && lock(&self.0.front).source.is_empty()
+    }
+}
+
+impl<S: BatchSource> Pipeline<S> {
+    /// Runs a round, or makes the thread that is running one run another.
+    fn kick(&self) {
+        if self.kick_count.fetch_add(1, Ordering::AcqRel) > 0 {
+            return;
+        }
+        let mut seen = 1;
+        loop {
+            self.round();
+            match self.kick_count.compare_exchange(seen, 0, Ordering::AcqRel, Ordering::Acquire) {
+                Ok(_) => break,
+                Err(count) => seen = count,
+            }
+        }
+    }
+
+    fn round(&self) {
+        let mut flight = lock(&self.flight);
+        let input = std::mem::take(&mut *lock(&self.input));
+        for input in input {
+            flight.handle(input);
+        }
+        flight.pump();
+        while flight.has_capacity() {
+            let mut front = lock(&self.front);
+            let Some(batch) = front.source.next(flight.len()) else { break };
+            drop(front);
+            flight.push(S::finish(batch));
+        }
+        let waits = flight.waits();
+        let mut front = lock(&self.front);
+        front.has_capacity = flight.has_capacity();
+        let wakes = front.wakes_driver(false);
+        drop((front, flight));
+        let has_waits = !waits.is_empty();
+        lock(&self.waits).extend(waits);
+        if wakes || has_waits {
+            self.driver.notify_one();
+        }
+    }
+
+    /// Awaits timers and connections until the pipeline is closed and empty.
+    async fn drive(self: Arc<Self>) {
+        let mut waits = FuturesUnordered::new();
+        loop {
+            waits.extend(std::mem::take(&mut *lock(&self.waits)));
+            let Some(wakes) = self.next_wake() else { break };
+            tokio::select! {
+                () = self.driver.notified() => {}
+                Some(input) = waits.next() => lock(&self.input).push(input),
+                () = until(wakes) => {}
+            }
+            self.kick();
+        }
+    }
+
+    /// The driver's next wake-up time, or `None` if it can exit.
+    fn next_wake(&self) -> Option<Option<Instant>> {
+        let flight = lock(&self.flight);
+        let mut front = lock(&self.front);
+        let is_empty = flight.is_empty() && front.source.is_empty();
+        if is_empty && front.closed {
+            return None;
+        }
+        front.driver_wakes = (!is_empty).then(|| {
+            let tick = Instant::now() + self.tick;
+            let linger_end = front.source.due().filter(|_| flight.has_capacity());
+            [linger_end, flight.due()].into_iter().flatten().fold(tick, Instant::min)
+        });
+        Some(front.driver_wakes)
+    }
+}
+
+async fn until(end: Option<Instant>) {
+    match end {
+        Some(end) => sleep_until(end).await,
+        None => std::future::pending().await,
+    }
+}

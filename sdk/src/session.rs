@@ -1,0 +1,52 @@
+//! The state that a client shares with the workers, artifacts and streams that it opens.
+
+use std::sync::Arc;
+
+use arqon_proto::wire;
+use bytes::Bytes;
+
+use crate::{
+    error::{Error, invalid_name},
+    jobs::{handle::JobHandle, results::Results},
+    producer::{
+        Producer, ProducerOptions,
+        lane::{Lanes, Submitted},
+    },
+    transport::router::Router,
+};
+
+/// One client's connections, produce lanes and result readers. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Session {
+    pub(crate) router: Arc<Router>,
+    lanes: Arc<Lanes>,
+    results: Arc<Results>,
+}
+
+impl Session {
+    pub(crate) fn new(router: Router) -> Self {
+        Self { router: Arc::new(router), lanes: Arc::default(), results: Arc::default() }
+    }
+
+    /// Opens a producer. With `stops_on_failure`, nothing is written after the first failed event.
+    pub(crate) async fn producer(
+        &self,
+        topic: &str,
+        options: ProducerOptions,
+        stops_on_failure: bool,
+    ) -> Result<Producer, Error> {
+        arqon_proto::check_topic(topic).map_err(invalid_name)?;
+        let description = self.router.describe_with_retries(topic).await?;
+        Producer::open(self.router.clone(), self.results.clone(), &description, options, stops_on_failure)
+    }
+
+    /// Queues one encoded batch behind the earlier ones for its partition.
+    pub(crate) async fn submit(&self, produce: wire::Produce, batch: Bytes) -> Result<Submitted, Error> {
+        self.lanes.submit(&self.router, produce, batch).await
+    }
+
+    /// A handle to a published job. `time_ms` is its append time, or 0 if unknown.
+    pub(crate) fn job(&self, topic: Arc<str>, partition: u32, offset: u64, time_ms: u64) -> JobHandle {
+        JobHandle::new(self.router.clone(), self.results.clone(), topic, partition, offset, time_ms)
+    }
+}

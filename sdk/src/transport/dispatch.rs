@@ -1,0 +1,71 @@
+//! Chooses the server that must answer each kind of request.
+
+use std::sync::Arc;
+
+use arqon_proto::wire;
+use bytes::Bytes;
+use wire::frame::Body;
+
+use super::{
+    lease_request::PendingLeaseRequest,
+    router::{Router, Target},
+};
+use crate::error::Error;
+
+impl Router {
+    /// Sends any request except `Produce` to the server that must answer it, with retries. Produce requests must stay in
+    /// order, so they go through a producer or a lane.
+    pub(crate) async fn dispatch(self: &Arc<Self>, mut body: Body, payload: &[Bytes]) -> Result<(Body, Bytes), Error> {
+        let leader = |topic: &str, partition| Target::Leader { topic: topic.to_owned(), partition };
+        let replica = |topic: &str, partition| Target::Replica { topic: topic.to_owned(), partition };
+        let (target, wait_ms, what) = match body {
+            Body::DescribeTopic(describe) => {
+                let description = self.describe_topic(&describe.topic).await?;
+                return Ok((Body::TopicDescription(description), Bytes::new()));
+            }
+            Body::Fetch(ref f) if f.any_replica => (replica(&f.topic, f.partition), f.wait_ms, "fetch from"),
+            Body::Fetch(ref f) => (leader(&f.topic, f.partition), f.wait_ms, "fetch from"),
+            Body::ListOffsets(ref l) if l.any_replica => (replica(&l.topic, l.partition), 0, "list offsets of"),
+            Body::ListOffsets(ref l) => (leader(&l.topic, l.partition), 0, "list offsets of"),
+            Body::Work(ref w) if w.is_permission_check() => return self.send_permission_check(w).await,
+            Body::Work(ref w) => (leader(&w.topic, w.partition), w.wait_ms, "lease jobs of"),
+            Body::Ack(ref a) => (leader(&a.topic, a.partition), 0, "acknowledge jobs of"),
+            Body::Nack(ref n) => (leader(&n.topic, n.partition), 0, "nack jobs of"),
+            Body::Renew(ref r) => (leader(&r.topic, r.partition), r.wait_ms, "renew leases of"),
+            Body::DescribeJob(ref d) => (leader(&d.topic, d.partition), 0, "describe a job of"),
+            Body::CancelJob(ref c) => (leader(&c.topic, c.partition), 0, "cancel a job of"),
+            Body::ConsumerSync(ref sync) => (Target::Any, sync.wait_ms, "sync with a consumer group"),
+            Body::CreateTopic(_) => (Target::Any, 0, "create a topic"),
+            Body::PauseQueue(_) | Body::ListDeadLetters(_) | Body::HandleDeadLetters(_) => {
+                (Target::Any, 0, "manage a queue")
+            }
+            Body::WatchPolicies(ref watch) => (Target::Any, watch.wait_ms, "watch policies"),
+            Body::FetchPolicy(_) => (Target::Any, 0, "fetch a policy"),
+            Body::ReportVerdicts(_) => (Target::Any, 0, "report verdicts"),
+            Body::WatchIdentity(ref watch) => (Target::Any, watch.wait_ms, "watch identity settings"),
+            Body::Ping(_) => (Target::Any, 0, "ping"),
+            _ => return Err(Error::invalid("request", "is not a client request")),
+        };
+        let what = match &target {
+            Target::Leader { topic, partition } | Target::Replica { topic, partition } => {
+                format!("{what} {topic}/{partition}")
+            }
+            _ => what.to_owned(),
+        };
+        let pending = PendingLeaseRequest::new(self, &mut body);
+        let answer = self.request(&target, &body, payload, wait_ms, &what).await;
+        if let Some(pending) = pending {
+            pending.ended(&answer);
+        }
+        answer
+    }
+
+    /// Makes a single attempt on any server, because an older server may return `NOT_LEADER` forever.
+    pub(crate) async fn send_permission_check(&self, check: &wire::Work) -> Result<(Body, Bytes), Error> {
+        let deadline = tokio::time::Instant::now() + self.options.attempt_timeout;
+        match self.any().await?.exchange(Body::Work(check.clone()), &[], deadline).await? {
+            (Body::Error(error), _) => Err(error.into()),
+            answer => Ok(answer),
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! The two frame transports, each with optional TLS: a TCP stream, or one binary WebSocket message per frame.
+
+use std::{
+    collections::VecDeque,
+    future::poll_fn,
+    io::IoSlice,
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use arqon_proto::{CLIENT_VERSIONS, FrameBuffer, decode_frame, encode_frame, limits, wire};
+use bytes::{Buf, Bytes};
+use tokio::{
+    io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    time::timeout,
+};
+use wire::{ErrorCode, frame::Body};
+
+use super::{
+    socket::{Reader, Writer, is_tls_alert, open_halves},
+    tls::TlsConnector,
+    websocket,
+};
+use crate::{
+    error::Error,
+    options::{Address, Options},
+};
+
+const SLICE_COUNT_MAX: usize = 64;
+
+/// The receiving half of a connection.
+pub(crate) enum FrameReader {
+    Tcp(Reader, FrameBuffer),
+    WebSocket(websocket::Reader),
+}
+
+/// The sending half of a connection, with its unwritten data.
+pub(crate) enum FrameWriter {
+    Tcp(Writer, VecDeque<Bytes>),
+    WebSocket(websocket::Writer),
+}
+
+impl FrameReader {
+    /// The next frame, or the reason why the connection ended.
+    pub(crate) async fn next(&mut self) -> Result<Bytes, String> {
+        match self {
+            Self::Tcp(stream, buffer) => loop {
+                if let Some(frame) = buffer.next(limits::FRAME_SIZE_MAX).map_err(|error| error.to_string())? {
+                    return Ok(frame);
+                }
+                if stream.read_buf(&mut buffer.room()).await.map_err(|error| error.to_string())? == 0 {
+                    return Err("closed by the server".to_owned());
+                }
+            },
+            Self::WebSocket(messages) => messages.next().await,
+        }
+    }
+
+    // Explains a failed handshake if the server expected TLS.
+    fn explain(&self, reason: String) -> String {
+        match self {
+            Self::Tcp(_, received) if is_tls_alert(received.pending()) => {
+                "the server expects a TLS handshake; set a CA certificate (ca)".to_owned()
+            }
+            _ => reason,
+        }
+    }
+}
+
+impl FrameWriter {
+    /// Queues the pieces of one frame for [`FrameWriter::poll_write`].
+    pub(crate) fn push(&mut self, frame: Vec<Bytes>) {
+        match self {
+            Self::Tcp(_, pieces) => pieces.extend(frame.into_iter().filter(|piece| !piece.is_empty())),
+            Self::WebSocket(messages) => messages.push(frame),
+        }
+    }
+
+    /// Writes and flushes the queued frames. Ready once the operating system has accepted them all.
+    pub(crate) fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<Result<(), String>> {
+        match self {
+            Self::Tcp(stream, pieces) => poll_pieces(stream, pieces, context).map_err(|error| error.to_string()),
+            Self::WebSocket(messages) => messages.poll_write(context),
+        }
+    }
+
+    /// Closes the connection gracefully, if the transport supports that.
+    pub(crate) async fn close(&mut self) {
+        // The peer may be gone already, so errors are ignored.
+        let _ = match self {
+            Self::Tcp(stream, _) => stream.shutdown().await.map_err(|error| error.to_string()),
+            Self::WebSocket(messages) => messages.close().await,
+        };
+    }
+}
+
+fn poll_pieces(
+    stream: &mut Writer,
+    pieces: &mut VecDeque<Bytes>,
+    context: &mut Context<'_>,
+) -> Poll<std::io::Result<()>> {
+    while !pieces.is_empty() {
+        let mut slices = [IoSlice::new(&[]); SLICE_COUNT_MAX];
+        let count = pieces.len().min(SLICE_COUNT_MAX);
+        for (slice, piece) in slices.iter_mut().zip(pieces.iter()) {
+            *slice = IoSlice::new(piece);
+        }
+        let mut written = ready!(Pin::new(&mut *stream).poll_write_vectored(context, &slices[..count]))?;
+        if written == 0 {
+            return Poll::Ready(Err(std::io::ErrorKind::WriteZero.into()));
+        }
+        while let Some(first) = pieces.front_mut().filter(|_| written > 0) {
+            let step = written.min(first.len());
+            first.advance(step);
+            written -= step;
+            if first.is_empty() {
+                pieces.pop_front();
+            }
+        }
+    }
+    // TLS may have buffered data that did not fit into the socket.
+    Pin::new(stream).poll_flush(context)
+}
+
+/// Connects to `address` and shakes hands.
+///
+/// # Errors
+/// `Error::Server` if the server rejects the client, else `Error::Unreachable`.
+pub(crate) async fn dial(
+    address: &Address,
+    options: &Options,
+    token: &str,
+    tls: Option<&TlsConnector>,
+) -> Result<(FrameReader, FrameWriter, wire::Welcome), Error> {
+    let unreachable = |reason: String| Error::Unreachable { servers: address.to_string(), reason };
+    let attempt = async {
+        let (mut reader, mut writer) = match address {
+            Address::Tcp(host) => {
+                let (reader, writer) = open_halves(host, tls).await.map_err(unreachable)?;
+                (FrameReader::Tcp(reader, FrameBuffer::default()), FrameWriter::Tcp(writer, VecDeque::new()))
+            }
+            Address::WebSocket(url) => {
+                let (reader, writer) = websocket::open(url, token, tls).await?;
+                (FrameReader::WebSocket(reader), FrameWriter::WebSocket(writer))
+            }
+        };
+        let hello = wire::Hello {
+            version: CLIENT_VERSIONS.min(),
+            version_max: CLIENT_VERSIONS.max(),
+            // On WebSocket the token came with the handshake.
+            token: if address.is_websocket() { String::new() } else { token.to_owned() },
+            client: options.client_name.clone(),
+            credit_bytes: 0,
+        };
+        let frame = wire::Frame { request_id: 0, body: Some(Body::Hello(hello)) };
+        let frame = encode_frame(&frame, 0).map_err(|_| Error::invalid("token", "is too long"))?;
+        writer.push(vec![frame]);
+        poll_fn(|context| writer.poll_write(context)).await.map_err(unreachable)?;
+        let answer = reader.next().await.map_err(|reason| unreachable(reader.explain(reason)))?;
+        let (answer, _) = decode_frame::<wire::Frame>(answer)
+            .map_err(|source| Error::BadData { server: address.to_string(), source })?;
+        match answer.body {
+            Some(Body::Welcome(welcome)) if CLIENT_VERSIONS.contains(welcome.version) => Ok((reader, writer, welcome)),
+            Some(Body::Welcome(welcome)) => Err(no_common_version(welcome.version)),
+            Some(Body::Error(error)) => Err(error.into()),
+            _ => Err(Error::unexpected(address.as_str())),
+        }
+    };
+    timeout(options.connect_timeout, attempt)
+        .await
+        .unwrap_or_else(|_| Err(unreachable(format!("no handshake within {}", seconds(options.connect_timeout)))))
+}
+
+/// The error for a server that chose a protocol version that this client did not offer.
+fn no_common_version(version: u32) -> Error {
+    let message = format!("the server speaks version {version}, this client speaks {CLIENT_VERSIONS}");
+    Error::server(ErrorCode::UnsupportedVersion, message)
+}
+
+fn seconds(time: Duration) -> String {
+    format!("{} s", time.as_secs_f32())
+}

@@ -1,0 +1,430 @@
+//! Routes requests to servers. Caches connections by address and leaders by topic and partition.
+
+mod metadata;
+
+use std::{
+    borrow::Cow,
+    collections::HashMap,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use arqon_proto::wire::{ErrorCode, frame::Body};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::{
+    sync::OnceCell,
+    time::{Instant, sleep, timeout_at},
+};
+
+use self::metadata::TopicSlot;
+use super::{
+    connection::{Answer, Connection},
+    keyring::{Connections, Keyring, Renewal},
+    lease_request,
+    retry::{Backoff, RetryClass, classify},
+};
+use crate::{
+    credentials::Credentials,
+    error::{Error, timed_out},
+    limits,
+    options::{Address, Options},
+};
+
+/// Who must answer a request.
+#[derive(Clone, Debug)]
+pub(crate) enum Target {
+    /// Any server.
+    Any,
+    /// The leader of a partition.
+    Leader { topic: String, partition: u32 },
+    /// Any node with a replica of the partition.
+    Replica { topic: String, partition: u32 },
+    /// The replica on one node.
+    Node { topic: String, partition: u32, node: u64 },
+}
+
+impl Target {
+    fn topic(&self) -> Option<&str> {
+        match self {
+            Self::Any => None,
+            Self::Leader { topic, .. } | Self::Replica { topic, .. } | Self::Node { topic, .. } => Some(topic),
+        }
+    }
+}
+
+/// Shared by everything that a client does.
+pub(crate) struct Router {
+    pub(crate) options: Options,
+    keyring: Arc<Keyring>,
+    /// The router whose connections this one shares.
+    parent: Option<Arc<Router>>,
+    /// The token refresh task. Started at the first connection if the credentials are renewable.
+    renewal: OnceLock<Renewal>,
+    seeds: Vec<Address>,
+    connections: Arc<Connections>,
+    failures: Mutex<HashMap<Address, Failure>>,
+    topics: Mutex<HashMap<String, Arc<TopicSlot>>>,
+    preferred: AtomicUsize,
+    tenant: Mutex<Arc<str>>,
+    /// When access to an artifact was last denied, and the error.
+    artifact_denial: Mutex<Option<(Instant, Error)>>,
+    /// Held by the worker of this client that runs a suspect job; see [`crate::worker`].
+    pub(crate) suspect_slot: Arc<tokio::sync::Semaphore>,
+}
+
+/// A recent connection failure. The server is not dialed again before `until`.
+struct Failure {
+    until: Instant,
+    backoff: Backoff,
+    error: Error,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl std::fmt::Debug for Router {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Router").field("options", &self.options).finish_non_exhaustive()
+    }
+}
+
+impl Router {
+    /// With a `parent`, shares its connections where the servers allow that.
+    pub(crate) fn new(
+        mut options: Options,
+        credentials: Credentials,
+        parent: Option<Arc<Self>>,
+    ) -> Result<Self, Error> {
+        let keyring = Arc::new(Keyring::new(credentials, &mut options)?);
+        let seeds = options.addresses()?;
+        // Start at a random server, so that clients with the same list spread their load.
+        let preferred = AtomicUsize::new(rand::random_range(0..seeds.len()));
+        Ok(Self {
+            options,
+            keyring,
+            parent,
+            renewal: OnceLock::new(),
+            seeds,
+            connections: Arc::default(),
+            failures: Mutex::default(),
+            topics: Mutex::default(),
+            preferred,
+            tenant: Mutex::new("".into()),
+            artifact_denial: Mutex::default(),
+            suspect_slot: Arc::new(tokio::sync::Semaphore::new(1)),
+        })
+    }
+
+    /// Whether everything goes through Shields.
+    pub(crate) fn is_websocket(&self) -> bool {
+        self.seeds[0].is_websocket()
+    }
+
+    /// The token's tenant, as reported by a server; empty before the first connection.
+    pub(crate) fn tenant(&self) -> Arc<str> {
+        lock(&self.tenant).clone()
+    }
+
+    /// Remembers `error` of an artifact operation if it is a missing permission, for the workers of this client.
+    #[cfg(feature = "artifacts")]
+    pub(crate) fn artifact_failed(&self, error: &Error) {
+        if error.is_denied() {
+            *lock(&self.artifact_denial) = Some((Instant::now(), error.clone()));
+        }
+    }
+
+    /// The permission that an artifact operation lacked within the last `window`.
+    pub(crate) fn artifact_denial(&self, window: Duration) -> Option<Error> {
+        lock(&self.artifact_denial).as_ref().filter(|(at, _)| at.elapsed() < window).map(|(_, error)| error.clone())
+    }
+
+    /// Returns the open connection to `address`, or connects. Concurrent callers share one attempt.
+    pub(crate) async fn connection(&self, address: &Address) -> Result<Arc<Connection>, Error> {
+        loop {
+            let cell = {
+                let mut connections = lock(&self.connections);
+                if connections.len() >= limits::ADDRESS_COUNT_MAX {
+                    connections.retain(|_, cell| cell.get().is_some_and(|connection| connection.is_alive()));
+                }
+                connections.entry(address.clone()).or_default().clone()
+            };
+            let connection = cell.get_or_try_init(|| self.dial(address)).await?;
+            if connection.is_alive() {
+                return Ok(connection.clone());
+            }
+            let mut connections = lock(&self.connections);
+            if connections.get(address).is_some_and(|current| Arc::ptr_eq(current, &cell)) {
+                connections.remove(address);
+            }
+        }
+    }
+
+    async fn dial(&self, address: &Address) -> Result<Arc<Connection>, Error> {
+        if let Some(failure) = lock(&self.failures).get(address)
+            && Instant::now() < failure.until
+        {
+            return Err(failure.error.clone());
+        }
+        match self.open(address).await {
+            Ok(connection) => {
+                lock(&self.failures).remove(address);
+                *lock(&self.tenant) = connection.welcome().tenant.as_str().into();
+                Ok(Arc::new(connection))
+            }
+            Err(error) => {
+                let mut failures = lock(&self.failures);
+                if failures.len() >= limits::ADDRESS_COUNT_MAX {
+                    failures.clear();
+                }
+                let failure = failures.entry(address.clone()).or_insert_with(|| Failure {
+                    until: Instant::now(),
+                    backoff: Backoff::new(&self.options),
+                    error: error.clone(),
+                });
+                failure.until = Instant::now() + failure.backoff.after(&error);
+                failure.error = error.clone();
+                Err(error)
+            }
+        }
+    }
+
+    /// Connects with the newest token, falling back to another one if it is rejected.
+    async fn open(&self, address: &Address) -> Result<Connection, Error> {
+        let keyring = &self.keyring;
+        let tls = keyring.tls();
+        let open = async |token: Arc<str>| {
+            if let Some(parent) = &self.parent
+                && let Some(connection) = parent.attach(address, &self.options, token.clone()).await?
+            {
+                return Ok(connection);
+            }
+            Connection::open(address, &self.options, token, tls.as_ref()).await
+        };
+        let token = keyring.token().await?;
+        let mut opened = open(token.clone()).await;
+        if opened.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::AuthenticationFailed))
+            && let Some(other) = keyring.fallback_token(&token).await
+        {
+            opened = open(other).await;
+        }
+        let connection = opened?;
+        keyring.accepted(address, &connection.token(), connection.welcome().token_ms);
+        if keyring.renews() {
+            let attempt_timeout = self.options.attempt_timeout;
+            self.renewal
+                .get_or_init(|| Renewal::start(keyring.clone(), Arc::downgrade(&self.connections), attempt_timeout));
+        }
+        Ok(connection)
+    }
+
+    /// Attaches a client with `token` to the shared connection to `address`. `None` if it needs its own connection.
+    fn attach<'a>(
+        &'a self,
+        address: &'a Address,
+        options: &'a Options,
+        token: Arc<str>,
+    ) -> BoxFuture<'a, Result<Option<Connection>, Error>> {
+        Box::pin(async move {
+            let connection = match self.connection(address).await {
+                Ok(connection) if connection.is_dedicated() => return Ok(None),
+                Ok(connection) => connection,
+                Err(error) if is_rejection(&error) => {
+                    self.keyring.log_rejection(address, &error);
+                    return Ok(None);
+                }
+                Err(error) => return Err(error),
+            };
+            match Connection::attach(&connection, options, token).await {
+                // Older servers do not know the request.
+                Err(Error::Server {
+                    code: code @ (ErrorCode::ValidationError | ErrorCode::AuthorizationDenied),
+                    ..
+                }) => {
+                    if !connection.mark_dedicated() && code == ErrorCode::AuthorizationDenied {
+                        tracing::warn!(server = %address, "the token lacks the shield:cluster permission; each client opens its own connection");
+                    }
+                    Ok(None)
+                }
+                attached => attached.map(Some),
+            }
+        })
+    }
+
+    pub(crate) async fn renew_token(&self, token: String) -> Result<(), Error> {
+        self.keyring.set_token(token);
+        self.keyring.reauthenticate_all(&self.connections, Instant::now() + self.options.attempt_timeout).await
+    }
+
+    /// Connects to `address`, the only server that can answer. If it rejects a client that other servers accept, it is
+    /// treated as unavailable, because another server may take over.
+    async fn connect_to_required(&self, address: Address) -> Result<Arc<Connection>, Error> {
+        let rejected = match self.connection(&address).await {
+            Err(error) if is_rejection(&error) => error,
+            other => return other,
+        };
+        self.any().await?;
+        self.keyring.log_rejection(&address, &rejected);
+        Err(Error::Unreachable { servers: address.to_string(), reason: rejected.to_string() })
+    }
+
+    /// A connection to any server: an open one, else the first that is reachable and accepts this client.
+    ///
+    /// # Errors
+    /// The first rejection, if every reachable server rejects the client. Otherwise [`Error::Unreachable`] naming all.
+    pub(crate) async fn any(&self) -> Result<Arc<Connection>, Error> {
+        let start = self.preferred.load(Ordering::Relaxed);
+        let in_order = || (0..self.seeds.len()).map(move |step| start.wrapping_add(step) % self.seeds.len());
+        let open = {
+            let connections = lock(&self.connections);
+            let alive = |cell: &Arc<OnceCell<Arc<Connection>>>| cell.get().filter(|c| c.is_alive()).cloned();
+            in_order()
+                .filter_map(|index| connections.get(&self.seeds[index]))
+                .find_map(alive)
+                .or_else(|| connections.values().find_map(alive))
+        };
+        if let Some(connection) = open {
+            return Ok(connection);
+        }
+        let (mut reasons, mut rejections) = (Vec::new(), Vec::new());
+        for index in in_order() {
+            match self.connection(&self.seeds[index]).await {
+                Ok(connection) => {
+                    self.preferred.store(index, Ordering::Relaxed);
+                    rejections.iter().for_each(|(server, rejected)| self.keyring.log_rejection(server, rejected));
+                    return Ok(connection);
+                }
+                Err(error) if is_rejection(&error) => rejections.push((self.seeds[index].clone(), error)),
+                Err(Error::Unreachable { servers, reason }) => reasons.push((servers, reason)),
+                Err(error @ Error::Invalid { .. }) => return Err(error),
+                Err(error) => reasons.push((self.seeds[index].to_string(), error.to_string())),
+            }
+        }
+        let servers = rejections.iter().map(|(server, _)| server.as_str()).collect::<Vec<_>>().join(", ");
+        match rejections.into_iter().next() {
+            Some((_, rejected)) => Err(self.keyring.map_rejection(servers, rejected)),
+            None => Err(unreachable(reasons)),
+        }
+    }
+
+    /// Connects to the server that `target` requires.
+    pub(crate) async fn connect(&self, target: &Target) -> Result<Arc<Connection>, Error> {
+        if self.is_websocket() {
+            if let Target::Node { node, .. } = target {
+                return Err(Error::invalid(
+                    "any_replica_of",
+                    format!("{node} needs TCP connections to brokers, not a Shield"),
+                ));
+            }
+            return self.any().await;
+        }
+        match target {
+            Target::Any => self.any().await,
+            Target::Leader { topic, partition } => {
+                let named = lock(&self.topic_slot(topic).leaders).get(partition).cloned();
+                let address = match named {
+                    Some(address) => address,
+                    None => self.partition(topic, *partition).await?.leader_address,
+                };
+                if address.is_empty() {
+                    return Err(Error::Unreachable {
+                        servers: format!("the leader of {topic}/{partition}"),
+                        reason: "no leader is known".to_owned(),
+                    });
+                }
+                self.connect_to_required(Address::Tcp(address)).await
+            }
+            Target::Replica { topic, partition } => {
+                let description = self.partition(topic, *partition).await?;
+                let mut reasons = Vec::new();
+                for address in description.replica_addresses {
+                    match self.connection(&Address::Tcp(address.clone())).await {
+                        Ok(connection) => return Ok(connection),
+                        Err(error) => reasons.push((address, error.to_string())),
+                    }
+                }
+                Err(unreachable(reasons))
+            }
+            Target::Node { topic, partition, node } => {
+                let description = self.partition(topic, *partition).await?;
+                let mut replicas = description.replica_nodes.iter().zip(&description.replica_addresses);
+                match replicas.find(|(id, _)| *id == node) {
+                    Some((_, address)) => self.connect_to_required(Address::Tcp(address.clone())).await,
+                    None => {
+                        Err(Error::invalid("any_replica_of", format!("{node} has no replica of {topic}/{partition}")))
+                    }
+                }
+            }
+        }
+    }
+
+    /// Sends an idempotent request and retries it until the request timeout. `wait_ms` is the long-poll time, which is added
+    /// to the timeouts. `what` names the request in errors.
+    pub(crate) async fn request(
+        &self,
+        target: &Target,
+        body: &Body,
+        payload: &[Bytes],
+        wait_ms: u32,
+        what: &str,
+    ) -> Result<Answer, Error> {
+        let wait = Duration::from_millis(u64::from(wait_ms));
+        let deadline = Instant::now() + self.options.request_timeout + wait;
+        let mut backoff = Backoff::new(&self.options);
+        let mut body = Cow::Borrowed(body);
+        loop {
+            let attempt = async {
+                let connection = self.connect(target).await?;
+                let attempt_end = Instant::now() + self.options.attempt_timeout + wait;
+                match connection.exchange(body.as_ref().clone(), payload, attempt_end.min(deadline)).await? {
+                    (Body::Error(error), _) => Err(Error::from(error)),
+                    answer => Ok(answer),
+                }
+            };
+            let error = match timeout_at(deadline, attempt).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(error)) => error,
+                Err(_) => return Err(timed_out(what, "no response")),
+            };
+            match classify(&error) {
+                RetryClass::Fatal => {
+                    if let (Some(ErrorCode::TopicRecreated), Some(topic)) = (error.code(), target.topic()) {
+                        self.forget_topic(topic);
+                    }
+                    return Err(error);
+                }
+                RetryClass::NotApplied | RetryClass::Unknown => {}
+            }
+            self.learn(target, &error);
+            let pause = backoff.after(&error);
+            if Instant::now() + pause >= deadline {
+                return Err(timed_out(what, &error.to_string()));
+            }
+            tracing::debug!(what, %error, delay_ms = pause.as_millis() as u64, "retrying");
+            if let Some(again) = lease_request::for_retry(&body, self.is_websocket()) {
+                body = Cow::Owned(again);
+            }
+            sleep(pause).await;
+        }
+    }
+}
+
+/// Whether a server rejected this client itself, rather than failing temporarily.
+fn is_rejection(error: &Error) -> bool {
+    matches!(error, Error::Server { .. }) && classify(error) == RetryClass::Fatal
+}
+
+fn unreachable(reasons: Vec<(String, String)>) -> Error {
+    let servers = reasons.iter().map(|(server, _)| server.as_str()).collect::<Vec<_>>().join(", ");
+    let same = reasons.windows(2).all(|pair| pair[0].1 == pair[1].1);
+    let reason = match reasons.first() {
+        None => "no server is known".to_owned(),
+        Some((_, reason)) if same => reason.clone(),
+        Some(_) => reasons.iter().map(|(server, reason)| format!("{server}: {reason}")).collect::<Vec<_>>().join("; "),
+    };
+    Error::Unreachable { servers, reason }
+}

@@ -1,0 +1,422 @@
+//! One leased job, to be settled exactly once.
+
+use std::{borrow::Borrow, fmt, sync::Arc, time::Duration};
+
+use arqon_proto::{limits, wire};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use rand::RngExt;
+use tokio::{sync::oneshot, time::timeout};
+use uuid::Uuid;
+use wire::ErrorCode;
+
+use super::{
+    leases::Grant,
+    result_writer::{BatchKey, PendingResult},
+    settlement::{SettleRequest, Settlement},
+    shared::Shared,
+};
+use crate::{
+    error::{Error, invalid_name},
+    event::{Event, NewEvent},
+    jobs::handle::JobOutcome,
+};
+
+/// Backoff after the first failed attempt. Doubles with each attempt.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// Maximum retry backoff.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// Returns a job that the application never started.
+const UNSTARTED: Settlement = Settlement::Unstarted { delay_ms: 0 };
+/// The header for vendor-specific W3C trace data.
+const TRACESTATE: &str = "tracestate";
+/// Timeout for finding out which attempt's result was stored.
+const RESULT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest reason that is kept, in bytes.
+const REASON_SIZE_MAX: usize = 1 << 10;
+
+/// A job leased to this worker. The lease is renewed until the value is dropped. Dropping a job without settling it
+/// (completing, acking, failing or returning it) counts as a failed attempt, as with [`Job::fail`].
+pub struct Job {
+    /// The job itself.
+    pub event: Event,
+    /// The attempt number, starting at 1. Only deliveries that reached application code count.
+    pub attempt: u32,
+    token: Bytes,
+    grant: Arc<Grant>,
+    /// The index of this job's lease in the grant.
+    index: u32,
+    shared: Arc<Shared>,
+    /// After this time the job is no longer passed to the application.
+    pub(crate) expires_at: Option<tokio::time::Instant>,
+}
+
+/// The replay that a reprocessed historical job belongs to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replay {
+    /// Its name and number.
+    pub id: String,
+    /// The topic that receives the results, overriding the one the worker passes.
+    pub results_topic: String,
+    /// Whether external side effects, such as payments, email or hardware, are allowed.
+    pub effects: bool,
+}
+
+impl Replay {
+    pub(crate) fn new(lease: wire::ReplayLease) -> Self {
+        Self { id: lease.id, results_topic: lease.results_topic, effects: lease.effects }
+    }
+}
+
+/// The outcome of completing a job.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Completed {
+    /// Offset of the stored result in the job's partition of the results topic, if known.
+    pub offset: Option<u64>,
+    /// Whether a result from another attempt or a cancellation was already stored. If so, this one was not written.
+    pub duplicate: bool,
+}
+
+impl fmt::Debug for Job {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let event = &self.event;
+        write!(f, "Job({}/{}@{} attempt {})", event.topic, event.partition, event.offset, self.attempt)
+    }
+}
+
+impl Job {
+    /// Takes one of the worker's job slots.
+    pub(crate) fn new(
+        event: Event,
+        lease: wire::Lease,
+        grant: Arc<Grant>,
+        index: u32,
+        shared: Arc<Shared>,
+        expires_at: Option<tokio::time::Instant>,
+    ) -> Self {
+        let attempt = if lease.begun > 0 { lease.begun } else { lease.attempt };
+        Self { event, attempt, token: lease.token, grant, index, shared, expires_at }
+    }
+
+    /// The job's grant, and the index of its lease in it.
+    pub(crate) fn lease(&self) -> (&Arc<Grant>, u32) {
+        (&self.grant, self.index)
+    }
+
+    /// Whether the leader knows that the job has started.
+    pub(crate) fn is_started(&self) -> bool {
+        self.grant.is_started(self.index) && !self.is_lost()
+    }
+
+    /// The delivery count, including this delivery. Unlike [`Job::attempt`], it is never the same for two workers,
+    /// because it also counts deliveries to a worker that exited before starting the job.
+    #[must_use]
+    pub fn delivery(&self) -> u32 {
+        self.grant.reference(self.index).attempt
+    }
+
+    /// The replay that the job belongs to, or `None` for a live job.
+    #[must_use]
+    pub fn replay(&self) -> Option<&Replay> {
+        self.grant.replay.as_ref()
+    }
+
+    /// The token of the lease, which goes with the job's result.
+    #[must_use]
+    pub fn lease_token(&self) -> &Bytes {
+        &self.token
+    }
+
+    /// Whether the lease is lost: the job was cancelled, or another worker may have it now.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.grant.is_lost(self.index)
+    }
+
+    /// Resolves when the job is cancelled or its lease is lost. Use it in a `select!` with long-running work. After a
+    /// cancellation, later jobs with the same key wait until this one is settled or dropped.
+    pub async fn lost(&self) {
+        self.grant.wait_lost(self.index).await;
+    }
+
+    /// Writes the result to the job's partition of `results_topic` and acknowledges the job.
+    ///
+    /// If an earlier attempt already stored a result, that result is kept and the job is done. A replayed job's result
+    /// goes to the replay's results topic. The broker sets the result's cause. A result without a trace context
+    /// inherits the job's `traceparent` and `tracestate` header. Use [`NewEvent::outcome`] to state whether the job
+    /// succeeded; otherwise that is inferred from the payload.
+    ///
+    /// # Errors
+    /// If the result exceeds a limit or the write fails, the job stays leased and can be completed with another result.
+    /// [`Error::LeaseLost`] if it was already settled. `AUTHORIZATION_DENIED` if the token lacks a permission for the
+    /// result, or lacked one for an artifact before a failed result: the worker stops, and no attempt is consumed.
+    pub async fn complete(&self, results_topic: &str, result: NewEvent) -> Result<Completed, Error> {
+        if self.grant.has_ended(self.index) {
+            return Err(Error::LeaseLost);
+        }
+        let results_topic = self.replay().map_or(results_topic, |replay| &replay.results_topic);
+        arqon_proto::check_topic(results_topic).map_err(invalid_name)?;
+        let id = result.id.unwrap_or_else(|| Uuid::now_v7().into_bytes());
+        let (result, outcome) = result.take_outcome()?;
+        if outcome == wire::Outcome::Failed
+            && let Some(denied) = self.shared.denial.explains_failure()
+        {
+            return Err(denied);
+        }
+        let result = inherit_trace(&self.event, NewEvent { id: Some(id), ..result });
+        let size = result.checked(|record| record.encoded_size())?;
+        let batch_key =
+            BatchKey { results_topic: results_topic.to_owned(), queue_partition: self.grant.queue_partition.clone() };
+        let (reply, written) = oneshot::channel();
+        self.shared.queue_result(PendingResult { batch_key, token: self.token.clone(), result, outcome, size, reply });
+        let completed = match written.await.unwrap_or(Err(Error::Closed)) {
+            Ok(offset) => Completed { offset: Some(offset), duplicate: false },
+            Err(Error::Server { code: ErrorCode::Duplicate, details, .. }) => {
+                self.identify_duplicate(&id, details.duplicates.first().and_then(|known| known.offset)).await
+            }
+            Err(Error::Server { code: ErrorCode::LeaseLost, .. }) => return Err(Error::LeaseLost),
+            Err(error) if error.is_denied() => return Err(self.shared.denial.set(error)),
+            Err(error) => return Err(error),
+        };
+        match self.settle(Settlement::Ack).await {
+            Ok(()) => {}
+            // The result is stored, so a worker that gets the job again will find it done.
+            Err(error) => {
+                self.grant.end(self.index);
+                tracing::debug!(job = ?self, %error, "the result is stored, but the ack failed");
+            }
+        }
+        Ok(completed)
+    }
+
+    /// Checks whether an already stored result is our own write of `id`, whose receipt was lost. If that cannot be
+    /// determined quickly, it is reported as a duplicate.
+    async fn identify_duplicate(&self, id: &[u8; 16], offset: Option<u64>) -> Completed {
+        let Event { topic, partition, offset: job, .. } = &self.event;
+        // With time 0 the handle looks up the job's original offset, which is what results refer to.
+        let handle = self.shared.session.job(topic.clone(), *partition, *job, 0);
+        let result = match self.replay() {
+            None => timeout(RESULT_LOOKUP_TIMEOUT, handle.result()).await.ok(),
+            Some(_) => None,
+        };
+        match result {
+            Some(Ok(JobOutcome::Result(result))) => {
+                Completed { offset: Some(result.offset), duplicate: result.id != *id }
+            }
+            _ => Completed { offset, duplicate: true },
+        }
+    }
+
+    /// Like [`Job::complete`], using the results topic of the job's topic.
+    ///
+    /// # Errors
+    /// Same as [`Job::complete`].
+    pub async fn finish(&self, result: NewEvent) -> Result<Completed, Error> {
+        self.complete(&self.shared.results_topic, result).await
+    }
+
+    /// Marks the job as done without a result.
+    ///
+    /// # Errors
+    /// [`Error::LeaseLost`], no permission, or no response in time.
+    pub async fn ack(&self) -> Result<(), Error> {
+        self.settle(Settlement::Ack).await
+    }
+
+    /// Acknowledges all `jobs` in as few requests as possible. Returns those that failed, each with the error that
+    /// [`Job::ack`] would return; the list is empty if all were confirmed.
+    pub async fn ack_all(jobs: Vec<Self>) -> Vec<(Self, Error)> {
+        let (mut failed, mut held) = (Vec::new(), jobs);
+        if held.iter().any(|job| job.grant.has_ended(job.index)) {
+            let (over, rest): (Vec<_>, Vec<_>) = held.into_iter().partition(|job| job.grant.has_ended(job.index));
+            failed = over.into_iter().map(|job| (job, Error::LeaseLost)).collect();
+            held = rest;
+        }
+        let settling = held.chunk_by(Self::can_batch_with).map(|jobs| settle(jobs, Settlement::Ack));
+        let outcomes: Vec<_> = join_all(settling).await.into_iter().flatten().collect();
+        if outcomes.iter().all(Result::is_ok) {
+            free(held);
+            return failed;
+        }
+        for (job, outcome) in held.into_iter().zip(outcomes) {
+            if let Err(error) = outcome {
+                failed.push((job, error));
+            }
+        }
+        failed
+    }
+
+    /// Like [`Job::ack_all`], for shared jobs. Returns the [`Job::ack`] result of each.
+    pub async fn ack_each(jobs: &[Arc<Self>]) -> Vec<Result<(), Error>> {
+        let has_ended = |job: &Self| job.grant.has_ended(job.index);
+        let batches = jobs.chunk_by(|one, other| one.can_batch_with(other) && has_ended(one) == has_ended(other));
+        let settling = batches.map(|jobs| async move {
+            match has_ended(&jobs[0]) {
+                true => vec![Err(Error::LeaseLost); jobs.len()],
+                false => settle(jobs, Settlement::Ack).await,
+            }
+        });
+        join_all(settling).await.into_iter().flatten().collect()
+    }
+
+    /// Whether one request may settle both.
+    fn can_batch_with(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared) && self.grant.queue_partition == other.grant.queue_partition
+    }
+
+    /// Fails this attempt. The job is retried with exponential backoff (about 1 s, 2 s, 4 s, up to a minute). After the
+    /// topic's last allowed attempt it is dead-lettered with the failure reasons. `reason` is truncated to 1 KiB.
+    ///
+    /// # Errors
+    /// Same as [`Job::ack`].
+    pub async fn fail(&self, reason: impl AsRef<str>) -> Result<(), Error> {
+        self.settle(self.failed(reason.as_ref())).await
+    }
+
+    /// The default retry backoff after attempt number `attempt` fails.
+    #[must_use]
+    pub fn pause_after(attempt: u32) -> Duration {
+        Duration::from_millis(u64::from(pause_after(attempt)))
+    }
+
+    /// Like [`Job::fail`], with an explicit retry delay of at most 24 hours.
+    ///
+    /// # Errors
+    /// Same as [`Job::ack`], or [`Error::Invalid`] for the delay.
+    pub async fn retry(&self, delay: Duration, reason: impl AsRef<str>) -> Result<(), Error> {
+        self.settle(Settlement::Nack { delay_ms: delay_ms(delay)?, reason: truncate_reason(reason.as_ref()).into() })
+            .await
+    }
+
+    /// Returns an unstarted job to the queue for immediate redelivery. Does not consume an attempt.
+    ///
+    /// # Errors
+    /// Same as [`Job::ack`].
+    pub async fn put_back(&self) -> Result<(), Error> {
+        self.postpone(Duration::ZERO).await
+    }
+
+    /// Like [`Job::put_back`], but redelivers after `delay` (at most 24 hours). Use it when the job itself is not at
+    /// fault, for example when a service it needs is busy.
+    ///
+    /// # Errors
+    /// Same as [`Job::ack`], or [`Error::Invalid`] for the delay.
+    pub async fn postpone(&self, delay: Duration) -> Result<(), Error> {
+        self.settle(Settlement::Unstarted { delay_ms: delay_ms(delay)? }).await
+    }
+
+    fn failed(&self, reason: &str) -> Settlement {
+        Settlement::Nack { delay_ms: pause_after(self.attempt), reason: truncate_reason(reason).into() }
+    }
+
+    /// Returns the job for redelivery after `delay` (at most 24 hours). Consumes an attempt.
+    ///
+    /// # Errors
+    /// As [`Job::ack`], or [`Error::Invalid`] for the delay.
+    pub async fn nack(&self, delay: Duration) -> Result<(), Error> {
+        self.retry(delay, "").await
+    }
+
+    async fn settle(&self, settlement: Settlement) -> Result<(), Error> {
+        if self.grant.has_ended(self.index) {
+            return Err(Error::LeaseLost);
+        }
+        settle(std::slice::from_ref(self), settlement).await.pop().unwrap_or(Err(Error::Closed))
+    }
+}
+
+fn inherit_trace(job: &Event, mut result: NewEvent) -> NewEvent {
+    let headers_left = limits::HEADER_COUNT_MAX.saturating_sub(result.headers.len());
+    if headers_left == 0 || !result.traceparent.is_empty() {
+        return result;
+    }
+    result.traceparent.clone_from(&job.traceparent);
+    let is_free =
+        headers_left > 1 && !job.traceparent.is_empty() && result.headers.iter().all(|(name, _)| name != TRACESTATE);
+    let state = job.headers.get(TRACESTATE).filter(|_| is_free);
+    result.headers.extend(state.map(|state| (TRACESTATE.to_owned(), state.clone())));
+    result
+}
+
+fn delay_ms(delay: Duration) -> Result<u32, Error> {
+    let delay_ms = u32::try_from(delay.as_millis()).ok().filter(|delay_ms| *delay_ms <= limits::NACK_DELAY_MS_MAX);
+    delay_ms.ok_or_else(|| {
+        Error::invalid("delay", format!("is {} ms, the limit is {} ms", delay.as_millis(), limits::NACK_DELAY_MS_MAX))
+    })
+}
+
+/// The backoff in ms after attempt number `attempt`. The jitter has only a few values, so jobs that fail together can
+/// be nacked in one request and are still not all redelivered at once.
+fn pause_after(attempt: u32) -> u32 {
+    let pause = BACKOFF_MIN.saturating_mul(1 << attempt.saturating_sub(1).min(16)).min(BACKOFF_MAX);
+    pause.as_millis() as u32 / 10 * rand::rng().random_range(8..=12)
+}
+
+/// Truncates `reason` to the limit, at a character boundary.
+fn truncate_reason(reason: &str) -> &str {
+    let end = (0..=REASON_SIZE_MAX.min(reason.len())).rev().find(|end| reason.is_char_boundary(*end));
+    &reason[..end.unwrap_or(0)]
+}
+
+/// Settles jobs of one worker and partition, and returns the outcome of each.
+async fn settle(jobs: &[impl Borrow<Job>], settlement: Settlement) -> Vec<Result<(), Error>> {
+    let Some(first) = jobs.first().map(Borrow::borrow) else { return Vec::new() };
+    let (reply, outcome) = oneshot::channel();
+    first.shared.settle(SettleRequest {
+        queue_partition: first.grant.queue_partition.clone(),
+        leases: jobs.iter().map(Borrow::borrow).map(|job| job.grant.reference(job.index)).collect(),
+        settlement,
+        reply: Some(reply),
+        releases_slots: false,
+    });
+    let outcome = outcome.await.unwrap_or(Err(Error::Closed));
+    let of_job = |job: &Job| {
+        let outcome = match &outcome {
+            Ok(lost) if lost.contains(job.grant.reference(job.index)) => Err(Error::LeaseLost),
+            Ok(_) => Ok(()),
+            Err(error) => Err(error.clone()),
+        };
+        if matches!(outcome, Ok(()) | Err(Error::LeaseLost)) {
+            job.grant.end(job.index);
+        }
+        outcome
+    };
+    jobs.iter().map(Borrow::borrow).map(of_job).collect()
+}
+
+/// Drops settled jobs and releases their slots together, so the next request can ask for that many jobs.
+fn free(jobs: Vec<Job>) {
+    let mut workers: Vec<(Arc<Shared>, usize)> = Vec::new();
+    for job in &jobs {
+        job.grant.free(job.index);
+        match workers.last_mut() {
+            Some((shared, count)) if Arc::ptr_eq(shared, &job.shared) => *count += 1,
+            _ => workers.push((job.shared.clone(), 1)),
+        }
+    }
+    drop(jobs);
+    workers.into_iter().for_each(|(shared, count)| shared.slots.add_permits(count));
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        if self.grant.is_freed(self.index) {
+            return;
+        }
+        // A lost lease is returned too: if the job was cancelled, that unlocks its key.
+        let must_return = !self.grant.has_ended(self.index);
+        self.grant.end(self.index);
+        if must_return {
+            let is_started = self.grant.is_delivered(self.index);
+            self.shared.settle(SettleRequest {
+                queue_partition: self.grant.queue_partition.clone(),
+                leases: vec![self.grant.reference(self.index)],
+                settlement: if is_started { self.failed("dropped by its worker") } else { UNSTARTED },
+                reply: None,
+                releases_slots: true,
+            });
+        } else {
+            self.shared.slots.add_permits(1);
+        }
+    }
+}

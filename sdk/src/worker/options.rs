@@ -1,0 +1,88 @@
+//! Settings of a worker.
+
+use std::time::Duration;
+
+use arqon_proto::limits as wire_limits;
+use uuid::Uuid;
+
+use super::second_group::DEFAULT_GROUP;
+use crate::{
+    error::{Error, invalid_name},
+    limits,
+};
+
+/// How a [`crate::Worker`] takes jobs.
+#[derive(Clone, Debug)]
+pub struct WorkerOptions {
+    /// The queue group. Every group receives every job; within a group, each job goes to one worker.
+    pub group: String,
+    /// Names this worker in leases.
+    pub worker: String,
+    /// The registered operator (worker service) that this worker belongs to.
+    pub operator_id: Option<String>,
+    /// Maximum number of jobs held at once. Above 1, several lease requests may be in flight and jobs arrive in no
+    /// particular order.
+    pub parallelism: usize,
+    /// Lease duration. A job that is neither settled nor renewed within it is redelivered to another worker.
+    pub lease: Duration,
+    /// Long-poll timeout of a lease request; also how long [`crate::Worker::stop`] may wait for requests in flight.
+    pub wait: Duration,
+}
+
+/// Whether a worker takes replayed jobs (historical jobs that are processed again). It only gets replays that target
+/// its operator's type and version.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Replays {
+    /// Live jobs only.
+    #[default]
+    No,
+    /// Replayed jobs too, when no live jobs are available.
+    Also,
+    /// Replayed jobs only, until the worker's version is promoted; then live jobs too.
+    Only,
+}
+
+impl Default for WorkerOptions {
+    /// Group `default`, a random worker name, no operator, 4 jobs at once, leases of 30 s, waits
+    /// of 1 s.
+    fn default() -> Self {
+        Self {
+            group: DEFAULT_GROUP.to_owned(),
+            worker: format!("worker-{}", Uuid::new_v4().simple()),
+            operator_id: None,
+            parallelism: 4,
+            lease: Duration::from_millis(u64::from(wire_limits::LEASE_MS_DEFAULT)),
+            wait: Duration::from_secs(1),
+        }
+    }
+}
+
+impl WorkerOptions {
+    pub(super) fn check(&self) -> Result<(), Error> {
+        arqon_proto::check_tenant("group", &self.group).map_err(invalid_name)?;
+        arqon_proto::check_tenant("worker", &self.worker).map_err(invalid_name)?;
+        if let Some(operator) = &self.operator_id {
+            arqon_proto::check_tenant("operator_id", operator).map_err(invalid_name)?;
+        }
+        if self.parallelism == 0 || self.parallelism > limits::PARALLELISM_MAX {
+            return Err(Error::invalid(
+                "parallelism",
+                format!("must be 1 to {}, not {}", limits::PARALLELISM_MAX, self.parallelism),
+            ));
+        }
+        let (min, max) = (wire_limits::LEASE_MS_MIN, wire_limits::LEASE_MS_MAX);
+        if !(u128::from(min)..=u128::from(max)).contains(&self.lease.as_millis()) {
+            return Err(Error::invalid(
+                "lease",
+                format!("must be {min} to {max} ms, not {} ms", self.lease.as_millis()),
+            ));
+        }
+        if self.wait.as_millis() > u128::from(wire_limits::POLL_WAIT_MS_MAX) {
+            return Err(Error::invalid(
+                "wait",
+                format!("is {} ms, the limit is {} ms", self.wait.as_millis(), wire_limits::POLL_WAIT_MS_MAX),
+            ));
+        }
+        Ok(())
+    }
+}

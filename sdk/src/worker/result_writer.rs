@@ -1,0 +1,154 @@
+//! Batches job results. Results of one partition that become ready while a request is in flight are sent together,
+//! because each request is a separate log entry.
+
+use std::{collections::HashMap, slice, time::Duration};
+
+use arqon_proto::{BatchBuilder, Compression, wire};
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep_until},
+};
+use wire::Durability;
+
+use super::leases::QueuePartition;
+use crate::{error::Error, event::NewEvent, limits, session::Session};
+
+/// In-flight requests per partition at which results start to be batched.
+const IN_FLIGHT_COUNT: usize = 4;
+/// Maximum batching delay, in case the in-flight requests stall.
+const WAIT_MAX: Duration = Duration::from_millis(20);
+/// Maximum results per request.
+const MERGED_COUNT_MAX: usize = 256;
+
+/// The batching key for results. A batch covers one queue only, so its job offsets are unambiguous.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct BatchKey {
+    pub(crate) results_topic: String,
+    pub(crate) queue_partition: QueuePartition,
+}
+
+/// The result of one job.
+pub(crate) struct PendingResult {
+    pub(crate) batch_key: BatchKey,
+    pub(crate) token: Bytes,
+    /// Already validated, and has an id.
+    pub(crate) result: NewEvent,
+    /// Unspecified unless the handler stated it.
+    pub(crate) outcome: wire::Outcome,
+    /// The encoded size of the result in bytes.
+    pub(crate) size: usize,
+    /// Receives the result's offset.
+    pub(crate) reply: oneshot::Sender<Result<u64, Error>>,
+}
+
+#[derive(Default)]
+struct Pending {
+    waiting: Vec<PendingResult>,
+    /// When the oldest waiting result reaches the maximum delay.
+    due: Option<Instant>,
+    in_flight: usize,
+}
+
+impl Pending {
+    fn add(&mut self, result: PendingResult) {
+        self.due.get_or_insert_with(|| Instant::now() + WAIT_MAX);
+        self.waiting.push(result);
+    }
+
+    /// Takes the next batch, if one may be sent now.
+    fn next(&mut self) -> Option<Vec<PendingResult>> {
+        let is_due = self.due? <= Instant::now();
+        if self.in_flight >= IN_FLIGHT_COUNT && !is_due {
+            return None;
+        }
+        let mut size = 0;
+        let fits = |result: &&PendingResult| {
+            size += result.size;
+            size <= limits::BATCH_SIZE
+        };
+        let count = self.waiting.iter().take(MERGED_COUNT_MAX).take_while(fits).count().max(1);
+        let rest = self.waiting.split_off(count);
+        let results = std::mem::replace(&mut self.waiting, rest);
+        self.due = self.due.filter(|_| !self.waiting.is_empty());
+        self.in_flight += 1;
+        Some(results)
+    }
+}
+
+/// Writes results until the worker and its jobs are gone.
+pub(crate) async fn write(session: Session, mut queued: mpsc::UnboundedReceiver<PendingResult>) {
+    let mut received = Vec::new();
+    let mut by_key: HashMap<BatchKey, Pending> = HashMap::new();
+    let mut requests = FuturesUnordered::new();
+    let mut open = true;
+    while open || !requests.is_empty() {
+        let due = by_key.values().filter_map(|pending| pending.due).min();
+        tokio::select! {
+            count = queued.recv_many(&mut received, MERGED_COUNT_MAX), if open => {
+                open = count > 0;
+                for result in received.drain(..) {
+                    by_key.entry(result.batch_key.clone()).or_default().add(result);
+                }
+            }
+            Some(batch_key) = requests.next() => {
+                by_key.entry(batch_key).and_modify(|pending| pending.in_flight -= 1);
+            }
+            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
+        }
+        for (batch_key, pending) in &mut by_key {
+            while let Some(results) = pending.next() {
+                requests.push(write_batch(&session, batch_key.clone(), results));
+            }
+        }
+        by_key.retain(|_, pending| pending.in_flight > 0);
+    }
+}
+
+async fn write_batch(session: &Session, batch_key: BatchKey, results: Vec<PendingResult>) -> BatchKey {
+    let outcome = produce(session, &batch_key, &results).await;
+    // The caller may have stopped waiting; the results are stored regardless.
+    match outcome {
+        Ok(base) => {
+            for (offset, result) in (base..).zip(results) {
+                let _ = result.reply.send(Ok(offset));
+            }
+        }
+        // The error may concern only one result. Resending is safe, because a result is stored only once.
+        Err(error) if results.len() > 1 && !error.is_transient() => {
+            let singly = results.into_iter().map(|result| async {
+                let outcome = produce(session, &batch_key, slice::from_ref(&result)).await;
+                let _ = result.reply.send(outcome);
+            });
+            join_all(singly).await;
+        }
+        Err(error) => {
+            for result in results {
+                let _ = result.reply.send(Err(error.clone()));
+            }
+        }
+    }
+    batch_key
+}
+
+/// Writes results as one batch and returns the offset of the first.
+async fn produce(session: &Session, batch_key: &BatchKey, results: &[PendingResult]) -> Result<u64, Error> {
+    let mut builder = BatchBuilder::new();
+    for result in results {
+        let is_added = result.result.checked(|record| builder.append(&record))?;
+        debug_assert!(is_added, "the merged results are far below the batch size limit");
+    }
+    let mut batch = BytesMut::new();
+    builder.build(Compression::None, None).encode_into(&mut batch);
+    let is_stated = results.iter().any(|result| result.outcome != wire::Outcome::Unspecified);
+    let produce = wire::Produce {
+        topic: batch_key.results_topic.clone(),
+        partition: batch_key.queue_partition.partition,
+        durability: Durability::MajorityFsync.into(),
+        lease_tokens: results.iter().map(|result| result.token.clone()).collect(),
+        outcomes: results.iter().filter(|_| is_stated).map(|result| result.outcome.into()).collect(),
+        ..Default::default()
+    };
+    Ok(session.submit(produce, batch.freeze()).await?.outcome().await?.base_offset)
+}

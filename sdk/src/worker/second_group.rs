@@ -1,0 +1,85 @@
+//! Warns when a worker adds a second group to a queue by accident.
+
+use std::sync::{Mutex, PoisonError};
+
+/// The group of a worker that names none.
+pub(crate) const DEFAULT_GROUP: &str = "default";
+
+/// Warns at most once, when the group is known to be both unnamed and additional.
+#[derive(Debug)]
+pub(crate) struct SecondGroup {
+    topic: String,
+    group: String,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    is_named: bool,
+    others: Vec<String>,
+    has_warned: bool,
+}
+
+impl SecondGroup {
+    pub(crate) fn new(topic: &str, group: &str) -> Self {
+        // Assume that the group was chosen until the application says otherwise, to avoid an early warning.
+        let state = Mutex::new(State { is_named: true, ..State::default() });
+        Self { topic: topic.to_owned(), group: group.to_owned(), state }
+    }
+
+    pub(crate) fn set_named(&self, is_named: bool) {
+        self.update(|state| state.is_named = is_named);
+    }
+
+    /// Records the queue's other groups, as reported by a leader.
+    pub(crate) fn report(&self, others: &[String]) {
+        if !others.is_empty() {
+            self.update(|state| state.others = others.to_vec());
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut state);
+        if let Some(warning) = state.take_warning(&self.topic, &self.group) {
+            tracing::warn!("{warning}");
+        }
+    }
+}
+
+impl State {
+    fn take_warning(&mut self, topic: &str, group: &str) -> Option<String> {
+        let first = self.others.first().filter(|_| !self.is_named && !self.has_warned)?;
+        self.has_warned = true;
+        let (groups, times) = match self.others.len() {
+            1 => ("group", "twice".to_owned()),
+            count => ("groups", format!("{} times", count + 1)),
+        };
+        Some(format!(
+            "every job of {topic} will run {times}: the queue already has {groups} {}, and this worker adds its default group \
+             {group}. To share the jobs, set the group to {first} and run `arqon group delete {topic} {group}`; to keep both, \
+             name a group explicitly",
+            self.others.join(", ")
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unnamed_additional_group_is_warned_about_and_only_once() {
+        let mut state = State::default();
+        assert_eq!(state.take_warning("a.jobs", "default"), None, "it is the only group");
+        (state.is_named, state.others) = (true, vec!["generic".to_owned()]);
+        assert_eq!(state.take_warning("a.jobs", "default"), None, "it was named");
+        state.is_named = false;
+        let warning = state.take_warning("a.jobs", "default").unwrap();
+        assert!(
+            warning.starts_with("every job of a.jobs will run twice: the queue already has group generic"),
+            "{warning}"
+        );
+        assert_eq!(state.take_warning("a.jobs", "default"), None);
+    }
+}

@@ -1,0 +1,60 @@
+//! The state that a worker shares with its jobs.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use tokio::sync::{Semaphore, mpsc};
+
+use super::{
+    denial::Denial,
+    isolation::Isolation,
+    job::Job,
+    leases::{Leases, QueueName, QueuePartition},
+    result_writer::PendingResult,
+    second_group::SecondGroup,
+    settlement::{SettleRequest, Settlement},
+};
+use crate::{error::Error, session::Session};
+
+/// State shared by a worker and its jobs.
+pub(crate) struct Shared {
+    pub(super) session: Session,
+    /// The default topic for results.
+    pub(super) results_topic: String,
+    pub(super) denial: Denial,
+    pub(super) queue: Arc<QueueName>,
+    pub(super) leases: Arc<Leases>,
+    /// Job slots. Each job holds one until it is dropped.
+    pub(super) slots: Arc<Semaphore>,
+    pub(super) settlements: mpsc::UnboundedSender<SettleRequest>,
+    pub(super) results: mpsc::UnboundedSender<PendingResult>,
+    pub(super) isolation: Arc<Isolation>,
+    pub(super) second_group: SecondGroup,
+    /// Queue partitions to watch for cancellations.
+    pub(super) watched: mpsc::UnboundedSender<QueuePartition>,
+}
+
+impl Shared {
+    /// See [`Leases::report_starts`].
+    pub(super) async fn report_starts(&self, starting: &VecDeque<Job>, count: usize) -> Result<(), Error> {
+        self.leases.report_starts(&self.session.router, &self.queue, starting.range(..count).map(Job::lease)).await
+    }
+
+    /// Queues a result.
+    pub(crate) fn queue_result(&self, result: PendingResult) {
+        // During runtime shutdown the waiter sees the reply channel close.
+        let _ = self.results.send(result);
+    }
+
+    /// Queues a settlement; there are never more than jobs held.
+    pub(crate) fn settle(&self, mut settle: SettleRequest) {
+        if matches!(settle.settlement, Settlement::Nack { .. }) && self.denial.explains_failure().is_some() {
+            settle.settlement = Settlement::Unstarted { delay_ms: 0 };
+        }
+        // The receiver outlives this state, unless the runtime is shutting down.
+        if let Err(mpsc::error::SendError(unsent)) = self.settlements.send(settle)
+            && unsent.releases_slots
+        {
+            self.slots.add_permits(unsent.leases.len());
+        }
+    }
+}
