@@ -1,4 +1,4 @@
-//! What the disk gives one writer without a bus: the measure for every other figure.
+//! Raw disk performance with a single writer: the baseline for all other figures.
 
 use std::{
     fs::{File, OpenOptions},
@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::report::{median, percentile};
 
-/// Size of the file that is written over.
+/// Size of the file that is overwritten.
 const FILE_SIZE: usize = 64 << 20;
 /// Size of one sequential write.
 const GROUP_SIZE: usize = 1 << 20;
@@ -23,7 +23,7 @@ const SMALL_COUNT: usize = 200;
 /// `f_type` of tmpfs, as in statfs(2).
 const TMPFS_MAGIC: i64 = 0x0102_1994;
 
-/// Medians of the rounds, which are spread over the whole run.
+/// Raw disk figures: medians of rounds spread over the whole run.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Disk {
     /// Sequential 1 MiB writes over zero-filled blocks, fdatasync after each; MB (10^6 bytes) per second.
@@ -32,11 +32,11 @@ pub struct Disk {
     pub p50_us: f64,
     /// The same, 99th percentile.
     pub p99_us: f64,
-    /// The smallest median of a round; far from the largest, others use the machine too.
+    /// The lowest per-round median. A wide gap to the highest indicates a busy machine.
     pub p50_us_min: f64,
-    /// The largest median of a round.
+    /// The highest per-round median.
     pub p50_us_max: f64,
-    /// The directory lies in memory: nothing here says anything about a disk.
+    /// The directory is on tmpfs, so the figures do not reflect a disk.
     pub tmpfs: bool,
 }
 
@@ -48,32 +48,32 @@ struct Round {
     p99_us: f64,
 }
 
-/// The disk below a directory, measured again and again while the nodes are idle.
+/// Samples the disk under a directory repeatedly, while the nodes are idle.
 #[derive(Clone, Debug)]
-pub struct Gauge {
+pub struct DiskProbe {
     dir: PathBuf,
     tmpfs: bool,
     rounds: Vec<Round>,
 }
 
-impl Gauge {
+impl DiskProbe {
     /// # Errors
-    /// A directory that is not there.
+    /// The directory does not exist.
     pub fn new(dir: &Path) -> Result<Self, String> {
         let stat = rustix::fs::statfs(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
         let tmpfs = i128::from(stat.f_type) == i128::from(TMPFS_MAGIC);
         Ok(Self { dir: dir.to_owned(), tmpfs, rounds: Vec::new() })
     }
 
-    /// Whether the directory lies in memory.
+    /// Whether the directory is on tmpfs.
     pub fn is_tmpfs(&self) -> bool {
         self.tmpfs
     }
 
-    /// One round more; blocks the thread for about a second.
+    /// Runs one more round. Blocks the thread for about a second.
     ///
     /// # Errors
-    /// A file that cannot be written there.
+    /// The directory is not writable.
     pub fn measure(&mut self) -> Result<(), String> {
         let failed = |error: io::Error| format!("{}: {error}", self.dir.display());
         let path = self.dir.join("disk-baseline");
@@ -101,11 +101,12 @@ impl Gauge {
     }
 }
 
-/// How long it takes to write `size` bytes to each of `count` new files in `dir` at once, in groups with fdatasync after each:
-/// what so many replicas ask of one disk. Blocks that are new may take much longer than those that are written over.
+/// Measures the seconds to write `size` bytes to each of `count` new files in `dir` concurrently, with an fdatasync
+/// after each group. This is the load that `count` replicas put on one disk. Writing new blocks can be much slower than
+/// overwriting.
 ///
 /// # Errors
-/// A file that cannot be written there.
+/// The directory is not writable.
 pub fn copies_seconds(dir: &Path, count: usize, size: usize) -> Result<f64, String> {
     let (group, begin) = (vec![0x5a; GROUP_SIZE], Instant::now());
     let copy = || -> io::Result<File> {
@@ -118,9 +119,9 @@ pub fn copies_seconds(dir: &Path, count: usize, size: usize) -> Result<f64, Stri
     };
     let files: io::Result<Vec<File>> = std::thread::scope(|scope| {
         let writers: Vec<_> = (0..count).map(|_| scope.spawn(copy)).collect();
-        writers.into_iter().map(|writer| writer.join().expect("nothing in it panics")).collect()
+        writers.into_iter().map(|writer| writer.join().expect("the writer does not panic")).collect()
     });
-    // The files go after the time is taken.
+    // The files are deleted after the clock stops.
     files.map(|_files| begin.elapsed().as_secs_f64()).map_err(|error| format!("{}: {error}", dir.display()))
 }
 
@@ -163,19 +164,19 @@ mod tests {
     #[test]
     fn the_baseline_is_measured_and_leaves_no_file() {
         let dir = tempfile::tempdir().unwrap();
-        let mut gauge = Gauge::new(dir.path()).unwrap();
-        gauge.measure().unwrap();
-        let disk = gauge.disk();
+        let mut probe = DiskProbe::new(dir.path()).unwrap();
+        probe.measure().unwrap();
+        let disk = probe.disk();
         assert!(disk.mb_per_s > 0.0 && disk.p50_us > 0.0 && disk.p99_us >= disk.p50_us, "{disk:?}");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
-        assert!(Gauge::new(&dir.path().join("none")).unwrap_err().contains("none"));
+        assert!(DiskProbe::new(&dir.path().join("none")).unwrap_err().contains("none"));
     }
 
     #[test]
-    fn one_disturbed_round_does_not_move_the_figures_and_shows() {
+    fn an_outlier_round_affects_the_range_but_not_the_median() {
         let round = |p50_us| Round { mb_per_s: 100.0, p50_us, p99_us: p50_us };
         let rounds = vec![round(4_000.0), round(120.0), round(110.0)];
-        let disk = Gauge { dir: PathBuf::new(), tmpfs: false, rounds }.disk();
+        let disk = DiskProbe { dir: PathBuf::new(), tmpfs: false, rounds }.disk();
         assert_eq!((disk.p50_us, disk.p50_us_min, disk.p50_us_max), (120.0, 110.0, 4_000.0));
     }
 }

@@ -1,4 +1,4 @@
-//! The clients: each function is one round of one case, and gives what it measured.
+//! Load generators. Each function runs one round of one case and returns its measurements.
 
 use std::{
     collections::VecDeque,
@@ -21,36 +21,36 @@ use tokio::{
 
 use crate::payload::Payloads;
 
-/// Most bytes of payload that one round publishes, so that disks do not fill up.
+/// Maximum payload bytes per round, so that the disk does not fill up.
 const ROUND_SIZE_MAX: u64 = 1 << 30;
-/// Time without any message after which a reading round has failed.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// A publisher looks for acknowledgements after so many messages.
-const LOOK_COUNT: u64 = 64;
-/// A sender that is later than this has been held up, and the hold-up counts as latency.
-pub const LATE_MAX: Duration = Duration::from_millis(2);
+/// A round fails if no message arrives for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A publisher polls for acknowledgements after this many messages.
+const POLL_COUNT: u64 = 64;
+/// A sender that is further behind schedule than this has stalled, and the stall counts as latency.
+pub const STALL_THRESHOLD: Duration = Duration::from_millis(2);
 
 /// What one round measured.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Measured {
     /// Messages acknowledged, or read and checked.
     pub messages: u64,
-    /// Time that they took, in seconds.
+    /// Elapsed time in seconds.
     pub seconds: f64,
-    /// Median latency in microseconds; 0 where none is measured.
+    /// Median latency in microseconds; 0 if not measured.
     pub p50_us: f64,
     /// 99th percentile in microseconds.
     pub p99_us: f64,
 }
 
-/// How the producer batches.
+/// Window, linger and duration of a round.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
-    /// Messages without an acknowledgement, at most.
+    /// Maximum number of unacknowledged messages.
     pub window: usize,
     /// See `ProducerOptions::linger`.
     pub linger: Duration,
-    /// Length of a round.
+    /// Duration of a round.
     pub time: Duration,
 }
 
@@ -58,22 +58,22 @@ pub struct Pace {
 pub struct Latencies(Histogram<u64>);
 
 impl Latencies {
-    /// None yet.
+    /// Creates an empty histogram.
     pub fn new() -> Self {
-        Self(Histogram::new_with_bounds(1, 60_000_000, 3).expect("the bounds are in order"))
+        Self(Histogram::new_with_bounds(1, 60_000_000, 3).expect("the bounds are valid"))
     }
 
-    /// One more.
+    /// Records one sample.
     pub fn record(&mut self, latency: Duration) {
         self.record_many(latency, 1);
     }
 
-    /// `count` more, all the same.
+    /// Records `count` equal samples.
     pub fn record_many(&mut self, latency: Duration, count: u64) {
         self.0.saturating_record_n((latency.as_micros() as u64).max(1), count);
     }
 
-    /// With `messages` in `seconds`.
+    /// Summarises a round of `messages` messages that took `seconds`.
     pub fn measured(&self, messages: u64, seconds: f64) -> Measured {
         let at = |quantile| self.0.value_at_quantile(quantile) as f64;
         Measured { messages, seconds, p50_us: at(0.5), p99_us: at(0.99) }
@@ -85,50 +85,50 @@ async fn producer(client: &Client, topic: &str, linger: Duration) -> Result<Prod
     client.producer(topic, options).await.map_err(|error| error.to_string())
 }
 
-/// The receipt, which must promise what the report says.
+/// Waits for the receipt and checks its durability.
 ///
 /// # Errors
-/// The message was not written, or less is promised.
+/// The message was not written, or was not fsynced on a quorum.
 pub async fn acknowledged(delivery: Delivery) -> Result<(), String> {
-    promised(&delivery.await.map_err(|error| format!("publish: {error}"))?)
+    check_durability(&delivery.await.map_err(|error| format!("publish: {error}"))?)
 }
 
 /// # Errors
-/// Less is promised than that the message is on the disks of a majority.
-pub fn promised(receipt: &Receipt) -> Result<(), String> {
+/// The receipt does not guarantee an fsync on a quorum.
+pub fn check_durability(receipt: &Receipt) -> Result<(), String> {
     match receipt.durability {
         Durability::MajorityFsync => Ok(()),
-        other => Err(format!("an acknowledgement promises {other:?} instead of majority-fsync")),
+        other => Err(format!("an acknowledgement has durability {other:?}, expected majority-fsync")),
     }
 }
 
-/// What a publisher does in one round.
+/// Parameters of one publishing round.
 #[derive(Clone)]
 pub struct Publish<'a> {
-    /// Payloads.
+    /// Payload generator.
     pub payloads: &'a Payloads,
-    /// How the producer batches.
+    /// Producer options.
     pub options: ProducerOptions,
-    /// Messages without an acknowledgement, at most.
+    /// Maximum number of unacknowledged messages.
     pub window: usize,
-    /// Length of the round.
+    /// Duration of the round.
     pub time: Duration,
-    /// Most messages.
+    /// Maximum number of messages.
     pub count_max: u64,
 }
 
 impl<'a> Publish<'a> {
-    /// At `pace`, up to what a round may write.
+    /// Publishes at `pace`, up to the size limit of a round.
     pub fn at(pace: Pace, payloads: &'a Payloads, size: usize) -> Self {
         let options = ProducerOptions { linger: pace.linger, ..ProducerOptions::default() };
         Self { payloads, options, window: pace.window, time: pace.time, count_max: ROUND_SIZE_MAX / size as u64 }
     }
 }
 
-/// Publishes with `work.window` messages in flight; the latency is that of the acknowledgement.
+/// Publishes with `work.window` messages in flight and measures acknowledgement latency.
 ///
 /// # Errors
-/// A message that was not acknowledged by a majority's disks.
+/// A message was not acknowledged as fsynced on a quorum.
 pub async fn publish(client: &Client, topic: &str, work: &Publish<'_>) -> Result<Measured, String> {
     let producer = client.producer(topic, work.options.clone()).await.map_err(|error| error.to_string())?;
     let mut latencies = Latencies::new();
@@ -150,7 +150,7 @@ pub async fn publish(client: &Client, topic: &str, work: &Publish<'_>) -> Result
             acknowledged(delivery).await?;
             latencies.record(sent_at.elapsed());
         }
-        if index % LOOK_COUNT == 0 {
+        if index % POLL_COUNT == 0 {
             take_ready(&mut waiting, &mut latencies)?;
         }
     }
@@ -161,21 +161,21 @@ pub async fn publish(client: &Client, topic: &str, work: &Publish<'_>) -> Result
     Ok(latencies.measured(index, begin.elapsed().as_secs_f64()))
 }
 
-/// The acknowledgements that are there already.
+/// Records the acknowledgements that have already arrived.
 fn take_ready(waiting: &mut VecDeque<(Instant, Delivery)>, latencies: &mut Latencies) -> Result<(), String> {
     while let Some((sent_at, delivery)) = waiting.front_mut() {
         let Some(outcome) = delivery.now_or_never() else { break };
-        promised(&outcome.map_err(|error| format!("publish: {error}"))?)?;
+        check_durability(&outcome.map_err(|error| format!("publish: {error}"))?)?;
         latencies.record(sent_at.elapsed());
         waiting.pop_front();
     }
     Ok(())
 }
 
-/// Publishes one message after the other, each acknowledged before the next.
+/// Publishes one message at a time, waiting for each acknowledgement.
 ///
 /// # Errors
-/// The first message that was not acknowledged.
+/// A message was not acknowledged.
 pub async fn publish_one_at_a_time(
     client: &Client,
     topic: &str,
@@ -201,58 +201,58 @@ async fn consumer(client: &Client, topic: &str, from: From, stop_at_end: bool) -
     client.consumer(topic, options).await.map_err(|error| error.to_string())
 }
 
-/// Checks that each message comes once, whole, and in the order of its partition.
-pub struct Received {
+/// Verifies that each message arrives once, intact and in partition order.
+pub struct Verifier {
     seen: Vec<bool>,
-    /// Per partition: the index read last.
+    /// The last index read from each partition.
     last: Vec<Option<u64>>,
     count: u64,
     is_ordered: bool,
 }
 
-impl Received {
-    /// Of messages 0 to `count`, in the order of their partition.
+impl Verifier {
+    /// Expects messages `0..count` in partition order.
     pub fn new(count: u64) -> Self {
         Self { seen: vec![false; count as usize], last: Vec::new(), count: 0, is_ordered: true }
     }
 
-    /// Of messages 0 to `count`, as they come: a queue promises each once, but no order to
-    /// workers that ask for several parts at a time.
+    /// Expects messages `0..count` in any order. A queue does not guarantee order to a worker with several requests in
+    /// flight.
     pub fn in_any_order(count: u64) -> Self {
         Self { is_ordered: false, ..Self::new(count) }
     }
 
-    /// Messages so far.
+    /// Number of messages received so far.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// One event; gives its index.
+    /// Verifies one event and returns its index.
     ///
     /// # Errors
-    /// As [`Received::take_payload`].
+    /// As [`Verifier::verify_payload`].
     pub fn take(&mut self, payloads: &Payloads, event: &arqon_sdk::Event) -> Result<u64, String> {
-        let place = || format!("partition {} offset {}", event.partition, event.offset);
-        self.take_payload(payloads, &event.payload, event.partition, place)
+        let position = || format!("partition {} offset {}", event.partition, event.offset);
+        self.verify_payload(payloads, &event.payload, event.partition, position)
     }
 
-    /// One payload that came from `place`; gives its index.
+    /// Verifies one payload and returns its index. `position` describes its position for error messages.
     ///
     /// # Errors
-    /// It is not as published, comes again, or comes after a later one of its partition.
-    pub fn take_payload(
+    /// The payload is corrupt, duplicated or out of order.
+    pub fn verify_payload(
         &mut self,
         payloads: &Payloads,
         payload: &[u8],
         partition: u32,
-        place: impl Fn() -> String,
+        position: impl Fn() -> String,
     ) -> Result<u64, String> {
         let Some(index) = payloads.check(payload) else {
-            return Err(format!("{}: the payload is not what was published", place()));
+            return Err(format!("{}: the payload is corrupt", position()));
         };
         match self.seen.get_mut(index as usize) {
-            None => return Err(format!("{}: message {index} was never published", place())),
-            Some(true) => return Err(format!("{}: message {index} comes twice", place())),
+            None => return Err(format!("{}: message {index} was never published", position())),
+            Some(true) => return Err(format!("{}: message {index} was received twice", position())),
             Some(seen) => *seen = true,
         }
         let partition = partition as usize;
@@ -263,18 +263,18 @@ impl Received {
             && last > index
             && self.is_ordered
         {
-            return Err(format!("{}: message {index} comes after {last}", place()));
+            return Err(format!("{}: message {index} was received after {last}", position()));
         }
         self.count += 1;
         Ok(index)
     }
 }
 
-/// Reads the `count` messages of a topic from the start and checks every byte. A fetch asks for
-/// `bytes_max` bytes; 0 for what the client chooses.
+/// Reads the `count` messages of a topic from the start and verifies every byte. `bytes_max` is the fetch size; 0
+/// selects the client's default.
 ///
 /// # Errors
-/// A message that is missing, changed, doubled or out of order.
+/// A message is missing, corrupt, duplicated or out of order.
 pub async fn fetch(
     client: &Client,
     topic: &str,
@@ -282,7 +282,7 @@ pub async fn fetch(
     count: u64,
     bytes_max: u32,
 ) -> Result<Measured, String> {
-    let mut received = Received::new(count);
+    let mut received = Verifier::new(count);
     let begin = Instant::now();
     let default = ConsumerOptions::default();
     let bytes_max = if bytes_max == 0 { default.bytes_max } else { bytes_max };
@@ -298,11 +298,11 @@ pub async fn fetch(
     Ok(Measured { messages: count, seconds, ..Measured::default() })
 }
 
-/// Publishes `rate` messages per second while a consumer reads them, from the same topic or from what is derived of it; the
-/// latency is from the call of `send` to the event in the consumer's hand.
+/// Publishes `rate` messages per second while a consumer reads the same topic or one derived from it. Measures the
+/// latency from `send` until the consumer has the event.
 ///
 /// # Errors
-/// A message that is not acknowledged, or missing, changed, doubled or out of order.
+/// A message is unacknowledged, missing, corrupt, duplicated or out of order.
 pub async fn publish_to_consume(
     client: &Client,
     (topic, read): (&str, &str),
@@ -316,13 +316,13 @@ pub async fn publish_to_consume(
     let begin = Instant::now();
     let sent: Arc<Vec<AtomicU64>> = Arc::new((0..count).map(|_| AtomicU64::new(0)).collect());
     let sending = tokio::spawn(send_at_rate(producer, payloads.clone(), sent.clone(), rate, begin, pace.window));
-    let mut received = Received::new(count);
+    let mut received = Verifier::new(count);
     let mut latencies = Latencies::new();
     while received.count < count {
-        let next = timeout(SILENCE_MAX, consumer.next()).await;
-        let next = next.map_err(|_| format!("{} of {count} messages came, then none for 30 s", received.count))?;
+        let next = timeout(IDLE_TIMEOUT, consumer.next()).await;
+        let next = next.map_err(|_| format!("received {} of {count} messages, then none for 30 s", received.count))?;
         let Some(event) = next.map_err(|error| format!("consume: {error}"))? else {
-            return Err("the consumer ended before the messages did".to_owned());
+            return Err("the consumer stopped before it received all messages".to_owned());
         };
         let index = received.take(payloads, &event)?;
         let sent_at = Duration::from_nanos(sent[index as usize].load(Ordering::Acquire));
@@ -333,7 +333,7 @@ pub async fn publish_to_consume(
     Ok(latencies.measured(count, seconds))
 }
 
-/// Sends what is due each millisecond and notes when.
+/// Every millisecond, sends the messages that are due and records their send times.
 async fn send_at_rate(
     producer: Producer,
     payloads: Arc<Payloads>,
@@ -358,8 +358,8 @@ async fn send_at_rate(
         while index < due {
             let planned = Duration::from_secs_f64(index as f64 / f64::from(rate));
             let now = begin.elapsed();
-            // A stalled bus must not look fast because nothing was sent meanwhile.
-            let from = if now > planned + LATE_MAX { planned } else { now };
+            // Avoid coordinated omission: after a stall, latency counts from the scheduled time.
+            let from = if now > planned + STALL_THRESHOLD { planned } else { now };
             sent[index].store(from.as_nanos() as u64, Ordering::Release);
             let event = NewEvent::new(payloads.make(index as u64));
             let delivery = producer.send(event).await.map_err(|error| error.to_string())?;
@@ -383,15 +383,15 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_read_fails_the_round_and_names_the_place() {
+    fn a_bad_read_reports_its_partition_and_offset() {
         let payloads = Payloads::new(1, 64);
-        let mut received = Received::new(3);
+        let mut received = Verifier::new(3);
         assert_eq!(received.take(&payloads, &event(payloads.make(1), 0)), Ok(1));
         for (payload, problem) in [
-            (payloads.make(1), "message 1 comes twice"),
-            (payloads.make(0), "message 0 comes after 1"),
+            (payloads.make(1), "message 1 was received twice"),
+            (payloads.make(0), "message 0 was received after 1"),
             (payloads.make(3), "message 3 was never published"),
-            (vec![0; 64], "not what was published"),
+            (vec![0; 64], "the payload is corrupt"),
         ] {
             let error = received.take(&payloads, &event(payload, 7)).unwrap_err();
             assert!(error.starts_with("partition 0 offset 7") && error.contains(problem), "{error}");

@@ -1,27 +1,26 @@
-//! `arqon-bench`: how fast ArqonBus is, beside what the disk alone can do.
+//! `arqon-bench`: benchmarks for ArqonBus.
 //!
-//! ```text
-//!   self ─┬─ disk       what one writer gets from the disk, without a bus
-//!         ├─ cluster    1 or 3 node processes (of arqon-jepsen)
-//!         ├─ load       the clients: publish, one at a time, fetch, publish to consume
-//!         ├─ cpu        what the nodes used, from /proc
-//!         └─ report     medians of the rounds, as a table or JSON
-//!   nats                 the same work on NATS JetStream
-//!   builds               the same work on two programs of this bus
-//!   circuits             what a circuit derives, beside a client of NATS that reads one stream and writes another
-//!   queue                jobs with times, keys and priorities, a million of them for later, and replays beside live work
-//!   shield               what it costs to have events judged by a policy
-//!   python               the Python client, beside the Rust one and nats-py
-//!   rounds               what durable writes to many files cost, each way to ask the disk
-//!   scale                partitions, restarts, old readers, greedy clients
-//! ```
+//! | command | measures |
+//! |---|---|
+//! | `self` | a local cluster of 1 or 3 nodes, compared with the raw disk (module `local`) |
+//! | `nats` | the same workloads on ArqonBus and NATS JetStream |
+//! | `builds` | the same workloads on two ArqonBus binaries |
+//! | `circuits` | circuits, compared with a NATS client that copies one stream to another |
+//! | `queue` | job options, scheduled jobs and replays |
+//! | `shield` | the cost of policy evaluation |
+//! | `python` | the Python SDK, compared with the Rust SDK and nats-py |
+//! | `rounds` | ways to fsync many files |
+//! | `scale` | many partitions, restarts, catch-up readers and misbehaving clients |
+//!
+//! The commands share `load` (load generators), `payload`, `cpu`, `disk`, `machine` and `report`.
 
 mod circuits;
 mod cpu;
 mod disk;
 mod load;
+mod local;
+mod machine;
 mod nats;
-mod own;
 mod payload;
 mod python;
 mod queue;
@@ -35,7 +34,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Benchmarks of ArqonBus.
+/// Benchmarks for ArqonBus
 #[derive(Parser)]
 #[command(name = "arqon-bench", version)]
 struct Arguments {
@@ -45,34 +44,34 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// A local cluster of node processes: throughput, latency and CPU, beside the raw disk
+    /// Measure throughput, latency and CPU of a local cluster, compared with the raw disk
     #[command(name = "self")]
-    Own(own::OwnArgs),
-    /// The disk alone: rounds of writes over many files, made durable in each possible way
+    Local(local::LocalArgs),
+    /// Compare ways to fsync writes to many files
     Rounds(rounds::RoundsArgs),
-    /// How cost grows with partitions, with the log, and with greedy clients; each with its target
+    /// Measure scaling with partition count, log size and misbehaving clients
     Scale(scale::ScaleArgs),
-    /// The same work on this bus and on NATS JetStream, in turn
+    /// Compare ArqonBus with NATS JetStream
     Nats(nats::NatsArgs),
-    /// What circuits derive, how fast and at which cost, beside a client of NATS that does the same
+    /// Measure throughput, latency and idle cost of circuits
     Circuits(circuits::CircuitsArgs),
-    /// What queues cost that have times, keys and priorities to keep; what live work notices of a replay
+    /// Measure job options, scheduled jobs and the effect of replays on live jobs
     Queue(queue::QueueArgs),
-    /// What it costs to have events judged by a policy
+    /// Measure the cost of policy evaluation
     Shield(shield::ShieldArgs),
-    /// The Python client, beside the Rust one and nats-py
+    /// Compare the Python SDK with the Rust SDK and nats-py
     Python(python::PythonArgs),
-    /// The same work on two programs of this bus, in turn: what a change costs
+    /// Compare two ArqonBus binaries
     Builds(nats::BuildsArgs),
 }
 
 impl Command {
-    /// Runs to the end; gives what is to be printed.
+    /// Runs the benchmark and returns its report.
     async fn run(self) -> Result<String, String> {
         match self {
-            Self::Own(args) => {
+            Self::Local(args) => {
                 let as_json = args.json;
-                own::run(args).await.map(|report| if as_json { report.json() } else { report.table() })
+                local::run(args).await.map(|report| if as_json { report.json() } else { report.table() })
             }
             Self::Nats(args) => nats::run(args).await,
             Self::Circuits(args) => {
@@ -108,9 +107,9 @@ fn main() -> ExitCode {
     let Arguments { command } = Arguments::parse();
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
-        Err(error) => return failed(&format!("cannot start: {error}")),
+        Err(error) => return failed(&format!("cannot start the async runtime: {error}")),
     };
-    // A signal drops the run, and with it the cluster, whose nodes are killed then.
+    // A signal drops the benchmark future and with it the cluster, which kills the nodes.
     let output = runtime.block_on(async {
         tokio::select! {
             output = command.run() => output,

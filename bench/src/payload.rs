@@ -1,28 +1,28 @@
-//! Payloads that cannot be compressed, differ from each other and can be checked on read.
+//! Incompressible, distinct payloads that a reader can verify.
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-/// Shortest payload, in bytes: an index and something to check.
+/// Minimum payload size in bytes: the index plus some bytes to verify.
 pub const SIZE_MIN: usize = 16;
 /// Bytes of the index at the front.
 const INDEX_SIZE: usize = 8;
 /// Random bytes that payloads are cut from.
 const POOL_SIZE: usize = 1 << 20;
 
-/// Makes and checks payloads of one size.
+/// Generates and verifies payloads of one size.
 ///
 /// ```text
 ///   0  8  index of the message, little-endian
-///   8  .  random bytes of the pool, from a place that follows from the index
+///   8  .  random bytes of the pool, from a position derived from the index
 /// ```
 pub struct Payloads {
     size: usize,
     pool: Vec<u8>,
-    /// Written as text in a document.
+    /// Whether payloads are JSON documents.
     is_json: bool,
 }
 
-/// What a document begins and ends with: a pulse that no policy has anything against.
+/// Prefix and suffix of a JSON payload: a pulse that every policy allows.
 const JSON: [&[u8]; 2] = [br#"{"device":"speaker","volts":1,"amperes":0.1,"seconds":1,"data":""#, br#""}"#];
 
 impl Payloads {
@@ -34,7 +34,7 @@ impl Payloads {
         Self { size, pool, is_json: false }
     }
 
-    /// JSON documents of `size` bytes, most of which are random digits. They have no index, and cannot be checked.
+    /// JSON documents of `size` bytes, mostly random digits. They have no index and cannot be verified.
     pub fn json(seed: u64, size: usize) -> Self {
         let mut payloads = Self { is_json: true, ..Self::new(seed, size) };
         payloads.pool.iter_mut().for_each(|byte| *byte = b'0' + *byte % 10);
@@ -42,12 +42,12 @@ impl Payloads {
     }
 
     fn random(&self, index: u64) -> &[u8] {
-        // A step that shares no factor with the pool's size visits every place.
+        // A step that is coprime with the pool size visits every position.
         let begin = (index.wrapping_mul(7_919) % POOL_SIZE as u64) as usize;
         &self.pool[begin..begin + self.size - INDEX_SIZE]
     }
 
-    /// Bytes of each payload.
+    /// Payload size in bytes.
     pub fn size(&self) -> usize {
         self.size
     }
@@ -71,7 +71,7 @@ impl Payloads {
         out.extend_from_slice(self.random(index));
     }
 
-    /// The index of a payload, unless a byte of it is not as made.
+    /// Returns the payload's index, or `None` if it is corrupt.
     pub fn check(&self, payload: &[u8]) -> Option<u64> {
         let (index, random) = payload.split_first_chunk::<INDEX_SIZE>()?;
         let index = u64::from_le_bytes(*index);
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_payload_tells_its_index_and_any_change() {
+    fn verification_returns_the_index_and_detects_corruption() {
         let payloads = Payloads::new(1, 128);
         for index in [0, 1, 4_711, u64::MAX] {
             let mut payload = payloads.make(index);
@@ -95,6 +95,6 @@ mod tests {
             assert_eq!(payloads.check(&payload[..127]), None);
         }
         assert_ne!(payloads.make(1)[8..], payloads.make(2)[8..]);
-        assert_eq!(Payloads::new(2, 128).check(&payloads.make(5)), None, "another seed, other bytes");
+        assert_eq!(Payloads::new(2, 128).check(&payloads.make(5)), None, "a different seed gives different bytes");
     }
 }

@@ -1,4 +1,4 @@
-//! What was measured: medians of the rounds, as a table and as JSON.
+//! The report of `arqon-bench self`, as a table and as JSON, and shared statistics.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,9 +9,9 @@ use crate::{disk::Disk, load::Measured};
 /// One round of one case.
 #[derive(Clone, Copy, Debug)]
 pub struct Round {
-    /// What the client saw.
+    /// Client-side measurements.
     pub measured: Measured,
-    /// CPU time of all nodes meanwhile, in seconds.
+    /// CPU time of all nodes during the round, in seconds.
     pub cpu_seconds: f64,
 }
 
@@ -20,25 +20,25 @@ pub struct Round {
 pub struct Case {
     /// `publish`, `publish-one-at-a-time`, `fetch` or `publish-to-consume`.
     pub name: &'static str,
-    /// Payload of one message, in bytes.
+    /// Payload size in bytes.
     pub size: usize,
-    /// Nodes of the cluster.
+    /// Number of nodes.
     pub nodes: u32,
-    /// Messages of one round.
+    /// Messages per round.
     pub messages: u64,
     /// Messages per second.
     pub msgs_per_s: f64,
     /// Payload in MB (10^6 bytes) per second.
     pub mb_per_s: f64,
-    /// Median latency in microseconds, where one is measured.
+    /// Median latency in microseconds, if measured.
     pub p50_us: Option<f64>,
     /// 99th percentile in microseconds.
     pub p99_us: Option<f64>,
     /// CPU seconds of all nodes per million messages.
     pub cpu_s_per_million: f64,
-    /// What an acknowledgement promises.
+    /// Durability guarantee of an acknowledgement.
     pub durability: &'static str,
-    /// `publish`: MB/s over the disk's; one at a time and to consume: p50 over the disk's 4 KiB p50.
+    /// For `publish`, MB/s divided by the disk's. For the latency cases, p50 divided by the disk's 4 KiB p50.
     pub ratio_to_disk: Option<f64>,
 }
 
@@ -70,7 +70,7 @@ impl Case {
     }
 }
 
-/// Everything, and what it was measured on.
+/// All results, and the machine that they were measured on.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     cases: Vec<Case>,
@@ -85,7 +85,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// A report of this moment and machine.
+    /// Creates a report with the current date and machine details.
     pub fn new(cases: Vec<Case>, disk: Disk, window: u32, linger: Duration, rounds: u32) -> Self {
         let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
         Self {
@@ -101,12 +101,12 @@ impl Report {
         }
     }
 
-    /// One JSON document on one line.
+    /// Formats the report as one line of JSON.
     pub fn json(&self) -> String {
-        serde_json::to_string(self).expect("numbers and text only")
+        serde_json::to_string(self).expect("a report always serializes")
     }
 
-    /// For people.
+    /// Formats the report as a text table.
     pub fn table(&self) -> String {
         let mut lines = vec![format!(
             "{:<22} {:>6} {:>5} {:>10} {:>8} {:>10} {:>10} {:>9} {:>7}",
@@ -130,30 +130,35 @@ impl Report {
         }
         let disk = &self.disk;
         lines.push(format!(
-            "disk alone: 1 MiB write + fdatasync {:.0} MB/s; 4 KiB write + fdatasync p50 {:.0} us (rounds {:.0} to {:.0}), p99 {:.0} us{}",
+            "raw disk: 1 MiB write + fdatasync {:.0} MB/s; 4 KiB write + fdatasync p50 {:.0} us (rounds \
+             {:.0} to {:.0}), p99 {:.0} us{}",
             disk.mb_per_s,
             disk.p50_us,
             disk.p50_us_min,
             disk.p50_us_max,
             disk.p99_us,
-            if disk.tmpfs { " (tmpfs: this is memory)" } else { "" }
+            if disk.tmpfs { " (tmpfs, not a disk)" } else { "" }
         ));
         lines.push(format!(
-            "majority-fsync, no compression, window {}, linger {} ms, median of {} rounds; {} CPUs, Linux {}, {}",
-            self.window, self.linger_ms, self.rounds, self.cpus, self.kernel, self.date
+            "majority-fsync, no compression, window {}, linger {} ms, median of {} rounds; {}\n{}",
+            self.window,
+            self.linger_ms,
+            self.rounds,
+            self.date,
+            crate::machine::footer()
         ));
         lines.join("\n")
     }
 }
 
-/// The middle one; the upper of two.
+/// Returns the median; for an even count, the upper of the two middle values.
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     percentile(&sorted, 0.5)
 }
 
-/// The value at `part` (0 to 1) of a sorted list; 0 of an empty one.
+/// Returns the quantile `part` (0 to 1) of a sorted list, or 0 if it is empty.
 pub fn percentile(sorted: &[f64], part: f64) -> f64 {
     let index = (sorted.len() as f64 * part) as usize;
     sorted.get(index.min(sorted.len().saturating_sub(1))).copied().unwrap_or(0.0)
@@ -191,7 +196,7 @@ mod tests {
         Disk { mb_per_s: 100.0, p50_us: 200.0, p99_us: 400.0, p50_us_min: 190.0, p50_us_max: 300.0, tmpfs: false };
 
     #[test]
-    fn a_case_is_the_median_of_its_rounds_and_stands_beside_the_disk() {
+    fn a_case_reports_medians_and_its_ratio_to_the_disk() {
         let rounds = [round(1_000, 1.0, 10.0), round(500_000, 1.0, 400.0), round(3_000_000, 1.0, 900.0)];
         let publish = Case::new("publish", 100, 3, &rounds, &DISK);
         assert_eq!((publish.msgs_per_s, publish.mb_per_s, publish.ratio_to_disk), (500_000.0, 50.0, Some(0.5)));
@@ -203,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn the_document_has_the_promised_fields() {
+    fn json_contains_the_documented_fields() {
         let case = Case::new("publish", 128, 1, &[round(10, 1.0, 5.0)], &DISK);
         let report = Report::new(vec![case], DISK, 500, Duration::from_millis(1), 3);
         let document: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
@@ -215,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn dates_are_those_of_the_calendar() {
+    fn dates_are_formatted_correctly() {
         assert_eq!(date_text(0), "1970-01-01T00:00:00Z");
         assert_eq!(date_text(951_782_399), "2000-02-28T23:59:59Z");
         assert_eq!(date_text(951_782_400), "2000-02-29T00:00:00Z");

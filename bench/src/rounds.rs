@@ -1,11 +1,10 @@
-//! `arqon-bench rounds`: what it costs to make a round of writes to many files durable, each way
-//! that the disk can be asked. The measurement behind the flush scheduler of storage/.
+//! `arqon-bench rounds`: compares ways to make a round of writes to many files durable. The flush scheduler in storage/
+//! is based on these results.
 //!
 //! ```text
-//!   one round: SIZE bytes to each of N files, over blocks that are written and synced already,
-//!              then durable, all of them
-//!   a single file: the same for groups from 4 KiB to 1 MiB, with CPU per GB
-//!   reader: a map of the same file reads each group as soon as it is durable
+//!   round:    overwrite SIZE bytes of synced blocks in each of N files, then make all of them durable
+//!   one file: the same for one file, with groups of 4 KiB to 1 MiB, reporting CPU per GB
+//!   reader:   an mmap of that file reads each group as soon as it is durable
 //! ```
 
 mod files;
@@ -25,39 +24,39 @@ use arqon_jepsen::parse_time;
 use serde::Serialize;
 
 use self::{
-    files::{Files, Way},
+    files::{Files, SyncMethod},
     meter::Sample,
     store::Logs,
 };
 
-/// Sizes of one group in the cases of a single file, in bytes.
+/// Group sizes for the single-file cases, in bytes.
 const GROUP_SIZES: [usize; 5] = [4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20];
-/// Largest file of a case, so that all of them fit on a small disk.
+/// Maximum file size, so that all files fit on a small disk.
 const FILE_SIZE_MAX: usize = 64 << 20;
-/// Bytes of all files of a case together.
+/// Total size of all files of a case.
 const FILES_SIZE: usize = 1 << 30;
 
 /// Arguments of `rounds`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Example:\n  arqon-bench rounds --files 1000 --sizes 4096\n\n\
-    docs/internals/adr/0004-flush-many-files.md says what follows from the figures.")]
+    docs/internals/adr/0004-flush-many-files.md discusses the results.")]
 pub struct RoundsArgs {
-    /// Dirty files in a round
+    /// Files written per round
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,10,100,1000")]
     files: Vec<usize>,
-    /// Bytes that each file gets in a round, a multiple of 4096
+    /// Bytes written per file and round; a multiple of 4096
     #[arg(long, value_name = "BYTES,...", value_delimiter = ',', default_value = "4096,65536", value_parser = parse_size)]
     sizes: Vec<usize>,
-    /// Only ways whose name holds one of these
+    /// Run only the sync methods whose name contains one of these strings
     #[arg(long, value_name = "TEXT,...", value_delimiter = ',')]
     ways: Vec<String>,
-    /// Time of each figure
+    /// Duration of each measurement
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_time)]
     time: Duration,
-    /// Directory on the disk to measure, made when missing [default: a temporary one]
+    /// Data directory on the disk to measure; created if missing [default: a temporary one]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Print one JSON document
+    /// Print the results as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -80,7 +79,7 @@ struct Line {
     sample: Sample,
 }
 
-/// What was measured, and on what.
+/// All results, and the machine that they were measured on.
 #[derive(Clone, Debug, Serialize)]
 pub struct Rounds {
     lines: Vec<Line>,
@@ -89,13 +88,13 @@ pub struct Rounds {
     file_system: String,
 }
 
-/// Measures every way.
+/// Measures every sync method.
 ///
 /// # Errors
-/// The disk refuses something.
+/// An I/O operation fails.
 pub async fn run(args: RoundsArgs) -> Result<Rounds, String> {
     let stop = Arc::new(AtomicBool::new(false));
-    // Dropped when the run is given up: the thread ends with its figure then, and cleans up.
+    // If the run is cancelled, this drop makes the thread finish its current measurement and clean up.
     let _stop = StopOnDrop(Arc::clone(&stop));
     let measuring = tokio::task::spawn_blocking(move || measure(&args, &stop));
     measuring.await.map_err(|error| error.to_string())?
@@ -110,7 +109,7 @@ impl Drop for StopOnDrop {
 }
 
 fn measure(args: &RoundsArgs, stop: &AtomicBool) -> Result<Rounds, String> {
-    let temporary = crate::own::temporary_directory(args.dir.as_deref())?;
+    let temporary = crate::local::temporary_directory(args.dir.as_deref())?;
     let dir = temporary.path();
     let failed = |error: std::io::Error| format!("{}: {error}", dir.display());
     let wanted = |way: &str| args.ways.is_empty() || args.ways.iter().any(|text| way.contains(text.as_str()));
@@ -124,10 +123,10 @@ fn measure(args: &RoundsArgs, stop: &AtomicBool) -> Result<Rounds, String> {
     eprintln!("{HEAD}");
     for &size in &args.sizes {
         for &count in &args.files {
-            if Way::all().iter().any(|way| wanted(&way.name())) {
+            if SyncMethod::all().iter().any(|way| wanted(&way.name())) {
                 let file_size = (FILES_SIZE / count).clamp(size, FILE_SIZE_MAX);
                 let files = Files::create(dir, count, file_size, size).map_err(failed)?;
-                for way in Way::all().into_iter().filter(|way| wanted(&way.name()) && way.threads() <= count) {
+                for way in SyncMethod::all().into_iter().filter(|way| wanted(&way.name()) && way.threads() <= count) {
                     let sample = files.measure(way, args.time).map_err(failed)?;
                     add("round", count, size, way.name(), sample)?;
                 }
@@ -141,11 +140,11 @@ fn measure(args: &RoundsArgs, stop: &AtomicBool) -> Result<Rounds, String> {
     }
     for size in GROUP_SIZES {
         let files = Files::create(dir, 1, FILE_SIZE_MAX, size).map_err(failed)?;
-        for way in Way::single().into_iter().filter(|way| wanted(&way.name())) {
+        for way in SyncMethod::single().into_iter().filter(|way| wanted(&way.name())) {
             add("one file", 1, size, way.name(), files.measure(way, args.time).map_err(failed)?)?;
             let (write, read) = files.measure_with_reader(way, args.time).map_err(failed)?;
             add("one file, read", 1, size, way.name(), write)?;
-            add("its map reader", 1, size, way.name(), read)?;
+            add("mmap reader", 1, size, way.name(), read)?;
         }
     }
     Ok(Rounds {
@@ -179,16 +178,16 @@ fn text(line: &Line) -> String {
 }
 
 impl Rounds {
-    /// One JSON document on one line.
+    /// Formats the report as one line of JSON.
     pub fn json(&self) -> String {
-        serde_json::to_string(self).expect("numbers and text only")
+        serde_json::to_string(self).expect("a report always serializes")
     }
 
-    /// For people.
+    /// Formats the report as a text table.
     pub fn table(&self) -> String {
         let mut out: Vec<String> = vec![HEAD.to_owned()];
         out.extend(self.lines.iter().map(text));
-        out.push(format!("{} CPUs, Linux {}, {}", self.cpus, self.kernel, self.file_system));
+        out.push(format!("{}\nfile system: {}", crate::machine::footer(), self.file_system));
         out.join("\n")
     }
 }

@@ -1,18 +1,19 @@
-//! `arqon-bench scale`: how cost grows with partitions, with the log, and with greedy clients.
+//! `arqon-bench scale`: scaling with partition count, log size and misbehaving clients.
 //!
-//! ```text
-//!   growth    3 nodes and N partitions: throughput, CPU at rest, memory of a replica
-//!   restart   1 node with much log: time until every partition serves, after SIGTERM and SIGKILL
-//!   reader    what a reader of old data does to a publisher
-//!   greedy    memory of the nodes at full load, whatever clients do; and inside a cgroup
-//! ```
+//! | case | measures |
+//! |---|---|
+//! | `growth-N` | 3 nodes with N partitions: throughput, idle CPU and memory per replica |
+//! | `restart-N` | 1 node with a large log: time until every partition serves after SIGTERM and SIGKILL |
+//! | `reader` | the effect of a catch-up reader on publish latency |
+//! | `greedy` | node memory at full load with misbehaving clients |
+//! | `cgroup` | the same under a cgroup memory limit |
 
 mod cgroup;
 mod greedy;
 mod growth;
-mod hello;
 pub mod process;
 pub mod publish;
+mod raw_client;
 mod reader;
 mod restart;
 pub mod table;
@@ -26,41 +27,41 @@ use arqon_jepsen::{Cluster, find_arqon};
 
 use self::table::Line;
 pub use self::table::Table;
-use crate::{disk::Gauge, own::connect as client};
+use crate::{disk::DiskProbe, local::connect as client};
 
-/// Partitions of the growing cases.
+/// Partition counts of the `growth` cases.
 const PARTITION_COUNTS: [u32; 4] = [1, 10, 100, 1_000];
-/// Partitions of the restarted node.
+/// Partition counts of the `restart` cases.
 const RESTART_COUNTS: [u32; 2] = [1, 100];
 
 /// Arguments of `scale`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Cases: growth-1, growth-10, growth-100, growth-1000, restart-1, restart-100, reader, greedy, \
     cgroup.\n\nExample:\n  arqon-bench scale --cases growth-10,growth-1000\n\n\
-    docs/bench/method.md says what each figure means.")]
+    docs/bench/method.md explains the results.")]
 pub struct ScaleArgs {
-    /// Only cases whose name begins with one of these [default: all]
+    /// Run only these cases or case families, such as growth [default: all]
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     cases: Vec<String>,
-    /// A short look: a tenth of the log, short rounds
+    /// Short run: a tenth of the log size and shorter rounds
     #[arg(long)]
     quick: bool,
-    /// Bytes of log before a restart
+    /// Log size for the restart cases
     #[arg(long, value_name = "BYTES", default_value = "10GB", value_parser = parse_bytes)]
     log_size: u64,
-    /// How often a restart is measured, each after SIGTERM and after SIGKILL
+    /// Number of restarts to measure, each after SIGTERM and after SIGKILL
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=99))]
     restarts: u32,
-    /// Directory on the disk to measure, made when missing [default: a temporary one]
+    /// Data directory on the disk to measure; created if missing [default: a temporary one]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// The arqon program [default: the one beside this program, else built]
+    /// Path to the arqon binary [default: next to arqon-bench, or else built with cargo]
     #[arg(long, value_name = "FILE")]
     arqon: Option<PathBuf>,
-    /// Seed of the payloads
+    /// Seed for the random payloads
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
-    /// Print one JSON document
+    /// Print the results as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -72,7 +73,7 @@ fn parse_bytes(text: &str) -> Result<u64, String> {
         "" | "B" => 1,
         "MB" => 1_000_000,
         "GB" => 1_000_000_000,
-        _ => return Err("must be bytes, or end in MB or GB".to_owned()),
+        _ => return Err("must be a number of bytes, optionally followed by MB or GB".to_owned()),
     };
     let size = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
     size.filter(|size| *size >= 1_000_000).ok_or_else(|| "must be 1MB or more".to_owned())
@@ -93,7 +94,7 @@ impl ScaleArgs {
     }
 }
 
-/// What the cases share.
+/// State shared by the cases.
 struct Bench<'a> {
     args: &'a ScaleArgs,
     arqon: PathBuf,
@@ -105,7 +106,7 @@ impl Bench<'_> {
         eprintln!("{text}");
     }
 
-    /// A fresh cluster, whose data is below the directory that comes with it.
+    /// Starts a new cluster and returns it with its data directory.
     async fn cluster(&self, nodes: u32) -> Result<(Cluster, tempfile::TempDir), String> {
         let data = tempfile::tempdir_in(self.dir).map_err(|error| error.to_string())?;
         let cluster = Cluster::start(self.arqon.clone(), data.path(), nodes).await.map_err(text)?;
@@ -117,20 +118,20 @@ fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-/// Measures the cases that `args` ask for.
+/// Runs the selected cases.
 ///
 /// # Errors
-/// The line that says what failed.
+/// A case failed.
 pub async fn run(args: ScaleArgs) -> Result<Table, String> {
     let known =
         |wanted: &String| case_names().iter().any(|name| name == wanted || name.starts_with(&format!("{wanted}-")));
     if let Some(unknown) = args.cases.iter().find(|wanted| !known(wanted)) {
-        return Err(format!("--cases {unknown}: there are {}", case_names().join(", ")));
+        return Err(format!("--cases {unknown}: no such case; the cases are {}", case_names().join(", ")));
     }
     let arqon = find_arqon(args.arqon.clone()).await.map_err(text)?;
-    let temporary = crate::own::temporary_directory(args.dir.as_deref())?;
-    if Gauge::new(temporary.path())?.is_tmpfs() {
-        eprintln!("warning: the directory lies in memory (tmpfs), no figure is about a disk; see --dir");
+    let temporary = crate::local::temporary_directory(args.dir.as_deref())?;
+    if DiskProbe::new(temporary.path())?.is_tmpfs() {
+        eprintln!("warning: the data directory is on tmpfs, so no disk is measured; choose another with --dir");
     }
     let bench = Bench { args: &args, arqon, dir: temporary.path() };
     let mut lines = Vec::new();

@@ -1,12 +1,13 @@
-//! `arqon-bench shield`: what it costs to have events judged by a policy.
+//! `arqon-bench shield`: the cost of policy evaluation.
 //!
-//! | case | |
+//! | case | measures |
 //! |---|---|
-//! | `throughput` | as much as goes, on a topic with an OPA policy and on one without, in turn |
-//! | `latency` | acknowledgements at a steady rate, on both |
-//! | `neighbour` | the same with a policy, while that of another tenant never comes to an end |
+//! | `throughput` | maximum throughput on a topic with an OPA policy and on one without |
+//! | `latency` | acknowledgement latency at a fixed rate on both topics |
+//! | `neighbour` | the latency with a policy, while another tenant's policy loops forever |
 //!
-//! Clients go through a Shield, which judges; with `--direct` to the nodes, which do so then. The events are JSON, which the policy reads whole.
+//! Clients publish through a Shield, which evaluates the policy. With `--direct` they publish to the nodes, which
+//! evaluate it instead. Events are JSON, and the policy parses the whole payload.
 
 use std::{
     path::{Path, PathBuf},
@@ -21,8 +22,8 @@ use tokio::{process::Command, task::JoinHandle};
 
 use crate::{
     load::{self, Measured, Pace, Publish},
-    nats::Ours,
-    own::temporary_directory,
+    local::temporary_directory,
+    nats::ArqonBus,
     payload::Payloads,
     report::median,
     scale::{
@@ -39,33 +40,33 @@ const ENDLESS: &[u8] = include_bytes!("../../shield/overseer/tests/policies/busy
 /// Arguments of `shield`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Example:\n  arqon-bench shield --cases throughput --rounds 5\n\n\
-    docs/bench/method.md says what each figure means.")]
+    docs/bench/method.md explains the results.")]
 pub struct ShieldArgs {
-    /// Only these cases: throughput, latency, neighbour
+    /// Run only these cases: throughput, latency, neighbour
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = ["throughput", "latency", "neighbour"])]
     cases: Vec<String>,
-    /// Rounds; the medians are reported, and who begins changes
+    /// Number of rounds; the order alternates and medians are reported
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=99))]
     rounds: u32,
-    /// Events per second of `latency` and `neighbour`
+    /// Events per second in `latency` and `neighbour`
     #[arg(long, value_name = "N", default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: u32,
-    /// Length of a round
+    /// Duration of a round
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = parse_time)]
     time: Duration,
-    /// Nodes of the cluster
+    /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
     nodes: u8,
     /// Publish to the nodes, without a Shield
     #[arg(long)]
     direct: bool,
-    /// Directory on the disk to measure, made when missing [default: a temporary one]
+    /// Data directory on the disk to measure; created if missing [default: a temporary one]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// The arqon program [default: the one beside this program, else built]
+    /// Path to the arqon binary [default: next to arqon-bench, or else built with cargo]
     #[arg(long, value_name = "FILE")]
     arqon: Option<PathBuf>,
-    /// Print one JSON document
+    /// Print the results as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -81,26 +82,26 @@ struct Bench<'a> {
     lines: Lines,
 }
 
-/// Measures what `args` ask for.
+/// Runs the selected cases.
 ///
 /// # Errors
-/// The line that says what failed.
+/// A case failed.
 pub async fn run(args: ShieldArgs) -> Result<Table, String> {
     let wants = |case: &str| args.cases.is_empty() || args.cases.iter().any(|wanted| wanted == case);
     let arqon = find_arqon(args.arqon.clone()).await.map_err(text)?;
     let temporary = temporary_directory(args.dir.as_deref())?;
-    let bus =
-        Ours::start("arqon", arqon.clone(), &temporary.path().join("arqon"), args.nodes.into(), !args.direct).await?;
+    let bus = ArqonBus::start("arqon", arqon.clone(), &temporary.path().join("arqon"), args.nodes.into(), !args.direct)
+        .await?;
     let cluster = bus.cluster();
-    for topic in ["plain", "judged"] {
+    for topic in ["plain", "checked"] {
         cluster.create_topic(topic, 3).await.map_err(text)?;
     }
     let policies = Policies { arqon, dir: temporary.path().to_owned(), server: cluster.server().to_owned() };
-    policies.bind(cluster.token(), "pulse", POLICY, "judged").await?;
+    policies.bind(cluster.token(), "pulse", POLICY, "checked").await?;
     let payloads = Arc::new(Payloads::json(1, SIZE));
     let mut bench = Bench { args: &args, client: bus.client(true).clone(), payloads, lines: Lines::default() };
-    // Whoever judges compiles the policy first.
-    bench.steady("judged").await?;
+    // Warm up: the first evaluation compiles the policy.
+    bench.steady("checked").await?;
     if wants("throughput") {
         bench.throughput().await?;
     }
@@ -111,12 +112,12 @@ pub async fn run(args: ShieldArgs) -> Result<Table, String> {
         let token = token_of(cluster, "neighbour")?;
         policies.run(&token, &["topic", "create", "endless"]).await?;
         policies.bind(&token, "busy", ENDLESS, "endless").await?;
-        bench.neighbour(Options::new([bus.entrance()], token)).await?;
+        bench.neighbour(Options::new([bus.client_address()], token)).await?;
     }
     Ok(Table::new(bench.lines.into_lines()))
 }
 
-/// A token of another tenant's administrator.
+/// Mints an admin token for another tenant.
 fn token_of(cluster: &Cluster, tenant: &str) -> Result<String, String> {
     let key = std::fs::read(cluster.token_key()).map_err(text)?;
     let signer = TokenSigner::from_pem(TokenAlgorithm::EdDSA, None, &key).map_err(text)?;
@@ -133,7 +134,7 @@ fn token_of(cluster: &Cluster, tenant: &str) -> Result<String, String> {
     signer.mint(&claims).map_err(text)
 }
 
-/// Policies, by the commands that users have.
+/// Installs policies through the CLI.
 struct Policies {
     arqon: PathBuf,
     dir: PathBuf,
@@ -145,8 +146,8 @@ impl Policies {
         let mut command = Command::new(&self.arqon);
         let command = command.args(arguments).env("ARQON_SERVER", &self.server).env("ARQON_TOKEN", token);
         let output = command.output().await.map_err(text)?;
-        let told = String::from_utf8_lossy(&output.stderr);
-        if output.status.success() { Ok(()) } else { Err(format!("arqon {}: {told}", arguments.join(" "))) }
+        let printed = String::from_utf8_lossy(&output.stderr);
+        if output.status.success() { Ok(()) } else { Err(format!("arqon {}: {printed}", arguments.join(" "))) }
     }
 
     async fn bind(&self, token: &str, name: &str, module: &[u8], topic: &str) -> Result<(), String> {
@@ -159,7 +160,7 @@ impl Policies {
 }
 
 impl Bench<'_> {
-    /// Both in turn, the one or the other first.
+    /// Measures both variants in each round, alternating which goes first.
     async fn pairs(
         &self,
         measure: impl AsyncFn(bool) -> Result<Measured, String>,
@@ -176,17 +177,17 @@ impl Bench<'_> {
 
     async fn throughput(&mut self) -> Result<(), String> {
         let pace = Pace { time: self.args.time, ..PACE };
-        let measured = self.pairs(async |is_judged| {
-            let topic = if is_judged { "judged" } else { "plain" };
+        let measured = self.pairs(async |has_policy| {
+            let topic = if has_policy { "checked" } else { "plain" };
             load::publish(&self.client, topic, &Publish::at(pace, &self.payloads, SIZE)).await
         });
-        let (plain, judged) = measured.await?;
+        let (plain, checked) = measured.await?;
         let speeds = |all: &[Measured]| all.iter().map(|one| one.messages as f64 / one.seconds).collect::<Vec<_>>();
-        let (plain, judged) = (speeds(&plain), speeds(&judged));
-        let ratios: Vec<f64> = judged.iter().zip(&plain).map(|(judged, plain)| judged / plain).collect();
+        let (plain, checked) = (speeds(&plain), speeds(&checked));
+        let ratios: Vec<f64> = checked.iter().zip(&plain).map(|(checked, plain)| checked / plain).collect();
         let line = |figure: &str, value, unit| Line::new("throughput", figure, value, unit);
         self.lines.push(line("without a policy", median(&plain), "1/s"));
-        self.lines.push(line("with one", median(&judged), "1/s"));
+        self.lines.push(line("with a policy", median(&checked), "1/s"));
         self.lines.push(line("ratio", median(&ratios), "x").target(Target::AtLeast(0.4)));
         Ok(())
     }
@@ -196,39 +197,43 @@ impl Bench<'_> {
     }
 
     async fn latency(&mut self) -> Result<(), String> {
-        let measured = self.pairs(async |is_judged| self.steady(if is_judged { "judged" } else { "plain" }).await);
-        let (plain, judged) = measured.await?;
+        let measured = self.pairs(async |has_policy| self.steady(if has_policy { "checked" } else { "plain" }).await);
+        let (plain, checked) = measured.await?;
         let line = |figure: &str, value| Line::new("latency", figure, value, "us");
-        let middle = |all: &[Measured]| median(&all.iter().map(|one| one.p50_us).collect::<Vec<_>>());
-        self.lines.push(line("p50 without a policy", middle(&plain)));
-        self.lines.push(line("p50 with one", middle(&judged)));
+        let median_p50 = |all: &[Measured]| median(&all.iter().map(|one| one.p50_us).collect::<Vec<_>>());
+        self.lines.push(line("p50 without a policy", median_p50(&plain)));
+        self.lines.push(line("p50 with a policy", median_p50(&checked)));
         let of = |all: &[Measured]| median(&all.iter().map(|one| one.p99_us).collect::<Vec<_>>());
         self.lines.push(line("p99 without a policy", of(&plain)));
-        self.lines.push(line("p99 with one", of(&judged)));
-        let more: Vec<f64> = judged.iter().zip(&plain).map(|(judged, plain)| judged.p99_us - plain.p99_us).collect();
+        self.lines.push(line("p99 with a policy", of(&checked)));
+        let more: Vec<f64> = checked.iter().zip(&plain).map(|(checked, plain)| checked.p99_us - plain.p99_us).collect();
         self.lines.push(line("difference", median(&more)).target(Target::AtMost(1_000.0)));
         Ok(())
     }
 
     async fn neighbour(&mut self, options: Options) -> Result<(), String> {
-        let measured = self.pairs(async |is_beside| {
-            let neighbour = if is_beside { Some(Neighbour::start(options.clone()).await?) } else { None };
-            let measured = self.steady("judged").await;
+        let measured = self.pairs(async |has_neighbour| {
+            let neighbour = if has_neighbour { Some(Neighbour::start(options.clone()).await?) } else { None };
+            let measured = self.steady("checked").await;
             drop(neighbour);
             measured
         });
-        let (alone, beside) = measured.await?;
+        let (alone, with_neighbour) = measured.await?;
         let line = |figure: &str, value, unit| Line::new("neighbour", figure, value, unit);
         let of = |all: &[Measured]| median(&all.iter().map(|one| one.p99_us).collect::<Vec<_>>());
         self.lines.push(line("p99 alone", of(&alone), "us"));
-        self.lines.push(line("p99 beside an endless policy", of(&beside), "us"));
-        let ratios: Vec<f64> = beside.iter().zip(&alone).map(|(beside, alone)| beside.p99_us / alone.p99_us).collect();
+        self.lines.push(line("p99 with a looping neighbour", of(&with_neighbour), "us"));
+        let ratios: Vec<f64> = with_neighbour
+            .iter()
+            .zip(&alone)
+            .map(|(with_neighbour, alone)| with_neighbour.p99_us / alone.p99_us)
+            .collect();
         self.lines.push(line("ratio", median(&ratios), "x").target(Target::AtMost(1.2)));
         Ok(())
     }
 }
 
-/// Another tenant, who publishes again and again what its policy never comes to an end with. Until it is dropped.
+/// Another tenant that keeps publishing to a topic whose policy loops forever. Stops on drop.
 struct Neighbour(JoinHandle<()>);
 
 impl Neighbour {
@@ -237,7 +242,7 @@ impl Neighbour {
         let producer = client.producer("endless", ProducerOptions::default()).await.map_err(text)?;
         Ok(Self(tokio::spawn(async move {
             loop {
-                // It is refused, after all the time that it may take.
+                // The publish is rejected once the policy times out.
                 let _ = producer.publish(NewEvent::new("{}")).await;
             }
         })))

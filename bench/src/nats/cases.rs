@@ -1,39 +1,39 @@
-//! What is compared, with which settings, and what should come out.
+//! The benchmark cases and the client settings that are tried for each.
 
 use super::{publish, server::Sync};
 
-/// Most bytes in flight; a window of large messages is cut to this, on both sides.
+/// Maximum bytes in flight. Caps the window for large messages on both sides.
 const IN_FLIGHT_SIZE_MAX: usize = 32 << 20;
-/// Messages in flight that both sides are offered.
+/// Windows (messages in flight) that both sides try.
 const WINDOWS: [usize; 3] = [500, 4_096, 16_384];
-/// Sizes of this bus's batches, in bytes; the others have theirs in the methods.
+/// ArqonBus batch sizes in bytes. For NATS, the publish method determines batching.
 const BATCH_SIZES: [usize; 2] = [256 << 10, 1 << 20];
-/// Messages that a queue may hand out before they are acknowledged; the SDK's most is 10,000.
+/// Windows (unacknowledged jobs) for the queue case. The SDK's limit is 10,000.
 const QUEUE_WINDOWS: [usize; 3] = [500, 2_000, 10_000];
 
-/// What the clients do.
+/// The workload of a case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
     /// Publish with many in flight.
     Publish,
     /// The same over WebSocket.
     PublishWebSocket,
-    /// Publish, the next when the last is acknowledged.
+    /// Publish one message at a time.
     OneAtATime,
     /// Send at a fixed rate to a waiting consumer.
     Consume,
     /// Read from the start.
     Fetch,
-    /// Take and acknowledge.
+    /// Lease and acknowledge jobs.
     Queue,
 }
 
-/// What this bus should reach, as a part of the other's figure.
+/// Threshold for the ratio ArqonBus / NATS. Reported only in the JSON output.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Target {
-    /// At least so many times the messages a second.
+    /// Minimum throughput ratio.
     Times(f64),
-    /// At most this part of the median latency, and of the 99th percentile.
+    /// Maximum p50 ratio and, optionally, maximum p99 ratio.
     Latency(f64, Option<f64>),
 }
 
@@ -42,17 +42,17 @@ pub enum Target {
 pub struct Case {
     /// Name.
     pub name: &'static str,
-    /// Nodes, of which all have a copy.
+    /// Number of nodes, which is also the replication factor.
     pub nodes: usize,
-    /// Payload of one message, in bytes.
+    /// Payload size in bytes.
     pub size: usize,
-    /// What the clients do.
+    /// The workload.
     pub work: Work,
-    /// Whom it is compared with.
+    /// The NATS sync modes to compare with.
     pub against: &'static [(Sync, Target)],
 }
 
-use Sync::{Always, Default as Lazy};
+use Sync::{Always, Default as NoFsync};
 use Target::{Latency, Times};
 
 /// All cases.
@@ -62,89 +62,89 @@ pub const CASES: [Case; 9] = [
         nodes: 3,
         size: 128,
         work: Work::Publish,
-        against: &[(Lazy, Times(10.0)), (Always, Times(20.0))],
+        against: &[(NoFsync, Times(10.0)), (Always, Times(20.0))],
     },
     Case {
         name: "publish-r3-1024",
         nodes: 3,
         size: 1_024,
         work: Work::Publish,
-        against: &[(Lazy, Times(5.0)), (Always, Times(10.0))],
+        against: &[(NoFsync, Times(5.0)), (Always, Times(10.0))],
     },
     Case {
         name: "publish-r3-16384",
         nodes: 3,
         size: 16_384,
         work: Work::Publish,
-        against: &[(Lazy, Times(2.0)), (Always, Times(4.0))],
+        against: &[(NoFsync, Times(2.0)), (Always, Times(4.0))],
     },
     Case {
         name: "one-at-a-time-r3-1024",
         nodes: 3,
         size: 1_024,
         work: Work::OneAtATime,
-        against: &[(Lazy, Latency(1.25, None)), (Always, Latency(0.5, None))],
+        against: &[(NoFsync, Latency(1.25, None)), (Always, Latency(0.5, None))],
     },
     Case {
         name: "publish-to-consume-r3-1024",
         nodes: 3,
         size: 1_024,
         work: Work::Consume,
-        against: &[(Lazy, Latency(0.5, Some(0.3)))],
+        against: &[(NoFsync, Latency(0.5, Some(0.3)))],
     },
-    Case { name: "queue-r3-1024", nodes: 3, size: 1_024, work: Work::Queue, against: &[(Lazy, Times(4.0))] },
+    Case { name: "queue-r3-1024", nodes: 3, size: 1_024, work: Work::Queue, against: &[(NoFsync, Times(4.0))] },
     Case {
         name: "shield-r3-1024",
         nodes: 3,
         size: 1_024,
         work: Work::PublishWebSocket,
-        against: &[(Lazy, Times(2.0))],
+        against: &[(NoFsync, Times(2.0))],
     },
     Case {
         name: "publish-r1-1024",
         nodes: 1,
         size: 1_024,
         work: Work::Publish,
-        against: &[(Lazy, Times(3.0)), (Always, Times(50.0))],
+        against: &[(NoFsync, Times(3.0)), (Always, Times(50.0))],
     },
-    Case { name: "fetch-r1-1024", nodes: 1, size: 1_024, work: Work::Fetch, against: &[(Lazy, Times(4.0))] },
+    Case { name: "fetch-r1-1024", nodes: 1, size: 1_024, work: Work::Fetch, against: &[(NoFsync, Times(4.0))] },
 ];
 
-/// The cases whose name contains one of `parts`; all when there are none.
+/// Returns the cases whose name contains one of `parts`, or all cases if `parts` is empty.
 ///
 /// # Errors
-/// A part that is in no name.
+/// A part matches no case.
 pub fn chosen(parts: &[String]) -> Result<Vec<Case>, String> {
     for part in parts {
         if !CASES.iter().any(|case| case.name.contains(part.as_str())) {
             let names: Vec<_> = CASES.iter().map(|case| case.name).collect();
-            return Err(format!("--cases {part}: there are {}", names.join(", ")));
+            return Err(format!("--cases {part}: no such case; the cases are {}", names.join(", ")));
         }
     }
     let is_chosen = |case: &Case| parts.is_empty() || parts.iter().any(|part| case.name.contains(part.as_str()));
     Ok(CASES.into_iter().filter(is_chosen).collect())
 }
 
-/// How a client works.
+/// A client configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setting {
-    /// The way of publishing or reading.
+    /// Publish or read method.
     pub method: &'static str,
-    /// Messages in flight, at most; for reading, messages asked for at once.
+    /// Maximum messages in flight; for reads, messages per request.
     pub window: usize,
-    /// Bytes of one batch, where the client has batches.
+    /// Batch size in bytes, or 0 if not applicable.
     pub batch_size: usize,
 }
 
 impl Setting {
-    /// For tables.
+    /// Describes the setting for reports.
     pub fn text(&self) -> String {
         let mut parts = vec![self.method.to_owned()];
         if self.window > 1 {
             parts.push(format!("window {}", self.window));
         }
         if self.batch_size > 0 {
-            parts.push(format!("{} KiB a batch", self.batch_size >> 10));
+            parts.push(format!("{} KiB batches", self.batch_size >> 10));
         }
         parts.join(", ")
     }
@@ -163,8 +163,8 @@ impl Case {
         windows
     }
 
-    /// What this bus's client is tried with.
-    pub fn own_settings(&self) -> Vec<Setting> {
+    /// Settings to try for the ArqonBus client.
+    pub fn arqon_settings(&self) -> Vec<Setting> {
         let with = |batch_sizes: &[usize]| {
             let windows = self.windows();
             let all = windows.iter().flat_map(|window| {
@@ -181,7 +181,7 @@ impl Case {
         }
     }
 
-    /// What the NATS client is tried with.
+    /// Settings to try for the NATS client.
     pub fn nats_settings(&self) -> Vec<Setting> {
         let methods: &[&'static str] = match self.work {
             Work::Publish | Work::PublishWebSocket => &publish::METHODS,
@@ -195,8 +195,8 @@ impl Case {
         all.collect()
     }
 
-    /// Whether latency is what counts, and not messages a second.
-    pub fn is_about_latency(&self) -> bool {
+    /// Whether the case measures latency rather than throughput.
+    pub fn is_latency_case(&self) -> bool {
         matches!(self.work, Work::OneAtATime | Work::Consume)
     }
 }
@@ -213,11 +213,13 @@ mod tests {
             chosen(&parts).map(|cases| cases.iter().map(|case| case.name).collect::<Vec<_>>())
         };
         assert_eq!(names(&["queue", "fetch"]).unwrap(), ["queue-r3-1024", "fetch-r1-1024"]);
-        assert!(names(&["quueue"]).unwrap_err().starts_with("--cases quueue: there are publish-r3-128, "));
+        assert!(
+            names(&["quueue"]).unwrap_err().starts_with("--cases quueue: no such case; the cases are publish-r3-128, ")
+        );
     }
 
     #[test]
-    fn both_sides_are_offered_the_same_windows_and_no_more_bytes_than_allowed() {
+    fn both_sides_try_the_same_windows_within_the_byte_limit() {
         for case in CASES {
             let windows = |settings: &[Setting]| {
                 let mut windows: Vec<usize> = settings.iter().map(|setting| setting.window).collect();
@@ -225,7 +227,7 @@ mod tests {
                 windows.dedup();
                 windows
             };
-            let (own, nats) = (windows(&case.own_settings()), windows(&case.nats_settings()));
+            let (own, nats) = (windows(&case.arqon_settings()), windows(&case.nats_settings()));
             assert!(case.work == Work::Fetch || own == nats, "{}: {own:?} {nats:?}", case.name);
             assert!(nats.iter().all(|window| window * case.size <= IN_FLIGHT_SIZE_MAX), "{}", case.name);
         }

@@ -1,39 +1,39 @@
-//! Bar charts as SVG, readable on light and on dark ground.
+//! SVG bar charts that work on light and dark backgrounds.
 
 use std::fmt::Write;
 
-/// Height of a bar and of the gap between groups, in units of the drawing.
+/// Bar height and gap between groups, in SVG units.
 const BAR: f64 = 18.0;
 const GAP: f64 = 18.0;
-/// Where bars begin, and the length of the longest.
+/// Left edge of the bars, and length of the longest bar.
 const LEFT: f64 = 210.0;
 const LENGTH: f64 = 430.0;
 /// Width of the drawing.
 const WIDTH: f64 = 760.0;
-/// Room for the title.
+/// Height of the title area.
 const TOP: f64 = 44.0;
 
 /// One bar.
 pub struct Bar {
-    /// Beside the bar.
+    /// Text to the left of the bar.
     pub label: String,
-    /// Its length.
+    /// Value that sets the bar's length.
     pub value: f64,
-    /// Behind the bar.
+    /// Text to the right of the bar.
     pub text: String,
-    /// Whether it is this bus's.
-    pub is_own: bool,
+    /// Whether to highlight the bar as ArqonBus.
+    pub is_arqon: bool,
 }
 
 /// Bars that belong together.
 pub struct Group {
-    /// Above the bars.
+    /// Heading above the bars.
     pub title: String,
     /// From top to bottom.
     pub bars: Vec<Bar>,
 }
 
-/// A drawing of all groups, with one scale for each group.
+/// Draws all groups, each with its own scale.
 pub fn svg(title: &str, groups: &[Group]) -> String {
     let bars: usize = groups.iter().map(|group| group.bars.len()).sum();
     let height = TOP + bars as f64 * (BAR + 4.0) + groups.len() as f64 * (GAP + 20.0);
@@ -55,7 +55,7 @@ pub fn svg(title: &str, groups: &[Group]) -> String {
         let _ = writeln!(out, "<text class=\"group\" x=\"8\" y=\"{y:.0}\">{}</text>", escaped(&group.title));
         y += 6.0;
         for bar in &group.bars {
-            let class = if bar.is_own { "own" } else { "other" };
+            let class = if bar.is_arqon { "own" } else { "other" };
             let length = (bar.value / longest * LENGTH).max(1.0);
             let (label, text) = (escaped(&bar.label), escaped(&bar.text));
             let (base, behind) = (y + 13.5, LEFT + length + 6.0);
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn bars_are_as_long_as_their_values_and_text_is_escaped() {
-        let bar = |value, is_own| Bar { label: "a<b".into(), value, text: format!("{value}"), is_own };
+        let bar = |value, is_arqon| Bar { label: "a<b".into(), value, text: format!("{value}"), is_arqon };
         let group = Group { title: "x & y".into(), bars: vec![bar(100.0, true), bar(25.0, false)] };
         let drawing = svg("t", &[group]);
         assert!(drawing.contains("class=\"own\"") && drawing.contains("width=\"430.0\""), "{drawing}");

@@ -1,5 +1,5 @@
-//! A small NATS client on a blocking socket: one thread, coalesced writes, nothing per message
-//! that could be done per write. It is faster than the general clients and is used for that.
+//! A minimal single-threaded NATS client on a blocking socket. It coalesces writes and avoids per-message work, which
+//! makes it faster than the general-purpose clients.
 
 use std::{
     io::{ErrorKind, Read, Write},
@@ -9,55 +9,55 @@ use std::{
 
 use serde_json::{Value, json};
 
-use super::wire::{self, FRAME_HEAD_SIZE_MAX, Message, Op, Unframer};
+use super::wire::{self, FRAME_HEADER_SIZE_MAX, FrameDecoder, Message, Op};
 
-/// Time without any byte from a server after which a round has failed.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Bytes of one read.
+/// A round fails if the server sends nothing for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Size of the read buffer.
 const READ_SIZE: usize = 256 << 10;
-/// A `flush` is due when so many bytes are queued.
+/// Callers should `flush` once this many bytes are queued.
 pub const WRITE_SIZE: usize = 256 << 10;
-/// The subscription that answers come by.
+/// Subscription id of the reply inbox.
 const INBOX_SID: u32 = 1;
 
-/// How to speak to a server.
+/// Transport to the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
-    /// The protocol on a TCP stream.
+    /// Plain TCP.
     Tcp,
-    /// The same in WebSocket frames.
+    /// WebSocket.
     WebSocket,
 }
 
-/// What `take` found in the bytes received so far.
+/// What `take` found in the received bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Taken {
+pub struct Parsed {
     /// Messages handed to the closure.
     pub messages: usize,
-    /// A PONG was among the rest.
+    /// Whether a PONG arrived.
     pub pong: bool,
 }
 
 /// One connection.
 pub struct Connection {
     stream: TcpStream,
-    received: Received,
-    /// What goes out with the next `flush`, behind room for a frame's head.
+    received: ReadBuffer,
+    /// Write buffer, preceded by space for a WebSocket frame header.
     out: Vec<u8>,
-    unframer: Option<Unframer>,
+    decoder: Option<FrameDecoder>,
     raw: Vec<u8>,
     inbox: String,
     request_count: u64,
 }
 
-/// Bytes received and not yet understood.
+/// Received bytes that are not parsed yet.
 #[derive(Default)]
-struct Received {
+struct ReadBuffer {
     bytes: Vec<u8>,
     begin: usize,
 }
 
-impl Received {
+impl ReadBuffer {
     fn compact(&mut self) {
         if self.begin == self.bytes.len() {
             self.bytes.clear();
@@ -74,20 +74,20 @@ fn failed(what: &str) -> impl Fn(std::io::Error) -> String + '_ {
 }
 
 impl Connection {
-    /// Connects to `address` and subscribes to an inbox of its own.
+    /// Connects to `address` and subscribes to a unique inbox.
     ///
     /// # Errors
-    /// Nobody listens there, or it is no NATS server.
+    /// The connection fails, or the peer is not a NATS server.
     pub fn open(address: &str, transport: Transport) -> Result<Self, String> {
         let stream = TcpStream::connect(address).map_err(failed(&format!("connect to {address}")))?;
         stream.set_nodelay(true).map_err(failed("set TCP_NODELAY"))?;
-        let timeout = stream.set_read_timeout(Some(SILENCE_MAX)).and(stream.set_write_timeout(Some(SILENCE_MAX)));
+        let timeout = stream.set_read_timeout(Some(IDLE_TIMEOUT)).and(stream.set_write_timeout(Some(IDLE_TIMEOUT)));
         timeout.map_err(failed("set timeouts"))?;
         let mut connection = Self {
             stream,
-            received: Received::default(),
-            out: vec![0; FRAME_HEAD_SIZE_MAX],
-            unframer: None,
+            received: ReadBuffer::default(),
+            out: vec![0; FRAME_HEADER_SIZE_MAX],
+            decoder: None,
             raw: vec![0; READ_SIZE],
             inbox: format!("_INBOX.{:08x}", rand::random::<u32>()),
             request_count: 0,
@@ -106,45 +106,45 @@ impl Connection {
     }
 
     fn upgrade(&mut self, address: &str) -> Result<(), String> {
-        // The key only proves that the server understood; it is this program's own server.
+        // A fixed key is enough, because the benchmark started this server itself.
         let request = format!(
             "GET / HTTP/1.1\r\nHost: {address}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
              Sec-WebSocket-Key: YXJxb24tYmVuY2gtbmF0cw==\r\nSec-WebSocket-Version: 13\r\n\r\n"
         );
         self.stream.write_all(request.as_bytes()).map_err(failed("write"))?;
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         let end = loop {
-            if let Some(end) = answer.windows(4).position(|part| part == b"\r\n\r\n") {
+            if let Some(end) = response.windows(4).position(|part| part == b"\r\n\r\n") {
                 break end + 4;
             }
             let size = self.stream.read(&mut self.raw).map_err(failed("read"))?;
-            if size == 0 || answer.len() > READ_SIZE {
-                return Err(format!("NATS: {address} refused the WebSocket"));
+            if size == 0 || response.len() > READ_SIZE {
+                return Err(format!("NATS: {address} rejected the WebSocket upgrade"));
             }
-            answer.extend_from_slice(&self.raw[..size]);
+            response.extend_from_slice(&self.raw[..size]);
         };
-        if !answer.starts_with(b"HTTP/1.1 101") {
-            return Err(format!("NATS: {address} refused the WebSocket"));
+        if !response.starts_with(b"HTTP/1.1 101") {
+            return Err(format!("NATS: {address} rejected the WebSocket upgrade"));
         }
-        let mut unframer = Unframer::default();
-        unframer.push(&answer[end..], &mut self.received.bytes)?;
-        self.unframer = Some(unframer);
+        let mut decoder = FrameDecoder::default();
+        decoder.push(&response[end..], &mut self.received.bytes)?;
+        self.decoder = Some(decoder);
         Ok(())
     }
 
-    /// The subject below which answers come.
+    /// Subject prefix for replies.
     pub fn inbox(&self) -> &str {
         &self.inbox
     }
 
-    /// What is to go out with the next [`Connection::flush`].
+    /// The write buffer, sent by the next [`Connection::flush`].
     pub fn out(&mut self) -> &mut Vec<u8> {
         &mut self.out
     }
 
     /// Bytes in [`Connection::out`].
     pub fn queued(&self) -> usize {
-        self.out.len() - FRAME_HEAD_SIZE_MAX
+        self.out.len() - FRAME_HEADER_SIZE_MAX
     }
 
     /// Sends what is queued.
@@ -156,21 +156,21 @@ impl Connection {
         if size == 0 {
             return Ok(());
         }
-        let begin = match self.unframer {
-            None => FRAME_HEAD_SIZE_MAX,
+        let begin = match self.decoder {
+            None => FRAME_HEADER_SIZE_MAX,
             Some(_) => {
-                let (head, head_size) = wire::frame_head(size);
-                let begin = FRAME_HEAD_SIZE_MAX - head_size;
-                self.out[begin..FRAME_HEAD_SIZE_MAX].copy_from_slice(&head[..head_size]);
+                let (head, head_size) = wire::frame_header(size);
+                let begin = FRAME_HEADER_SIZE_MAX - head_size;
+                self.out[begin..FRAME_HEADER_SIZE_MAX].copy_from_slice(&head[..head_size]);
                 begin
             }
         };
         self.stream.write_all(&self.out[begin..]).map_err(failed("write"))?;
-        self.out.truncate(FRAME_HEAD_SIZE_MAX);
+        self.out.truncate(FRAME_HEADER_SIZE_MAX);
         Ok(())
     }
 
-    /// Waits for bytes. `Ok(false)`: none came within `wait`.
+    /// Waits up to `wait` for data and returns whether any arrived.
     ///
     /// # Errors
     /// The connection is lost.
@@ -178,11 +178,11 @@ impl Connection {
         let wait = wait.max(Duration::from_micros(1));
         self.stream.set_read_timeout(Some(wait)).map_err(failed("set a timeout"))?;
         let received = self.read();
-        self.stream.set_read_timeout(Some(SILENCE_MAX)).map_err(failed("set a timeout"))?;
+        self.stream.set_read_timeout(Some(IDLE_TIMEOUT)).map_err(failed("set a timeout"))?;
         received
     }
 
-    /// Takes what has come already, without waiting. `Ok(false)`: nothing has.
+    /// Reads available data without blocking and returns whether there was any.
     ///
     /// # Errors
     /// The connection is lost.
@@ -201,7 +201,7 @@ impl Connection {
         if self.read()? {
             return Ok(());
         }
-        Err(format!("NATS: nothing came for {} s", SILENCE_MAX.as_secs()))
+        Err(format!("NATS: no data received for {} s", IDLE_TIMEOUT.as_secs()))
     }
 
     fn read(&mut self) -> Result<bool, String> {
@@ -212,40 +212,40 @@ impl Connection {
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => return Ok(false),
             Err(error) => return Err(failed("read")(error)),
         };
-        match &mut self.unframer {
+        match &mut self.decoder {
             None => self.received.bytes.extend_from_slice(&self.raw[..size]),
-            Some(unframer) => unframer.push(&self.raw[..size], &mut self.received.bytes)?,
+            Some(decoder) => decoder.push(&self.raw[..size], &mut self.received.bytes)?,
         }
         Ok(true)
     }
 
-    /// Hands every message that is complete to `act`, which may queue what is to be sent.
+    /// Passes each complete message to `act`, which may append to the write buffer.
     ///
     /// # Errors
-    /// What `act` says, or a refusal of the server.
+    /// `act` fails, or the server sends `-ERR`.
     pub fn take(
         &mut self,
         mut act: impl FnMut(Message<'_>, &mut Vec<u8>) -> Result<(), String>,
-    ) -> Result<Taken, String> {
-        let mut taken = Taken::default();
-        let Received { bytes, begin } = &mut self.received;
+    ) -> Result<Parsed, String> {
+        let mut parsed = Parsed::default();
+        let ReadBuffer { bytes, begin } = &mut self.received;
         while let Some((op, size)) = wire::parse(&bytes[*begin..])? {
             match op {
                 Op::Message(message) => {
-                    taken.messages += 1;
+                    parsed.messages += 1;
                     act(message, &mut self.out)?;
                 }
                 Op::Ping => self.out.extend_from_slice(b"PONG\r\n"),
-                Op::Pong => taken.pong = true,
-                Op::Info(_) | Op::Fine => {}
-                Op::Refused(reason) => return Err(format!("NATS refuses: {}", String::from_utf8_lossy(reason))),
+                Op::Pong => parsed.pong = true,
+                Op::Info(_) | Op::Ok => {}
+                Op::Error(reason) => return Err(format!("NATS error: {}", String::from_utf8_lossy(reason))),
             }
             *begin += size;
         }
-        Ok(taken)
+        Ok(parsed)
     }
 
-    /// Sends what is queued and waits until the server has seen it.
+    /// Flushes the write buffer and waits until the server has processed it.
     ///
     /// # Errors
     /// As [`Connection::take`].
@@ -260,10 +260,10 @@ impl Connection {
         }
     }
 
-    /// Asks `subject` and waits for the answer.
+    /// Sends a request to `subject` and waits for the reply.
     ///
     /// # Errors
-    /// No answer, or one that is no JSON.
+    /// The request times out, or the reply is not JSON.
     pub fn request(&mut self, subject: &str, body: &Value) -> Result<Value, String> {
         self.request_count += 1;
         let reply = format!("{}.r{}", self.inbox, self.request_count);
@@ -273,15 +273,15 @@ impl Connection {
         self.out.extend_from_slice(b"\r\n");
         self.flush()?;
         let begin = Instant::now();
-        let mut answer = None;
-        while answer.is_none() {
-            if begin.elapsed() > SILENCE_MAX {
-                return Err(format!("NATS: no answer to {subject}"));
+        let mut response = None;
+        while response.is_none() {
+            if begin.elapsed() > IDLE_TIMEOUT {
+                return Err(format!("NATS: no reply to {subject}"));
             }
             self.receive()?;
             self.take(|message, _| {
                 if message.subject == reply.as_bytes() {
-                    answer = Some(match message.headers.is_empty() {
+                    response = Some(match message.headers.is_empty() {
                         true => serde_json::from_slice(message.payload).map_err(|error| error.to_string()),
                         false => Err(status_of(message.headers).to_owned()),
                     });
@@ -290,27 +290,27 @@ impl Connection {
             })?;
             self.flush()?;
         }
-        answer.unwrap_or(Ok(Value::Null)).map_err(|error| format!("NATS: {subject}: {error}"))
+        response.unwrap_or(Ok(Value::Null)).map_err(|error| format!("NATS: {subject}: {error}"))
     }
 
-    /// A request to the API of JetStream.
+    /// Calls the JetStream API.
     ///
     /// # Errors
     /// As [`Connection::request`], or the error in the answer.
     pub fn api(&mut self, subject: &str, body: &Value) -> Result<Value, String> {
-        let answer = self.request(&format!("$JS.API.{subject}"), body)?;
-        match answer["error"]["description"].as_str() {
+        let response = self.request(&format!("$JS.API.{subject}"), body)?;
+        match response["error"]["description"].as_str() {
             Some(description) => Err(format!("NATS: {subject}: {description}")),
-            None => Ok(answer),
+            None => Ok(response),
         }
     }
 
-    /// Makes a stream of the one subject `name`, on disk and not compressed; the server that leads it.
+    /// Creates an uncompressed file-backed stream for the subject `name` and returns its leader.
     ///
     /// # Errors
     /// As [`Connection::api`].
     pub fn create_stream(&mut self, name: &str, replicas: usize, method: &str) -> Result<String, String> {
-        // What is for later waits below the subject to which it goes then.
+        // Scheduled messages are stored under a subject below their target subject.
         let subjects = match method {
             "schedules" => vec![name.to_owned(), format!("{name}.wait.>")],
             _ => vec![name.to_owned()],
@@ -322,21 +322,21 @@ impl Connection {
             "allow_msg_schedules": method == "schedules",
         });
         let begin = Instant::now();
-        // Servers that have just come together may not place a stream yet.
-        let mut answer = self.api(&format!("STREAM.CREATE.{name}"), &config);
-        while answer.is_err() && begin.elapsed() < Duration::from_secs(10) {
+        // A newly formed cluster may not be able to place a stream yet.
+        let mut response = self.api(&format!("STREAM.CREATE.{name}"), &config);
+        while response.is_err() && begin.elapsed() < Duration::from_secs(10) {
             std::thread::sleep(Duration::from_millis(200));
-            answer = self.api(&format!("STREAM.CREATE.{name}"), &config);
+            response = self.api(&format!("STREAM.CREATE.{name}"), &config);
         }
-        let mut answer = answer?;
-        while replicas > 1 && answer["cluster"]["leader"].as_str().is_none_or(str::is_empty) {
-            if begin.elapsed() > SILENCE_MAX {
+        let mut response = response?;
+        while replicas > 1 && response["cluster"]["leader"].as_str().is_none_or(str::is_empty) {
+            if begin.elapsed() > IDLE_TIMEOUT {
                 return Err(format!("NATS: stream {name} has no leader"));
             }
             std::thread::sleep(Duration::from_millis(50));
-            answer = self.api(&format!("STREAM.INFO.{name}"), &Value::Null)?;
+            response = self.api(&format!("STREAM.INFO.{name}"), &Value::Null)?;
         }
-        Ok(answer["cluster"]["leader"].as_str().unwrap_or_default().to_owned())
+        Ok(response["cluster"]["leader"].as_str().unwrap_or_default().to_owned())
     }
 
     /// Deletes a stream and its data.
@@ -347,13 +347,13 @@ impl Connection {
         self.api(&format!("STREAM.DELETE.{name}"), &Value::Null).map(|_| ())
     }
 
-    /// Messages in a stream.
+    /// Returns the number of messages in a stream.
     ///
     /// # Errors
     /// As [`Connection::api`].
     pub fn stream_messages(&mut self, name: &str) -> Result<u64, String> {
-        let answer = self.api(&format!("STREAM.INFO.{name}"), &Value::Null)?;
-        Ok(answer["state"]["messages"].as_u64().unwrap_or_default())
+        let response = self.api(&format!("STREAM.INFO.{name}"), &Value::Null)?;
+        Ok(response["state"]["messages"].as_u64().unwrap_or_default())
     }
 }
 

@@ -1,4 +1,4 @@
-//! What servers used meanwhile: CPU, memory and disk, from /proc and the file system.
+//! CPU, memory and disk usage of the servers, from /proc and the file system.
 
 use std::{
     collections::BTreeSet,
@@ -9,30 +9,30 @@ use std::{
 
 use crate::{cpu, load::Measured};
 
-/// Bytes of a block as `st_blocks` counts them.
+/// Unit of `st_blocks`, in bytes.
 const BLOCK_SIZE: u64 = 512;
-/// Time for the last copy to reach its disk after the last acknowledgement.
-const SETTLE_TIME_MAX: Duration = Duration::from_secs(15);
+/// How long the last replica may take to reach the disk after the last acknowledgement.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// One round of one side.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct HalfRound {
-    /// What the client saw.
+pub struct SideRound {
+    /// Client-side measurements.
     pub measured: Measured,
-    /// CPU time of the servers meanwhile, in seconds.
+    /// CPU time of the servers under test, in seconds.
     pub server_seconds: f64,
-    /// CPU time of this program meanwhile, in seconds.
+    /// CPU time of the benchmark process, in seconds.
     pub client_seconds: f64,
-    /// CPU time of the servers whose turn it was not, in seconds.
+    /// CPU time of the other sides' idle servers, in seconds.
     pub idle_seconds: f64,
-    /// Most memory of all its servers together since the round began, in bytes.
+    /// Sum of the servers' peak memory during the round, in bytes.
     pub memory_size: u64,
-    /// Least bytes that a replica has allocated for the round; 0 where none is written.
+    /// Bytes allocated during the round by the replica that allocated least; 0 for read-only rounds.
     pub disk_size: u64,
 }
 
-/// Taken before the work, to be compared with after it.
-pub struct Before<'a> {
+/// Resource counters at the start of a round.
+pub struct UsageMeter<'a> {
     busy: &'a [u32],
     idle: &'a [u32],
     server_seconds: f64,
@@ -40,14 +40,14 @@ pub struct Before<'a> {
     idle_seconds: f64,
 }
 
-impl<'a> Before<'a> {
-    /// Starts to measure the servers that are to work, `busy`, and the others.
+impl<'a> UsageMeter<'a> {
+    /// Starts measuring the servers under test (`busy`) and the idle ones.
     ///
     /// # Errors
-    /// A process that is gone.
+    /// A process has exited.
     pub fn new(busy: &'a [u32], idle: &'a [u32]) -> Result<Self, String> {
         for pid in busy {
-            // Makes the peak that of this round. Not allowed everywhere; the peak is that of the run then.
+            // Reset the peak RSS. Where this is not permitted, the peak covers the whole run.
             let _ = std::fs::write(format!("/proc/{pid}/clear_refs"), "5");
         }
         Ok(Self {
@@ -59,12 +59,12 @@ impl<'a> Before<'a> {
         })
     }
 
-    /// What was used since.
+    /// Returns the usage since [`Self::new`].
     ///
     /// # Errors
-    /// A process that is gone.
-    pub fn after(self, measured: Measured) -> Result<HalfRound, String> {
-        Ok(HalfRound {
+    /// A process has exited.
+    pub fn after(self, measured: Measured) -> Result<SideRound, String> {
+        Ok(SideRound {
             measured,
             server_seconds: cpu::seconds(self.busy)? - self.server_seconds,
             client_seconds: cpu::seconds(&[std::process::id()])? - self.client_seconds,
@@ -75,7 +75,7 @@ impl<'a> Before<'a> {
     }
 }
 
-/// The most memory that a process has had, in bytes.
+/// Returns the peak resident memory of a process, in bytes.
 fn peak_size(pid: u32) -> Result<u64, String> {
     let path = format!("/proc/{pid}/status");
     let text = std::fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
@@ -90,7 +90,7 @@ fn peak_of(status: &str) -> Option<u64> {
 
 /// Bytes that the file system has allocated below a directory.
 pub fn allocated(dir: &Path) -> u64 {
-    // Files come and go meanwhile: what is gone has no size.
+    // Files may be deleted concurrently; those count as empty.
     let Ok(entries) = std::fs::read_dir(dir) else { return 0 };
     let sizes = entries.flatten().map(|entry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => allocated(&entry.path()),
@@ -100,20 +100,20 @@ pub fn allocated(dir: &Path) -> u64 {
     sizes.sum()
 }
 
-/// Where a replica keeps its logs, a directory each, and those that were there before.
+/// A replica's log root, with the log directories that existed before the round.
 #[derive(Clone, Debug)]
-pub struct Ground {
+pub struct LogRoot {
     root: PathBuf,
     known: BTreeSet<PathBuf>,
 }
 
-impl Ground {
-    /// As it is now.
+impl LogRoot {
+    /// Records the logs that exist now.
     pub fn new(root: PathBuf) -> Self {
         Self { known: directories(&root).collect(), root }
     }
 
-    /// Bytes allocated in the logs that have come since.
+    /// Bytes allocated by logs created since then.
     fn grown(&self) -> u64 {
         directories(&self.root).filter(|path| !self.known.contains(path)).map(|path| allocated(&path)).sum()
     }
@@ -123,31 +123,32 @@ fn directories(root: &Path) -> impl Iterator<Item = PathBuf> {
     std::fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
-/// Waits until each replica has allocated `payload_size` bytes at least for its new logs; the smallest.
+/// Waits until every replica has allocated at least `payload_size` bytes for its new logs, and returns the smallest
+/// allocation.
 ///
 /// # Errors
-/// A replica that does not have it: its messages were made smaller, or are not there.
-pub async fn check_disk(grounds: &[Ground], payload_size: u64) -> Result<u64, String> {
+/// A replica stays below that size, so its messages are compressed or missing.
+pub async fn check_disk(log_roots: &[LogRoot], payload_size: u64) -> Result<u64, String> {
     let begin = std::time::Instant::now();
     loop {
-        let sizes: Vec<u64> = grounds.iter().map(Ground::grown).collect();
+        let sizes: Vec<u64> = log_roots.iter().map(LogRoot::grown).collect();
         let smallest = sizes.iter().copied().min().unwrap_or_default();
         if smallest >= payload_size {
             return Ok(smallest);
         }
-        if begin.elapsed() > SETTLE_TIME_MAX {
+        if begin.elapsed() > SETTLE_TIMEOUT {
             return Err(format!(
-                "a replica has {smallest} bytes on disk for {payload_size} bytes of payload; all have {sizes:?}"
+                "a replica has only {smallest} bytes on disk for {payload_size} bytes of payload (replicas: {sizes:?})"
             ));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Writes back what the last round left to the kernel, so that the next one does not pay for it.
+/// Flushes the last round's dirty pages, so that the next round does not pay for them.
 ///
 /// # Errors
-/// The directory is gone.
+/// The directory does not exist.
 pub async fn settle(dir: &Path) -> Result<(), String> {
     let dir = dir.to_owned();
     let syncing = tokio::task::spawn_blocking(move || {
@@ -162,14 +163,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_peak_is_read_and_this_process_has_one() {
+    fn peak_memory_is_parsed() {
         assert_eq!(peak_of("VmPeak:\t 9 kB\nVmHWM:\t   1234 kB\nVmRSS:\t 1 kB"), Some(1234 << 10));
         assert_eq!(peak_of("VmHWM: many"), None);
         assert!(peak_size(std::process::id()).unwrap() > 1 << 20);
     }
 
     #[tokio::test]
-    async fn only_what_is_new_on_every_replica_counts() {
+    async fn only_new_logs_count_towards_disk_usage() {
         let dir = tempfile::tempdir().unwrap();
         let write = |path: &str| {
             std::fs::create_dir_all(dir.path().join(path)).unwrap();
@@ -177,11 +178,11 @@ mod tests {
         };
         write("1/old");
         write("2/old");
-        let grounds = ["1", "2"].map(|replica| Ground::new(dir.path().join(replica)));
+        let log_roots = ["1", "2"].map(|replica| LogRoot::new(dir.path().join(replica)));
         write("1/new/deep");
-        assert_eq!(grounds.each_ref().map(|ground| ground.grown() >= 100_000), [true, false]);
+        assert_eq!(log_roots.each_ref().map(|log_root| log_root.grown() >= 100_000), [true, false]);
         write("2/new");
-        let smallest = check_disk(&grounds, 100_000).await.unwrap();
+        let smallest = check_disk(&log_roots, 100_000).await.unwrap();
         assert!((100_000..200_000).contains(&smallest), "{smallest}");
     }
 }

@@ -1,5 +1,5 @@
-//! Publishing to a stream in each way that JetStream has: every message acknowledged, fast-ingest
-//! batches (periodic acknowledgements) and atomic batches. Only what is acknowledged counts.
+//! JetStream's three publish methods: per-message acknowledgements, fast-ingest batches (periodic acknowledgements) and
+//! atomic batches. Only acknowledged messages count.
 
 use std::{
     collections::VecDeque,
@@ -15,38 +15,38 @@ use crate::{
     payload::Payloads,
 };
 
-/// Most messages of one atomic batch that a server takes.
+/// The server's limit on messages per atomic batch.
 const ATOMIC_COUNT_MAX: u64 = 1_000;
-/// Least batches in flight, so that one is filled while the other is acknowledged.
+/// Minimum number of batches in flight, so that one fills while another awaits its acknowledgement.
 const BATCHES_IN_FLIGHT: u64 = 4;
 /// Acknowledgements of a fast-ingest batch per window.
 const FLOW_PER_WINDOW: u64 = 4;
-/// Bytes queued before they are sent although more could follow.
+/// The write buffer is flushed at this size even if the window is not full.
 const BURST_SIZE: usize = WRITE_SIZE / 4;
 
-/// The ways to publish many messages.
+/// Names of the publish methods.
 pub const METHODS: [&str; 3] = ["windowed", "fast-ingest", "atomic"];
 
-/// What is published, and how long.
+/// Parameters of one publishing round.
 #[derive(Clone, Copy)]
 pub struct Job<'a> {
     /// Subject, which is also the stream's name.
     pub subject: &'a str,
-    /// Payloads.
+    /// Payload generator.
     pub payloads: &'a Payloads,
-    /// Messages without an acknowledgement, at most.
+    /// Maximum number of unacknowledged messages.
     pub window: u64,
-    /// Length of the round.
+    /// Duration of the round.
     pub time: Duration,
-    /// Most messages, so that the disk does not fill up.
+    /// Maximum number of messages, so that the disk does not fill up.
     pub count_max: u64,
 }
 
-/// When what was sent, and what is acknowledged of it.
+/// Send times and acknowledgement progress.
 struct Progress {
     begin: Instant,
     latencies: Latencies,
-    /// Of each message without an acknowledgement, the first is `acked`.
+    /// Send time of each unacknowledged message, starting with number `acked`.
     sent_at: VecDeque<Instant>,
     sent: u64,
     acked: u64,
@@ -70,10 +70,10 @@ impl Progress {
         self.sent += 1;
     }
 
-    /// All messages before number `end` are acknowledged.
+    /// Marks all messages before number `end` as acknowledged.
     fn acked_to(&mut self, end: u64) -> Result<(), String> {
         if end > self.sent {
-            return Err(format!("NATS acknowledges message {end} of {}", self.sent));
+            return Err(format!("NATS acknowledged message {end}, but only {} were sent", self.sent));
         }
         let now = Instant::now();
         while self.acked < end {
@@ -90,12 +90,12 @@ impl Progress {
     }
 }
 
-/// The sequence in an acknowledgement.
+/// Returns the sequence number in an acknowledgement, or the server's error.
 fn accepted(message: &Message<'_>) -> Result<u64, String> {
     let sequence = wire::json_number(message.payload, b"\"seq\":");
     match sequence {
         Some(sequence) if !contains(message.payload, b"\"error\"") => Ok(sequence),
-        _ => Err(refusal(message)),
+        _ => Err(rejection(message)),
     }
 }
 
@@ -103,15 +103,15 @@ fn contains(text: &[u8], part: &[u8]) -> bool {
     text.windows(part.len()).any(|window| window == part)
 }
 
-fn refusal(message: &Message<'_>) -> String {
+fn rejection(message: &Message<'_>) -> String {
     let payload = String::from_utf8_lossy(message.payload);
-    format!("NATS did not take a message: {}{payload}", super::client::status_of(message.headers))
+    format!("NATS rejected a message: {}{payload}", super::client::status_of(message.headers))
 }
 
-/// Publishes by one of [`METHODS`].
+/// Publishes with one of [`METHODS`].
 ///
 /// # Errors
-/// A message that is not acknowledged.
+/// A message was not acknowledged.
 pub fn publish(connection: &mut Connection, method: &str, job: &Job<'_>) -> Result<Measured, String> {
     match method {
         "fast-ingest" => fast_ingest(connection, job),
@@ -120,12 +120,12 @@ pub fn publish(connection: &mut Connection, method: &str, job: &Job<'_>) -> Resu
     }
 }
 
-/// Each message is acknowledged by its own answer; they come in order, as the stream has one leader.
+/// Each message gets its own acknowledgement. They normally arrive in order, because the stream has one leader.
 fn windowed(connection: &mut Connection, job: &Job<'_>) -> Result<Measured, String> {
     let mut progress = Progress::new();
     let mut reply = format!("{}.", connection.inbox()).into_bytes();
     let prefix_size = reply.len();
-    // Acknowledgements that came before an earlier one.
+    // Acknowledgements that arrived out of order.
     let mut early = std::collections::BTreeSet::new();
     loop {
         while progress.in_flight() < job.window && !progress.is_over(job) {
@@ -151,7 +151,7 @@ fn windowed(connection: &mut Connection, job: &Job<'_>) -> Result<Measured, Stri
         }
         connection.take(|message, _| {
             accepted(&message)?;
-            let index = wire::last_number(message.subject).ok_or_else(|| refusal(&message))?;
+            let index = wire::last_number(message.subject).ok_or_else(|| rejection(&message))?;
             if index == progress.acked {
                 let mut end = index + 1;
                 while early.remove(&end) {
@@ -170,8 +170,8 @@ fn push_payload(connection: &mut Connection, job: &Job<'_>, index: u64) {
     connection.out().extend_from_slice(b"\r\n");
 }
 
-/// One batch for the whole round: an answer per so many messages covers all before it.
-/// Replies are `INBOX.FLOW.GAP.SEQUENCE.OPERATION.$FI`.
+/// Sends the whole round as one batch, with periodic cumulative acknowledgements. Reply subjects are
+/// `INBOX.FLOW.GAP.SEQUENCE.OPERATION.$FI`.
 fn fast_ingest(connection: &mut Connection, job: &Job<'_>) -> Result<Measured, String> {
     const START: u64 = 0;
     const ADD: u64 = 1;
@@ -183,7 +183,7 @@ fn fast_ingest(connection: &mut Connection, job: &Job<'_>) -> Result<Measured, S
     let mut committed = false;
     let mut started = false;
     loop {
-        // Before the first answer the server has not said that it knows such batches.
+        // Send only one message until the server has confirmed that it supports fast ingest.
         let window = if started { job.window } else { 1 };
         while progress.in_flight() < window && !committed {
             let operation = match progress.sent {
@@ -219,13 +219,13 @@ fn fast_ingest(connection: &mut Connection, job: &Job<'_>) -> Result<Measured, S
                 started = true;
                 return progress.acked_to(accepted(&message)?);
             }
-            // The answer to the commit has no type, but the number of messages in the batch.
+            // The reply to the commit has a message count and no type.
             match wire::json_number(payload, b"\"count\":") {
                 Some(count) if committed && !contains(payload, b"\"error\"") && count == progress.sent => {
                     is_done = true;
                     progress.acked_to(count)
                 }
-                _ => Err(refusal(&message)),
+                _ => Err(rejection(&message)),
             }
         })?;
         if is_done {
@@ -234,7 +234,7 @@ fn fast_ingest(connection: &mut Connection, job: &Job<'_>) -> Result<Measured, S
     }
 }
 
-/// Batches of up to 1000 that are there together or not at all, several in flight.
+/// Sends atomic batches of up to 1,000 messages, several in flight.
 fn atomic(connection: &mut Connection, job: &Job<'_>) -> Result<Measured, String> {
     let mut progress = Progress::new();
     let batch_count = (job.window / BATCHES_IN_FLIGHT).clamp(1, ATOMIC_COUNT_MAX);
@@ -270,7 +270,7 @@ fn atomic(connection: &mut Connection, job: &Job<'_>) -> Result<Measured, String
         connection.receive()?;
         connection.take(|message, _| {
             accepted(&message)?;
-            let end = ends.pop_front().ok_or_else(|| refusal(&message))?;
+            let end = ends.pop_front().ok_or_else(|| rejection(&message))?;
             progress.acked_to(end)
         })?;
     }

@@ -16,33 +16,33 @@ use super::{
     wire::{self, Message},
 };
 use crate::{
-    load::{LATE_MAX, Latencies, Measured, Received},
+    load::{Latencies, Measured, STALL_THRESHOLD, Verifier},
     payload::Payloads,
 };
 
-/// A request for messages is renewed when this part of it has come.
+/// A pull request is renewed when its outstanding messages fall to 1 / `PULL_PARTS` of the batch.
 const PULL_PARTS: u64 = 2;
-/// Time that a request for messages stands.
-const PULL_TIME: Duration = Duration::from_secs(20);
-/// Time without a message after which a round has failed.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// How often the sender of `consume` looks what is due.
-const SEND_PAUSE: Duration = Duration::from_millis(1);
+/// Expiry of a pull request.
+const PULL_EXPIRY: Duration = Duration::from_secs(20);
+/// A round fails if no message arrives for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How often the sender in `consume` checks for due messages.
+const SEND_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Makes a consumer of a stream; gives its name and the server that leads it.
+/// Creates a consumer and returns its name and leader.
 fn create_consumer(control: &mut Connection, stream: &str, config: Value) -> Result<(String, String), String> {
     let name = config["name"].as_str().unwrap_or_default().to_owned();
     let body = json!({ "stream_name": stream, "action": "create", "config": config });
-    let mut answer = control.api(&format!("CONSUMER.CREATE.{stream}.{name}"), &body)?;
+    let mut response = control.api(&format!("CONSUMER.CREATE.{stream}.{name}"), &body)?;
     let begin = Instant::now();
-    while answer.get("cluster").is_some()
-        && answer["cluster"]["leader"].as_str().is_none_or(str::is_empty)
-        && begin.elapsed() < SILENCE_MAX
+    while response.get("cluster").is_some()
+        && response["cluster"]["leader"].as_str().is_none_or(str::is_empty)
+        && begin.elapsed() < IDLE_TIMEOUT
     {
         std::thread::sleep(Duration::from_millis(20));
-        answer = control.api(&format!("CONSUMER.INFO.{stream}.{name}"), &Value::Null)?;
+        response = control.api(&format!("CONSUMER.INFO.{stream}.{name}"), &Value::Null)?;
     }
-    Ok((name, answer["cluster"]["leader"].as_str().unwrap_or_default().to_owned()))
+    Ok((name, response["cluster"]["leader"].as_str().unwrap_or_default().to_owned()))
 }
 
 fn consumer_config(ack: &str, replicas: usize) -> Value {
@@ -53,7 +53,7 @@ fn consumer_config(ack: &str, replicas: usize) -> Value {
     })
 }
 
-/// As [`create_consumer`], one that wants each message acknowledged, `window` of them under way at most.
+/// Like [`create_consumer`], but durable, with explicit acknowledgements and at most `window` of them pending.
 pub(super) fn create_durable(
     control: &mut Connection,
     stream: &str,
@@ -71,36 +71,37 @@ pub(super) fn create_durable(
     create_consumer(control, stream, config)
 }
 
-/// Requests for messages, renewed before they run dry.
+/// Pull requests, renewed before they run out.
 pub(super) struct Pull {
     subject: String,
     reply: String,
     batch: u64,
-    /// Messages asked for that have not come.
-    open: u64,
+    /// Messages requested but not yet received.
+    outstanding: u64,
 }
 
 impl Pull {
     pub(super) fn new(connection: &Connection, stream: &str, consumer: &str, batch: u64) -> Self {
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}");
-        Self { subject, reply: format!("{}.m", connection.inbox()), batch, open: 0 }
+        Self { subject, reply: format!("{}.m", connection.inbox()), batch, outstanding: 0 }
     }
 
-    /// Asks for more when few are open.
+    /// Requests more messages if few are outstanding.
     pub(super) fn top_up(&mut self, out: &mut Vec<u8>) {
-        while self.open <= self.batch / PULL_PARTS {
-            let body = format!("{{\"batch\":{},\"expires\":{}}}", self.batch, PULL_TIME.as_nanos());
+        while self.outstanding <= self.batch / PULL_PARTS {
+            let body = format!("{{\"batch\":{},\"expires\":{}}}", self.batch, PULL_EXPIRY.as_nanos());
             wire::push_publish(out, self.subject.as_bytes(), self.reply.as_bytes(), body.len());
             out.extend_from_slice(body.as_bytes());
             out.extend_from_slice(b"\r\n");
-            self.open += self.batch;
+            self.outstanding += self.batch;
         }
     }
 
-    /// Whether this is a message of the stream. A status ends the request that it answers to.
-    pub(super) fn came(&mut self, message: &Message<'_>) -> Result<bool, String> {
+    /// Accounts for a received message and returns whether it is a stream message. A status message ends its pull
+    /// request.
+    pub(super) fn on_message(&mut self, message: &Message<'_>) -> Result<bool, String> {
         if message.reply.starts_with(b"$JS.ACK.") {
-            self.open = self.open.saturating_sub(1);
+            self.outstanding = self.outstanding.saturating_sub(1);
             return Ok(true);
         }
         if message.headers.is_empty() {
@@ -109,9 +110,9 @@ impl Pull {
         let status = status_of(message.headers);
         match status.get(..3) {
             Some("100") => {}
-            // Timed out: the header says how many it did not give.
-            Some("408") => self.open = 0,
-            _ => return Err(format!("NATS ends a pull: {status}")),
+            // The request expired, so its remaining messages will not arrive.
+            Some("408") => self.outstanding = 0,
+            _ => return Err(format!("NATS ended a pull request: {status}")),
         }
         Ok(false)
     }
@@ -122,15 +123,15 @@ fn stream_sequence(reply: &[u8]) -> Option<u64> {
     wire::decimal(reply.split(|byte| *byte == b'.').nth(5)?)
 }
 
-pub(super) fn place(reply: &[u8]) -> String {
+pub(super) fn position(reply: &[u8]) -> String {
     format!("stream sequence {}", stream_sequence(reply).unwrap_or_default())
 }
 
-/// Reads the `count` messages of a stream from its start and checks every byte, again and again
-/// until `time` is over; each pass has a consumer of its own, without acknowledgements.
+/// Reads and verifies the `count` messages of a stream from the start, repeating until `time` is up. Each pass uses a
+/// new consumer without acknowledgements.
 ///
 /// # Errors
-/// A message that is missing, changed, doubled or out of order.
+/// A message is missing, corrupt, duplicated or out of order.
 pub fn fetch(
     servers: &Servers,
     stream: &str,
@@ -143,7 +144,7 @@ pub fn fetch(
     let (mut messages, mut seconds) = (0, 0.0);
     let mut control = servers.connect("", Transport::Tcp)?;
     while messages == 0 || begin.elapsed() < time {
-        let mut received = Received::new(count);
+        let mut received = Verifier::new(count);
         let pass = Instant::now();
         let (consumer, leader) = create_consumer(&mut control, stream, consumer_config("none", 1))?;
         let mut connection = servers.connect(&leader, Transport::Tcp)?;
@@ -153,8 +154,8 @@ pub fn fetch(
             connection.flush()?;
             connection.receive()?;
             connection.take(|message, out| {
-                if pull.came(&message)? {
-                    received.take_payload(payloads, message.payload, 0, || place(message.reply))?;
+                if pull.on_message(&message)? {
+                    received.verify_payload(payloads, message.payload, 0, || position(message.reply))?;
                     pull.top_up(out);
                 }
                 Ok(())
@@ -167,11 +168,11 @@ pub fn fetch(
     Ok(Measured { messages, seconds, ..Measured::default() })
 }
 
-/// Takes messages for at most `time` and acknowledges each; what counts is what the server
-/// confirmed. The latency is that of the confirmation. With a `subject`, other messages of the stream are left out.
+/// Consumes for at most `time` and acknowledges each message. Only confirmed acknowledgements count, and the latency is
+/// that of the confirmation. `subject` optionally filters the stream.
 ///
 /// # Errors
-/// A changed payload, or an acknowledgement that is not confirmed.
+/// A payload is corrupt, or an acknowledgement is not confirmed.
 pub fn queue(
     servers: &Servers,
     stream: &str,
@@ -187,7 +188,7 @@ pub fn queue(
     let mut pull = Pull::new(&connection, stream, &consumer, window);
     let confirmation = format!("{}.a.", connection.inbox()).into_bytes();
     let mut latencies = Latencies::new();
-    let mut received = Received::in_any_order(count);
+    let mut received = Verifier::in_any_order(count);
     let mut acked_at: Vec<Option<Instant>> = vec![None; count as usize];
     let (mut sent, mut confirmed) = (0u64, 0u64);
     let begin = Instant::now();
@@ -204,14 +205,14 @@ pub fn queue(
         connection.take(|message, out| {
             if message.subject.starts_with(&confirmation) {
                 let index = wire::last_number(message.subject).and_then(|index| acked_at.get_mut(index as usize));
-                let at = index.and_then(Option::take).ok_or("NATS confirms what was not acknowledged")?;
+                let at = index.and_then(Option::take).ok_or("NATS confirmed an acknowledgement that was not sent")?;
                 if !message.headers.is_empty() {
-                    return Err(format!("NATS does not confirm: {}", status_of(message.headers)));
+                    return Err(format!("NATS did not confirm an acknowledgement: {}", status_of(message.headers)));
                 }
                 latencies.record(at.elapsed());
                 confirmed += 1;
-            } else if pull.came(&message)? && begin.elapsed() < time {
-                let index = received.take_payload(payloads, message.payload, 0, || place(message.reply))?;
+            } else if pull.on_message(&message)? && begin.elapsed() < time {
+                let index = received.verify_payload(payloads, message.payload, 0, || position(message.reply))?;
                 let mut reply = confirmation.clone();
                 wire::push_decimal(&mut reply, index);
                 wire::push_publish(out, message.reply, &reply, 4);
@@ -227,24 +228,24 @@ pub fn queue(
     Ok(latencies.measured(confirmed, seconds))
 }
 
-/// One message on its way from `send` to the consumer's hand, `rate` of them a second.
+/// Parameters of a publish-to-consume latency round.
 pub struct Consume<'a> {
     /// Stream and subject.
     pub stream: &'a str,
     /// The stream's leader, where the sender connects.
     pub leader: &'a str,
-    /// Payloads.
+    /// Payload generator.
     pub payloads: &'a Payloads,
-    /// Messages a second.
+    /// Messages per second.
     pub rate: u32,
-    /// Length of the round.
+    /// Duration of the round.
     pub time: Duration,
 }
 
 /// Sends at a fixed rate to a waiting consumer.
 ///
 /// # Errors
-/// A message that is missing, changed or not acknowledged.
+/// A message is missing, corrupt or unacknowledged.
 pub fn consume(servers: &Servers, work: &Consume<'_>) -> Result<Measured, String> {
     let count = (work.time.as_secs_f64() * f64::from(work.rate)) as u64;
     let sent_at: Arc<Vec<AtomicU64>> = Arc::new((0..count).map(|_| AtomicU64::new(0)).collect());
@@ -254,10 +255,10 @@ pub fn consume(servers: &Servers, work: &Consume<'_>) -> Result<Measured, String
     let mut pull = Pull::new(&connection, work.stream, &consumer, 1_000);
     pull.top_up(connection.out());
     connection.flush()?;
-    // The request is there before the first message.
+    // Make sure that the pull request arrives before the first message.
     connection.ping()?;
     let mut sender = servers.connect(work.leader, Transport::Tcp)?;
-    let mut received = Received::new(count);
+    let mut received = Verifier::new(count);
     let mut latencies = Latencies::new();
     let begin = Instant::now();
     std::thread::scope(|scope| {
@@ -266,10 +267,10 @@ pub fn consume(servers: &Servers, work: &Consume<'_>) -> Result<Measured, String
             connection.receive()?;
             let now = begin.elapsed();
             connection.take(|message, out| {
-                if !pull.came(&message)? {
+                if !pull.on_message(&message)? {
                     return Ok(());
                 }
-                let index = received.take_payload(work.payloads, message.payload, 0, || place(message.reply))?;
+                let index = received.verify_payload(work.payloads, message.payload, 0, || position(message.reply))?;
                 let sent_at = Duration::from_nanos(sent_at[index as usize].load(Ordering::Acquire));
                 latencies.record(now.saturating_sub(sent_at));
                 pull.top_up(out);
@@ -277,12 +278,12 @@ pub fn consume(servers: &Servers, work: &Consume<'_>) -> Result<Measured, String
             })?;
             connection.flush()?;
         }
-        sending.join().unwrap_or_else(|_| Err("the sender of a round stopped".into()))
+        sending.join().unwrap_or_else(|_| Err("the sender thread panicked".into()))
     })?;
     Ok(latencies.measured(count, begin.elapsed().as_secs_f64()))
 }
 
-/// Sends what is due each millisecond, notes when, and wants every message acknowledged.
+/// Every millisecond, sends the messages that are due and records their send times. All must be acknowledged.
 fn send_at_rate(
     connection: &mut Connection,
     work: &Consume<'_>,
@@ -296,8 +297,8 @@ fn send_at_rate(
         while index < due {
             let planned = Duration::from_secs_f64(index as f64 / f64::from(work.rate));
             let now = begin.elapsed();
-            // A stalled server must not look fast because nothing was sent meanwhile.
-            let from = if now > planned + LATE_MAX { planned } else { now };
+            // Avoid coordinated omission: after a stall, latency counts from the scheduled time.
+            let from = if now > planned + STALL_THRESHOLD { planned } else { now };
             sent_at[index].store(from.as_nanos() as u64, Ordering::Release);
             let out = connection.out();
             wire::push_publish(out, work.stream.as_bytes(), &reply, work.payloads.size());
@@ -306,18 +307,18 @@ fn send_at_rate(
             index += 1;
         }
         connection.flush()?;
-        let wait = if index == sent_at.len() { SILENCE_MAX } else { SEND_PAUSE };
+        let wait = if index == sent_at.len() { IDLE_TIMEOUT } else { SEND_INTERVAL };
         let tick = Instant::now();
         if connection.receive_within(wait)? {
             connection.take(|message, _| {
                 if !message.payload.starts_with(b"{\"stream\"") {
-                    return Err(format!("NATS did not take a message: {}", String::from_utf8_lossy(message.payload)));
+                    return Err(format!("NATS rejected a message: {}", String::from_utf8_lossy(message.payload)));
                 }
                 acked += 1;
                 Ok(())
             })?;
             if index < sent_at.len() {
-                std::thread::sleep(SEND_PAUSE.saturating_sub(tick.elapsed()));
+                std::thread::sleep(SEND_INTERVAL.saturating_sub(tick.elapsed()));
             }
         } else if index == sent_at.len() {
             return Err(format!("NATS acknowledged {acked} of {index} messages"));
@@ -331,7 +332,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_place_of_a_message_is_in_its_reply() {
+    fn the_stream_sequence_is_parsed_from_the_reply_subject() {
         assert_eq!(stream_sequence(b"$JS.ACK.bench.c1.1.77.5.1790000000000000000.9"), Some(77));
         assert_eq!(stream_sequence(b"_INBOX.a"), None);
     }

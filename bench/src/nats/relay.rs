@@ -1,6 +1,6 @@
-//! A client that reads one stream and writes another, each message once: what people write who have no circuits. Each message
-//! goes out with an id, so that the server drops it when it comes twice; once it is taken, the one it was made of is
-//! acknowledged, and that acknowledgement is confirmed.
+//! A client that copies one stream to another exactly once: the NATS equivalent of a circuit. Each copy has a message
+//! id, so that the server deduplicates it. Once the copy is stored, the client acknowledges the source message and
+//! waits for the confirmation.
 
 use std::{
     collections::HashMap,
@@ -10,35 +10,35 @@ use std::{
 use super::{
     client::{Transport, status_of},
     publish,
-    read::{Pull, create_durable, place},
+    read::{Pull, create_durable, position},
     server::Servers,
     wire,
 };
 use crate::{
-    load::{Measured, Received},
+    load::{Measured, Verifier},
     payload::Payloads,
 };
 
-/// Longest time for all messages.
-const TIME_MAX: Duration = Duration::from_secs(300);
-/// Messages without an acknowledgement while a stream is filled.
+/// Timeout for all messages.
+const TIMEOUT: Duration = Duration::from_secs(300);
+/// Maximum number of unacknowledged messages while filling a stream.
 const FILL_WINDOW: u64 = 4_096;
 
 /// Publishes `count` messages to a stream.
 ///
 /// # Errors
-/// One that is not acknowledged.
+/// A message was not acknowledged.
 pub fn fill(servers: &Servers, leader: &str, subject: &str, payloads: &Payloads, count: u64) -> Result<(), String> {
     let mut connection = servers.connect(leader, Transport::Tcp)?;
-    let job = publish::Job { subject, payloads, window: FILL_WINDOW, time: TIME_MAX, count_max: count };
+    let job = publish::Job { subject, payloads, window: FILL_WINDOW, time: TIMEOUT, count_max: count };
     let written = publish::publish(&mut connection, "windowed", &job)?.messages;
-    if written == count { Ok(()) } else { Err(format!("NATS took {written} of {count} messages")) }
+    if written == count { Ok(()) } else { Err(format!("NATS accepted only {written} of {count} messages")) }
 }
 
-/// Copies the `count` messages of the stream `from` into the stream `to`, with `window` of them under way at most.
+/// Copies the `count` messages of stream `from` to stream `to`, with at most `window` in flight.
 ///
 /// # Errors
-/// A message that is missing, changed or taken for a double; an acknowledgement that is not confirmed.
+/// A message is missing, corrupt or dropped as a duplicate, or an acknowledgement is not confirmed.
 pub fn relay(
     servers: &Servers,
     (from, to): (&str, &str),
@@ -52,14 +52,14 @@ pub fn relay(
     let mut pull = Pull::new(&connection, from, &consumer, window);
     let taken = format!("{}.t.", connection.inbox()).into_bytes();
     let confirmation = format!("{}.a.", connection.inbox()).into_bytes();
-    let mut received = Received::in_any_order(count);
-    // Where each message is to be acknowledged whose copy is under way.
-    let mut under_way: HashMap<u64, Vec<u8>> = HashMap::new();
+    let mut received = Verifier::in_any_order(count);
+    // The source's ack subject for each copy in flight.
+    let mut in_flight: HashMap<u64, Vec<u8>> = HashMap::new();
     let mut confirmed = 0;
     let begin = Instant::now();
     while confirmed < count {
-        if begin.elapsed() > TIME_MAX {
-            return Err(format!("NATS: {confirmed} of {count} messages in {} s", TIME_MAX.as_secs()));
+        if begin.elapsed() > TIMEOUT {
+            return Err(format!("NATS: copied only {confirmed} of {count} messages in {} s", TIMEOUT.as_secs()));
         }
         if received.count() < count {
             pull.top_up(connection.out());
@@ -69,23 +69,23 @@ pub fn relay(
         connection.take(|message, out| {
             if message.subject.starts_with(&confirmation) {
                 if !message.headers.is_empty() {
-                    return Err(format!("NATS does not confirm: {}", status_of(message.headers)));
+                    return Err(format!("NATS did not confirm an acknowledgement: {}", status_of(message.headers)));
                 }
                 confirmed += 1;
             } else if message.subject.starts_with(&taken) {
                 let text = || String::from_utf8_lossy(message.payload).into_owned();
                 if !message.payload.starts_with(b"{\"stream\"") || text().contains("\"duplicate\"") {
-                    return Err(format!("NATS did not take a message: {}", text()));
+                    return Err(format!("NATS rejected a message: {}", text()));
                 }
                 let index = wire::last_number(message.subject).unwrap_or(u64::MAX);
-                let ack = under_way.remove(&index).ok_or("NATS takes what was not sent")?;
+                let ack = in_flight.remove(&index).ok_or("NATS acknowledged a message that was not sent")?;
                 let mut reply = confirmation.clone();
                 wire::push_decimal(&mut reply, index);
                 wire::push_publish(out, &ack, &reply, 4);
                 out.extend_from_slice(b"+ACK\r\n");
-            } else if pull.came(&message)? {
-                let index = received.take_payload(payloads, message.payload, 0, || place(message.reply))?;
-                under_way.insert(index, message.reply.to_vec());
+            } else if pull.on_message(&message)? {
+                let index = received.verify_payload(payloads, message.payload, 0, || position(message.reply))?;
+                in_flight.insert(index, message.reply.to_vec());
                 let mut reply = taken.clone();
                 wire::push_decimal(&mut reply, index);
                 let headers = format!("NATS/1.0\r\nNats-Msg-Id: {index}\r\n\r\n");

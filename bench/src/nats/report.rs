@@ -1,22 +1,25 @@
-//! Medians, ratios and whether the targets are met; as a table and as JSON.
+//! Medians and ratios, as a table and as JSON.
 
 use serde::Serialize;
 
 use super::{
     cases::{Case, Setting, Target, Work},
-    measure::HalfRound,
+    measure::SideRound,
     server::Sync,
 };
-use crate::report::{date_now, median};
+use crate::{
+    machine,
+    report::{date_now, median},
+};
 
 /// One side of one case: each figure is the median of the rounds.
 #[derive(Clone, Debug, Serialize)]
 pub struct Figures {
-    /// Messages acknowledged, read or confirmed, a second.
+    /// Messages acknowledged, read or confirmed per second.
     pub msgs_per_s: f64,
-    /// Payload in MB (10^6 bytes) a second.
+    /// Payload MB (10^6 bytes) per second.
     pub mb_per_s: f64,
-    /// Median latency in microseconds, where one is measured.
+    /// Median latency in microseconds, if measured.
     pub p50_us: Option<f64>,
     /// 99th percentile in microseconds.
     pub p99_us: Option<f64>,
@@ -24,28 +27,28 @@ pub struct Figures {
     pub cpu_s_per_million: f64,
     /// CPU seconds of the clients per million messages.
     pub client_cpu_s_per_million: f64,
-    /// Most memory of all servers together in a round, in MB (10^6 bytes).
+    /// Sum of the servers' peak memory in a round, in MB (10^6 bytes).
     pub memory_mb: f64,
-    /// Slowest and fastest round, in messages a second.
+    /// Slowest and fastest round, in messages per second.
     pub msgs_per_s_spread: [f64; 2],
     /// Lowest and highest median latency of a round, in microseconds.
     pub p50_us_spread: Option<[f64; 2]>,
-    /// Bytes that the replica with the least has allocated, over the bytes of payload.
+    /// Bytes allocated by the smallest replica, divided by payload bytes.
     pub disk_ratio: Option<f64>,
-    /// What an acknowledgement promises.
+    /// Durability guarantee of an acknowledgement.
     pub durability: String,
-    /// The client and its settings, the best of those tried.
+    /// The client and its fastest setting.
     pub client: String,
 }
 
 impl Figures {
     /// The medians of `rounds`.
-    pub fn new(case: &Case, durability: &str, client: String, rounds: &[HalfRound]) -> Self {
-        let of = |figure: &dyn Fn(&HalfRound) -> f64| rounds.iter().map(figure).collect::<Vec<_>>();
+    pub fn new(case: &Case, durability: &str, client: String, rounds: &[SideRound]) -> Self {
+        let of = |figure: &dyn Fn(&SideRound) -> f64| rounds.iter().map(figure).collect::<Vec<_>>();
         let rates = of(&|round| round.measured.messages as f64 / round.measured.seconds);
         let p50 = of(&|round| round.measured.p50_us);
         let has_latency = p50.iter().any(|p50| *p50 > 0.0);
-        let per_million = |seconds: f64, round: &HalfRound| seconds * 1e6 / round.measured.messages.max(1) as f64;
+        let per_million = |seconds: f64, round: &SideRound| seconds * 1e6 / round.measured.messages.max(1) as f64;
         let disk = of(&|round| round.disk_size as f64 / (round.measured.messages.max(1) * case.size as u64) as f64);
         let msgs_per_s = median(&rates);
         Self {
@@ -70,58 +73,56 @@ fn spread(values: &[f64]) -> [f64; 2] {
     [least, values.iter().copied().reduce(f64::max).unwrap_or_default()]
 }
 
-/// One target and whether it is met.
+/// The ratio of one metric between two sides. `target` and `met` appear only in the JSON output.
 #[derive(Clone, Debug, Serialize)]
-pub struct Verdict {
-    /// What is compared.
+pub struct Comparison {
+    /// The metric.
     pub what: &'static str,
-    /// This bus's figure over the other's.
+    /// ArqonBus / NATS, or after / before.
     pub ratio: f64,
-    /// In words, for example `at least 5x`.
+    /// The threshold, for example `at least 5x`.
     pub target: String,
-    /// Whether it is.
+    /// Whether the ratio is within the threshold.
     pub met: bool,
 }
 
-impl std::fmt::Display for Verdict {
+impl std::fmt::Display for Comparison {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { what, ratio, target, met } = self;
-        let word = if *met { "met" } else { "NOT MET" };
-        write!(out, "    {what}: {ratio:.2}x, {target}: {word}")
+        write!(out, "    {}: {:.2}x", self.what, self.ratio)
     }
 }
 
-/// One case against one way of NATS.
+/// One case, compared with one NATS sync mode.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
     /// The case's name.
     pub name: String,
     /// `default` or `always`.
     pub nats_sync: &'static str,
-    /// Payload of one message, in bytes.
+    /// Payload size in bytes.
     pub size: usize,
     /// Nodes on each side.
     pub nodes: usize,
-    /// This bus.
+    /// ArqonBus.
     pub arqon: Option<Figures>,
     /// NATS.
     pub nats: Figures,
-    /// The first target's ratio: messages a second, or median latency.
+    /// The main ratio: throughput, or median latency.
     pub ratio: Option<f64>,
-    /// The targets.
-    pub targets: Vec<Verdict>,
+    /// All ratios.
+    pub targets: Vec<Comparison>,
 }
 
 impl Row {
     /// Compares the two sides.
     pub fn new(case: &Case, sync: Sync, target: Target, arqon: Option<Figures>, nats: Figures) -> Self {
-        let targets = arqon.as_ref().map(|arqon| verdicts(case, target, arqon, &nats)).unwrap_or_default();
+        let targets = arqon.as_ref().map(|arqon| comparisons(case, target, arqon, &nats)).unwrap_or_default();
         Self {
             name: case.name.to_owned(),
             nats_sync: sync.name(),
             size: case.size,
             nodes: case.nodes,
-            ratio: targets.first().map(|verdict| verdict.ratio),
+            ratio: targets.first().map(|comparison| comparison.ratio),
             arqon,
             nats,
             targets,
@@ -129,9 +130,9 @@ impl Row {
     }
 }
 
-fn verdicts(case: &Case, target: Target, arqon: &Figures, nats: &Figures) -> Vec<Verdict> {
+fn comparisons(case: &Case, target: Target, arqon: &Figures, nats: &Figures) -> Vec<Comparison> {
     let part = |own: Option<f64>, other: Option<f64>| own.unwrap_or(f64::NAN) / other.unwrap_or(f64::NAN);
-    let at_most = |what, ratio: f64, limit: f64| Verdict {
+    let at_most = |what, ratio: f64, limit: f64| Comparison {
         what,
         ratio,
         target: format!("at most {limit}x"),
@@ -141,9 +142,9 @@ fn verdicts(case: &Case, target: Target, arqon: &Figures, nats: &Figures) -> Vec
         Target::Times(times) => {
             let ratio = arqon.msgs_per_s / nats.msgs_per_s;
             let throughput =
-                Verdict { what: "messages a second", ratio, target: format!("at least {times}x"), met: ratio >= times };
+                Comparison { what: "throughput", ratio, target: format!("at least {times}x"), met: ratio >= times };
             let cpu = arqon.cpu_s_per_million / nats.cpu_s_per_million;
-            let below = Verdict { what: "servers' CPU", ratio: cpu, target: "below 1x".into(), met: cpu < 1.0 };
+            let below = Comparison { what: "server CPU", ratio: cpu, target: "below 1x".into(), met: cpu < 1.0 };
             vec![throughput, below]
         }
         Target::Latency(p50, p99) => {
@@ -155,25 +156,25 @@ fn verdicts(case: &Case, target: Target, arqon: &Figures, nats: &Figures) -> Vec
     }
 }
 
-/// One setting that was tried.
+/// The trial of one client setting.
 #[derive(Clone, Debug, Serialize)]
-pub struct Try {
+pub struct Trial {
     /// The case's name.
     pub case: &'static str,
     /// `arqon`, `nats default` or `nats always`.
     pub side: String,
-    /// In words.
+    /// Description of the setting.
     pub setting: String,
-    /// Messages a second.
+    /// Messages per second.
     pub msgs_per_s: f64,
-    /// Median latency in microseconds; 0 where none is measured.
+    /// Median latency in microseconds; 0 if not measured.
     pub p50_us: f64,
     /// 99th percentile in microseconds.
     pub p99_us: f64,
 }
 
-impl Try {
-    /// What the try of a setting measured.
+impl Trial {
+    /// Records the result of a trial.
     pub fn new(case: &Case, side: &str, setting: &Setting, measured: &crate::load::Measured) -> Self {
         Self {
             case: case.name,
@@ -186,16 +187,16 @@ impl Try {
     }
 }
 
-/// Everything, and what it was measured on.
+/// All results, and the machine that they were measured on.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     /// The comparisons.
     pub cases: Vec<Row>,
     /// Every setting that was tried.
-    pub tries: Vec<Try>,
-    /// CPU seconds a second of the servers whose turn it was not, at most.
+    pub tries: Vec<Trial>,
+    /// Highest CPU usage of the idle sides' servers, in cores.
     pub idle_cpu: f64,
-    /// As `uname -r` says.
+    /// Kernel release (`uname -r`).
     pub kernel: String,
     /// CPUs of the machine.
     pub cpus: usize,
@@ -207,16 +208,16 @@ pub struct Report {
     pub nats_version: String,
     /// Rounds of each case.
     pub rounds: u32,
-    /// Length of a round of one side, in seconds.
+    /// Duration of a round of one side, in seconds.
     pub round_s: f64,
-    /// This bus's linger, in ms.
+    /// The ArqonBus producer's linger, in ms.
     pub linger_ms: f64,
-    /// On both sides.
+    /// Compression on both sides.
     pub compression: &'static str,
 }
 
 impl Report {
-    /// A report of this moment and machine.
+    /// Creates a report with the current date and machine details.
     pub fn new(nats_version: String, rounds: u32, round_s: f64, linger_ms: f64) -> Self {
         Self {
             cases: Vec::new(),
@@ -234,14 +235,14 @@ impl Report {
         }
     }
 
-    /// One JSON document on one line.
+    /// Formats the report as one line of JSON.
     pub fn json(&self) -> String {
-        serde_json::to_string(self).expect("numbers and text only")
+        serde_json::to_string(self).expect("a report always serializes")
     }
 
-    /// For people.
+    /// Formats the report as a text table.
     pub fn table(&self) -> String {
-        let mut lines = vec![figures_head()];
+        let mut lines = vec![figures_header()];
         for row in &self.cases {
             if let Some(arqon) = &row.arqon {
                 lines.push(figures_line(&row.name, "arqon", arqon));
@@ -249,29 +250,33 @@ impl Report {
             lines.push(figures_line(&row.name, &format!("nats {}", row.nats_sync), &row.nats));
             lines.extend(row.targets.iter().map(ToString::to_string));
         }
-        lines.push(format!("{}; nats-server {}", self.foot(), self.nats_version));
+        lines.push(format!("nats-server {}, {}", self.nats_version, self.footer()));
         lines.join("\n")
     }
 
-    /// What all figures were measured with.
-    pub fn foot(&self) -> String {
+    /// Describes the settings, command and hardware.
+    pub fn footer(&self) -> String {
         format!(
-            "no compression, linger {} ms, median of {} rounds of {} s; servers whose turn it is not use {:.3} CPUs; \
-             {} CPUs, Linux {}, {}",
-            self.linger_ms, self.rounds, self.round_s, self.idle_cpu, self.cpus, self.kernel, self.date
+            "no compression, linger {} ms, median of {} rounds of {} s; idle servers use {:.3} cores; {}\n{}",
+            self.linger_ms,
+            self.rounds,
+            self.round_s,
+            self.idle_cpu,
+            self.date,
+            machine::footer()
         )
     }
 }
 
-/// The columns of [`figures_line`].
-pub fn figures_head() -> String {
+/// The header for [`figures_line`].
+pub fn figures_header() -> String {
     format!(
         "{:<27} {:<12} {:>9} {:>7} {:>8} {:>8} {:>7} {:>7} {:>6}  {}",
         "case", "side", "msg/s", "MB/s", "p50 us", "p99 us", "CPU s/M", "client", "MB", "setting; spread"
     )
 }
 
-/// One side of one case, for people.
+/// Formats one side of one case as a table row.
 pub fn figures_line(name: &str, side: &str, figures: &Figures) -> String {
     let optional = |value: Option<f64>| value.map_or("-".to_owned(), |value| format!("{value:.0}"));
     format!(
@@ -296,8 +301,8 @@ pub mod tests {
     use super::*;
     use crate::{load::Measured, nats::cases::CASES};
 
-    pub fn half_round(messages: u64, p50_us: f64) -> HalfRound {
-        HalfRound {
+    pub fn side_round(messages: u64, p50_us: f64) -> SideRound {
+        SideRound {
             measured: Measured { messages, seconds: 1.0, p50_us, p99_us: p50_us * 3.0 },
             server_seconds: 0.5,
             client_seconds: 0.25,
@@ -309,8 +314,8 @@ pub mod tests {
 
     pub fn report() -> Report {
         let case = &CASES[0];
-        let own = Figures::new(case, "fsync on a majority", "sdk".into(), &[half_round(1_000_000, 100.0)]);
-        let nats = Figures::new(case, "page cache", "windowed".into(), &[half_round(50_000, 400.0)]);
+        let own = Figures::new(case, "fsync on a majority", "sdk".into(), &[side_round(1_000_000, 100.0)]);
+        let nats = Figures::new(case, "page cache", "windowed".into(), &[side_round(50_000, 400.0)]);
         let mut report = Report::new("2.15.1".into(), 5, 6.0, 1.0);
         for (sync, target) in case.against {
             report.cases.push(Row::new(case, *sync, *target, Some(own.clone()), nats.clone()));
@@ -320,25 +325,25 @@ pub mod tests {
 
     #[test]
     fn figures_are_medians_and_show_their_spread() {
-        let rounds = [half_round(100, 10.0), half_round(900, 30.0), half_round(500, 20.0)];
+        let rounds = [side_round(100, 10.0), side_round(900, 30.0), side_round(500, 20.0)];
         let figures = Figures::new(&CASES[0], "d", "c".into(), &rounds);
         assert_eq!((figures.msgs_per_s, figures.p50_us, figures.p99_us), (500.0, Some(20.0), Some(60.0)));
         assert_eq!((figures.msgs_per_s_spread, figures.p50_us_spread), ([100.0, 900.0], Some([10.0, 30.0])));
         assert_eq!((figures.mb_per_s, figures.cpu_s_per_million), (0.064, 1_000.0));
         assert_eq!(figures.disk_ratio, Some(150.0 / 128.0));
-        let reading = HalfRound { disk_size: 0, ..half_round(10, 0.0) };
+        let reading = SideRound { disk_size: 0, ..side_round(10, 0.0) };
         let figures = Figures::new(&CASES[0], "d", "c".into(), &[reading]);
         assert_eq!((figures.p50_us, figures.disk_ratio), (None, None));
     }
 
     #[test]
-    fn targets_are_met_or_not() {
+    fn ratios_are_checked_against_their_thresholds() {
         let rows = report().cases;
         assert_eq!(rows[0].ratio, Some(20.0));
-        let of = |row: &Row| row.targets.iter().map(|verdict| verdict.met).collect::<Vec<_>>();
+        let of = |row: &Row| row.targets.iter().map(|comparison| comparison.met).collect::<Vec<_>>();
         assert_eq!((of(&rows[0]), of(&rows[1])), (vec![true, true], vec![true, true]));
         let case = &CASES[3];
-        let figures = |p50| Figures::new(case, "d", "c".into(), &[half_round(10, p50)]);
+        let figures = |p50| Figures::new(case, "d", "c".into(), &[side_round(10, p50)]);
         for (own, is_met) in [(100.0, true), (126.0, false)] {
             let row = Row::new(case, Sync::Default, case.against[0].1, Some(figures(own)), figures(100.0));
             assert_eq!((row.targets.len(), row.targets[0].met), (1, is_met));
@@ -346,7 +351,7 @@ pub mod tests {
     }
 
     #[test]
-    fn the_document_and_the_table_have_what_was_promised() {
+    fn json_and_table_contain_the_documented_fields() {
         let report = report();
         let document: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
         let case = &document["cases"][0];
@@ -354,6 +359,6 @@ pub mod tests {
             assert!(!case["arqon"][field].is_null() && !case["nats"][field].is_null(), "{field}");
         }
         assert_eq!((case["name"].as_str(), case["ratio"].as_f64()), (Some("publish-r3-128"), Some(20.0)));
-        assert!(report.table().contains("messages a second: 20.00x, at least 10x: met"), "{}", report.table());
+        assert!(report.table().contains("throughput: 20.00x\n"), "{}", report.table());
     }
 }

@@ -1,9 +1,9 @@
-//! The text protocol of NATS, as far as a client needs it, and the frames of its WebSocket.
+//! The client side of the NATS text protocol and its WebSocket framing.
 
-/// One operation of a server.
+/// An operation sent by the server.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Op<'a> {
-    /// What the server says of itself, JSON.
+    /// Server information as JSON.
     Info(&'a [u8]),
     /// A message of a subscription.
     Message(Message<'a>),
@@ -11,18 +11,18 @@ pub enum Op<'a> {
     Ping,
     /// Answers a PING.
     Pong,
-    /// Accepted, in verbose mode.
-    Fine,
-    /// Refused, with the reason.
-    Refused(&'a [u8]),
+    /// `+OK`, sent in verbose mode.
+    Ok,
+    /// `-ERR`, with the reason.
+    Error(&'a [u8]),
 }
 
-/// One message; parts that it does not have are empty.
+/// A message. Absent parts are empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Message<'a> {
-    /// Where it was published, or the inbox that it answers to.
+    /// The subject that it was published to; for a reply, the inbox.
     pub subject: &'a [u8],
-    /// Where an answer is to go.
+    /// Reply subject.
     pub reply: &'a [u8],
     /// Header block, from `NATS/1.0` to its empty line.
     pub headers: &'a [u8],
@@ -30,16 +30,16 @@ pub struct Message<'a> {
     pub payload: &'a [u8],
 }
 
-/// Longest line before a payload, in bytes; what is longer is no NATS.
+/// Maximum length of a protocol line, in bytes.
 const LINE_SIZE_MAX: usize = 64 << 10;
 
-/// The first operation of `bytes` and its size, or `None` while it is not complete.
+/// Parses the first operation in `bytes` and returns it with its size, or `None` if it is incomplete.
 ///
 /// # Errors
-/// Bytes that no server sends.
+/// The bytes are not valid NATS protocol.
 pub fn parse(bytes: &[u8]) -> Result<Option<(Op<'_>, usize)>, String> {
     let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else {
-        return if bytes.len() > LINE_SIZE_MAX { Err(wrong(&bytes[..64])) } else { Ok(None) };
+        return if bytes.len() > LINE_SIZE_MAX { Err(protocol_error(&bytes[..64])) } else { Ok(None) };
     };
     let (line, size) = (&bytes[..end], end + 1);
     let line = line.strip_suffix(b"\r").unwrap_or(line);
@@ -52,10 +52,10 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Op<'_>, usize)>, String> {
         b"HMSG" => message(line, rest, &bytes[size..], size, true),
         b"PING" => Ok(Some((Op::Ping, size))),
         b"PONG" => Ok(Some((Op::Pong, size))),
-        b"+OK" => Ok(Some((Op::Fine, size))),
-        b"-ERR" => Ok(Some((Op::Refused(rest), size))),
+        b"+OK" => Ok(Some((Op::Ok, size))),
+        b"-ERR" => Ok(Some((Op::Error(rest), size))),
         b"INFO" => Ok(Some((Op::Info(rest), size))),
-        _ => Err(wrong(line)),
+        _ => Err(protocol_error(line)),
     }
 }
 
@@ -70,35 +70,35 @@ fn message<'a>(
     let mut found: [&[u8]; 5] = [&[]; 5];
     let mut count = 0;
     for field in fields.split(|byte| *byte == b' ').filter(|field| !field.is_empty()) {
-        *found.get_mut(count).ok_or_else(|| wrong(line))? = field;
+        *found.get_mut(count).ok_or_else(|| protocol_error(line))? = field;
         count += 1;
     }
     let sizes = if has_headers { 2 } else { 1 };
     if count < 2 + sizes || count > 3 + sizes {
-        return Err(wrong(line));
+        return Err(protocol_error(line));
     }
-    let number = |text: &[u8]| decimal(text).ok_or_else(|| wrong(line));
+    let number = |text: &[u8]| decimal(text).ok_or_else(|| protocol_error(line));
     let total = number(found[count - 1])? as usize;
     let header_size = if has_headers { number(found[count - 2])? as usize } else { 0 };
     if header_size > total {
-        return Err(wrong(line));
+        return Err(protocol_error(line));
     }
     if body.len() < total + 2 {
         return Ok(None);
     }
     if &body[total..total + 2] != b"\r\n" {
-        return Err(wrong(line));
+        return Err(protocol_error(line));
     }
     let reply: &[u8] = if count == 3 + sizes { found[2] } else { &[] };
     let (headers, payload) = body[..total].split_at(header_size);
     Ok(Some((Op::Message(Message { subject: found[0], reply, headers, payload }), size + total + 2)))
 }
 
-fn wrong(line: &[u8]) -> String {
-    format!("the NATS server sent {:?}", String::from_utf8_lossy(line))
+fn protocol_error(line: &[u8]) -> String {
+    format!("the NATS server sent an invalid line: {:?}", String::from_utf8_lossy(line))
 }
 
-/// A number in decimal digits.
+/// Parses a decimal number.
 pub fn decimal(text: &[u8]) -> Option<u64> {
     if text.is_empty() || text.len() > 19 {
         return None;
@@ -111,7 +111,7 @@ pub fn last_number(subject: &[u8]) -> Option<u64> {
     decimal(subject.rsplit(|byte| *byte == b'.').next()?)
 }
 
-/// The number behind `"name":` in a flat JSON document.
+/// Parses the number after `"name":` in a flat JSON document.
 pub fn json_number(text: &[u8], name: &[u8]) -> Option<u64> {
     let begin = text.windows(name.len()).position(|part| part == name)? + name.len();
     let digits = text[begin..].iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -134,7 +134,7 @@ pub fn push_decimal(out: &mut Vec<u8>, number: u64) {
     out.extend_from_slice(&digits[begin..]);
 }
 
-/// Appends the line of a publish; payload and `\r\n` are for the caller to add.
+/// Appends a `PUB` line. The caller adds the payload and `\r\n`.
 pub fn push_publish(out: &mut Vec<u8>, subject: &[u8], reply: &[u8], payload_size: usize) {
     out.extend_from_slice(b"PUB ");
     out.extend_from_slice(subject);
@@ -163,13 +163,13 @@ pub fn push_publish_headers(out: &mut Vec<u8>, subject: &[u8], reply: &[u8], hea
     out.extend_from_slice(headers);
 }
 
-/// Most bytes of a WebSocket frame's head as a client sends it.
-pub const FRAME_HEAD_SIZE_MAX: usize = 14;
+/// Maximum size of a client's WebSocket frame header.
+pub const FRAME_HEADER_SIZE_MAX: usize = 14;
 
-/// The head of one binary frame of a client. The mask is zero, so that the payload goes as it is:
-/// it protects proxies from browsers, and there are neither here.
-pub fn frame_head(payload_size: usize) -> ([u8; FRAME_HEAD_SIZE_MAX], usize) {
-    let mut head = [0; FRAME_HEAD_SIZE_MAX];
+/// Builds the header of a binary client frame. The mask is zero, so the payload is sent unchanged. Masking protects
+/// proxies from browsers, and neither is involved here.
+pub fn frame_header(payload_size: usize) -> ([u8; FRAME_HEADER_SIZE_MAX], usize) {
+    let mut head = [0; FRAME_HEADER_SIZE_MAX];
     head[0] = 0x82;
     let size = match payload_size {
         0..126 => {
@@ -190,20 +190,20 @@ pub fn frame_head(payload_size: usize) -> ([u8; FRAME_HEAD_SIZE_MAX], usize) {
     (head, size + 4)
 }
 
-/// Takes the frames of a server apart; they may be cut anywhere.
+/// Incremental decoder for the server's WebSocket frames.
 #[derive(Debug, Default)]
-pub struct Unframer {
+pub struct FrameDecoder {
     head: Vec<u8>,
-    /// Bytes of the present frame that are still to come, and whether they are data.
+    /// Remaining bytes of the current frame, and whether it is a data frame.
     rest: u64,
     is_data: bool,
 }
 
-impl Unframer {
+impl FrameDecoder {
     /// Appends the data in `bytes` to `out`.
     ///
     /// # Errors
-    /// The server closes, masks or compresses.
+    /// The server sent a close frame, or a masked or compressed frame.
     pub fn push(&mut self, mut bytes: &[u8], out: &mut Vec<u8>) -> Result<(), String> {
         while !bytes.is_empty() {
             if self.rest > 0 {
@@ -227,7 +227,7 @@ impl Unframer {
     }
 }
 
-/// The payload's size when the head is complete.
+/// Returns the payload size once the header is complete.
 fn frame_size(head: &[u8]) -> Result<Option<u64>, String> {
     let [first, second, ..] = head else { return Ok(None) };
     if first & 0x70 != 0 || second & 0x80 != 0 {
@@ -257,8 +257,8 @@ mod tests {
         out
     }
 
-    /// What nats-server 2.15.1 sent to a client that published, with and without a batch, pulled
-    /// what it had published, wrote where nobody listens, and then wrote nonsense.
+    /// Recorded from nats-server 2.15.1. The client published with and without a batch, pulled the messages, published
+    /// to a subject without responders, and sent an invalid operation.
     const RECORDED: &[u8] = b"INFO {\"server_id\":\"NBSR\",\"version\":\"2.15.1\",\"headers\":true} \r\nPONG\r\n\
         MSG _INBOX.a.7 1 26\r\n{\"stream\":\"bench\",\"seq\":1}\r\n\
         MSG _INBOX.a.u.10.fail.1.0.$FI 1 32\r\n{\"type\":\"ack\",\"seq\":0,\"msgs\":10}\r\n\
@@ -269,7 +269,7 @@ mod tests {
         -ERR 'Unknown Protocol Operation'\r\n";
 
     #[test]
-    fn what_a_server_sends_is_understood_wherever_it_is_cut() {
+    fn server_output_parses_when_truncated_at_any_byte() {
         let ops = all(RECORDED);
         assert_eq!(ops.len(), 9, "{ops:#?}");
         for cut in 0..RECORDED.len() {
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledgement_tells_its_message_and_its_place() {
+    fn an_acknowledgement_has_the_message_index_and_sequence() {
         let line = b"MSG _INBOX.a.7 1 29\r\n{\"stream\":\"bench\",\"seq\":1043}\r\n";
         let Some((Op::Message(ack), size)) = parse(line).unwrap() else { panic!("no message") };
         assert_eq!(size, line.len());
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn reply_and_headers_are_told_apart() {
+    fn reply_subject_and_headers_are_parsed_separately() {
         let line = b"HMSG s 1 r 12 15\r\nNATS/1.0\r\n\r\nabc\r\n";
         let Some((Op::Message(message), _)) = parse(line).unwrap() else { panic!("no message") };
         assert_eq!(
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_nats_is_refused() {
+    fn invalid_protocol_is_rejected() {
         for bytes in [
             &b"HTTP/1.1 400 Bad Request\r\n"[..],
             b"MSG a 1\r\n",
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn publishes_are_written_as_the_protocol_has_them() {
+    fn publishes_are_encoded_correctly() {
         let mut out = Vec::new();
         push_publish(&mut out, b"s", b"", 0);
         push_publish(&mut out, b"s", b"_INBOX.a.18446744073709551615", 1024);
@@ -331,27 +331,27 @@ mod tests {
     }
 
     #[test]
-    fn websocket_frames_come_together_again() {
+    fn split_websocket_frames_are_reassembled() {
         let mut stream = vec![0x82, 3, b'a', b'b', b'c', 0x89, 1, b'!', 0x82, 126, 1, 0];
         stream.extend_from_slice(&[b'x'; 256]);
         stream.extend_from_slice(&[0x82, 127, 0, 0, 0, 0, 0, 0, 0, 1, b'y']);
         for step in [1, 2, 7, stream.len()] {
-            let (mut unframer, mut out) = (Unframer::default(), Vec::new());
+            let (mut decoder, mut out) = (FrameDecoder::default(), Vec::new());
             for part in stream.chunks(step) {
-                unframer.push(part, &mut out).unwrap();
+                decoder.push(part, &mut out).unwrap();
             }
             assert_eq!((out.len(), &out[..3], out[259]), (260, &b"abc"[..], b'y'), "steps of {step}");
         }
-        assert!(Unframer::default().push(&[0x88, 0], &mut Vec::new()).unwrap_err().contains("closed"));
-        assert!(Unframer::default().push(&[0xc2, 0], &mut Vec::new()).unwrap_err().contains("compressed"));
+        assert!(FrameDecoder::default().push(&[0x88, 0], &mut Vec::new()).unwrap_err().contains("closed"));
+        assert!(FrameDecoder::default().push(&[0xc2, 0], &mut Vec::new()).unwrap_err().contains("compressed"));
     }
 
     #[test]
-    fn a_frame_head_has_the_size_that_it_needs() {
+    fn frame_header_size_depends_on_payload_size() {
         for (size, head_size, second) in
             [(125, 6, 0x80 | 125), (126, 8, 0x80 | 126), (65_535, 8, 0x80 | 126), (65_536, 14, 0x80 | 127)]
         {
-            let (head, found) = frame_head(size);
+            let (head, found) = frame_header(size);
             assert_eq!((found, head[0], head[1]), (head_size, 0x82, second));
         }
     }

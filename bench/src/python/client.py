@@ -1,6 +1,6 @@
-"""The Python side of `arqon-bench python`: CASE COUNT NAME does one thing and prints the seconds that it took.
+"""The Python side of `arqon-bench python`: runs CASE COUNT NAME and prints the elapsed seconds.
 
-This bus is found in ARQON_SERVER and ARQON_TOKEN, nats-server in NATS_URL.
+Reads the ArqonBus address and token from ARQON_SERVER and ARQON_TOKEN, and the NATS address from NATS_URL.
 """
 
 import asyncio
@@ -12,8 +12,8 @@ from resource import RUSAGE_SELF, getrusage
 
 PAYLOAD = bytes(range(256)) * 4
 BATCH = 1_000
-UNDER_WAY = 4_096
-SILENCE_MAX = 30.0
+IN_FLIGHT_MAX = 4_096
+IDLE_TIMEOUT = 30.0
 
 
 def cpu_seconds() -> float:
@@ -58,15 +58,15 @@ def work(count: int, topic: str) -> float:
         with bus.worker(topic, parallelism=BATCH) as worker:
             began, done = time.perf_counter(), 0
             while done < count:
-                jobs = worker.next_many(BATCH, SILENCE_MAX)
-                assert jobs, f"{count - done} jobs do not come"
+                jobs = worker.next_many(BATCH, IDLE_TIMEOUT)
+                assert jobs, f"timed out waiting for {count - done} jobs"
                 assert not Job.ack_all(jobs)
                 done += len(jobs)
             return time.perf_counter() - began
 
 
 def handler(count: int, topic: str) -> float:
-    """CPU, with results and all: from the first job after a tenth of them to the last one."""
+    """Return CPU seconds including results, extrapolated from the last 90% of the jobs."""
     from arqonbus import BusClient, JobMessage
 
     used: list[float] = []
@@ -93,12 +93,12 @@ async def nats_send(count: int, stream: str) -> float:
     import nats
 
     connection = await nats.connect(os.environ["NATS_URL"])
-    jetstream = connection.jetstream(publish_async_max_pending=UNDER_WAY)
+    jetstream = connection.jetstream(publish_async_max_pending=IN_FLIGHT_MAX)
     await jetstream.add_stream(name=stream, subjects=[stream])
     await jetstream.publish(stream, PAYLOAD)
     began = time.perf_counter()
     for _ in range(count):
-        last = await jetstream.publish_async(stream, PAYLOAD, wait_stall=SILENCE_MAX)
+        last = await jetstream.publish_async(stream, PAYLOAD, wait_stall=IDLE_TIMEOUT)
     await jetstream.publish_async_completed()
     seconds = time.perf_counter() - began
     assert (await last).seq == count + 1
@@ -110,20 +110,20 @@ async def nats_work(count: int, stream: str) -> float:
     import nats
 
     connection = await nats.connect(os.environ["NATS_URL"])
-    jetstream = connection.jetstream(publish_async_max_pending=UNDER_WAY)
+    jetstream = connection.jetstream(publish_async_max_pending=IN_FLIGHT_MAX)
     await jetstream.add_stream(name=stream, subjects=[stream])
     for _ in range(count):
-        await jetstream.publish_async(stream, PAYLOAD, wait_stall=SILENCE_MAX)
+        await jetstream.publish_async(stream, PAYLOAD, wait_stall=IDLE_TIMEOUT)
     await jetstream.publish_async_completed()
     config = nats.js.api.ConsumerConfig(max_ack_pending=10 * BATCH)
     jobs = await jetstream.pull_subscribe(stream, durable="bench", config=config)
     began, done = time.perf_counter(), 0
     while done < count:
-        messages = await jobs.fetch(BATCH, timeout=SILENCE_MAX)
+        messages = await jobs.fetch(BATCH, timeout=IDLE_TIMEOUT)
         for message in messages:
             await message.ack()
         done += len(messages)
-    # The acknowledgements have been read when the server answers.
+    # Once the flush returns, the server has read all acknowledgements.
     await connection.flush()
     seconds = time.perf_counter() - began
     await connection.close()

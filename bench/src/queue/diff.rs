@@ -1,4 +1,4 @@
-//! The results of two versions, compared by `arqon replay diff`.
+//! Case `diff`: time and memory of `arqon replay diff`.
 
 use std::{process::Stdio, time::Duration};
 
@@ -17,15 +17,15 @@ use crate::{
 
 const CASE: &str = "diff";
 const NAME: &str = "compared";
-/// Longest time for all jobs to be done.
-const WORK_TIME_MAX: Duration = Duration::from_secs(600);
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+/// Timeout for completing all jobs.
+const WORK_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Exit code for results that differ.
 const DIFFERS: i32 = 3;
 /// Numbers in a result.
 const NUMBER_COUNT: u8 = 64;
 
-/// About a kilobyte of JSON; one of a hundred jobs is told apart by `mark`.
+/// Builds a JSON result. One result in a hundred contains `mark`, which differs between versions.
 fn result(job: &Event, mark: &str) -> NewEvent {
     let byte = |index: u8| job.payload.get(usize::from(index) + 8).copied().unwrap_or(index);
     let numbers: Vec<_> = (0..NUMBER_COUNT).map(|index| format!("{:.6}", f64::from(byte(index)).sqrt())).collect();
@@ -37,7 +37,7 @@ impl Bench<'_> {
     pub(super) async fn diff(&mut self) -> Result<(), String> {
         let (jobs, count) = (self.create_queue(CASE).await?, self.args.count);
         let payloads = Payloads::new(1, SIZE);
-        let time = WORK_TIME_MAX;
+        let time = WORK_TIMEOUT;
         let work = Publish { payloads: &payloads, options: Default::default(), window: 4_096, time, count_max: count };
         load::publish(&self.client, &jobs, &work).await?;
         let nodes = (self.cluster.server(), self.cluster.token());
@@ -50,10 +50,10 @@ impl Bench<'_> {
         let status = || self.arqon(&["replay", "status", NAME, "--json"]);
         let begin = Instant::now();
         while serde_json::from_str::<serde_json::Value>(&status().await?).map_err(text)?["phase"] != "done" {
-            if begin.elapsed() > WORK_TIME_MAX {
-                return Err("the replay does not end".to_owned());
+            if begin.elapsed() > WORK_TIMEOUT {
+                return Err("the replay did not finish in time".to_owned());
             }
-            sleep(LOOK_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         new.stop().await?;
         let begin = Instant::now();
@@ -61,15 +61,17 @@ impl Bench<'_> {
             self.command(&["replay", "diff", NAME, "--json"]).stdout(Stdio::null()).spawn().map_err(text)?;
         let mut peak = 0.0_f64;
         let status = loop {
-            let pid = child.id().ok_or("the comparison has no process")?;
+            let pid = child.id().ok_or("arqon replay diff has already exited")?;
             tokio::select! {
                 status = child.wait() => break status.map_err(text)?,
-                () = sleep(LOOK_PAUSE) => peak = peak.max(crate::scale::process::rss_anon_mib(&[pid]).map_or(0.0, |all| all[0])),
+                () = sleep(POLL_INTERVAL) => peak = peak.max(crate::scale::process::rss_anon_mib(&[pid]).map_or(0.0, |all| all[0])),
             }
         };
         let seconds = begin.elapsed().as_secs_f64();
         if status.code() != Some(DIFFERS) {
-            return Err(format!("arqon replay diff ended with {status}, though one result of a hundred differs"));
+            return Err(format!(
+                "arqon replay diff ended with {status}, expected exit code {DIFFERS} (results differ)"
+            ));
         }
         let remark = format!("{count} jobs, results of about 650 bytes");
         self.lines.push(Line::new(CASE, "time", seconds, "s").target(Target::AtMost(30.0)).remark(remark));
@@ -80,10 +82,10 @@ impl Bench<'_> {
     async fn wait_results(&self, topic: &str, count: u64) -> Result<(), String> {
         let begin = Instant::now();
         while self.client.list_offsets(topic, 0, arqon_sdk::From::Latest).await.map_err(text)? < count {
-            if begin.elapsed() > WORK_TIME_MAX {
-                return Err(format!("{topic} is not complete after {} s", WORK_TIME_MAX.as_secs()));
+            if begin.elapsed() > WORK_TIMEOUT {
+                return Err(format!("{topic} is still missing events after {} s", WORK_TIMEOUT.as_secs()));
             }
-            sleep(LOOK_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Jobs that want something of their queue, beside those that want nothing.
+//! Case `features`: throughput with job options, compared with plain jobs.
 
 use std::time::Duration;
 
@@ -9,34 +9,34 @@ use tokio::time::{Instant, timeout};
 
 use super::{Bench, GROUP, SIZE, text};
 use crate::{
-    load::{Received, acknowledged},
+    load::{Verifier, acknowledged},
     payload::Payloads,
     report::median,
     scale::table::{Line, Target},
 };
 
 const CASE: &str = "features";
-/// Jobs that a worker has at once, and that are published at once.
+/// Worker parallelism, and the publisher's window.
 const WINDOW: usize = 4_096;
-/// A prime, so that every tenth job and every fourth have all of them too.
+/// A prime, so that every tenth or fourth job still covers all keys.
 const KEY_COUNT: u64 = 997;
 const CROWDED_KEY_COUNT: u64 = 100;
 const DELAY_MS: &str = "100";
-/// Time without a job after which a round has failed.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// A round fails if no job arrives for this long.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Of ten jobs one waits, one comes after others of its key, one goes first and one last.
-fn some_wanting(event: NewEvent, index: u64) -> NewEvent {
-    if index % 10 < 4 { wanting(event, index % 10) } else { event }
+/// Of every ten jobs, one is delayed, one ordered by key, one has high priority and one low priority.
+fn mixed_options(event: NewEvent, index: u64) -> NewEvent {
+    if index % 10 < 4 { with_option(event, index % 10) } else { event }
 }
 
-/// The same with so few keys that most jobs of a key wait for the one before.
-fn crowded(event: NewEvent, index: u64) -> NewEvent {
-    some_wanting(event, index).key((index / 10 % CROWDED_KEY_COUNT).to_le_bytes().to_vec())
+/// The same mix with so few keys that most ordered jobs wait for their predecessor.
+fn mixed_options_few_keys(event: NewEvent, index: u64) -> NewEvent {
+    mixed_options(event, index).key((index / 10 % CROWDED_KEY_COUNT).to_le_bytes().to_vec())
 }
 
-/// Every job wants one of these.
-fn wanting(event: NewEvent, index: u64) -> NewEvent {
+/// Sets one of the four options on every job.
+fn with_option(event: NewEvent, index: u64) -> NewEvent {
     match index % 4 {
         0 => event.header(DELAY_HEADER, DELAY_MS),
         1 => event.header(IN_ORDER_HEADER, "key"),
@@ -45,7 +45,7 @@ fn wanting(event: NewEvent, index: u64) -> NewEvent {
     }
 }
 
-pub(super) fn ordinary(event: NewEvent, _: u64) -> NewEvent {
+pub(super) fn no_options(event: NewEvent, _: u64) -> NewEvent {
     event
 }
 
@@ -55,27 +55,25 @@ impl Bench<'_> {
         for round in 0..self.args.rounds {
             let is_even = round % 2 == 0;
             if is_even {
-                plain.push(self.work_all("plain", round, ordinary).await?);
+                plain.push(self.work_all("plain", round, no_options).await?);
             }
-            some.push(self.work_all("some", round, some_wanting).await?);
-            few.push(self.work_all("few", round, crowded).await?);
-            all.push(self.work_all("all", round, wanting).await?);
+            some.push(self.work_all("some", round, mixed_options).await?);
+            few.push(self.work_all("few", round, mixed_options_few_keys).await?);
+            all.push(self.work_all("all", round, with_option).await?);
             if !is_even {
-                plain.push(self.work_all("plain", round, ordinary).await?);
+                plain.push(self.work_all("plain", round, no_options).await?);
             }
         }
-        self.lines.push(Line::new(CASE, "jobs that want nothing", median(&plain), "1/s"));
+        self.lines.push(Line::new(CASE, "plain jobs", median(&plain), "1/s"));
         let ratio = |speeds: &[f64]| {
             median(&speeds.iter().zip(&plain).map(|(with, without)| with / without).collect::<Vec<_>>())
         };
-        let remark = "of ten jobs one has 100 ms of delay, one the order of its key, one goes early, one late";
+        let remark = "10% each: 100 ms delay, ordered by key, high priority, low priority";
         self.lines.push(
-            Line::new(CASE, "four of ten want something, ratio", ratio(&some), "x")
-                .target(Target::AtLeast(0.7))
-                .remark(remark),
+            Line::new(CASE, "40% with options / plain", ratio(&some), "x").target(Target::AtLeast(0.7)).remark(remark),
         );
-        self.lines.push(Line::new(CASE, "the same with 100 keys, ratio", ratio(&few), "x"));
-        self.lines.push(Line::new(CASE, "all want something, ratio", ratio(&all), "x").remark("a quarter each"));
+        self.lines.push(Line::new(CASE, "40% with options, 100 keys / plain", ratio(&few), "x"));
+        self.lines.push(Line::new(CASE, "all with options / plain", ratio(&all), "x").remark("25% each"));
         Ok(())
     }
 
@@ -87,8 +85,8 @@ impl Bench<'_> {
         Ok(speed)
     }
 
-    /// Publishes `count` jobs while a worker of the group `live` takes them; jobs a second from the first one sent to the
-    /// last acknowledgement.
+    /// Publishes `count` jobs while a worker of group `live` processes them. Returns jobs per second, from the first
+    /// send to the last acknowledgement.
     pub(super) async fn drive(
         &self,
         jobs: &str,
@@ -111,33 +109,33 @@ impl Bench<'_> {
             Ok(())
         };
         let work = async {
-            let mut worker = self.work_off(jobs, &payloads, count).await?;
+            let mut worker = self.process_jobs(jobs, &payloads, count).await?;
             let seconds = begin.elapsed().as_secs_f64();
-            worker.stop(SILENCE_MAX).await;
+            worker.stop(IDLE_TIMEOUT).await;
             Ok::<_, String>(seconds)
         };
         let ((), seconds) = tokio::try_join!(publish, work)?;
         Ok(count as f64 / seconds)
     }
 
-    /// A worker of the group `live` takes `count` jobs and acknowledges them, each once and whole; the worker, to be stopped.
-    pub(super) async fn work_off(&self, jobs: &str, payloads: &Payloads, count: u64) -> Result<Worker, String> {
+    /// Leases, verifies and acknowledges `count` jobs in group `live`. Returns the worker, which the caller must stop.
+    pub(super) async fn process_jobs(&self, jobs: &str, payloads: &Payloads, count: u64) -> Result<Worker, String> {
         let options = WorkerOptions { group: GROUP.to_owned(), parallelism: WINDOW, ..WorkerOptions::default() };
         let mut worker = self.client.worker(jobs, options).await.map_err(text)?;
-        let (mut received, mut acks) = (Received::in_any_order(count), FuturesUnordered::new());
+        let (mut received, mut acks) = (Verifier::in_any_order(count), FuturesUnordered::new());
         while received.count() < count || !acks.is_empty() {
             tokio::select! {
-                taken = timeout(SILENCE_MAX, worker.next_many(WINDOW)), if received.count() < count => {
-                    let taken = taken.map_err(|_| format!("{jobs}: no job came after {}", received.count()))?;
-                    let taken = taken.map_err(text)?.ok_or("the worker ended before the jobs did")?;
+                taken = timeout(IDLE_TIMEOUT, worker.next_many(WINDOW)), if received.count() < count => {
+                    let taken = taken.map_err(|_| format!("{jobs}: timed out after {} jobs", received.count()))?;
+                    let taken = taken.map_err(text)?.ok_or("the worker stopped before it received all jobs")?;
                     for job in &taken {
                         received.take(payloads, &job.event)?;
                     }
                     acks.push(Job::ack_all(taken));
                 }
-                Some(refused) = acks.next() => {
-                    if let Some((job, error)) = refused.first() {
-                        return Err(format!("acknowledge {job:?}: {error}"));
+                Some(failures) = acks.next() => {
+                    if let Some((job, error)) = failures.first() {
+                        return Err(format!("cannot acknowledge {job:?}: {error}"));
                     }
                 }
             }

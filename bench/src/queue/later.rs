@@ -1,4 +1,4 @@
-//! Jobs that all come due at one moment, here and with NATS JetStream.
+//! Case `later`: throughput when all jobs fall due at once, on ArqonBus and NATS JetStream.
 
 use std::{
     sync::Arc,
@@ -9,10 +9,10 @@ use arqon_proto::DUE_HEADER;
 use arqon_sdk::{NewEvent, ProducerOptions};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 
-use super::{Bench, NODE_COUNT, SIZE, features::SILENCE_MAX, text};
+use super::{Bench, NODE_COUNT, SIZE, features::IDLE_TIMEOUT, text};
 use crate::{
     load::acknowledged,
-    nats::{Program, Servers, Sync, blocking, later},
+    nats::{NatsBinary, Servers, Sync, blocking, run_scheduled},
     payload::Payloads,
     report::median,
     scale::table::Line,
@@ -20,12 +20,12 @@ use crate::{
 
 const CASE: &str = "later";
 const WINDOW: usize = 4_096;
-/// Time to publish them in.
-const LEAD: Duration = Duration::from_secs(10);
+/// Time allowed for publishing before the jobs are due.
+const LEAD_TIME: Duration = Duration::from_secs(10);
 
-/// The next full second after the time that publishing takes: JetStream is told seconds.
+/// Returns a due time about `LEAD_TIME` from now, in whole seconds as JetStream requires.
 fn due() -> SystemTime {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() + LEAD;
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() + LEAD_TIME;
     UNIX_EPOCH + Duration::from_secs(since.as_secs())
 }
 
@@ -34,13 +34,14 @@ impl Bench<'_> {
         let count = self.args.count;
         let payloads = Arc::new(Payloads::new(1, SIZE));
         let (given, dir) = (self.args.nats_server.clone(), self.dir.join("nats"));
-        let start = move || Servers::start(&Program::find(given.as_deref())?, &dir, NODE_COUNT as usize, Sync::Default);
+        let start =
+            move || Servers::start(&NatsBinary::find(given.as_deref())?, &dir, NODE_COUNT as usize, Sync::Default);
         let servers = Arc::new(blocking(start).await?);
         let (mut own, mut others, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
         for round in 0..self.args.rounds {
             let theirs = || {
                 let (servers, payloads, name) = (servers.clone(), payloads.clone(), format!("later{round}"));
-                blocking(move || later(&servers, &name, &payloads, count, WINDOW as u64, due()))
+                blocking(move || run_scheduled(&servers, &name, &payloads, count, WINDOW as u64, due()))
             };
             let (ours, theirs) = match round % 2 {
                 0 => (self.due_at_once(round, &payloads).await?, theirs().await?),
@@ -54,13 +55,13 @@ impl Bench<'_> {
             ratios.push(theirs / ours);
         }
         let line = |figure: &str, value, unit| Line::new(CASE, figure, value, unit);
-        self.lines.push(line("jobs that came due, done", median(&own), "1/s"));
+        self.lines.push(line("due jobs completed", median(&own), "1/s"));
         self.lines.push(line("NATS JetStream", median(&others), "1/s").remark("scheduled messages, no fsync"));
         self.lines.push(line("ratio", median(&ratios), "x"));
         Ok(())
     }
 
-    /// Publishes jobs for one moment; seconds from then to the last acknowledgement.
+    /// Publishes jobs with the same due time and returns the seconds from then to the last acknowledgement.
     async fn due_at_once(&self, round: u32, payloads: &Payloads) -> Result<f64, String> {
         let (name, count, due) = (format!("due{round}"), self.args.count, due());
         let due_ms = due.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().to_string();
@@ -76,11 +77,11 @@ impl Bench<'_> {
         }
         while sent.next().await.transpose()?.is_some() {}
         if SystemTime::now() >= due {
-            return Err(format!("{count} jobs were published after their time; take fewer"));
+            return Err(format!("publishing {count} jobs ran past their due time; lower --count"));
         }
-        let mut worker = self.work_off(&jobs, payloads, count).await?;
-        let seconds = due.elapsed().map_err(|_| format!("{jobs}: they came before their time"))?.as_secs_f64();
-        worker.stop(SILENCE_MAX).await;
+        let mut worker = self.process_jobs(&jobs, payloads, count).await?;
+        let seconds = due.elapsed().map_err(|_| format!("{jobs}: jobs arrived before their due time"))?.as_secs_f64();
+        worker.stop(IDLE_TIMEOUT).await;
         self.delete_queue(&name).await?;
         Ok(seconds)
     }

@@ -1,4 +1,4 @@
-//! Live work at a steady rate: how long an acknowledgement takes, and how long a job is on its way to a worker.
+//! Live jobs at a fixed rate: publish latency, and latency from `send` to the worker.
 
 use std::{
     sync::{
@@ -16,14 +16,14 @@ use tokio::{
 
 use super::{GROUP, text};
 use crate::{
-    load::{Latencies, Measured, Received},
+    load::{Latencies, Measured, Verifier},
     payload::Payloads,
     scale::publish::steady_from,
 };
 
-/// Jobs that the worker has at once.
+/// Worker parallelism.
 const PARALLELISM: usize = 1_024;
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Latencies of one round.
 #[derive(Clone, Copy, Debug)]
@@ -32,10 +32,10 @@ pub struct Live {
     pub job: Measured,
 }
 
-/// Publishes `rate` jobs a second for `time` to a worker of [`GROUP`], which acknowledges each.
+/// Publishes `rate` jobs per second for `time` to a worker of [`GROUP`], which acknowledges each.
 ///
 /// # Errors
-/// A job that is not acknowledged, or missing, changed or doubled.
+/// A job is unacknowledged, missing, corrupt or duplicated.
 pub async fn live(
     client: &Client,
     topic: &str,
@@ -55,29 +55,29 @@ pub async fn live(
         };
         tokio::spawn(async move { steady_from(&client, &topic, &payloads, rate, count, note).await })
     };
-    let (mut received, mut latencies, mut acks) = (Received::in_any_order(count), Latencies::new(), JoinSet::new());
+    let (mut received, mut latencies, mut acks) = (Verifier::in_any_order(count), Latencies::new(), JoinSet::new());
     while received.count() < count {
-        let jobs = timeout(SILENCE_MAX, worker.next_many(PARALLELISM)).await;
-        let jobs = jobs.map_err(|_| format!("{} of {count} jobs came, then none", received.count()))?;
-        let jobs = jobs.map_err(text)?.ok_or("the worker ended before the jobs did")?;
+        let jobs = timeout(IDLE_TIMEOUT, worker.next_many(PARALLELISM)).await;
+        let jobs = jobs.map_err(|_| format!("timed out after receiving {} of {count} jobs", received.count()))?;
+        let jobs = jobs.map_err(text)?.ok_or("the worker stopped before it received all jobs")?;
         let now = begin.elapsed();
         for job in &jobs {
             let index = received.take(payloads, &job.event)?;
             latencies.record(now.saturating_sub(Duration::from_nanos(sent[index as usize].load(Ordering::Acquire))));
         }
         acks.spawn(Job::ack_all(jobs));
-        while let Some(refused) = acks.try_join_next() {
-            whole(&refused.map_err(text)?)?;
+        while let Some(failures) = acks.try_join_next() {
+            check_acks(&failures.map_err(text)?)?;
         }
     }
     let seconds = begin.elapsed().as_secs_f64();
-    while let Some(refused) = acks.join_next().await {
-        whole(&refused.map_err(text)?)?;
+    while let Some(failures) = acks.join_next().await {
+        check_acks(&failures.map_err(text)?)?;
     }
-    worker.stop(SILENCE_MAX).await;
+    worker.stop(IDLE_TIMEOUT).await;
     Ok(Live { publish: publishing.await.map_err(text)??, job: latencies.measured(count, seconds) })
 }
 
-fn whole(refused: &[(Job, arqon_sdk::Error)]) -> Result<(), String> {
-    refused.first().map_or(Ok(()), |(job, error)| Err(format!("acknowledge {job:?}: {error}")))
+fn check_acks(failures: &[(Job, arqon_sdk::Error)]) -> Result<(), String> {
+    failures.first().map_or(Ok(()), |(job, error)| Err(format!("cannot acknowledge {job:?}: {error}")))
 }

@@ -1,4 +1,4 @@
-//! What live work notices of a replay.
+//! Case `replay`: the effect of a replay on the latency of live jobs.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Bench, SIZE,
-    features::ordinary,
+    features::no_options,
     live::{Live, live},
     workers::{TYPE, Workers},
 };
@@ -20,27 +20,27 @@ use crate::{
 
 const CASE: &str = "replay";
 const NAME: &str = "again";
-/// Jobs of the past.
-const PAST_COUNT: u64 = 1_000_000;
-/// Where the search for what the nodes can do begins, in jobs a second, and how long it tries each number.
+/// Number of historical jobs to replay.
+const HISTORY_COUNT: u64 = 1_000_000;
+/// Starting rate of the capacity search in jobs per second, and the duration of each trial.
 const RATE_MIN: u32 = 2_000;
-const TRY_TIME: Duration = Duration::from_secs(1);
-const TRY_COUNT: u32 = 3;
-/// Nodes that need longer have more to do than they can.
-const PROMPT: Duration = Duration::from_millis(100);
-/// Longest time for a replay to begin.
-const BEGIN_TIME_MAX: Duration = Duration::from_secs(20);
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+const TRIAL_TIME: Duration = Duration::from_secs(1);
+const TRIAL_COUNT: u32 = 3;
+/// A p99 above this means that the nodes are overloaded.
+const P99_MAX: Duration = Duration::from_millis(100);
+/// Timeout for a replay to start.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Bench<'_> {
     pub(super) async fn replay(&mut self) -> Result<(), String> {
         let jobs = self.create_queue(CASE).await?;
         let payloads = Arc::new(Payloads::new(1, SIZE));
-        self.drive(&jobs, PAST_COUNT, ordinary).await?;
+        self.drive(&jobs, HISTORY_COUNT, no_options).await?;
         let capacity = self.capacity(&jobs, &payloads).await?;
         let rate = capacity / 2;
-        let remark = format!("what the nodes can do with a p99 below {} ms", PROMPT.as_millis());
-        self.lines.push(Line::new(CASE, "jobs published, taken and done", f64::from(capacity), "1/s").remark(remark));
+        let remark = format!("highest rate with p99 below {} ms", P99_MAX.as_millis());
+        self.lines.push(Line::new(CASE, "capacity", f64::from(capacity), "1/s").remark(remark));
 
         let workers = Workers::start((self.cluster.server(), self.cluster.token()), &jobs, "2", Replays::Only, |_| {
             NewEvent::new("done")
@@ -61,34 +61,34 @@ impl Bench<'_> {
             }
         }
         workers.stop().await?;
-        let remark = format!("beside {rate} live jobs a second");
+        let remark = format!("alongside {rate} live jobs/s");
         self.lines.push(Line::new(CASE, "jobs replayed", median(&speeds), "1/s").remark(remark));
         for (name, of) in [("publish", (|one| one.publish) as fn(&Live) -> Measured), ("job", |one| one.job)] {
             let all = |rounds: &[Live]| rounds.iter().map(|one| of(one).p99_us / 1e3).collect::<Vec<_>>();
             let (without, with) = (all(&without), all(&with));
             let ratios: Vec<_> = without.iter().zip(&with).map(|(without, with)| with / without).collect();
             self.lines.push(Line::new(CASE, format!("{name} p99 without a replay"), median(&without), "ms"));
-            self.lines.push(Line::new(CASE, format!("{name} p99 with one"), median(&with), "ms"));
+            self.lines.push(Line::new(CASE, format!("{name} p99 with a replay"), median(&with), "ms"));
             self.lines
                 .push(Line::new(CASE, format!("{name} p99, ratio"), median(&ratios), "x").target(Target::AtMost(1.1)));
         }
         self.delete_queue(CASE).await
     }
 
-    /// The most jobs a second, in steps of a quarter, that come to their worker promptly.
+    /// Finds the highest rate at which p99 stays within `P99_MAX`, in steps of 25%.
     async fn capacity(&self, jobs: &str, payloads: &Arc<Payloads>) -> Result<u32, String> {
         let mut rate = RATE_MIN;
         loop {
-            let mut is_prompt = false;
-            // Something else may hold the machine up for a moment.
-            for _ in 0..TRY_COUNT {
-                let measured = live(&self.client, jobs, payloads, rate, TRY_TIME).await?;
-                is_prompt |= measured.job.p99_us <= PROMPT.as_micros() as f64;
-                if is_prompt {
+            let mut keeps_up = false;
+            // Retry, because another process may have slowed the machine briefly.
+            for _ in 0..TRIAL_COUNT {
+                let measured = live(&self.client, jobs, payloads, rate, TRIAL_TIME).await?;
+                keeps_up |= measured.job.p99_us <= P99_MAX.as_micros() as f64;
+                if keeps_up {
                     break;
                 }
             }
-            if !is_prompt {
+            if !keeps_up {
                 return Ok(rate / 5 * 4);
             }
             rate += rate / 4;
@@ -98,15 +98,15 @@ impl Bench<'_> {
     async fn start_replay(&self, jobs: &str, workers: &Workers) -> Result<(), String> {
         let done = workers.done();
         let operator = format!("{TYPE}@2");
-        let to = PAST_COUNT.to_string();
+        let to = HISTORY_COUNT.to_string();
         let start = ["replay", "start", "--source", jobs, "--operator", &operator, "--name", NAME, "--to", &to];
         self.arqon(&start).await?;
         let begin = Instant::now();
         while workers.done() == done {
-            if begin.elapsed() > BEGIN_TIME_MAX {
-                return Err("the replay does not begin".to_owned());
+            if begin.elapsed() > START_TIMEOUT {
+                return Err("the replay did not start in time".to_owned());
             }
-            sleep(LOOK_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! A million jobs that are due some day, and those that come due meanwhile.
+//! Case `schedule`: memory, restart time and lateness with a million scheduled jobs.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,7 +13,7 @@ use tokio::{
 use super::{Bench, GROUP, text};
 use crate::{
     load::{Latencies, acknowledged},
-    own::connect,
+    local::connect,
     scale::{
         process::rss_anon_mib,
         table::{Line, Target},
@@ -23,10 +23,10 @@ use crate::{
 const CASE: &str = "schedule";
 const WINDOW: usize = 4_096;
 const DAY_MS: u64 = 24 * 3_600_000;
-/// Jobs that come due while they are watched, and in which time.
+/// Number of jobs whose lateness is measured, and the period over which they fall due.
 const WATCHED_COUNT: u64 = 10_000;
 const WATCHED_MS: u64 = 10_000;
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn now_ms() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64() * 1e3
@@ -35,7 +35,7 @@ fn now_ms() -> f64 {
 impl Bench<'_> {
     pub(super) async fn schedule(&mut self) -> Result<(), String> {
         let count = self.args.scheduled;
-        // Both topics have as many jobs: what is compared is what it takes to know when.
+        // Both topics hold the same number of jobs, so the difference is the cost of the schedule.
         let first = now_ms() as u64 + DAY_MS;
         let mut memory = Vec::new();
         let mut slowest = 0.0_f64;
@@ -43,22 +43,23 @@ impl Bench<'_> {
             let jobs = self.create_queue(name).await?;
             let due = |index: u64| (name == "later").then_some(first + index * 29 * DAY_MS / count);
             self.publish_due(&jobs, count, due).await?;
-            self.look(&jobs).await?;
+            self.force_scan(&jobs).await?;
             slowest = self.restart_all().await?;
-            self.look(&jobs).await?;
+            self.force_scan(&jobs).await?;
             memory.push(rss_anon_mib(&self.cluster.pids())?.into_iter().fold(0.0, f64::max));
         }
         let each = (memory[1] - memory[0]) * f64::from(1 << 20) / count as f64;
-        let remark = format!("largest node after a restart: {:.0} MiB without them, {:.0} with", memory[0], memory[1]);
+        let remark =
+            format!("largest node after a restart: {:.0} MiB without scheduled jobs, {:.0} with", memory[0], memory[1]);
         self.lines.push(
-            Line::new(CASE, "memory of a job for later", each, "bytes").target(Target::AtMost(64.0)).remark(remark),
+            Line::new(CASE, "memory per scheduled job", each, "bytes").target(Target::AtMost(64.0)).remark(remark),
         );
-        let remark = format!("{count} jobs for later; the slowest node, until it is ready");
+        let remark = format!("{count} scheduled jobs; slowest node, until ready");
         self.lines.push(Line::new(CASE, "restart", slowest, "s").target(Target::AtMost(10.0)).remark(remark));
-        self.punctual("later.jobs").await
+        self.measure_lateness("later.jobs").await
     }
 
-    /// Publishes jobs of a few bytes, each due when `due` says.
+    /// Publishes small jobs with the due times that `due` returns.
     async fn publish_due(&self, jobs: &str, count: u64, due: impl Fn(u64) -> Option<u64>) -> Result<(), String> {
         let producer = self.client.producer(jobs, ProducerOptions::default()).await.map_err(text)?;
         let mut sent = FuturesUnordered::new();
@@ -74,8 +75,8 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// A worker asks for jobs once, and gives back what it gets: the queue has looked at the topic then.
-    async fn look(&self, jobs: &str) -> Result<(), String> {
+    /// Leases one job and releases it, which forces the queue to scan the topic.
+    async fn force_scan(&self, jobs: &str) -> Result<(), String> {
         let options = WorkerOptions { group: GROUP.to_owned(), parallelism: 1, ..WorkerOptions::default() };
         let mut worker = self.client.worker(jobs, options).await.map_err(text)?;
         if let Ok(job) = timeout(Duration::from_secs(5), worker.next()).await
@@ -83,11 +84,11 @@ impl Bench<'_> {
         {
             job.put_back().await.map_err(text)?;
         }
-        worker.stop(SILENCE_MAX).await;
+        worker.stop(IDLE_TIMEOUT).await;
         Ok(())
     }
 
-    /// Kills and starts each node in turn; the longest time until one was ready, in seconds.
+    /// Kills and restarts each node in turn. Returns the longest time to readiness, in seconds.
     async fn restart_all(&mut self) -> Result<f64, String> {
         let mut slowest = 0.0_f64;
         for node in self.cluster.nodes() {
@@ -100,8 +101,8 @@ impl Bench<'_> {
         Ok(slowest)
     }
 
-    /// How late jobs come to a worker, among all those for later.
-    async fn punctual(&mut self, jobs: &str) -> Result<(), String> {
+    /// Measures how late due jobs reach a worker while the other jobs remain scheduled.
+    async fn measure_lateness(&mut self, jobs: &str) -> Result<(), String> {
         let first = now_ms() as u64 + WATCHED_MS / 2;
         let due = |index| first + index * WATCHED_MS / WATCHED_COUNT;
         self.publish_due(jobs, WATCHED_COUNT, |index| Some(due(index))).await?;
@@ -109,31 +110,31 @@ impl Bench<'_> {
         let mut worker = self.client.worker(jobs, options).await.map_err(text)?;
         let (mut latencies, mut count, mut acks) = (Latencies::new(), 0, JoinSet::new());
         while count < WATCHED_COUNT {
-            let taken = timeout(SILENCE_MAX, worker.next_many(WINDOW)).await;
-            let taken = taken.map_err(|_| format!("{count} jobs of {WATCHED_COUNT} came due, then none"))?;
-            let taken = taken.map_err(text)?.ok_or("the worker ended before the jobs did")?;
+            let taken = timeout(IDLE_TIMEOUT, worker.next_many(WINDOW)).await;
+            let taken = taken.map_err(|_| format!("timed out after receiving {count} of {WATCHED_COUNT} due jobs"))?;
+            let taken = taken.map_err(text)?.ok_or("the worker stopped before it received all jobs")?;
             let now = now_ms();
             for job in &taken {
                 let index = job.event.payload.first_chunk().map(|index| u64::from_le_bytes(*index));
-                let late = now - due(index.ok_or("a job has lost its payload")?) as f64;
+                let late = now - due(index.ok_or("a job's payload is truncated")?) as f64;
                 if late < 0.0 {
-                    return Err(format!("{job:?} comes {} ms too early", -late));
+                    return Err(format!("{job:?} arrived {} ms early", -late));
                 }
                 latencies.record(Duration::from_secs_f64(late / 1e3));
             }
             count += taken.len() as u64;
             acks.spawn(Job::ack_all(taken));
         }
-        while let Some(refused) = acks.join_next().await {
-            if let Some((job, error)) = refused.map_err(text)?.first() {
-                return Err(format!("acknowledge {job:?}: {error}"));
+        while let Some(failures) = acks.join_next().await {
+            if let Some((job, error)) = failures.map_err(text)?.first() {
+                return Err(format!("cannot acknowledge {job:?}: {error}"));
             }
         }
-        worker.stop(SILENCE_MAX).await;
+        worker.stop(IDLE_TIMEOUT).await;
         let measured = latencies.measured(count, 0.0);
         let remark = format!("{WATCHED_COUNT} jobs in {} s", WATCHED_MS / 1_000);
-        self.lines.push(Line::new(CASE, "late, median", measured.p50_us / 1e3, "ms").remark(remark));
-        self.lines.push(Line::new(CASE, "late, p99", measured.p99_us / 1e3, "ms").target(Target::AtMost(50.0)));
+        self.lines.push(Line::new(CASE, "lateness, median", measured.p50_us / 1e3, "ms").remark(remark));
+        self.lines.push(Line::new(CASE, "lateness, p99", measured.p99_us / 1e3, "ms").target(Target::AtMost(50.0)));
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! Workers of a version of an operator, on a thread that takes the processors that others leave: it stands for machines of
-//! their own, and what is measured is what the nodes do for them.
+//! Workers for one operator version. They run on a low-priority thread because they stand in for other machines: only
+//! the nodes' work is under test.
 
 use std::{
     sync::{
@@ -16,19 +16,19 @@ use tokio::sync::oneshot;
 
 use super::{GROUP, text};
 
-/// What an operator of these benchmarks is.
+/// Operator type used by these benchmarks.
 pub const TYPE: &str = "generic";
 const NICENESS: i32 = 19;
 const PARALLELISM: u32 = 1_000;
 
-/// Does next to nothing.
-struct Idler {
+/// An operator that does almost no work.
+struct NoopOperator {
     replays: Replays,
     done: Arc<AtomicU64>,
     make: fn(&Event) -> NewEvent,
 }
 
-impl Operator for Idler {
+impl Operator for NoopOperator {
     async fn run(&self, job: &Event, _: u32) -> Result<NewEvent, JobError> {
         self.done.fetch_add(1, Ordering::Relaxed);
         Ok((self.make)(job))
@@ -47,10 +47,10 @@ pub struct Workers {
 }
 
 impl Workers {
-    /// Starts one of `version` for `topic`, whose results are what `make` says.
+    /// Starts a worker of `version` for `topic`. `make` computes its results.
     ///
     /// # Errors
-    /// No thread.
+    /// The thread cannot be spawned.
     pub fn start(
         (servers, token): (&str, &str),
         topic: &str,
@@ -60,7 +60,7 @@ impl Workers {
     ) -> Result<Self, String> {
         let (stop, stopped) = oneshot::channel::<()>();
         let done = Arc::new(AtomicU64::new(0));
-        let operator = Idler { replays, done: done.clone(), make };
+        let operator = NoopOperator { replays, done: done.clone(), make };
         let registration = wire::OperatorRegistration {
             operator_id: format!("bench-{version}"),
             operator_type: TYPE.to_owned(),
@@ -77,7 +77,7 @@ impl Workers {
             runtime.block_on(async move {
                 let client = Client::connect(client).await.map_err(text)?;
                 let shutdown = async {
-                    // Dropped: the benchmark is over as well.
+                    // A dropped sender also means stop.
                     let _ = stopped.await;
                 };
                 arqon_operators::run(&client, registration, options, operator, shutdown).await.map_err(text)
@@ -93,9 +93,9 @@ impl Workers {
     }
 
     /// # Errors
-    /// What they ended with.
+    /// The worker failed.
     pub async fn stop(self) -> Result<(), String> {
-        // They may have ended, with an error.
+        // The worker may have failed already.
         let _ended = self.stop.send(());
         let thread = self.thread;
         let joined = tokio::task::spawn_blocking(move || thread.join()).await.map_err(text)?;

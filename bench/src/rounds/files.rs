@@ -1,4 +1,4 @@
-//! Files of zeroes that are on the disk already, and the ways to write a round over them.
+//! Zero-filled, synced files and the methods for durably overwriting them.
 
 use std::{
     fs::{File, OpenOptions},
@@ -20,27 +20,27 @@ use rustix::{
 
 use super::meter::{self, Sample};
 
-/// What O_DIRECT wants buffers, offsets and sizes to be multiples of, on any device.
+/// Alignment of buffers, offsets and sizes that satisfies O_DIRECT on any device.
 const ALIGNMENT: usize = 4096;
 
 /// How a round is made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
-    /// pwrite and fdatasync of one file after the other, on so many threads.
+pub enum SyncMethod {
+    /// pwrite and fdatasync of each file, on this many threads.
     Each(usize),
     /// pwrite of all, then one syncfs.
     Syncfs,
-    /// O_DIRECT pwrite of all on so many threads, then one fdatasync of one of the files.
+    /// O_DIRECT pwrite of all files on this many threads, then fdatasync of one of them.
     DirectOne(usize),
     /// As `DirectOne` on one thread, over zeroes that are in the page cache.
     DirectOneCached,
-    /// O_DIRECT pwrite and fdatasync of each, on so many threads.
+    /// O_DIRECT pwrite and fdatasync of each file, on this many threads.
     DirectEach(usize),
-    /// O_DIRECT pwritev2 with RWF_DSYNC, on so many threads.
+    /// O_DIRECT pwritev2 with RWF_DSYNC, on this many threads.
     DirectDsync(usize),
 }
 
-impl Way {
+impl SyncMethod {
     pub fn all() -> Vec<Self> {
         let mut ways: Vec<Self> = [1, 4, 16, 64].map(Self::Each).into();
         ways.push(Self::Syncfs);
@@ -79,7 +79,7 @@ impl Way {
         !matches!(self, Self::Each(_) | Self::Syncfs)
     }
 
-    /// Whether the zeroes lie in the page cache when the rounds begin.
+    /// Whether the files are in the page cache when the rounds start.
     fn cached(self) -> bool {
         !self.direct() || self == Self::DirectOneCached
     }
@@ -98,7 +98,7 @@ impl Way {
         }
     }
 
-    /// What follows when all files are written.
+    /// The final sync, after all files are written.
     fn finish(self, any: &File) -> io::Result<()> {
         match self {
             Self::Syncfs => Ok(syncfs(any)?),
@@ -108,7 +108,7 @@ impl Way {
     }
 }
 
-/// Bytes at an address that O_DIRECT takes.
+/// A buffer aligned for O_DIRECT.
 struct Aligned {
     bytes: Vec<u8>,
     begin: usize,
@@ -127,13 +127,13 @@ impl Aligned {
     }
 }
 
-/// The files of a case, open in both manners. They are removed with this.
+/// The files of a case, opened both buffered and with O_DIRECT. Deleted on drop.
 pub struct Files {
     dir: tempfile::TempDir,
     buffered: Vec<File>,
     direct: Vec<File>,
     file_size: usize,
-    /// Bytes that each file gets in a round.
+    /// Bytes written per file and round.
     size: usize,
 }
 
@@ -146,23 +146,23 @@ impl Files {
             let path = dir.path().join(number.to_string());
             let file = OpenOptions::new().create(true).truncate(true).read(true).write(true).open(&path)?;
             let flags = OFlags::DIRECT.bits() as i32;
-            let straight = OpenOptions::new().read(true).write(true).custom_flags(flags).open(&path)?;
+            let unbuffered = OpenOptions::new().read(true).write(true).custom_flags(flags).open(&path)?;
             for at in (0..file_size).step_by(zeroes.size) {
                 file.write_all_at(&zeroes.get()[..zeroes.size.min(file_size - at)], at as u64)?;
             }
             file.sync_all()?;
             buffered.push(file);
-            direct.push(straight);
+            direct.push(unbuffered);
         }
         Ok(Self { dir, buffered, direct, file_size, size })
     }
 
-    fn files(&self, way: Way) -> &[File] {
+    fn files(&self, way: SyncMethod) -> &[File] {
         if way.direct() { &self.direct } else { &self.buffered }
     }
 
-    /// Brings the page cache into the state that the way is to be measured in.
-    fn prepare(&self, way: Way) -> io::Result<()> {
+    /// Puts the page cache into the state that `way` requires.
+    fn prepare(&self, way: SyncMethod) -> io::Result<()> {
         let mut buffer = vec![0; 1 << 20];
         for file in &self.buffered {
             fadvise(file, 0, None, Advice::DontNeed)?;
@@ -175,12 +175,12 @@ impl Files {
         Ok(())
     }
 
-    fn place(&self, number: usize) -> u64 {
+    fn offset_of(&self, number: usize) -> u64 {
         ((number * self.size) % (self.file_size / self.size * self.size)) as u64
     }
 
-    /// Rounds in `way` for `time`.
-    pub fn measure(&self, way: Way, time: Duration) -> io::Result<Sample> {
+    /// Runs rounds with `way` for `time`.
+    pub fn measure(&self, way: SyncMethod, time: Duration) -> io::Result<Sample> {
         self.prepare(way)?;
         let files = self.files(way);
         let bytes = Aligned::new(self.size, 0x5a);
@@ -190,31 +190,31 @@ impl Files {
             return meter::measure(&files[0], round_size, time, |number| {
                 let begin = Instant::now();
                 for file in files {
-                    way.write(file, bytes.get(), self.place(number))?;
+                    way.write(file, bytes.get(), self.offset_of(number))?;
                 }
                 way.finish(&files[0])?;
                 Ok(Some(begin.elapsed()))
             });
         }
-        let team = Team::new(threads);
+        let pool = Pool::new(threads);
         std::thread::scope(|scope| {
             for _ in 0..threads {
-                scope.spawn(|| team.work(files, |file, number| way.write(file, bytes.get(), self.place(number))));
+                scope.spawn(|| pool.work(files, |file, number| way.write(file, bytes.get(), self.offset_of(number))));
             }
             let sample = meter::measure(&files[0], round_size, time, |number| {
                 let begin = Instant::now();
-                team.round(number)?;
+                pool.round(number)?;
                 way.finish(&files[0])?;
                 Ok(Some(begin.elapsed()))
             });
-            team.end();
+            pool.end();
             sample
         })
     }
 
-    /// Rounds of a single file, where a map of it reads each group as soon as it is durable: the
-    /// rounds, and the reads.
-    pub fn measure_with_reader(&self, way: Way, time: Duration) -> io::Result<(Sample, Sample)> {
+    /// Runs rounds on one file while an mmap reads each group as soon as it is durable. Returns the write sample and
+    /// the read sample.
+    pub fn measure_with_reader(&self, way: SyncMethod, time: Duration) -> io::Result<(Sample, Sample)> {
         self.prepare(way)?;
         let file = &self.files(way)[0];
         let disk = RealDisk::read_only(self.dir.path());
@@ -223,34 +223,34 @@ impl Files {
         let mut bytes = Aligned::new(self.size, 0);
         let begin = bytes.begin;
         let written = meter::measure(file, self.size, time, |number| {
-            // A fresh value, so that stale pages show. Once through the file: what was handed out
-            // by `view` must not be written again.
+            // Write a new value each round to expose stale pages. Make only one pass, because bytes returned by `view`
+            // must not be overwritten.
             if (number + 1) * self.size > self.file_size {
                 return Ok(None);
             }
             bytes.bytes[begin..begin + self.size].fill((number % 251 + 1) as u8);
             let started = Instant::now();
-            way.write(file, bytes.get(), self.place(number))?;
+            way.write(file, bytes.get(), self.offset_of(number))?;
             way.finish(file)?;
             let durable = started.elapsed();
-            let view = mapped.view(self.place(number), self.size, self.file_size as u64)?;
+            let view = mapped.view(self.offset_of(number), self.size, self.file_size as u64)?;
             if view != bytes.get() {
-                return Err(io::Error::other("a map shows other bytes than were written"));
+                return Err(io::Error::other("the mmap returned different bytes than were written"));
             }
             reads.push(started.elapsed() - durable);
             Ok(Some(durable))
         })?;
         let mut each = reads.into_iter();
         let read = meter::measure(file, self.size, time, |_| Ok(each.next()))?;
-        // Only the times were played back; the CPU went into the rounds.
+        // The read sample only replays recorded times. Its CPU is included in the write sample.
         let read = Sample { cpu_us_per_round: 0.0, cpu_s_per_gb: 0.0, machine_cpu_s_per_gb: 0.0, ..read };
-        // The next way is to find zeroes that are written, not these bytes in another state.
+        // Flushes also belong to the write sample.
         Ok((written, Sample { flushes_per_round: None, ..read }))
     }
 }
 
-/// Threads that share the files of a round.
-struct Team {
+/// A thread pool that shares the files of a round.
+struct Pool {
     begin: Barrier,
     end: Barrier,
     number: AtomicUsize,
@@ -259,7 +259,7 @@ struct Team {
     failed: Mutex<Option<io::Error>>,
 }
 
-impl Team {
+impl Pool {
     fn new(threads: usize) -> Self {
         Self {
             begin: Barrier::new(threads + 1),
@@ -305,9 +305,9 @@ impl Team {
 mod tests {
     use super::*;
 
-    /// O_DIRECT is refused by some file systems, tmpfs of older kernels among them.
+    /// Some file systems reject O_DIRECT, including tmpfs on older kernels.
     #[test]
-    fn every_way_writes_every_file_and_maps_see_it() {
+    fn every_sync_method_writes_every_file_and_mmaps_see_it() {
         let dir = tempfile::tempdir().unwrap();
         let size = 4096;
         let files = match Files::create(dir.path(), 4, 64 << 10, size) {
@@ -315,7 +315,7 @@ mod tests {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => return,
             Err(error) => panic!("{error}"),
         };
-        for way in Way::all().into_iter().filter(|way| way.threads() <= 4) {
+        for way in SyncMethod::all().into_iter().filter(|way| way.threads() <= 4) {
             let zeroes = vec![0; 64 << 10];
             files.buffered.iter().for_each(|file| file.write_all_at(&zeroes, 0).unwrap());
             let sample = files.measure(way, Duration::from_millis(20)).unwrap();
@@ -326,7 +326,7 @@ mod tests {
                 assert_eq!(first, [0x5a], "{way:?}");
             }
         }
-        for way in Way::single() {
+        for way in SyncMethod::single() {
             let (write, read) = files.measure_with_reader(way, Duration::from_millis(20)).unwrap();
             assert!(write.rounds > 0 && read.rounds > 0, "{way:?}");
         }

@@ -13,32 +13,32 @@ use serde::Serialize;
 
 use crate::report::percentile;
 
-/// Rounds that warm up and are not counted.
+/// Number of unreported warm-up rounds.
 const WARM_UP_COUNT: usize = 3;
-/// Rounds at most, so that times fit in memory.
+/// Maximum number of rounds, so that the timings fit in memory.
 const ROUND_COUNT_MAX: usize = 200_000;
 
-/// What a number of rounds took; `us` is microseconds, `GB` 10^9 bytes of payload.
+/// Measurements over several rounds. `us` is microseconds, and `GB` is 10^9 bytes of payload.
 #[derive(Clone, Debug, Serialize)]
 pub struct Sample {
     pub rounds: usize,
     pub p50_us: f64,
     pub p99_us: f64,
     pub mb_per_s: f64,
-    /// Flushes that the device completed; absent where the kernel does not tell.
+    /// Flushes that the device completed, if the kernel reports them.
     pub flushes_per_round: Option<f64>,
-    /// CPU of this process, its threads in the kernel included.
+    /// CPU time of this process, including its kernel threads.
     pub cpu_us_per_round: f64,
     pub cpu_s_per_gb: f64,
-    /// CPU of the whole machine, which has the kernel's own threads in it.
+    /// CPU time of the whole machine, including the kernel's own threads.
     pub machine_cpu_s_per_gb: f64,
 }
 
-/// Runs rounds of `size` payload bytes until `time` is over; `round` gets the number of the round
-/// and gives the time that counts, or `None` when there is no room for another one.
+/// Runs rounds of `size` payload bytes until `time` is up. `round` takes the round number and returns the measured
+/// time, or `None` if there is no space for another round.
 ///
 /// # Errors
-/// Those of the rounds.
+/// A round fails.
 pub fn measure(
     file: &File,
     size: usize,
@@ -85,7 +85,7 @@ fn process_seconds() -> f64 {
 fn machine_seconds() -> io::Result<f64> {
     let text = std::fs::read_to_string("/proc/stat")?;
     let fields = text.lines().next().unwrap_or_default().split_ascii_whitespace().skip(1);
-    // idle and iowait are fields 4 and 5; guest times are in the others already.
+    // idle and iowait are fields 4 and 5. Guest time is already included in the other fields.
     let busy = fields.take(8).enumerate().filter(|(index, _)| !matches!(index, 3 | 4));
     let ticks: u64 = busy.filter_map(|(_, field)| field.parse::<u64>().ok()).sum();
     Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
@@ -99,7 +99,7 @@ fn flush_count(file: &File) -> Option<u64> {
     text.split_ascii_whitespace().nth(15)?.parse().ok()
 }
 
-/// Type and options of the file system that holds `dir`, as /proc/mounts has them.
+/// Returns the type and mount options of the file system that holds `dir`.
 pub fn file_system(dir: &Path) -> String {
     let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
@@ -107,8 +107,8 @@ pub fn file_system(dir: &Path) -> String {
         let mut fields = line.split_ascii_whitespace().skip(1);
         Some((fields.next()?, fields.next()?, fields.next()?))
     });
-    let holding = fields.filter(|(place, _, _)| dir.starts_with(place));
-    let longest = holding.max_by_key(|(place, _, _)| place.len());
+    let holding = fields.filter(|(mount_point, _, _)| dir.starts_with(mount_point));
+    let longest = holding.max_by_key(|(mount_point, _, _)| mount_point.len());
     longest.map_or("unknown file system".to_owned(), |(_, kind, options)| format!("{kind} ({options})"))
 }
 
@@ -117,10 +117,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rounds_end_with_the_room_and_count_their_bytes() {
+    fn rounds_stop_when_space_runs_out_and_report_throughput() {
         let file = tempfile::tempfile().unwrap();
-        let room = |number| Ok((number < 13).then_some(Duration::from_millis(2)));
-        let sample = measure(&file, 4_000, Duration::from_secs(60), room).unwrap();
+        let round = |number| Ok((number < 13).then_some(Duration::from_millis(2)));
+        let sample = measure(&file, 4_000, Duration::from_secs(60), round).unwrap();
         assert_eq!((sample.rounds, sample.p50_us), (10, 2_000.0));
         assert!((sample.mb_per_s - 2.0).abs() < 1e-6, "{sample:?}");
     }

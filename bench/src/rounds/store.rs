@@ -14,10 +14,10 @@ use bytes::Bytes;
 
 use super::meter::{self, Sample};
 
-/// The two ways in which the store writes.
+/// The store's two write backends.
 pub const BACKENDS: [(&str, Backend); 2] = [("store, io_uring", Backend::Uring), ("store, plain", Backend::Plain)];
 
-/// One log a file of the round.
+/// One log for each file of a round.
 pub struct Logs {
     dir: tempfile::TempDir,
     store: Store,

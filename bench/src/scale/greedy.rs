@@ -1,13 +1,13 @@
-//! Memory of the nodes at full load, with clients that take all they can get.
+//! Cases `greedy` and `cgroup`: node memory at full load with misbehaving clients.
 //!
-//! | client | does | tempts the node to |
+//! | client | behaviour | memory at risk |
 //! |---|---|---|
-//! | publisher | many messages of 1 KiB over all partitions | keep what is not committed, and recent entries |
-//! | big publisher | payloads of 512 KiB | the same, by bytes |
-//! | newcomer | every batch under another producer id | remember producers |
-//! | deaf reader | asks for everything from the start, reads no answer | queue answers |
-//! | patient reader | thousands of long polls on each connection | keep requests |
-//! | half a frame | sends most of a frame of 16 MiB and stops | buffer frames |
+//! | publisher | many 1 KiB messages across all partitions | uncommitted and recent entries |
+//! | big publisher | 512 KiB payloads | the same, by size |
+//! | producer churn | a new producer id for every batch | producer state |
+//! | stalled reader | fetches everything from the start, never reads a response | queued responses |
+//! | long poller | thousands of long polls per connection | pending requests |
+//! | partial frame | sends most of a 16 MiB frame and stops | frame buffers |
 
 use std::time::Duration;
 
@@ -25,9 +25,9 @@ use super::{
     Bench,
     cgroup::Cgroup,
     client,
-    hello::Deaf,
     process::{is_running, rss_anon_mib},
-    publish::{Load, Spread, windowed},
+    publish::{Load, Partitioning, windowed},
+    raw_client::RawClient,
     table::{Line, Lines, Target},
     text,
 };
@@ -36,47 +36,47 @@ use crate::payload::Payloads;
 const NODE_COUNT: u32 = 3;
 const PARTITION_COUNT: u32 = 100;
 const TOPIC: &str = "scale.greedy";
-/// A topic without any message: long polls wait there.
+/// An empty topic for the long polls to wait on.
 const QUIET_TOPIC: &str = "scale.quiet";
 const PUBLISHER_COUNT: usize = 4;
 const BIG_PUBLISHER_COUNT: usize = 2;
 const BIG_SIZE: usize = 512 << 10;
-const NEWCOMER_COUNT: usize = 8;
-/// Deaf readers and half frames, on each node.
-const DEAF_COUNT: usize = 64;
-const PATIENT_COUNT: usize = 16;
-const HALF_FRAME_COUNT: usize = 48;
-/// Time for a greedy client to push its bytes.
-const PUSH_TIME_MAX: Duration = Duration::from_secs(10);
-/// Length of a load with one kind of greedy client, and with all of them.
+const CHURN_CLIENT_COUNT: usize = 8;
+/// Connections per node for each kind of misbehaving client.
+const STALLED_READER_COUNT: usize = 64;
+const LONG_POLLER_COUNT: usize = 16;
+const PARTIAL_FRAME_COUNT: usize = 48;
+/// Write timeout of a misbehaving client.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Duration of a run with one kind of misbehaving client, and with all kinds.
 const SINGLE_SECONDS: u64 = 10;
 const ALL_SECONDS: u64 = 30;
 const RSS_MIB_MAX: f64 = 512.0;
 const CGROUP_SIZE: u64 = 768 << 20;
-/// Bytes of payload that are written at most, so that the disk does not fill.
+/// Maximum payload bytes, so that the disk does not fill up.
 const PAYLOAD_SIZE_MAX: u64 = 4 << 30;
 
-/// Each kind of greedy client beside the publishers, on fresh nodes; then all of them at once.
+/// Runs the publishers with each kind of misbehaving client on a new cluster, then with all kinds at once.
 pub async fn measure(bench: &Bench<'_>) -> Result<Vec<Line>, String> {
     let mut lines = Lines::default();
     let none = under_load(bench, &[], bench.args.time(SINGLE_SECONDS), None).await?;
-    lines.push(none.memory_line("greedy", "RssAnon of a node, publishers only"));
+    lines.push(none.memory_line("greedy", "node RssAnon, publishers only"));
     for kind in Kind::ALL {
         let single = under_load(bench, &[kind], bench.args.time(SINGLE_SECONDS), None).await?;
-        lines.push(single.memory_line("greedy", &format!("RssAnon of a node, and {}", kind.name())));
+        lines.push(single.memory_line("greedy", &format!("node RssAnon, with {}", kind.name())));
     }
     let all = under_load(bench, &Kind::ALL, bench.args.time(ALL_SECONDS), None).await?;
     lines.extend(all.lines("greedy"));
     Ok(lines.into_lines())
 }
 
-/// What a load did to the nodes.
+/// Results of one run.
 struct Outcome {
-    /// `RssAnon` of the largest node at its largest, in MiB.
+    /// Peak `RssAnon` of the largest node, in MiB.
     largest_mib: f64,
-    /// Messages in the log in each second.
+    /// Messages stored per second.
     rate: f64,
-    ended_count: usize,
+    exited_count: usize,
     serves: Result<(), String>,
 }
 
@@ -87,17 +87,18 @@ impl Outcome {
 
     fn lines(self, case: &str) -> Vec<Line> {
         vec![
-            self.memory_line(case, "RssAnon of a node, all of them"),
-            Line::new(case, "in the log afterwards", self.rate, "msg/s").remark("1 KiB, 512 KiB and single small ones"),
-            Line::new(case, "nodes that ended", self.ended_count as f64, "").target(Target::AtMost(0.0)),
-            Line::new(case, "serves afterwards", f64::from(u8::from(self.serves.is_ok())), "")
+            self.memory_line(case, "node RssAnon, with all clients"),
+            Line::new(case, "messages stored", self.rate, "msg/s")
+                .remark("mix of 1 KiB, 512 KiB and single small messages"),
+            Line::new(case, "nodes that exited", self.exited_count as f64, "").target(Target::AtMost(0.0)),
+            Line::new(case, "still serving (1 = yes)", f64::from(u8::from(self.serves.is_ok())), "")
                 .target(Target::AtLeast(1.0))
                 .remark(self.serves.err().unwrap_or_default()),
         ]
     }
 }
 
-/// The load for `time` on fresh nodes, which are in `groups` where there are any.
+/// Runs the load for `time` on a new cluster, with the nodes in `groups` if given.
 async fn under_load(
     bench: &Bench<'_>,
     kinds: &[Kind],
@@ -115,20 +116,20 @@ async fn under_load(
 
     let mut work = JoinSet::new();
     publishers(&mut work, &cluster, bench.args.seed, time).await?;
-    if kinds.contains(&Kind::Newcomer) {
-        for number in 0..NEWCOMER_COUNT {
-            work.spawn(newcomer(client(&cluster).await?, number as u64));
+    if kinds.contains(&Kind::ProducerChurn) {
+        for number in 0..CHURN_CLIENT_COUNT {
+            work.spawn(churn_producers(client(&cluster).await?, number as u64));
         }
     }
     greedy_clients(&mut work, &cluster, kinds, time);
 
     let mut peaks = vec![0.0_f64; pids.len()];
     let begin = Instant::now();
-    let mut ended_count = 0;
+    let mut exited_count = 0;
     while begin.elapsed() < time {
         sleep(Duration::from_millis(100)).await;
-        ended_count = pids.iter().filter(|pid| !is_running(**pid)).count();
-        if ended_count > 0 {
+        exited_count = pids.iter().filter(|pid| !is_running(**pid)).count();
+        if exited_count > 0 {
             break;
         }
         for (peak, now) in peaks.iter_mut().zip(rss_anon_mib(&pids)?) {
@@ -137,17 +138,17 @@ async fn under_load(
     }
     let seconds = begin.elapsed().as_secs_f64();
     work.shutdown().await;
-    // Still serves a client that behaves.
-    let (serves, rate) = match ended_count {
-        0 => match timeout(Duration::from_secs(30), one_more(&cluster)).await {
+    // Check that the cluster still serves a well-behaved client.
+    let (serves, rate) = match exited_count {
+        0 => match timeout(Duration::from_secs(30), publish_and_count(&cluster)).await {
             Ok(Ok(count)) => (Ok(()), count as f64 / seconds),
             Ok(Err(error)) => (Err(error), 0.0),
-            Err(_) => (Err("no answer in 30 s".to_owned()), 0.0),
+            Err(_) => (Err("no response in 30 s".to_owned()), 0.0),
         },
-        _ => (Err("a node has ended".to_owned()), 0.0),
+        _ => (Err("a node exited".to_owned()), 0.0),
     };
     let largest_mib = peaks.into_iter().fold(0.0, f64::max);
-    Ok(Outcome { largest_mib, rate, ended_count, serves })
+    Ok(Outcome { largest_mib, rate, exited_count, serves })
 }
 
 /// All kinds of clients at once, each node in a cgroup of 768 MiB.
@@ -165,14 +166,14 @@ pub async fn measure_in_cgroup(bench: &Bench<'_>) -> Result<Vec<Line>, String> {
     for group in &groups {
         kill_count += group.oom_kill_count()?;
     }
-    lines.push(Line::new("cgroup", "killed for memory", kill_count as f64, "").target(Target::AtMost(0.0)));
+    lines.push(Line::new("cgroup", "OOM kills", kill_count as f64, "").target(Target::AtMost(0.0)));
     let peak = groups.iter().filter_map(Cgroup::peak_mib).fold(0.0, f64::max);
-    lines.push(Line::new("cgroup", "charged to a group, most", peak, "MiB").remark("page cache included"));
+    lines.push(Line::new("cgroup", "peak cgroup memory", peak, "MiB").remark("page cache included"));
     Ok(lines)
 }
 
-/// Publishes one message; gives how many there are in the topic.
-async fn one_more(cluster: &Cluster) -> Result<u64, String> {
+/// Publishes one message and returns the number of messages in the topic.
+async fn publish_and_count(cluster: &Cluster) -> Result<u64, String> {
     let client = client(cluster).await?;
     let producer = client.producer(TOPIC, ProducerOptions::default()).await.map_err(text)?;
     producer.publish(NewEvent::new("one more")).await.map_err(text)?;
@@ -183,7 +184,7 @@ async fn one_more(cluster: &Cluster) -> Result<u64, String> {
     Ok(count)
 }
 
-/// Clients that publish all they can, whatever becomes of single messages.
+/// Starts publishers that send at full speed and ignore failures.
 async fn publishers(work: &mut JoinSet<()>, cluster: &Cluster, seed: u64, time: Duration) -> Result<(), String> {
     let small = [(1024, 8_192); PUBLISHER_COUNT];
     let big = [(BIG_SIZE, 64); BIG_PUBLISHER_COUNT];
@@ -193,21 +194,21 @@ async fn publishers(work: &mut JoinSet<()>, cluster: &Cluster, seed: u64, time: 
         work.spawn(async move {
             let payloads = Payloads::new(seed, size);
             let load = Load {
-                spread: Spread::Keyed,
+                spread: Partitioning::Keyed,
                 window,
                 linger: Duration::from_millis(5),
                 time,
                 count_max: share / size as u64,
             };
-            // Refusals are part of the game.
+            // Rejections are expected under this load.
             let _ = windowed(&client, TOPIC, &payloads, load).await;
         });
     }
     Ok(())
 }
 
-/// Publishes for ever, each batch under another producer id.
-async fn newcomer(client: Client, number: u64) {
+/// Publishes forever, with a new producer id for each batch.
+async fn churn_producers(client: Client, number: u64) {
     let record = Record { id: [7; 16], payload: Bytes::from_static(b"new here"), ..Record::default() };
     for count in 0_u64.. {
         let mut id = [0; 16];
@@ -223,7 +224,7 @@ async fn newcomer(client: Client, number: u64) {
         bytes.extend_from_slice(&batch.records);
         let partition = (count % u64::from(PARTITION_COUNT)) as u32;
         let produce = wire::Produce { topic: TOPIC.to_owned(), partition, ..wire::Produce::default() };
-        // Not waiting for the outcome, only for room.
+        // Wait only until the batch is submitted, not for its outcome.
         match client.submit(produce, bytes.freeze()).await {
             Ok(submitted) => drop(tokio::spawn(submitted.outcome())),
             Err(_) => sleep(Duration::from_millis(50)).await,
@@ -231,7 +232,7 @@ async fn newcomer(client: Client, number: u64) {
     }
 }
 
-/// Clients that break no rule but want everything; each goes on until it is aborted.
+/// Starts clients that follow the protocol but hog resources. Each runs until it is aborted.
 fn greedy_clients(work: &mut JoinSet<()>, cluster: &Cluster, kinds: &[Kind], time: Duration) {
     for server in cluster.server().split(',') {
         for kind in kinds.iter().copied() {
@@ -240,8 +241,8 @@ fn greedy_clients(work: &mut JoinSet<()>, cluster: &Cluster, kinds: &[Kind], tim
                 work.spawn(async move {
                     let until = Instant::now() + time;
                     while Instant::now() < until {
-                        // A server that shows it the door is visited again.
-                        if let Err(_refused) = kind.visit(&server, &token, number as u32).await {
+                        // Reconnect if the server closes the connection.
+                        if let Err(_error) = kind.run_connection(&server, &token, number as u32).await {
                             sleep(Duration::from_millis(200)).await;
                         }
                     }
@@ -251,40 +252,40 @@ fn greedy_clients(work: &mut JoinSet<()>, cluster: &Cluster, kinds: &[Kind], tim
     }
 }
 
-/// See the table above.
+/// The kinds of misbehaving client; see the module documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    Newcomer,
-    Deaf,
-    Patient,
-    HalfFrame,
+    ProducerChurn,
+    StalledReader,
+    LongPoller,
+    PartialFrame,
 }
 
 impl Kind {
-    const ALL: [Self; 4] = [Self::Newcomer, Self::Deaf, Self::Patient, Self::HalfFrame];
+    const ALL: [Self; 4] = [Self::ProducerChurn, Self::StalledReader, Self::LongPoller, Self::PartialFrame];
 
     fn name(self) -> &'static str {
         match self {
-            Self::Newcomer => "newcomers",
-            Self::Deaf => "deaf readers",
-            Self::Patient => "patient readers",
-            Self::HalfFrame => "half frames",
+            Self::ProducerChurn => "producer churn",
+            Self::StalledReader => "stalled readers",
+            Self::LongPoller => "long pollers",
+            Self::PartialFrame => "partial frames",
         }
     }
 
-    /// Connections on each node.
+    /// Raw connections per node.
     fn connection_count(self) -> usize {
         match self {
-            // They publish through the SDK.
-            Self::Newcomer => 0,
-            Self::Deaf => DEAF_COUNT,
-            Self::Patient => PATIENT_COUNT,
-            Self::HalfFrame => HALF_FRAME_COUNT,
+            // These publish through the SDK instead.
+            Self::ProducerChurn => 0,
+            Self::StalledReader => STALLED_READER_COUNT,
+            Self::LongPoller => LONG_POLLER_COUNT,
+            Self::PartialFrame => PARTIAL_FRAME_COUNT,
         }
     }
 
-    async fn visit(self, server: &str, token: &str, number: u32) -> Result<(), String> {
-        let mut connection = Deaf::connect(server, token).await?;
+    async fn run_connection(self, server: &str, token: &str, number: u32) -> Result<(), String> {
+        let mut connection = RawClient::connect(server, token).await?;
         let fetch = |topic: &str, partition: u32, wait_ms: u32| {
             Body::Fetch(wire::Fetch {
                 topic: topic.to_owned(),
@@ -296,29 +297,29 @@ impl Kind {
         };
         let mut bytes = BytesMut::new();
         match self {
-            Self::Newcomer => {}
-            Self::Deaf => {
+            Self::ProducerChurn => {}
+            Self::StalledReader => {
                 for partition in 0..PARTITION_COUNT {
                     let body = fetch(TOPIC, (partition + number) % PARTITION_COUNT, 0);
                     bytes.extend_from_slice(&connection.request(body, 0)?);
                 }
             }
-            Self::Patient => {
+            Self::LongPoller => {
                 for _ in 0..limits::CONNECTION_REQUEST_COUNT_MAX {
                     let body = fetch(QUIET_TOPIC, 0, limits::POLL_WAIT_MS_MAX);
                     bytes.extend_from_slice(&connection.request(body, 0)?);
                 }
             }
-            Self::HalfFrame => {
+            Self::PartialFrame => {
                 let produce = wire::Produce { topic: TOPIC.to_owned(), ..wire::Produce::default() };
                 let body_size = limits::FRAME_SIZE_MAX - 4096;
                 bytes.extend_from_slice(&connection.request(Body::Produce(produce), body_size)?);
                 bytes.resize(body_size, 0x5a);
             }
         }
-        connection.write(&bytes, PUSH_TIME_MAX).await;
+        connection.write(&bytes, WRITE_TIMEOUT).await;
         drop(bytes);
-        connection.ended().await;
+        connection.closed().await;
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! What the kernel says of the nodes, and does to their files.
+//! Process and file statistics from the kernel, and page cache control.
 
 use std::{
     fs::File,
@@ -12,13 +12,13 @@ use rustix::{
     process::{Pid, Signal, kill_process},
 };
 
-/// Longest wait for a node to end by itself.
-const END_TIME_MAX: Duration = Duration::from_secs(60);
+/// Timeout for a node to exit after SIGTERM.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Anonymous resident memory of each process, in MiB (2^20 bytes): `RssAnon` of proc_pid_status(5).
 ///
 /// # Errors
-/// A process that is gone.
+/// A process has exited.
 pub fn rss_anon_mib(pids: &[u32]) -> Result<Vec<f64>, String> {
     let mib = |pid: &u32| {
         let path = format!("/proc/{pid}/status");
@@ -33,11 +33,11 @@ fn kib_of(status: &str, field: &str) -> Option<u64> {
     rest.trim().strip_suffix("kB")?.trim().parse().ok()
 }
 
-/// Every file below `dir`.
+/// Calls `work` for every file under `dir`.
 fn each_file(dir: &Path, work: &mut impl FnMut(&Path, &std::fs::Metadata) -> io::Result<()>) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
-        // A node may remove a file meanwhile.
+        // A node may delete the file concurrently.
         let Ok(metadata) = entry.metadata() else { continue };
         if metadata.is_dir() {
             each_file(&entry.path(), work)?;
@@ -48,10 +48,10 @@ fn each_file(dir: &Path, work: &mut impl FnMut(&Path, &std::fs::Metadata) -> io:
     Ok(())
 }
 
-/// Bytes that the files below `dir` take on the disk.
+/// Returns the bytes allocated by the files under `dir`.
 ///
 /// # Errors
-/// A directory that cannot be read.
+/// A directory cannot be read.
 pub fn allocated_size(dir: &Path) -> Result<u64, String> {
     use std::os::unix::fs::MetadataExt;
     let mut size = 0;
@@ -63,39 +63,38 @@ pub fn allocated_size(dir: &Path) -> Result<u64, String> {
     Ok(size)
 }
 
-/// Takes the files below `dir` out of the page cache, so that the next reader goes to the disk.
+/// Evicts the files under `dir` from the page cache, so that the next read goes to the disk.
 ///
 /// # Errors
-/// A file that cannot be opened.
+/// A file cannot be opened.
 pub fn drop_page_cache(dir: &Path) -> Result<(), String> {
     let mut drop_file = |path: &Path, _: &std::fs::Metadata| {
         let file = File::open(path)?;
-        // Dirty pages stay; these are to be written first.
+        // Dirty pages are not evicted, so sync first.
         file.sync_all()?;
         Ok(fadvise(&file, 0, None, Advice::DontNeed)?)
     };
     each_file(dir, &mut drop_file).map_err(|error| format!("{}: {error}", dir.display()))
 }
 
-/// Sends SIGTERM and waits until the process has ended, though its parent has not reaped it; the
-/// time that it took.
+/// Sends SIGTERM and returns the time until the process has exited. Does not reap it.
 ///
 /// # Errors
-/// It is gone already, or does not end.
+/// The process does not exist, or does not exit in time.
 pub async fn terminate(pid: u32) -> Result<Duration, String> {
     let begin = Instant::now();
     let handle = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or("no such process")?;
-    kill_process(handle, Signal::TERM).map_err(|error| format!("cannot end process {pid}: {error}"))?;
+    kill_process(handle, Signal::TERM).map_err(|error| format!("cannot send SIGTERM to process {pid}: {error}"))?;
     while is_running(pid) {
-        if begin.elapsed() > END_TIME_MAX {
-            return Err(format!("process {pid} runs on {} s after SIGTERM", END_TIME_MAX.as_secs()));
+        if begin.elapsed() > EXIT_TIMEOUT {
+            return Err(format!("process {pid} is still running {} s after SIGTERM", EXIT_TIMEOUT.as_secs()));
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     Ok(begin.elapsed())
 }
 
-/// Whether the process is there and more than an entry in the table.
+/// Whether the process exists and is not a zombie.
 pub fn is_running(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit_once(')').and_then(|(_, rest)| rest.trim_start().chars().next());
@@ -114,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_ends_by_sigterm_and_is_seen_to_have_ended() {
+    async fn terminate_waits_for_the_process_to_exit() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         assert!(is_running(child.id()));
         terminate(child.id()).await.unwrap();
@@ -123,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_counted_and_leave_the_cache() {
+    fn files_are_measured_and_evicted_from_the_page_cache() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("a")).unwrap();
         std::fs::write(dir.path().join("a/b"), vec![1; 100_000]).unwrap();

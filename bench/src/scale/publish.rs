@@ -1,4 +1,4 @@
-//! Publishers of the growing cases: a window of messages over many partitions, or a steady rate.
+//! Publishers for the scaling cases: windowed across many partitions, or at a fixed rate.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,60 +11,60 @@ use tokio::{
 };
 
 use crate::{
-    load::{LATE_MAX, Latencies, Measured, promised},
+    load::{Latencies, Measured, STALL_THRESHOLD, check_durability},
     payload::Payloads,
 };
 
-/// Messages between two ticks of a steady rate are sent at once.
+/// A fixed-rate publisher sends the due messages together at this interval.
 const TICK: Duration = Duration::from_millis(1);
-/// A steady publisher has at most what is due in this time under way.
+/// A fixed-rate publisher has at most this many seconds' worth of messages in flight.
 const STEADY_SECONDS_MAX: usize = 30;
 
 /// Which partition a message goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Spread {
-    /// By a key, another one each time: all partitions at once.
+pub enum Partitioning {
+    /// A different key for each message, which writes to all partitions at once.
     Keyed,
-    /// Without a key: batch by batch in turn.
-    InTurn,
+    /// No key: batches go to the partitions round-robin.
+    Unkeyed,
 }
 
-/// How to publish with a window.
+/// Parameters of a windowed publisher.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
-    pub spread: Spread,
-    /// Messages without an acknowledgement, at most.
+    pub spread: Partitioning,
+    /// Maximum number of unacknowledged messages.
     pub window: usize,
     pub linger: Duration,
     pub time: Duration,
-    /// No more than so many messages.
+    /// Maximum number of messages.
     pub count_max: u64,
 }
 
-/// What a publisher saw.
+/// A publisher's results.
 #[derive(Debug)]
 pub struct Published {
     /// The acknowledged messages.
     pub measured: Measured,
-    /// Messages that were refused, or whose outcome the client could not find out.
+    /// Messages that were rejected or whose outcome is unknown.
     pub failed_count: u64,
-    /// What became of the first of them.
+    /// The first error.
     pub first_failure: Option<String>,
 }
 
 impl Published {
     /// # Errors
-    /// The first message that was not acknowledged.
-    pub fn whole(self) -> Result<Measured, String> {
+    /// A message was not acknowledged.
+    pub fn require_all_acked(self) -> Result<Measured, String> {
         self.first_failure.map_or(Ok(self.measured), Err)
     }
 }
 
-/// Publishes with `load.window` messages in flight; latency is that of the acknowledgement. A message
-/// that fails leaves its place in the window.
+/// Publishes with `load.window` messages in flight and measures acknowledgement latency. A failed message releases its
+/// slot in the window.
 ///
 /// # Errors
-/// The client can publish nothing more, or an acknowledgement promises too little.
+/// The producer fails, or an acknowledgement does not guarantee an fsync on a quorum.
 pub async fn windowed(client: &Client, topic: &str, payloads: &Payloads, load: Load) -> Result<Published, String> {
     let options = ProducerOptions { linger: load.linger, buffer_size: 256 << 20, ..ProducerOptions::default() };
     let producer = client.producer(topic, options).await.map_err(super::text)?;
@@ -76,18 +76,18 @@ pub async fn windowed(client: &Client, topic: &str, payloads: &Payloads, load: L
         if now - begin >= load.time {
             break;
         }
-        let place = tokio::select! {
-            place = Arc::clone(&window).acquire_owned() => place.map_err(super::text)?,
-            // The other end tells what failed.
+        let permit = tokio::select! {
+            permit = Arc::clone(&window).acquire_owned() => permit.map_err(super::text)?,
+            // The collector task reports the error.
             () = sender.closed() => break,
         };
         let mut event = NewEvent::new(payloads.make(index));
-        if load.spread == Spread::Keyed {
+        if load.spread == Partitioning::Keyed {
             event = event.key(index.to_le_bytes().to_vec());
         }
         let begin = Instant::now();
         let delivery = producer.send(event).await.map_err(super::text)?;
-        if sender.send(Sent { begin, delivery, place }).is_err() {
+        if sender.send(Sent { begin, delivery, permit }).is_err() {
             break;
         }
     }
@@ -96,11 +96,11 @@ pub async fn windowed(client: &Client, topic: &str, payloads: &Payloads, load: L
     Ok(acks.published(begin.elapsed().as_secs_f64()))
 }
 
-/// Publishes `rate` messages a second for `time`; latency is that of the acknowledgement, from the time at
-/// which a message was due where the sender was held up.
+/// Publishes `rate` messages per second for `time` and measures acknowledgement latency. If the sender stalls, latency
+/// counts from the scheduled send time.
 ///
 /// # Errors
-/// The first message that was not acknowledged.
+/// A message was not acknowledged.
 pub async fn steady(
     client: &Client,
     topic: &str,
@@ -112,7 +112,8 @@ pub async fn steady(
     steady_from(client, topic, payloads, rate, count, |_, _| {}).await
 }
 
-/// As [`steady`], `count` messages; `note` is told of each, before it is sent, from when on its latency counts.
+/// Like [`steady`], for `count` messages. Before each send, `note` receives the index and the instant from which
+/// latency counts.
 ///
 /// # Errors
 /// As [`steady`].
@@ -137,11 +138,11 @@ pub async fn steady_from(
         while index < due_count {
             let due = begin + Duration::from_secs_f64(index as f64 / f64::from(rate));
             let now = Instant::now();
-            let from = if now.saturating_duration_since(due) > LATE_MAX { due } else { now };
-            let place = Arc::clone(&window).acquire_owned().await.map_err(super::text)?;
+            let from = if now.saturating_duration_since(due) > STALL_THRESHOLD { due } else { now };
+            let permit = Arc::clone(&window).acquire_owned().await.map_err(super::text)?;
             note(index, from);
             let delivery = producer.send(NewEvent::new(payloads.make(index))).await.map_err(super::text)?;
-            if sender.send(Sent { begin: from, delivery, place }).is_err() {
+            if sender.send(Sent { begin: from, delivery, permit }).is_err() {
                 break;
             }
             index += 1;
@@ -149,14 +150,14 @@ pub async fn steady_from(
     }
     drop(sender);
     let acks = acks.await.map_err(super::text)??;
-    acks.published(begin.elapsed().as_secs_f64()).whole()
+    acks.published(begin.elapsed().as_secs_f64()).require_all_acked()
 }
 
-/// A message on its way, and its place in the window.
+/// A message in flight, with its window permit.
 struct Sent {
     begin: Instant,
     delivery: Delivery,
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 }
 
 /// Acknowledgements so far.
@@ -174,9 +175,9 @@ impl Acks {
     }
 }
 
-/// Awaits deliveries in the order in which they come: partitions do not wait for each other.
+/// Awaits deliveries in completion order, so that a slow partition does not delay the others.
 fn collector() -> (mpsc::UnboundedSender<Sent>, JoinHandle<Result<Acks, String>>) {
-    // Bounded by the window, since each message holds a place of it.
+    // Bounded by the window, because each message holds a permit.
     let (sender, mut sent) = mpsc::unbounded_channel::<Sent>();
     let collecting = tokio::spawn(async move {
         let mut acks = Acks { latencies: Latencies::new(), count: 0, failed_count: 0, first_failure: None };
@@ -185,16 +186,16 @@ fn collector() -> (mpsc::UnboundedSender<Sent>, JoinHandle<Result<Acks, String>>
         while open || !waiting.is_empty() {
             tokio::select! {
                 next = sent.recv(), if open => match next {
-                    Some(Sent { begin, delivery, place }) => {
-                        waiting.push(async move { (delivery.await, begin.elapsed(), place) });
+                    Some(Sent { begin, delivery, permit }) => {
+                        waiting.push(async move { (delivery.await, begin.elapsed(), permit) });
                     }
                     None => open = false,
                 },
-                Some((outcome, latency, place)) = waiting.next(), if !waiting.is_empty() => {
-                    drop(place);
+                Some((outcome, latency, permit)) = waiting.next(), if !waiting.is_empty() => {
+                    drop(permit);
                     match outcome {
                         Ok(receipt) => {
-                            promised(&receipt)?;
+                            check_durability(&receipt)?;
                             acks.latencies.record(latency);
                             acks.count += 1;
                         }

@@ -1,4 +1,4 @@
-//! What a consumer of old data does to a publisher's latency.
+//! Case `reader`: the effect of a catch-up consumer on publish latency.
 
 use std::{
     sync::{
@@ -15,7 +15,7 @@ use tokio::{sync::oneshot, time::Instant};
 use super::{
     Bench, client,
     process::drop_page_cache,
-    publish::{Load, Spread, steady, windowed},
+    publish::{Load, Partitioning, steady, windowed},
     table::{Line, Target},
     text,
 };
@@ -25,34 +25,34 @@ const CASE: &str = "reader";
 const TOPIC: &str = "scale.reader";
 const NODE_COUNT: u32 = 3;
 const PARTITION_COUNT: u32 = 10;
-/// Payload of one message.
+/// Payload size in bytes.
 const SIZE: usize = 1024;
-/// Messages per second of the publisher that is watched.
+/// Messages per second of the measured publisher.
 const RATE: u32 = 5_000;
-/// Bytes of payload written before: many times what nodes keep in memory.
+/// Payload bytes written in advance: many times what the nodes cache.
 const OLD_SIZE: u64 = 3 << 30;
 const ROUND_COUNT: usize = 5;
-/// How far the reader stands back, as `nice` counts it.
+/// The reader's `nice` value.
 const READER_NICENESS: i32 = 19;
 
 pub async fn measure(bench: &Bench<'_>) -> Result<Vec<Line>, String> {
-    bench.note(&format!("{CASE}: {NODE_COUNT} nodes, {PARTITION_COUNT} partitions, {RATE} messages a second"));
+    bench.note(&format!("{CASE}: {NODE_COUNT} nodes, {PARTITION_COUNT} partitions, {RATE} msg/s"));
     let (cluster, data) = bench.cluster(NODE_COUNT).await?;
     cluster.create_topic(TOPIC, PARTITION_COUNT).await.map_err(text)?;
     let publisher = client(&cluster).await?;
     let (servers, token) = (cluster.server().to_owned(), cluster.token().to_owned());
     let old_size = if bench.args.quick { OLD_SIZE / 6 } else { OLD_SIZE };
     let load = Load {
-        spread: Spread::InTurn,
+        spread: Partitioning::Unkeyed,
         window: 4_096,
         linger: Duration::from_millis(1),
         time: Duration::from_secs(300),
         count_max: old_size / SIZE as u64,
     };
     let payloads = Payloads::new(bench.args.seed, SIZE);
-    windowed(&publisher, TOPIC, &payloads, load).await?.whole()?;
+    windowed(&publisher, TOPIC, &payloads, load).await?.require_all_acked()?;
 
-    let (mut alone, mut beside, mut read_rates, mut read_cpu) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut alone, mut with_reader, mut read_rates, mut read_cpu) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for _ in 0..if bench.args.quick { 1 } else { ROUND_COUNT } {
         let time = bench.args.time(5);
         alone.push(steady(&publisher, TOPIC, &payloads, RATE, time).await?);
@@ -61,37 +61,36 @@ pub async fn measure(bench: &Bench<'_>) -> Result<Vec<Line>, String> {
         let pids = cluster.pids();
         let used = cpu::seconds(&pids)?;
         let size = Arc::new(AtomicU64::new(0));
-        let reading = Reading::start(servers.clone(), token.clone(), Arc::clone(&size))?;
+        let reading = CatchUpReader::start(servers.clone(), token.clone(), Arc::clone(&size))?;
         let begin = Instant::now();
         let measured = steady(&publisher, TOPIC, &payloads, RATE, time).await?;
         read_rates.push(size.load(Ordering::Relaxed) as f64 / 1e6 / begin.elapsed().as_secs_f64());
         reading.stop()?;
         read_cpu.push((cpu::seconds(&pids)? - used) / begin.elapsed().as_secs_f64());
-        beside.push(measured);
+        with_reader.push(measured);
     }
     let of = |rounds: &[Measured], figure: fn(&Measured) -> f64| median(&rounds.iter().map(figure).collect::<Vec<_>>());
-    let (p99_alone, p99_beside) = (of(&alone, |one| one.p99_us), of(&beside, |one| one.p99_us));
+    let (p99_alone, p99_with_reader) = (of(&alone, |one| one.p99_us), of(&with_reader, |one| one.p99_us));
     Ok(vec![
         Line::new(CASE, "publish alone, p50", of(&alone, |one| one.p50_us) / 1e3, "ms"),
         Line::new(CASE, "publish alone, p99", p99_alone / 1e3, "ms"),
-        Line::new(CASE, "publish beside the reader, p50", of(&beside, |one| one.p50_us) / 1e3, "ms"),
-        Line::new(CASE, "publish beside the reader, p99", p99_beside / 1e3, "ms"),
-        Line::new(CASE, "old data read meanwhile", median(&read_rates), "MB/s")
-            .remark("from the start again and again, files not in the page cache at first"),
-        Line::new(CASE, "CPU of the nodes meanwhile", median(&read_cpu), "cores"),
-        Line::new(CASE, "p99 beside the reader over alone", p99_beside / p99_alone.max(1.0), "x")
+        Line::new(CASE, "publish with reader, p50", of(&with_reader, |one| one.p50_us) / 1e3, "ms"),
+        Line::new(CASE, "publish with reader, p99", p99_with_reader / 1e3, "ms"),
+        Line::new(CASE, "catch-up read rate", median(&read_rates), "MB/s")
+            .remark("repeated reads from the start, cold page cache"),
+        Line::new(CASE, "node CPU with reader", median(&read_cpu), "cores"),
+        Line::new(CASE, "p99 with reader / alone", p99_with_reader / p99_alone.max(1.0), "x")
             .target(Target::AtMost(2.0)),
     ])
 }
 
-/// A reader on a thread of its own, which takes the processors that others leave: it stands for a
-/// machine of its own, and what is measured is what the nodes do for it.
-struct Reading {
+/// A reader on a low-priority thread. It stands in for another machine: only the nodes' work is under test.
+struct CatchUpReader {
     stop: oneshot::Sender<()>,
     thread: JoinHandle<Result<(), String>>,
 }
 
-impl Reading {
+impl CatchUpReader {
     fn start(servers: String, token: String, size: Arc<AtomicU64>) -> Result<Self, String> {
         let (stop, stopped) = oneshot::channel();
         let read = move || {
@@ -109,13 +108,13 @@ impl Reading {
     }
 
     fn stop(self) -> Result<(), String> {
-        // It may have ended, with an error.
+        // The reader may have failed already.
         let _ended = self.stop.send(());
         self.thread.join().map_err(|_| "the reader panicked".to_owned())?
     }
 }
 
-/// Reads the topic from its start, as fast as it comes, for ever.
+/// Reads the topic from the start at full speed, in an endless loop.
 async fn read_old(servers: &str, token: String, size: Arc<AtomicU64>) -> Result<(), String> {
     let client = Client::connect(Options::new(servers.split(','), token)).await.map_err(text)?;
     loop {

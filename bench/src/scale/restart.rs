@@ -1,4 +1,4 @@
-//! One node with much log: how long until it serves again, after a clean stop and after SIGKILL.
+//! Cases `restart-N`: how long one node with a large log takes to serve again after SIGTERM and SIGKILL.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use tokio::{
 use super::{
     Bench, client,
     process::{allocated_size, drop_page_cache, terminate},
-    publish::{Load, Spread, windowed},
+    publish::{Load, Partitioning, windowed},
     table::{Line, Target},
     text,
 };
@@ -20,16 +20,16 @@ use crate::{payload::Payloads, report::median};
 
 const TOPIC: &str = "scale.restart";
 const NODE: u64 = 1;
-/// Payload of one message of the log.
+/// Payload size in bytes.
 const SIZE: usize = 16 << 10;
 /// Messages in flight.
 const WINDOW: usize = 1_024;
-/// The log is never filled for longer.
-const FILL_TIME_MAX: Duration = Duration::from_secs(600);
-/// How long a publisher runs before the node is killed under it.
+/// Timeout for filling the log.
+const FILL_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long the publisher runs before the node is killed.
 const UNDER_LOAD_TIME: Duration = Duration::from_millis(1_500);
 
-/// Seconds of one restart.
+/// Timings of each restart, in seconds.
 #[derive(Default)]
 struct Times {
     stopped: Vec<f64>,
@@ -45,19 +45,19 @@ pub async fn measure(bench: &Bench<'_>, partitions: u32) -> Result<Vec<Line>, St
     cluster.create_topic(TOPIC, partitions).await.map_err(text)?;
     let payloads = Arc::new(Payloads::new(bench.args.seed, SIZE));
     let count_max = size / SIZE as u64;
-    let load = load(FILL_TIME_MAX, count_max);
-    let filled = windowed(&client(&cluster).await?, TOPIC, &payloads, load).await?.whole()?;
+    let load = load(FILL_TIMEOUT, count_max);
+    let filled = windowed(&client(&cluster).await?, TOPIC, &payloads, load).await?.require_all_acked()?;
     if filled.messages < count_max {
-        return Err(format!("{case}: only {} of {count_max} messages in {FILL_TIME_MAX:?}", filled.messages));
+        return Err(format!("{case}: only {} of {count_max} messages in {FILL_TIMEOUT:?}", filled.messages));
     }
     let on_disk = allocated_size(data.path())? as f64 / 1e9;
-    let mut lines = vec![Line::new(&case, "log on the disk", on_disk, "GB")];
+    let mut lines = vec![Line::new(&case, "log size on disk", on_disk, "GB")];
 
     let (mut clean, mut killed) = (Times::default(), Times::default());
     for _ in 0..if bench.args.quick { 1 } else { bench.args.restarts } {
-        let pid = cluster.pids().first().copied().ok_or("the node does not run")?;
+        let pid = cluster.pids().first().copied().ok_or("the node is not running")?;
         clean.stopped.push(terminate(pid).await?.as_secs_f64());
-        // Reaps it; there is nothing left to kill.
+        // The process has exited; this only reaps it.
         cluster.kill(NODE).await.map_err(text)?;
         restart(&mut cluster, data.path(), partitions, &mut clean).await?;
 
@@ -67,31 +67,31 @@ pub async fn measure(bench: &Bench<'_>, partitions: u32) -> Result<Vec<Line>, St
         publisher.abort();
         restart(&mut cluster, data.path(), partitions, &mut killed).await?;
     }
-    lines.push(Line::new(&case, "SIGTERM to end", median(&clean.stopped), "s"));
+    lines.push(Line::new(&case, "SIGTERM to exit", median(&clean.stopped), "s"));
     for (how, times, limit) in [("SIGTERM", clean, 3.0), ("SIGKILL under load", killed, 10.0)] {
         lines.push(Line::new(&case, format!("{how}, start to ready"), median(&times.ready), "s"));
         let worst = times.served.iter().copied().fold(0.0, f64::max);
         lines.push(
-            Line::new(&case, format!("{how}, start to all served"), median(&times.served), "s")
+            Line::new(&case, format!("{how}, start to serving"), median(&times.served), "s")
                 .target(Target::AtMost(limit))
-                .remark(format!("a produce in every partition; files not in the page cache; worst {worst:.2} s")),
+                .remark(format!("one write to every partition; cold page cache; worst {worst:.2} s")),
         );
     }
     Ok(lines)
 }
 
 fn load(time: Duration, count_max: u64) -> Load {
-    Load { spread: Spread::InTurn, window: WINDOW, linger: Duration::from_millis(1), time, count_max }
+    Load { spread: Partitioning::Unkeyed, window: WINDOW, linger: Duration::from_millis(1), time, count_max }
 }
 
-/// A publisher that runs until it is aborted; the loss of its node is what it is there for.
+/// Starts a publisher that runs until it is aborted. It is expected to lose its node.
 fn under_load(client: Client, payloads: Arc<Payloads>) -> tokio::task::JoinHandle<()> {
     tokio::spawn(async move {
-        let _ = windowed(&client, TOPIC, &payloads, load(FILL_TIME_MAX, u64::MAX)).await;
+        let _ = windowed(&client, TOPIC, &payloads, load(FILL_TIMEOUT, u64::MAX)).await;
     })
 }
 
-/// Starts the node with cold files and publishes to every partition.
+/// Restarts the node with a cold page cache and publishes to every partition.
 async fn restart(cluster: &mut Cluster, data: &Path, partitions: u32, times: &mut Times) -> Result<(), String> {
     let dir = data.to_owned();
     tokio::task::spawn_blocking(move || drop_page_cache(&dir)).await.map_err(text)??;

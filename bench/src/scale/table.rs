@@ -1,14 +1,14 @@
-//! The figures, each with its target where it has one.
+//! A table of named figures, as text and as JSON.
 
 use serde::Serialize;
 
-/// What a figure should be.
+/// Threshold for a figure. Reported only in the JSON output.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Target {
     AtLeast(f64),
     AtMost(f64),
-    /// Below this; with a stretch goal.
+    /// An upper limit and a stretch goal.
     Stretch(f64, f64),
 }
 
@@ -17,14 +17,6 @@ impl Target {
         match self {
             Self::AtLeast(limit) => value >= limit,
             Self::AtMost(limit) | Self::Stretch(limit, _) => value <= limit,
-        }
-    }
-
-    fn text(self) -> String {
-        match self {
-            Self::AtLeast(limit) => format!(">= {limit}"),
-            Self::AtMost(limit) => format!("<= {limit}"),
-            Self::Stretch(limit, stretch) => format!("<= {limit} ({stretch})"),
         }
     }
 }
@@ -39,7 +31,7 @@ pub struct Line {
     pub unit: &'static str,
     pub target: Option<Target>,
     pub met: Option<bool>,
-    /// How it was measured, in short.
+    /// A short note on how it was measured.
     pub remark: String,
 }
 
@@ -61,7 +53,7 @@ impl Line {
         Self { remark: remark.into(), ..self }
     }
 
-    /// One row for people.
+    /// Formats the line as a table row.
     pub fn text(&self) -> String {
         let value = match self.value {
             None => "-".to_owned(),
@@ -69,17 +61,12 @@ impl Line {
             Some(value) if value.abs() >= 10.0 => format!("{value:.1}"),
             Some(value) => format!("{value:.3}"),
         };
-        let target = self.target.map(Target::text).unwrap_or_default();
-        let met = self.met.map_or("", |met| if met { "yes" } else { "NO" });
-        let row = format!(
-            "{:<12} {:<38} {:>10} {:<10} {:<14} {:<4} {}",
-            self.case, self.figure, value, self.unit, target, met, self.remark
-        );
+        let row = format!("{:<12} {:<40} {:>10} {:<10} {}", self.case, self.figure, value, self.unit, self.remark);
         row.trim_end().to_owned()
     }
 }
 
-/// The figures of a case; each is shown as soon as it is there, since some take minutes.
+/// Collects figures and prints each immediately, because some cases take minutes.
 #[derive(Debug, Default)]
 pub struct Lines(Vec<Line>);
 
@@ -98,7 +85,7 @@ impl Lines {
     }
 }
 
-/// Everything that was measured, and on what.
+/// All results, and the machine that they were measured on.
 #[derive(Clone, Debug, Serialize)]
 pub struct Table {
     lines: Vec<Line>,
@@ -115,19 +102,16 @@ impl Table {
         }
     }
 
-    /// One JSON document on one line.
+    /// Formats the report as one line of JSON.
     pub fn json(&self) -> String {
-        serde_json::to_string(self).expect("numbers and text only")
+        serde_json::to_string(self).expect("a report always serializes")
     }
 
-    /// For people.
+    /// Formats the report as a text table.
     pub fn table(&self) -> String {
-        let mut out = vec![format!(
-            "{:<12} {:<38} {:>10} {:<10} {:<14} {:<4} {}",
-            "case", "figure", "value", "unit", "target", "met", "remark"
-        )];
+        let mut out = vec![format!("{:<12} {:<40} {:>10} {:<10} {}", "case", "figure", "value", "unit", "remark")];
         out.extend(self.lines.iter().map(Line::text));
-        out.push(format!("{} CPUs, Linux {}", self.cpus, self.kernel));
+        out.push(crate::machine::footer());
         out.join("\n")
     }
 }
@@ -137,10 +121,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_says_whether_its_target_is_met() {
+    fn thresholds_appear_in_json_but_not_in_text() {
         let line = |value| Line::new("growth-10", "x", value, "s").target(Target::AtMost(3.0));
         assert_eq!((line(3.0).met, line(3.1).met), (Some(true), Some(false)));
-        assert!(line(3.1).text().contains("NO") && line(1.0).text().contains("yes"));
+        assert_eq!(line(3.1).text(), Line::new("growth-10", "x", 3.1, "s").text());
         assert_eq!(Line::new("a", "b", 0.4, "").target(Target::AtLeast(0.5)).met, Some(false));
         let none = Line::not_measured("cgroup", "x", "no cgroups".to_owned()).target(Target::AtMost(1.0));
         assert_eq!((none.met, none.value), (None, None));

@@ -1,4 +1,4 @@
-//! This bus: its nodes, its Shield, and its clients through the SDK.
+//! The ArqonBus side: nodes, Shield and SDK clients.
 
 use std::{
     path::{Path, PathBuf},
@@ -17,17 +17,17 @@ use tokio::{
 
 use super::cases::Setting;
 use crate::{
-    load::{self, Latencies, Measured, Received},
+    load::{self, Latencies, Measured, Verifier},
     payload::Payloads,
 };
 
-/// Time for the Shield to say that it is ready.
-const SHIELD_TIME_MAX: Duration = Duration::from_secs(20);
-/// Time without a job after which a round has failed.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// Timeout for the Shield to report that it is ready.
+const SHIELD_START_TIMEOUT: Duration = Duration::from_secs(20);
+/// A round fails if no job arrives for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Nodes, with a client connected.
-pub struct Ours {
+/// A running cluster with a connected client.
+pub struct ArqonBus {
     name: &'static str,
     cluster: Cluster,
     arqon: PathBuf,
@@ -46,11 +46,11 @@ fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-impl Ours {
-    /// Starts `nodes` nodes with their data below `dir`, and a Shield when one is needed; tables call them `name`.
+impl ArqonBus {
+    /// Starts `nodes` nodes with their data under `dir`, and optionally a Shield. Reports label this side `name`.
     ///
     /// # Errors
-    /// What does not start.
+    /// A server fails to start.
     pub async fn start(
         name: &'static str,
         arqon: PathBuf,
@@ -68,7 +68,7 @@ impl Ours {
         Ok(Self { name, cluster, arqon, data, client, shield })
     }
 
-    /// What tables call it.
+    /// Label in reports.
     pub fn name(&self) -> &'static str {
         self.name
     }
@@ -78,8 +78,8 @@ impl Ours {
         &self.cluster
     }
 
-    /// Where clients go: to the Shield if there is one.
-    pub fn entrance(&self) -> &str {
+    /// The address for clients: the Shield if there is one, otherwise the nodes.
+    pub fn client_address(&self) -> &str {
         self.shield.as_ref().map_or(self.cluster.server(), |shield| &shield.url)
     }
 
@@ -90,12 +90,12 @@ impl Ours {
         pids
     }
 
-    /// Where each node keeps its logs.
+    /// Each node's log root.
     pub fn logs(&self) -> Vec<PathBuf> {
         self.cluster.nodes().iter().map(|number| self.data.join(format!("node-{number}/logs"))).collect()
     }
 
-    /// The client; through the Shield if so asked and if there is one.
+    /// Returns the Shield's client if requested and available, otherwise the direct client.
     pub fn client(&self, through_shield: bool) -> &Client {
         match &self.shield {
             Some(shield) if through_shield => &shield.client,
@@ -103,10 +103,10 @@ impl Ours {
         }
     }
 
-    /// Makes a topic of one partition.
+    /// Creates a topic with one partition.
     ///
     /// # Errors
-    /// What the control plane says.
+    /// The control plane rejects the request.
     pub async fn create_topic(&self, topic: &str) -> Result<(), String> {
         if !topic.ends_with(".jobs") {
             return self.cluster.create_topic(topic, 1).await.map_err(text);
@@ -124,7 +124,7 @@ impl Ours {
     /// Deletes a topic and its data.
     ///
     /// # Errors
-    /// What the control plane says.
+    /// The control plane rejects the request.
     pub async fn delete_topic(&self, topic: &str) -> Result<(), String> {
         self.cluster.delete_topic(topic).await.map_err(text)
     }
@@ -137,7 +137,7 @@ async fn connect(server: &str, token: &str) -> Result<Client, String> {
 }
 
 impl Shield {
-    /// A Shield as `arqon up` configures it, but without limits on the rate of messages.
+    /// Starts a Shield with the configuration of `arqon up`, but without rate limits.
     async fn start(arqon: &Path, data: &Path, cluster: &Cluster) -> Result<Self, String> {
         let given = data.join("shield.toml");
         let config = data.join("shield-bench.toml");
@@ -152,29 +152,29 @@ impl Shield {
         let log = std::fs::File::create(data.join("shield-bench.log")).map_err(text)?;
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).process_group(0).kill_on_drop(true);
         let mut child = command.spawn().map_err(|error| format!("cannot start the Shield: {error}"))?;
-        let stdout = child.stdout.take().ok_or("the Shield has no output")?;
+        let stdout = child.stdout.take().ok_or("the Shield's stdout is not piped")?;
         let mut lines = BufReader::new(stdout).lines();
-        let line = timeout(SHIELD_TIME_MAX, lines.next_line()).await.map_err(|_| "the Shield does not get ready")?;
-        let line = line.map_err(text)?.ok_or("the Shield ended while starting")?;
+        let line =
+            timeout(SHIELD_START_TIMEOUT, lines.next_line()).await.map_err(|_| "the Shield did not start in time")?;
+        let line = line.map_err(text)?.ok_or("the Shield exited during startup")?;
         let ready: serde_json::Value = serde_json::from_str(&line).map_err(text)?;
-        let url = ready["shield"].as_str().ok_or("the Shield does not say where it listens")?;
+        let url = ready["shield"].as_str().ok_or("the Shield did not report its address")?;
         Ok(Self { child, url: url.to_owned(), client: connect(url, cluster.token()).await? })
     }
 }
 
-/// The cluster's directory: `Cluster` numbers its tries.
+/// Finds the cluster's directory. `Cluster` uses a numbered directory for each start attempt.
 fn newest_cluster(dir: &Path) -> Result<PathBuf, String> {
     let entries = std::fs::read_dir(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let clusters = entries.filter_map(|entry| entry.ok().map(|entry| entry.path()));
     let newest = clusters.filter(|path| path.join("node-1.toml").is_file()).max();
-    newest.ok_or_else(|| format!("{} holds no cluster", dir.display()))
+    newest.ok_or_else(|| format!("no cluster directory in {}", dir.display()))
 }
 
-/// Reads the `count` messages of a topic from the start and checks every byte, again and again
-/// until `time` is over.
+/// Reads and verifies the `count` messages of a topic from the start, repeating until `time` is up.
 ///
 /// # Errors
-/// A message that is missing, changed, doubled or out of order.
+/// A message is missing, corrupt, duplicated or out of order.
 pub async fn fetch(
     client: &Client,
     topic: &str,
@@ -193,11 +193,11 @@ pub async fn fetch(
     Ok(all)
 }
 
-/// Takes jobs for at most `time` and acknowledges each without a result; what counts is what was
-/// confirmed. The latency is that of the confirmation, of every job in it.
+/// Leases jobs for at most `time` and acknowledges each without a result. Only confirmed acknowledgements count, and
+/// each job's latency is that of its batch's confirmation.
 ///
 /// # Errors
-/// A changed payload, or an acknowledgement that is not confirmed.
+/// A payload is corrupt, or an acknowledgement is not confirmed.
 pub async fn queue(
     client: &Client,
     topic: &str,
@@ -210,16 +210,16 @@ pub async fn queue(
     let options = WorkerOptions { group, parallelism: setting.window, ..WorkerOptions::default() };
     let mut worker = client.worker(topic, options).await.map_err(text)?;
     let mut latencies = Latencies::new();
-    let mut received = Received::in_any_order(count);
+    let mut received = Verifier::in_any_order(count);
     let mut acks = FuturesUnordered::new();
     let mut confirmed = 0;
     let begin = Instant::now();
     let mut taking = true;
     while taking || !acks.is_empty() {
         tokio::select! {
-            jobs = timeout(SILENCE_MAX, worker.next_many(setting.window)), if taking => {
-                let jobs = jobs.map_err(|_| format!("no job came after {}", received.count()))?.map_err(text)?;
-                let jobs = jobs.ok_or("the worker ended before the jobs did")?;
+            jobs = timeout(IDLE_TIMEOUT, worker.next_many(setting.window)), if taking => {
+                let jobs = jobs.map_err(|_| format!("timed out after {} jobs", received.count()))?.map_err(text)?;
+                let jobs = jobs.ok_or("the worker stopped before it received all jobs")?;
                 for job in &jobs {
                     received.take(payloads, &job.event)?;
                 }
@@ -234,15 +234,15 @@ pub async fn queue(
         taking = taking && received.count() < count && begin.elapsed() < time;
     }
     let seconds = begin.elapsed().as_secs_f64();
-    worker.stop(SILENCE_MAX).await;
+    worker.stop(IDLE_TIMEOUT).await;
     Ok(latencies.measured(confirmed, seconds))
 }
 
-/// How many jobs were acknowledged, each confirmed, and how long that took from `begin` on.
+/// Acknowledges `jobs` and returns their number and the time from `begin` to the confirmation.
 async fn acknowledge(jobs: Vec<Job>, begin: Instant) -> Result<(u64, Duration), String> {
     let count = jobs.len() as u64;
     match Job::ack_all(jobs).await.first() {
-        Some((job, error)) => Err(format!("acknowledge {job:?}: {error}")),
+        Some((job, error)) => Err(format!("cannot acknowledge {job:?}: {error}")),
         None => Ok((count, begin.elapsed())),
     }
 }

@@ -1,4 +1,4 @@
-//! A client that shakes hands properly and then behaves as it likes.
+//! A client that completes the handshake and then writes raw bytes.
 
 use std::time::Duration;
 
@@ -13,16 +13,16 @@ use wire::frame::Body;
 
 use super::text;
 
-const HELLO_TIME_MAX: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A connection that nobody reads from. It ends when dropped.
-pub struct Deaf {
+/// A connection that never reads responses. Closed on drop.
+pub struct RawClient {
     stream: TcpStream,
     requests: u64,
 }
 
-impl Deaf {
-    /// Connects to `server` and is welcomed.
+impl RawClient {
+    /// Connects to `server` and completes the handshake.
     pub async fn connect(server: &str, token: &str) -> Result<Self, String> {
         let open = async {
             let mut stream = TcpStream::connect(server).await.map_err(text)?;
@@ -41,24 +41,23 @@ impl Deaf {
             stream.read_exact(&mut rest).await.map_err(text)?;
             Ok(Self { stream, requests: 0 })
         };
-        timeout(HELLO_TIME_MAX, open).await.map_err(|_| format!("{server}: no handshake"))?
+        timeout(HANDSHAKE_TIMEOUT, open).await.map_err(|_| format!("{server}: the handshake timed out"))?
     }
 
-    /// The bytes of a request whose body would have `body_size` bytes.
+    /// Encodes a request that announces a body of `body_size` bytes.
     pub fn request(&mut self, body: Body, body_size: usize) -> Result<Bytes, String> {
         self.requests += 1;
         encode_frame(&wire::Frame { request_id: self.requests, body: Some(body) }, body_size).map_err(text)
     }
 
-    /// Writes until all is written, the server ends the connection, or `time` is over. What the
-    /// server makes of it is the server's business.
+    /// Writes until done, disconnected or `time` is up. Errors are ignored.
     pub async fn write(&mut self, bytes: &[u8], time: Duration) {
         let _ = timeout(time, self.stream.write_all(bytes)).await;
     }
 
-    /// Returns when the server has ended the connection; nothing is read before.
-    pub async fn ended(self) {
-        // Errors and hang-ups are told without reading.
+    /// Waits until the server closes the connection, without reading from it.
+    pub async fn closed(self) {
+        // Errors and hang-ups are reported without a read.
         let _ = self.stream.ready(tokio::io::Interest::ERROR).await;
     }
 }

@@ -1,21 +1,21 @@
-//! Messages for later: JetStream keeps each under a subject of its own and publishes it again when it is due.
+//! JetStream scheduled messages: the server stores each under its own subject and republishes it when it is due.
 
 use std::time::{Duration, SystemTime};
 
 use super::{client::Transport, read, server::Servers, wire};
 use crate::payload::Payloads;
 
-/// Messages without an acknowledgement while they are published.
+/// Maximum number of unacknowledged messages while publishing.
 const WINDOW: u64 = 4_096;
-/// Time to take them in, from the end of publishing.
-const TIME_MAX: Duration = Duration::from_secs(600);
+/// Timeout for consuming all messages, from the end of publishing.
+const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Publishes `count` messages to the new stream `name`, all due at `due`, and takes and acknowledges them when they come; seconds
-/// from `due` to the last confirmation.
+/// Publishes `count` messages to the new stream `name`, all due at `due`, then consumes and acknowledges them. Returns
+/// the seconds from `due` to the last confirmation.
 ///
 /// # Errors
-/// They are not published by then; one is missing, changed, doubled or early.
-pub fn later(
+/// Publishing ends after `due`, or a message is missing, corrupt, duplicated or early.
+pub fn run_scheduled(
     servers: &Servers,
     name: &str,
     payloads: &Payloads,
@@ -27,12 +27,12 @@ pub fn later(
     let leader = control.create_stream(name, servers.count(), "schedules")?;
     publish(servers, &leader, name, payloads, count, due)?;
     if SystemTime::now() >= due {
-        return Err(format!("NATS: {count} messages were published after their time; take fewer"));
+        return Err(format!("NATS: publishing {count} messages ran past their due time; lower --count"));
     }
-    let done = read::queue(servers, name, Some(name), payloads, count, window, TIME_MAX)?.messages;
-    let seconds = due.elapsed().map_err(|_| "NATS: messages came before their time")?.as_secs_f64();
+    let done = read::queue(servers, name, Some(name), payloads, count, window, TIMEOUT)?.messages;
+    let seconds = due.elapsed().map_err(|_| "NATS: messages arrived before their due time")?.as_secs_f64();
     if done < count {
-        return Err(format!("NATS: {done} of {count} messages came in {} s", TIME_MAX.as_secs()));
+        return Err(format!("NATS: received only {done} of {count} messages in {} s", TIMEOUT.as_secs()));
     }
     control.delete_stream(name)?;
     Ok(seconds)
@@ -64,7 +64,7 @@ fn publish(
         connection.receive()?;
         connection.take(|message, _| {
             if !message.payload.starts_with(b"{\"stream\"") {
-                return Err(format!("NATS did not take a message: {}", String::from_utf8_lossy(message.payload)));
+                return Err(format!("NATS rejected a message: {}", String::from_utf8_lossy(message.payload)));
             }
             acknowledged += 1;
             Ok(())

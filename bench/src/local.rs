@@ -1,4 +1,4 @@
-//! `arqon-bench self`: every case at every size on every cluster, in rounds.
+//! `arqon-bench self`: runs every case for each payload size and cluster size.
 
 use std::{
     path::{Path, PathBuf},
@@ -11,21 +11,21 @@ use arqon_sdk::{Client, Options};
 
 use crate::{
     cpu,
-    disk::Gauge,
+    disk::DiskProbe,
     load::{self, Measured, Pace, Publish},
     payload::{self, Payloads},
     report::{Case, Report, Round},
 };
 
-/// Payload bytes up to which sizes are accepted: what an event may hold.
+/// Maximum payload size: the limit of an event.
 const SIZE_MAX: usize = 1 << 20;
-/// Length of the round that warms a new cluster up and is not counted.
+/// Duration of the unreported warm-up round.
 const WARM_UP_TIME: Duration = Duration::from_millis(500);
 
-/// A client of the nodes of `cluster`.
+/// Connects a client to `cluster`.
 ///
 /// # Errors
-/// None can be reached.
+/// No node is reachable.
 pub async fn connect(cluster: &Cluster) -> Result<Client, String> {
     let mut options = Options::new([cluster.server()], cluster.token());
     options.client_name = "arqon-bench".to_owned();
@@ -35,42 +35,42 @@ pub async fn connect(cluster: &Cluster) -> Result<Client, String> {
 /// Arguments of `self`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Example:\n  arqon-bench self --nodes 3 --sizes 1024 --time 30s --json\n\n\
-    docs/bench/method.md says what each figure means.")]
-pub struct OwnArgs {
-    /// Nodes of the cluster [default: 1, then 3]
+    docs/bench/method.md explains the results.")]
+pub struct LocalArgs {
+    /// Number of nodes [default: 1, then 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=7))]
     nodes: Option<u32>,
     /// Payload sizes in bytes
     #[arg(long, value_name = "BYTES,...", value_delimiter = ',', default_value = "128,1024,16384", value_parser = parse_size)]
     sizes: Vec<usize>,
-    /// Time of each case, divided over the rounds
+    /// Total time per case, split across the rounds
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
     time: Duration,
-    /// Rounds of each case; the medians are reported
+    /// Rounds per case; medians are reported
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=99))]
     rounds: u32,
     /// Messages in flight when publishing
     #[arg(long, value_name = "N", default_value_t = 4096, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     window: u32,
-    /// How long a message may wait for company; at most 5ms
+    /// How long the producer waits to fill a batch; at most 5ms
     #[arg(long, value_name = "TIME", default_value = "1ms", value_parser = parse_time)]
     linger: Duration,
-    /// Messages per second of publish-to-consume
+    /// Publish rate for publish-to-consume, in messages per second
     #[arg(long, value_name = "N", default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: u32,
-    /// Partitions of each topic
+    /// Partitions per topic
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
     partitions: u32,
-    /// Seed of the payloads
+    /// Seed for the random payloads
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
-    /// Directory on the disk to measure, made when missing [default: a temporary one]
+    /// Data directory on the disk to measure; created if missing [default: a temporary one]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// The arqon program [default: the one beside this program, else built]
+    /// Path to the arqon binary [default: next to arqon-bench, or else built with cargo]
     #[arg(long, value_name = "FILE")]
     arqon: Option<PathBuf>,
-    /// Print one JSON document
+    /// Print the results as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -82,16 +82,16 @@ fn parse_size(text: &str) -> Result<usize, String> {
     }
 }
 
-/// Measures everything that `args` ask for.
+/// Runs all cases.
 ///
 /// # Errors
-/// The line that says what failed; figures of a run with a wrong read are never shown.
-pub async fn run(args: OwnArgs) -> Result<Report, String> {
+/// A case failed. A run that fails verification reports no figures.
+pub async fn run(args: LocalArgs) -> Result<Report, String> {
     let arqon = find_arqon(args.arqon.clone()).await.map_err(|error| error.to_string())?;
     let temporary = temporary_directory(args.dir.as_deref())?;
-    let mut gauge = Gauge::new(temporary.path())?;
-    if gauge.is_tmpfs() {
-        note(&args, "warning: the directory lies in memory (tmpfs), no figure is about a disk; see --dir");
+    let mut probe = DiskProbe::new(temporary.path())?;
+    if probe.is_tmpfs() {
+        note(&args, "warning: the data directory is on tmpfs, so no disk is measured; choose another with --dir");
     }
     let mut measurements = Vec::new();
     for node_count in args.nodes.map_or(vec![1, 3], |count| vec![count]) {
@@ -101,59 +101,59 @@ pub async fn run(args: OwnArgs) -> Result<Report, String> {
         bench.warm_up().await?;
         for size in &args.sizes {
             note(&args, &format!("{node_count} nodes, {size} bytes"));
-            gauge = measured(gauge).await?;
-            measurements.push((node_count, *size, bench.of_size(*size).await?));
+            probe = measured(probe).await?;
+            measurements.push((node_count, *size, bench.run_size(*size).await?));
         }
         drop(cluster);
-        // The next cluster needs the room; what is left over goes with the temporary directory.
+        // Free the disk space for the next cluster. Leftovers are removed with the temporary directory.
         let _ = std::fs::remove_dir_all(&data);
     }
-    // Once more, so that there are rounds at both ends and, by the cases above, in between.
-    let disk = measured(gauge).await?.disk();
-    let cases = measurements.iter().flat_map(|(node_count, size, of_size)| {
-        of_size.iter().map(|(name, rounds)| Case::new(name, *size, *node_count, rounds, &disk))
+    // Sample the disk once more, so that the samples cover the start, middle and end of the run.
+    let disk = measured(probe).await?.disk();
+    let cases = measurements.iter().flat_map(|(node_count, size, run_size)| {
+        run_size.iter().map(|(name, rounds)| Case::new(name, *size, *node_count, rounds, &disk))
     });
     Ok(Report::new(cases.collect(), disk, args.window, args.linger, args.rounds))
 }
 
-/// Rounds of each case of one size, by the case's name.
-type OfSize = [(&'static str, Vec<Round>); 4];
+/// The rounds of each case at one payload size, by case name.
+type CaseRounds = [(&'static str, Vec<Round>); 4];
 
-/// One round of the disk, on a thread that may block.
-async fn measured(mut gauge: Gauge) -> Result<Gauge, String> {
-    let measuring = tokio::task::spawn_blocking(move || gauge.measure().map(|()| gauge));
+/// Samples the disk on a blocking thread.
+async fn measured(mut probe: DiskProbe) -> Result<DiskProbe, String> {
+    let measuring = tokio::task::spawn_blocking(move || probe.measure().map(|()| probe));
     measuring.await.map_err(|error| error.to_string())?
 }
 
-/// A fresh directory below `dir`, which is made when missing, or where the system puts such things.
+/// Creates a temporary directory under `dir`, creating `dir` if needed, or under the system default.
 pub fn temporary_directory(dir: Option<&Path>) -> Result<tempfile::TempDir, String> {
     let mut builder = tempfile::Builder::new();
-    let made = match dir {
+    let created = match dir {
         Some(dir) => {
             std::fs::create_dir_all(dir).map_err(|error| format!("--dir {}: {error}", dir.display()))?;
             builder.prefix("arqon-bench-").tempdir_in(dir)
         }
         None => builder.prefix("arqon-bench-").tempdir(),
     };
-    made.map_err(|error| format!("cannot make a temporary directory: {error}"))
+    created.map_err(|error| format!("cannot create a temporary directory: {error}"))
 }
 
-fn note(args: &OwnArgs, text: &str) {
+fn note(args: &LocalArgs, text: &str) {
     if !args.json {
         eprintln!("{text}");
     }
 }
 
-/// The cases of one cluster.
+/// Runs the cases on one cluster.
 struct Bench<'a> {
-    args: &'a OwnArgs,
+    args: &'a LocalArgs,
     cluster: &'a Cluster,
     client: Client,
     pace: Pace,
 }
 
 impl<'a> Bench<'a> {
-    async fn new(args: &'a OwnArgs, cluster: &'a Cluster) -> Result<Self, String> {
+    async fn new(args: &'a LocalArgs, cluster: &'a Cluster) -> Result<Self, String> {
         let client = connect(cluster).await?;
         let pace = Pace { window: args.window as usize, linger: args.linger, time: args.time / args.rounds };
         Ok(Self { args, cluster, client, pace })
@@ -167,7 +167,7 @@ impl<'a> Bench<'a> {
         self.with_topic("warm-up", publish).await.map(|_| ())
     }
 
-    async fn of_size(&self, size: usize) -> Result<OfSize, String> {
+    async fn run_size(&self, size: usize) -> Result<CaseRounds, String> {
         let payloads = Arc::new(Payloads::new(self.args.seed, size));
         let (mut publish, mut fetch, mut single, mut consume) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for round in 0..self.args.rounds {
