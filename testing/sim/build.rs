@@ -1,5 +1,4 @@
-//! Makes the simulation's `getrandom` visible to crates that look the function up by its name while
-//! the program runs.
+//! Exports the simulation's `getrandom`, so that crates that look it up with `dlsym` find it.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -1,5 +1,4 @@
-//! As `testing/sim/build.rs` does for the program without bugs: crates that look `getrandom` up by its name while the
-//! program runs must find the simulation's.
+//! Exports the simulation's `getrandom` for crates that look it up with `dlsym`, as `testing/sim/build.rs` does.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -1,5 +1,5 @@
-//! `arqon` as it must not be: the environment chooses a bug (`ARQON_PLANTED`) or the line at which
-//! the process ends (`ARQON_CRASH_AT`). `arqon-jepsen controls` runs it; nobody else should.
+//! `arqon` with a deliberate bug (`ARQON_PLANTED`) or crash point (`ARQON_CRASH_AT`). Only for use as a positive
+//! control in `arqon-jepsen controls`.
 
 use std::process::ExitCode;
 

@@ -1,15 +1,15 @@
-//! Clients of one topic of jobs. Each notes what it asks for before it does, and what it was told.
+//! The clients of one jobs topic. Each records a request before sending it, and then the response.
 //!
-//! | | |
+//! | module | clients |
 //! |---|---|
-//! | `submit.rs` | jobs with times, priorities, keys and ids, and somebody who thinks better of it |
-//! | `work.rs` | workers that forget a job, die with it, sleep over its lease, or give it back |
-//! | `clerk.rs` | pauses the queue, and has dead letters tried again |
-//! | `replay.rs` | old jobs for another version, and operators that say that they are there |
-//! | `closing.rs` | waits until every job has come to its end, and reads all that there is |
+//! | `submit` | submit jobs with delays, TTLs, priorities, keys and ids, and cancel some |
+//! | `work` | workers that sometimes abandon, crash on, overrun or nack a job |
+//! | `admin` | pause the queue and retry dead letters |
+//! | `replay` | replay old jobs on another version, and register the operators |
+//! | `final_read` | wait until every job has finished, then read all jobs and results |
 
-mod clerk;
-mod closing;
+mod admin;
+mod final_read;
 mod replay;
 mod submit;
 mod work;
@@ -37,12 +37,12 @@ use tonic::{
 
 use crate::Fact;
 
-/// Patience with one call of the control plane.
-const CALL_PATIENCE: Duration = Duration::from_secs(5);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Longer than clocks jump.
+/// Timeout of a control plane call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Longer than any clock jump.
 const RETENTION_MS: u64 = 24 * 3_600_000;
-/// So few that some jobs die of their workers alone.
+/// Low enough that worker failures alone dead-letter some jobs.
 pub(crate) const ATTEMPT_COUNT_MAX: u32 = 4;
 const SUBMITTER_COUNT: u32 = 2;
 const CANCELLER_COUNT: u32 = 2;
@@ -50,48 +50,48 @@ const WORKER_COUNT: u32 = 3;
 /// The queue group of all workers.
 const GROUP: &str = "promises";
 
-/// What the clients do.
+/// The workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Jobs with all that their authors may want, cancelled ones, pauses, dead letters.
+    /// Jobs with all options, plus cancellations, pauses and dead letters.
     Jobs,
-    /// Plain jobs, and replays of them for another version.
+    /// Plain jobs, and replays of them on another version.
     Replay,
 }
 
-/// What the clients of one topic need. Clones are the same.
+/// Configuration of one topic's clients.
 #[derive(Clone)]
 pub struct Setup {
-    /// What they do.
+    /// The workload.
     pub kind: Kind,
     /// The topic is `NAME.jobs`.
     pub name: String,
-    /// Of each topic.
+    /// Partitions per topic.
     pub partitions: u32,
-    /// Copies of each partition; 0: as many as the cluster sees fit.
+    /// Replication factor; 0 selects the cluster's default.
     pub replication: u32,
-    /// Of every connection.
+    /// Options for every connection.
     pub options: Options,
-    /// The control planes of the nodes.
+    /// The nodes' control plane endpoints.
     pub controls: Vec<Endpoint>,
-    /// What goes into a call's `authorization`.
+    /// The value of the `authorization` header.
     pub bearer: String,
-    /// Chooses what each client does.
+    /// Seed for the clients' random choices.
     pub seed: u64,
     /// Mean time between two batches of one submitter.
     pub pace: Duration,
-    /// How long the remaining work may go without progress once no more jobs come.
+    /// How long the remaining work may go without progress once submission has stopped.
     pub patience: Duration,
-    /// Takes who did or learned something, on which partition, and what.
+    /// Records an event: the client id, the partition and the fact.
     pub note: Arc<dyn Fn(u64, u32, Fact) + Send + Sync>,
 }
 
-/// Tells the clients that no more jobs are to come.
+/// Signals the clients to stop submitting jobs.
 #[derive(Clone, Default)]
 pub struct Ending(Arc<AtomicBool>);
 
 impl Ending {
-    /// From now on nothing new is begun.
+    /// Sets the flag. Clients start no new work.
     pub fn set(&self) {
         self.0.store(true, Relaxed);
     }
@@ -101,29 +101,29 @@ impl Ending {
     }
 }
 
-/// What all clients share.
-struct Desk {
+/// State shared by all clients.
+struct Shared {
     setup: Setup,
     jobs: String,
     results: String,
-    /// No more jobs are published.
+    /// Set when submission stops.
     ending: Ending,
-    /// All jobs have ended.
+    /// Set when all jobs have finished.
     over: Ending,
     next_client: AtomicU64,
     next_job: AtomicU64,
     next_id: AtomicU64,
-    /// By partition: jobs that somebody may cancel.
-    doubtful: Vec<Mutex<Vec<u64>>>,
-    /// Partition and offset of jobs that workers have settled without a result, or tried to.
-    alone: Mutex<BTreeSet<(u32, u64)>>,
-    /// A replay was started, and the topic of its results is there.
+    /// Offsets of jobs to cancel, by partition.
+    to_cancel: Vec<Mutex<Vec<u64>>>,
+    /// Partition and offset of jobs that a worker tried to acknowledge without a result.
+    acked_without_result: Mutex<BTreeSet<(u32, u64)>>,
+    /// A replay was started, so its results topic exists.
     has_replays: AtomicBool,
 }
 
 type Control = ControlClient<Channel>;
 
-impl Desk {
+impl Shared {
     fn note(&self, client: u64, partition: u32, fact: Fact) {
         (self.setup.note)(client, partition, fact);
     }
@@ -132,26 +132,26 @@ impl Desk {
         self.next_client.fetch_add(1, Relaxed)
     }
 
-    fn doubtful(&self, partition: u32) -> std::sync::MutexGuard<'_, Vec<u64>> {
-        self.doubtful[partition as usize].lock().unwrap_or_else(PoisonError::into_inner)
+    fn to_cancel(&self, partition: u32) -> std::sync::MutexGuard<'_, Vec<u64>> {
+        self.to_cancel[partition as usize].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// New connections; `None` for options that the SDK refuses.
+    /// Creates a client, or returns `None` if the SDK rejects the options.
     fn connect(&self) -> Option<Client> {
         Client::lazy(self.setup.options.clone()).ok()
     }
 
-    /// Waits for a random time, less when no more jobs are to come.
+    /// Sleeps for a random time, or until submission stops.
     async fn pause(&self, random: &mut StdRng, ms: std::ops::Range<u64>) {
         let mut left = Duration::from_millis(random.random_range(ms));
         while !left.is_zero() && !self.ending.is_set() {
-            let step = left.min(RETRY_PAUSE);
+            let step = left.min(RETRY_DELAY);
             sleep(step).await;
             left -= step;
         }
     }
 
-    /// One call of the control plane of some node.
+    /// Calls the control plane of a random node.
     async fn call<Q, A>(
         &self,
         random: &mut StdRng,
@@ -167,17 +167,17 @@ impl Desk {
             let channel = endpoint.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
             call(ControlClient::new(channel), request).await
         };
-        let late = |_| Err(Status::deadline_exceeded("no answer in time"));
-        timeout(CALL_PATIENCE, asked).await.unwrap_or_else(late).map(Response::into_inner)
+        let late = |_| Err(Status::deadline_exceeded("timed out"));
+        timeout(CALL_TIMEOUT, asked).await.unwrap_or_else(late).map(Response::into_inner)
     }
 }
 
-/// Creates the topics, however often that takes.
+/// Creates the topics, retrying until that succeeds.
 pub async fn set_up(setup: &Setup) {
-    let desk = Desk::new(setup.clone(), Ending::default());
+    let shared = Shared::new(setup.clone(), Ending::default());
     let mut random = StdRng::seed_from_u64(setup.seed);
     let config = wire::TopicConfig {
-        name: desk.jobs.clone(),
+        name: shared.jobs.clone(),
         partitions: setup.partitions,
         replication: setup.replication,
         retention_ms: RETENTION_MS,
@@ -186,61 +186,62 @@ pub async fn set_up(setup: &Setup) {
     };
     loop {
         let request = wire::CreateTopicRequest { config: Some(config.clone()) };
-        match desk.call(&mut random, request, async |mut control, request| control.create_topic(request).await).await {
+        match shared.call(&mut random, request, async |mut control, request| control.create_topic(request).await).await
+        {
             Ok(_) => return,
             Err(status) if status.code() == Code::AlreadyExists => return,
-            Err(status) => tracing::debug!("creating {}: {}", desk.jobs, status.message()),
+            Err(status) => tracing::debug!("cannot create {}: {}", shared.jobs, status.message()),
         }
-        sleep(RETRY_PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-/// Runs all clients until `ending` is set, then waits until every job has come to its end, and reads all that there is.
+/// Runs all clients until `ending` is set, waits until every job has finished, and reads all jobs and results.
 pub async fn run(setup: Setup, ending: Ending) {
-    let desk = Arc::new(Desk::new(setup, ending));
-    let mut random = StdRng::seed_from_u64(desk.setup.seed);
+    let shared = Arc::new(Shared::new(setup, ending));
+    let mut random = StdRng::seed_from_u64(shared.setup.seed);
     let mut fork = || StdRng::seed_from_u64(random.random());
-    let (mut authors, mut workers) = (JoinSet::new(), JoinSet::new());
-    for partition in 0..desk.setup.partitions {
+    let (mut producers, mut workers) = (JoinSet::new(), JoinSet::new());
+    for partition in 0..shared.setup.partitions {
         for _ in 0..SUBMITTER_COUNT {
-            authors.spawn(submit::submit(desk.clone(), partition, fork()));
+            producers.spawn(submit::submit(shared.clone(), partition, fork()));
         }
-        match desk.setup.kind {
+        match shared.setup.kind {
             Kind::Jobs => {
                 for _ in 0..CANCELLER_COUNT {
-                    authors.spawn(submit::cancel(desk.clone(), partition, fork()));
+                    producers.spawn(submit::cancel(shared.clone(), partition, fork()));
                 }
                 for _ in 0..WORKER_COUNT {
-                    workers.spawn(work::work(desk.clone(), partition, work::Role::PLAIN, fork()));
+                    workers.spawn(work::work(shared.clone(), partition, work::Role::PLAIN, fork()));
                 }
             }
             Kind::Replay => {
                 for role in work::Role::ALL {
-                    workers.spawn(work::work(desk.clone(), partition, role, fork()));
+                    workers.spawn(work::work(shared.clone(), partition, role, fork()));
                 }
             }
         }
     }
-    match desk.setup.kind {
+    match shared.setup.kind {
         Kind::Jobs => {
-            authors.spawn(clerk::pause(desk.clone(), fork()));
-            authors.spawn(clerk::try_again(desk.clone(), fork()));
+            producers.spawn(admin::pause(shared.clone(), fork()));
+            producers.spawn(admin::retry_dead_letters(shared.clone(), fork()));
         }
         Kind::Replay => {
-            workers.spawn(replay::register(desk.clone()));
-            authors.spawn(replay::replay(desk.clone(), fork()));
+            workers.spawn(replay::register(shared.clone()));
+            producers.spawn(replay::replay(shared.clone(), fork()));
         }
     }
-    finish(&mut authors).await;
-    closing::close(&desk).await;
-    desk.over.set();
+    finish(&mut producers).await;
+    final_read::close(&shared).await;
+    shared.over.set();
     finish(&mut workers).await;
 }
 
-impl Desk {
+impl Shared {
     fn new(setup: Setup, ending: Ending) -> Self {
         let (jobs, results) = (format!("{}.jobs", setup.name), format!("{}.results", setup.name));
-        let doubtful = (0..setup.partitions).map(|_| Mutex::default()).collect();
+        let to_cancel = (0..setup.partitions).map(|_| Mutex::default()).collect();
         let counter = || AtomicU64::new(1);
         Self {
             setup,
@@ -251,14 +252,14 @@ impl Desk {
             next_client: counter(),
             next_job: counter(),
             next_id: counter(),
-            doubtful,
-            alone: Mutex::default(),
+            to_cancel,
+            acked_without_result: Mutex::default(),
             has_replays: AtomicBool::new(false),
         }
     }
 }
 
-/// Waits for all; a panic in one is a panic here, as what it would have noted is missing.
+/// Waits for all tasks and propagates panics, because a panicked client leaves the history incomplete.
 async fn finish(tasks: &mut JoinSet<()>) {
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended

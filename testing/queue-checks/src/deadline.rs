@@ -1,4 +1,4 @@
-//! Liveness judged by progress: a backlog may take any time to drain, but it must not stand still.
+//! A liveness check based on progress: a backlog may take any time to drain, but it must not stall.
 
 use std::time::Duration;
 

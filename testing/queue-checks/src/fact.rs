@@ -1,84 +1,85 @@
-//! What clients of one topic of jobs asked for, were told, and found in the end.
+//! The events in a queue's history: requests, responses and the final read.
 
 use serde::{Deserialize, Serialize};
 
-/// What the author of a job wants of the queue.
+/// A job's options.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Wish {
-    /// Not handed out before so long after it is written; 0: at once.
+    /// Minimum time from the write to the first delivery; 0 for no delay.
     pub delay_ms: u64,
-    /// Not begun so long after it is written, or later; 0: for ever.
+    /// Time after the write at which the job expires if it has not started; 0 for never.
     pub ttl_ms: u64,
-    /// Higher ones first.
+    /// Higher priorities are delivered first.
     pub priority: i32,
-    /// One job of an id.
+    /// Deduplication id.
     pub id: Option<String>,
-    /// After the earlier jobs of this key.
+    /// Ordering key: the job runs after earlier jobs with this key.
     pub key: Option<String>,
 }
 
-/// How a job ended, by its result.
+/// A job's outcome, according to its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum End {
-    /// A worker did it.
+pub enum Outcome {
+    /// A worker completed it.
     Done,
-    /// Somebody ended it.
+    /// A client cancelled it.
     Cancelled,
-    /// Its time was over.
+    /// Its TTL elapsed.
     Expired,
-    /// It had no attempts left.
+    /// It ran out of attempts and was dead-lettered.
     Dead,
 }
 
-/// One thing that a client did or learned. A client has one request outstanding; what it is told follows what it asked.
+/// A client's action or observation. A client has at most one request in flight, so a response belongs to its preceding
+/// request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "fact")]
 pub enum Fact {
-    /// A job is about to be published. Its value is unique in the topic.
+    /// A job is about to be published. Its value is unique within the topic.
     Publishes { job: u64, wish: Wish },
-    /// It stands at `offset`; `known` is the job that has its id already.
+    /// The job was stored at `offset`. `known` is the offset of an earlier job with the same id.
     Published { job: u64, offset: u64, known: Option<u64> },
-    /// A worker of a version asks for jobs; `candidate`: for those of replays alone.
+    /// A worker of `version` requests jobs. A `candidate` accepts only replayed jobs.
     Asks { version: u32, candidate: bool },
-    /// It got one: `replay` is whose, and empty for a live one.
+    /// The worker leased a job. `replay` is the replay's id, or empty for a live job.
     Takes { job: Option<u64>, offset: u64, attempt: u32, replay: String },
-    /// It begins to acknowledge a job; `alone`: without a result.
+    /// The worker starts to acknowledge a job; `alone` means without a result.
     Settles { offset: u64, attempt: u32, alone: bool },
-    /// Somebody asks to end the job that was published at `offset`.
+    /// A client requests cancellation of the job published at `offset`.
     Cancels { offset: u64 },
-    /// The answer: it was ended so, or was done before.
+    /// The response: the job was cancelled, or was already done.
     Cancelled { offset: u64, cancelled: bool },
-    /// Workers are to get no jobs, or to get them again.
+    /// A client requests to pause or resume the queue.
     Pauses { paused: bool },
-    /// That is so now.
+    /// The pause or resume was acknowledged.
     Paused { paused: bool },
-    /// Dead letters are to become jobs again, or are dropped.
+    /// A client requests to retry or drop dead letters.
     Handles { letters: Vec<u64>, retry: bool },
-    /// That is done.
+    /// The retry or drop was acknowledged.
     Handled { letters: Vec<u64>, retry: bool },
-    /// The jobs from `first` to `end` are to be done once more, by this version alone.
+    /// A replay of the jobs in `first..end` started.
     Replays { replay: String, first: u64, end: u64 },
-    /// The bus says that the replay is through with all of them.
+    /// The broker reported the replay as done.
     ReplayEnds { replay: String },
-    /// The closing read found a job: `first` is where it was published, `letter` the one that it was made of.
+    /// The final read found a job. `first` is its original offset, and `letter` the dead letter that it retries.
     Stands { offset: u64, job: Option<u64>, first: u64, letter: Option<u64> },
-    /// The closing read found the result of the job that was published at `first`.
-    Result { first: u64, job: Option<u64>, end: End, replay: String, topic_is_live: bool },
-    /// The closing read has come to the end of all that there is.
+    /// The final read found a result for the job published at `first`.
+    Result { first: u64, job: Option<u64>, end: Outcome, replay: String, topic_is_live: bool },
+    /// The final read is complete.
     Closed,
 }
 
-/// A fact, whose it is, and when it was noted.
+/// A fact with its client, partition and time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// By one clock that goes evenly, in nanoseconds.
+    /// Monotonic time in ns.
     #[serde(skip)]
     pub at_ns: u64,
-    /// Who.
+    /// Client id.
     pub client: u64,
-    /// Of the topic; what is about all of them is told of each.
+    /// The partition. A fact about the whole topic is recorded once for each partition.
     #[serde(skip)]
     pub partition: u32,
     #[serde(flatten)]

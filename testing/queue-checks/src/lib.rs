@@ -1,23 +1,22 @@
-//! What a queue promises of each of its jobs: clients that put it to the test while others break things, and the judge of what
-//! they were told.
+//! Workloads and checks for the guarantees of job queues, shared by the simulation and the fault tests.
 //!
 //! ```text
-//!   testing/sim/     simulated cluster, clock and faults ─┐          ┌─ client/   submitters, workers, a clerk; the closing read
-//!   jepsen/  real processes, network and disks   ─┴─► Setup ─┤              │ Fact, with the harness's time
-//!                                                            └─ check/    a file a promise, over one topic's Story
+//!   testing/sim/  simulated cluster and faults ─┐          ┌─ client/  submitters, workers, admin, final read
+//!   jepsen/       real processes and disks     ─┴─► Setup ─┤      │ Fact, timestamped by the harness
+//!                                                          └─ check/   one file per guarantee, over a History
 //! ```
 //!
-//! The simulation defines functions of the C library, and the fault tests want hosts and disks: neither can be a part of the
-//! other, and what both ask of a queue is here.
+//! This is a separate crate because neither harness can depend on the other: the simulation replaces libc functions,
+//! and the fault tests need real hosts and disks.
 
 mod check;
 mod client;
 mod deadline;
 mod fact;
+mod history;
 mod payload;
-mod story;
 
 pub use check::{Broken, RULES, check};
 pub use client::{Ending, Kind, Setup, run, set_up};
 pub use deadline::ProgressDeadline;
-pub use fact::{End, Event, Fact, Wish};
+pub use fact::{Event, Fact, Outcome, Wish};

@@ -1,4 +1,4 @@
-//! The brokers of a run, and what clients need to reach them.
+//! The brokers of a run, and the addresses and token that clients use.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -20,23 +20,23 @@ const CLIENT_PORT: u16 = 7700;
 const PEER_PORT: u16 = 7701;
 const CONTROL_PORT: u16 = 7702;
 const ADMIN_PORT: u16 = 7703;
-/// A cluster may grow to as many nodes, if it does not begin with more.
-const GROWN_COUNT: u8 = 5;
+/// A cluster that starts with fewer nodes can grow to this size.
+const NODE_COUNT_MAX: u8 = 5;
 
-/// Why a run cannot begin.
+/// An error while setting up a run.
 pub type SetupError = Box<dyn std::error::Error>;
 
-/// See the module.
+/// The simulated brokers.
 pub struct Cluster {
-    /// By number, from 1; those too that are not in the cluster, with empty disks.
+    /// All machines in node order, including spares with empty disks.
     pub machines: Vec<Machine>,
-    /// Indices of those that are in the cluster, from when they are started to join it.
+    /// Indices of the member machines. A joining node counts from when it boots.
     pub members: BTreeSet<usize>,
-    /// What clients are told: the nodes that formed the cluster, and a token.
+    /// Client access to the founding nodes.
     pub access: Access,
 }
 
-/// Where the brokers are, and a token for them.
+/// Broker addresses and a token.
 #[derive(Clone)]
 pub struct Access {
     servers: Vec<String>,
@@ -45,46 +45,46 @@ pub struct Access {
 }
 
 impl Access {
-    /// Options of a client that reaches all brokers.
+    /// Client options with all broker addresses.
     #[must_use]
     pub fn options(&self) -> Options {
         Options::new(self.servers.clone(), self.token.clone())
     }
 
-    /// A client that connects when it is used.
+    /// Returns a client that connects on first use.
     ///
     /// # Panics
-    /// The addresses above are wrong.
+    /// An address is invalid.
     #[must_use]
     pub fn client(&self) -> Client {
-        Client::lazy(self.options()).expect("addresses of the simulation are well formed")
+        Client::lazy(self.options()).expect("simulated addresses are valid")
     }
 
-    /// The address of a broker, any number choosing one.
+    /// Returns a broker's address, chosen by `number` modulo the broker count.
     #[must_use]
     pub fn server(&self, number: u64) -> &str {
         &self.servers[(number % self.servers.len() as u64) as usize]
     }
 
-    /// The token that all clients have.
+    /// The token shared by all clients.
     #[must_use]
     pub fn token(&self) -> &str {
         &self.token
     }
 
-    /// The control plane of a node by its index, as a URL.
+    /// Returns the control plane URL of the node at `index`.
     #[must_use]
     pub fn control(&self, index: usize) -> String {
         format!("http://{}", self.controls[index % self.controls.len()])
     }
 
-    /// The control planes of all nodes, those too that may join, as URLs.
+    /// Returns the control plane URLs of all nodes, including spares.
     #[must_use]
     pub fn controls(&self) -> Vec<String> {
         (0..self.controls.len()).map(|index| self.control(index)).collect()
     }
 
-    /// What goes into a request's `authorization`.
+    /// The value of the `authorization` header.
     #[must_use]
     pub fn bearer(&self) -> String {
         format!("Bearer {}", self.token)
@@ -130,19 +130,19 @@ fn config(number: u8, count: u8, public_key_file: &Path) -> Config {
             issuers: Vec::new(),
         },
         tls: None,
-        // So short that the log of the metadata is trimmed in every run that changes topics often.
+        // Small enough that the metadata log is trimmed in every run that changes topics often.
         storage: Storage { metadata_entries_max: 32, ..Storage::default() },
         log: Log::default(),
-        // Whoever comes later knows those that formed the cluster.
+        // A node that joins later knows the founding nodes.
         peers: (1..=count).chain((number > count).then_some(number)).map(peer).collect(),
     }
 }
 
 impl Cluster {
-    /// A cluster of `count` brokers that do not run yet, and room for more. `folder` takes a key file.
+    /// Creates `count` stopped brokers, plus spares. The token's public key is written to `folder`.
     ///
     /// # Errors
-    /// The file cannot be written, or no key made.
+    /// The key cannot be generated or written.
     pub fn new(count: u8, folder: &Path, random: &mut Random) -> Result<Self, SetupError> {
         let pair = TokenKeyPair::generate()?;
         let public_key_file = folder.join("token.pem");
@@ -153,17 +153,17 @@ impl Cluster {
             sub: "sim".to_owned(),
             tenant_id: TENANT.to_owned(),
             aud: AUDIENCE.to_owned(),
-            // Clocks may be an hour off.
+            // Clocks may be skewed by an hour.
             exp: now + 24 * 3_600,
             iat: now - 3_600,
             role: "admin".to_owned(),
-            // Members, moves and leaders are changed too.
+            // The workload also changes membership, moves partitions and transfers leadership.
             permissions: vec!["admin:cluster".to_owned()],
         })?;
         let options = small_options(random);
         let machine =
             |number| Machine::new(number, config(number, count, &public_key_file), options.clone(), random.fork());
-        let capacity = count.max(GROWN_COUNT);
+        let capacity = count.max(NODE_COUNT_MAX);
         let machines = (1..=capacity).map(machine).collect();
         let members = (0..usize::from(count)).collect();
         let some = |count, port| (1..=count).map(|number| address(number, port)).collect();
@@ -174,7 +174,7 @@ impl Cluster {
         })
     }
 
-    /// Starts all brokers of the cluster that do not run.
+    /// Starts every member that is not running.
     pub fn boot_all(&mut self, world: &mut World) {
         for index in &self.members {
             let machine = &mut self.machines[*index];
@@ -184,27 +184,27 @@ impl Cluster {
         }
     }
 
-    /// What clients are told that come now: all members but one, which perhaps waits to be let in.
+    /// Returns access to the current members, except `excluded`, which may still be joining.
     #[must_use]
-    pub fn access_now(&self, but: Option<usize>) -> Access {
-        let settled = self.members.iter().filter(|index| Some(**index) != but);
+    pub fn access_now(&self, excluded: Option<usize>) -> Access {
+        let settled = self.members.iter().filter(|index| Some(**index) != excluded);
         let servers = settled.map(|index| address(self.machines[*index].number, CLIENT_PORT)).collect();
         Access { servers, ..self.access.clone() }
     }
 
-    /// Where the brokers of the cluster are in the network.
+    /// The members' hosts.
     #[must_use]
     pub fn hosts(&self) -> Vec<HostId> {
         self.members.iter().map(|index| self.machines[*index].host()).collect()
     }
 
-    /// The machine of all clients but the workers.
+    /// The host of all clients except the workers.
     #[must_use]
     pub fn clients(&self) -> HostId {
         HostId(self.machines.len() as u8 + 1)
     }
 
-    /// The machine of a worker, from 0.
+    /// The host of worker `number`, counted from 0.
     #[must_use]
     pub fn worker(&self, number: u8) -> HostId {
         HostId(self.clients().0 + 1 + number)

@@ -1,4 +1,4 @@
-//! The command line: many seeds, one seed, and the names of the faults.
+//! The command line of `arqon-sim`.
 
 use std::{
     path::PathBuf,
@@ -10,21 +10,21 @@ use clap::{Args, Parser, Subcommand};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::{
-    escape::{self, Way},
+    escape::{self, EscapeKind},
     faults::{KINDS, Kind},
-    fleet::{Fleet, Totals},
     found,
     progress::Progress,
     run::{Report, Settings, run},
+    runner::{Runner, Totals},
 };
 
-/// Real time for one seed, which needs some seconds of the processor: on a machine that does much else they take long.
-const SEED_PATIENCE: Duration = Duration::from_secs(600);
-/// Failed seeds that are told once more in the end.
-const TOLD_COUNT_MAX: usize = 100;
+/// Wall-clock timeout for one seed. A seed needs a few CPU seconds, which can take long on a busy machine.
+const SEED_TIMEOUT: Duration = Duration::from_secs(600);
+/// Maximum number of failed seeds listed in the summary.
+const LISTED_SEED_COUNT_MAX: usize = 100;
 
 #[derive(Parser)]
-#[command(name = "arqon-sim", about = "A cluster in one thread: faults by a seed, every run replays", version)]
+#[command(name = "arqon-sim", about = "Deterministic simulation of an ArqonBus cluster with fault injection", version)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -32,130 +32,130 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Runs many seeds; a failing one is printed with the command that replays it.
-    Run(Many),
-    /// Runs one seed in this process and prints its report as JSON; with --trace, what happens.
-    One(One),
-    /// Runs the seeds again that once found something, each with the options that it had.
-    Found(Again),
-    /// Names the faults.
+    /// Run many seeds, and print a replay command for each failure.
+    Run(RunArgs),
+    /// Run one seed in this process and print its report as JSON.
+    One(OneArgs),
+    /// Rerun the seeds that found bugs, with their original options.
+    Found(FoundArgs),
+    /// List the fault kinds.
     List,
-    /// Does what a simulation must not allow, to see that it does not.
+    /// Attempt an operation that cannot be simulated, to test that it is caught.
     #[command(hide = true)]
     Escape(Escape),
 }
 
 #[derive(Args, Clone)]
-struct Shape {
-    /// How long faults come and go in a run, in simulated time.
+struct RunOptions {
+    /// Simulated time during which faults are injected.
     #[arg(long, default_value = "40s", value_parser = humantime::parse_duration)]
     length: Duration,
-    /// Brokers; drawn from the seed when absent.
+    /// Number of brokers [default: chosen by the seed].
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: Option<u8>,
-    /// Only these faults, with commas between them; by default each seed draws some.
+    /// Inject only these faults, comma-separated [default: chosen by the seed].
     #[arg(long, value_delimiter = ',', value_parser = parse_kind)]
     faults: Vec<Kind>,
-    /// A positive control: the disks lie, and a sync makes nothing durable.
+    /// Positive control: make the disks ignore fsync.
     #[arg(long)]
     lying_disks: bool,
-    /// Every run has jobs with times, keys and ids, and replays, and little else to do.
+    /// Always run the job option and replay workloads, with little other load.
     #[arg(long)]
     queues: bool,
 }
 
 #[derive(Args)]
-struct Many {
-    /// How many seeds; without it and without --time: 200.
+struct RunArgs {
+    /// Number of seeds [default: 200, unless --time is given].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: Option<u64>,
-    /// So many seeds at least, however long they take.
+    /// Run at least this many seeds, even after --time is up.
     #[arg(long, default_value_t = 1, requires = "time", conflicts_with = "seeds")]
     seeds_min: u64,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// No seed begins after this time, but for --seeds-min.
+    /// Start no more seeds after this time.
     #[arg(long, value_parser = humantime::parse_duration)]
     time: Option<Duration>,
-    /// Processes at once; by default one for each processor.
+    /// Number of parallel processes [default: one per CPU].
     #[arg(long)]
     jobs: Option<usize>,
-    /// No seed begins after one that failed.
+    /// Start no more seeds after a failure.
     #[arg(long)]
     stop_at_first: bool,
-    /// Runs each seed twice and compares the two runs event by event.
+    /// Run each seed twice and check that both runs are identical.
     #[arg(long)]
     twice: bool,
-    /// Prints what happens, of one seed.
+    /// Run only the --from seed and print its event trace.
     #[arg(long, conflicts_with_all = ["seeds", "seeds_min", "time", "jobs", "twice", "json", "stop_at_first"])]
     trace: bool,
-    /// Prints a report as JSON for each seed.
+    /// Print a JSON report for each seed.
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    shape: Shape,
+    options: RunOptions,
 }
 
 #[derive(Args)]
-struct Again {
-    /// Shows what they found and runs nothing.
+struct FoundArgs {
+    /// List the seeds and their bugs without running them.
     #[arg(long, conflicts_with_all = ["twice", "json"])]
     list: bool,
-    /// Only so many, the newest of the list.
+    /// Use only the newest N seeds.
     #[arg(long)]
     newest: Option<usize>,
-    /// Runs each seed twice and compares the two runs event by event.
+    /// Run each seed twice and check that both runs are identical.
     #[arg(long)]
     twice: bool,
-    /// Prints a report as JSON for each seed.
+    /// Print a JSON report for each seed.
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Args)]
 struct Escape {
-    /// How.
+    /// The operation to attempt.
     #[arg(value_enum)]
-    way: Way,
+    way: EscapeKind,
     /// The seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
 #[derive(Args)]
-struct One {
+struct OneArgs {
     /// The seed.
     #[arg(long)]
     seed: u64,
-    /// Prints what happens; twice: packets too.
+    /// Print the event trace; give it twice to include packets.
     #[arg(long, action = clap::ArgAction::Count)]
     trace: u8,
-    /// Ends with the process that has started it.
+    /// Exit when the parent process exits.
     #[arg(long, hide = true)]
     with_parent: bool,
     #[command(flatten)]
-    shape: Shape,
+    options: RunOptions,
 }
 
 fn parse_kind(text: &str) -> Result<Kind, String> {
     let find = KINDS.into_iter().find(|kind| format!("{kind:?}").eq_ignore_ascii_case(text));
-    find.ok_or_else(|| format!("{text:?} is no fault; `arqon-sim list` names them"))
+    find.ok_or_else(|| format!("unknown fault {text:?}; run `arqon-sim list` for the names"))
 }
 
-/// The program.
+/// Runs the command line.
 #[must_use]
 pub fn main() -> ExitCode {
     match Cli::parse().command {
-        Command::Run(many) if many.trace => {
-            run_one(&One { seed: many.from, trace: 1, with_parent: false, shape: many.shape })
+        Command::Run(args) if args.trace => {
+            run_one(&OneArgs { seed: args.from, trace: 1, with_parent: false, options: args.options })
         }
-        Command::Run(many) => run_many(&many),
+        Command::Run(args) => run_many(&args),
         Command::One(one) => run_one(&one),
-        Command::Found(again) => run_found(&again),
+        Command::Found(args) => run_found(&args),
         Command::Escape(Escape { way, seed }) => {
             println!("{}", escape::attempt(way, seed));
-            // As after a run.
+            // Exit without running destructors, as in `run_one`.
             std::process::exit(0)
         }
         Command::List => {
@@ -165,55 +165,55 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run_one(one: &One) -> ExitCode {
+fn run_one(one: &OneArgs) -> ExitCode {
     if one.with_parent
         && let Err(error) = set_parent_process_death_signal(Some(Signal::KILL))
     {
-        eprintln!("a seed that hangs may outlive this run: {error}");
+        eprintln!("warning: cannot set the parent death signal, so a hung seed may outlive this run: {error}");
     }
     crate::trace::print(one.trace);
-    let kinds = (!one.shape.faults.is_empty()).then(|| one.shape.faults.clone());
+    let kinds = (!one.options.faults.is_empty()).then(|| one.options.faults.clone());
     let settings = Settings {
         seed: one.seed,
-        length: one.shape.length,
-        node_count: one.shape.nodes,
+        length: one.options.length,
+        node_count: one.options.nodes,
         kinds,
-        lying_disks: one.shape.lying_disks,
-        queues: one.shape.queues,
+        lying_disks: one.options.lying_disks,
+        queues: one.options.queues,
     };
     let report = run(&settings);
     match serde_json::to_string(&report) {
         Ok(text) => println!("{text}"),
-        Err(error) => eprintln!("the report cannot be written: {error}"),
+        Err(error) => eprintln!("cannot serialize the report: {error}"),
     }
     let code = u8::from(!report.broken.is_empty());
-    // Nothing is taken down: machines that still run would want a world.
+    // Exit without running destructors: machines that are still up need a running world to shut down.
     std::process::exit(i32::from(code))
 }
 
-fn shape_arguments(shape: &Shape) -> Vec<String> {
-    let mut out = vec![format!("--length={}", humantime::format_duration(shape.length).to_string().replace(' ', ""))];
-    out.extend(shape.nodes.map(|count| format!("--nodes={count}")));
-    if shape.lying_disks {
+fn option_arguments(options: &RunOptions) -> Vec<String> {
+    let mut out = vec![format!("--length={}", humantime::format_duration(options.length).to_string().replace(' ', ""))];
+    out.extend(options.nodes.map(|count| format!("--nodes={count}")));
+    if options.lying_disks {
         out.push("--lying-disks".to_owned());
     }
-    if shape.queues {
+    if options.queues {
         out.push("--queues".to_owned());
     }
-    if !shape.faults.is_empty() {
-        let names: Vec<String> = shape.faults.iter().map(|kind| format!("{kind:?}")).collect();
+    if !options.faults.is_empty() {
+        let names: Vec<String> = options.faults.iter().map(|kind| format!("{kind:?}")).collect();
         out.push(format!("--faults={}", names.join(",")));
     }
     out
 }
 
-fn run_many(many: &Many) -> ExitCode {
-    let Some(program) = own_program() else { return ExitCode::FAILURE };
-    let arguments = shape_arguments(&many.shape);
-    let fleet = fleet(many, program, &arguments);
-    let progress = Progress::new(many.from, fleet.count, Instant::now());
-    let totals = fleet.run(|report| {
-        tell(report, many.json, &arguments);
+fn run_many(args: &RunArgs) -> ExitCode {
+    let Some(program) = current_binary() else { return ExitCode::FAILURE };
+    let arguments = option_arguments(&args.options);
+    let runner = runner(args, program, &arguments);
+    let progress = Progress::new(args.from, runner.count, Instant::now());
+    let totals = runner.run(|report| {
+        print_report(report, args.json, &arguments);
         if let Some(line) = progress.add(report.seed, !report.broken.is_empty(), Instant::now()) {
             eprintln!("{line}");
         }
@@ -221,73 +221,73 @@ fn run_many(many: &Many) -> ExitCode {
     summarise(&totals)
 }
 
-fn own_program() -> Option<PathBuf> {
+fn current_binary() -> Option<PathBuf> {
     let own = std::env::current_exe();
-    own.inspect_err(|error| eprintln!("error: this program does not find itself: {error}")).ok()
+    own.inspect_err(|error| eprintln!("error: cannot locate the arqon-sim binary: {error}")).ok()
 }
 
-fn fleet(many: &Many, program: PathBuf, arguments: &[String]) -> Fleet {
-    let count = if many.seeds.is_none() && many.time.is_none() { Some(200) } else { many.seeds };
-    let parallelism = many.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    Fleet {
+fn runner(args: &RunArgs, program: PathBuf, arguments: &[String]) -> Runner {
+    let count = if args.seeds.is_none() && args.time.is_none() { Some(200) } else { args.seeds };
+    let parallelism = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    Runner {
         program,
-        arguments: one_with(arguments),
-        from: many.from,
+        arguments: single_seed_arguments(arguments),
+        from: args.from,
         count,
-        count_min: many.seeds_min,
-        time: many.time,
+        count_min: args.seeds_min,
+        time: args.time,
         parallelism,
-        patience: SEED_PATIENCE,
-        twice: many.twice,
-        stop_at_first: many.stop_at_first,
+        timeout: SEED_TIMEOUT,
+        twice: args.twice,
+        stop_at_first: args.stop_at_first,
     }
 }
 
-/// What a process for one seed is given, but for the seed.
-fn one_with(arguments: &[String]) -> Vec<String> {
+/// Returns the arguments of a single-seed process, except for the seed.
+fn single_seed_arguments(arguments: &[String]) -> Vec<String> {
     std::iter::once("one".to_owned()).chain(arguments.iter().cloned()).collect()
 }
 
-fn run_found(again: &Again) -> ExitCode {
-    let Some(program) = own_program() else { return ExitCode::FAILURE };
+fn run_found(args: &FoundArgs) -> ExitCode {
+    let Some(program) = current_binary() else { return ExitCode::FAILURE };
     let all = found::all();
-    let skipped = all.len().saturating_sub(again.newest.unwrap_or(usize::MAX));
+    let skipped = all.len().saturating_sub(args.newest.unwrap_or(usize::MAX));
     let mut totals = Totals::default();
     for found in all.iter().skip(skipped) {
         let arguments = found.arguments();
         let (seed, rules) = (found.seed, found.found.join(", "));
-        if again.list {
+        if args.list {
             let tested =
                 found.test.as_ref().map_or(String::new(), |(file, name)| format!("; tested by {name} in {file}"));
             println!("seed {seed} {}", arguments.join(" "));
-            println!("  {rules}: {} (until {}{tested})", found.what, found.fixed);
+            println!("  {rules}: {} (fixed in {}{tested})", found.what, found.fixed);
             continue;
         }
-        let fleet = Fleet {
+        let runner = Runner {
             program: program.clone(),
-            arguments: one_with(&arguments),
+            arguments: single_seed_arguments(&arguments),
             from: seed,
             count: Some(1),
             count_min: 1,
             time: None,
             parallelism: 1,
-            patience: SEED_PATIENCE,
-            twice: again.twice,
+            timeout: SEED_TIMEOUT,
+            twice: args.twice,
             stop_at_first: false,
         };
-        totals.join(fleet.run(|report| tell(report, again.json, &arguments)));
+        totals.join(runner.run(|report| print_report(report, args.json, &arguments)));
     }
-    if again.list { ExitCode::SUCCESS } else { summarise(&totals) }
+    if args.list { ExitCode::SUCCESS } else { summarise(&totals) }
 }
 
-fn tell(report: &Report, as_json: bool, arguments: &[String]) {
+fn print_report(report: &Report, as_json: bool, arguments: &[String]) {
     if as_json {
         match serde_json::to_string(report) {
             Ok(text) => println!("{text}"),
-            Err(error) => eprintln!("the report cannot be written: {error}"),
+            Err(error) => eprintln!("cannot serialize the report: {error}"),
         }
     } else if !report.broken.is_empty() {
-        println!("seed {} fails:", report.seed);
+        println!("seed {} failed:", report.seed);
         for (name, what) in report.broken.iter().take(5) {
             println!("  {name}: {what}");
         }
@@ -297,11 +297,12 @@ fn tell(report: &Report, as_json: bool, arguments: &[String]) {
     }
 }
 
-/// Tells how all went, and whether well.
+/// Prints the summary and returns the exit code.
 fn summarise(totals: &Totals) -> ExitCode {
     let (simulated_s, seconds) = (totals.simulated_ms as f64 / 1_000.0, totals.took.as_secs_f64());
     eprintln!(
-        "{} seeds in {seconds:.0} s, {:.0} a minute: {} failed; {simulated_s:.0} s simulated at {:.1} ms of CPU a second, \
+        "{} seeds in {seconds:.0} s, {:.0} per minute: {} failed; {simulated_s:.0} s simulated at {:.1} \
+         ms of CPU per second, \
          {} faults, {} acknowledged, {} jobs completed",
         totals.count,
         totals.count as f64 * 60.0 / seconds.max(0.001),
@@ -314,7 +315,7 @@ fn summarise(totals: &Totals) -> ExitCode {
     if totals.failed.is_empty() {
         return ExitCode::SUCCESS;
     }
-    let seeds: Vec<String> = totals.failed.iter().take(TOLD_COUNT_MAX).map(u64::to_string).collect();
+    let seeds: Vec<String> = totals.failed.iter().take(LISTED_SEED_COUNT_MAX).map(u64::to_string).collect();
     eprintln!("failed seeds: {}", seeds.join(", "));
     ExitCode::FAILURE
 }

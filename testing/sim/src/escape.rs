@@ -1,5 +1,4 @@
-//! Ways out of a simulation, for the test that there are none: what the code of a node must not do, done on a machine of
-//! a small world.
+//! Operations that would escape the simulation, run on a simulated machine to test that each one is caught.
 
 use std::{
     hash::{BuildHasher, Hasher, RandomState},
@@ -17,68 +16,68 @@ use crate::{
     world::World,
 };
 
-/// What is tried.
+/// The operation to attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Way {
-    /// A thread is started.
+pub enum EscapeKind {
+    /// Spawn a thread.
     Thread,
-    /// Work is given to tokio's pool of threads.
+    /// Submit work to tokio's blocking pool.
     Blocking,
-    /// The thread sleeps.
+    /// Put the thread to sleep.
     Sleep,
-    /// The thread waits for another one.
+    /// Wait for another thread.
     Wait,
-    /// A name is looked up.
+    /// Resolve a host name.
     Lookup,
-    /// A socket is opened that is none of TCP.
+    /// Open a UDP socket.
     Datagram,
-    /// Clocks and randomness are asked; what they say is the answer.
+    /// Read the clocks and a random number, and print them.
     Ask,
 }
 
-/// Tries a way out. The calling thread belongs to the simulation from then on.
+/// Attempts the operation and returns its output. The calling thread then belongs to the simulation.
 #[must_use]
-pub fn attempt(way: Way, seed: u64) -> String {
+pub fn attempt(way: EscapeKind, seed: u64) -> String {
     let mut random = Random::new(seed);
     system::activate(random.next(), Network::new(random.fork()));
-    let answer = Arc::new(Mutex::new("the machine did not come so far".to_owned()));
+    let answer = Arc::new(Mutex::new("the operation did not finish".to_owned()));
     let out = answer.clone();
     let mut world = World::default();
     world.boot(HostId(1), async move {
-        let said = go(way).await;
-        *out.lock().unwrap_or_else(PoisonError::into_inner) = said;
+        let output = perform(way).await;
+        *out.lock().unwrap_or_else(PoisonError::into_inner) = output;
     });
     world.run_until(1_000_000_000, &mut |_, _| false);
     world.stop(HostId(1), HostState::Dead);
     answer.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
-async fn go(way: Way) -> String {
+async fn perform(way: EscapeKind) -> String {
     match way {
-        Way::Thread => drop(std::thread::spawn(|| {}).join()),
-        Way::Blocking => drop(tokio::task::spawn_blocking(|| {}).await),
-        Way::Sleep => std::thread::sleep(Duration::from_millis(1)),
-        Way::Wait => {
+        EscapeKind::Thread => drop(std::thread::spawn(|| {}).join()),
+        EscapeKind::Blocking => drop(tokio::task::spawn_blocking(|| {}).await),
+        EscapeKind::Sleep => std::thread::sleep(Duration::from_millis(1)),
+        EscapeKind::Wait => {
             let (_sender, receiver) = mpsc::channel::<()>();
             let _ = receiver.recv_timeout(Duration::from_millis(1));
         }
-        Way::Lookup => drop(("localhost", 1).to_socket_addrs()),
-        Way::Datagram => drop(UdpSocket::bind("127.0.0.1:0")),
-        Way::Ask => return ask().await,
+        EscapeKind::Lookup => drop(("localhost", 1).to_socket_addrs()),
+        EscapeKind::Datagram => drop(UdpSocket::bind("127.0.0.1:0")),
+        EscapeKind::Ask => return ask().await,
     }
-    "it was let out".to_owned()
+    "the operation escaped the simulation".to_owned()
 }
 
-/// Whether time stands still while code runs, the wall clock in ms, how many ms a pause of 250 takes, and a random
+/// Reports whether time is frozen while code runs, the wall clock in ms, the duration of a 250 ms sleep, and a random
 /// number.
 async fn ask() -> String {
     let clocks = || (Instant::now(), SystemTime::now());
     let begun = clocks();
     let sum = (0..1_000_000_u64).fold(0, |sum, number| std::hint::black_box(sum ^ number));
-    let stands_still = clocks() == begun;
+    let is_frozen = clocks() == begun;
     tokio::time::sleep(Duration::from_millis(250)).await;
     let passed_ms = begun.0.elapsed().as_millis();
     let wall_ms = begun.1.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
     let number = RandomState::new().build_hasher().finish() ^ sum;
-    format!("{stands_still} {wall_ms} {passed_ms} {number:016x}")
+    format!("{is_frozen} {wall_ms} {passed_ms} {number:016x}")
 }

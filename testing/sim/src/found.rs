@@ -1,41 +1,41 @@
-//! The seeds that once found something in the product, with what it was and the options of their runs.
+//! Seeds that found bugs, with a description of each bug and the options of the run.
 //!
-//! A seed makes the same run only as long as the code and the draws stay as they were, so that it does not show its bug
-//! for ever. What a bug needs in any case is a test of its own; where there is one, its name stands here, too.
+//! A seed reproduces a run only while the code and its random draws are unchanged, so it eventually stops triggering
+//! its bug. Each bug therefore needs its own regression test, which is named here if it exists.
 
 use serde::Deserialize;
 
-/// The list, one JSON line each, oldest first.
+/// One JSON object per line, oldest first.
 const LIST: &str = include_str!("../found.jsonl");
 
-/// One of them.
+/// A seed that found a bug.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Found {
     /// The seed.
     pub seed: u64,
-    /// How long faults came and went; the default of a run where it is not said.
+    /// The `--length` option, if not the default.
     pub length: Option<String>,
-    /// Brokers, where they were not drawn.
+    /// The `--nodes` option, if it was given.
     pub nodes: Option<u8>,
-    /// Faults, where they were not drawn.
+    /// The `--faults` option, if it was given.
     #[serde(default)]
     pub faults: Vec<String>,
-    /// Whether it had the queues of `--queues`.
+    /// Whether `--queues` was given.
     #[serde(default)]
     pub queues: bool,
-    /// The rules that were broken.
+    /// The violated invariants.
     pub found: Vec<String>,
-    /// The story.
+    /// Description of the bug.
     pub what: String,
-    /// Since which commit it does not happen any more.
+    /// The commit that fixed it.
     pub fixed: String,
-    /// The test of the bug: its file, from the root of the repository, and its function.
+    /// The regression test: its path from the repository root, and its function name.
     pub test: Option<(String, String)>,
 }
 
 impl Found {
-    /// The options of its run, as for `arqon-sim one`.
+    /// Returns the run's options for `arqon-sim one`.
     #[must_use]
     pub fn arguments(&self) -> Vec<String> {
         let mut out: Vec<String> = self.length.iter().map(|length| format!("--length={length}")).collect();
@@ -50,14 +50,14 @@ impl Found {
     }
 }
 
-/// All of them.
+/// Returns all recorded seeds.
 ///
 /// # Panics
-/// The list is not well formed, which a test rules out.
+/// The list is malformed, which a test rules out.
 #[must_use]
 pub fn all() -> Vec<Found> {
     let lines = LIST.lines().filter(|line| !line.trim().is_empty());
-    lines.map(|line| serde_json::from_str(line).expect("testing/sim/found.jsonl has a seed in each line")).collect()
+    lines.map(|line| serde_json::from_str(line).expect("every line of testing/sim/found.jsonl is valid")).collect()
 }
 
 #[cfg(test)]
@@ -68,19 +68,19 @@ mod tests {
     use crate::{faults::KINDS, invariants};
 
     #[test]
-    fn each_names_rules_faults_and_tests_that_there_are() {
+    fn recorded_seeds_name_existing_rules_faults_and_tests() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let all = all();
         for found in &all {
             let seed = found.seed;
             let same = all.iter().filter(|other| other.seed == seed && other.arguments() == found.arguments());
-            assert_eq!(same.count(), 1, "{seed} stands there twice");
+            assert_eq!(same.count(), 1, "{seed} is listed twice");
             assert!(!found.found.is_empty() && !found.what.is_empty() && found.fixed.len() >= 7, "{seed}");
             for rule in &found.found {
-                assert!(invariants::names().any(|name| name == rule), "{seed}: no rule {rule}");
+                assert!(invariants::names().any(|name| name == rule), "{seed}: unknown rule {rule}");
             }
             for fault in &found.faults {
-                assert!(KINDS.iter().any(|kind| format!("{kind:?}") == *fault), "{seed}: no fault {fault}");
+                assert!(KINDS.iter().any(|kind| format!("{kind:?}") == *fault), "{seed}: unknown fault {fault}");
             }
             if let Some((file, function)) = &found.test {
                 let text = std::fs::read_to_string(root.join(file)).unwrap_or_default();
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_has_the_options_that_it_had() {
+    fn a_recorded_seed_keeps_its_options() {
         let line = r#"{"seed":7,"length":"30s","nodes":5,"faults":["Kill","Rot"],"found":["order"],"what":"x","fixed":"0ec82bc"}"#;
         let found: Found = serde_json::from_str(line).unwrap();
         assert_eq!(found.arguments(), ["--length=30s", "--nodes=5", "--faults=Kill,Rot"]);

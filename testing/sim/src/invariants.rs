@@ -1,4 +1,4 @@
-//! What must hold after every run, whatever went wrong in it: a file for each.
+//! The invariants that are checked after every run, one per file.
 
 mod acked_is_never_lost;
 mod derived_once;
@@ -11,7 +11,7 @@ mod offsets_consistent;
 mod one_lease_per_job;
 mod one_result_per_job;
 mod order;
-mod promises_are_kept;
+mod queue_guarantees;
 mod reads_are_fresh;
 mod refused_is_never_read;
 mod replicas_agree;
@@ -20,71 +20,71 @@ mod writes_resume;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    history::{Event, Place},
-    workload::metadata::{Change, Front, Listing},
+    history::{Event, TopicPartition},
+    workload::metadata::{Change, Listing, TrimHistory},
 };
 
-/// Copies of a partition, where there are as many nodes.
+/// Replication factor, if there are enough nodes.
 pub const REPLICA_COUNT: usize = 3;
 
-/// What a final read of one partition gave: offsets, and values where the payload is sound.
+/// The final read of a partition: each offset with its value, or `None` if the payload is corrupt.
 pub type Records = Vec<(u64, Option<u64>)>;
 
 /// One entry: term, index, first offset, and a hash of its contents.
 pub type Entry = (u64, u64, u64, u64);
 
-/// One replica's log as it lies on the disk after the end.
+/// One replica's log on disk after the run.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaLog {
-    /// Node that has it.
+    /// The replica's node.
     pub node: u64,
-    /// Index of the last entry that it knows to be committed; 0: none.
+    /// Index of the last entry that it knows to be committed, or 0.
     pub committed: u64,
-    /// What it has.
+    /// Its entries.
     pub entries: Vec<Entry>,
-    /// Offsets and values of its records; only when a partition could not be read in the end.
+    /// Offsets and values of its records. Filled only if some partition was unreadable after the run.
     pub values: Vec<(u64, u64)>,
-    /// Why it could not be read to its end, if so.
+    /// The error that stopped reading it, if any.
     pub failed: Option<String>,
 }
 
-/// All that is known about a run after its end.
+/// Everything that was observed in a run.
 #[derive(Default)]
-pub struct Facts {
-    /// What clients saw, in order.
+pub struct Observations {
+    /// The client history.
     pub history: Vec<Event>,
-    /// Final reads of the leaders, by partition.
-    pub finals: BTreeMap<Place, Records>,
-    /// Final reads of each replica, by partition and node.
-    pub replicas: BTreeMap<(Place, u64), Records>,
-    /// The logs on the disks, by group.
+    /// Final reads from the leaders, by partition.
+    pub finals: BTreeMap<TopicPartition, Records>,
+    /// Final reads from each replica, by partition and node.
+    pub replicas: BTreeMap<(TopicPartition, u64), Records>,
+    /// The logs on disk, by Raft group.
     pub logs: BTreeMap<u64, Vec<ReplicaLog>>,
-    /// What is known of the fronts of trimmed logs.
-    pub fronts: BTreeMap<Place, Front>,
-    /// What was changed about topics that come and go, in order.
+    /// Trim history of the trimmed partitions.
+    pub trims: BTreeMap<TopicPartition, TrimHistory>,
+    /// Changes to temporary topics, in order.
     pub changes: Vec<Change>,
-    /// The topics that each node lists in the end.
+    /// Each node's final topic listing.
     pub listings: BTreeMap<u64, Listing>,
-    /// The nodes that have to.
+    /// The nodes that must provide a listing.
     pub nodes: Vec<u64>,
-    /// Members of the cluster in the end.
+    /// Final number of members.
     pub node_count: usize,
-    /// Nodes whose disks lost bytes that were synced: what cannot be read there is no surprise.
-    pub rotten: BTreeSet<u64>,
-    /// The values of the log that a consumer group has read.
+    /// Nodes whose synced data was corrupted on purpose. Their logs may be unreadable.
+    pub corrupted: BTreeSet<u64>,
+    /// The values that the consumer group read, if the run has one.
     pub seen_by_group: Option<BTreeSet<u64>>,
-    /// What clients of queues noted, by topic.
+    /// Histories of the queue checks, by topic.
     pub queues: Vec<(String, Vec<arqon_promises::Event>)>,
-    /// What did not come to its end in time after all faults were over.
+    /// Liveness failures: steps that timed out after all faults were healed.
     pub late: Vec<String>,
 }
 
-/// A rule and its name.
-type Invariant = (&'static str, fn(&Facts) -> Vec<String>);
+/// An invariant's name and check function.
+type Invariant = (&'static str, fn(&Observations) -> Vec<String>);
 
 const INVARIANTS: [Invariant; 15] = [
     ("acked-is-never-lost", acked_is_never_lost::check),
-    // Early: what could not be read in the end may break other rules too.
+    // Listed early, because an unreadable partition may violate other invariants too.
     ("writes-resume", writes_resume::check),
     ("derived-once", derived_once::check),
     ("group-reads-all", group_reads_all::check),
@@ -101,7 +101,7 @@ const INVARIANTS: [Invariant; 15] = [
     ("replicas-agree", replicas_agree::check),
 ];
 
-/// Rules of which a run is told that are checked elsewhere.
+/// Rules that are checked elsewhere but appear in reports.
 #[cfg(test)]
 const OTHERS: [&str; 3] = ["no-panic", "run-ends", "same-run-twice"];
 
@@ -112,11 +112,12 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     INVARIANTS.iter().map(|(name, _)| *name).chain(promises).chain(OTHERS)
 }
 
-/// What does not hold: the name of each rule, and what breaks it.
+/// Returns each violation with the name of its rule.
 #[must_use]
-pub fn check_all(facts: &Facts) -> Vec<(&'static str, String)> {
-    let broken = INVARIANTS.iter().flat_map(|(name, check)| check(facts).into_iter().map(|what| (*name, what)));
-    broken.chain(promises_are_kept::check(facts)).collect()
+pub fn check_all(observations: &Observations) -> Vec<(&'static str, String)> {
+    let violations =
+        INVARIANTS.iter().flat_map(|(name, check)| check(observations).into_iter().map(|what| (*name, what)));
+    violations.chain(queue_guarantees::check(observations)).collect()
 }
 
 #[cfg(test)]
@@ -124,58 +125,65 @@ mod tests {
     use super::*;
     use crate::history::Fact;
 
-    pub fn place() -> Place {
-        Place { topic: "sim.log".to_owned(), partition: 0 }
+    pub fn topic_partition() -> TopicPartition {
+        TopicPartition { topic: "sim.log".to_owned(), partition: 0 }
     }
 
     pub fn event(client: u64, value: u64, fact: Fact) -> Event {
-        Event { at_ns: 0, client, place: place(), value, fact }
+        Event { at_ns: 0, client, topic_partition: topic_partition(), value, fact }
     }
 
-    /// A good run: one producer, one reader, three replicas.
-    pub fn sound() -> Facts {
-        let mut facts = Facts::default();
+    /// A valid run: one producer, one reader, three replicas.
+    pub fn valid_run() -> Observations {
+        let mut observations = Observations::default();
         for value in 1..=3 {
-            facts.history.push(event(1, value, Fact::Sent));
-            facts.history.push(event(1, value, Fact::Acked(value - 1)));
-            facts.history.push(event(2, value, Fact::Read(value - 1)));
+            observations.history.push(event(1, value, Fact::Sent));
+            observations.history.push(event(1, value, Fact::Acked(value - 1)));
+            observations.history.push(event(2, value, Fact::Read(value - 1)));
         }
         let records: Records = (0..3).map(|offset| (offset, Some(offset + 1))).collect();
-        facts.finals.insert(place(), records.clone());
+        observations.finals.insert(topic_partition(), records.clone());
         for node in 1..=3 {
-            facts.replicas.insert((place(), node), records.clone());
+            observations.replicas.insert((topic_partition(), node), records.clone());
             let entries = (1..=3).map(|index| (1, index, index - 1, 7)).collect();
-            facts.logs.entry(1).or_default().push(ReplicaLog { node, committed: 3, entries, ..ReplicaLog::default() });
+            observations.logs.entry(1).or_default().push(ReplicaLog {
+                node,
+                committed: 3,
+                entries,
+                ..ReplicaLog::default()
+            });
         }
-        facts.fronts.insert(place(), Front { starts: vec![0, 0, 1], asked_before: 0 });
-        facts.nodes = vec![1, 2, 3];
-        facts.listings = facts.nodes.iter().map(|node| (*node, Listing::new())).collect();
-        facts.node_count = 3;
-        facts
+        observations.trims.insert(topic_partition(), TrimHistory { starts: vec![0, 0, 1], requested_before: 0 });
+        observations.nodes = vec![1, 2, 3];
+        observations.listings = observations.nodes.iter().map(|node| (*node, Listing::new())).collect();
+        observations.node_count = 3;
+        observations
     }
 
-    /// The rules that a change of the good run breaks.
-    pub fn broken(change: impl FnOnce(&mut Facts)) -> Vec<&'static str> {
-        let mut facts = sound();
-        change(&mut facts);
-        let mut names: Vec<_> = check_all(&facts).into_iter().map(|(name, _)| name).collect();
+    /// Returns the rules that are violated after `change` is applied to the valid run.
+    pub fn violations(change: impl FnOnce(&mut Observations)) -> Vec<&'static str> {
+        let mut observations = valid_run();
+        change(&mut observations);
+        let mut names: Vec<_> = check_all(&observations).into_iter().map(|(name, _)| name).collect();
         names.dedup();
         names
     }
 
     #[test]
-    fn a_good_run_breaks_nothing() {
-        assert!(broken(|_| {}).is_empty());
+    fn a_valid_run_has_no_violations() {
+        assert!(violations(|_| {}).is_empty());
     }
 
     #[test]
-    fn what_a_circuit_makes_too_often_or_not_at_all_is_seen() {
+    fn detects_missing_and_extra_derived_events() {
         let with_derived = |values: &[u64]| {
             let derived: Records = (0..).zip(values.iter().copied().map(Some)).collect();
-            broken(|facts| {
-                let place = Place { topic: "sim.derived".to_owned(), partition: 0 };
-                (1..=3).for_each(|node| drop(facts.replicas.insert((place.clone(), node), derived.clone())));
-                facts.finals.insert(place, derived);
+            violations(|observations| {
+                let topic_partition = TopicPartition { topic: "sim.derived".to_owned(), partition: 0 };
+                (1..=3).for_each(|node| {
+                    drop(observations.replicas.insert((topic_partition.clone(), node), derived.clone()))
+                });
+                observations.finals.insert(topic_partition, derived);
             })
         };
         assert!(with_derived(&[1, 3]).is_empty(), "the event at offset 1 is not derived");
@@ -185,28 +193,29 @@ mod tests {
     }
 
     #[test]
-    fn an_event_that_a_group_passes_over_is_seen() {
-        let with_seen = |seen: &[u64]| broken(|facts| facts.seen_by_group = Some(seen.iter().copied().collect()));
+    fn detects_an_event_skipped_by_a_group() {
+        let with_seen =
+            |seen: &[u64]| violations(|observations| observations.seen_by_group = Some(seen.iter().copied().collect()));
         assert!(with_seen(&[1, 2, 3]).is_empty());
         assert_eq!(with_seen(&[1, 3]), ["group-reads-all"]);
     }
 
     #[test]
-    fn a_value_that_is_gone_is_seen() {
-        let names = broken(|facts| {
-            facts.finals.insert(place(), vec![(0, Some(1)), (1, Some(2))]);
-            facts.replicas.values_mut().for_each(|records| records.truncate(2));
+    fn detects_a_lost_value() {
+        let names = violations(|observations| {
+            observations.finals.insert(topic_partition(), vec![(0, Some(1)), (1, Some(2))]);
+            observations.replicas.values_mut().for_each(|records| records.truncate(2));
         });
         assert_eq!(names, ["acked-is-never-lost"]);
     }
 
     #[test]
-    fn what_was_not_to_be_trimmed_is_gone_and_that_is_seen() {
-        let trimmed = |asked_before| {
-            broken(|facts| {
-                let all = std::iter::once(facts.finals.entry(place()).or_default());
-                all.chain(facts.replicas.values_mut()).for_each(|records| drop(records.drain(..2)));
-                facts.fronts.insert(place(), Front { starts: vec![0, 2], asked_before });
+    fn detects_trimming_beyond_the_requested_offset() {
+        let trimmed = |requested_before| {
+            violations(|observations| {
+                let all = std::iter::once(observations.finals.entry(topic_partition()).or_default());
+                all.chain(observations.replicas.values_mut()).for_each(|records| drop(records.drain(..2)));
+                observations.trims.insert(topic_partition(), TrimHistory { starts: vec![0, 2], requested_before });
             })
         };
         assert!(trimmed(2).is_empty());
@@ -214,12 +223,12 @@ mod tests {
     }
 
     #[test]
-    fn a_value_on_too_few_disks_of_an_unreadable_partition_is_seen() {
+    fn detects_too_few_copies_in_an_unreadable_partition() {
         let on_disks = |counts: [usize; 3]| {
-            broken(|facts| {
-                facts.finals.clear();
-                facts.replicas.clear();
-                for (log, count) in facts.logs.entry(1).or_default().iter_mut().zip(counts) {
+            violations(|observations| {
+                observations.finals.clear();
+                observations.replicas.clear();
+                for (log, count) in observations.logs.entry(1).or_default().iter_mut().zip(counts) {
                     log.values = (0..3).map(|offset| (offset, offset + 1)).take(count).collect();
                 }
             })
@@ -229,110 +238,120 @@ mod tests {
     }
 
     #[test]
-    fn a_read_of_the_end_that_misses_what_was_known_is_seen() {
+    fn detects_a_stale_linearizable_read() {
         let with_tail = |begun_ns, end| {
-            broken(|facts| facts.history.push(Event { at_ns: 9, ..event(7, 0, Fact::Tail(begun_ns, end)) }))
+            violations(|observations| {
+                observations.history.push(Event { at_ns: 9, ..event(7, 0, Fact::Tail(begun_ns, end)) })
+            })
         };
         assert!(with_tail(9, 3).is_empty());
-        assert!(with_tail(0, 2).is_empty(), "what was learned while it was under way may be missing");
+        assert!(with_tail(0, 2).is_empty(), "a read may miss concurrent writes");
         assert_eq!(with_tail(9, 2), ["reads-are-fresh"]);
     }
 
     #[test]
-    fn a_value_that_came_again_behind_a_trim_is_seen() {
-        let names = broken(|facts| {
-            facts.finals.insert(place(), vec![(3, Some(1))]);
-            facts.replicas.values_mut().for_each(|records| *records = vec![(3, Some(1))]);
-            facts.fronts.insert(place(), Front { starts: vec![0, 3], asked_before: 3 });
+    fn detects_a_duplicate_of_a_trimmed_value() {
+        let names = violations(|observations| {
+            observations.finals.insert(topic_partition(), vec![(3, Some(1))]);
+            observations.replicas.values_mut().for_each(|records| *records = vec![(3, Some(1))]);
+            observations.trims.insert(topic_partition(), TrimHistory { starts: vec![0, 3], requested_before: 3 });
         });
         assert_eq!(names, ["no-duplicates"]);
     }
 
     #[test]
-    fn a_value_at_two_offsets_is_seen() {
-        let names = broken(|facts| {
-            let all = std::iter::once(facts.finals.entry(place()).or_default());
-            all.chain(facts.replicas.values_mut()).for_each(|records| records.push((3, Some(1))));
+    fn detects_a_value_at_two_offsets() {
+        let names = violations(|observations| {
+            let all = std::iter::once(observations.finals.entry(topic_partition()).or_default());
+            all.chain(observations.replicas.values_mut()).for_each(|records| records.push((3, Some(1))));
         });
         assert_eq!(names, ["no-duplicates"]);
     }
 
     #[test]
-    fn two_values_at_one_offset_and_a_gap_are_seen() {
+    fn detects_conflicting_values_and_gaps() {
         assert_eq!(
-            broken(|facts| facts.history.push(event(3, 2, Fact::Read(0)))),
+            violations(|observations| observations.history.push(event(3, 2, Fact::Read(0)))),
             ["acked-is-never-lost", "no-duplicates", "offsets-consistent"]
         );
-        assert_eq!(broken(|facts| drop(facts.history.remove(5))), ["offsets-consistent"]);
+        assert_eq!(violations(|observations| drop(observations.history.remove(5))), ["offsets-consistent"]);
     }
 
     #[test]
-    fn what_nobody_sent_is_seen() {
-        assert_eq!(broken(|facts| drop(facts.history.remove(0))), ["nothing-invented"]);
-        assert_eq!(broken(|facts| facts.history.push(event(2, 0, Fact::ReadGarbage(1)))), ["nothing-invented"]);
+    fn detects_values_that_were_never_sent() {
+        assert_eq!(violations(|observations| drop(observations.history.remove(0))), ["nothing-invented"]);
+        assert_eq!(
+            violations(|observations| observations.history.push(event(2, 0, Fact::ReadGarbage(1)))),
+            ["nothing-invented"]
+        );
     }
 
     #[test]
-    fn sends_out_of_order_are_seen() {
-        let names = broken(|facts| {
-            for event in &mut facts.history {
+    fn detects_reordered_sends() {
+        let names = violations(|observations| {
+            for event in &mut observations.history {
                 event.fact = match event.fact {
                     Fact::Acked(offset) => Fact::Acked(2 - offset),
                     Fact::Read(_) => Fact::Sent,
                     ref other => other.clone(),
                 };
             }
-            let all = std::iter::once(facts.finals.entry(place()).or_default());
-            all.chain(facts.replicas.values_mut())
+            let all = std::iter::once(observations.finals.entry(topic_partition()).or_default());
+            all.chain(observations.replicas.values_mut())
                 .for_each(|records| *records = vec![(0, Some(3)), (1, Some(2)), (2, Some(1))]);
         });
         assert_eq!(names, ["order"]);
     }
 
     #[test]
-    fn replicas_that_differ_are_seen() {
-        let differs = |facts: &mut Facts| {
-            if let Some(log) = facts.logs.get_mut(&1).and_then(|logs| logs.last_mut()) {
+    fn detects_diverged_replicas() {
+        let differs = |observations: &mut Observations| {
+            if let Some(log) = observations.logs.get_mut(&1).and_then(|logs| logs.last_mut()) {
                 log.entries[1].3 = 8;
             }
         };
-        assert_eq!(broken(differs), ["replicas-agree"]);
-        let beyond_commit = |facts: &mut Facts| {
-            differs(facts);
-            if let Some(log) = facts.logs.get_mut(&1).and_then(|logs| logs.last_mut()) {
+        assert_eq!(violations(differs), ["replicas-agree"]);
+        let beyond_commit = |observations: &mut Observations| {
+            differs(observations);
+            if let Some(log) = observations.logs.get_mut(&1).and_then(|logs| logs.last_mut()) {
                 log.committed = 1;
             }
         };
-        assert!(broken(beyond_commit).is_empty());
-        let shorter = |facts: &mut Facts| {
-            facts.replicas.entry((place(), 2)).or_default().pop();
+        assert!(violations(beyond_commit).is_empty());
+        let shorter = |observations: &mut Observations| {
+            observations.replicas.entry((topic_partition(), 2)).or_default().pop();
         };
-        assert_eq!(broken(shorter), ["replicas-agree"]);
-        assert_eq!(broken(|facts| drop(facts.replicas.remove(&(place(), 2)))), ["replicas-agree"]);
+        assert_eq!(violations(shorter), ["replicas-agree"]);
+        assert_eq!(
+            violations(|observations| drop(observations.replicas.remove(&(topic_partition(), 2)))),
+            ["replicas-agree"]
+        );
         assert!(
-            broken(|facts| {
-                facts.replicas.remove(&(place(), 2));
-                facts.node_count = 2;
+            violations(|observations| {
+                observations.replicas.remove(&(topic_partition(), 2));
+                observations.node_count = 2;
             })
             .is_empty()
         );
     }
 
     #[test]
-    fn jobs_without_a_result_or_with_two_are_seen() {
+    fn detects_missing_and_duplicate_results() {
         let with_results = |results: &[u64]| {
             let results: Records = (0..).zip(results.iter().copied().map(Some)).collect();
-            broken(|facts| {
-                let job = Place { topic: "sim.jobs".to_owned(), partition: 0 };
+            violations(|observations| {
+                let job = TopicPartition { topic: "sim.jobs".to_owned(), partition: 0 };
                 for fact in [Fact::Sent, Fact::Acked(0)] {
-                    facts.history.push(Event { place: job.clone(), ..event(5, 9, fact) });
+                    observations.history.push(Event { topic_partition: job.clone(), ..event(5, 9, fact) });
                 }
-                let place = Place { topic: "sim.results".to_owned(), partition: 0 };
-                (1..=3).for_each(|node| drop(facts.replicas.insert((place.clone(), node), results.clone())));
-                facts.finals.insert(place, results);
+                let topic_partition = TopicPartition { topic: "sim.results".to_owned(), partition: 0 };
+                (1..=3).for_each(|node| {
+                    drop(observations.replicas.insert((topic_partition.clone(), node), results.clone()))
+                });
+                observations.finals.insert(topic_partition, results);
                 let records: Records = vec![(0, Some(9))];
-                (1..=3).for_each(|node| drop(facts.replicas.insert((job.clone(), node), records.clone())));
-                facts.finals.insert(job, records);
+                (1..=3).for_each(|node| drop(observations.replicas.insert((job.clone(), node), records.clone())));
+                observations.finals.insert(job, records);
             })
         };
         assert!(with_results(&[9]).is_empty());
@@ -341,20 +360,23 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_that_breaks_a_promise_is_seen() {
+    fn detects_violated_queue_guarantees() {
         let with = |last: arqon_promises::Fact| {
             let event = |fact| arqon_promises::Event { at_ns: 1, client: 1, partition: 0, fact };
             let stands = arqon_promises::Fact::Stands { offset: 0, job: Some(1), first: 0, letter: None };
             let events = vec![event(stands), event(last)];
-            broken(|facts| facts.queues.push(("sim.promised.jobs".to_owned(), events)))
+            violations(|observations| observations.queues.push(("sim.promised.jobs".to_owned(), events)))
         };
         assert_eq!(with(arqon_promises::Fact::Closed), ["no-result"]);
         assert_eq!(with(arqon_promises::Fact::Cancels { offset: 0 }), ["no-convergence"]);
     }
 
     #[test]
-    fn a_log_start_that_goes_back_and_lateness_are_seen() {
-        assert_eq!(broken(|facts| facts.fronts.entry(place()).or_default().starts.push(0)), ["log-start-never-back"]);
-        assert_eq!(broken(|facts| facts.late.push("late".to_owned())), ["writes-resume"]);
+    fn detects_a_decreasing_log_start_and_timeouts() {
+        assert_eq!(
+            violations(|observations| observations.trims.entry(topic_partition()).or_default().starts.push(0)),
+            ["log-start-never-back"]
+        );
+        assert_eq!(violations(|observations| observations.late.push("late".to_owned())), ["writes-resume"]);
     }
 }

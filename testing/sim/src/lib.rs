@@ -1,25 +1,24 @@
-//! A whole cluster in one thread, on a simulated clock, network and disk: a seed gives the same run,
-//! to the byte.
+//! Deterministic simulation: a whole cluster in one thread, with a simulated clock, network and disk. A seed reproduces
+//! a run byte for byte.
 //!
 //! ```text
-//!   command.rs ► fleet.rs ── a process a seed ──► run.rs: start, workload and faults, heal, check
-//!                                                  │
-//!       workload/  clients: the real SDK     faults/    what goes wrong, drawn from the seed
-//!       machine.rs  brokers: the real node over a disk in memory
-//!                                     │
-//!       world.rs   machines, each with a runtime, and one clock
-//!       network/   TCP as the system calls show it
-//!       system/    the C library's functions for clock, randomness and sockets, defined here
+//!   command.rs ► runner.rs ── one process per seed ──► run.rs: start, run workload and faults, heal, check
 //!
-//!   logs.rs  what lies on the disks in the end   ──►  invariants/  what must hold after every run
-//!   trace.rs  what happened, and its hash
+//!       workload/   clients, using the real SDK          faults/  fault injection, driven by the seed
+//!       machine.rs  a real node on an in-memory disk
+//!
+//!       world.rs    the scheduler: one runtime per machine, one clock
+//!       network/    TCP at the system call level
+//!       system/     replacements for libc's clock, random and socket functions
+//!
+//!   logs.rs   reads the disks after the run  ──►  invariants/  checked after every run
+//!   trace.rs  the event trace and its hash
 //! ```
 
 mod cluster;
 mod command;
 mod escape;
 mod faults;
-mod fleet;
 mod found;
 mod history;
 mod invariants;
@@ -29,6 +28,7 @@ mod network;
 mod progress;
 mod random;
 mod run;
+mod runner;
 mod system;
 mod trace;
 mod workload;

@@ -1,4 +1,4 @@
-//! What lies on the disks when all nodes have ended.
+//! Reads the logs on disk after all nodes have stopped.
 
 use std::collections::BTreeMap;
 
@@ -11,23 +11,24 @@ use crate::{cluster::Cluster, history::decode, invariants::ReplicaLog};
 /// Logs by group.
 type Logs = BTreeMap<u64, Vec<ReplicaLog>>;
 
-/// The logs of all members, and why some could not be opened. `wants_values`: with offsets and values.
+/// Returns the logs of all members, and errors for stores that cannot be opened. With `wants_values`, the logs include
+/// offsets and values.
 pub fn read(cluster: &mut Cluster, wants_values: bool) -> (Logs, Vec<String>) {
-    let (mut out, mut refused) = (Logs::new(), Vec::new());
+    let (mut out, mut errors) = (Logs::new(), Vec::new());
     for index in &cluster.members {
         let machine = &mut cluster.machines[*index];
         let node = u64::from(machine.number);
         let store = match machine.open_store() {
             Ok(store) => store,
             Err(error) => {
-                refused.push(format!("the data of node {node} does not open after the end: {error}"));
+                errors.push(format!("cannot open the store of node {node} after the run: {error}"));
                 continue;
             }
         };
         let logs = match store.logs() {
             Ok(logs) => logs,
             Err(error) => {
-                refused.push(format!("the logs of node {node} cannot be listed after the end: {error}"));
+                errors.push(format!("cannot list the logs of node {node} after the run: {error}"));
                 continue;
             }
         };
@@ -39,7 +40,7 @@ pub fn read(cluster: &mut Cluster, wants_values: bool) -> (Logs, Vec<String>) {
             out.entry(group.0).or_default().push(log);
         }
     }
-    (out, refused)
+    (out, errors)
 }
 
 fn read_log(node: u64, log: &Log, wants_values: bool) -> ReplicaLog {
@@ -74,7 +75,7 @@ fn read_log(node: u64, log: &Log, wants_values: bool) -> ReplicaLog {
     out
 }
 
-/// Offsets and values of the records of a batch, as far as they are of producers here.
+/// Returns the offsets and values of the batch's records that the workload's producers wrote.
 fn values(batch: &Batch) -> Vec<(u64, u64)> {
     let mut out = Vec::new();
     let read = arqon_proto::records::<DecodeError>(batch, |index, record| {
@@ -82,6 +83,6 @@ fn values(batch: &Batch) -> Vec<(u64, u64)> {
         out.extend(decode(record.payload).map(|value| (offset, value)));
         Ok(())
     });
-    // What cannot be read does not count as being there.
+    // An undecodable batch counts as missing.
     if read.is_ok() { out } else { Vec::new() }
 }

@@ -1,4 +1,4 @@
-//! A broker on a simulated machine: the real node over a disk in memory.
+//! A simulated broker: the real node on an in-memory disk.
 
 use std::{
     sync::{
@@ -18,20 +18,20 @@ use tokio::{
 
 use crate::{network::HostState, random::Random, system::HostId, world::World};
 
-/// A store without threads is stepped at least this often.
+/// The store has no threads, so it is stepped at least this often.
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
-/// How long one step to the disk takes on a sound disk, in ns.
+/// Latency range of one store step on a healthy disk, in ns.
 const STEP_NS: (u64, u64) = (80_000, 600_000);
 
-/// What the world and the program on the machine share.
+/// State shared between the simulator and the node's task.
 #[derive(Default)]
 pub struct Shared {
     node: Mutex<Option<Node>>,
-    /// Why the node did not start.
+    /// The startup error, if any.
     failed: Mutex<Option<String>>,
     stop: Notify,
     has_stopped: AtomicBool,
-    /// What a step to the disk takes in addition, at most, in ns.
+    /// Maximum extra latency of a store step, in ns.
     slow_ns: AtomicU64,
 }
 
@@ -39,9 +39,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// One broker, its disk and what was done to it.
+/// One broker, its disk and its fault state.
 pub struct Machine {
-    /// Number of the node; also of the host.
+    /// The node id, which is also the host number.
     pub number: u8,
     config: Config,
     options: Options,
@@ -51,31 +51,43 @@ pub struct Machine {
     random: Random,
     failed_count: u64,
     boot_count: u64,
-    /// It was asked to end since it was started.
+    /// A shutdown was requested since the last boot.
     is_stopping: bool,
-    /// Its disks only claim to sync.
-    is_lying: bool,
+    /// The disk ignores syncs.
+    ignores_syncs: bool,
 }
 
 impl Machine {
-    /// A machine with an empty disk that does not run.
+    /// Creates a stopped machine with an empty disk.
     #[must_use]
     pub fn new(number: u8, config: Config, options: Options, random: Random) -> Self {
         let memory = MemoryDisk::new();
         let disk = FaultyDisk::new(Arc::new(memory.clone()));
         let shared = Arc::default();
         let (failed_count, boot_count) = (0, 0);
-        let (is_stopping, is_lying) = (false, false);
-        Self { number, config, options, memory, disk, shared, random, failed_count, boot_count, is_stopping, is_lying }
+        let (is_stopping, ignores_syncs) = (false, false);
+        Self {
+            number,
+            config,
+            options,
+            memory,
+            disk,
+            shared,
+            random,
+            failed_count,
+            boot_count,
+            is_stopping,
+            ignores_syncs,
+        }
     }
 
-    /// From now on its disks only claim to sync.
-    pub fn lie(&mut self) {
-        self.is_lying = true;
+    /// Makes this disk and its replacements ignore syncs.
+    pub fn ignore_syncs(&mut self) {
+        self.ignores_syncs = true;
         self.memory.ignore_syncs();
     }
 
-    /// How the cluster is told of it.
+    /// The node's id and addresses, for adding it to the cluster.
     #[must_use]
     pub fn info(&self) -> NodeInfo {
         let listen = self.config.listen.clone();
@@ -88,42 +100,42 @@ impl Machine {
         }
     }
 
-    /// How often it was started.
+    /// Number of boots so far.
     #[must_use]
     pub fn boot_count(&self) -> u64 {
         self.boot_count
     }
 
-    /// Its place in the network.
+    /// The machine's network host.
     #[must_use]
     pub fn host(&self) -> HostId {
         HostId(self.number)
     }
 
-    /// The disk below all faults.
+    /// The underlying disk, without error injection.
     #[must_use]
     pub fn memory(&self) -> &MemoryDisk {
         &self.memory
     }
 
-    /// Operations of the disk that fail.
+    /// The error-injecting wrapper of the disk.
     #[must_use]
     pub fn disk(&self) -> &FaultyDisk {
         &self.disk
     }
 
-    /// Lets each step to the disk take up to so much longer.
+    /// Adds up to `slow` to each store step.
     pub fn set_slow(&self, slow: Duration) {
         self.shared.slow_ns.store(slow.as_nanos() as u64, Relaxed);
     }
 
-    /// Why the node did not start, if so.
+    /// The startup error, if any.
     #[must_use]
     pub fn failed(&self) -> Option<String> {
         lock(&self.shared.failed).clone()
     }
 
-    /// Whether the node says that it is ready.
+    /// Returns why the node is not ready, or `None` if it is.
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
         let node = lock(&self.shared.node);
@@ -141,26 +153,26 @@ impl Machine {
         world.boot(self.host(), program);
     }
 
-    /// Ends the broker at once, with what its disk has not yet synced.
+    /// Kills the broker. Unsynced writes survive, still unsynced.
     pub fn kill(&mut self, world: &mut World) {
         self.replace_disk(self.memory.kill());
         world.stop(self.host(), HostState::Dead);
         drop(lock(&self.shared.node).take());
     }
 
-    /// Cuts the power; writes that were not synced are lost, torn or there.
-    pub fn cut(&mut self, world: &mut World) {
+    /// Cuts the power. Unsynced writes are lost, torn or intact.
+    pub fn cut_power(&mut self, world: &mut World) {
         let seed = self.random.next();
         self.replace_disk(self.memory.cut(seed));
         world.stop(self.host(), HostState::Off);
         drop(lock(&self.shared.node).take());
     }
 
-    /// Switches it off and gives it an empty disk.
+    /// Kills the broker and replaces its disk with an empty one.
     pub fn wipe(&mut self, world: &mut World) {
         self.kill(world);
         self.replace_disk(MemoryDisk::new());
-        if self.is_lying {
+        if self.ignores_syncs {
             self.memory.ignore_syncs();
         }
     }
@@ -171,35 +183,35 @@ impl Machine {
         self.failed_count = self.memory.refused_count();
     }
 
-    /// Whether an operation of the disk failed on purpose since this was last asked, or its space was short.
+    /// Whether an injected error or a full disk failed an operation since the last call.
     pub fn take_has_failed(&mut self) -> bool {
         let count = self.disk.failed_count() + self.memory.refused_count();
         std::mem::replace(&mut self.failed_count, count) != count
     }
 
-    /// Asks the broker to end cleanly.
-    pub fn ask_to_stop(&mut self, world: &mut World) {
+    /// Requests a clean shutdown.
+    pub fn request_stop(&mut self, world: &mut World) {
         self.is_stopping = true;
         self.shared.stop.notify_one();
         world.wake(self.host());
     }
 
-    /// Whether it was asked to.
+    /// Whether a shutdown was requested.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.is_stopping
     }
 
-    /// Whether it has.
+    /// Whether the shutdown has completed.
     #[must_use]
     pub fn has_stopped(&self) -> bool {
         self.shared.has_stopped.load(Relaxed)
     }
 
-    /// Opens what is on the disk of a machine that does not run.
+    /// Opens the store of a stopped machine.
     ///
     /// # Errors
-    /// The store does not open.
+    /// The store cannot be opened.
     pub fn open_store(&mut self) -> Result<Store, arqon_storage::OpenError> {
         self.replace_disk(self.memory.kill());
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
@@ -211,7 +223,7 @@ fn identity(config: &Config) -> Identity {
     Identity { cluster: config.cluster.clone(), node: NodeId(config.node) }
 }
 
-/// Small files, so that a short run sees segments end and be dropped, and no threads.
+/// Storage options without threads and with small segments, so that a short run rolls and drops segments.
 #[must_use]
 pub fn small_options(random: &mut Random) -> Options {
     let segment_size_first = *random.pick(&[16 << 10, 64 << 10, 256 << 10]);
@@ -221,7 +233,7 @@ pub fn small_options(random: &mut Random) -> Options {
         segment_size_first,
         segment_size_max: segment_size_first * 2,
         fill_size: 4 << 10,
-        // With few points a segment has no saved index, and all of it is looked at when it is opened.
+        // A segment with few index points has no saved index and is scanned in full when it is opened.
         index_step: *random.pick(&[512, 4 << 10]),
         ..Options::default()
     }
@@ -229,7 +241,7 @@ pub fn small_options(random: &mut Random) -> Options {
 
 async fn run(config: Config, options: Options, disk: Arc<dyn Disk>, shared: Arc<Shared>, random: Random) {
     let fail = |error: &dyn std::fmt::Display| {
-        tracing::warn!("the node does not start: {error}");
+        tracing::warn!("the node failed to start: {error}");
         *lock(&shared.failed) = Some(error.to_string());
     };
     let store = match Store::open_on(disk, identity(&config), options) {
@@ -258,16 +270,16 @@ async fn run(config: Config, options: Options, disk: Arc<dyn Disk>, shared: Arc<
     shared.has_stopped.store(true, Relaxed);
 }
 
-/// Does the work of a store's threads, each step in its time.
+/// Does the work of the store's threads, with simulated latency.
 async fn step(store: Store, shared: Arc<Shared>, mut random: Random) {
     loop {
-        // A step that comes with time alone needs no announcement.
+        // The timeout covers steps that are triggered by time alone.
         drop(timeout(STEP_INTERVAL, store.step_announced()).await);
         loop {
             let slow_ns = shared.slow_ns.load(Relaxed);
-            let extra_ns = if slow_ns > 0 { random.of(slow_ns / 2..slow_ns) } else { 0 };
-            // The clock of the runtime counts in ms: most steps take one of them, some are at once.
-            let pause_ns = random.of(STEP_NS.0..STEP_NS.1) + extra_ns;
+            let extra_ns = if slow_ns > 0 { random.range(slow_ns / 2..slow_ns) } else { 0 };
+            // Runtime timers have 1 ms resolution, so most steps take 1 ms and the rest take no time.
+            let pause_ns = random.range(STEP_NS.0..STEP_NS.1) + extra_ns;
             if pause_ns > STEP_NS.1 / 3 {
                 sleep(Duration::from_nanos(pause_ns)).await;
             }

@@ -1,11 +1,11 @@
-//! `arqon-sim`: runs seeds of the simulation.
+//! `arqon-sim`: runs the simulation.
 
 use std::process::ExitCode;
 
 #[cfg(feature = "planted")]
 compile_error!("`arqon-sim` is never built with planted bugs: build testing/planted/sim instead");
 
-// Nor by way of a crate that it is made of.
+// The feature must not be enabled through a dependency either.
 const _: () = assert!(cfg!(feature = "planted") || !arqon_proto::planted::IS_PLANTED);
 
 fn main() -> ExitCode {

@@ -1,14 +1,13 @@
-//! The simulated network: TCP on IPv4 as the system calls show it.
+//! The simulated network: TCP over IPv4 at the system call level.
 //!
 //! ```text
-//!   send ──► way: packets in order, each with its delay ──► inbox ──► receive
-//!            at its time a packet arrives, or is tried again when the link between
-//!            the two hosts is cut or drops it, as TCP does
+//!   send ──► pipe: ordered packets, each with a delay ──► inbox ──► receive
+//!            a due packet is delivered, or is retransmitted later if the
+//!            link between the two hosts is cut or drops it
 //! ```
 //!
-//! Connections keep their order and nothing is lost in them; packets of different connections
-//! overtake each other. What a partition holds back arrives after it. Pure, but for the time and the
-//! hosts' state, which the world tells it.
+//! A connection is ordered and reliable, but packets of different connections can be reordered. Packets held up by a
+//! partition arrive after it heals. The only inputs are the time and the host states, which the world provides.
 
 mod link;
 mod stream;
@@ -23,32 +22,32 @@ use std::{
 use libc::c_int;
 
 pub use self::link::{Link, Links};
-use self::stream::{Connection, End, Packet, SIDES, Side};
+use self::stream::{Connection, Endpoint, Packet, SIDES, Side};
 use crate::{
     random::Random,
     system::{HostId, now_ns},
     trace,
 };
 
-/// A descriptor of the simulated network.
+/// A simulated file descriptor.
 pub type Fd = RawFd;
 /// Real descriptors stay below this.
 pub const FD_MIN: Fd = 1 << 24;
-/// Connections that wait to be accepted.
+/// Maximum length of a listener's accept queue.
 const BACKLOG_MAX: usize = 1_024;
 const PORT_MIN: u16 = 20_000;
-/// A packet that does not get through is tried again after this time, which doubles up to the longest.
+/// Initial retransmission delay. It doubles up to the maximum.
 const RETRY_NS_MIN: u64 = 200_000_000;
 const RETRY_NS_MAX: u64 = 1_600_000_000;
 
-/// What is left of a machine.
+/// A host's state, as the network sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HostState {
-    /// It runs.
+    /// Running.
     Up,
-    /// Its process is gone: it refuses connections.
+    /// The process is dead, so connections are refused.
     Dead,
-    /// It is off: it does not answer.
+    /// Powered off, so packets are dropped.
     Off,
 }
 
@@ -64,8 +63,8 @@ struct SocketEntry {
     host: HostId,
     socket: Socket,
     watch: Option<Watch>,
-    /// Whether what has not arrived is dropped when it is closed.
-    is_abrupt: bool,
+    /// Whether closing discards undelivered data (`SO_LINGER` with a timeout of 0).
+    resets_on_close: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -74,28 +73,28 @@ struct Watch {
     token: u64,
 }
 
-/// See the module.
+/// All simulated sockets and connections.
 pub struct Network {
     sockets: BTreeMap<Fd, SocketEntry>,
     listeners: BTreeMap<SocketAddrV4, Fd>,
     connections: BTreeMap<ConnectionId, Connection>,
-    /// Ways on which a packet arrives, by time.
+    /// The next delivery on each pipe, ordered by time.
     arrivals: BinaryHeap<Reverse<(u64, u64, ConnectionId, Side)>>,
-    /// What the sockets of each host have to tell its one runtime.
+    /// Pending epoll events of each host's runtime.
     ready: BTreeMap<HostId, BTreeMap<Fd, u32>>,
     hosts: BTreeMap<HostId, HostState>,
-    /// Hosts that have something to do.
+    /// Hosts with pending events.
     woken: BTreeSet<HostId>,
-    /// Between hosts.
+    /// The links between hosts.
     pub links: Links,
     random: Random,
     next_fd: Fd,
     next_connection: ConnectionId,
     next_arrival: u64,
     next_port: u16,
-    /// Packets that arrived.
+    /// Number of delivered packets.
     pub delivered_count: u64,
-    /// Times that a packet did not get through.
+    /// Number of failed delivery attempts.
     pub dropped_count: u64,
 }
 
@@ -104,7 +103,7 @@ fn host_of(address: SocketAddrV4) -> HostId {
 }
 
 impl Network {
-    /// Without hosts.
+    /// Creates a network without hosts.
     #[must_use]
     pub fn new(random: Random) -> Self {
         Self {
@@ -132,13 +131,13 @@ impl Network {
         self.arrivals.peek().map(|Reverse((at_ns, ..))| *at_ns)
     }
 
-    /// The hosts that have something to do since they were last asked for.
+    /// Returns the hosts that were woken since the last call.
     pub fn take_woken(&mut self) -> BTreeSet<HostId> {
         std::mem::take(&mut self.woken)
     }
 
-    /// Says whether a host runs. One that stops loses all its sockets: when its process dies, the
-    /// other ends are told; when its power goes, they are not.
+    /// Sets a host's state. A stopped host loses its sockets. Its peers get a reset if the process died, and nothing if
+    /// the power was cut.
     pub fn set_host(&mut self, host: HostId, state: HostState) {
         self.hosts.insert(host, state);
         if state == HostState::Up {
@@ -164,13 +163,13 @@ impl Network {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         connection.end_mut(side).abandon();
         if state == HostState::Off {
-            connection.way_mut(side).clear();
+            connection.pipe_mut(side).clear();
         } else {
             self.push(id, side, Packet::Reset);
         }
     }
 
-    /// Breaks up to `count` connections between two hosts, both ends being told.
+    /// Resets both ends of up to `count` connections between two hosts, and returns their number.
     pub fn break_connections(&mut self, pair: (HostId, HostId), count: usize) -> usize {
         let is_between = |connection: &Connection| {
             let hosts = SIDES.map(|side| connection.end(side).host);
@@ -186,7 +185,7 @@ impl Network {
         ids.len()
     }
 
-    /// Lets everything arrive whose time has come.
+    /// Delivers all packets that are due.
     pub fn deliver_due(&mut self) {
         while let Some(Reverse((at_ns, ..))) = self.arrivals.peek()
             && *at_ns <= now_ns()
@@ -196,45 +195,45 @@ impl Network {
         }
     }
 
-    /// The packet in front of a way arrives, or is tried again later.
+    /// Delivers the first packet of a pipe, or schedules its retransmission.
     fn arrive(&mut self, id: ConnectionId, from: Side) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let (source, target) = (connection.end(from).host, connection.end(from.other()).host);
-        let way = connection.way_mut(from);
-        way.is_scheduled = false;
-        if way.packets.is_empty() {
+        let pipe = connection.pipe_mut(from);
+        pipe.is_scheduled = false;
+        if pipe.packets.is_empty() {
             return;
         }
         let link = self.links.between(source, target);
         let is_lost = link.is_cut || link.loss_percent > 0 && self.random.percent(link.loss_percent);
         if is_lost || self.hosts.get(&target).copied().unwrap_or(HostState::Off) == HostState::Off {
             self.dropped_count += 1;
-            let retry_ns = way.retry_ns.clamp(RETRY_NS_MIN, RETRY_NS_MAX);
-            way.retry_ns = retry_ns * 2;
-            way.not_before_ns = now_ns() + retry_ns;
-            trace::note("lost", &[id, from as u64, retry_ns]);
+            let retry_ns = pipe.retry_ns.clamp(RETRY_NS_MIN, RETRY_NS_MAX);
+            pipe.retry_ns = retry_ns * 2;
+            pipe.not_before_ns = now_ns() + retry_ns;
+            trace::detail("lost", &[id, from as u64, retry_ns]);
         } else {
-            way.retry_ns = 0;
-            let Some((_, packet)) = way.packets.pop_front() else { return };
-            way.size -= packet.size();
+            pipe.retry_ns = 0;
+            let Some((_, packet)) = pipe.packets.pop_front() else { return };
+            pipe.size -= packet.size();
             self.delivered_count += 1;
-            trace::note_bytes("arrives", &[id, from as u64, packet.kind()], packet.bytes());
-            self.take(id, from, packet);
+            trace::detail_bytes("arrives", &[id, from as u64, packet.kind()], packet.bytes());
+            self.handle_packet(id, from, packet);
         }
         self.schedule(id, from);
     }
 
-    /// Sees to it that the packet in front of a way arrives some time.
+    /// Schedules delivery of a pipe's first packet, or removes a finished connection.
     fn schedule(&mut self, id: ConnectionId, from: Side) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
-        if SIDES.iter().all(|side| connection.end(*side).is_over() && connection.way(*side).packets.is_empty()) {
+        if SIDES.iter().all(|side| connection.end(*side).is_over() && connection.pipe(*side).packets.is_empty()) {
             self.connections.remove(&id);
             return;
         }
-        let way = connection.way_mut(from);
-        if let (false, Some((at_ns, _))) = (way.is_scheduled, way.packets.front()) {
-            way.is_scheduled = true;
-            let at_ns = (*at_ns).max(way.not_before_ns).max(now_ns());
+        let pipe = connection.pipe_mut(from);
+        if let (false, Some((at_ns, _))) = (pipe.is_scheduled, pipe.packets.front()) {
+            pipe.is_scheduled = true;
+            let at_ns = (*at_ns).max(pipe.not_before_ns).max(now_ns());
             self.arrivals.push(Reverse((at_ns, self.next_arrival, id, from)));
             self.next_arrival += 1;
         }
@@ -244,45 +243,45 @@ impl Network {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let (source, target) = (connection.end(from).host, connection.end(from.other()).host);
         let link = self.links.between(source, target);
-        let delay_ns = self.random.of(link.delay_ns.0..link.delay_ns.1.max(link.delay_ns.0 + 1));
-        let way = connection.way_mut(from);
-        let at_ns = (now_ns() + delay_ns).max(way.packets.back().map_or(0, |(at_ns, _)| *at_ns));
-        way.size += packet.size();
-        way.packets.push_back((at_ns, packet));
+        let delay_ns = self.random.range(link.delay_ns.0..link.delay_ns.1.max(link.delay_ns.0 + 1));
+        let pipe = connection.pipe_mut(from);
+        let at_ns = (now_ns() + delay_ns).max(pipe.packets.back().map_or(0, |(at_ns, _)| *at_ns));
+        pipe.size += packet.size();
+        pipe.packets.push_back((at_ns, packet));
         self.schedule(id, from);
     }
 
-    /// A packet is there.
-    fn take(&mut self, id: ConnectionId, from: Side, packet: Packet) {
+    /// Handles a delivered packet.
+    fn handle_packet(&mut self, id: ConnectionId, from: Side, packet: Packet) {
         let to = from.other();
         match packet {
-            Packet::Open => self.take_open(id),
+            Packet::Open => self.handle_open(id),
             Packet::Accepted => {
                 let Some(connection) = self.connections.get_mut(&id) else { return };
                 connection.end_mut(to).is_open = true;
-                self.tell(id, to, libc::EPOLLOUT);
+                self.notify_end(id, to, libc::EPOLLOUT);
             }
             Packet::Data(bytes) => {
                 let Some(connection) = self.connections.get_mut(&id) else { return };
                 let end = connection.end_mut(to);
-                if !end.is_there {
+                if !end.is_owned {
                     return self.push(id, to, Packet::Reset);
                 }
                 if end.error.is_none() {
-                    end.take(bytes);
-                    self.tell(id, to, libc::EPOLLIN);
+                    end.push_inbox(bytes);
+                    self.notify_end(id, to, libc::EPOLLIN);
                 }
             }
             Packet::End => {
                 let Some(connection) = self.connections.get_mut(&id) else { return };
                 connection.end_mut(to).peer_ended = true;
-                self.tell(id, to, libc::EPOLLIN | libc::EPOLLRDHUP);
+                self.notify_end(id, to, libc::EPOLLIN | libc::EPOLLRDHUP);
             }
             Packet::Reset => self.reset(id, to),
         }
     }
 
-    fn take_open(&mut self, id: ConnectionId) {
+    fn handle_open(&mut self, id: ConnectionId) {
         let Some(connection) = self.connections.get(&id) else { return };
         let listener = self.listeners.get(&connection.end(Side::Acceptor).address).copied();
         let entry = listener.and_then(|fd| Some((fd, self.sockets.get_mut(&fd)?)));
@@ -292,7 +291,7 @@ impl Network {
             backlog.push(id);
             if let Some(connection) = self.connections.get_mut(&id) {
                 let end = connection.end_mut(Side::Acceptor);
-                (end.is_there, end.is_open) = (true, true);
+                (end.is_owned, end.is_open) = (true, true);
             }
             self.notify(fd, libc::EPOLLIN);
             self.push(id, Side::Acceptor, Packet::Accepted);
@@ -301,18 +300,18 @@ impl Network {
         }
     }
 
-    /// An end learns that its connection is gone.
+    /// Resets one end of a connection.
     fn reset(&mut self, id: ConnectionId, side: Side) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
-        connection.way_mut(side).clear();
+        connection.pipe_mut(side).clear();
         let end = connection.end_mut(side);
         let error = if end.is_open { libc::ECONNRESET } else { libc::ECONNREFUSED };
         end.error.get_or_insert(error);
-        self.tell(id, side, libc::EPOLLIN | libc::EPOLLOUT | libc::EPOLLERR | libc::EPOLLHUP | libc::EPOLLRDHUP);
+        self.notify_end(id, side, libc::EPOLLIN | libc::EPOLLOUT | libc::EPOLLERR | libc::EPOLLHUP | libc::EPOLLRDHUP);
         self.schedule(id, side);
     }
 
-    fn tell(&mut self, id: ConnectionId, side: Side, flags: c_int) {
+    fn notify_end(&mut self, id: ConnectionId, side: Side, flags: c_int) {
         if let Some(fd) = self.connections.get(&id).and_then(|connection| connection.end(side).fd) {
             self.notify(fd, flags);
         }
@@ -345,7 +344,7 @@ impl Network {
     fn add_socket(&mut self, host: HostId, socket: Socket) -> Fd {
         let fd = self.next_fd;
         self.next_fd += 1;
-        self.sockets.insert(fd, SocketEntry { host, socket, watch: None, is_abrupt: false });
+        self.sockets.insert(fd, SocketEntry { host, socket, watch: None, resets_on_close: false });
         fd
     }
 
@@ -355,7 +354,7 @@ impl Network {
     }
 }
 
-/// The system calls; an error is a number of the C library.
+/// The system calls. Errors are errno values.
 impl Network {
     pub(crate) fn socket(&mut self, host: HostId) -> Result<usize, c_int> {
         Ok(self.add_socket(host, Socket::New { address: None }) as usize)
@@ -388,12 +387,12 @@ impl Network {
         let own = self.free_address(host);
         let id = self.next_connection;
         self.next_connection += 1;
-        let mut dialler = End::new(host, own);
-        (dialler.fd, dialler.is_there) = (Some(fd), true);
-        self.connections.insert(id, Connection::new(dialler, End::new(host_of(to), to)));
-        self.entry(fd)?.socket = Socket::Stream { connection: id, side: Side::Dialler };
-        trace::note("connects", &[id, u64::from(host.0), u64::from(host_of(to).0), u64::from(to.port())]);
-        self.push(id, Side::Dialler, Packet::Open);
+        let mut connector = Endpoint::new(host, own);
+        (connector.fd, connector.is_owned) = (Some(fd), true);
+        self.connections.insert(id, Connection::new(connector, Endpoint::new(host_of(to), to)));
+        self.entry(fd)?.socket = Socket::Stream { connection: id, side: Side::Connector };
+        trace::detail("connects", &[id, u64::from(host.0), u64::from(host_of(to).0), u64::from(to.port())]);
+        self.push(id, Side::Connector, Packet::Open);
         Err(libc::EINPROGRESS)
     }
 
@@ -408,7 +407,7 @@ impl Network {
         let accepted = self.add_socket(host, Socket::Stream { connection: id, side: Side::Acceptor });
         let connection = self.connections.get_mut(&id).ok_or(libc::ECONNABORTED)?;
         connection.end_mut(Side::Acceptor).fd = Some(accepted);
-        Ok((accepted, connection.end(Side::Dialler).address))
+        Ok((accepted, connection.end(Side::Connector).address))
     }
 
     pub(crate) fn own_address(&mut self, fd: Fd) -> Result<SocketAddrV4, c_int> {
@@ -431,25 +430,25 @@ impl Network {
     pub(crate) fn take_error(&mut self, fd: Fd) -> c_int {
         let Ok((_, side, connection)) = self.stream(fd) else { return 0 };
         let end = connection.end(side);
-        // Stays for reads and writes to find.
+        // The error is not cleared, so that reads and writes still report it.
         end.error.unwrap_or(0)
     }
 
     pub(crate) fn send(&mut self, fd: Fd, mut bytes: Vec<u8>) -> Result<usize, c_int> {
         let (id, side, connection) = self.stream(fd)?;
-        let in_use = connection.way(side).size + connection.end(side.other()).inbox_size;
+        let in_use = connection.pipe(side).size + connection.end(side.other()).inbox_size;
         let end = connection.end_mut(side);
         if end.error.is_some() || end.has_ended {
             return Err(libc::EPIPE);
         }
         let room = stream::WINDOW_SIZE.saturating_sub(in_use);
         if !end.is_open || room == 0 {
-            end.wants_room = true;
+            end.is_write_blocked = true;
             return Err(libc::EAGAIN);
         }
         if bytes.len() > room {
-            // A part is taken, and the sender learns when there is room again.
-            end.wants_room = true;
+            // Partial write. The sender is notified when the window opens.
+            end.is_write_blocked = true;
             bytes.truncate(room);
         }
         let size = bytes.len();
@@ -462,10 +461,10 @@ impl Network {
     pub(crate) fn receive(&mut self, fd: Fd, room: &mut [u8], peeks: bool) -> Result<usize, c_int> {
         let (id, side, connection) = self.stream(fd)?;
         let end = connection.end_mut(side);
-        let size = end.give(room, peeks);
+        let size = end.read_inbox(room, peeks);
         if size > 0 {
-            if std::mem::take(&mut connection.end_mut(side.other()).wants_room) {
-                self.tell(id, side.other(), libc::EPOLLOUT);
+            if std::mem::take(&mut connection.end_mut(side.other()).is_write_blocked) {
+                self.notify_end(id, side.other(), libc::EPOLLOUT);
             }
             return Ok(size);
         }
@@ -486,7 +485,7 @@ impl Network {
 
     pub(crate) fn close(&mut self, fd: Fd) -> Result<usize, c_int> {
         let Some(entry) = self.sockets.remove(&fd) else {
-            // The host stopped before its program closed it.
+            // The host stopped before the socket was closed.
             return Ok(0);
         };
         self.forget_ready(entry.host, fd);
@@ -504,8 +503,8 @@ impl Network {
                 let is_clean = end.inbox_size == 0 && end.error.is_none();
                 let has_ended = end.has_ended;
                 end.abandon();
-                if entry.is_abrupt {
-                    connection.way_mut(side).clear();
+                if entry.resets_on_close {
+                    connection.pipe_mut(side).clear();
                     self.push(id, side, Packet::Reset);
                     return Ok(0);
                 }
@@ -519,8 +518,8 @@ impl Network {
         Ok(0)
     }
 
-    pub(crate) fn set_abrupt(&mut self, fd: Fd, is_abrupt: bool) -> Result<usize, c_int> {
-        self.entry(fd)?.is_abrupt = is_abrupt;
+    pub(crate) fn set_reset_on_close(&mut self, fd: Fd, resets_on_close: bool) -> Result<usize, c_int> {
+        self.entry(fd)?.resets_on_close = resets_on_close;
         Ok(0)
     }
 
@@ -561,7 +560,7 @@ impl Network {
         }
     }
 
-    /// Flags and tokens of a host's sockets, up to `count_max`, that have something to tell.
+    /// Takes up to `count_max` of a host's pending epoll events, as (flags, token).
     pub(crate) fn take_ready(&mut self, host: HostId, count_max: usize) -> Vec<(u32, u64)> {
         let mut out = Vec::new();
         let Some(ready) = self.ready.get_mut(&host) else { return out };

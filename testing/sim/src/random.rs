@@ -1,19 +1,19 @@
-//! The one source of chance: a small generator (splitmix64, Steele et al. 2014).
+//! The only source of randomness: splitmix64 (Steele et al. 2014).
 
 use std::ops::Range;
 
-/// A stream of numbers that follows from its seed.
+/// A deterministic random number generator.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// The stream of a seed.
+    /// Creates a generator from a seed.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// A stream of its own for one purpose, so that a change in one place does not shift the others.
+    /// Derives an independent generator, so that extra draws in one component do not shift the others.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self(self.next())
@@ -28,25 +28,25 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number of a range that is not empty.
-    pub fn of(&mut self, range: Range<u64>) -> u64 {
+    /// Returns a number in `range`, which must not be empty.
+    pub fn range(&mut self, range: Range<u64>) -> u64 {
         range.start + self.next() % (range.end - range.start)
     }
 
-    /// True in `percent` of a hundred cases.
+    /// Returns true with a probability of `percent` percent.
     pub fn percent(&mut self, percent: u64) -> bool {
-        self.of(0..100) < percent
+        self.range(0..100) < percent
     }
 
-    /// One of several.
+    /// Picks a random item.
     ///
     /// # Panics
-    /// There is none.
+    /// `items` is empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
-        &items[self.of(0..items.len() as u64) as usize]
+        &items[self.range(0..items.len() as u64) as usize]
     }
 
-    /// Random bytes.
+    /// Fills `bytes` with random bytes.
     pub fn fill(&mut self, bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {
             let word = self.next().to_le_bytes();

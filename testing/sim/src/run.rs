@@ -1,5 +1,4 @@
-//! One run: a cluster starts, clients work while faults come and go, all faults end, and what must hold
-//! is checked.
+//! One run: starts a cluster, runs the workload while injecting faults, heals them and checks the invariants.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_promises::Kind as Promised;
+use arqon_promises::Kind as QueueKind;
 use arqon_proto::wire;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -18,8 +17,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::{
     cluster::{Access, Cluster},
     faults::{Faults, Kind},
-    history::{Fact, History, Place},
-    invariants::{self, Facts},
+    history::{Fact, History, TopicPartition},
+    invariants::{self, Observations},
     logs,
     machine::Machine,
     network::{HostState, Network},
@@ -27,94 +26,95 @@ use crate::{
     system::{self, HostId, now_ns},
     trace,
     workload::{
-        self, Pace, Stop,
+        self, LoadLevel, Stop,
         append::{self, LOG_TOPIC},
         circuit::{self, DERIVED, derives},
         group::{self, Seen},
         leases,
-        metadata::{self, SharedFront, TRIMMED, Topics},
-        once, promises,
+        metadata::{self, SharedTrimHistory, TRIMMED, Topics},
+        no_retry,
         queue::{self, JOBS, RESULTS},
-        repeat::{self, Repeats},
+        queue_checks,
+        resend::{self, ResendPool},
         tail,
     },
     world::World,
 };
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// A new cluster has leaders and takes topics within this time.
+/// Timeout for a new cluster to elect leaders and create the topics.
 const SETUP_NS: u64 = 30 * SECOND_NS;
-/// When all faults are over, writes resume within this time...
-const RESUME_PATIENCE: Duration = Duration::from_secs(10);
-/// ... and everything else comes to its end within this one.
-const CONVERGE_PATIENCE: Duration = Duration::from_secs(60);
-/// Nodes are ready within this time: a replica that nothing helps is given up after a minute, and copied then.
+/// Writes must resume within this time after all faults are healed.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for each of the other steps after healing.
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for nodes to become ready. A replica that cannot be repaired is abandoned after a minute and copied again.
 const READY_NS: u64 = 180 * SECOND_NS;
 const STOP_NS: u64 = 40 * SECOND_NS;
-/// Attempts at a job before it is given up: more than workers end, and than leases run out.
+/// Attempts before a job is dead-lettered: more than worker crashes and lease expiries can use up.
 const ATTEMPT_COUNT_MAX: u32 = 1_000;
 const WORKER_COUNT: u8 = 2;
-/// A worker ends after up to this time, while there are faults.
+/// Maximum lifetime of a worker during the fault phase.
 const WORKER_LIFE_NS: u64 = 12 * SECOND_NS;
-/// How often, of a hundred runs, there is a circuit, and how often a consumer group. Each is as much work as the log itself.
+/// Percentage of runs with a circuit, and with a consumer group. Each costs as much as the log workload.
 const CIRCUIT_PERCENT: u64 = 25;
 const GROUP_PERCENT: u64 = 25;
-/// As these, of queues whose jobs have times, keys and ids, and of those that are replayed.
-const PROMISES_PERCENT: u64 = 25;
+/// Percentage of runs with the job options workload, and with the replay workload.
+const JOB_OPTIONS_PERCENT: u64 = 25;
 const REPLAY_PERCENT: u64 = 15;
-/// Broken rules of one run that are told.
-const BROKEN_COUNT_MAX: usize = 20;
-/// Values of the last producers begin with this client number.
+/// Maximum number of violations in a report.
+const VIOLATION_COUNT_MAX: usize = 20;
+/// First client id of the producers that check that writes resume.
 const LAST_CLIENT: u64 = 900;
 
-/// What a run is made from.
+/// The inputs of a run.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Everything else follows from it.
+    /// Determines everything else.
     pub seed: u64,
-    /// How long faults come and go.
+    /// Duration of the fault phase.
     pub length: Duration,
-    /// Brokers; drawn from the seed when absent.
+    /// Number of brokers; drawn from the seed if absent.
     pub node_count: Option<u8>,
-    /// Only these faults; drawn from the seed when absent.
+    /// Fault kinds; drawn from the seed if absent.
     pub kinds: Option<Vec<Kind>>,
-    /// The disks lie: a sync makes nothing durable. Whoever looks for lost writes must find some.
+    /// Makes the disks ignore syncs. A positive control: the checks must then find lost writes.
     pub lying_disks: bool,
-    /// Queues that promise more, always, and little work beside them.
+    /// Always runs the queue checks, with little other load.
     pub queues: bool,
 }
 
-/// How a run went.
+/// The result of a run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
-    /// Its seed.
+    /// The seed.
     pub seed: u64,
-    /// Hash of everything that happened: equal for equal runs.
+    /// Hash of the event trace. Identical runs have equal hashes.
     pub hash: u64,
-    /// Events in it.
+    /// Number of trace events.
     pub event_count: u64,
     /// Simulated time in ms.
     pub simulated_ms: u64,
-    /// Time of the processor in ms.
+    /// CPU time in ms.
     pub cpu_ms: u64,
-    /// Faults that took place.
+    /// Number of injected faults, by kind.
     pub faults: BTreeMap<String, u64>,
-    /// Values that were acknowledged.
+    /// Number of acknowledged values.
     pub acked_count: u64,
-    /// Jobs that workers completed.
+    /// Number of completed jobs.
     pub completed_count: u64,
-    /// Packets that arrived.
+    /// Number of delivered packets.
     pub delivered_count: u64,
-    /// When the faults were over, the last partition took a write again after so long, in ms.
+    /// Time from healing until the last partition accepted a write, in ms.
     pub resumed_ms: u64,
-    /// Rules that do not hold, and how.
+    /// Violations, as (rule, description).
     pub broken: Vec<(String, String)>,
 }
 
 static PANIC_COUNT: AtomicU64 = AtomicU64::new(0);
 static FIRST_PANIC: Mutex<String> = Mutex::new(String::new());
 
-fn note_panics() {
+fn count_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let text = panic.to_string().replace('\n', " ");
         eprintln!("host {} panicked: {text}", system::host().0);
@@ -124,7 +124,7 @@ fn note_panics() {
     }));
 }
 
-/// A machine with a worker, which now and then ends with the jobs that it holds.
+/// A worker's machine, which is periodically killed while it holds leases.
 struct Worker {
     host: HostId,
     life_count: u64,
@@ -144,47 +144,47 @@ struct Run {
     history: History,
     clients: HostId,
     workers: Vec<Worker>,
-    front: SharedFront,
+    trim_history: SharedTrimHistory,
     topics: Topics,
-    repeats: Repeats,
-    /// What the consumer group has read, where there is one.
+    resend_pool: ResendPool,
+    /// The values that the consumer group has read, if the run has one.
     seen: Option<Seen>,
     has_circuit: bool,
-    queues: Vec<promises::Queue>,
-    pace: Pace,
+    queues: Vec<queue_checks::Queue>,
+    load: LoadLevel,
     random: Random,
-    places: Vec<Place>,
-    facts: Facts,
+    topic_partitions: Vec<TopicPartition>,
+    observations: Observations,
     resumed_ms: u64,
 }
 
-/// Runs a seed. The calling thread belongs to the simulation from then on, and the process should end
-/// afterwards: one process, one run.
+/// Runs a seed. The calling thread then belongs to the simulation, so a process can run only one seed and should exit
+/// afterwards.
 ///
 /// # Panics
-/// No folder for a key file can be made, or the simulation itself is wrong.
+/// The temporary directory for the key file cannot be created, or the simulator has a bug.
 #[must_use]
 pub fn run(settings: &Settings) -> Report {
-    note_panics();
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    count_panics();
+    let folder = tempfile::tempdir().expect("cannot create a temporary directory");
     let mut random = Random::new(settings.seed);
     system::activate(random.next(), Network::new(random.fork()));
     let drawn = if random.percent(25) { 5 } else { 3 };
     let node_count = settings.node_count.unwrap_or(drawn);
-    let mut cluster = Cluster::new(node_count, folder.path(), &mut random).expect("a cluster can be set up");
+    let mut cluster = Cluster::new(node_count, folder.path(), &mut random).expect("cannot set up the cluster");
     if settings.lying_disks {
-        cluster.machines.iter_mut().for_each(Machine::lie);
+        cluster.machines.iter_mut().for_each(Machine::ignore_syncs);
     }
     let capacity = cluster.machines.len();
     let mut faults = Faults::new(usize::from(node_count), capacity, settings.kinds.as_deref(), random.fork());
-    trace::say(&format!("seed {}, {} nodes, faults {:?}", settings.seed, node_count, faults.kinds()));
+    trace::event(&format!("seed {}, {} nodes, faults {:?}", settings.seed, node_count, faults.kinds()));
     let mut queues = Vec::new();
-    for (kind, percent) in [(Promised::Jobs, PROMISES_PERCENT), (Promised::Replay, REPLAY_PERCENT)] {
+    for (kind, percent) in [(QueueKind::Jobs, JOB_OPTIONS_PERCENT), (QueueKind::Replay, REPLAY_PERCENT)] {
         if random.percent(percent) || settings.queues {
-            queues.push(promises::Queue::new(kind, &cluster.access, &mut random));
+            queues.push(queue_checks::Queue::new(kind, &cluster.access, &mut random));
         }
     }
-    faults.most_clocks_are_right = !queues.is_empty();
+    faults.skew_one_clock_only = !queues.is_empty();
     let mut run = Run {
         world: World::default(),
         clients: cluster.clients(),
@@ -192,20 +192,20 @@ pub fn run(settings: &Settings) -> Report {
         cluster,
         faults,
         history: History::default(),
-        front: SharedFront::default(),
+        trim_history: SharedTrimHistory::default(),
         topics: Topics::default(),
-        repeats: Repeats::default(),
+        resend_pool: ResendPool::default(),
         seen: random.percent(GROUP_PERCENT).then(Seen::default),
         has_circuit: random.percent(CIRCUIT_PERCENT),
         queues,
-        pace: Pace::draw(&mut random),
+        load: LoadLevel::draw(&mut random),
         random,
-        places: Vec::new(),
-        facts: Facts::default(),
+        topic_partitions: Vec::new(),
+        observations: Observations::default(),
         resumed_ms: 0,
     };
     if settings.queues {
-        (run.has_circuit, run.seen, run.pace) = (false, None, Pace::Quiet);
+        (run.has_circuit, run.seen, run.load) = (false, None, LoadLevel::Light);
     }
     if run.set_up() {
         run.work(settings.length);
@@ -215,18 +215,18 @@ pub fn run(settings: &Settings) -> Report {
 }
 
 impl Run {
-    /// Lets time pass until a flag is set; false when it is not in time.
+    /// Advances time until `flag` is set. Returns false on timeout.
     fn wait_for(&mut self, flag: &Arc<AtomicBool>, until_ns: u64) -> bool {
         let (world, cluster, faults) = (&mut self.world, &mut self.cluster, &mut self.faults);
         world.run_until(until_ns, &mut |world, host| {
-            faults.look(world, cluster, host);
+            faults.crash_if_due(world, cluster, host);
             flag.load(Relaxed)
         });
         flag.load(Relaxed)
     }
 
-    /// Runs something on the machine of the clients until it is done; false when it is not in time.
-    fn perform(&mut self, until_ns: u64, work: impl Future<Output = ()> + Send + 'static) -> bool {
+    /// Runs `work` on the clients' machine to completion. Returns false on timeout.
+    fn run_client(&mut self, until_ns: u64, work: impl Future<Output = ()> + Send + 'static) -> bool {
         let done = Arc::new(AtomicBool::new(false));
         let flag = done.clone();
         self.world.spawn(self.clients, async move {
@@ -237,25 +237,26 @@ impl Run {
     }
 
     fn late(&mut self, what: impl Into<String>) {
-        self.facts.late.push(what.into());
+        self.observations.late.push(what.into());
     }
 
     fn set_up(&mut self) -> bool {
-        // Where no node runs yet a system does: who connects is refused, and need not wait.
+        // Machines without a running node refuse connections, so that clients need not wait for a timeout.
         for machine in &self.cluster.machines {
             self.world.stop(machine.host(), HostState::Dead);
         }
         self.cluster.boot_all(&mut self.world);
         self.world.boot(self.clients, async {});
-        let partitions = self.random.of(1..4) as u32;
+        let partitions = self.random.range(1..4) as u32;
         let mut topics = vec![LOG_TOPIC, JOBS, RESULTS];
         topics.extend(self.has_circuit.then_some(DERIVED));
         for topic in &topics {
-            self.places.extend((0..partitions).map(|partition| Place { topic: (*topic).to_owned(), partition }));
+            self.topic_partitions
+                .extend((0..partitions).map(|partition| TopicPartition { topic: (*topic).to_owned(), partition }));
         }
-        self.places.push(Place { topic: TRIMMED.to_owned(), partition: 0 });
+        self.topic_partitions.push(TopicPartition { topic: TRIMMED.to_owned(), partition: 0 });
         let (access, queues) = (self.cluster.access.clone(), self.queues.clone());
-        let in_time = self.perform(now_ns() + SETUP_NS, async move {
+        let in_time = self.run_client(now_ns() + SETUP_NS, async move {
             for (name, partitions) in topics.iter().map(|name| (*name, partitions)).chain([(TRIMMED, 1)]) {
                 let config = wire::TopicConfig {
                     name: name.to_owned(),
@@ -275,12 +276,12 @@ impl Run {
         });
         if !in_time {
             let states: Vec<_> = self.cluster.machines.iter().map(|m| (m.failed(), m.not_ready())).collect();
-            self.late(format!("a new cluster does not take topics: {states:?}"));
+            self.late(format!("timed out creating topics in a new cluster: {states:?}"));
         }
         in_time
     }
 
-    /// The main part: clients and faults, then the end of both.
+    /// Runs the workload with faults, then heals them and collects the final state.
     fn work(&mut self, length: Duration) {
         let (producers, workers) = (Stop::default(), Stop::default());
         self.start_clients(&producers, &workers);
@@ -291,16 +292,16 @@ impl Run {
             let next_ns = deaths.chain(self.faults.next_ns()).min().unwrap_or(end_ns);
             let until_ns = next_ns.clamp(now_ns(), end_ns);
             let (world, cluster, faults) = (&mut self.world, &mut self.cluster, &mut self.faults);
-            world.run_until(until_ns, &mut |world, host| faults.look(world, cluster, host));
+            world.run_until(until_ns, &mut |world, host| faults.crash_if_due(world, cluster, host));
             faults.act(world, cluster);
-            self.renew_workers(&workers);
+            self.replace_workers(&workers);
         }
         self.faults.heal(&mut self.world, &mut self.cluster);
         self.check_resumption();
         producers.set();
-        self.queues.iter().for_each(promises::Queue::end);
+        self.queues.iter().for_each(queue_checks::Queue::end);
         self.finish_members();
-        self.send_again();
+        self.resend_acked();
         self.drain();
         self.finish_queues();
         workers.set();
@@ -312,64 +313,78 @@ impl Run {
 
     fn start_clients(&mut self, producers: &Stop, workers: &Stop) {
         let mut client = 0;
-        let pace = self.pace;
-        for place in self.places.clone() {
+        let load = self.load;
+        for topic_partition in self.topic_partitions.clone() {
             let (access, history) = (&self.cluster.access, &self.history);
-            if is_written(&place) {
+            if is_written(&topic_partition) {
                 client += 1;
                 let (access, history) = (access.clone(), history.clone());
-                let (whose, random) = ((client, place.clone()), self.random.fork());
-                let program = append::produce(access, history, producers.clone(), whose, pace, random);
+                let (owner, random) = ((client, topic_partition.clone()), self.random.fork());
+                let program = append::produce(access, history, producers.clone(), owner, load, random);
                 self.world.spawn(self.clients, program);
             }
-            if place.topic == LOG_TOPIC || place.topic == TRIMMED {
+            if topic_partition.topic == LOG_TOPIC || topic_partition.topic == TRIMMED {
                 client += 1;
                 let (access, history) = (access.clone(), history.clone());
-                let (repeats, random) = (self.repeats.clone(), self.random.fork());
-                let whose = (client, place.clone());
-                let program = repeat::repeat(access, history, producers.clone(), repeats, whose, pace, random);
+                let (resend_pool, random) = (self.resend_pool.clone(), self.random.fork());
+                let owner = (client, topic_partition.clone());
+                let program = resend::resend(access, history, producers.clone(), resend_pool, owner, load, random);
                 self.world.spawn(self.clients, program);
             }
-            if place.topic == LOG_TOPIC {
+            if topic_partition.topic == LOG_TOPIC {
                 client += 1;
                 let (access, history) = (access.clone(), history.clone());
-                let program =
-                    tail::watch(access, history, producers.clone(), client, place.clone(), self.random.fork());
+                let program = tail::watch(
+                    access,
+                    history,
+                    producers.clone(),
+                    client,
+                    topic_partition.clone(),
+                    self.random.fork(),
+                );
                 self.world.spawn(self.clients, program);
                 client += 1;
                 let (access, history) = (self.cluster.access.clone(), self.history.clone());
-                let (whose, random) = ((client, place.clone()), self.random.fork());
-                self.world.spawn(self.clients, once::produce(access, history, producers.clone(), whose, pace, random));
+                let (owner, random) = ((client, topic_partition.clone()), self.random.fork());
+                self.world
+                    .spawn(self.clients, no_retry::produce(access, history, producers.clone(), owner, load, random));
             }
-            if place.topic == JOBS {
+            if topic_partition.topic == JOBS {
                 client += 1;
                 let (access, history, random) = (access.clone(), history.clone(), self.random.fork());
-                let program = leases::work(access, history, workers.clone(), client, place.partition, random);
+                let program = leases::work(access, history, workers.clone(), client, topic_partition.partition, random);
                 self.world.spawn(self.clients, program);
             }
             client += 1;
-            let program = append::follow(access.clone(), history.clone(), workers.clone(), client, place);
+            let program = append::follow(access.clone(), history.clone(), workers.clone(), client, topic_partition);
             self.world.spawn(self.clients, program);
         }
         self.queues.iter().for_each(|queue| queue.start(&mut self.world, self.clients));
         self.workers.iter_mut().for_each(|worker| worker.dies_ns = 0);
-        self.renew_workers(workers);
+        self.replace_workers(workers);
         let random = self.random.fork();
-        let (access, places) = (self.cluster.access.clone(), self.places.clone());
+        let (access, topic_partitions) = (self.cluster.access.clone(), self.topic_partitions.clone());
         let node_count = self.cluster.machines.len() as u64;
-        let churn = metadata::churn(access.clone(), producers.clone(), self.topics.clone(), places, node_count, random);
+        let churn = metadata::churn(
+            access.clone(),
+            producers.clone(),
+            self.topics.clone(),
+            topic_partitions,
+            node_count,
+            random,
+        );
         self.world.spawn(self.clients, churn);
         let random = self.random.fork();
-        self.world.spawn(self.clients, metadata::trim(access, producers.clone(), self.front.clone(), random));
+        self.world.spawn(self.clients, metadata::trim(access, producers.clone(), self.trim_history.clone(), random));
     }
 
-    /// Ends workers whose time has come, and puts others in their places.
-    fn renew_workers(&mut self, stop: &Stop) {
+    /// Kills and replaces the workers whose lifetime is over.
+    fn replace_workers(&mut self, stop: &Stop) {
         for worker in self.workers.iter_mut().filter(|worker| worker.dies_ns <= now_ns()) {
-            trace::say(&format!("worker on host {} ends, another begins", worker.host.0));
+            trace::event(&format!("worker on host {} is replaced", worker.host.0));
             self.world.stop(worker.host, HostState::Dead);
             worker.life_count += 1;
-            worker.dies_ns = now_ns() + self.random.of(SECOND_NS / 2..WORKER_LIFE_NS);
+            worker.dies_ns = now_ns() + self.random.range(SECOND_NS / 2..WORKER_LIFE_NS);
             let client = u64::from(worker.host.0) * 1_000 + worker.life_count;
             let (access, history) = (self.cluster.access.clone(), self.history.clone());
             let work = queue::work(access.clone(), history, stop.clone(), client, self.random.fork());
@@ -385,70 +400,78 @@ impl Run {
         }
     }
 
-    /// Every partition takes a write of a new producer soon.
+    /// Checks that every partition promptly accepts a write from a new producer.
     fn check_resumption(&mut self) {
         let begin_ns = now_ns();
-        let until_ns = begin_ns + CONVERGE_PATIENCE.as_nanos() as u64;
-        let places: Vec<Place> = self.places.iter().filter(|place| is_written(place)).cloned().collect();
-        for (number, place) in (LAST_CLIENT..).zip(places) {
+        let until_ns = begin_ns + CONVERGE_TIMEOUT.as_nanos() as u64;
+        let topic_partitions: Vec<TopicPartition> =
+            self.topic_partitions.iter().filter(|topic_partition| is_written(topic_partition)).cloned().collect();
+        for (number, topic_partition) in (LAST_CLIENT..).zip(topic_partitions) {
             let access = self.cluster.access_now(self.faults.joining());
             let history = self.history.clone();
-            let name = format!("{}/{}", place.topic, place.partition);
-            let in_time = self.perform(until_ns, async move { write_one(&access, &history, number, &place).await });
+            let name = format!("{}/{}", topic_partition.topic, topic_partition.partition);
+            let in_time =
+                self.run_client(until_ns, async move { write_one(&access, &history, number, &topic_partition).await });
             let took_ns = now_ns() - begin_ns;
             if !in_time {
-                self.late(format!("{name} takes no writes {} s after all faults ended", took_ns / SECOND_NS));
-            } else if took_ns > RESUME_PATIENCE.as_nanos() as u64 {
-                self.late(format!("{name} took a write only {} ms after all faults ended", took_ns / 1_000_000));
+                self.late(format!("{name} still accepts no writes {} s after healing", took_ns / SECOND_NS));
+            } else if took_ns > RESUME_TIMEOUT.as_nanos() as u64 {
+                self.late(format!("{name} took {} ms after healing to accept a write", took_ns / 1_000_000));
             }
         }
         self.resumed_ms = (now_ns() - begin_ns) / 1_000_000;
-        let read: Vec<Place> = self.places.iter().filter(|place| place.topic == LOG_TOPIC).cloned().collect();
+        let read: Vec<TopicPartition> = self
+            .topic_partitions
+            .iter()
+            .filter(|topic_partition| topic_partition.topic == LOG_TOPIC)
+            .cloned()
+            .collect();
         let (access, history) = (self.cluster.access_now(self.faults.joining()), self.history.clone());
-        let in_time = self.perform(until_ns, async move {
-            for place in &read {
-                tail::until_told(&access, &history, LAST_CLIENT, place).await;
+        let in_time = self.run_client(until_ns, async move {
+            for topic_partition in &read {
+                tail::read_until_success(&access, &history, LAST_CLIENT, topic_partition).await;
             }
         });
         if !in_time {
-            self.late("linearizable reads of the tail are not answered in time");
+            self.late("linearizable reads of the tail timed out");
         }
     }
 
-    /// Waits until a node that was to join or to leave has done so.
+    /// Waits for the membership change in progress to finish.
     fn finish_members(&mut self) {
-        let until_ns = now_ns() + CONVERGE_PATIENCE.as_nanos() as u64;
-        while !self.faults.settle_members(&mut self.world, &mut self.cluster) && now_ns() < until_ns {
+        let until_ns = now_ns() + CONVERGE_TIMEOUT.as_nanos() as u64;
+        while !self.faults.finish_member_change(&mut self.world, &mut self.cluster) && now_ns() < until_ns {
             self.world.run_until(now_ns() + SECOND_NS / 10, &mut |_, _| false);
         }
-        if let Some(change) = self.faults.change_under_way() {
-            self.late(format!("{change}, and that is not over in time"));
+        if let Some(change) = self.faults.change_in_progress() {
+            self.late(format!("the membership change timed out: {change}"));
         }
     }
 
-    /// Sends batches once more that were acknowledged long ago.
-    fn send_again(&mut self) {
-        let until_ns = now_ns() + CONVERGE_PATIENCE.as_nanos() as u64;
-        let (access, history, repeats) = (self.cluster.access.clone(), self.history.clone(), self.repeats.clone());
-        if !self.perform(until_ns, async move { repeats.send_all(&access, &history).await }) {
-            self.late("batches that are sent again get no answer in time");
+    /// Resends batches that were acknowledged long ago.
+    fn resend_acked(&mut self) {
+        let until_ns = now_ns() + CONVERGE_TIMEOUT.as_nanos() as u64;
+        let (access, history, resend_pool) =
+            (self.cluster.access.clone(), self.history.clone(), self.resend_pool.clone());
+        if !self.run_client(until_ns, async move { resend_pool.send_all(&access, &history).await }) {
+            self.late("resending old batches timed out");
         }
     }
 
-    /// Waits until every acknowledged job has its result, and circuit and consumer group have come to the end of the log.
+    /// Waits until every acknowledged job has a result, and the circuit and consumer group have caught up.
     fn drain(&mut self) {
-        let until_ns = now_ns() + CONVERGE_PATIENCE.as_nanos() as u64;
+        let until_ns = now_ns() + CONVERGE_TIMEOUT.as_nanos() as u64;
         let (access, history) = (self.cluster.access.clone(), self.history.clone());
-        let places = self.places.clone();
-        let in_time = self.perform(until_ns, async move {
-            // What is under way at the producers comes to its end: whoever waited long for an answer has it last.
+        let topic_partitions = self.topic_partitions.clone();
+        let in_time = self.run_client(until_ns, async move {
+            // Wait for the producers' requests in flight first.
             while has_unanswered_values(&history) {
                 sleep(Duration::from_millis(100)).await;
             }
             loop {
-                let results: BTreeSet<u64> = values(&access, &places, RESULTS).await.into_iter().collect();
+                let results: BTreeSet<u64> = values(&access, &topic_partitions, RESULTS).await.into_iter().collect();
                 let is_over = history.lock().iter().all(|event| {
-                    let is_job = event.place.topic == JOBS && matches!(event.fact, Fact::Acked(_));
+                    let is_job = event.topic_partition.topic == JOBS && matches!(event.fact, Fact::Acked(_));
                     !is_job || results.contains(&event.value)
                 });
                 if is_over {
@@ -458,21 +481,23 @@ impl Run {
             }
         });
         if !in_time {
-            self.late("the queue is not empty in time");
+            self.late("the queue did not drain in time");
         }
-        let until_ns = now_ns() + CONVERGE_PATIENCE.as_nanos() as u64;
+        let until_ns = now_ns() + CONVERGE_TIMEOUT.as_nanos() as u64;
         if self.seen.is_none() && !self.has_circuit {
             return;
         }
-        let (access, places, seen) = (self.cluster.access.clone(), self.places.clone(), self.seen.clone());
+        let (access, topic_partitions, seen) =
+            (self.cluster.access.clone(), self.topic_partitions.clone(), self.seen.clone());
         let has_circuit = self.has_circuit;
-        let in_time = self.perform(until_ns, async move {
+        let in_time = self.run_client(until_ns, async move {
             let mut log = Vec::new();
-            for place in places.iter().filter(|place| place.topic == LOG_TOPIC) {
-                log.extend(until_read(&access, place, None).await.unwrap_or_default());
+            for topic_partition in topic_partitions.iter().filter(|topic_partition| topic_partition.topic == LOG_TOPIC)
+            {
+                log.extend(until_read(&access, topic_partition, None).await.unwrap_or_default());
             }
             let wanted = log.iter().filter(|(offset, _)| has_circuit && derives(*offset)).count();
-            while values(&access, &places, DERIVED).await.len() < wanted {
+            while values(&access, &topic_partitions, DERIVED).await.len() < wanted {
                 sleep(Duration::from_secs(1)).await;
             }
             let is_read = |value| seen.as_ref().is_none_or(|seen| seen.lock().contains(&value));
@@ -481,67 +506,80 @@ impl Run {
             }
         });
         if !in_time {
-            self.late("circuit and consumer group do not come to the end of the log in time");
+            self.late("the circuit or the consumer group did not catch up in time");
         }
     }
 
-    /// Waits until all jobs of the queues that promise more have ended.
+    /// Waits for the clients of the queue checks to finish.
     fn finish_queues(&mut self) {
-        // Their own patience, and requests that were under way when no more jobs came.
-        let until_ns = now_ns() + 2 * promises::PATIENCE.as_nanos() as u64;
+        // Allow for their own timeout, plus the requests that were in flight when submission stopped.
+        let until_ns = now_ns() + 2 * queue_checks::TIMEOUT.as_nanos() as u64;
         for queue in self.queues.clone() {
             if !self.wait_for(&queue.is_over, until_ns) {
-                self.late(format!("the clients of {} do not come to their end in time", queue.story().0));
+                self.late(format!("the clients of {} did not finish in time", queue.history().0));
             }
         }
     }
 
     /// Reads every partition to its end, from its leader and from each node.
     fn read_finals(&mut self) {
-        let until_ns = now_ns() + CONVERGE_PATIENCE.as_nanos() as u64;
-        let found: Arc<Mutex<Facts>> = Arc::default();
-        let (access, places) = (self.cluster.access.clone(), self.places.clone());
+        let until_ns = now_ns() + CONVERGE_TIMEOUT.as_nanos() as u64;
+        let found: Arc<Mutex<Observations>> = Arc::default();
+        let (access, topic_partitions) = (self.cluster.access.clone(), self.topic_partitions.clone());
         let nodes: Vec<u64> = self.cluster.members.iter().map(|index| *index as u64 + 1).collect();
         let out = found.clone();
-        let in_time = self.perform(until_ns, async move {
-            // Quarantined replicas are replaced one after the other, so the first one read may be the last one repaired.
-            let repaired_at = Instant::now() + CONVERGE_PATIENCE * 3 / 4;
-            for place in &places {
-                let records = until_read(&access, place, None).await.unwrap_or_default();
-                out.lock().unwrap_or_else(PoisonError::into_inner).finals.insert(place.clone(), records.clone());
+        let in_time = self.run_client(until_ns, async move {
+            // Quarantined replicas are replaced one after the other, so the first one read may be the last one
+            // repaired.
+            let repaired_at = Instant::now() + CONVERGE_TIMEOUT * 3 / 4;
+            for topic_partition in &topic_partitions {
+                let records = until_read(&access, topic_partition, None).await.unwrap_or_default();
+                out.lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .finals
+                    .insert(topic_partition.clone(), records.clone());
                 for node in nodes.iter().copied() {
-                    let Some(replica) =
-                        caught_up(&access, place, node, records.last().map(|(offset, _)| *offset), repaired_at).await
+                    let Some(replica) = caught_up(
+                        &access,
+                        topic_partition,
+                        node,
+                        records.last().map(|(offset, _)| *offset),
+                        repaired_at,
+                    )
+                    .await
                     else {
                         continue;
                     };
-                    let mut facts = out.lock().unwrap_or_else(PoisonError::into_inner);
-                    facts.replicas.insert((place.clone(), node), replica);
+                    let mut observations = out.lock().unwrap_or_else(PoisonError::into_inner);
+                    observations.replicas.insert((topic_partition.clone(), node), replica);
                 }
             }
         });
         let mut found = std::mem::take(&mut *found.lock().unwrap_or_else(PoisonError::into_inner));
         if !in_time {
-            let read: Vec<_> =
-                found.replicas.keys().map(|(place, node)| (&place.topic, place.partition, node)).collect();
-            self.late(format!("not every replica can be read to its end in time, only {read:?}"));
+            let read: Vec<_> = found
+                .replicas
+                .keys()
+                .map(|(topic_partition, node)| (&topic_partition.topic, topic_partition.partition, node))
+                .collect();
+            self.late(format!("timed out reading the replicas; read only {read:?}"));
         }
-        self.facts.finals = std::mem::take(&mut found.finals);
-        self.facts.replicas = std::mem::take(&mut found.replicas);
+        self.observations.finals = std::mem::take(&mut found.finals);
+        self.observations.replicas = std::mem::take(&mut found.replicas);
     }
 
-    /// Asks every node for its topics, until all say the same.
+    /// Polls every node's topic listing until all agree.
     fn list_topics(&mut self) {
-        let until_ns = now_ns() + CONVERGE_PATIENCE.as_nanos() as u64;
+        let until_ns = now_ns() + CONVERGE_TIMEOUT.as_nanos() as u64;
         let members: Vec<usize> = self.cluster.members.iter().copied().collect();
-        self.facts.nodes = members.iter().map(|index| *index as u64 + 1).collect();
+        self.observations.nodes = members.iter().map(|index| *index as u64 + 1).collect();
         let (access, topics) = (self.cluster.access.clone(), self.topics.clone());
-        // Those that do not agree in time are told by their lists.
-        self.perform(until_ns, async move { metadata::list_all(&access, &members, &topics).await });
+        // A timeout here is reported by `metadata-agrees`.
+        self.run_client(until_ns, async move { metadata::list_all(&access, &members, &topics).await });
     }
 
-    /// Every node gets ready, with all of its replicas. Those that do not open are missed by nobody else: the others
-    /// of their groups do the work.
+    /// Checks that every node becomes ready with all its replicas. No other check notices a replica that fails to open,
+    /// because the rest of its group keeps serving.
     fn check_readiness(&mut self) {
         let until_ns = now_ns() + READY_NS;
         let members: Vec<usize> = self.cluster.members.iter().copied().collect();
@@ -554,13 +592,13 @@ impl Run {
         while now_ns() < until_ns && !problems(&self.cluster).is_empty() {
             self.world.run_until(now_ns() + SECOND_NS, &mut |_, _| false);
         }
-        self.facts.late.extend(problems(&self.cluster));
+        self.observations.late.extend(problems(&self.cluster));
     }
 
     fn stop_nodes(&mut self) {
         let members: Vec<usize> = self.cluster.members.iter().copied().collect();
         for index in &members {
-            self.cluster.machines[*index].ask_to_stop(&mut self.world);
+            self.cluster.machines[*index].request_stop(&mut self.world);
         }
         let until_ns = now_ns() + STOP_NS;
         while now_ns() < until_ns && !members.iter().all(|index| self.cluster.machines[*index].has_stopped()) {
@@ -568,44 +606,46 @@ impl Run {
         }
         for index in members {
             if !self.cluster.machines[index].has_stopped() {
-                self.late(format!("node {} does not stop in time", index + 1));
+                self.late(format!("node {} did not stop in time", index + 1));
             }
             self.cluster.machines[index].kill(&mut self.world);
         }
     }
 
     fn read_logs(&mut self) {
-        let wants_values = self.places.iter().any(|place| !self.facts.finals.contains_key(place));
-        let (logs, refused) = logs::read(&mut self.cluster, wants_values);
-        self.facts.logs = logs;
-        self.facts.late.extend(refused);
+        let wants_values =
+            self.topic_partitions.iter().any(|topic_partition| !self.observations.finals.contains_key(topic_partition));
+        let (logs, errors) = logs::read(&mut self.cluster, wants_values);
+        self.observations.logs = logs;
+        self.observations.late.extend(errors);
     }
 
     fn report(mut self, seed: u64) -> Report {
-        self.facts.history = self.history.lock().clone();
-        (self.facts.changes, self.facts.listings) = self.topics.all();
-        self.facts.queues = self.queues.iter().map(promises::Queue::story).collect();
-        self.facts.node_count = self.cluster.members.len();
-        self.facts.seen_by_group = self.seen.as_ref().map(|seen| seen.lock().clone());
-        let front = self.front.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        self.facts.fronts.insert(Place { topic: TRIMMED.to_owned(), partition: 0 }, front);
-        self.facts.rotten = self.faults.rotten.iter().map(|index| *index as u64 + 1).collect();
+        self.observations.history = self.history.lock().clone();
+        (self.observations.changes, self.observations.listings) = self.topics.all();
+        self.observations.queues = self.queues.iter().map(queue_checks::Queue::history).collect();
+        self.observations.node_count = self.cluster.members.len();
+        self.observations.seen_by_group = self.seen.as_ref().map(|seen| seen.lock().clone());
+        let trim_history = self.trim_history.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        self.observations.trims.insert(TopicPartition { topic: TRIMMED.to_owned(), partition: 0 }, trim_history);
+        self.observations.corrupted = self.faults.corrupted.iter().map(|index| *index as u64 + 1).collect();
         let mut broken: Vec<(String, String)> =
-            invariants::check_all(&self.facts).into_iter().map(|(name, what)| (name.to_owned(), what)).collect();
+            invariants::check_all(&self.observations).into_iter().map(|(name, what)| (name.to_owned(), what)).collect();
         if PANIC_COUNT.load(Relaxed) > 0 {
             let text = FIRST_PANIC.lock().unwrap_or_else(PoisonError::into_inner).clone();
             broken.insert(0, ("no-panic".to_owned(), text));
         }
-        broken.truncate(BROKEN_COUNT_MAX);
+        broken.truncate(VIOLATION_COUNT_MAX);
         for (name, what) in &broken {
-            trace::say(&format!("broken: {name}: {what}"));
+            trace::event(&format!("violation: {name}: {what}"));
         }
         let mut faults = BTreeMap::new();
         for kind in &self.faults.injected {
             *faults.entry(format!("{kind:?}")).or_default() += 1;
         }
-        let count =
-            |is_it: fn(&Fact) -> bool| self.facts.history.iter().filter(|event| is_it(&event.fact)).count() as u64;
+        let count = |is_it: fn(&Fact) -> bool| {
+            self.observations.history.iter().filter(|event| is_it(&event.fact)).count() as u64
+        };
         let (hash, event_count) = trace::summary();
         Report {
             seed,
@@ -623,91 +663,100 @@ impl Run {
     }
 }
 
-/// Whether producers write there, and not the workers or the bus alone.
-fn is_written(place: &Place) -> bool {
-    place.topic != RESULTS && place.topic != DERIVED
+/// Whether producers write to this partition, as opposed to workers or the circuit.
+fn is_written(topic_partition: &TopicPartition) -> bool {
+    topic_partition.topic != RESULTS && topic_partition.topic != DERIVED
 }
 
-/// The values of a topic, as far as its leaders show them.
-async fn values(access: &Access, places: &[Place], topic: &str) -> Vec<u64> {
+/// Returns the values that a topic's leaders currently serve.
+async fn values(access: &Access, topic_partitions: &[TopicPartition], topic: &str) -> Vec<u64> {
     let mut out = Vec::new();
-    for place in places.iter().filter(|place| place.topic == topic) {
-        let records = append::read_all(access, place, None).await.unwrap_or_default();
+    for topic_partition in topic_partitions.iter().filter(|topic_partition| topic_partition.topic == topic) {
+        let records = append::read_all(access, topic_partition, None).await.unwrap_or_default();
         out.extend(records.into_iter().filter_map(|(_, value)| value));
     }
     out
 }
 
-/// Whether a producer still waits for what became of a value: it may yet be written behind what a reader takes for the end.
+/// Whether a producer still awaits an outcome. Such a value may yet be written after the end that a reader saw.
 fn has_unanswered_values(history: &History) -> bool {
     let mut unanswered = BTreeSet::new();
     for event in history.lock().iter() {
         match event.fact {
             Fact::Sent => drop(unanswered.insert(event.value)),
-            Fact::Acked(_) | Fact::Unknown(_) | Fact::Refused(_) => drop(unanswered.remove(&event.value)),
+            Fact::Acked(_) | Fact::Unknown(_) | Fact::Rejected(_) => drop(unanswered.remove(&event.value)),
             _ => {}
         }
     }
     !unanswered.is_empty()
 }
 
-/// Writes one value, however often that takes.
-async fn write_one(access: &Access, history: &History, client: u64, place: &Place) {
-    let options = arqon_sdk::ProducerOptions { partition: Some(place.partition), ..Default::default() };
+/// Writes one value, retrying with new values until one is acknowledged.
+async fn write_one(access: &Access, history: &History, client: u64, topic_partition: &TopicPartition) {
+    let options = arqon_sdk::ProducerOptions { partition: Some(topic_partition.partition), ..Default::default() };
     for number in 1.. {
         let connection = access.client();
         let value = client << 32 | number;
-        if let Ok(producer) = connection.producer(&place.topic, options.clone()).await {
-            history.note(client, place, value, Fact::Sent);
+        if let Ok(producer) = connection.producer(&topic_partition.topic, options.clone()).await {
+            history.record(client, topic_partition, value, Fact::Sent);
             let payload = crate::history::encode(value, 100);
             match producer.publish(arqon_sdk::NewEvent::new(payload)).await {
-                Ok(receipt) => return history.note(client, place, value, Fact::Acked(receipt.offset)),
-                Err(error) => history.note(client, place, value, Fact::Unknown(error.to_string())),
+                Ok(receipt) => return history.record(client, topic_partition, value, Fact::Acked(receipt.offset)),
+                Err(error) => history.record(client, topic_partition, value, Fact::Unknown(error.to_string())),
             }
         }
         sleep(Duration::from_millis(100)).await;
     }
 }
 
-async fn until_read(access: &Access, place: &Place, node: Option<u64>) -> Option<invariants::Records> {
+async fn until_read(
+    access: &Access,
+    topic_partition: &TopicPartition,
+    node: Option<u64>,
+) -> Option<invariants::Records> {
     loop {
-        match append::read_all(access, place, node).await {
+        match append::read_all(access, topic_partition, node).await {
             Ok(records) => return Some(records),
-            // The one field of these options that the bus may not be able to satisfy: no replica is there.
+            // The node has no replica of this partition.
             Err(arqon_sdk::Error::Invalid { field, .. }) if field == "any_replica_of" => return None,
-            Err(error) => tracing::info!("{}/{} on {node:?} is not read: {error}", place.topic, place.partition),
+            Err(error) => tracing::info!(
+                "cannot read {}/{} on {node:?}: {error}",
+                topic_partition.topic,
+                topic_partition.partition
+            ),
         }
         sleep(Duration::from_millis(300)).await;
     }
 }
 
-/// Reads a replica until it has what the leader had, or for a while; none when there is none on that node.
+/// Reads a replica until it has caught up with offset `last` or the deadline passes. Returns `None` if the node has no
+/// replica.
 async fn caught_up(
     access: &Access,
-    place: &Place,
+    topic_partition: &TopicPartition,
     node: u64,
     last: Option<u64>,
     repaired_at: Instant,
 ) -> Option<invariants::Records> {
-    let deadline = repaired_at.max(Instant::now() + CONVERGE_PATIENCE / 4);
+    let deadline = repaired_at.max(Instant::now() + CONVERGE_TIMEOUT / 4);
     let mut records = Some(Vec::new());
     let reading = async {
         loop {
-            records = until_read(access, place, Some(node)).await;
+            records = until_read(access, topic_partition, Some(node)).await;
             if records.as_ref().is_none_or(|records| records.last().map(|(offset, _)| *offset) >= last) {
                 return;
             }
             sleep(Duration::from_millis(300)).await;
         }
     };
-    // Who is late shows in the comparison.
+    // A lagging replica is reported by `replicas-agree`.
     drop(timeout_at(deadline, reading).await);
     records
 }
 
 fn cpu_ms() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: there is room for a time.
+    // SAFETY: `time` is a valid, writable timespec.
     unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
     time.tv_sec as u64 * 1_000 + time.tv_nsec as u64 / 1_000_000
 }

@@ -1,16 +1,16 @@
-//! What the simulation puts in the place of the machine: clock, randomness and sockets.
+//! The simulated clock, randomness and sockets.
 //!
 //! ```text
-//!   storage, raft, spine, sdk, tokio, std, ring, ...      as they are, not one line for the simulation
+//!   storage, raft, spine, sdk, tokio, std, ring, ...      unmodified
 //!        │ clock_gettime, getrandom, socket, send, epoll_wait ...
-//!   calls.rs      the C library's functions, defined here: the linker takes these
-//!        │ on the thread of a simulation            │ on any other thread
+//!   calls.rs      replacements for libc functions, which the linker prefers
+//!        │ on the simulation thread                 │ on any other thread
 //!   this module, network/                           the kernel
 //! ```
 //!
-//! A simulation runs on one thread. On it time stands still until the world moves it, randomness
-//! comes from the seed, sockets lead to the simulated network, and what would escape all that, such
-//! as a new thread or a sleep, ends the process with a message that says what it was.
+//! A simulation runs on one thread. On that thread, time advances only when the world advances it, randomness comes
+//! from the seed, and sockets use the simulated network. Anything that cannot be simulated, such as spawning a thread
+//! or sleeping, aborts the process with a message that names the call.
 
 pub mod calls;
 
@@ -21,10 +21,9 @@ use std::{
 
 use crate::{network::Network, random::Random};
 
-/// The simulated wall clock shows this when a simulation begins, in ms since 1970.
+/// The initial wall clock, in Unix ms.
 pub const WALL_START_MS: u64 = 1_800_000_000_000;
-/// The monotonic clock shows this when a simulation begins, in ns: programs compute with times of
-/// some minutes ago.
+/// The initial monotonic clock, in ns. It is large because code computes instants minutes in the past.
 const MONOTONIC_START_NS: u64 = 100_000_000_000_000;
 
 /// Number of a simulated machine; its address is 127.0.0.(number).
@@ -39,19 +38,19 @@ thread_local! {
     static RANDOM: RefCell<Random> = const { RefCell::new(Random::new(0)) };
     static NETWORK: RefCell<Option<Network>> = const { RefCell::new(None) };
     static PARKING: RefCell<Parking> = const { RefCell::new(Parking { waker: None, parked: None }) };
-    /// Hosts, as bits, that have not looked since a real descriptor was written to that may be a waker.
+    /// Bitset of hosts that have not polled the kernel since the last write to a possible waker descriptor.
     static UNSEEN_WAKES: Cell<[u64; 4]> = const { Cell::new([0; 4]) };
 }
 
-/// How the runtime of the host that runs now comes to its end when it has nothing more to do.
+/// Hands control back to the world when the current host's runtime becomes idle.
 struct Parking {
-    /// Of the runtime's root task.
+    /// Waker of the runtime's root task.
     waker: Option<Waker>,
-    /// The runtime would sleep: until the time in ns, or for ever.
+    /// Set when the runtime would sleep: until a time in ns, or indefinitely.
     parked: Option<Option<u64>>,
 }
 
-/// Makes the calling thread that of a simulation, until the process ends.
+/// Makes the calling thread the simulation thread, until the process exits.
 pub fn activate(seed: u64, network: Network) {
     calls::keep();
     RANDOM.set(Random::new(seed));
@@ -59,26 +58,26 @@ pub fn activate(seed: u64, network: Network) {
     ACTIVE.set(true);
 }
 
-/// Whether the calling thread is that of a simulation.
+/// Whether the calling thread is the simulation thread.
 pub fn is_active() -> bool {
     ACTIVE.try_with(Cell::get).unwrap_or(false)
 }
 
-/// Simulated time since the beginning, in ns.
+/// Simulated time since the start, in ns.
 pub fn now_ns() -> u64 {
     NOW_NS.get()
 }
 
-/// Moves the time.
+/// Advances the simulated time.
 ///
 /// # Panics
-/// It would go back.
+/// `now_ns` is in the past.
 pub fn set_now_ns(now_ns: u64) {
-    assert!(now_ns >= NOW_NS.get(), "simulated time goes on");
+    assert!(now_ns >= NOW_NS.get(), "simulated time must not go back");
     NOW_NS.set(now_ns);
 }
 
-/// The machine whose code runs now; 0 is the world itself.
+/// The host whose code is running; 0 is the simulator itself.
 pub fn host() -> HostId {
     HOST.get()
 }
@@ -87,7 +86,7 @@ pub(crate) fn set_host(host: HostId) {
     HOST.set(host);
 }
 
-/// Lets the wall clock of a machine differ from the true time.
+/// Sets the skew of a host's wall clock.
 pub fn set_skew_ms(host: HostId, skew_ms: i64) {
     SKEWS_MS.with_borrow_mut(|skews| skews[usize::from(host.0)] = skew_ms);
 }
@@ -97,7 +96,7 @@ pub(crate) fn monotonic_ns() -> u64 {
     MONOTONIC_START_NS + now_ns()
 }
 
-/// The wall clock of the machine whose code runs now, in ns since 1970.
+/// The current host's wall clock, in Unix ns.
 pub(crate) fn wall_ns() -> u64 {
     let skew_ms = SKEWS_MS.with_borrow(|skews| skews[usize::from(host().0)]);
     WALL_START_MS.saturating_add_signed(skew_ms) * 1_000_000 + now_ns()
@@ -107,21 +106,21 @@ pub(crate) fn fill_random(bytes: &mut [u8]) {
     RANDOM.with_borrow_mut(|random| random.fill(bytes));
 }
 
-/// Works on the network of the simulation.
+/// Runs `work` on the simulated network.
 ///
 /// # Panics
-/// There is none, or it is in use.
+/// No simulation is active, or the network is already borrowed.
 pub fn with_network<T>(work: impl FnOnce(&mut Network) -> T) -> T {
-    NETWORK.with_borrow_mut(|network| work(network.as_mut().expect("a simulation has a network")))
+    NETWORK.with_borrow_mut(|network| work(network.as_mut().expect("no simulation is active")))
 }
 
-/// A real descriptor was written to that may be a waker of some runtime.
-pub(crate) fn note_wake() {
+/// Records a write to a real descriptor that may be a runtime's waker.
+pub(crate) fn record_wake() {
     UNSEEN_WAKES.set([u64::MAX; 4]);
 }
 
-/// Whether any was since the host that runs now has last asked. Only then can the kernel have something to tell its
-/// runtime, and asking the kernel for nothing, thousands of times, takes its time.
+/// Whether such a write happened since the current host last asked. Only then can the kernel have events for its
+/// runtime, so this avoids thousands of useless system calls.
 pub(crate) fn may_be_woken() -> bool {
     let (mut unseen, number) = (UNSEEN_WAKES.get(), usize::from(host().0));
     let bit = 1 << (number % 64);
@@ -131,7 +130,7 @@ pub(crate) fn may_be_woken() -> bool {
     is_unseen
 }
 
-/// The root task of a runtime waits to be told that the runtime has nothing more to do.
+/// Polled by a runtime's root task. Returns the wake-up time once the runtime is idle.
 pub(crate) fn await_park(waker: &Waker) -> Option<Option<u64>> {
     PARKING.with_borrow_mut(|parking| {
         let parked = parking.parked.take();
@@ -140,14 +139,14 @@ pub(crate) fn await_park(waker: &Waker) -> Option<Option<u64>> {
     })
 }
 
-/// A runtime has nothing more to do until `wake_ns`.
+/// Marks the current runtime as idle until `wake_ns`.
 ///
 /// # Panics
-/// No runtime runs under [`await_park`].
+/// No runtime is waiting in [`await_park`].
 pub(crate) fn park(wake_ns: Option<u64>) {
     let waker = PARKING.with_borrow_mut(|parking| {
         parking.parked = Some(wake_ns);
         parking.waker.take()
     });
-    waker.expect("runtimes are run by the world").wake();
+    waker.expect("only the world may run a runtime").wake();
 }

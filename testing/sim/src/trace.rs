@@ -1,6 +1,6 @@
-//! What happened in a run: a running hash of every event, and on request a line for each.
+//! The event trace: a running hash of every event, and optionally a printed line for each.
 //!
-//! Two runs with the same hash did the same things at the same times, to the byte of every packet.
+//! Two runs with the same hash did the same things at the same times, down to the bytes of every packet.
 
 use std::{cell::Cell, fmt::Write as _};
 
@@ -16,17 +16,16 @@ use crate::system::{host, is_active, now_ns};
 thread_local! {
     static HASH: Cell<u64> = const { Cell::new(0) };
     static COUNT: Cell<u64> = const { Cell::new(0) };
-    /// 0: no lines; 1: what the world does, and the program's log; 2: packets too.
-    static DETAIL: Cell<u8> = const { Cell::new(0) };
+    /// 0: print nothing; 1: events and the broker log; 2: packets too.
+    static VERBOSITY: Cell<u8> = const { Cell::new(0) };
 }
 
-/// Prints what happens on this thread from now on: 1 for what a reader wants to see, with the program's
-/// log; 2 for packets too.
-pub fn print(detail: u8) {
-    DETAIL.set(detail);
-    let level = if detail > 1 { Level::DEBUG } else { Level::INFO };
-    if detail > 0 && tracing::subscriber::set_global_default(Log { level }).is_err() {
-        eprintln!("the program's log is not shown: it goes elsewhere already");
+/// Prints this thread's trace from now on: `verbosity` 1 prints events and the broker log, and 2 adds packets.
+pub fn print(verbosity: u8) {
+    VERBOSITY.set(verbosity);
+    let level = if verbosity > 1 { Level::DEBUG } else { Level::INFO };
+    if verbosity > 0 && tracing::subscriber::set_global_default(Log { level }).is_err() {
+        eprintln!("warning: cannot print the broker log: another tracing subscriber is installed");
     }
 }
 
@@ -40,13 +39,13 @@ fn add(bytes: &[u8]) {
     HASH.set(xxh3_64_with_seed(bytes, HASH.get()));
 }
 
-/// Notes an event that concerns the innards of the simulation.
-pub fn note(what: &str, numbers: &[u64]) {
-    note_bytes(what, numbers, &[]);
+/// Records a low-level event, printed at verbosity 2.
+pub fn detail(what: &str, numbers: &[u64]) {
+    detail_bytes(what, numbers, &[]);
 }
 
-/// As [`note`], with bytes that count for the hash.
-pub fn note_bytes(what: &str, numbers: &[u64], bytes: &[u8]) {
+/// Like [`detail`], and also hashes `bytes`.
+pub fn detail_bytes(what: &str, numbers: &[u64], bytes: &[u8]) {
     COUNT.set(COUNT.get() + 1);
     add(what.as_bytes());
     add(&now_ns().to_le_bytes());
@@ -56,37 +55,38 @@ pub fn note_bytes(what: &str, numbers: &[u64], bytes: &[u8]) {
     if !bytes.is_empty() {
         add(bytes);
     }
-    if DETAIL.get() >= 2 {
+    if VERBOSITY.get() >= 2 {
         line(&format!("{what} {numbers:?}, {} bytes", bytes.len()));
     }
 }
 
-/// Notes an event that a reader wants to see.
-pub fn say(text: &str) {
-    tell(&[text], &[], || text.to_owned());
+/// Records an event, printed at verbosity 1.
+pub fn event(text: &str) {
+    event_with(&[text], &[], || text.to_owned());
 }
 
-/// As [`say`], of words and numbers that are the event. The text is made only when somebody reads it: there are many.
-pub fn tell(words: &[&str], numbers: &[u64], text: impl FnOnce() -> String) {
+/// Like [`event`], but hashes `words` and `numbers`. Such events are frequent, so `text` is formatted only when it is
+/// printed.
+pub fn event_with(words: &[&str], numbers: &[u64], text: impl FnOnce() -> String) {
     COUNT.set(COUNT.get() + 1);
     add(&now_ns().to_le_bytes());
     words.iter().for_each(|word| add(word.as_bytes()));
     numbers.iter().for_each(|number| add(&number.to_le_bytes()));
-    if DETAIL.get() >= 1 {
+    if VERBOSITY.get() >= 1 {
         line(&text());
     }
 }
 
-/// A line with the simulated time in ms.
+/// Prints a line with the simulated time in ms.
 fn line(text: &str) {
     let us = now_ns() / 1_000;
     eprintln!("{:>10}.{:03} host {:<3} {text}", us / 1_000, us % 1_000, host().0);
 }
 
-/// Prints what the program logs, with simulated times. It keeps no tables of its own: what it did
-/// there would shift the randomness of the run.
+/// Prints the product's log with simulated times. It must not use hash tables, which would consume randomness and
+/// change the run.
 struct Log {
-    /// Lines up to this level.
+    /// The most verbose level to print.
     level: Level,
 }
 

@@ -1,11 +1,11 @@
-//! The world: simulated machines, each with a runtime of its own, on one thread and one clock.
+//! The scheduler: simulated machines, each with its own runtime, on one thread and one clock.
 //!
 //! ```text
-//!   time = the earliest of: a packet arrives, a machine wants to wake
-//!   └─► packets arrive ─► every machine with something to do runs until it would sleep ─► again
+//!   advance time to the next packet arrival or timer
+//!   └─► deliver packets ─► run every woken machine until it is idle ─► repeat
 //! ```
 //!
-//! A machine that crashes loses its runtime with everything in it.
+//! Crashing a machine drops its runtime and all its tasks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,18 +21,18 @@ use crate::{
     trace,
 };
 
-/// Rounds at one and the same time after which the world is stuck.
+/// This many rounds without time advancing count as a livelock.
 const ROUND_COUNT_MAX: usize = 100_000;
 
 struct Machine {
     runtime: Runtime,
-    /// It has asked to be woken then.
+    /// Time of its next timer.
     wake_ns: Option<u64>,
-    /// It stands still until then.
+    /// It is paused until this time.
     paused_until_ns: u64,
 }
 
-/// See the module.
+/// All running machines.
 #[derive(Default)]
 pub struct World {
     machines: BTreeMap<HostId, Machine>,
@@ -40,22 +40,22 @@ pub struct World {
 }
 
 impl World {
-    /// Starts a machine with one program.
+    /// Starts a machine with one task.
     ///
     /// # Panics
-    /// It runs already, or no runtime can be made.
+    /// The machine is already running, or its runtime cannot be created.
     pub fn boot(&mut self, host: HostId, program: impl Future<Output = ()> + Send + 'static) {
         system::with_network(|network| network.set_host(host, HostState::Up));
         system::set_host(host);
-        let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime needs a few descriptors");
+        let runtime = Builder::new_current_thread().enable_all().build().expect("cannot create a runtime");
         runtime.spawn(program);
         system::set_host(HostId(0));
         let before = self.machines.insert(host, Machine { runtime, wake_ns: None, paused_until_ns: 0 });
-        assert!(before.is_none(), "a machine is booted once");
+        assert!(before.is_none(), "the machine is already running");
         self.woken.insert(host);
     }
 
-    /// Starts another program on a machine that runs.
+    /// Spawns another task on a running machine.
     pub fn spawn(&mut self, host: HostId, program: impl Future<Output = ()> + Send + 'static) {
         if let Some(machine) = self.machines.get(&host) {
             machine.runtime.spawn(program);
@@ -63,13 +63,13 @@ impl World {
         }
     }
 
-    /// Whether a machine runs.
+    /// Whether a machine is running.
     #[must_use]
     pub fn is_up(&self, host: HostId) -> bool {
         self.machines.contains_key(&host)
     }
 
-    /// Ends everything that runs on a machine at once. Its disk must refuse it before.
+    /// Stops all tasks of a machine at once. Detach its disk first, so that destructors cannot write to it.
     pub fn stop(&mut self, host: HostId, state: HostState) {
         system::with_network(|network| network.set_host(host, state));
         self.woken.remove(&host);
@@ -80,19 +80,19 @@ impl World {
         }
     }
 
-    /// Lets a machine stand still, as SIGSTOP does; its clock goes on.
+    /// Pauses a machine, like SIGSTOP. Its clock keeps running.
     pub fn pause(&mut self, host: HostId, until_ns: u64) {
         if let Some(machine) = self.machines.get_mut(&host) {
             machine.paused_until_ns = until_ns;
         }
     }
 
-    /// Something was changed from outside that a machine should look at.
+    /// Schedules a machine to run after its state was changed from outside.
     pub fn wake(&mut self, host: HostId) {
         self.woken.insert(host);
     }
 
-    /// When anything happens next, in ns.
+    /// Time of the next event, in ns.
     fn next_ns(&mut self) -> Option<u64> {
         self.woken.extend(system::with_network(|network| network.take_woken()));
         let machines = self.machines.iter().filter_map(|(host, machine)| {
@@ -102,13 +102,13 @@ impl World {
         machines.chain(system::with_network(|network| network.next_ns())).min().map(|at_ns| at_ns.max(now_ns()))
     }
 
-    /// Lets time pass until `until_ns`. `look` sees the world after every machine that ran, and may end it
-    /// by answering true; it is told which machine.
-    pub fn run_until(&mut self, until_ns: u64, look: &mut dyn FnMut(&mut Self, HostId) -> bool) {
+    /// Advances time to `until_ns`. Calls `after_run` with the host after each machine runs, and stops early if it
+    /// returns true.
+    pub fn run_until(&mut self, until_ns: u64, after_run: &mut dyn FnMut(&mut Self, HostId) -> bool) {
         let mut round_count = 0;
         while let Some(at_ns) = self.next_ns().filter(|at_ns| *at_ns <= until_ns) {
             round_count = if at_ns > now_ns() { 0 } else { round_count + 1 };
-            assert!(round_count < ROUND_COUNT_MAX, "the world goes round and time stands still");
+            assert!(round_count < ROUND_COUNT_MAX, "livelock: machines keep running but time does not advance");
             system::set_now_ns(at_ns);
             system::with_network(|network| network.deliver_due());
             self.woken.extend(system::with_network(|network| network.take_woken()));
@@ -123,7 +123,7 @@ impl World {
                 .collect();
             for host in due {
                 self.run(host);
-                if look(self, host) {
+                if after_run(self, host) {
                     return;
                 }
             }
@@ -131,7 +131,7 @@ impl World {
         system::set_now_ns(until_ns.max(now_ns()));
     }
 
-    /// Runs a machine until it would sleep.
+    /// Runs a machine until it is idle.
     fn run(&mut self, host: HostId) {
         self.woken.remove(&host);
         let Some(machine) = self.machines.get_mut(&host) else { return };
@@ -142,6 +142,6 @@ impl World {
         }));
         system::set_host(HostId(0));
         machine.wake_ns = parked;
-        trace::note("sleeps", &[u64::from(host.0), parked.unwrap_or(0)]);
+        trace::detail("sleeps", &[u64::from(host.0), parked.unwrap_or(0)]);
     }
 }

@@ -1,5 +1,5 @@
-//! Whole runs, each in a process of its own, as `arqon-sim` makes them.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! Complete runs, each in its own `arqon-sim` process.
+#![expect(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::process::Command;
 
@@ -13,34 +13,33 @@ fn run(seed: u64, arguments: &[&str]) -> Report {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)))
 }
 
-fn same(report: &Report) -> (u64, u64, u64) {
+fn fingerprint(report: &Report) -> (u64, u64, u64) {
     (report.hash, report.event_count, report.acked_count)
 }
 
 #[test]
-fn a_seed_gives_the_same_run_to_the_byte_and_another_seed_another() {
+fn the_seed_determines_the_run() {
     let first = run(11, &[]);
     assert!(first.acked_count > 0 && first.completed_count > 0, "{first:?}");
-    assert_eq!(same(&first), same(&run(11, &[])));
+    assert_eq!(fingerprint(&first), fingerprint(&run(11, &[])));
     assert_ne!(first.hash, run(12, &[]).hash);
 }
 
 #[test]
-fn looking_at_a_run_does_not_change_it() {
-    assert_eq!(same(&run(13, &[])), same(&run(13, &["--trace", "--trace"])));
+fn tracing_does_not_change_a_run() {
+    assert_eq!(fingerprint(&run(13, &[])), fingerprint(&run(13, &["--trace", "--trace"])));
 }
 
 #[test]
-fn acknowledged_writes_survive_the_power_of_all_nodes() {
+fn acknowledged_writes_survive_power_loss_on_all_nodes() {
     let report = run(14, &["--faults", "PowerOfAll"]);
     assert!(report.faults.contains_key("Power"), "{report:?}");
     assert!(report.broken.is_empty(), "{:?}", report.broken);
 }
 
-/// The same with disks that only claim to be synced: acknowledged writes are gone, and a simulation
-/// that does not say so would find nothing else either.
+/// Positive control: with disks that ignore syncs, the simulation must report lost acknowledged writes.
 #[test]
-fn disks_that_lie_are_found_out() {
+fn disks_that_ignore_syncs_are_detected() {
     let caught = (1..=5).map(|seed| run(seed, &["--faults", "PowerOfAll", "--lying-disks"]));
     let names: Vec<String> = caught.flat_map(|report| report.broken).map(|(name, _)| name).collect();
     assert!(names.iter().any(|name| name == "acked-is-never-lost"), "{names:?}");
@@ -53,19 +52,18 @@ fn a_cluster_grows_and_shrinks_under_load() {
     assert!(report.broken.is_empty(), "{:?}", report.broken);
 }
 
-/// The others do the work of a replica that does not open, so that no client would miss it: what must hold in the end
-/// includes that every node is ready.
+/// Clients do not notice a replica that fails to open, because the others keep serving. The readiness check at the end
+/// of a run catches it.
 #[test]
-fn old_entries_that_are_lost_keep_no_replica_closed() {
+fn replicas_recover_from_zeroed_old_entries() {
     let report = run(22, &["--faults", "Hole", "--length=20s"]);
     assert!(report.faults.get("Hole").is_some_and(|count| *count >= 2), "{report:?}");
     assert!(report.broken.is_empty(), "{:?}", report.broken);
 }
 
-/// A seed may do something else by now, so that this alone keeps no bug away: `testing/sim/found.jsonl` names the tests that
-/// do.
+/// A seed may no longer trigger its bug. `testing/sim/found.jsonl` names the regression tests that do.
 #[test]
-fn seeds_that_once_found_something_find_nothing() {
+fn seeds_that_found_bugs_now_pass() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_arqon-sim"));
     let output = command.args(["found", "--newest", "4", "--json"]).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();

@@ -1,5 +1,5 @@
-//! `arqon-sim` with a bug in every node: the environment chooses it (`ARQON_PLANTED`). `arqon-jepsen controls`
-//! runs it; a simulation that finds nothing here is blind.
+//! `arqon-sim` with a deliberate bug in every node, selected by `ARQON_PLANTED`. `arqon-jepsen controls` runs it to
+//! check that the simulation detects the bug.
 
 use std::process::ExitCode;
 

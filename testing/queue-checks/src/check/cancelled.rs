@@ -1,47 +1,53 @@
-//! A job that was cancelled, by a request that was acknowledged, has that result and no other. Who is told that it was done
-//! before finds a result of another kind, or a worker has settled it without one.
+//! A job whose cancellation was acknowledged has only the cancelled result. If the cancellation reports that the job
+//! was already done, it has another kind of result or was acknowledged without one.
 
 use super::Broken;
-use crate::{End, Fact, story::Story};
+use crate::{Fact, Outcome, history::History};
 
-pub(super) fn check(story: &Story<'_>) -> Vec<Broken> {
-    let mut broken = Vec::new();
-    for event in story.events {
+pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
+    let mut violations = Vec::new();
+    for event in history.events {
         let Fact::Cancelled { offset, cancelled } = event.fact else { continue };
-        let place = story.meant((event.partition, offset));
-        let Some(job) = story.jobs.get(&place) else { continue };
-        let ends: Vec<_> = job.live().map(|answer| answer.end).collect();
-        if cancelled && ends.iter().any(|end| *end != End::Cancelled) {
-            broken.push(Broken::new("cancelled-and-done", place, format!("it was cancelled, and has {ends:?}")));
+        let job_ref = history.resolve_duplicate((event.partition, offset));
+        let Some(job) = history.jobs.get(&job_ref) else { continue };
+        let outcomes: Vec<_> = job.live().map(|result| result.end).collect();
+        if cancelled && outcomes.iter().any(|end| *end != Outcome::Cancelled) {
+            violations.push(Broken::new(
+                "cancelled-and-done",
+                job_ref,
+                format!("the job was cancelled but has the results {outcomes:?}"),
+            ));
         }
-        if !cancelled && (ends.contains(&End::Cancelled) || (ends.is_empty() && !job.is_settled_alone)) {
-            let what = format!("who cancelled it was told that it was done before, and it has {ends:?}");
-            broken.push(Broken::new("not-done-before", place, what));
+        if !cancelled
+            && (outcomes.contains(&Outcome::Cancelled) || (outcomes.is_empty() && !job.is_acked_without_result))
+        {
+            let what = format!("a cancellation reported the job as already done, but its results are {outcomes:?}");
+            violations.push(Broken::new("not-done-before", job_ref, what));
         }
     }
-    for (place, job) in story.jobs.iter().filter(|(_, job)| !job.is_cancelled) {
-        if job.live().any(|answer| answer.end == End::Cancelled) {
-            broken.push(Broken::new("cancelled-by-nobody", *place, "it was cancelled, and nobody has asked for that"));
+    for (job_ref, job) in history.jobs.iter().filter(|(_, job)| !job.is_cancelled) {
+        if job.live().any(|result| result.end == Outcome::Cancelled) {
+            violations.push(Broken::new("cancelled-by-nobody", *job_ref, "the job was cancelled without a request"));
         }
     }
-    broken
+    violations
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::tests::*;
-    use crate::{End, Fact, Wish};
+    use crate::{Fact, Outcome, Wish};
 
     #[test]
-    fn who_cancels_a_job_is_told_how_it_ended() {
+    fn a_cancellation_response_must_match_the_result() {
         let with = |cancelled, end| {
             let asked = [at(5, 7, Fact::Cancels { offset: 0 }), at(6, 7, Fact::Cancelled { offset: 0, cancelled })];
-            broken(published(1, 0, Wish::default()).into_iter().chain(asked).chain([result(0, end)]))
+            violations(published(1, 0, Wish::default()).into_iter().chain(asked).chain([result(0, end)]))
         };
-        assert!(with(true, End::Cancelled).is_empty() && with(false, End::Done).is_empty());
-        assert_eq!(with(true, End::Done), ["cancelled-and-done"]);
-        assert_eq!(with(false, End::Cancelled), ["not-done-before"]);
-        let unasked = published(1, 0, Wish::default()).into_iter().chain([result(0, End::Cancelled)]);
-        assert_eq!(broken(unasked), ["cancelled-by-nobody"]);
+        assert!(with(true, Outcome::Cancelled).is_empty() && with(false, Outcome::Done).is_empty());
+        assert_eq!(with(true, Outcome::Done), ["cancelled-and-done"]);
+        assert_eq!(with(false, Outcome::Cancelled), ["not-done-before"]);
+        let unasked = published(1, 0, Wish::default()).into_iter().chain([result(0, Outcome::Cancelled)]);
+        assert_eq!(violations(unasked), ["cancelled-by-nobody"]);
     }
 }

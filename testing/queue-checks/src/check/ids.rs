@@ -1,58 +1,58 @@
-//! Of the jobs with one id only the first is handed out, and whoever publishes one learns where that is.
+//! Of several jobs with the same id, only the first is leased, and every producer learns its offset.
 
 use std::collections::HashMap;
 
 use super::Broken;
-use crate::{Fact, story::Story};
+use crate::{Fact, history::History};
 
-pub(super) fn check(story: &Story<'_>) -> Vec<Broken> {
-    let mut broken = Vec::new();
+pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
+    let mut violations = Vec::new();
     let mut firsts = HashMap::new();
-    for ((partition, first), job) in story.jobs.iter().filter(|(_, job)| !job.is_known()) {
+    for ((partition, first), job) in history.jobs.iter().filter(|(_, job)| !job.is_duplicate()) {
         if let Some(id) = &job.wish.id {
             firsts.insert((*partition, id), *first);
         }
     }
-    for take in &story.takes {
-        if let Some(job) = story.at(take.place).filter(|job| job.is_known()) {
-            let what = format!("client {} got it, and another job has its id {:?}", take.client, job.wish.id);
-            broken.push(Broken::new("id-twice", take.place, what));
+    for delivery in &history.deliveries {
+        if let Some(job) = history.at(delivery.job_ref).filter(|job| job.is_duplicate()) {
+            let what = format!("client {} leased a duplicate of job id {:?}", delivery.client, job.wish.id);
+            violations.push(Broken::new("id-twice", delivery.job_ref, what));
         }
     }
-    for (place, job) in story.jobs.iter().filter(|(_, job)| job.is_known() && !job.answers.is_empty()) {
-        let what = format!("it has {:?}, and another job has its id {:?}", job.answers, job.wish.id);
-        broken.push(Broken::new("id-twice", *place, what));
+    for (job_ref, job) in history.jobs.iter().filter(|(_, job)| job.is_duplicate() && !job.results.is_empty()) {
+        let what = format!("the job has the results {:?} but is a duplicate of job id {:?}", job.results, job.wish.id);
+        violations.push(Broken::new("id-twice", *job_ref, what));
     }
-    for event in story.events {
+    for event in history.events {
         let Fact::Published { offset, known, .. } = event.fact else { continue };
-        let place = (event.partition, offset);
-        let Some(id) = story.jobs.get(&place).and_then(|job| job.wish.id.as_ref()) else { continue };
-        let (told, first) = (known.unwrap_or(offset), firsts.get(&(event.partition, id)).copied());
-        if Some(told) != first {
-            let what = format!("its author was told that offset {told} has the id {id:?}, and offset {first:?} has it");
-            broken.push(Broken::new("id-twice", place, what));
+        let job_ref = (event.partition, offset);
+        let Some(id) = history.jobs.get(&job_ref).and_then(|job| job.wish.id.as_ref()) else { continue };
+        let (reported, first) = (known.unwrap_or(offset), firsts.get(&(event.partition, id)).copied());
+        if Some(reported) != first {
+            let what = format!("the producer got offset {reported} for job id {id:?}, expected {first:?}");
+            violations.push(Broken::new("id-twice", job_ref, what));
         }
     }
-    broken
+    violations
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::tests::*;
-    use crate::{End, Event, Fact, Wish};
+    use crate::{Event, Fact, Outcome, Wish};
 
     #[test]
-    fn an_id_stands_for_one_job() {
-        let with = |told, more: Vec<Event>| {
+    fn jobs_are_deduplicated_by_id() {
+        let with = |reported, more: Vec<Event>| {
             let wish = || Wish { id: Some("order-17".into()), ..Wish::default() };
             let mut events = published(1, 0, wish());
             events.extend(published(2, 1, wish()));
-            events[4].fact = Fact::Published { job: 101, offset: 1, known: told };
-            broken(events.into_iter().chain([result(0, End::Done)]).chain(more))
+            events[4].fact = Fact::Published { job: 101, offset: 1, known: reported };
+            violations(events.into_iter().chain([result(0, Outcome::Done)]).chain(more))
         };
         assert!(with(Some(0), taken(5, 7, 0)).is_empty());
         assert_eq!(with(Some(0), taken(5, 7, 1)), ["id-twice"]);
-        assert_eq!(with(Some(0), vec![result(1, End::Done)]), ["id-twice"]);
+        assert_eq!(with(Some(0), vec![result(1, Outcome::Done)]), ["id-twice"]);
         assert_eq!(with(None, vec![]), ["id-twice"]);
     }
 }

@@ -1,92 +1,107 @@
-//! An acknowledged job is in the log, once, and has one result; only a worker that settles it without one may keep it from that.
+//! An acknowledged job is stored once and has exactly one result, unless a worker acknowledged it without one.
 
 use std::collections::HashMap;
 
 use super::Broken;
-use crate::{Fact, story::Story};
+use crate::{Fact, history::History};
 
-pub(super) fn check(story: &Story<'_>) -> Vec<Broken> {
-    let mut broken = Vec::new();
-    for event in story.events {
+pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
+    let mut violations = Vec::new();
+    for event in history.events {
         let Fact::Published { job, offset, .. } = event.fact else { continue };
-        let place = (event.partition, offset);
-        if story.jobs.get(&place).is_none_or(|known| known.value != Some(job)) {
-            broken.push(Broken::new("lost-write", place, format!("job {job} was acknowledged here and is gone")));
+        let job_ref = (event.partition, offset);
+        if history.jobs.get(&job_ref).is_none_or(|known| known.value != Some(job)) {
+            violations.push(Broken::new(
+                "lost-write",
+                job_ref,
+                format!("job {job} was acknowledged at this offset but is missing"),
+            ));
         }
     }
-    for take in &story.takes {
-        let stands = story.at(take.place).and_then(|job| job.value);
-        if take.job.is_none() || take.job != stands {
-            let what = format!("client {} got job {:?}, and {stands:?} stands there", take.client, take.job);
-            broken.push(Broken::new("phantom-read", take.place, what));
+    for delivery in &history.deliveries {
+        let stored = history.at(delivery.job_ref).and_then(|job| job.value);
+        if delivery.job.is_none() || delivery.job != stored {
+            let what = format!("client {} got job {:?}, but the log has {stored:?}", delivery.client, delivery.job);
+            violations.push(Broken::new("phantom-read", delivery.job_ref, what));
         }
     }
-    let mut places = HashMap::new();
-    for (place, job) in story.jobs.iter().filter(|(_, job)| job.letter.is_none()) {
-        if let Some(other) = job.value.and_then(|value| places.insert(value, place)) {
-            broken.push(Broken::new("duplicate", *place, format!("the same job was published at offset {}", other.1)));
+    let mut job_refs = HashMap::new();
+    for (job_ref, job) in history.jobs.iter().filter(|(_, job)| job.letter.is_none()) {
+        if let Some(other) = job.value.and_then(|value| job_refs.insert(value, job_ref)) {
+            violations.push(Broken::new(
+                "duplicate",
+                *job_ref,
+                format!("the same job was published at offset {}", other.1),
+            ));
         }
     }
-    for (place, job) in story.jobs.iter().filter(|(_, job)| !job.is_known()) {
-        let ends: Vec<_> = job.live().map(|answer| answer.end).collect();
-        match ends.as_slice() {
+    for (job_ref, job) in history.jobs.iter().filter(|(_, job)| !job.is_duplicate()) {
+        let outcomes: Vec<_> = job.live().map(|result| result.end).collect();
+        match outcomes.as_slice() {
             [_] => {}
-            [] if job.is_settled_alone => {}
-            [] => broken.push(Broken::new("no-result", *place, format!("{:?} has no result", job.wish))),
-            _ => broken.push(Broken::new("two-results", *place, format!("the job has the results {ends:?}"))),
+            [] if job.is_acked_without_result => {}
+            [] => violations.push(Broken::new("no-result", *job_ref, format!("{:?} has no result", job.wish))),
+            _ => violations.push(Broken::new("two-results", *job_ref, format!("the job has the results {outcomes:?}"))),
         }
-        for answer in job.answers.iter().filter(|answer| answer.job != job.value) {
-            let what = format!("the result of job {:?} is that of {:?}", job.value, answer.job);
-            broken.push(Broken::new("result-without-job", *place, what));
+        for result in job.results.iter().filter(|result| result.job != job.value) {
+            let what = format!("the result of job {:?} names job {:?}", job.value, result.job);
+            violations.push(Broken::new("result-without-job", *job_ref, what));
         }
     }
-    let strays = story.strays.iter();
-    broken.extend(strays.map(|(place, answer)| Broken::new("result-without-job", *place, format!("{answer:?}"))));
-    broken
+    let orphans = history.orphans.iter();
+    violations
+        .extend(orphans.map(|(job_ref, result)| Broken::new("result-without-job", *job_ref, format!("{result:?}"))));
+    violations
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::tests::*;
-    use crate::{End, Fact, Wish};
+    use crate::{Fact, Outcome, Wish};
 
     #[test]
     fn a_job_has_one_result() {
-        let with = |more: Vec<_>| broken(published(1, 0, Wish::default()).into_iter().chain(more));
-        assert!(with(vec![result(0, End::Done)]).is_empty());
+        let with = |more: Vec<_>| violations(published(1, 0, Wish::default()).into_iter().chain(more));
+        assert!(with(vec![result(0, Outcome::Done)]).is_empty());
         assert_eq!(with(vec![]), ["no-result"]);
-        assert_eq!(with(vec![result(0, End::Done), result(0, End::Dead)]), ["two-results"]);
-        assert_eq!(with(vec![result(0, End::Done), result(7, End::Done)]), ["result-without-job"]);
+        assert_eq!(with(vec![result(0, Outcome::Done), result(0, Outcome::Dead)]), ["two-results"]);
+        assert_eq!(with(vec![result(0, Outcome::Done), result(7, Outcome::Done)]), ["result-without-job"]);
         assert!(with(vec![at(2, 5, Fact::Settles { offset: 0, attempt: 1, alone: true })]).is_empty());
         assert_eq!(with(vec![settled(2, 5, 0)]), ["no-result"]);
     }
 
     #[test]
-    fn a_worker_gets_the_job_that_stands_there() {
+    fn a_worker_receives_the_stored_job() {
         let taken = |job| {
             let mut work = taken(2, 5, 0);
             work[1].fact = Fact::Takes { job, offset: 0, attempt: 1, replay: String::new() };
-            broken(published(1, 0, Wish::default()).into_iter().chain(work).chain([result(0, End::Done)]))
+            violations(published(1, 0, Wish::default()).into_iter().chain(work).chain([result(0, Outcome::Done)]))
         };
         assert!(taken(Some(100)).is_empty());
         assert_eq!([taken(Some(101)), taken(None)], [["phantom-read"], ["phantom-read"]]);
     }
 
     #[test]
-    fn an_acknowledged_job_is_there_once() {
+    fn an_acknowledged_job_is_stored_once() {
         let mut gone = published(1, 0, Wish::default());
         gone.pop();
-        assert_eq!(broken(gone), ["lost-write"]);
+        assert_eq!(violations(gone), ["lost-write"]);
         let again = Fact::Stands { offset: 3, job: Some(100), first: 3, letter: None };
-        let answers = [
-            result(0, End::Done),
+        let results = [
+            result(0, Outcome::Done),
             at(
                 901,
                 1,
-                Fact::Result { first: 3, job: Some(100), end: End::Done, replay: String::new(), topic_is_live: true },
+                Fact::Result {
+                    first: 3,
+                    job: Some(100),
+                    end: Outcome::Done,
+                    replay: String::new(),
+                    topic_is_live: true,
+                },
             ),
         ];
-        let twice = published(1, 0, Wish::default()).into_iter().chain([at(900, 1, again)]).chain(answers);
-        assert_eq!(broken(twice), ["duplicate"]);
+        let twice = published(1, 0, Wish::default()).into_iter().chain([at(900, 1, again)]).chain(results);
+        assert_eq!(violations(twice), ["duplicate"]);
     }
 }

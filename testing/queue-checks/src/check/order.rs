@@ -1,61 +1,63 @@
-//! Jobs of one key are worked on one after the other, in the order in which they stand.
+//! Jobs with the same key run one at a time, in log order.
 
 use std::collections::BTreeMap;
 
 use super::Broken;
 use crate::{
-    End,
+    Outcome,
     client::ATTEMPT_COUNT_MAX,
-    story::{Job, Place, Story},
+    history::{History, Job, JobRef},
 };
 
-/// When a job may have been done, at the earliest; never, where nobody has done anything that ends it. `tries` is how often it was
-/// handed out at least: one without a try left is done, whatever its result says.
+/// Returns the earliest time at which a job can have finished, or `u64::MAX` if nothing could have finished it. `tries`
+/// is a lower bound on its deliveries: a job with no attempts left is finished, whatever its result says.
 fn done_ns(job: &Job, tries: u32) -> u64 {
-    let is_dead = job.live().any(|answer| answer.end == End::Dead) || tries >= ATTEMPT_COUNT_MAX;
-    let ends = [job.done_ns, job.expires_ns(), is_dead.then_some(job.written_ns.0)];
-    ends.into_iter().flatten().min().unwrap_or(u64::MAX)
+    let is_dead = job.live().any(|result| result.end == Outcome::Dead) || tries >= ATTEMPT_COUNT_MAX;
+    let end_times = [job.done_ns, job.expires_ns(), is_dead.then_some(job.written_ns.0)];
+    end_times.into_iter().flatten().min().unwrap_or(u64::MAX)
 }
 
-pub(super) fn check(story: &Story<'_>) -> Vec<Broken> {
-    let mut tries = BTreeMap::<Place, u32>::new();
-    for take in story.takes.iter().filter(|take| take.replay.is_empty()) {
-        let most = tries.entry(take.place).or_default();
-        *most = take.attempt.max(*most);
+pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
+    let mut tries = BTreeMap::<JobRef, u32>::new();
+    for delivery in history.deliveries.iter().filter(|delivery| delivery.replay.is_empty()) {
+        let most = tries.entry(delivery.job_ref).or_default();
+        *most = delivery.attempt.max(*most);
     }
-    let mut lines = BTreeMap::<(u32, &str), Vec<(u64, u64)>>::new();
-    for ((partition, _), job) in story.jobs.iter().filter(|(_, job)| !job.is_known()) {
-        // One that waits for its time stands nowhere until that has come.
-        let Some((key, last)) = job.wish.key.as_deref().zip(job.places.last().copied()) else { continue };
-        let is_out = job.wish.delay_ms == 0 || story.takes.iter().any(|take| take.place == (*partition, last));
-        if is_out {
-            lines
+    let mut by_key = BTreeMap::<(u32, &str), Vec<(u64, u64)>>::new();
+    for ((partition, _), job) in history.jobs.iter().filter(|(_, job)| !job.is_duplicate()) {
+        // A delayed job joins its key's order only when it falls due.
+        let Some((key, last)) = job.wish.key.as_deref().zip(job.offsets.last().copied()) else { continue };
+        let is_queued =
+            job.wish.delay_ms == 0 || history.deliveries.iter().any(|delivery| delivery.job_ref == (*partition, last));
+        if is_queued {
+            by_key
                 .entry((*partition, key))
                 .or_default()
                 .push((last, done_ns(job, tries.get(&(*partition, last)).copied().unwrap_or(0))));
         }
     }
-    // By place: the job of its key before it that was done last.
-    let mut before = BTreeMap::<Place, (u64, u64)>::new();
-    for ((partition, _), mut line) in lines {
-        line.sort_unstable();
+    // For each job: the earlier job with the same key that finished last.
+    let mut before = BTreeMap::<JobRef, (u64, u64)>::new();
+    for ((partition, _), mut jobs_of_key) in by_key {
+        jobs_of_key.sort_unstable();
         let mut latest: Option<(u64, u64)> = None;
-        for (place, done_ns) in line {
-            latest.map(|latest| before.insert((partition, place), latest));
-            latest = latest.filter(|(_, other_ns)| *other_ns > done_ns).or(Some((place, done_ns)));
+        for (offset, done_ns) in jobs_of_key {
+            latest.map(|latest| before.insert((partition, offset), latest));
+            latest = latest.filter(|(_, other_ns)| *other_ns > done_ns).or(Some((offset, done_ns)));
         }
     }
-    let live = story.takes.iter().filter(|take| take.replay.is_empty());
-    let early = live.filter_map(|take| {
-        let (other, done_ns) = before.get(&take.place).copied().filter(|(_, done_ns)| *done_ns > take.at_ns)?;
+    let live = history.deliveries.iter().filter(|delivery| delivery.replay.is_empty());
+    let early = live.filter_map(|delivery| {
+        let (other, done_ns) =
+            before.get(&delivery.job_ref).copied().filter(|(_, done_ns)| *done_ns > delivery.at_ns)?;
         let what = format!(
-            "client {} got the job at {} ns as attempt {}; offset {other} is of the same key, and was {}",
-            take.client,
-            take.at_ns,
-            take.attempt,
+            "client {} got the job at {} ns as attempt {}; offset {other} has the same key and was {}",
+            delivery.client,
+            delivery.at_ns,
+            delivery.attempt,
             if done_ns == u64::MAX { "never done".to_owned() } else { format!("done at {done_ns} ns at the earliest") }
         );
-        Some(Broken::new("key-order", take.place, what))
+        Some(Broken::new("key-order", delivery.job_ref, what))
     });
     early.collect()
 }
@@ -63,7 +65,7 @@ pub(super) fn check(story: &Story<'_>) -> Vec<Broken> {
 #[cfg(test)]
 mod tests {
     use super::super::tests::*;
-    use crate::{End, Wish};
+    use crate::{Outcome, Wish};
 
     #[test]
     fn the_next_job_of_a_key_waits() {
@@ -71,10 +73,10 @@ mod tests {
             let of = |key: &str| Wish { key: Some(key.into()), ..Wish::default() };
             let jobs = published(1, 0, of("a")).into_iter().chain(published(1, 1, of(other_key)));
             let work = taken(2, 5, 0).into_iter().chain([settled(6, 5, 0)]).chain(taken(second, 6, 1));
-            broken(jobs.chain(work).chain([settled(9, 6, 1), result(0, End::Done), result(1, End::Done)]))
+            violations(jobs.chain(work).chain([settled(9, 6, 1), result(0, Outcome::Done), result(1, Outcome::Done)]))
         };
         assert!(with(7, "a").is_empty() && with(3, "b").is_empty());
-        assert_eq!(with(3, "a"), ["key-order"], "both are worked on at a time");
-        assert_eq!(with(1, "a"), ["key-order"], "the second one comes first");
+        assert_eq!(with(3, "a"), ["key-order"], "both jobs run at once");
+        assert_eq!(with(1, "a"), ["key-order"], "the second job runs first");
     }
 }

@@ -1,17 +1,17 @@
-//! A replay hands each job of its range to workers of its version alone, has one result of each, and ends. The live queue does
-//! not notice: that its jobs have one result each is another rule, which counts no others.
+//! A replay delivers each job in its range only to workers of its version, stores one result per job, and finishes.
+//! That the live queue is unaffected is checked by `one_result`, which counts only live results.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Broken;
-use crate::{Fact, story::Story};
+use crate::{Fact, history::History};
 
-/// The version that replays are for; live workers are of the first.
+/// The operator version that replays target. Live workers run version 1.
 pub(crate) const REPLAYED_VERSION: u32 = 2;
 
-pub(super) fn check(story: &Story<'_>) -> Vec<Broken> {
+pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
     let (mut ranges, mut ended) = (BTreeMap::new(), BTreeSet::new());
-    for event in story.events {
+    for event in history.events {
         match &event.fact {
             Fact::Replays { replay, first, end } => {
                 ranges.insert((replay.as_str(), event.partition), *first..*end);
@@ -23,68 +23,82 @@ pub(super) fn check(story: &Story<'_>) -> Vec<Broken> {
     let is_in = |replay: &str, (partition, first): (u32, u64)| {
         ranges.get(&(replay, partition)).is_some_and(|range| range.contains(&first))
     };
-    let mut broken = Vec::new();
-    for take in &story.takes {
-        let is_live = take.replay.is_empty();
+    let mut violations = Vec::new();
+    for delivery in &history.deliveries {
+        let is_live = delivery.replay.is_empty();
         let is_right = if is_live {
-            !take.is_candidate
+            !delivery.is_candidate
         } else {
-            take.version == REPLAYED_VERSION && is_in(take.replay, take.place)
+            delivery.version == REPLAYED_VERSION && is_in(delivery.replay, delivery.job_ref)
         };
         if !is_right {
-            let of = if is_live { "the live queue" } else { take.replay };
-            let what = format!("client {} of version {} got it from {of}", take.client, take.version);
-            broken.push(Broken::new("replay-strayed", take.place, what));
+            let of = if is_live { "the live queue" } else { delivery.replay };
+            let what = format!("client {} of version {} leased the job from {of}", delivery.client, delivery.version);
+            violations.push(Broken::new("replay-strayed", delivery.job_ref, what));
         }
     }
-    for (place, job) in &story.jobs {
-        for answer in &job.answers {
-            let is_live = answer.replay.is_empty();
-            if is_live != answer.topic_is_live || !(is_live || is_in(&answer.replay, *place)) {
-                broken.push(Broken::new("replay-strayed", *place, format!("{answer:?} stands where it should not")));
+    for (job_ref, job) in &history.jobs {
+        for result in &job.results {
+            let is_live = result.replay.is_empty();
+            if is_live != result.topic_is_live || !(is_live || is_in(&result.replay, *job_ref)) {
+                violations.push(Broken::new(
+                    "replay-strayed",
+                    *job_ref,
+                    format!("{result:?} is in the wrong topic or outside the replay's range"),
+                ));
             }
         }
     }
     for ((replay, partition), range) in &ranges {
         if !ended.contains(replay) {
-            broken.push(Broken::new("replay-endless", (*partition, range.start), format!("{replay} did not end")));
+            violations.push(Broken::new(
+                "replay-endless",
+                (*partition, range.start),
+                format!("{replay} did not finish"),
+            ));
             continue;
         }
-        let jobs = story.jobs.range((*partition, range.start)..(*partition, range.end));
-        for (place, job) in jobs.filter(|(_, job)| !job.is_known()) {
-            match job.answers.iter().filter(|answer| answer.replay == *replay).count() {
+        let jobs = history.jobs.range((*partition, range.start)..(*partition, range.end));
+        for (job_ref, job) in jobs.filter(|(_, job)| !job.is_duplicate()) {
+            match job.results.iter().filter(|result| result.replay == *replay).count() {
                 1 => {}
-                0 => broken.push(Broken::new("replay-left-out", *place, format!("{replay} has no result of the job"))),
-                count => {
-                    broken.push(Broken::new("replay-twice", *place, format!("{replay} has {count} results of it")))
-                }
+                0 => violations.push(Broken::new(
+                    "replay-left-out",
+                    *job_ref,
+                    format!("{replay} has no result for the job"),
+                )),
+                count => violations.push(Broken::new(
+                    "replay-twice",
+                    *job_ref,
+                    format!("{replay} has {count} results for the job"),
+                )),
             }
         }
     }
-    broken
+    violations
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::tests::*;
-    use crate::{End, Event, Fact, Wish};
+    use crate::{Event, Fact, Outcome, Wish};
 
     fn replayed(first: u64, topic_is_live: bool) -> Event {
         let (job, replay) = (Some(100 + first), "again@7".to_owned());
-        at(902, 1, Fact::Result { first, job, end: End::Done, replay, topic_is_live })
+        at(902, 1, Fact::Result { first, job, end: Outcome::Done, replay, topic_is_live })
     }
 
     fn with(more: Vec<Event>) -> Vec<&'static str> {
-        let live = [result(0, End::Done), result(1, End::Done), result(2, End::Done)];
+        let live = [result(0, Outcome::Done), result(1, Outcome::Done), result(2, Outcome::Done)];
         let jobs = (0..3).flat_map(|offset| published(1, offset, Wish::default())).chain(live);
         let replay = "again@7".to_owned();
-        broken(jobs.chain([at(5, 9, Fact::Replays { replay, first: 0, end: 2 })]).chain(more))
+        violations(jobs.chain([at(5, 9, Fact::Replays { replay, first: 0, end: 2 })]).chain(more))
     }
 
     #[test]
-    fn a_replay_does_the_jobs_of_its_range_and_ends() {
-        let ends = at(20, 9, Fact::ReplayEnds { replay: "again@7".into() });
-        let and = |more: Vec<Event>| with([ends.clone()].into_iter().chain(more).collect());
+    fn a_replay_covers_its_range_and_finishes() {
+        let outcomes = at(20, 9, Fact::ReplayEnds { replay: "again@7".into() });
+        let and = |more: Vec<Event>| with([outcomes.clone()].into_iter().chain(more).collect());
         assert!(and(vec![replayed(0, false), replayed(1, false)]).is_empty());
         assert_eq!(with(vec![replayed(0, false), replayed(1, false)]), ["replay-endless"]);
         assert_eq!(and(vec![replayed(0, false)]), ["replay-left-out"]);
@@ -92,8 +106,8 @@ mod tests {
         assert_eq!(and(vec![replayed(0, false), replayed(1, false), replayed(2, false)]), ["replay-strayed"]);
         assert_eq!(and(vec![replayed(0, false), replayed(1, true)]), ["replay-strayed"]);
         let taken = |version, candidate, replay: &str| {
-            let takes = Fact::Takes { job: Some(100), offset: 0, attempt: 1, replay: replay.to_owned() };
-            let mut work = vec![at(6, 5, Fact::Asks { version, candidate }), at(6, 5, takes)];
+            let deliveries = Fact::Takes { job: Some(100), offset: 0, attempt: 1, replay: replay.to_owned() };
+            let mut work = vec![at(6, 5, Fact::Asks { version, candidate }), at(6, 5, deliveries)];
             work.extend([replayed(0, false), replayed(1, false)]);
             and(work)
         };

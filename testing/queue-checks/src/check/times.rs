@@ -1,74 +1,75 @@
-//! No job is handed out before its time, by the clocks of most nodes, and work on none begins when its time is over.
+//! No job is leased before it is due or after it has expired, by the clocks of a majority.
 
 use super::Broken;
 use crate::{
-    End,
-    story::{CLOCK_ERROR_NS, NANOS_PER_MS, Story},
+    Outcome,
+    history::{CLOCK_ERROR_NS, History, NANOS_PER_MS},
 };
 
-pub(super) fn check(story: &Story<'_>) -> Vec<Broken> {
-    let mut broken = Vec::new();
-    for take in story.takes.iter().filter(|take| take.replay.is_empty()) {
-        let Some(job) = story.at(take.place) else { continue };
+pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
+    let mut violations = Vec::new();
+    for delivery in history.deliveries.iter().filter(|delivery| delivery.replay.is_empty()) {
+        let Some(job) = history.at(delivery.job_ref) else { continue };
         let due_ns = job.written_ns.0 + job.wish.delay_ms * NANOS_PER_MS;
-        if job.wish.delay_ms > 0 && take.at_ns + CLOCK_ERROR_NS < due_ns {
-            let early_ms = (due_ns - take.at_ns) / NANOS_PER_MS;
-            let what = format!("client {} got the job {early_ms} ms before its time at the earliest", take.client);
-            broken.push(Broken::new("before-its-time", take.place, what));
+        if job.wish.delay_ms > 0 && delivery.at_ns + CLOCK_ERROR_NS < due_ns {
+            let early_ms = (due_ns - delivery.at_ns) / NANOS_PER_MS;
+            let what = format!("client {} leased the job at least {early_ms} ms before it was due", delivery.client);
+            violations.push(Broken::new("before-its-time", delivery.job_ref, what));
         }
         if let (1.., Some(written_ns)) = (job.wish.ttl_ms, job.written_ns.1) {
             let end_ns = written_ns + job.wish.ttl_ms * NANOS_PER_MS;
-            if take.asked_ns > end_ns + CLOCK_ERROR_NS {
-                let late_ms = (take.asked_ns - end_ns) / NANOS_PER_MS;
+            if delivery.asked_ns > end_ns + CLOCK_ERROR_NS {
+                let late_ms = (delivery.asked_ns - end_ns) / NANOS_PER_MS;
                 let what = format!(
-                    "client {} asked for jobs {late_ms} ms after this one's end at the latest, and got it as attempt {}",
-                    take.client, take.attempt
+                    "client {} requested jobs at least {late_ms} ms after this one expired, and leased \
+                     it as attempt {}",
+                    delivery.client, delivery.attempt
                 );
-                broken.push(Broken::new("after-its-end", take.place, what));
+                violations.push(Broken::new("after-its-end", delivery.job_ref, what));
             }
         }
     }
-    for (place, job) in &story.jobs {
-        for answer in job.live().filter(|answer| answer.end == End::Expired) {
-            if job.expires_ns().is_none_or(|expires_ns| answer.found_ns < expires_ns) {
-                let what = format!("{:?} has expired, {} ms after it was sent", job.wish, {
-                    answer.found_ns.saturating_sub(job.written_ns.0) / NANOS_PER_MS
+    for (job_ref, job) in &history.jobs {
+        for result in job.live().filter(|result| result.end == Outcome::Expired) {
+            if job.expires_ns().is_none_or(|expires_ns| result.found_ns < expires_ns) {
+                let what = format!("{:?} expired {} ms after it was sent", job.wish, {
+                    result.found_ns.saturating_sub(job.written_ns.0) / NANOS_PER_MS
                 });
-                broken.push(Broken::new("expired-early", *place, what));
+                violations.push(Broken::new("expired-early", *job_ref, what));
             }
         }
     }
-    broken
+    violations
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::tests::*;
-    use crate::{End, Fact, Wish};
+    use crate::{Fact, Outcome, Wish};
 
     #[test]
-    fn a_job_comes_at_its_time() {
+    fn a_delayed_job_is_not_delivered_early() {
         let delayed = || {
             let wish = Wish { delay_ms: 20_000, ..Wish::default() };
-            published(10, 0, wish).into_iter().chain([at(900, 1, stands(4, 0)), result(0, End::Done)])
+            published(10, 0, wish).into_iter().chain([at(900, 1, stored(4, 0)), result(0, Outcome::Done)])
         };
         let at_second = |second| {
             let mut work = taken(second, 5, 4);
             work[1].fact = Fact::Takes { job: Some(100), offset: 4, attempt: 1, replay: String::new() };
-            broken(delayed().chain(work))
+            violations(delayed().chain(work))
         };
         assert!(at_second(30).is_empty() && at_second(28).is_empty());
         assert_eq!(at_second(27), ["before-its-time"]);
     }
 
     #[test]
-    fn nobody_begins_when_the_time_of_a_job_is_over() {
+    fn an_expired_job_is_not_delivered() {
         let short = |ttl_ms| published(10, 0, Wish { ttl_ms, ..Wish::default() });
         let at_second =
-            |second| broken(short(5_000).into_iter().chain(taken(second, 5, 0)).chain([result(0, End::Done)]));
+            |second| violations(short(5_000).into_iter().chain(taken(second, 5, 0)).chain([result(0, Outcome::Done)]));
         assert!(at_second(17).is_empty());
         assert_eq!(at_second(18), ["after-its-end"]);
-        let expired = |ttl_ms| broken(short(ttl_ms).into_iter().chain([result(0, End::Expired)]));
+        let expired = |ttl_ms| violations(short(ttl_ms).into_iter().chain([result(0, Outcome::Expired)]));
         assert!(expired(800_000).is_empty());
         assert_eq!(expired(1_800_000), ["expired-early"]);
         assert_eq!(expired(0), ["expired-early"]);

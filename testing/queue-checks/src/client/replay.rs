@@ -1,4 +1,4 @@
-//! Replays of all jobs so far for another version, one after the other, and operators that say that they are there.
+//! Clients that repeatedly replay all jobs on another version, and keep the operators registered.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -16,19 +16,19 @@ use rand::{RngExt, rngs::StdRng};
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use super::{Desk, RETRY_PAUSE, work::Role};
+use super::{RETRY_DELAY, Shared, work::Role};
 use crate::{Fact, ProgressDeadline, check::REPLAYED_VERSION};
 
 const OPERATOR_TYPE: &str = "lab";
 const OPERATORS_TOPIC: &str = "system.control.operators";
 const REGISTRATION_SCHEMA: &str = "arqonbus.operator.registration.v1";
-const REGISTRATION_PAUSE: Duration = Duration::from_secs(3);
+const REGISTRATION_INTERVAL: Duration = Duration::from_secs(3);
 const PAUSED_PERCENT: u32 = 3;
 
-/// Registers the operators of all workers again and again.
-pub(super) async fn register(desk: Arc<Desk>) {
-    let Some(connection) = desk.connect() else { return };
-    while !desk.over.is_set() {
+/// Periodically registers the operators of all workers.
+pub(super) async fn register(shared: Arc<Shared>) {
+    let Some(connection) = shared.connect() else { return };
+    while !shared.over.is_set() {
         let mut builder = BatchBuilder::new();
         for role in Role::ALL.iter().filter(|role| !role.operator.is_empty()) {
             let registration = wire::OperatorRegistration {
@@ -37,7 +37,7 @@ pub(super) async fn register(desk: Arc<Desk>) {
                 version: role.version.to_string(),
                 ..Default::default()
             };
-            // A small record fits into any batch.
+            // A small record always fits in the batch.
             let _ = builder.push(&Record {
                 id: [role.version as u8; 16],
                 event_type: EventType::Control as u8,
@@ -51,98 +51,99 @@ pub(super) async fn register(desk: Arc<Desk>) {
         builder.build(Compression::None, None).encode_into(&mut batch);
         let produce = wire::Produce { topic: OPERATORS_TOPIC.to_owned(), ..Default::default() };
         if let Err(error) = connection.request(Body::Produce(produce), vec![batch.freeze()]).await {
-            tracing::debug!("operators may not be registered: {error}");
+            tracing::debug!("registering the operators may have failed: {error}");
         }
-        sleep(REGISTRATION_PAUSE).await;
+        sleep(REGISTRATION_INTERVAL).await;
     }
 }
 
-/// Replays all that there is, again and again, until no more jobs are to come; the last one has to end, too.
-pub(super) async fn replay(desk: Arc<Desk>, mut random: StdRng) {
-    let client = desk.new_client();
+/// Runs one full replay after another until submission stops, and waits for the last one to finish.
+pub(super) async fn replay(shared: Arc<Shared>, mut random: StdRng) {
+    let client = shared.new_client();
     for number in 1.. {
-        desk.pause(&mut random, 2_000..8_000).await;
-        if number > 1 && desk.ending.is_set() {
+        shared.pause(&mut random, 2_000..8_000).await;
+        if number > 1 && shared.ending.is_set() {
             return;
         }
         let name = format!("again-{number}");
-        let Some(state) = start(&desk, &mut random, &name).await else { return };
+        let Some(state) = start(&shared, &mut random, &name).await else { return };
         let id = format!("{name}@{}", state.number);
-        desk.has_replays.store(true, Relaxed);
+        shared.has_replays.store(true, Relaxed);
         for range in state.spec.iter().flat_map(|spec| &spec.ranges) {
             let fact = Fact::Replays { replay: id.clone(), first: range.first, end: range.end };
-            desk.note(client, range.partition, fact);
+            shared.note(client, range.partition, fact);
         }
         let mut deadline = None;
         loop {
             let request = wire::DescribeReplayRequest { name: name.clone() };
-            let told = desk
+            let reported = shared
                 .call(&mut random, request, async |mut control, request| control.describe_replay(request).await)
                 .await;
             let done = |part: &wire::ReplayProgress| part.floor + part.jobs.saturating_sub(part.leased + part.pending);
-            let progress = told.iter().flat_map(|replay| &replay.progress).map(done).sum();
-            let phase = told.ok().and_then(|replay| replay.state).map(|state| state.phase());
+            let progress = reported.iter().flat_map(|replay| &replay.progress).map(done).sum();
+            let phase = reported.ok().and_then(|replay| replay.state).map(|state| state.phase());
             if phase == Some(ReplayPhase::Done) {
-                (0..desk.setup.partitions)
-                    .for_each(|partition| desk.note(client, partition, Fact::ReplayEnds { replay: id.clone() }));
+                (0..shared.setup.partitions)
+                    .for_each(|partition| shared.note(client, partition, Fact::ReplayEnds { replay: id.clone() }));
                 break;
             }
-            if desk.ending.is_set() {
-                let deadline = deadline.get_or_insert_with(|| ProgressDeadline::new(desk.setup.patience));
+            if shared.ending.is_set() {
+                let deadline = deadline.get_or_insert_with(|| ProgressDeadline::new(shared.setup.patience));
                 deadline.observe(progress);
                 if deadline.is_expired() {
                     return;
                 }
             }
             if phase == Some(ReplayPhase::Running) && random.random_range(0..100) < PAUSED_PERCENT {
-                change(&desk, &mut random, &name, ReplayChange::Pause).await;
+                change(&shared, &mut random, &name, ReplayChange::Pause).await;
             } else if phase == Some(ReplayPhase::Paused) {
-                change(&desk, &mut random, &name, ReplayChange::Resume).await;
+                change(&shared, &mut random, &name, ReplayChange::Resume).await;
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }
 
-/// Starts a replay, however often that takes; none where there are no jobs, and no more are to come.
-async fn start(desk: &Desk, random: &mut StdRng, name: &str) -> Option<wire::ReplayState> {
+/// Starts a replay, with retries. Returns `None` if it still fails after the timeout and submission has stopped, for
+/// example because there are no jobs.
+async fn start(shared: &Shared, random: &mut StdRng, name: &str) -> Option<wire::ReplayState> {
     let spec = wire::ReplaySpec {
         name: name.to_owned(),
-        source: desk.jobs.clone(),
+        source: shared.jobs.clone(),
         operator_type: OPERATOR_TYPE.to_owned(),
         version: REPLAYED_VERSION.to_string(),
         ..Default::default()
     };
-    let deadline = Instant::now() + desk.setup.patience;
+    let deadline = Instant::now() + shared.setup.patience;
     loop {
         let request = wire::StartReplayRequest { spec: Some(spec.clone()), ..Default::default() };
         let started =
-            desk.call(random, request, async |mut control, request| control.start_replay(request).await).await;
+            shared.call(random, request, async |mut control, request| control.start_replay(request).await).await;
         let known = match started {
-            // An earlier request has done it, and its answer was lost.
+            // An earlier request succeeded, but its response was lost.
             Err(status) if status.code() == Code::AlreadyExists => {
                 let request = wire::DescribeReplayRequest { name: name.to_owned() };
-                desk.call(random, request, async |mut control, request| control.describe_replay(request).await).await
+                shared.call(random, request, async |mut control, request| control.describe_replay(request).await).await
             }
             other => other,
         };
         match known {
             Ok(replay) if replay.state.is_some() => return replay.state,
             Ok(_) => {}
-            Err(status) => tracing::debug!("{name} does not start: {}", status.message()),
+            Err(status) => tracing::debug!("cannot start {name}: {}", status.message()),
         }
-        if Instant::now() > deadline && desk.ending.is_set() {
+        if Instant::now() > deadline && shared.ending.is_set() {
             return None;
         }
-        sleep(RETRY_PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-async fn change(desk: &Desk, random: &mut StdRng, name: &str, change: ReplayChange) {
+async fn change(shared: &Shared, random: &mut StdRng, name: &str, change: ReplayChange) {
     let request = wire::ChangeReplayRequest { name: name.to_owned(), change: change.into() };
-    let changed = desk.call(random, request, async |mut control, request| control.change_replay(request).await).await;
-    // Whether it was done, the next look shows.
+    let changed = shared.call(random, request, async |mut control, request| control.change_replay(request).await).await;
+    // The next poll shows whether the change took effect.
     if let Err(status) = changed {
-        tracing::debug!("{name} may not be changed: {}", status.message());
+        tracing::debug!("changing {name} may have failed: {}", status.message());
     }
 }

@@ -1,4 +1,4 @@
-//! Jobs with all that their authors may want, and somebody who thinks better of some.
+//! Clients that submit jobs with random options and cancel some of them.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -14,14 +14,14 @@ use bytes::BytesMut;
 use rand::{RngExt, rngs::StdRng};
 use tokio::time::sleep;
 
-use super::{Desk, Kind, RETRY_PAUSE};
+use super::{Kind, RETRY_DELAY, Shared};
 use crate::{Fact, Wish, payload};
 
 const BATCH_COUNT_MAX: usize = 3;
-/// Times that come while the clients are there, in ms...
+/// Delays and TTLs that elapse during the test, in ms.
 const DELAY_MS: std::ops::Range<u64> = 200..12_000;
 const TTL_MS: std::ops::Range<u64> = 300..8_000;
-/// ... and those that only a wrong clock brings, which jumps by an hour.
+/// Delays and TTLs that only a clock jump of up to an hour can reach, in ms.
 const FAR_MS: std::ops::Range<u64> = 1_800_000..3_500_000;
 const KEY_COUNT: u32 = 3;
 const CANCELLED_PERCENT: u32 = 15;
@@ -30,18 +30,18 @@ fn percent(random: &mut StdRng, percent: u32) -> bool {
     random.random_range(0..100) < percent
 }
 
-fn wish(desk: &Desk, random: &mut StdRng) -> Wish {
+fn wish(shared: &Shared, random: &mut StdRng) -> Wish {
     let mut wish = Wish::default();
     if percent(random, 20) {
-        // Two jobs each, of whoever publishes next.
-        wish.id = Some(format!("id-{}", desk.next_id.fetch_add(1, Relaxed) / 2));
+        // Each id is used by two consecutive jobs, possibly from different clients.
+        wish.id = Some(format!("id-{}", shared.next_id.fetch_add(1, Relaxed) / 2));
     }
     if percent(random, 25) {
         wish.key = Some(format!("key-{}", random.random_range(0..KEY_COUNT)));
     } else if percent(random, 20) {
         wish.priority = random.random_range(-9..=9);
     }
-    if desk.setup.kind == Kind::Jobs {
+    if shared.setup.kind == Kind::Jobs {
         wish.delay_ms = match random.random_range(0..100) {
             0..20 => random.random_range(DELAY_MS),
             20..24 => random.random_range(FAR_MS),
@@ -56,7 +56,7 @@ fn wish(desk: &Desk, random: &mut StdRng) -> Wish {
     wish
 }
 
-/// The headers that say what a job's author wants.
+/// Encodes job options as headers.
 fn headers(wish: &Wish, random: &mut StdRng) -> Vec<(String, String)> {
     let mut headers = Vec::new();
     let mut put = |name: &str, value: String| headers.push((name.to_owned(), value));
@@ -81,22 +81,22 @@ fn headers(wish: &Wish, random: &mut StdRng) -> Vec<(String, String)> {
     headers
 }
 
-/// Publishes jobs on one partition until no more are to come.
-pub(super) async fn submit(desk: Arc<Desk>, partition: u32, mut random: StdRng) {
-    let client = desk.new_client();
-    let Some(connection) = desk.connect() else { return };
-    let pace_ms = desk.setup.pace.as_millis() as u64;
-    while !desk.ending.is_set() {
-        publish(&desk, &connection, client, partition, &mut random).await;
-        desk.pause(&mut random, 1..2 * pace_ms).await;
+/// Publishes jobs to one partition until submission stops.
+pub(super) async fn submit(shared: Arc<Shared>, partition: u32, mut random: StdRng) {
+    let client = shared.new_client();
+    let Some(connection) = shared.connect() else { return };
+    let pace_ms = shared.setup.pace.as_millis() as u64;
+    while !shared.ending.is_set() {
+        publish(&shared, &connection, client, partition, &mut random).await;
+        shared.pause(&mut random, 1..2 * pace_ms).await;
     }
 }
 
-async fn publish(desk: &Desk, connection: &Client, client: u64, partition: u32, random: &mut StdRng) {
+async fn publish(shared: &Shared, connection: &Client, client: u64, partition: u32, random: &mut StdRng) {
     let mut builder = BatchBuilder::new();
     let mut jobs = Vec::new();
     for _ in 0..random.random_range(1..=BATCH_COUNT_MAX) {
-        let (job, wish) = (desk.next_job.fetch_add(1, Relaxed), wish(desk, random));
+        let (job, wish) = (shared.next_job.fetch_add(1, Relaxed), wish(shared, random));
         let record = Record {
             id: random.random(),
             key: wish.key.clone().unwrap_or_default().into(),
@@ -104,67 +104,67 @@ async fn publish(desk: &Desk, connection: &Client, client: u64, partition: u32, 
             payload: payload::of_job(job).into(),
             ..Default::default()
         };
-        // A small record fits into any batch.
+        // A small record always fits in the batch.
         let _ = builder.push(&record);
-        desk.note(client, partition, Fact::Publishes { job, wish });
+        shared.note(client, partition, Fact::Publishes { job, wish });
         jobs.push(job);
     }
     let mut batch = BytesMut::new();
     builder.build(Compression::None, None).encode_into(&mut batch);
-    let produce = wire::Produce { topic: desk.jobs.clone(), partition, ..Default::default() };
+    let produce = wire::Produce { topic: shared.jobs.clone(), partition, ..Default::default() };
     match connection.request(Body::Produce(produce), vec![batch.freeze()]).await {
         Ok((Body::Produced(produced), _)) => {
             for (offset, job) in (produced.base_offset..).zip(jobs) {
                 let known = produced.known.iter().find(|known| known.offset == offset).map(|known| known.first);
-                desk.note(client, partition, Fact::Published { job, offset, known });
-                if desk.setup.kind == Kind::Jobs && percent(random, CANCELLED_PERCENT) {
-                    desk.doubtful(partition).push(offset);
+                shared.note(client, partition, Fact::Published { job, offset, known });
+                if shared.setup.kind == Kind::Jobs && percent(random, CANCELLED_PERCENT) {
+                    shared.to_cancel(partition).push(offset);
                 }
             }
         }
         Ok(_) => {}
-        // It may be written or not: the closing read shows it.
+        // The outcome is unknown. The final read shows whether the jobs were written.
         Err(error) => {
-            tracing::debug!("jobs of {}/{partition} may not be written: {error}", desk.jobs);
-            sleep(RETRY_PAUSE).await;
+            tracing::debug!("publishing to {}/{partition} may have failed: {error}", shared.jobs);
+            sleep(RETRY_DELAY).await;
         }
     }
 }
 
-/// Cancels some of the jobs of a partition, each at some time after it was published.
-pub(super) async fn cancel(desk: Arc<Desk>, partition: u32, mut random: StdRng) {
-    let client = desk.new_client();
-    let Some(connection) = desk.connect() else { return };
-    while !desk.ending.is_set() {
-        desk.pause(&mut random, 1..1_500).await;
+/// Cancels some jobs of a partition, each after a random delay.
+pub(super) async fn cancel(shared: Arc<Shared>, partition: u32, mut random: StdRng) {
+    let client = shared.new_client();
+    let Some(connection) = shared.connect() else { return };
+    while !shared.ending.is_set() {
+        shared.pause(&mut random, 1..1_500).await;
         let next = {
-            let mut doubtful = desk.doubtful(partition);
-            let count = doubtful.len();
-            (count > 0).then(|| doubtful.swap_remove(random.random_range(0..count)))
+            let mut to_cancel = shared.to_cancel(partition);
+            let count = to_cancel.len();
+            (count > 0).then(|| to_cancel.swap_remove(random.random_range(0..count)))
         };
         let Some(offset) = next else { continue };
-        // Some ask once more, to be sure.
+        // Sometimes cancel twice, to test idempotence.
         for _ in 0..random.random_range(1..=2) {
-            while !cancel_one(&desk, &connection, client, partition, offset).await && !desk.ending.is_set() {
-                sleep(RETRY_PAUSE).await;
+            while !cancel_one(&shared, &connection, client, partition, offset).await && !shared.ending.is_set() {
+                sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
-/// Asks once to end a job; whether there was an answer.
-pub(super) async fn cancel_one(desk: &Desk, connection: &Client, client: u64, partition: u32, offset: u64) -> bool {
-    desk.note(client, partition, Fact::Cancels { offset });
-    let topic = desk.jobs.clone();
+/// Sends one cancellation and returns whether it got a response.
+pub(super) async fn cancel_one(shared: &Shared, connection: &Client, client: u64, partition: u32, offset: u64) -> bool {
+    shared.note(client, partition, Fact::Cancels { offset });
+    let topic = shared.jobs.clone();
     let cancel = wire::CancelJob { topic, partition, offset, reason: "no more".to_owned(), ..Default::default() };
     match connection.request(Body::CancelJob(cancel), Vec::new()).await {
         Ok((Body::JobDescription(known), _)) => {
-            desk.note(client, partition, Fact::Cancelled { offset, cancelled: known.cancelled });
+            shared.note(client, partition, Fact::Cancelled { offset, cancelled: known.cancelled });
             true
         }
         Ok(_) => false,
         Err(error) => {
-            tracing::debug!("job {offset} of {}/{partition} may not be cancelled: {error}", desk.jobs);
+            tracing::debug!("cancelling job {offset} of {}/{partition} may have failed: {error}", shared.jobs);
             false
         }
     }
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_job_wants_is_in_its_headers() {
+    fn job_options_are_encoded_as_headers() {
         let mut random = StdRng::seed_from_u64(1);
         let wish = Wish { ttl_ms: 5, priority: -3, id: Some("x".into()), key: Some("a".into()), ..Wish::default() };
         let headers = headers(&wish, &mut random);

@@ -1,5 +1,5 @@
-//! Workers, each step of which is noted. Some forget a job, die with it, sleep over its lease and answer all the same, give it
-//! back, or settle it without a result.
+//! Workers that record every step. Some abandon a job, crash after writing its result, respond after the lease has
+//! expired, nack the job, or acknowledge it without a result.
 
 use std::{
     sync::{Arc, PoisonError},
@@ -13,19 +13,19 @@ use rand::{RngExt, rngs::StdRng};
 use tokio::time::sleep;
 use wire::{ErrorCode, WorkReplays};
 
-use super::{Desk, GROUP, RETRY_PAUSE};
+use super::{GROUP, RETRY_DELAY, Shared};
 use crate::{Fact, payload};
 
 const LEASE_MS: u32 = 2_000;
 const TAKE_WAIT_MS: u32 = 300;
 const TAKE_COUNT_MAX: u32 = 3;
-/// Of so many jobs one is such that nobody can do it, until it was a dead letter.
+/// One job in this many is a poison job, which fails until it is retried as a dead letter.
 const POISON_EVERY: u64 = 13;
 
-/// Which jobs a worker is for.
+/// Which jobs a worker accepts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Role {
-    /// Of the operator that it works for; empty: none.
+    /// The operator id; empty for none.
     pub operator: &'static str,
     pub version: u32,
     pub replays: WorkReplays,
@@ -39,29 +39,29 @@ impl Role {
     pub const ALL: [Self; 4] = [Self::PLAIN, Self::OLD, Self::NEW, Self::CANDIDATE];
 }
 
-/// What becomes of a job that was taken.
+/// What the worker does with a leased job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum Behaviour {
     Complete,
-    /// Nothing more is heard of it.
-    Forget,
-    GiveBack,
-    /// Completed after its lease has run out.
-    Oversleep,
-    /// Its result is written, and it is not acknowledged.
-    DieAfterResult,
-    /// Acknowledged without a result.
-    SettleAlone,
+    /// Never respond.
+    Abandon,
+    Nack,
+    /// Complete the job after its lease has expired.
+    Overrun,
+    /// Write the result but do not acknowledge.
+    CrashAfterResult,
+    /// Acknowledge without a result.
+    AckWithoutResult,
 }
 
-impl Fate {
+impl Behaviour {
     fn draw(random: &mut StdRng) -> Self {
         match random.random_range(0..100) {
-            0..4 => Self::Forget,
-            4..8 => Self::GiveBack,
-            8..10 => Self::Oversleep,
-            10..14 => Self::DieAfterResult,
-            14..16 => Self::SettleAlone,
+            0..4 => Self::Abandon,
+            4..8 => Self::Nack,
+            8..10 => Self::Overrun,
+            10..14 => Self::CrashAfterResult,
+            14..16 => Self::AckWithoutResult,
             _ => Self::Complete,
         }
     }
@@ -72,12 +72,12 @@ struct Job {
     lease: wire::LeaseRef,
     token: Bytes,
     value: Option<u64>,
-    /// It was a dead letter.
-    is_second_try: bool,
+    /// The job is a retried dead letter.
+    is_retry: bool,
 }
 
-/// What one request brought, and how to answer.
-struct Taken {
+/// The jobs from one lease request, and where to send their responses.
+struct LeasedJobs {
     jobs: Vec<Job>,
     group: String,
     queue_id: u64,
@@ -86,7 +86,7 @@ struct Taken {
 }
 
 struct Worker {
-    desk: Arc<Desk>,
+    shared: Arc<Shared>,
     connection: Client,
     client: u64,
     partition: u32,
@@ -94,12 +94,12 @@ struct Worker {
     random: StdRng,
 }
 
-/// Takes jobs of one partition until all have ended.
-pub(super) async fn work(desk: Arc<Desk>, partition: u32, role: Role, random: StdRng) {
-    let Some(connection) = desk.connect() else { return };
-    let client = desk.new_client();
-    let mut worker = Worker { desk, connection, client, partition, role, random };
-    while !worker.desk.over.is_set() {
+/// Processes the jobs of one partition until all have finished.
+pub(super) async fn work(shared: Arc<Shared>, partition: u32, role: Role, random: StdRng) {
+    let Some(connection) = shared.connect() else { return };
+    let client = shared.new_client();
+    let mut worker = Worker { shared, connection, client, partition, role, random };
+    while !worker.shared.over.is_set() {
         match worker.take().await {
             Ok(taken) => {
                 for job in &taken.jobs {
@@ -107,8 +107,8 @@ pub(super) async fn work(desk: Arc<Desk>, partition: u32, role: Role, random: St
                 }
             }
             Err(error) => {
-                tracing::debug!("{}/{partition} gives no jobs: {error}", worker.desk.jobs);
-                sleep(RETRY_PAUSE).await;
+                tracing::debug!("cannot lease jobs from {}/{partition}: {error}", worker.shared.jobs);
+                sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -116,13 +116,13 @@ pub(super) async fn work(desk: Arc<Desk>, partition: u32, role: Role, random: St
 
 impl Worker {
     fn note(&self, fact: Fact) {
-        self.desk.note(self.client, self.partition, fact);
+        self.shared.note(self.client, self.partition, fact);
     }
 
-    async fn take(&mut self) -> Result<Taken, Error> {
+    async fn take(&mut self) -> Result<LeasedJobs, Error> {
         let Role { operator, version, replays } = self.role;
         let work = wire::Work {
-            topic: self.desk.jobs.clone(),
+            topic: self.shared.jobs.clone(),
             partition: self.partition,
             group: GROUP.to_owned(),
             worker: format!("worker-{}", self.client),
@@ -142,41 +142,41 @@ impl Worker {
         let replay = leased.replay.clone().unwrap_or_default();
         let mut jobs = Vec::new();
         for wire::Lease { offset, attempt, token, .. } in leased.leases {
-            let (value, is_second_try) = records
+            let (value, is_retry) = records
                 .iter()
                 .find(|(at, ..)| *at == offset)
                 .map_or((None, false), |(_, value, again)| (*value, *again));
             self.note(Fact::Takes { job: value, offset, attempt, replay: replay.id.clone() });
-            jobs.push(Job { lease: wire::LeaseRef { offset, attempt }, token, value, is_second_try });
+            jobs.push(Job { lease: wire::LeaseRef { offset, attempt }, token, value, is_retry });
         }
         let is_replay = !replay.id.is_empty();
         let (group, results) = if is_replay {
             (replay.group, replay.results_topic)
         } else {
-            (GROUP.to_owned(), self.desk.results.clone())
+            (GROUP.to_owned(), self.shared.results.clone())
         };
-        Ok(Taken { jobs, group, queue_id: leased.queue_id, results, is_replay })
+        Ok(LeasedJobs { jobs, group, queue_id: leased.queue_id, results, is_replay })
     }
 
-    async fn finish(&mut self, taken: &Taken, job: &Job) {
+    async fn finish(&mut self, taken: &LeasedJobs, job: &Job) {
         sleep(Duration::from_millis(self.random.random_range(1..60))).await;
-        let is_poison = job.value.is_some_and(|value| value % POISON_EVERY == 0) && !job.is_second_try;
-        let fate = if is_poison && !taken.is_replay { Fate::GiveBack } else { Fate::draw(&mut self.random) };
-        match fate {
-            Fate::Forget => return,
-            Fate::GiveBack => return self.give_back(taken, job).await,
-            Fate::SettleAlone if !taken.is_replay => return self.settle(taken, job, true).await,
-            Fate::Oversleep => sleep(Duration::from_millis(u64::from(LEASE_MS) + 500)).await,
-            Fate::Complete | Fate::DieAfterResult | Fate::SettleAlone => {}
+        let is_poison = job.value.is_some_and(|value| value % POISON_EVERY == 0) && !job.is_retry;
+        let behaviour = if is_poison && !taken.is_replay { Behaviour::Nack } else { Behaviour::draw(&mut self.random) };
+        match behaviour {
+            Behaviour::Abandon => return,
+            Behaviour::Nack => return self.nack(taken, job).await,
+            Behaviour::AckWithoutResult if !taken.is_replay => return self.settle(taken, job, true).await,
+            Behaviour::Overrun => sleep(Duration::from_millis(u64::from(LEASE_MS) + 500)).await,
+            Behaviour::Complete | Behaviour::CrashAfterResult | Behaviour::AckWithoutResult => {}
         }
-        if self.result(taken, job).await && fate != Fate::DieAfterResult {
+        if self.result(taken, job).await && behaviour != Behaviour::CrashAfterResult {
             self.settle(taken, job, false).await;
         }
     }
 
-    async fn give_back(&mut self, taken: &Taken, job: &Job) {
+    async fn nack(&mut self, taken: &LeasedJobs, job: &Job) {
         let nack = wire::Nack {
-            topic: self.desk.jobs.clone(),
+            topic: self.shared.jobs.clone(),
             partition: self.partition,
             group: taken.group.clone(),
             leases: vec![job.lease],
@@ -185,20 +185,24 @@ impl Worker {
             queue_id: taken.queue_id,
             ..Default::default()
         };
-        // When it is not heard, the lease runs out all the same.
+        // If the nack is lost, the lease expires anyway.
         let _ = self.connection.request(Body::Nack(nack), Vec::new()).await;
     }
 
-    async fn settle(&self, taken: &Taken, job: &Job, alone: bool) {
+    async fn settle(&self, taken: &LeasedJobs, job: &Job, alone: bool) {
         if !taken.is_replay {
             let wire::LeaseRef { offset, attempt } = job.lease;
             self.note(Fact::Settles { offset, attempt, alone });
             if alone {
-                self.desk.alone.lock().unwrap_or_else(PoisonError::into_inner).insert((self.partition, offset));
+                self.shared
+                    .acked_without_result
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .insert((self.partition, offset));
             }
         }
         let ack = wire::Ack {
-            topic: self.desk.jobs.clone(),
+            topic: self.shared.jobs.clone(),
             partition: self.partition,
             group: taken.group.clone(),
             leases: vec![job.lease],
@@ -207,11 +211,11 @@ impl Worker {
         let _ = self.connection.request(Body::Ack(ack), Vec::new()).await;
     }
 
-    /// Writes the job's result; whether one stands now.
-    async fn result(&mut self, taken: &Taken, job: &Job) -> bool {
+    /// Writes the job's result, and returns whether a result is now stored.
+    async fn result(&mut self, taken: &LeasedJobs, job: &Job) -> bool {
         let Some(value) = job.value else { return false };
         let mut builder = BatchBuilder::new();
-        // A small record fits into any batch.
+        // A small record always fits in the batch.
         let _ = builder.push(&Record {
             id: self.random.random(),
             event_type: EventType::JobResult as u8,
@@ -231,7 +235,7 @@ impl Worker {
     }
 }
 
-/// Offsets and jobs of the records in some batches, and whether each was made of a dead letter.
+/// Returns each record's offset, its job, and whether it is a retried dead letter.
 fn records(mut bytes: Bytes) -> Result<Vec<(u64, Option<u64>, bool)>, DecodeError> {
     let mut out = Vec::new();
     while !bytes.is_empty() {
@@ -239,8 +243,8 @@ fn records(mut bytes: Bytes) -> Result<Vec<(u64, Option<u64>, bool)>, DecodeErro
         let stamps = decode_stamps(&batch.stamps, batch.header.record_count)?;
         arqon_proto::records::<DecodeError>(&batch, |index, record| {
             let stamp = stamps.as_ref().and_then(|stamps| stamps.at(u64::from(index)));
-            let is_again = stamp.is_some_and(|stamp| stamp.has_cause());
-            out.push((batch.header.base_offset.0 + u64::from(index), payload::job_of(record.payload), is_again));
+            let is_retry = stamp.is_some_and(|stamp| stamp.has_cause());
+            out.push((batch.header.base_offset.0 + u64::from(index), payload::job_of(record.payload), is_retry));
             Ok(())
         })?;
     }

@@ -1,4 +1,4 @@
-//! Hosts that do not reach each other, or not as they should.
+//! Network faults.
 
 use super::{Faults, SECOND_NS, Step};
 use crate::{
@@ -8,12 +8,11 @@ use crate::{
     trace,
 };
 
-/// How often, of a hundred times, the clients' host is among those whose links change.
+/// Percentage of network faults that also affect the clients' host.
 const CLIENTS_PERCENT: u64 = 30;
 
 impl Faults {
-    /// The hosts whose links change: all nodes, and now and then the clients, who then do not hear what became of
-    /// their requests.
+    /// Returns the affected hosts: all nodes and sometimes the clients, which then lose responses.
     fn hosts(&mut self, cluster: &Cluster) -> Vec<HostId> {
         let mut hosts = cluster.hosts();
         if self.random.percent(CLIENTS_PERCENT) {
@@ -25,7 +24,7 @@ impl Faults {
     pub(super) fn partition(&mut self, index: usize, cluster: &Cluster) {
         let other = cluster.machines[self.another(index, cluster)].host();
         let hosts = self.hosts(cluster);
-        // Some node is on each side.
+        // Each side gets at least one node.
         let side: Vec<bool> = hosts
             .iter()
             .map(|host| {
@@ -60,8 +59,8 @@ impl Faults {
             for to in &hosts {
                 let link = Link {
                     is_cut: false,
-                    loss_percent: self.random.of(0..20),
-                    delay_ns: (100_000, self.random.of(1_000_000..200_000_000)),
+                    loss_percent: self.random.range(0..20),
+                    delay_ns: (100_000, self.random.range(1_000_000..200_000_000)),
                 };
                 system::with_network(|network| network.links.change(*from, *to, |old| *old = link));
             }
@@ -69,14 +68,14 @@ impl Faults {
         self.later(SECOND_NS..10 * SECOND_NS, Step::HealLinks);
     }
 
-    /// Says whether there was a connection to break.
+    /// Resets some of a node's connections and returns whether there were any.
     pub(super) fn reset(&mut self, index: usize, cluster: &Cluster) -> bool {
         let mut hosts = cluster.hosts();
         hosts.push(cluster.clients());
-        let count = self.random.of(1..6) as usize;
+        let count = self.random.range(1..6) as usize;
         let pair = (cluster.machines[index].host(), *self.random.pick(&hosts));
         let count = system::with_network(|network| network.break_connections(pair, count));
-        trace::say(&format!("{count} connections break between {} and {}", pair.0.0, pair.1.0));
+        trace::event(&format!("{count} connections reset between {} and {}", pair.0.0, pair.1.0));
         count > 0
     }
 }

@@ -1,4 +1,4 @@
-//! Nodes that join the cluster and leave it, while everything else goes on.
+//! Membership changes under load.
 
 use std::sync::{
     Arc,
@@ -8,9 +8,9 @@ use std::sync::{
 use super::{Faults, Kind, SECOND_NS, Step};
 use crate::{cluster::Cluster, invariants::REPLICA_COUNT, trace, workload::members, world::World};
 
-pub(super) const MEMBERS_LOOK_NS: std::ops::Range<u64> = SECOND_NS / 10..SECOND_NS / 5;
+pub(super) const MEMBERS_POLL_NS: std::ops::Range<u64> = SECOND_NS / 10..SECOND_NS / 5;
 
-/// A node that joins or leaves.
+/// A membership change in progress.
 pub(super) struct Change {
     index: usize,
     joins: bool,
@@ -18,7 +18,7 @@ pub(super) struct Change {
 }
 
 impl Faults {
-    /// Begins to add a node or to take one away, unless another change is under way.
+    /// Starts adding or removing a node, unless another change is in progress.
     pub(super) fn change_members(&mut self, world: &mut World, cluster: &mut Cluster) {
         if self.change.is_some() {
             return;
@@ -32,7 +32,7 @@ impl Faults {
         let index = if joins { *self.random.pick(&spares) } else { self.machine(cluster) };
         let is_done = Arc::<AtomicBool>::default();
         let (access, random, flag) = (cluster.access.clone(), self.random.fork(), is_done.clone());
-        trace::say(&format!("node {} is to {} the cluster", index + 1, if joins { "join" } else { "leave" }));
+        trace::event(&format!("node {} will {} the cluster", index + 1, if joins { "join" } else { "leave" }));
         if joins {
             cluster.members.insert(index);
             cluster.machines[index].boot(world);
@@ -49,37 +49,41 @@ impl Faults {
             });
         }
         self.change = Some(Change { index, joins, is_done });
-        self.later(MEMBERS_LOOK_NS, Step::Members);
+        self.later(MEMBERS_POLL_NS, Step::Members);
     }
 
-    /// Ends a change that the cluster has carried out: who has left is switched off, and its disk emptied. Says
-    /// whether none is under way.
-    pub fn settle_members(&mut self, world: &mut World, cluster: &mut Cluster) -> bool {
+    /// Finishes a change that the cluster has completed; a removed node is powered off and wiped. Returns true if no
+    /// change is in progress afterwards.
+    pub fn finish_member_change(&mut self, world: &mut World, cluster: &mut Cluster) -> bool {
         let Some(change) = self.change.take_if(|change| change.is_done.load(Relaxed)) else {
             return self.change.is_none();
         };
         let (index, what) = (change.index, if change.joins { "joined" } else { "left" });
-        trace::say(&format!("node {} has {what} the cluster", index + 1));
+        trace::event(&format!("node {} has {what} the cluster", index + 1));
         if !change.joins {
             cluster.members.remove(&index);
             cluster.machines[index].wipe(world);
-            self.falling[index] = None;
-            self.rotten.remove(&index);
+            self.pending_crashes[index] = None;
+            self.corrupted.remove(&index);
         }
         self.injected.push(Kind::Members);
         true
     }
 
-    /// The node that is about to join.
+    /// The node that is joining, if any.
     #[must_use]
     pub fn joining(&self) -> Option<usize> {
         self.change.as_ref().filter(|change| change.joins).map(|change| change.index)
     }
 
-    /// What is under way, for people.
+    /// Describes the change in progress.
     #[must_use]
-    pub fn change_under_way(&self) -> Option<String> {
+    pub fn change_in_progress(&self) -> Option<String> {
         let change = self.change.as_ref()?;
-        Some(format!("node {} {} the cluster", change.index + 1, if change.joins { "joins" } else { "leaves" }))
+        Some(format!(
+            "node {} {} the cluster",
+            change.index + 1,
+            if change.joins { "is joining" } else { "is leaving" }
+        ))
     }
 }

@@ -1,18 +1,20 @@
-//! A circuit has made one event of each that it takes, and none of any other.
+//! A circuit derives exactly one event from each matching event, and none from the others.
 
 use std::collections::BTreeMap;
 
 use crate::{
-    invariants::Facts,
+    invariants::Observations,
     workload::{
         append::LOG_TOPIC,
         circuit::{DERIVED, derives},
     },
 };
 
-pub fn check(facts: &Facts) -> Vec<String> {
-    let of = |topic: &'static str| facts.finals.iter().filter(move |(place, _)| place.topic == topic);
-    // There was no circuit, or its events could not be read, which is another rule.
+pub fn check(observations: &Observations) -> Vec<String> {
+    let of = |topic: &'static str| {
+        observations.finals.iter().filter(move |(topic_partition, _)| topic_partition.topic == topic)
+    };
+    // The run had no circuit, or its output was unreadable, which another rule reports.
     if of(DERIVED).next().is_none() {
         return Vec::new();
     }
@@ -20,17 +22,17 @@ pub fn check(facts: &Facts) -> Vec<String> {
     for value in of(DERIVED).flat_map(|(_, records)| records.iter().filter_map(|(_, value)| *value)) {
         *counts.entry(value).or_default() += 1;
     }
-    let mut broken = Vec::new();
-    for (place, records) in of(LOG_TOPIC) {
+    let mut violations = Vec::new();
+    for (topic_partition, records) in of(LOG_TOPIC) {
         for (offset, value) in records.iter().filter_map(|(offset, value)| Some((*offset, (*value)?))) {
             let (wanted, count) = (usize::from(derives(offset)), counts.get(&value).copied().unwrap_or(0));
             if count != wanted {
-                broken.push(format!(
-                    "{}/{}@{offset}: {count} events are derived from value {value}, which has {wanted}",
-                    place.topic, place.partition
+                violations.push(format!(
+                    "{}/{}@{offset}: {count} events were derived from value {value}, expected {wanted}",
+                    topic_partition.topic, topic_partition.partition
                 ));
             }
         }
     }
-    broken
+    violations
 }

@@ -1,15 +1,20 @@
-//! A consumer group has read every event of the log, whoever was in it.
+//! A consumer group reads every event of the log, despite membership changes.
 
-use crate::{invariants::Facts, workload::append::LOG_TOPIC};
+use crate::{invariants::Observations, workload::append::LOG_TOPIC};
 
-pub fn check(facts: &Facts) -> Vec<String> {
-    let Some(seen) = &facts.seen_by_group else { return Vec::new() };
-    let log = facts.finals.iter().filter(|(place, _)| place.topic == LOG_TOPIC);
-    let values = log.flat_map(|(place, records)| records.iter().map(move |(offset, value)| (place, offset, value)));
+pub fn check(observations: &Observations) -> Vec<String> {
+    let Some(seen) = &observations.seen_by_group else { return Vec::new() };
+    let log = observations.finals.iter().filter(|(topic_partition, _)| topic_partition.topic == LOG_TOPIC);
+    let values = log.flat_map(|(topic_partition, records)| {
+        records.iter().map(move |(offset, value)| (topic_partition, offset, value))
+    });
     let left_out = values.filter(|(.., value)| value.is_some_and(|value| !seen.contains(&value)));
     left_out
-        .map(|(place, offset, value)| {
-            format!("{}/{}@{offset}: no member of the group has read {value:?}", place.topic, place.partition)
+        .map(|(topic_partition, offset, value)| {
+            format!(
+                "{}/{}@{offset}: no member of the group has read {value:?}",
+                topic_partition.topic, topic_partition.partition
+            )
         })
         .collect()
 }

@@ -1,14 +1,14 @@
-//! What was dropped from the front of a log stays dropped.
+//! The log start offset never decreases.
 
-use crate::invariants::Facts;
+use crate::invariants::Observations;
 
-pub fn check(facts: &Facts) -> Vec<String> {
-    let mut broken = Vec::new();
-    for (place, front) in &facts.fronts {
-        for pair in front.starts.windows(2).filter(|pair| pair[1] < pair[0]) {
-            let (topic, partition) = (&place.topic, place.partition);
-            broken.push(format!("{topic}/{partition}: the log start went from {} to {}", pair[0], pair[1]));
+pub fn check(observations: &Observations) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (topic_partition, trim_history) in &observations.trims {
+        for pair in trim_history.starts.windows(2).filter(|pair| pair[1] < pair[0]) {
+            let (topic, partition) = (&topic_partition.topic, topic_partition.partition);
+            violations.push(format!("{topic}/{partition}: the log start moved back from {} to {}", pair[0], pair[1]));
         }
     }
-    broken
+    violations
 }

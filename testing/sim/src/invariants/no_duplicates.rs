@@ -1,29 +1,29 @@
-//! No value stands at two offsets: producers number what they send. One that was seen before its place was trimmed
-//! away counts too.
+//! No value is stored at two offsets, because producers are idempotent. Values that were observed before being trimmed
+//! count too.
 
 use std::collections::BTreeMap;
 
 use crate::{
-    history::{Fact, Place},
-    invariants::Facts,
+    history::{Fact, TopicPartition},
+    invariants::Observations,
 };
 
-pub fn check(facts: &Facts) -> Vec<String> {
-    let mut broken = Vec::new();
-    let mut seen: BTreeMap<(&Place, u64), u64> = BTreeMap::new();
-    let told = facts.history.iter().filter_map(|event| match event.fact {
-        Fact::Acked(offset) | Fact::Read(offset) => Some((&event.place, event.value, offset)),
+pub fn check(observations: &Observations) -> Vec<String> {
+    let mut violations = Vec::new();
+    let mut seen: BTreeMap<(&TopicPartition, u64), u64> = BTreeMap::new();
+    let observed = observations.history.iter().filter_map(|event| match event.fact {
+        Fact::Acked(offset) | Fact::Read(offset) => Some((&event.topic_partition, event.value, offset)),
         _ => None,
     });
-    let finals = facts.finals.iter().flat_map(|(place, records)| {
-        records.iter().filter_map(move |(offset, value)| value.map(|value| (place, value, *offset)))
+    let finals = observations.finals.iter().flat_map(|(topic_partition, records)| {
+        records.iter().filter_map(move |(offset, value)| value.map(|value| (topic_partition, value, *offset)))
     });
-    for (place, value, offset) in told.chain(finals) {
-        let before = *seen.entry((place, value)).or_insert(offset);
+    for (topic_partition, value, offset) in observed.chain(finals) {
+        let before = *seen.entry((topic_partition, value)).or_insert(offset);
         if before != offset {
-            let (topic, partition) = (&place.topic, place.partition);
-            broken.push(format!("{topic}/{partition}: value {value} stands at offsets {before} and {offset}"));
+            let (topic, partition) = (&topic_partition.topic, topic_partition.partition);
+            violations.push(format!("{topic}/{partition}: value {value} is stored at offsets {before} and {offset}"));
         }
     }
-    broken
+    violations
 }

@@ -1,10 +1,10 @@
-//! Every record is one that somebody sent, byte by byte, and no reader is told otherwise.
+//! Every record that is stored or read was sent by a producer, byte for byte.
 
 use std::collections::BTreeSet;
 
 use crate::{
-    history::{Fact, Place},
-    invariants::Facts,
+    history::{Fact, TopicPartition},
+    invariants::Observations,
     workload::{
         append::LOG_TOPIC,
         circuit::DERIVED,
@@ -12,38 +12,43 @@ use crate::{
     },
 };
 
-/// More than any topic of a run has.
+/// Upper bound on the partitions of any topic.
 const PARTITION_COUNT_MAX: u32 = 8;
 
-pub fn check(facts: &Facts) -> Vec<String> {
-    let mut broken = Vec::new();
-    let mut sent: BTreeSet<(&Place, u64)> = BTreeSet::new();
-    for event in &facts.history {
-        let (topic, partition) = (&event.place.topic, event.place.partition);
+pub fn check(observations: &Observations) -> Vec<String> {
+    let mut violations = Vec::new();
+    let mut sent: BTreeSet<(&TopicPartition, u64)> = BTreeSet::new();
+    for event in &observations.history {
+        let (topic, partition) = (&event.topic_partition.topic, event.topic_partition.partition);
         match &event.fact {
-            Fact::Sent => drop(sent.insert((&event.place, event.value))),
-            Fact::ReadGarbage(offset) => broken.push(format!("{topic}/{partition}@{offset}: nobody sent these bytes")),
-            Fact::ReaderFailed(reason) => broken.push(format!("{topic}/{partition}: a reader was told: {reason}")),
+            Fact::Sent => drop(sent.insert((&event.topic_partition, event.value))),
+            Fact::ReadGarbage(offset) => {
+                violations.push(format!("{topic}/{partition}@{offset}: no producer sent these bytes"))
+            }
+            Fact::ReaderFailed(reason) => violations.push(format!("{topic}/{partition}: a reader failed: {reason}")),
             _ => {}
         }
     }
-    for (place, records) in &facts.finals {
-        // A result repeats its job, and what is derived an event of any partition of the log.
-        let topic = match &*place.topic {
+    for (topic_partition, records) in &observations.finals {
+        // A result repeats its job's value. A derived event repeats a value from any partition of the log.
+        let topic = match &*topic_partition.topic {
             RESULTS => JOBS,
             DERIVED => LOG_TOPIC,
             other => other,
         };
-        let source = |partition| Place { topic: topic.to_owned(), partition };
-        let partitions =
-            if place.topic == DERIVED { 0..PARTITION_COUNT_MAX } else { place.partition..place.partition + 1 };
-        let sources: Vec<Place> = partitions.map(source).collect();
+        let source = |partition| TopicPartition { topic: topic.to_owned(), partition };
+        let partitions = if topic_partition.topic == DERIVED {
+            0..PARTITION_COUNT_MAX
+        } else {
+            topic_partition.partition..topic_partition.partition + 1
+        };
+        let sources: Vec<TopicPartition> = partitions.map(source).collect();
         for (offset, value) in records {
             if value.is_none_or(|value| !sources.iter().any(|source| sent.contains(&(source, value)))) {
-                let (topic, partition) = (&place.topic, place.partition);
-                broken.push(format!("{topic}/{partition}@{offset}: {value:?} was never sent there"));
+                let (topic, partition) = (&topic_partition.topic, topic_partition.partition);
+                violations.push(format!("{topic}/{partition}@{offset}: {value:?} was never sent there"));
             }
         }
     }
-    broken
+    violations
 }

@@ -1,37 +1,42 @@
-//! Every job that was acknowledged has one result in the end, no job has two, and what a worker was told is
-//! completed has its result.
+//! Every acknowledged or completed job has a result after the run, and no job has two.
 
 use std::collections::BTreeMap;
 
 use crate::{
-    history::{Fact, Place},
-    invariants::Facts,
+    history::{Fact, TopicPartition},
+    invariants::Observations,
     workload::queue::{JOBS, RESULTS},
 };
 
-pub fn check(facts: &Facts) -> Vec<String> {
-    let mut broken = Vec::new();
+pub fn check(observations: &Observations) -> Vec<String> {
+    let mut violations = Vec::new();
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
-    let results = facts.finals.iter().filter(|(place, _)| place.topic == RESULTS);
+    let results = observations.finals.iter().filter(|(topic_partition, _)| topic_partition.topic == RESULTS);
     for value in results.flat_map(|(_, records)| records.iter().filter_map(|(_, value)| *value)) {
         *counts.entry(value).or_default() += 1;
     }
     for (value, count) in counts.iter().filter(|(_, count)| **count > 1) {
-        broken.push(format!("job {value} has {count} results"));
+        violations.push(format!("job {value} has {count} results"));
     }
-    let is_judged = |place: &Place| {
-        // Results that could not be read are not missing; that they could not is another rule.
-        facts.finals.contains_key(&Place { topic: RESULTS.to_owned(), partition: place.partition })
+    let is_checked = |topic_partition: &TopicPartition| {
+        // Unreadable results do not count as missing. Another rule reports them.
+        observations
+            .finals
+            .contains_key(&TopicPartition { topic: RESULTS.to_owned(), partition: topic_partition.partition })
     };
-    for event in facts.history.iter().filter(|event| event.place.topic == JOBS && is_judged(&event.place)) {
+    for event in observations
+        .history
+        .iter()
+        .filter(|event| event.topic_partition.topic == JOBS && is_checked(&event.topic_partition))
+    {
         let what = match event.fact {
             Fact::Acked(_) => "acknowledged",
             Fact::Completed(_) => "completed",
             _ => continue,
         };
         if !counts.contains_key(&event.value) {
-            broken.push(format!("job {} was {what} and has no result", event.value));
+            violations.push(format!("job {} was {what} and has no result", event.value));
         }
     }
-    broken
+    violations
 }

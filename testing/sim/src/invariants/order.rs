@@ -1,28 +1,29 @@
-//! What one producer sent stands in the order of sending, as far as it was acknowledged.
+//! A producer's acknowledged values are stored in send order.
 
 use std::collections::BTreeMap;
 
 use crate::{
-    history::{Fact, Place},
-    invariants::Facts,
+    history::{Fact, TopicPartition},
+    invariants::Observations,
 };
 
-pub fn check(facts: &Facts) -> Vec<String> {
-    let mut acked: BTreeMap<(u64, &Place), BTreeMap<u64, u64>> = BTreeMap::new();
-    for event in &facts.history {
+pub fn check(observations: &Observations) -> Vec<String> {
+    let mut acked: BTreeMap<(u64, &TopicPartition), BTreeMap<u64, u64>> = BTreeMap::new();
+    for event in &observations.history {
         if let Fact::Acked(offset) = event.fact {
-            acked.entry((event.client, &event.place)).or_default().insert(event.value, offset);
+            acked.entry((event.client, &event.topic_partition)).or_default().insert(event.value, offset);
         }
     }
-    let mut broken = Vec::new();
-    for ((client, place), offsets) in acked {
+    let mut violations = Vec::new();
+    for ((client, topic_partition), offsets) in acked {
         let pairs = offsets.iter().zip(offsets.iter().skip(1));
         for ((first, at), (second, then)) in pairs.filter(|((_, at), (_, then))| then <= at) {
-            let (topic, partition) = (&place.topic, place.partition);
-            broken.push(format!(
-                "{topic}/{partition}: client {client} sent {first} before {second}, which stand at {at} and {then}"
+            let (topic, partition) = (&topic_partition.topic, topic_partition.partition);
+            violations.push(format!(
+                "{topic}/{partition}: client {client} sent {first} before {second}, but they are stored \
+                 at {at} and {then}"
             ));
         }
     }
-    broken
+    violations
 }

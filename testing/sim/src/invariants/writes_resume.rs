@@ -1,7 +1,7 @@
-//! When all faults are over, writes go on soon, queues become empty, and all replicas can be read.
+//! Liveness: once all faults are healed, writes resume promptly, queues drain and all replicas are readable.
 
-use crate::invariants::Facts;
+use crate::invariants::Observations;
 
-pub fn check(facts: &Facts) -> Vec<String> {
-    facts.late.clone()
+pub fn check(observations: &Observations) -> Vec<String> {
+    observations.late.clone()
 }

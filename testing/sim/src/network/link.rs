@@ -1,4 +1,4 @@
-//! What lies between two hosts.
+//! Links between hosts.
 
 use std::collections::BTreeMap;
 
@@ -7,21 +7,21 @@ use crate::system::HostId;
 /// One direction between two hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// Nothing gets through.
+    /// All packets are dropped.
     pub is_cut: bool,
-    /// So many of a hundred packets are lost, and sent again.
+    /// Percentage of packets that are dropped and retransmitted.
     pub loss_percent: u64,
-    /// A packet takes from the first to the second time, in ns.
+    /// Minimum and maximum packet delay, in ns.
     pub delay_ns: (u64, u64),
 }
 
 impl Link {
-    /// A quiet local network.
-    pub const SOUND: Self = Self { is_cut: false, loss_percent: 0, delay_ns: (60_000, 400_000) };
-    const OWN: Self = Self { is_cut: false, loss_percent: 0, delay_ns: (10_000, 30_000) };
+    /// A healthy local network.
+    pub const HEALTHY: Self = Self { is_cut: false, loss_percent: 0, delay_ns: (60_000, 400_000) };
+    const LOOPBACK: Self = Self { is_cut: false, loss_percent: 0, delay_ns: (10_000, 30_000) };
 }
 
-/// All links; those that nothing was said about are sound.
+/// All links. A link is healthy unless it was changed.
 #[derive(Default)]
 pub struct Links {
     changed: BTreeMap<(HostId, HostId), Link>,
@@ -31,7 +31,7 @@ impl Links {
     /// The link from one host to another.
     #[must_use]
     pub fn between(&self, from: HostId, to: HostId) -> Link {
-        if from == to { Link::OWN } else { self.changed.get(&(from, to)).copied().unwrap_or(Link::SOUND) }
+        if from == to { Link::LOOPBACK } else { self.changed.get(&(from, to)).copied().unwrap_or(Link::HEALTHY) }
     }
 
     /// Changes one direction.
@@ -41,7 +41,7 @@ impl Links {
         self.changed.insert((from, to), link);
     }
 
-    /// Makes all of them sound.
+    /// Heals all links.
     pub fn heal(&mut self) {
         self.changed.clear();
     }

@@ -1,4 +1,4 @@
-//! One connection: its two ends, and the packets between them.
+//! One connection: its two endpoints and the packets in flight.
 
 use std::{collections::VecDeque, net::SocketAddrV4};
 
@@ -7,23 +7,23 @@ use libc::c_int;
 use super::Fd;
 use crate::system::HostId;
 
-/// Bytes of one direction that are under way or not yet read.
+/// Maximum bytes in flight or unread, per direction.
 pub(super) const WINDOW_SIZE: usize = 256 << 10;
 
-/// Who opened the connection, and who accepted it.
+/// The connecting or the accepting side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Side {
-    Dialler,
+    Connector,
     Acceptor,
 }
 
-pub(super) const SIDES: [Side; 2] = [Side::Dialler, Side::Acceptor];
+pub(super) const SIDES: [Side; 2] = [Side::Connector, Side::Acceptor];
 
 impl Side {
     pub fn other(self) -> Self {
         match self {
-            Self::Dialler => Self::Acceptor,
-            Self::Acceptor => Self::Dialler,
+            Self::Connector => Self::Acceptor,
+            Self::Acceptor => Self::Connector,
         }
     }
 }
@@ -45,7 +45,7 @@ impl Packet {
         self.bytes().len()
     }
 
-    /// For the trace.
+    /// The variant number, for the trace.
     pub fn kind(&self) -> u64 {
         match self {
             Self::Open => 0,
@@ -57,127 +57,127 @@ impl Packet {
     }
 }
 
-/// Packets from one end to the other, in order.
+/// Packets in flight in one direction, in order.
 #[derive(Default)]
-pub(super) struct Way {
-    /// Each with the time at which it arrives, in ns.
+pub(super) struct Pipe {
+    /// Packets with their arrival times in ns.
     pub packets: VecDeque<(u64, Packet)>,
-    /// Bytes of data in them.
+    /// Total data bytes of the packets.
     pub size: usize,
-    /// The first of them has its place among the arrivals.
+    /// The first packet is in the arrival queue.
     pub is_scheduled: bool,
-    /// For the next try, when one did not get through.
+    /// The next retransmission delay.
     pub retry_ns: u64,
     pub not_before_ns: u64,
 }
 
-impl Way {
+impl Pipe {
     pub fn clear(&mut self) {
         self.packets.clear();
         self.size = 0;
     }
 }
 
-pub(super) struct End {
+pub(super) struct Endpoint {
     pub host: HostId,
     pub address: SocketAddrV4,
     pub fd: Option<Fd>,
-    /// A program has this end, or will accept it.
-    pub is_there: bool,
+    /// A process owns this endpoint or will accept it.
+    pub is_owned: bool,
     /// Connected.
     pub is_open: bool,
     pub error: Option<c_int>,
-    /// The other end sends nothing more.
+    /// The peer has shut down writing.
     pub peer_ended: bool,
-    /// This end sends nothing more.
+    /// This endpoint has shut down writing.
     pub has_ended: bool,
-    /// A write found no room.
-    pub wants_room: bool,
+    /// A write found the window full.
+    pub is_write_blocked: bool,
     inbox: VecDeque<Vec<u8>>,
-    /// Bytes of the first part that were read.
+    /// Bytes already read from the first chunk.
     read: usize,
     pub inbox_size: usize,
 }
 
-impl End {
+impl Endpoint {
     pub fn new(host: HostId, address: SocketAddrV4) -> Self {
         Self {
             host,
             address,
             fd: None,
-            is_there: false,
+            is_owned: false,
             is_open: false,
             error: None,
             peer_ended: false,
             has_ended: false,
-            wants_room: false,
+            is_write_blocked: false,
             inbox: VecDeque::new(),
             read: 0,
             inbox_size: 0,
         }
     }
 
-    /// No program has this end any more.
+    /// Marks the endpoint as closed by its process.
     pub fn abandon(&mut self) {
-        (self.fd, self.is_there, self.has_ended) = (None, false, true);
+        (self.fd, self.is_owned, self.has_ended) = (None, false, true);
         self.inbox.clear();
         (self.read, self.inbox_size) = (0, 0);
     }
 
-    /// Nothing more happens here.
+    /// Whether the endpoint is closed for good.
     pub fn is_over(&self) -> bool {
-        !self.is_there && self.has_ended
+        !self.is_owned && self.has_ended
     }
 
-    pub fn take(&mut self, bytes: Vec<u8>) {
+    pub fn push_inbox(&mut self, bytes: Vec<u8>) {
         self.inbox_size += bytes.len();
         self.inbox.push_back(bytes);
     }
 
-    /// Copies what has arrived.
-    pub fn give(&mut self, room: &mut [u8], peeks: bool) -> usize {
-        let (mut given, mut skip) = (0, self.read);
+    /// Copies received bytes into `buffer` and returns their number.
+    pub fn read_inbox(&mut self, buffer: &mut [u8], peeks: bool) -> usize {
+        let (mut copied, mut skip) = (0, self.read);
         for part in &self.inbox {
-            let count = (part.len() - skip).min(room.len() - given);
-            room[given..given + count].copy_from_slice(&part[skip..skip + count]);
-            given += count;
+            let count = (part.len() - skip).min(buffer.len() - copied);
+            buffer[copied..copied + count].copy_from_slice(&part[skip..skip + count]);
+            copied += count;
             skip = 0;
         }
         if !peeks {
-            self.inbox_size -= given;
-            self.read += given;
+            self.inbox_size -= copied;
+            self.read += copied;
             while self.inbox.front().is_some_and(|part| part.len() <= self.read) {
                 self.read -= self.inbox.pop_front().map_or(0, |part| part.len());
             }
         }
-        given
+        copied
     }
 }
 
 pub(super) struct Connection {
-    ends: [End; 2],
-    ways: [Way; 2],
+    ends: [Endpoint; 2],
+    pipes: [Pipe; 2],
 }
 
 impl Connection {
-    pub fn new(dialler: End, acceptor: End) -> Self {
-        Self { ends: [dialler, acceptor], ways: [Way::default(), Way::default()] }
+    pub fn new(connector: Endpoint, acceptor: Endpoint) -> Self {
+        Self { ends: [connector, acceptor], pipes: [Pipe::default(), Pipe::default()] }
     }
 
-    pub fn end(&self, side: Side) -> &End {
+    pub fn end(&self, side: Side) -> &Endpoint {
         &self.ends[side as usize]
     }
 
-    pub fn end_mut(&mut self, side: Side) -> &mut End {
+    pub fn end_mut(&mut self, side: Side) -> &mut Endpoint {
         &mut self.ends[side as usize]
     }
 
-    /// From this side to the other.
-    pub fn way(&self, side: Side) -> &Way {
-        &self.ways[side as usize]
+    /// The pipe from this side to the other.
+    pub fn pipe(&self, side: Side) -> &Pipe {
+        &self.pipes[side as usize]
     }
 
-    pub fn way_mut(&mut self, side: Side) -> &mut Way {
-        &mut self.ways[side as usize]
+    pub fn pipe_mut(&mut self, side: Side) -> &mut Pipe {
+        &mut self.pipes[side as usize]
     }
 }

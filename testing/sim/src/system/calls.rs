@@ -1,6 +1,5 @@
-//! The functions of the C library through which a program reaches the machine, defined in this
-//! program, so that the linker prefers them. Each asks whether the calling thread is that of a
-//! simulation; if not, or for a real descriptor, the kernel is called as the C library would.
+//! Replacements for the libc functions that reach the operating system. The linker prefers them because they are
+//! defined in this binary. Outside the simulation thread, or for a real descriptor, they call the kernel as libc would.
 
 use std::{
     ffi::{c_char, c_int, c_long, c_uint, c_ulong, c_void},
@@ -11,10 +10,12 @@ use std::{
 
 use libc::{epoll_event, iovec, sockaddr, socklen_t, timespec};
 
-use super::{fill_random, host, is_active, may_be_woken, monotonic_ns, note_wake, now_ns, park, wall_ns, with_network};
+use super::{
+    fill_random, host, is_active, may_be_woken, monotonic_ns, now_ns, park, record_wake, wall_ns, with_network,
+};
 use crate::network::{FD_MIN, Fd, Network};
 
-/// Refers to every function, so that the linker keeps them together with the simulation.
+/// References the replacements, so that the linker includes them.
 pub(super) fn keep() {
     let functions: [*const (); 6] = [
         clock_gettime as *const (),
@@ -27,10 +28,10 @@ pub(super) fn keep() {
     std::hint::black_box(functions);
 }
 
-/// Ends the process: what was called cannot be simulated, and a run that did it would not replay.
-fn refuse(what: &str) -> ! {
-    // The simulated descriptors do not matter any more, and nothing here may allocate much.
-    drop(writeln!(std::io::stderr(), "the simulation ends: {what} was called, which has no simulated counterpart"));
+/// Aborts the process: the call cannot be simulated, and the run would not be reproducible.
+fn abort_unsupported(what: &str) -> ! {
+    // Write directly to stderr and avoid allocating.
+    drop(writeln!(std::io::stderr(), "simulation aborted: cannot simulate {what}"));
     std::process::abort()
 }
 
@@ -38,7 +39,7 @@ fn refuse(what: &str) -> ! {
 unsafe fn kernel(number: c_long, arguments: [c_long; 6]) -> c_long {
     let [a, b, c, d, e, f] = arguments;
     let result: c_long;
-    // SAFETY: this is the system call convention of the platform; the caller answers for the call itself.
+    // SAFETY: this is the platform's system call convention; the caller guarantees valid arguments.
     unsafe {
         std::arch::asm!(
             "syscall",
@@ -55,7 +56,7 @@ unsafe fn kernel(number: c_long, arguments: [c_long; 6]) -> c_long {
 unsafe fn kernel(number: c_long, arguments: [c_long; 6]) -> c_long {
     let [a, b, c, d, e, f] = arguments;
     let result: c_long;
-    // SAFETY: this is the system call convention of the platform; the caller answers for the call itself.
+    // SAFETY: this is the platform's system call convention; the caller guarantees valid arguments.
     unsafe {
         std::arch::asm!(
             "svc 0",
@@ -69,13 +70,13 @@ unsafe fn kernel(number: c_long, arguments: [c_long; 6]) -> c_long {
 }
 
 fn fail(errno: c_int) -> c_int {
-    // SAFETY: the C library gives each thread its own.
+    // SAFETY: errno is thread-local.
     unsafe { *libc::__errno_location() = errno };
     -1
 }
 
-/// The result of a call of the kernel, as the C library gives it.
-fn settle(result: c_long) -> c_long {
+/// Converts a raw system call result to the libc convention: -1 with errno set.
+fn to_libc(result: c_long) -> c_long {
     if (-4_095..0).contains(&result) { c_long::from(fail(-result as c_int)) } else { result }
 }
 
@@ -84,32 +85,32 @@ macro_rules! kernel {
         let given: &[c_long] = &[$($argument as c_long),*];
         let mut arguments = [0; 6];
         arguments[..given.len()].copy_from_slice(given);
-        // SAFETY: passed on as the caller of the C library's function has given it.
-        settle(unsafe { kernel($number, arguments) })
+        // SAFETY: the arguments are forwarded unchanged from the caller of the libc function.
+        to_libc(unsafe { kernel($number, arguments) })
     }};
 }
 
 /// Whether a descriptor is that of a simulated socket.
-fn is_ours(fd: c_int) -> bool {
+fn is_simulated(fd: c_int) -> bool {
     fd >= FD_MIN && is_active()
 }
 
-/// An answer of the network as the C library gives it.
-fn answer(result: Result<usize, c_int>) -> isize {
+/// Converts a simulated result to the libc convention.
+fn simulated_result(result: Result<usize, c_int>) -> isize {
     result.map_or_else(|errno| fail(errno) as isize, |value| value as isize)
 }
 
 fn on_network(work: impl FnOnce(&mut Network) -> Result<usize, c_int>) -> c_int {
-    answer(with_network(work)) as c_int
+    simulated_result(with_network(work)) as c_int
 }
 
 unsafe fn read_address(address: *const sockaddr) -> Option<SocketAddrV4> {
-    // SAFETY: the caller of `bind` or `connect` gives an address whose family says how long it is.
+    // SAFETY: the caller of `bind` or `connect` passes an address whose family determines its length.
     let (family, address) = unsafe { ((*address).sa_family, address.cast::<libc::sockaddr_in>()) };
     if c_int::from(family) != libc::AF_INET {
         return None;
     }
-    // SAFETY: as above, for the family of IPv4.
+    // SAFETY: as above, and the family is IPv4.
     let address = unsafe { ptr::read_unaligned(address) };
     let ip = Ipv4Addr::from(address.sin_addr.s_addr.to_ne_bytes());
     Some(SocketAddrV4::new(ip, u16::from_be(address.sin_port)))
@@ -125,7 +126,7 @@ unsafe fn write_address(from: SocketAddrV4, address: *mut sockaddr, size: *mut s
         sin_addr: libc::in_addr { s_addr: u32::from_ne_bytes(from.ip().octets()) },
         sin_zero: [0; 8],
     };
-    // SAFETY: the caller gives `*size` bytes of room, and no more of them are written.
+    // SAFETY: the caller provides `*size` writable bytes, and at most that many are written.
     unsafe {
         let room = (*size as usize).min(size_of_val(&raw));
         ptr::copy_nonoverlapping((&raw const raw).cast::<u8>(), address.cast::<u8>(), room);
@@ -144,7 +145,7 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut timespec) 
         }
         _ => return kernel!(libc::SYS_clock_gettime, clock, time) as c_int,
     };
-    // SAFETY: the caller gives room for a time.
+    // SAFETY: the caller provides a writable timespec.
     unsafe { *time = timespec { tv_sec: (ns / 1_000_000_000) as i64, tv_nsec: (ns % 1_000_000_000) as i64 } };
     0
 }
@@ -155,13 +156,13 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, size: usize, flags: c_uint) 
         return kernel!(libc::SYS_getrandom, buffer, size, flags) as isize;
     }
     if size > 0 {
-        // SAFETY: the caller gives `size` bytes of room.
+        // SAFETY: the caller provides `size` writable bytes.
         fill_random(unsafe { slice::from_raw_parts_mut(buffer.cast(), size) });
     }
     size as isize
 }
 
-/// Takes its arguments by number and not as a variadic function: both pass them in the same registers.
+/// Declared with fixed rather than variadic arguments. Both use the same registers.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn syscall(
     number: c_long,
@@ -176,10 +177,10 @@ unsafe extern "C" fn syscall(
         // SAFETY: as for `getrandom`.
         return unsafe { getrandom(a as *mut c_void, b as usize, c as c_uint) as c_long };
     }
-    // The standard library's locks, channels and parked threads wait so. There is no other thread that could end it.
+    // std's locks, channels and parked threads wait on a futex, and no other thread exists to wake it.
     let waits = [libc::FUTEX_WAIT, libc::FUTEX_WAIT_BITSET].contains(&(b as c_int & libc::FUTEX_CMD_MASK));
     if number == libc::SYS_futex && waits && is_active() {
-        refuse("futex, to wait for another thread,");
+        abort_unsupported("a futex wait for another thread");
     }
     kernel!(number, a, b, c, d, e, f)
 }
@@ -194,13 +195,13 @@ unsafe extern "C" fn pthread_create(
     argument: *mut c_void,
 ) -> c_int {
     if is_active() {
-        refuse("pthread_create");
+        abort_unsupported("pthread_create");
     }
     type Create = unsafe extern "C" fn(*mut libc::pthread_t, *const libc::pthread_attr_t, Start, *mut c_void) -> c_int;
-    // SAFETY: the next definition of this name is the C library's, of this very type.
+    // SAFETY: the next definition of this symbol is libc's, which has this type.
     unsafe {
         let next = libc::dlsym(libc::RTLD_NEXT, c"pthread_create".as_ptr());
-        assert!(!next.is_null(), "the C library has threads");
+        assert!(!next.is_null(), "libc has no pthread_create");
         std::mem::transmute::<*mut c_void, Create>(next)(thread, attributes, start, argument)
     }
 }
@@ -208,7 +209,7 @@ unsafe extern "C" fn pthread_create(
 #[unsafe(no_mangle)]
 unsafe extern "C" fn nanosleep(pause: *const timespec, left: *mut timespec) -> c_int {
     if is_active() {
-        refuse("nanosleep");
+        abort_unsupported("nanosleep");
     }
     kernel!(libc::SYS_nanosleep, pause, left) as c_int
 }
@@ -221,9 +222,9 @@ unsafe extern "C" fn clock_nanosleep(
     left: *mut timespec,
 ) -> c_int {
     if is_active() {
-        refuse("clock_nanosleep");
+        abort_unsupported("clock_nanosleep");
     }
-    // SAFETY: passed on as it was given. The result is an error number and not -1.
+    // SAFETY: the arguments are forwarded unchanged. This call returns an errno value instead of -1.
     unsafe {
         -kernel(libc::SYS_clock_nanosleep, [clock as c_long, flags as c_long, pause as c_long, left as c_long, 0, 0])
             as c_int
@@ -238,13 +239,13 @@ unsafe extern "C" fn getaddrinfo(
     result: *mut *mut c_void,
 ) -> c_int {
     if is_active() {
-        refuse("getaddrinfo");
+        abort_unsupported("getaddrinfo");
     }
     type Resolve = unsafe extern "C" fn(*const c_char, *const c_char, *const c_void, *mut *mut c_void) -> c_int;
-    // SAFETY: the next definition of this name is the C library's, of this very type.
+    // SAFETY: the next definition of this symbol is libc's, which has this type.
     unsafe {
         let next = libc::dlsym(libc::RTLD_NEXT, c"getaddrinfo".as_ptr());
-        assert!(!next.is_null(), "the C library resolves names");
+        assert!(!next.is_null(), "libc has no getaddrinfo");
         std::mem::transmute::<*mut c_void, Resolve>(next)(node, service, hints, result)
     }
 }
@@ -260,12 +261,12 @@ unsafe extern "C" fn epoll_wait(epoll: c_int, events: *mut epoll_event, count_ma
     let ready = with_network(|network| network.take_ready(host(), count_max as usize));
     if !ready.is_empty() {
         for (number, (flags, token)) in ready.iter().enumerate() {
-            // SAFETY: the caller gives room for `count_max` events.
+            // SAFETY: the caller provides space for `count_max` events.
             unsafe { events.add(number).write_unaligned(epoll_event { events: *flags, u64: *token }) };
         }
         return ready.len() as c_int;
     }
-    // Wakers of the runtimes are real descriptors.
+    // Runtime wakers are real descriptors.
     let woken = if may_be_woken() { real(0) } else { 0 };
     if woken == 0 && timeout_ms != 0 {
         park(u64::try_from(timeout_ms).ok().map(|ms| now_ns() + ms * 1_000_000));
@@ -275,13 +276,13 @@ unsafe extern "C" fn epoll_wait(epoll: c_int, events: *mut epoll_event, count_ma
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn epoll_ctl(epoll: c_int, operation: c_int, fd: Fd, event: *mut epoll_event) -> c_int {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_epoll_ctl, epoll, operation, fd, event) as c_int;
     }
     if operation == libc::EPOLL_CTL_DEL {
         return on_network(|network| network.unwatch(fd));
     }
-    // SAFETY: the caller gives an event with all other operations.
+    // SAFETY: the caller passes an event for every other operation.
     let epoll_event { events, u64: token } = unsafe { ptr::read_unaligned(event) };
     on_network(|network| network.watch(fd, events, token))
 }
@@ -292,24 +293,24 @@ unsafe extern "C" fn socket(domain: c_int, kind: c_int, protocol: c_int) -> c_in
         return kernel!(libc::SYS_socket, domain, kind, protocol) as c_int;
     }
     if domain != libc::AF_INET || kind & 0xf != libc::SOCK_STREAM {
-        refuse("socket, of another kind than TCP on IPv4,");
+        abort_unsupported("a socket other than TCP over IPv4");
     }
     on_network(|network| network.socket(host()))
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn bind(fd: Fd, address: *const sockaddr, size: socklen_t) -> c_int {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_bind, fd, address, size) as c_int;
     }
-    // SAFETY: the caller gives an address.
+    // SAFETY: the caller passes a valid address.
     let Some(address) = (unsafe { read_address(address) }) else { return fail(libc::EAFNOSUPPORT) };
     on_network(|network| network.bind(fd, address))
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn listen(fd: Fd, backlog: c_int) -> c_int {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_listen, fd, backlog) as c_int;
     }
     on_network(|network| network.listen(fd))
@@ -317,22 +318,22 @@ unsafe extern "C" fn listen(fd: Fd, backlog: c_int) -> c_int {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn connect(fd: Fd, address: *const sockaddr, size: socklen_t) -> c_int {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_connect, fd, address, size) as c_int;
     }
-    // SAFETY: the caller gives an address.
+    // SAFETY: the caller passes a valid address.
     let Some(address) = (unsafe { read_address(address) }) else { return fail(libc::EAFNOSUPPORT) };
     on_network(|network| network.connect(fd, address))
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn accept4(fd: Fd, address: *mut sockaddr, size: *mut socklen_t, flags: c_int) -> c_int {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_accept4, fd, address, size, flags) as c_int;
     }
     match with_network(|network| network.accept(fd)) {
         Ok((accepted, from)) => {
-            // SAFETY: the caller gives room for an address, or none.
+            // SAFETY: the caller provides space for an address, or null.
             unsafe { write_address(from, address, size) };
             accepted
         }
@@ -342,16 +343,16 @@ unsafe extern "C" fn accept4(fd: Fd, address: *mut sockaddr, size: *mut socklen_
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getsockname(fd: Fd, address: *mut sockaddr, size: *mut socklen_t) -> c_int {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_getsockname, fd, address, size) as c_int;
     }
-    give_address(with_network(|network| network.own_address(fd)), address, size)
+    return_address(with_network(|network| network.own_address(fd)), address, size)
 }
 
-fn give_address(found: Result<SocketAddrV4, c_int>, address: *mut sockaddr, size: *mut socklen_t) -> c_int {
+fn return_address(found: Result<SocketAddrV4, c_int>, address: *mut sockaddr, size: *mut socklen_t) -> c_int {
     match found {
         Ok(found) => {
-            // SAFETY: the callers of the two functions that end here give room for an address.
+            // SAFETY: the callers of `getsockname` and `getpeername` provide space for an address.
             unsafe { write_address(found, address, size) };
             0
         }
@@ -361,34 +362,34 @@ fn give_address(found: Result<SocketAddrV4, c_int>, address: *mut sockaddr, size
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getpeername(fd: Fd, address: *mut sockaddr, size: *mut socklen_t) -> c_int {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_getpeername, fd, address, size) as c_int;
     }
-    give_address(with_network(|network| network.peer_address(fd)), address, size)
+    return_address(with_network(|network| network.peer_address(fd)), address, size)
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn setsockopt(fd: Fd, level: c_int, name: c_int, value: *const c_void, size: socklen_t) -> c_int {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_setsockopt, fd, level, name, value, size) as c_int;
     }
     if level == libc::SOL_SOCKET && name == libc::SO_LINGER && size as usize >= size_of::<libc::linger>() {
-        // SAFETY: the caller gives a value of this size for this option.
+        // SAFETY: the caller passes a `linger` for this option, and its size was checked.
         let linger = unsafe { value.cast::<libc::linger>().read_unaligned() };
-        return on_network(|network| network.set_abrupt(fd, linger.l_onoff != 0 && linger.l_linger == 0));
+        return on_network(|network| network.set_reset_on_close(fd, linger.l_onoff != 0 && linger.l_linger == 0));
     }
-    // Sizes of buffers, delays of small packets and signs of life make no difference here.
+    // Buffer sizes, TCP_NODELAY and keepalives have no effect in the simulation.
     0
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getsockopt(fd: Fd, level: c_int, name: c_int, value: *mut c_void, size: *mut socklen_t) -> c_int {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_getsockopt, fd, level, name, value, size) as c_int;
     }
     let is_error = level == libc::SOL_SOCKET && name == libc::SO_ERROR;
     let found = if is_error { with_network(|network| network.take_error(fd)) } else { 0 };
-    // SAFETY: options of sockets that are asked for here are integers.
+    // SAFETY: all socket options that are queried here are integers.
     unsafe {
         *value.cast::<c_int>() = found;
         *size = size_of::<c_int>() as socklen_t;
@@ -398,7 +399,7 @@ unsafe extern "C" fn getsockopt(fd: Fd, level: c_int, name: c_int, value: *mut c
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn shutdown(fd: Fd, how: c_int) -> c_int {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_shutdown, fd, how) as c_int;
     }
     on_network(|network| if how == libc::SHUT_RD { Ok(0) } else { network.end_writes(fd) })
@@ -406,7 +407,7 @@ unsafe extern "C" fn shutdown(fd: Fd, how: c_int) -> c_int {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn close(fd: Fd) -> c_int {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_close, fd) as c_int;
     }
     on_network(|network| network.close(fd))
@@ -416,7 +417,7 @@ unsafe fn receive(fd: Fd, parts: &[(*mut c_void, usize)], flags: c_int) -> isize
     let peeks = flags & libc::MSG_PEEK != 0;
     let mut received = 0;
     for (buffer, size) in parts.iter().filter(|(_, size)| *size > 0) {
-        // SAFETY: the caller gives `size` bytes of room.
+        // SAFETY: the caller provides `size` writable bytes.
         let room = unsafe { slice::from_raw_parts_mut(buffer.cast::<u8>(), *size) };
         match with_network(|network| network.receive(fd, room, peeks)) {
             Ok(0) => break,
@@ -431,104 +432,104 @@ unsafe fn receive(fd: Fd, parts: &[(*mut c_void, usize)], flags: c_int) -> isize
 unsafe fn transmit(fd: Fd, parts: &[(*mut c_void, usize)]) -> isize {
     let mut bytes = Vec::new();
     for (buffer, size) in parts.iter().filter(|(_, size)| *size > 0) {
-        // SAFETY: the caller gives `size` bytes.
+        // SAFETY: the caller provides `size` readable bytes.
         bytes.extend_from_slice(unsafe { slice::from_raw_parts(buffer.cast::<u8>(), *size) });
     }
-    answer(with_network(|network| network.send(fd, bytes)))
+    simulated_result(with_network(|network| network.send(fd, bytes)))
 }
 
-unsafe fn pieces(vector: *const iovec, count: c_int) -> Vec<(*mut c_void, usize)> {
-    // SAFETY: the caller gives `count` pieces.
-    let pieces = unsafe { slice::from_raw_parts(vector, count.max(0) as usize) };
-    pieces.iter().map(|piece| (piece.iov_base, piece.iov_len)).collect()
+unsafe fn buffers(vector: *const iovec, count: c_int) -> Vec<(*mut c_void, usize)> {
+    // SAFETY: the caller provides `count` iovecs.
+    let buffers = unsafe { slice::from_raw_parts(vector, count.max(0) as usize) };
+    buffers.iter().map(|piece| (piece.iov_base, piece.iov_len)).collect()
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn recv(fd: Fd, buffer: *mut c_void, size: usize, flags: c_int) -> isize {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_recvfrom, fd, buffer, size, flags, 0, 0) as isize;
     }
-    // SAFETY: as the caller has given it.
+    // SAFETY: the caller guarantees valid buffers.
     unsafe { receive(fd, &[(buffer, size)], flags) }
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn read(fd: Fd, buffer: *mut c_void, size: usize) -> isize {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_read, fd, buffer, size) as isize;
     }
-    // SAFETY: as the caller has given it.
+    // SAFETY: the caller guarantees valid buffers.
     unsafe { receive(fd, &[(buffer, size)], 0) }
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn readv(fd: Fd, vector: *const iovec, count: c_int) -> isize {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_readv, fd, vector, count) as isize;
     }
-    // SAFETY: as the caller has given it.
-    unsafe { receive(fd, &pieces(vector, count), 0) }
+    // SAFETY: the caller guarantees valid buffers.
+    unsafe { receive(fd, &buffers(vector, count), 0) }
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn send(fd: Fd, buffer: *const c_void, size: usize, flags: c_int) -> isize {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_sendto, fd, buffer, size, flags, 0, 0) as isize;
     }
-    // SAFETY: as the caller has given it; it is only read.
+    // SAFETY: the caller guarantees a valid buffer, which is only read.
     unsafe { transmit(fd, &[(buffer.cast_mut(), size)]) }
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn write(fd: Fd, buffer: *const c_void, size: usize) -> isize {
-    if !is_ours(fd) {
-        // As many bytes as a waker takes.
+    if !is_simulated(fd) {
+        // A waker writes 8 bytes to its eventfd.
         if size == size_of::<u64>() && is_active() {
-            note_wake();
+            record_wake();
         }
         return kernel!(libc::SYS_write, fd, buffer, size) as isize;
     }
-    // SAFETY: as the caller has given it; it is only read.
+    // SAFETY: the caller guarantees a valid buffer, which is only read.
     unsafe { transmit(fd, &[(buffer.cast_mut(), size)]) }
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn writev(fd: Fd, vector: *const iovec, count: c_int) -> isize {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_writev, fd, vector, count) as isize;
     }
-    // SAFETY: as the caller has given it.
-    unsafe { transmit(fd, &pieces(vector, count)) }
+    // SAFETY: the caller guarantees valid buffers.
+    unsafe { transmit(fd, &buffers(vector, count)) }
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn sendmsg(fd: Fd, message: *const libc::msghdr, flags: c_int) -> isize {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_sendmsg, fd, message, flags) as isize;
     }
-    // SAFETY: as the caller has given it.
-    unsafe { transmit(fd, &pieces((*message).msg_iov, (*message).msg_iovlen as c_int)) }
+    // SAFETY: the caller guarantees valid buffers.
+    unsafe { transmit(fd, &buffers((*message).msg_iov, (*message).msg_iovlen as c_int)) }
 }
 
-/// Takes its argument by number and not as a variadic function: both pass it in the same register.
+/// Declared with a fixed rather than a variadic argument. Both use the same register.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn fcntl(fd: Fd, command: c_int, argument: c_long) -> c_int {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_fcntl, fd, command, argument) as c_int;
     }
     match command {
         libc::F_GETFL => libc::O_RDWR | libc::O_NONBLOCK,
         libc::F_GETFD => libc::FD_CLOEXEC,
         libc::F_SETFL | libc::F_SETFD => 0,
-        _ => refuse("fcntl, with a command other than for flags,"),
+        _ => abort_unsupported("fcntl commands other than getting or setting flags"),
     }
 }
 
 /// As for [`fcntl`].
 #[unsafe(no_mangle)]
 unsafe extern "C" fn ioctl(fd: Fd, request: c_ulong, argument: c_long) -> c_int {
-    if !is_ours(fd) {
+    if !is_simulated(fd) {
         return kernel!(libc::SYS_ioctl, fd, request, argument) as c_int;
     }
-    if request == libc::FIONBIO as c_ulong { 0 } else { refuse("ioctl, with another request than to not block,") }
+    if request == libc::FIONBIO as c_ulong { 0 } else { abort_unsupported("ioctl requests other than FIONBIO") }
 }

@@ -1,14 +1,14 @@
-//! A circuit that derives some events of the log into another topic. Which ones, [`derives`] says as well.
+//! A circuit that derives some events of the log into another topic. [`derives`] mirrors its filter.
 
 use std::time::Duration;
 
 use arqon_proto::wire::{self, EdgeSpec};
 use tokio::time::sleep;
 
-use super::{append::LOG_TOPIC, ask, authorized};
+use super::{append::LOG_TOPIC, authorized, call_control};
 use crate::cluster::Access;
 
-/// What it derives into.
+/// The circuit's target topic.
 pub const DERIVED: &str = "sim.derived";
 const WHEN: &str = "event.offset % 3 != 1";
 const RETRY_DELAY: Duration = Duration::from_millis(300);
@@ -19,7 +19,7 @@ pub fn derives(offset: u64) -> bool {
     offset % 3 != 1
 }
 
-/// Applies the circuit, asking one node after the other until it is there.
+/// Applies the circuit, trying each node in turn until it succeeds.
 pub async fn apply(access: &Access) {
     let edge = EdgeSpec {
         name: "some".to_owned(),
@@ -33,10 +33,11 @@ pub async fn apply(access: &Access) {
     for index in 0.. {
         let request = request.clone();
         let applied =
-            ask(access, index, async |mut control| control.apply_circuit(authorized(access, request)).await).await;
+            call_control(access, index, async |mut control| control.apply_circuit(authorized(access, request)).await)
+                .await;
         match applied {
             Ok(_) => return,
-            Err(status) => tracing::debug!("applying the circuit: {}", status.message()),
+            Err(status) => tracing::debug!("cannot apply the circuit: {}", status.message()),
         }
         sleep(RETRY_DELAY).await;
     }

@@ -1,5 +1,4 @@
-//! A consumer group that follows the log: its members leave and come back, or end with their machines, and together they read
-//! everything.
+//! A consumer group that reads the log while its members leave, rejoin and crash.
 
 use std::{
     collections::BTreeSet,
@@ -15,8 +14,8 @@ use crate::{cluster::Access, history::decode, random::Random};
 
 const GROUP: &str = "sim";
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-const IDLE_PATIENCE: Duration = Duration::from_millis(500);
-/// A member leaves after up to this time, in ms.
+const POLL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum time that a member stays in the group, in ms.
 const STAY_MS: u64 = 15_000;
 
 /// The values that members have read.
@@ -24,13 +23,13 @@ const STAY_MS: u64 = 15_000;
 pub struct Seen(Arc<Mutex<BTreeSet<u64>>>);
 
 impl Seen {
-    /// All so far.
+    /// Locks and returns the values so far.
     pub fn lock(&self) -> MutexGuard<'_, BTreeSet<u64>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Reads as a member, again and again as another one, until it is told to stop.
+/// Joins the group, reads and leaves, repeatedly, until `stop` is set.
 pub async fn follow(access: Access, seen: Seen, stop: Stop, mut random: Random) {
     while !stop.is_set() {
         let connection = access.client();
@@ -43,19 +42,19 @@ pub async fn follow(access: Access, seen: Seen, stop: Stop, mut random: Random) 
             sleep(RETRY_DELAY).await;
             continue;
         };
-        let leaves_at = Instant::now() + Duration::from_millis(random.of(STAY_MS / 10..STAY_MS));
+        let leaves_at = Instant::now() + Duration::from_millis(random.range(STAY_MS / 10..STAY_MS));
         while !stop.is_set() && Instant::now() < leaves_at {
-            match timeout(IDLE_PATIENCE, consumer.next()).await {
-                // What is no value is told by those who follow one partition.
+            match timeout(POLL_TIMEOUT, consumer.next()).await {
+                // Corrupt payloads are reported by the per-partition readers.
                 Ok(Ok(Next::Event(event))) => seen.lock().extend(decode(&event.payload)),
                 Ok(Ok(_)) | Err(_) => {}
                 Ok(Err(error)) => {
-                    tracing::debug!("a member of the group ends: {error}");
+                    tracing::debug!("a group member failed: {error}");
                     break;
                 }
             }
         }
-        // Who is dropped in the middle of it leaves all the same, a little later.
-        drop(timeout(IDLE_PATIENCE, consumer.close()).await);
+        // If closing times out, the member still leaves the group a little later.
+        drop(timeout(POLL_TIMEOUT, consumer.close()).await);
     }
 }

@@ -1,6 +1,5 @@
-//! Workers that ask for each step themselves, so that the history has all of them: a job is handed out, its lease is
-//! renewed, its result is written, it is acknowledged. Some forget a job, give it back, or sleep over its lease and
-//! answer all the same.
+//! Workers that use the wire protocol directly, so that the history has every step: lease, renewal, result and
+//! acknowledgement. Some abandon a job, nack it, or respond after their lease has expired.
 
 use std::time::Duration;
 
@@ -15,41 +14,41 @@ use super::{
 };
 use crate::{
     cluster::Access,
-    history::{Fact, History, Lease, Place, decode, encode},
+    history::{Fact, History, Lease, TopicPartition, decode, encode},
     random::Random,
     system::now_ns,
 };
 
-/// The group of the SDK's workers: they and these take each other's jobs.
+/// The same group as the SDK workers, so that both compete for jobs.
 const GROUP: &str = "default";
 const LEASE_MS: u32 = 2_000;
-/// Longest wait of one request for jobs.
+/// Long-poll timeout of a lease request.
 const TAKE_WAIT_MS: u32 = 700;
-/// A lease that is held for long is renewed this often...
+/// Renewal interval of a long-running job.
 const RENEW_INTERVAL: Duration = Duration::from_millis(900);
-/// ... and up to so many times.
+/// Maximum number of renewals.
 const RENEW_COUNT_MAX: u64 = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// What becomes of a job that was taken.
+/// What the worker does with a leased job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum Behaviour {
     Complete,
-    /// Its lease is renewed some times before.
+    /// Renew the lease several times, then complete the job.
     Hold,
-    /// Nothing more is heard of it.
-    Forget,
-    GiveBack,
-    /// Completed after its lease has run out.
-    Oversleep,
+    /// Never respond.
+    Abandon,
+    Nack,
+    /// Complete the job after its lease has expired.
+    Overrun,
 }
 
-impl Fate {
+impl Behaviour {
     fn draw(random: &mut Random) -> Self {
-        match random.of(0..100) {
-            0..4 => Self::Forget,
-            4..8 => Self::GiveBack,
-            8..11 => Self::Oversleep,
+        match random.range(0..100) {
+            0..4 => Self::Abandon,
+            4..8 => Self::Nack,
+            8..11 => Self::Overrun,
             11..23 => Self::Hold,
             _ => Self::Complete,
         }
@@ -67,14 +66,14 @@ struct Worker {
     connection: Client,
     history: History,
     client: u64,
-    place: Place,
+    topic_partition: TopicPartition,
     random: Random,
 }
 
-/// Takes jobs of one partition, one after the other, until it is told to stop.
+/// Processes the jobs of one partition, one at a time, until `stop` is set.
 pub async fn work(access: Access, history: History, stop: Stop, client: u64, partition: u32, random: Random) {
-    let place = Place { topic: JOBS.to_owned(), partition };
-    let mut worker = Worker { connection: access.client(), history, client, place, random };
+    let topic_partition = TopicPartition { topic: JOBS.to_owned(), partition };
+    let mut worker = Worker { connection: access.client(), history, client, topic_partition, random };
     while !stop.is_set() {
         match worker.take().await {
             Some(job) => worker.finish(&job).await,
@@ -84,19 +83,19 @@ pub async fn work(access: Access, history: History, stop: Stop, client: u64, par
 }
 
 impl Worker {
-    fn note(&self, value: u64, fact: Fact) {
-        self.history.note(self.client, &self.place, value, fact);
+    fn record(&self, value: u64, fact: Fact) {
+        self.history.record(self.client, &self.topic_partition, value, fact);
     }
 
-    /// The time in ns until which a lease lasts at least that is granted or renewed at the earliest now.
+    /// Returns the earliest expiry, in ns, of a lease that is granted or renewed from now on.
     fn until_ns() -> u64 {
         now_ns() + u64::from(LEASE_MS) * 1_000_000
     }
 
     async fn take(&mut self) -> Option<Job> {
         let work = wire::Work {
-            topic: self.place.topic.clone(),
-            partition: self.place.partition,
+            topic: self.topic_partition.topic.clone(),
+            partition: self.topic_partition.partition,
             group: GROUP.to_owned(),
             worker: format!("worker-{}", self.client),
             jobs_max: 1,
@@ -109,41 +108,41 @@ impl Worker {
             Ok((Body::Leased(leased), bytes)) => (leased, bytes),
             Ok(_) => return None,
             Err(error) => {
-                tracing::debug!("{} gives no jobs: {error}", self.place.partition);
+                tracing::debug!("cannot lease jobs from partition {}: {error}", self.topic_partition.partition);
                 return None;
             }
         };
         let wire::Lease { offset, attempt, token, .. } = leased.leases.into_iter().next()?;
         let Some(value) = value_at(offset, bytes) else {
-            self.note(0, Fact::ReadGarbage(offset));
+            self.record(0, Fact::ReadGarbage(offset));
             return None;
         };
         let lease = Lease { offset, attempt };
-        self.note(value, Fact::Taken(lease, until_ns));
+        self.record(value, Fact::Leased(lease, until_ns));
         Some(Job { lease, token, value })
     }
 
     async fn finish(&mut self, job: &Job) {
         pause(&mut self.random, 1..40).await;
-        match Fate::draw(&mut self.random) {
-            Fate::Forget => return,
-            Fate::GiveBack => {
-                self.note(job.value, Fact::Settling(job.lease));
+        match Behaviour::draw(&mut self.random) {
+            Behaviour::Abandon => return,
+            Behaviour::Nack => {
+                self.record(job.value, Fact::Settling(job.lease));
                 let nack = wire::Nack {
-                    topic: self.place.topic.clone(),
-                    partition: self.place.partition,
+                    topic: self.topic_partition.topic.clone(),
+                    partition: self.topic_partition.partition,
                     group: GROUP.to_owned(),
                     leases: vec![reference(job.lease)],
-                    delay_ms: self.random.of(0..500) as u32,
+                    delay_ms: self.random.range(0..500) as u32,
                     ..Default::default()
                 };
-                // When it is not heard, the lease runs out all the same.
+                // If the nack is lost, the lease expires anyway.
                 drop(self.connection.request(Body::Nack(nack), Vec::new()).await);
                 return;
             }
-            Fate::Oversleep => sleep(Duration::from_millis(u64::from(LEASE_MS) + 500)).await,
-            Fate::Hold => self.hold(job).await,
-            Fate::Complete => {}
+            Behaviour::Overrun => sleep(Duration::from_millis(u64::from(LEASE_MS) + 500)).await,
+            Behaviour::Hold => self.hold(job).await,
+            Behaviour::Complete => {}
         }
         if self.result(job).await {
             self.acknowledge(job).await;
@@ -151,29 +150,29 @@ impl Worker {
     }
 
     async fn hold(&mut self, job: &Job) {
-        for _ in 0..self.random.of(1..RENEW_COUNT_MAX + 1) {
+        for _ in 0..self.random.range(1..RENEW_COUNT_MAX + 1) {
             sleep(RENEW_INTERVAL).await;
             let renew = wire::Renew {
-                topic: self.place.topic.clone(),
-                partition: self.place.partition,
+                topic: self.topic_partition.topic.clone(),
+                partition: self.topic_partition.partition,
                 group: GROUP.to_owned(),
                 leases: vec![reference(job.lease)],
                 ..Default::default()
             };
             let until_ns = Self::until_ns();
             if is_settled(&self.connection.request(Body::Renew(renew), Vec::new()).await) {
-                self.note(job.value, Fact::Renewed(job.lease, until_ns));
+                self.record(job.value, Fact::Renewed(job.lease, until_ns));
             }
         }
     }
 
-    /// Writes the job's result; whether one stands now.
+    /// Writes the job's result, and returns whether a result is now stored.
     async fn result(&mut self, job: &Job) -> bool {
         let mut id = [0; 16];
         self.random.fill(&mut id);
         let payload = encode(job.value, 40);
         let mut builder = BatchBuilder::new();
-        // A small record fits into any batch.
+        // A small record always fits in the batch.
         let _fits = builder.append(&RecordParts {
             id,
             event_type: EventType::JobResult as u8,
@@ -187,31 +186,31 @@ impl Worker {
         builder.build(Compression::None, None).encode_into(&mut batch);
         let produce = wire::Produce {
             topic: RESULTS.to_owned(),
-            partition: self.place.partition,
+            partition: self.topic_partition.partition,
             lease_tokens: vec![job.token.clone()],
             ..Default::default()
         };
         match self.connection.request(Body::Produce(produce), vec![batch.freeze()]).await {
             Ok((Body::Produced(_), _)) | Err(Error::Server { code: wire::ErrorCode::Duplicate, .. }) => {
-                self.note(job.value, Fact::Completed(job.lease.offset));
+                self.record(job.value, Fact::Completed(job.lease.offset));
                 true
             }
-            // Whoever has the job next writes one.
+            // The next attempt writes the result.
             _ => false,
         }
     }
 
     async fn acknowledge(&self, job: &Job) {
-        self.note(job.value, Fact::Settling(job.lease));
+        self.record(job.value, Fact::Settling(job.lease));
         let ack = wire::Ack {
-            topic: self.place.topic.clone(),
-            partition: self.place.partition,
+            topic: self.topic_partition.topic.clone(),
+            partition: self.topic_partition.partition,
             group: GROUP.to_owned(),
             leases: vec![reference(job.lease)],
             ..Default::default()
         };
         if is_settled(&self.connection.request(Body::Ack(ack), Vec::new()).await) {
-            self.note(job.value, Fact::Settled(job.lease));
+            self.record(job.value, Fact::Settled(job.lease));
         }
     }
 }
@@ -220,10 +219,10 @@ fn reference(lease: Lease) -> wire::LeaseRef {
     wire::LeaseRef { offset: lease.offset, attempt: lease.attempt }
 }
 
-/// Whether a request about one lease took effect. Where it was tried twice and the first answer was lost, the second
-/// may call the lease lost that the first try settled: that is not known then.
-fn is_settled(answer: &Result<(Body, Bytes), Error>) -> bool {
-    matches!(answer, Ok((Body::Settled(settled), _)) if settled.lost.is_empty())
+/// Whether a request on one lease is known to have succeeded. If the first response was lost, the retry may report the
+/// settled lease as lost, and the outcome is unknown.
+fn is_settled(response: &Result<(Body, Bytes), Error>) -> bool {
+    matches!(response, Ok((Body::Settled(settled), _)) if settled.lost.is_empty())
 }
 
 /// The value of the record at `offset` of the batches in `bytes`.

@@ -1,5 +1,4 @@
-//! Topics that come, change and go, logs that are trimmed, and partitions that move, while everything else
-//! goes on.
+//! Metadata changes under load: creates, alters and deletes topics, trims logs and moves partitions.
 
 use std::{
     collections::BTreeMap,
@@ -12,30 +11,30 @@ use arqon_sdk::From;
 use tokio::time::sleep;
 use tonic::{Code, Status};
 
-use super::{Stop, ask, authorized, pause};
-use crate::{cluster::Access, history::Place, random::Random};
+use super::{Stop, authorized, call_control, pause};
+use crate::{cluster::Access, history::TopicPartition, random::Random};
 
-/// What the names of topics that come and go begin with.
+/// Name prefix of the temporary topics.
 pub const PREFIX: &str = "side.";
-/// Such topics at once.
+/// Maximum number of temporary topics at a time.
 const TOPIC_COUNT: usize = 4;
-/// Partitions that are added up to.
+/// Partition count that an alteration grows a topic to.
 const PARTITION_COUNT_MAX: u32 = 3;
 const RETENTION_MS: u64 = 3_600_000;
-const LIST_PAUSE: Duration = Duration::from_millis(300);
+const LIST_INTERVAL: Duration = Duration::from_millis(300);
 
-/// What is changed about a topic.
+/// The kind of change to a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
-    /// It is made with these settings.
+pub enum ChangeKind {
+    /// Create it with these settings.
     Create(Settings),
-    /// Its retention, and perhaps the number of its partitions.
+    /// Set its retention and, optionally, its partition count.
     Alter(u64, Option<u32>),
-    /// It is deleted. Its name is used again only if all that was asked of it was acknowledged.
+    /// Delete it. Its name is reused only if all its changes were acknowledged.
     Delete,
 }
 
-/// The settings that are changed.
+/// The topic settings that the workload changes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Settings {
     /// Retention by time.
@@ -44,41 +43,41 @@ pub struct Settings {
     pub partition_count: u32,
 }
 
-/// One change of a topic. One client makes all of them, one after the other; one that was not acknowledged may take
-/// effect later than those after it, or never.
+/// One change to a topic. A single client issues all changes in sequence, but an unacknowledged change may take effect
+/// after later ones, or never.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     /// The topic.
     pub topic: String,
     /// What is changed.
-    pub what: What,
+    pub what: ChangeKind,
     /// Whether it was acknowledged.
     pub is_done: bool,
 }
 
-/// The topics that one node lists, but for who leads them.
+/// One node's topic listing, without leaders.
 pub type Listing = BTreeMap<String, wire::TopicDescription>;
 
 /// All changes, in order, and the last listing of each node.
-type Noted = (Vec<Change>, BTreeMap<u64, Listing>);
+type Recorded = (Vec<Change>, BTreeMap<u64, Listing>);
 
-/// Changes of topics and what nodes list in the end, shared by the clients and the judge.
+/// Topic changes and final listings, shared between the clients and the checker.
 #[derive(Clone, Default)]
-pub struct Topics(Arc<Mutex<Noted>>);
+pub struct Topics(Arc<Mutex<Recorded>>);
 
 impl Topics {
-    fn lock(&self) -> MutexGuard<'_, Noted> {
+    fn lock(&self) -> MutexGuard<'_, Recorded> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// All changes, in order, and the last listing of each node.
     #[must_use]
-    pub fn all(&self) -> Noted {
+    pub fn all(&self) -> Recorded {
         self.lock().clone()
     }
 
-    /// Notes a change that begins; gives its place.
-    fn begin(&self, topic: &str, what: What) -> usize {
+    /// Records the start of a change and returns its index.
+    fn begin(&self, topic: &str, what: ChangeKind) -> usize {
         let mut all = self.lock();
         all.0.push(Change { topic: topic.to_owned(), what, is_done: false });
         all.0.len() - 1
@@ -94,49 +93,50 @@ impl Topics {
     }
 }
 
-/// Changes metadata until it is told to stop.
+/// Changes metadata until `stop` is set.
 pub async fn churn(
     access: Access,
     stop: Stop,
     topics: Topics,
-    places: Vec<Place>,
+    topic_partitions: Vec<TopicPartition>,
     node_count: u64,
     mut random: Random,
 ) {
-    let (mut standing, mut free, mut number) = (Vec::new(), Vec::new(), 0);
+    let (mut existing, mut free, mut number) = (Vec::new(), Vec::new(), 0);
     while !stop.is_set() {
-        let index = random.of(0..8) as usize;
-        let change = random.of(0..6);
-        let done = if change <= 1 && standing.len() < TOPIC_COUNT {
+        let index = random.range(0..8) as usize;
+        let change = random.range(0..6);
+        let done = if change <= 1 && existing.len() < TOPIC_COUNT {
             let topic = free.pop().unwrap_or_else(|| {
                 number += 1;
                 format!("{PREFIX}{number}")
             });
-            standing.push(topic.clone());
+            existing.push(topic.clone());
             create(&access, index, &topics, &topic, &mut random).await
         } else if change == 3 || change == 4 {
-            rearrange(&access, index, change == 3, random.pick(&places).clone(), node_count, &mut random).await
-        } else if standing.is_empty() {
+            rearrange(&access, index, change == 3, random.pick(&topic_partitions).clone(), node_count, &mut random)
+                .await
+        } else if existing.is_empty() {
             Ok(())
         } else {
-            let at = random.of(0..standing.len() as u64) as usize;
-            let topic: String = standing[at].clone();
+            let at = random.range(0..existing.len() as u64) as usize;
+            let topic: String = existing[at].clone();
             if change == 2 {
                 alter(&access, index, &topics, &topic, &mut random).await
             } else {
                 let done = delete(&access, index, &topics, &topic).await;
-                // One that is not there may come yet, if its creation was not answered; it stays then.
+                // A topic whose creation was not acknowledged may still appear, and is then left in place.
                 let is_gone = done.as_ref().err().is_none_or(|status| status.code() == Code::NotFound);
                 if is_gone {
-                    standing.swap_remove(at);
-                    // What was asked of the old topic must not strike the new one.
+                    existing.swap_remove(at);
+                    // Reuse the name only if no pending change to the old topic can hit the new one.
                     free.extend(topics.is_settled(&topic).then_some(topic));
                 }
                 done
             }
         };
         if let Err(status) = done {
-            tracing::debug!("the metadata is not changed: {}", status.message());
+            tracing::debug!("a metadata change failed: {}", status.message());
         }
         pause(&mut random, 500..3_500).await;
     }
@@ -149,70 +149,72 @@ async fn create(
     topic: &str,
     random: &mut Random,
 ) -> Result<(), Status> {
-    let settings = Settings { retention_ms: RETENTION_MS, partition_count: random.of(1..3) as u32 };
+    let settings = Settings { retention_ms: RETENTION_MS, partition_count: random.range(1..3) as u32 };
     let config = wire::TopicConfig {
         name: topic.to_owned(),
         partitions: settings.partition_count,
         retention_ms: settings.retention_ms,
         ..Default::default()
     };
-    let change = topics.begin(topic, What::Create(settings));
+    let change = topics.begin(topic, ChangeKind::Create(settings));
     let request = wire::CreateTopicRequest { config: Some(config) };
-    let done = ask(access, index, async |mut control| control.create_topic(authorized(access, request)).await);
+    let done = call_control(access, index, async |mut control| control.create_topic(authorized(access, request)).await);
     let done = done.await.map(drop);
     topics.end(change, &done);
     done
 }
 
 async fn alter(access: &Access, index: usize, topics: &Topics, topic: &str, random: &mut Random) -> Result<(), Status> {
-    let retention_ms = random.of(60_000..7_200_000);
+    let retention_ms = random.range(60_000..7_200_000);
     let partitions = random.percent(30).then_some(PARTITION_COUNT_MAX);
-    let change = topics.begin(topic, What::Alter(retention_ms, partitions));
+    let change = topics.begin(topic, ChangeKind::Alter(retention_ms, partitions));
     let request = wire::AlterTopicRequest {
         topic: topic.to_owned(),
         retention_ms: Some(retention_ms),
         partitions,
         ..Default::default()
     };
-    let done = ask(access, index, async |mut control| control.alter_topic(authorized(access, request)).await);
+    let done = call_control(access, index, async |mut control| control.alter_topic(authorized(access, request)).await);
     let done = done.await.map(drop);
     topics.end(change, &done);
     done
 }
 
 async fn delete(access: &Access, index: usize, topics: &Topics, topic: &str) -> Result<(), Status> {
-    let change = topics.begin(topic, What::Delete);
+    let change = topics.begin(topic, ChangeKind::Delete);
     let request = wire::DeleteTopicRequest { topic: topic.to_owned() };
-    let done = ask(access, index, async |mut control| control.delete_topic(authorized(access, request)).await);
+    let done = call_control(access, index, async |mut control| control.delete_topic(authorized(access, request)).await);
     let done = done.await.map(drop);
     topics.end(change, &done);
     done
 }
 
-/// Gives a partition another leader, or moves a replica of it.
+/// Transfers a partition's leadership or moves one of its replicas.
 async fn rearrange(
     access: &Access,
     index: usize,
     transfers: bool,
-    place: Place,
+    topic_partition: TopicPartition,
     node_count: u64,
     random: &mut Random,
 ) -> Result<(), Status> {
-    let Place { topic, partition } = place;
-    let to = random.of(1..node_count + 1);
+    let TopicPartition { topic, partition } = topic_partition;
+    let to = random.range(1..node_count + 1);
     if transfers {
         let request = wire::TransferLeaderRequest { topic, partition, to, ..Default::default() };
-        let done = ask(access, index, async |mut control| control.transfer_leader(authorized(access, request)).await);
+        let done =
+            call_control(access, index, async |mut control| control.transfer_leader(authorized(access, request)).await);
         return done.await.map(drop);
     }
-    // Most of these are refused, since they name nodes with the wrong replicas.
-    let from = random.of(1..node_count + 1);
+    // Most moves are rejected, because the random nodes do not match the replica placement.
+    let from = random.range(1..node_count + 1);
     let request = wire::MovePartitionRequest { topic, partition, from, to, ..Default::default() };
-    let done = ask(access, index, async |mut control| control.move_partition(authorized(access, request)).await);
+    let done =
+        call_control(access, index, async |mut control| control.move_partition(authorized(access, request)).await);
     done.await.map(drop)
 }
 
-/// Each node may know them from another time.
+/// Clears the leaders, on which nodes may briefly disagree.
 fn without_leaders(mut topic: wire::TopicDescription) -> wire::TopicDescription {
     for partition in &mut topic.partitions {
         (partition.leader_node, partition.leader_address) = (0, String::new());
@@ -220,22 +222,22 @@ fn without_leaders(mut topic: wire::TopicDescription) -> wire::TopicDescription 
     topic
 }
 
-/// Asks each of these nodes, by index, for its topics, until all list the same.
+/// Polls the topic listings of the nodes at `indices` until all agree.
 pub async fn list_all(access: &Access, indices: &[usize], topics: &Topics) {
     loop {
-        let mut are_all_there = true;
+        let mut all_responded = true;
         for index in indices {
             let request = authorized(access, wire::ListTopicsRequest {});
             let node = *index as u64 + 1;
-            match ask(access, *index, async |mut control| control.list_topics(request).await).await {
-                Ok(answer) => {
-                    let described = answer.into_inner().topics.into_iter();
+            match call_control(access, *index, async |mut control| control.list_topics(request).await).await {
+                Ok(response) => {
+                    let described = response.into_inner().topics.into_iter();
                     let listing = described.map(|described| (described.topic.clone(), without_leaders(described)));
                     topics.lock().1.insert(node, listing.collect());
                 }
                 Err(status) => {
-                    tracing::debug!("node {node} lists no topics: {}", status.message());
-                    are_all_there = false;
+                    tracing::debug!("cannot list the topics of node {node}: {}", status.message());
+                    all_responded = false;
                 }
             }
         }
@@ -245,47 +247,49 @@ pub async fn list_all(access: &Access, indices: &[usize], topics: &Topics) {
             let first = listings.next();
             listings.all(|listing| Some(listing) == first)
         };
-        if are_all_there && is_equal {
+        if all_responded && is_equal {
             return;
         }
-        sleep(LIST_PAUSE).await;
+        sleep(LIST_INTERVAL).await;
     }
 }
 
 /// The topic whose log is trimmed.
 pub const TRIMMED: &str = "sim.trimmed";
 
-/// What is known of the front of the log that is trimmed.
+/// Trim requests and observed log starts of the trimmed partition.
 #[derive(Clone, Debug, Default)]
-pub struct Front {
-    /// Where the log was seen to begin, in order.
+pub struct TrimHistory {
+    /// Observed log start offsets, in order.
     pub starts: Vec<u64>,
-    /// The highest offset before which anybody asked for a trim: what stands from there on must stay.
-    pub asked_before: u64,
+    /// The highest requested trim offset. Records from this offset on must survive.
+    pub requested_before: u64,
 }
 
-/// Shared by the one who trims and the judge.
-pub type SharedFront = Arc<Mutex<Front>>;
+/// Shared between the trimming client and the checker.
+pub type SharedTrimHistory = Arc<Mutex<TrimHistory>>;
 
-/// Trims a partition now and then, and looks where it begins.
-pub async fn trim(access: Access, stop: Stop, front: SharedFront, mut random: Random) {
-    let change = |change: &dyn Fn(&mut Front)| change(&mut front.lock().unwrap_or_else(PoisonError::into_inner));
+/// Periodically trims a partition and records its log start.
+pub async fn trim(access: Access, stop: Stop, trim_history: SharedTrimHistory, mut random: Random) {
+    let change =
+        |change: &dyn Fn(&mut TrimHistory)| change(&mut trim_history.lock().unwrap_or_else(PoisonError::into_inner));
     while !stop.is_set() {
         pause(&mut random, 200..2_500).await;
         let client = access.client();
         if let Ok(start) = client.list_offsets(TRIMMED, 0, From::Earliest).await {
-            change(&|front| front.starts.push(start));
+            change(&|trim_history| trim_history.starts.push(start));
         }
         let Ok(end) = client.list_offsets(TRIMMED, 0, From::Latest).await else { continue };
-        let offset = random.of(0..end + 1);
-        // Before the request: it may be carried out without an answer.
-        change(&|front| front.asked_before = front.asked_before.max(offset));
+        let offset = random.range(0..end + 1);
+        // Record it first, because the request may take effect without a response.
+        change(&|trim_history| trim_history.requested_before = trim_history.requested_before.max(offset));
         let before = wire::trim_topic_request::Before::BeforeOffset(offset);
         let request = wire::TrimTopicRequest { topic: TRIMMED.to_owned(), partition: Some(0), before: Some(before) };
-        let index = random.of(0..8) as usize;
-        let done = ask(&access, index, async |mut control| control.trim_topic(authorized(&access, request)).await);
+        let index = random.range(0..8) as usize;
+        let done =
+            call_control(&access, index, async |mut control| control.trim_topic(authorized(&access, request)).await);
         if let Err(status) = done.await {
-            tracing::debug!("{TRIMMED} is not trimmed: {}", status.message());
+            tracing::debug!("cannot trim {TRIMMED}: {}", status.message());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Jobs with one result each: workers, whose machines may end with the jobs that they hold.
+//! SDK workers that write one result per job. Their machines may be killed while they hold leases.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::{Stop, pause};
 use crate::{
     cluster::Access,
-    history::{Fact, History, Lease, Place, decode},
+    history::{Fact, History, Lease, TopicPartition, decode},
     random::Random,
 };
 
@@ -17,10 +17,9 @@ pub const JOBS: &str = "sim.jobs";
 /// The topic of their results.
 pub const RESULTS: &str = "sim.results";
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-const IDLE_PATIENCE: Duration = Duration::from_millis(500);
+const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Takes jobs and completes them, until it is told to stop or its machine ends. The result says which job
-/// it is of.
+/// Leases and completes jobs until `stop` is set or the machine is killed. Each result repeats its job's value.
 pub async fn work(access: Access, history: History, stop: Stop, client: u64, mut random: Random) {
     while !stop.is_set() {
         let options = WorkerOptions {
@@ -35,7 +34,7 @@ pub async fn work(access: Access, history: History, stop: Stop, client: u64, mut
             continue;
         };
         while !stop.is_set() {
-            let job = match timeout(IDLE_PATIENCE, worker.next()).await {
+            let job = match timeout(POLL_TIMEOUT, worker.next()).await {
                 Ok(Ok(Some(job))) => job,
                 Ok(Ok(None)) => break,
                 Ok(Err(error)) if error.is_transient() => {
@@ -45,19 +44,19 @@ pub async fn work(access: Access, history: History, stop: Stop, client: u64, mut
                 Ok(Err(_)) => break,
                 Err(_) => continue,
             };
-            let place = Place { topic: JOBS.to_owned(), partition: job.event.partition };
+            let topic_partition = TopicPartition { topic: JOBS.to_owned(), partition: job.event.partition };
             let Some(value) = decode(&job.event.payload) else {
-                history.note(client, &place, 0, Fact::ReadGarbage(job.event.offset));
+                history.record(client, &topic_partition, 0, Fact::ReadGarbage(job.event.offset));
                 continue;
             };
-            // When the SDK asked for it, and for how long its lease is renewed, is not known here.
+            // The lease's expiry is unknown here, because the SDK requests and renews it.
             let lease = Lease { offset: job.event.offset, attempt: job.delivery() };
-            history.note(client, &place, value, Fact::Taken(lease, 0));
+            history.record(client, &topic_partition, value, Fact::Leased(lease, 0));
             pause(&mut random, 1..40).await;
             match job.complete(RESULTS, NewEvent::new(job.event.payload.clone())).await {
-                Ok(_) => history.note(client, &place, value, Fact::Completed(job.event.offset)),
+                Ok(_) => history.record(client, &topic_partition, value, Fact::Completed(job.event.offset)),
                 Err(Error::LeaseLost) => {}
-                Err(error) => tracing::debug!("job {} is not completed: {error}", job.event.offset),
+                Err(error) => tracing::debug!("cannot complete job {}: {error}", job.event.offset),
             }
         }
     }

@@ -1,41 +1,41 @@
-//! Services with a producer id of their own that they never change, as a configuration gives it to them. They start
-//! again with it, or two run with it at a time, and each publishes an event until it is told that it is written.
+//! Services with a fixed producer id, as if from a configuration file. They restart with the same id, sometimes two
+//! share it, and each retries an event until it is acknowledged.
 //!
-//! A receipt must be that of its event, and nothing that was published again stands twice.
+//! Each receipt must belong to its own event, and a retried event must not be stored twice.
 
 use std::time::Duration;
 
 use arqon_sdk::{Client, NewEvent, Options, Producer, ProducerOptions};
 use tokio::time::sleep;
 
-use super::{Pace, Stop, pause};
+use super::{LoadLevel, Stop, pause};
 use crate::{
     cluster::Access,
-    history::{Fact, History, Place, encode},
+    history::{Fact, History, TopicPartition, encode},
     random::Random,
 };
 
-/// How often, of a hundred services, two run at a time.
+/// Percentage of services that run as two instances.
 const TWIN_PERCENT: u64 = 50;
-/// Between the numbers of two that share an id.
+/// Difference between the client ids of two instances.
 const TWIN_STEP: u64 = 400;
-/// A service ends after so many events at most.
+/// Upper bound on the events that a service publishes before it restarts.
 const LIFE_COUNT_MAX: u64 = 25;
-/// How often, of a hundred times, it ends rather than that it publishes an event once more.
+/// Percentage of transient errors after which the service restarts instead of retrying.
 const GIVE_UP_PERCENT: u64 = 10;
-/// Shorter than leaders stand still: nobody knows the outcome then.
-const REQUEST_TIME: Duration = Duration::from_secs(3);
-/// A batch is sent again when its answer takes longer.
-const ATTEMPT_TIME: Duration = Duration::from_millis(500);
+/// Shorter than a leader's pause, so that some outcomes are unknown.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// A batch is resent if its response takes longer than this.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Runs one or two services until they are told to stop.
+/// Runs one or two instances until `stop` is set.
 pub async fn serve(
     access: Access,
     history: History,
     stop: Stop,
-    (client, place): (u64, Place),
-    pace: Pace,
+    (client, topic_partition): (u64, TopicPartition),
+    load: LoadLevel,
     mut random: Random,
 ) {
     let mut id = [0; 16];
@@ -45,7 +45,7 @@ pub async fn serve(
         history: history.clone(),
         stop: stop.clone(),
         client,
-        place: place.clone(),
+        topic_partition: topic_partition.clone(),
         id,
         next: 1,
         random,
@@ -53,9 +53,9 @@ pub async fn serve(
     let has_twin = random.percent(TWIN_PERCENT);
     let (first, second) = (service(client, random.fork()), service(client + TWIN_STEP, random.fork()));
     if has_twin {
-        tokio::join!(first.run(pace), second.run(pace));
+        tokio::join!(first.run(load), second.run(load));
     } else {
-        first.run(pace).await;
+        first.run(load).await;
     }
 }
 
@@ -64,29 +64,29 @@ struct Service {
     history: History,
     stop: Stop,
     client: u64,
-    place: Place,
+    topic_partition: TopicPartition,
     id: [u8; 16],
     next: u64,
     random: Random,
 }
 
 impl Service {
-    async fn run(mut self, pace: Pace) {
-        let gap_ms = pace.gap_ms(&mut self.random);
+    async fn run(mut self, load: LoadLevel) {
+        let gap_ms = load.gap_ms(&mut self.random);
         while !self.stop.is_set() {
             let options =
-                Options { request_timeout: REQUEST_TIME, attempt_timeout: ATTEMPT_TIME, ..self.access.options() };
+                Options { request_timeout: REQUEST_TIMEOUT, attempt_timeout: ATTEMPT_TIMEOUT, ..self.access.options() };
             let settings = ProducerOptions {
                 producer_id: Some(self.id),
-                partition: Some(self.place.partition),
+                partition: Some(self.topic_partition.partition),
                 ..ProducerOptions::default()
             };
             let Ok(connection) = Client::lazy(options) else { return };
-            let Ok(producer) = connection.producer(&self.place.topic, settings).await else {
+            let Ok(producer) = connection.producer(&self.topic_partition.topic, settings).await else {
                 sleep(RETRY_DELAY).await;
                 continue;
             };
-            for _ in 0..self.random.of(1..LIFE_COUNT_MAX) {
+            for _ in 0..self.random.range(1..LIFE_COUNT_MAX) {
                 if self.stop.is_set() || !self.publish(&producer).await {
                     break;
                 }
@@ -96,22 +96,22 @@ impl Service {
         }
     }
 
-    /// Publishes one value until it is written; false when the service ends before that.
+    /// Publishes one value, retrying until it is acknowledged. Returns false if the service gives up.
     async fn publish(&mut self, producer: &Producer) -> bool {
         let value = self.client << 32 | self.next;
         self.next += 1;
-        let event = NewEvent::new(encode(value, self.random.of(16..600) as usize));
-        self.history.note(self.client, &self.place, value, Fact::Sent);
+        let event = NewEvent::new(encode(value, self.random.range(16..600) as usize));
+        self.history.record(self.client, &self.topic_partition, value, Fact::Sent);
         loop {
             let error = match producer.publish(event.clone()).await {
                 Ok(receipt) => {
-                    self.history.note(self.client, &self.place, value, Fact::Acked(receipt.offset));
+                    self.history.record(self.client, &self.topic_partition, value, Fact::Acked(receipt.offset));
                     return true;
                 }
                 Err(error) => error,
             };
             if !error.is_transient() || self.random.percent(GIVE_UP_PERCENT) {
-                self.history.note(self.client, &self.place, value, Fact::Unknown(error.to_string()));
+                self.history.record(self.client, &self.topic_partition, value, Fact::Unknown(error.to_string()));
                 return false;
             }
         }

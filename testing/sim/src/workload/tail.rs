@@ -1,4 +1,4 @@
-//! Linearizable reads of where a partition ends.
+//! Linearizable reads of a partition's end offset.
 
 use std::time::Duration;
 
@@ -8,47 +8,60 @@ use tokio::time::{sleep, timeout};
 use super::{Stop, pause};
 use crate::{
     cluster::Access,
-    history::{Fact, History, Place},
+    history::{Fact, History, TopicPartition},
     random::Random,
     system::now_ns,
 };
 
-/// A read that takes longer is given up.
-const READ_PATIENCE: Duration = Duration::from_secs(5);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Timeout of one read.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Asks again and again where a partition ends, until it is told to stop.
-pub async fn watch(access: Access, history: History, stop: Stop, client: u64, place: Place, mut random: Random) {
+/// Repeatedly reads a partition's end offset until `stop` is set.
+pub async fn watch(
+    access: Access,
+    history: History,
+    stop: Stop,
+    client: u64,
+    topic_partition: TopicPartition,
+    mut random: Random,
+) {
     let connection = access.client();
     let mut end = 0;
     while !stop.is_set() {
-        read(&connection, &history, client, &place, &mut end).await;
+        read(&connection, &history, client, &topic_partition, &mut end).await;
         pause(&mut random, 100..900).await;
     }
 }
 
-/// Asks until it is told where a partition ends.
-pub async fn until_told(access: &Access, history: &History, client: u64, place: &Place) {
+/// Retries until one read of the end offset succeeds.
+pub async fn read_until_success(access: &Access, history: &History, client: u64, topic_partition: &TopicPartition) {
     let connection = access.client();
-    while !read(&connection, history, client, place, &mut 0).await {
-        sleep(RETRY_PAUSE).await;
+    while !read(&connection, history, client, topic_partition, &mut 0).await {
+        sleep(RETRY_DELAY).await;
     }
 }
 
-/// One read, from the highest end that was told on. Whether it was answered.
-async fn read(connection: &Client, history: &History, client: u64, place: &Place, end: &mut u64) -> bool {
+/// Reads once, starting at the highest end offset seen so far. Returns whether the read succeeded.
+async fn read(
+    connection: &Client,
+    history: &History,
+    client: u64,
+    topic_partition: &TopicPartition,
+    end: &mut u64,
+) -> bool {
     let fetch = wire::Fetch {
-        topic: place.topic.clone(),
-        partition: place.partition,
+        topic: topic_partition.topic.clone(),
+        partition: topic_partition.partition,
         offset: *end,
         bytes_max: 1,
         linearizable: true,
         ..Default::default()
     };
     let begun_ns = now_ns();
-    let answer = timeout(READ_PATIENCE, connection.fetch_raw(fetch)).await;
-    let Ok(Ok(fetched)) = answer else { return false };
-    history.note(client, place, 0, Fact::Tail(begun_ns, fetched.committed));
+    let response = timeout(READ_TIMEOUT, connection.fetch_raw(fetch)).await;
+    let Ok(Ok(fetched)) = response else { return false };
+    history.record(client, topic_partition, 0, Fact::Tail(begun_ns, fetched.committed));
     *end = (*end).max(fetched.committed);
     true
 }

@@ -1,60 +1,60 @@
-//! The jobs of one topic, and what became of each, put together from what clients noted.
+//! The history of each job of one topic, reconstructed from the clients' events.
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::{End, Event, Fact, Wish};
+use crate::{Event, Fact, Outcome, Wish};
 
-/// Clocks that others take for right may be so far off here: all of them are set by the harness, and a node that compares its own
-/// with those of others is a second off at most.
+/// Tolerated error of a trusted clock. The harness sets all clocks, and a node that compares its clock with its peers'
+/// is off by at most a second.
 pub(crate) const CLOCK_ERROR_NS: u64 = 2_000_000_000;
 pub(crate) const NANOS_PER_MS: u64 = 1_000_000;
 
 /// Partition and offset.
-pub(crate) type Place = (u32, u64);
+pub(crate) type JobRef = (u32, u64);
 
 /// A result of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Answer {
-    pub end: End,
-    /// The job that it names.
+pub(crate) struct JobResult {
+    pub end: Outcome,
+    /// The job that the result names.
     pub job: Option<u64>,
-    /// Empty: the live one.
+    /// The replay id; empty for a live result.
     pub replay: String,
-    /// It stands where live results do.
+    /// Whether it is in the live results topic.
     pub topic_is_live: bool,
-    /// When it was found.
+    /// When the final read recorded it.
     pub found_ns: u64,
 }
 
-/// A job, by the place where it was published.
+/// A job, identified by its original offset.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Job {
     pub value: Option<u64>,
     pub wish: Wish,
-    /// The dead letter that it was made of.
+    /// The dead letter that it retries.
     pub letter: Option<u64>,
-    /// It was written at this time or later, and before the other one where that is known.
+    /// Lower bound and, if known, upper bound of its write time.
     pub written_ns: (u64, Option<u64>),
-    /// Where it stood, the last one last.
-    pub places: Vec<u64>,
-    /// Where the job was published that has its id already.
+    /// The offsets at which it was stored, in order.
+    pub offsets: Vec<u64>,
+    /// The original offset of an earlier job with the same id.
     pub other: Option<u64>,
-    pub answers: Vec<Answer>,
-    /// Its end may have been asked for at this time or later.
+    pub results: Vec<JobResult>,
+    /// The earliest time at which it was acknowledged or a cancellation was requested.
     pub done_ns: Option<u64>,
-    /// A worker may have settled it without a result.
-    pub is_settled_alone: bool,
+    /// A worker may have acknowledged it without a result.
+    pub is_acked_without_result: bool,
     pub is_cancelled: bool,
 }
 
-/// A job that a worker got.
+/// One delivery of a job to a worker.
 #[derive(Clone, Debug)]
-pub(crate) struct Take<'a> {
+pub(crate) struct Delivery<'a> {
     pub at_ns: u64,
-    /// When the worker asked: it was handed out after that.
+    /// When the worker sent its request. The lease was granted later.
     pub asked_ns: u64,
     pub client: u64,
-    pub place: Place,
+    pub job_ref: JobRef,
     pub job: Option<u64>,
     pub attempt: u32,
     pub replay: &'a str,
@@ -62,39 +62,39 @@ pub(crate) struct Take<'a> {
     pub is_candidate: bool,
 }
 
-pub(crate) struct Story<'a> {
+pub(crate) struct History<'a> {
     pub events: &'a [Event],
-    pub jobs: BTreeMap<Place, Job>,
-    pub takes: Vec<Take<'a>>,
-    /// Where each job was published that ever stood at a place.
-    first: HashMap<Place, u64>,
-    /// Results of what is no job.
-    pub strays: Vec<(Place, Answer)>,
+    pub jobs: BTreeMap<JobRef, Job>,
+    pub deliveries: Vec<Delivery<'a>>,
+    /// Maps every offset of a job to its original offset.
+    first: HashMap<JobRef, u64>,
+    /// Results without a matching job.
+    pub orphans: Vec<(JobRef, JobResult)>,
 }
 
-impl<'a> Story<'a> {
+impl<'a> History<'a> {
     pub fn new(events: &'a [Event]) -> Self {
-        let mut story =
-            Self { events, jobs: BTreeMap::new(), takes: Vec::new(), first: HashMap::new(), strays: Vec::new() };
-        story.find_jobs();
-        story.find_answers();
-        story.follow();
-        story
+        let mut history =
+            Self { events, jobs: BTreeMap::new(), deliveries: Vec::new(), first: HashMap::new(), orphans: Vec::new() };
+        history.find_jobs();
+        history.find_results();
+        history.apply_events();
+        history
     }
 
-    /// The job that stands, or stood, at a place.
-    pub fn at(&self, place: Place) -> Option<&Job> {
-        self.jobs.get(&(place.0, *self.first.get(&place)?))
+    /// Returns the job that is or was stored at `job_ref`.
+    pub fn at(&self, job_ref: JobRef) -> Option<&Job> {
+        self.jobs.get(&(job_ref.0, *self.first.get(&job_ref)?))
     }
 
-    /// Where the job was published that is meant by what stands at a place: the first one of its id.
-    pub fn meant(&self, place: Place) -> Place {
-        let other = self.jobs.get(&place).and_then(|job| job.other);
-        other.map_or(place, |other| (place.0, other))
+    /// Resolves a duplicate to the first job with the same id.
+    pub fn resolve_duplicate(&self, job_ref: JobRef) -> JobRef {
+        let other = self.jobs.get(&job_ref).and_then(|job| job.other);
+        other.map_or(job_ref, |other| (job_ref.0, other))
     }
 
-    fn at_mut(&mut self, place: Place) -> Option<&mut Job> {
-        self.jobs.get_mut(&(place.0, *self.first.get(&place)?))
+    fn at_mut(&mut self, job_ref: JobRef) -> Option<&mut Job> {
+        self.jobs.get_mut(&(job_ref.0, *self.first.get(&job_ref)?))
     }
 
     fn find_jobs(&mut self) {
@@ -121,7 +121,7 @@ impl<'a> Story<'a> {
             let Fact::Stands { offset, job, first, letter } = event.fact else { continue };
             self.first.insert((event.partition, offset), first);
             let known = self.jobs.entry((event.partition, first)).or_default();
-            known.places.push(offset);
+            known.offsets.push(offset);
             if offset != first {
                 continue;
             }
@@ -131,10 +131,10 @@ impl<'a> Story<'a> {
             known.wish = (*wish).clone();
             known.written_ns = (*asked_ns, job.and_then(|job| answered.get(&job).copied()));
             if let Some(letter) = letter {
-                // What held for the first job alone does not hold for this one.
+                // The delay and id apply only to the original job, not to its retry.
                 (known.wish.delay_ms, known.wish.id) = (0, None);
-                let place = (event.partition, letter);
-                known.written_ns = (asked.get(&place).copied().unwrap_or(0), handled.get(&place).copied());
+                let job_ref = (event.partition, letter);
+                known.written_ns = (asked.get(&job_ref).copied().unwrap_or(0), handled.get(&job_ref).copied());
             }
             if let Some(id) = known.wish.id.clone() {
                 known.other = Some(*ids.entry((event.partition, id)).or_insert(first)).filter(|other| *other != first);
@@ -142,10 +142,10 @@ impl<'a> Story<'a> {
         }
     }
 
-    fn find_answers(&mut self) {
+    fn find_results(&mut self) {
         for event in self.events {
             let Fact::Result { first, job, end, replay, topic_is_live } = &event.fact else { continue };
-            let answer = Answer {
+            let answer = JobResult {
                 end: *end,
                 job: *job,
                 replay: replay.clone(),
@@ -153,14 +153,14 @@ impl<'a> Story<'a> {
                 found_ns: event.at_ns,
             };
             match self.jobs.get_mut(&(event.partition, *first)) {
-                Some(job) => job.answers.push(answer),
-                None => self.strays.push(((event.partition, *first), answer)),
+                Some(job) => job.results.push(answer),
+                None => self.orphans.push(((event.partition, *first), answer)),
             }
         }
     }
 
-    /// What workers and others did with the jobs.
-    fn follow(&mut self) {
+    /// Applies the leases, acknowledgements and cancellations.
+    fn apply_events(&mut self) {
         let mut asked = HashMap::new();
         for event in self.events {
             let (at_ns, partition) = (event.at_ns, event.partition);
@@ -170,11 +170,11 @@ impl<'a> Story<'a> {
                 }
                 Fact::Takes { job, offset, attempt, replay } => {
                     let (asked_ns, version, is_candidate) = asked.get(&event.client).copied().unwrap_or_default();
-                    self.takes.push(Take {
+                    self.deliveries.push(Delivery {
                         at_ns,
                         asked_ns,
                         client: event.client,
-                        place: (partition, *offset),
+                        job_ref: (partition, *offset),
                         job: *job,
                         attempt: *attempt,
                         replay,
@@ -185,12 +185,12 @@ impl<'a> Story<'a> {
                 Fact::Settles { offset, alone, .. } => {
                     if let Some(job) = self.at_mut((partition, *offset)) {
                         job.done_ns.get_or_insert(at_ns);
-                        job.is_settled_alone |= alone;
+                        job.is_acked_without_result |= alone;
                     }
                 }
                 Fact::Cancels { offset } => {
-                    let place = self.meant((partition, *offset));
-                    if let Some(job) = self.at_mut(place) {
+                    let job_ref = self.resolve_duplicate((partition, *offset));
+                    if let Some(job) = self.at_mut(job_ref) {
                         job.done_ns.get_or_insert(at_ns);
                         job.is_cancelled = true;
                     }
@@ -202,17 +202,17 @@ impl<'a> Story<'a> {
 }
 
 impl Job {
-    /// Whether another one has its id, and it is none.
-    pub fn is_known(&self) -> bool {
+    /// Whether the job is a duplicate of an earlier job with the same id.
+    pub fn is_duplicate(&self) -> bool {
         self.other.is_some()
     }
 
     /// Its live results.
-    pub fn live(&self) -> impl Iterator<Item = &Answer> {
-        self.answers.iter().filter(|answer| answer.replay.is_empty())
+    pub fn live(&self) -> impl Iterator<Item = &JobResult> {
+        self.results.iter().filter(|answer| answer.replay.is_empty())
     }
 
-    /// When its time is over, at the earliest, in ns.
+    /// The earliest time at which it may expire, in ns.
     pub fn expires_ns(&self) -> Option<u64> {
         let lasts_ns = self.wish.ttl_ms * NANOS_PER_MS;
         (lasts_ns > 0).then(|| (self.written_ns.0 + lasts_ns).saturating_sub(CLOCK_ERROR_NS))

@@ -1,4 +1,4 @@
-//! Bytes and files that are not what was written.
+//! Disk corruption.
 
 use arqon_storage::Disk as _;
 
@@ -6,19 +6,19 @@ use super::{Faults, Kind, SECOND_NS, Step};
 use crate::{cluster::Cluster, trace, world::World};
 
 impl Faults {
-    /// One of the minority, if it is in the cluster.
-    fn machine_that_rots(&mut self, cluster: &Cluster) -> Option<usize> {
-        let candidates: Vec<usize> = self.rotting.intersection(&cluster.members).copied().collect();
+    /// Picks a member whose disk may be corrupted.
+    fn pick_corruptible(&mut self, cluster: &Cluster) -> Option<usize> {
+        let candidates: Vec<usize> = self.corruptible.intersection(&cluster.members).copied().collect();
         (!candidates.is_empty()).then(|| *self.random.pick(&candidates))
     }
 
-    /// Changes some bytes of a file of a node that may rot. Its process ends before, or does not.
+    /// Flips a bit in a log file of a corruptible node. Kills the node first in half of the cases.
     pub(super) fn rot(&mut self, world: &mut World, cluster: &mut Cluster) {
-        let Some(index) = self.machine_that_rots(cluster) else { return };
+        let Some(index) = self.pick_corruptible(cluster) else { return };
         let machine = &mut cluster.machines[index];
         if self.random.percent(50) && world.is_up(machine.host()) {
             machine.kill(world);
-            self.falling[index] = None;
+            self.pending_crashes[index] = None;
             self.later(SECOND_NS / 10..3 * SECOND_NS, Step::Boot(index));
         }
         let files: Vec<String> = files(machine.memory()).into_iter().filter(|path| path.contains("logs/")).collect();
@@ -30,33 +30,33 @@ impl Faults {
         if bytes.is_empty() {
             return;
         }
-        let at = self.random.of(0..bytes.len() as u64) as usize;
-        bytes[at] ^= 1 << self.random.of(0..8);
-        trace::say(&format!("node {}: bit flipped in {path} at {at} of {}", index + 1, bytes.len()));
+        let at = self.random.range(0..bytes.len() as u64) as usize;
+        bytes[at] ^= 1 << self.random.range(0..8);
+        trace::event(&format!("node {}: bit flipped in {path} at {at} of {}", index + 1, bytes.len()));
         if machine.memory().rot(path, at as u64, bytes[at]).is_ok() {
-            self.rotten.insert(index);
+            self.corrupted.insert(index);
             self.injected.push(Kind::Rot);
         }
     }
 
-    /// Cuts, zeroes or removes a file of a node that may rot, while its process is down.
-    pub(super) fn spoil(&mut self, world: &mut World, cluster: &mut Cluster) {
-        let Some(index) = self.machine_that_rots(cluster) else { return };
+    /// Truncates, zeroes or deletes a log file of a corruptible node while it is down.
+    pub(super) fn corrupt_file(&mut self, world: &mut World, cluster: &mut Cluster) {
+        let Some(index) = self.pick_corruptible(cluster) else { return };
         let machine = &mut cluster.machines[index];
         if world.is_up(machine.host()) {
             machine.kill(world);
-            self.falling[index] = None;
+            self.pending_crashes[index] = None;
             self.later(SECOND_NS / 10..3 * SECOND_NS, Step::Boot(index));
         }
         let disk = machine.memory();
         let files: Vec<String> = files(disk).into_iter().filter(|path| path.contains("logs/")).collect();
         let Some(path) = (!files.is_empty()).then(|| self.random.pick(&files)) else { return };
         let Ok(mut bytes) = disk.bytes(path) else { return };
-        let from = self.random.of(0..bytes.len() as u64 + 1) as usize;
-        let (what, done) = match self.random.of(0..3) {
+        let from = self.random.range(0..bytes.len() as u64 + 1) as usize;
+        let (what, done) = match self.random.range(0..3) {
             0 => {
                 bytes.truncate(from);
-                ("cut", disk.set_bytes(path, &bytes))
+                ("truncated", disk.set_bytes(path, &bytes))
             }
             1 => {
                 bytes[from..].fill(0);
@@ -67,43 +67,43 @@ impl Faults {
                 ("removed", disk.remove(path).and_then(|()| disk.sync_dir(dir)))
             }
         };
-        trace::say(&format!("node {}: {path} is {what} from {from} on", index + 1));
+        trace::event(&format!("node {}: {path} is {what} from byte {from}", index + 1));
         if done.is_ok() {
-            self.rotten.insert(index);
+            self.corrupted.insert(index);
             self.injected.push(Kind::Files);
         }
     }
 }
 
-/// How much of a segment is lost at once.
+/// Sizes of a zeroed range, in bytes.
 const HOLE_SIZES: [u64; 3] = [512, 4 << 10, 30 << 10];
-/// Byte at which the batches of a segment begin.
+/// File offset of a segment's first batch.
 const BATCHES_AT: u64 = 12 << 10;
 
 impl Faults {
-    /// Ends a node that may rot, cleanly if it runs, so that it has saved what lets it pass over old entries when it
-    /// opens; then a part of them is lost.
+    /// Zeroes old entries of a corruptible node. A running node is first shut down cleanly, so that it saves the state
+    /// that lets it skip old entries at startup.
     pub(super) fn begin_hole(&mut self, world: &mut World, cluster: &mut Cluster) {
-        let Some(index) = self.machine_that_rots(cluster) else { return };
+        let Some(index) = self.pick_corruptible(cluster) else { return };
         if world.is_up(cluster.machines[index].host()) {
-            self.hollow = Some(index);
+            self.hole_target = Some(index);
             self.restart(index, world, cluster);
         } else {
             self.hole(index, cluster);
         }
     }
 
-    /// The machine has ended, and starts again later.
-    pub(super) fn hole_if_wanted(&mut self, index: usize, cluster: &Cluster) {
-        if self.hollow.take_if(|hollow| *hollow == index).is_some() {
+    /// Zeroes the entries if this machine was shut down for that purpose.
+    pub(super) fn hole_if_pending(&mut self, index: usize, cluster: &Cluster) {
+        if self.hole_target.take_if(|hole_target| *hole_target == index).is_some() {
             self.hole(index, cluster);
         }
     }
 
-    /// Zeroes a range amid the batches of a segment; what stands behind it is as it was.
+    /// Zeroes a range among a segment's batches and leaves the rest intact.
     fn hole(&mut self, index: usize, cluster: &Cluster) {
         let disk = cluster.machines[index].memory();
-        // Most logs are nearly empty: one of the larger ones has more old entries.
+        // Most logs are nearly empty, so pick a larger segment, which has more old entries.
         let mut segments: Vec<(u64, String)> = files(disk)
             .into_iter()
             .filter(|path| path.contains("logs/") && path.ends_with(".seg"))
@@ -116,18 +116,18 @@ impl Faults {
         if end <= BATCHES_AT {
             return;
         }
-        let from = self.random.of(BATCHES_AT..end);
+        let from = self.random.range(BATCHES_AT..end);
         let to = end.min(from + self.random.pick(&HOLE_SIZES));
         bytes[from as usize..to as usize].fill(0);
-        trace::say(&format!("node {}: {path} is zeroed from {from} to {to} of {end}", index + 1));
+        trace::event(&format!("node {}: {path} is zeroed from {from} to {to} of {end}", index + 1));
         if disk.set_bytes(path, &bytes).is_ok() {
-            self.rotten.insert(index);
+            self.corrupted.insert(index);
             self.injected.push(Kind::Hole);
         }
     }
 }
 
-/// Byte after the last one that is not zero.
+/// Returns the position after the last non-zero byte.
 fn used_end(bytes: &[u8]) -> u64 {
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1)
 }

@@ -1,5 +1,4 @@
-//! Many seeds: a process for each, so that none can change another, and as many at once as there are
-//! processors.
+//! Runs many seeds in parallel, each in its own process so that they cannot affect each other.
 
 use std::{
     io,
@@ -14,49 +13,49 @@ use std::{
 
 use crate::run::Report;
 
-/// Seeds to run.
+/// Runs a range of seeds.
 #[derive(Clone, Debug)]
-pub struct Fleet {
-    /// This program.
+pub struct Runner {
+    /// Path to `arqon-sim`.
     pub program: PathBuf,
-    /// What each process is given, before its seed.
+    /// Arguments of each process, before the seed.
     pub arguments: Vec<String>,
     /// First seed.
     pub from: u64,
-    /// How many; the time alone decides when absent.
+    /// Number of seeds. If absent, only `time` limits the run.
     pub count: Option<u64>,
-    /// At least so many, however long they take.
+    /// Minimum number of seeds, regardless of `time`.
     pub count_min: u64,
-    /// No seed begins after this time.
+    /// No seed starts after this time.
     pub time: Option<Duration>,
-    /// Processes at once.
+    /// Number of parallel processes.
     pub parallelism: usize,
-    /// Real time for one seed.
-    pub patience: Duration,
-    /// Each seed twice, which must give the same run.
+    /// Wall-clock timeout for one seed.
+    pub timeout: Duration,
+    /// Run each seed twice and require identical runs.
     pub twice: bool,
-    /// No seed begins after one that failed.
+    /// No seed starts after a failure.
     pub stop_at_first: bool,
 }
 
-/// How they went, all together: there may be a hundred thousand.
+/// Totals over all seeds. Reports are not kept, because there may be a hundred thousand.
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
-    /// Seeds that were run.
+    /// Number of seeds run.
     pub count: u64,
-    /// Those with a broken rule, in the order in which they came.
+    /// Seeds that violated an invariant, in order of completion.
     pub failed: Vec<u64>,
     /// Simulated time in ms.
     pub simulated_ms: u64,
-    /// Time of the processor in ms.
+    /// CPU time in ms.
     pub cpu_ms: u64,
-    /// Faults that took place.
+    /// Number of injected faults.
     pub fault_count: u64,
-    /// Values that were acknowledged.
+    /// Number of acknowledged values.
     pub acked_count: u64,
-    /// Jobs that workers completed.
+    /// Number of completed jobs.
     pub completed_count: u64,
-    /// Real time.
+    /// Wall-clock time.
     pub took: Duration,
 }
 
@@ -71,7 +70,7 @@ impl Totals {
         self.completed_count += report.completed_count;
     }
 
-    /// Takes in those of other seeds, which came after these.
+    /// Adds the totals of later seeds.
     pub fn join(&mut self, other: Self) {
         self.count += other.count;
         self.failed.extend(other.failed);
@@ -84,9 +83,9 @@ impl Totals {
     }
 }
 
-impl Fleet {
-    /// Runs them; `tell` hears of each one.
-    pub fn run(&self, tell: impl Fn(&Report) + Sync) -> Totals {
+impl Runner {
+    /// Runs the seeds and passes each report to `on_report`.
+    pub fn run(&self, on_report: impl Fn(&Report) + Sync) -> Totals {
         let begin = Instant::now();
         let next = AtomicU64::new(0);
         let has_failed = AtomicBool::new(false);
@@ -100,7 +99,7 @@ impl Fleet {
                     return;
                 }
                 let report = self.run_seed(self.from + number);
-                tell(&report);
+                on_report(&report);
                 has_failed.fetch_or(!report.broken.is_empty(), Relaxed);
                 totals.lock().unwrap_or_else(PoisonError::into_inner).add(&report);
             }
@@ -137,7 +136,7 @@ impl Fleet {
     }
 
     fn try_run(&self, seed: u64) -> Result<Report, String> {
-        let told = |error: io::Error| error.to_string();
+        let describe = |error: io::Error| error.to_string();
         let mut child = Command::new(&self.program)
             .args(&self.arguments)
             .args(["--with-parent", "--seed"])
@@ -146,24 +145,24 @@ impl Fleet {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .map_err(told)?;
-        // Read along: whoever panics much would wait for a full pipe.
-        let stderr = child.stderr.take().ok_or("the process has no standard error")?;
+            .map_err(describe)?;
+        // Drain stderr concurrently, or a process that panics often would block on a full pipe.
+        let stderr = child.stderr.take().ok_or("stderr is not piped")?;
         let reader = std::thread::spawn(move || io::read_to_string(stderr).unwrap_or_default());
         let begin = Instant::now();
-        while child.try_wait().map_err(told)?.is_none() {
-            if begin.elapsed() > self.patience {
-                child.kill().and_then(|()| child.wait()).map_err(told)?;
-                return Err(format!("no end after {} s", self.patience.as_secs()));
+        while child.try_wait().map_err(describe)?.is_none() {
+            if begin.elapsed() > self.timeout {
+                child.kill().and_then(|()| child.wait()).map_err(describe)?;
+                return Err(format!("timed out after {} s", self.timeout.as_secs()));
             }
             std::thread::sleep(Duration::from_millis(2));
         }
-        // A report is smaller than a pipe, so the process never waits for this.
-        let output = child.wait_with_output().map_err(told)?;
+        // A report fits in the pipe buffer, so stdout never blocks the process.
+        let output = child.wait_with_output().map_err(describe)?;
         serde_json::from_slice(&output.stdout).map_err(|_| {
             let text = reader.join().unwrap_or_default();
-            let last = text.lines().last().unwrap_or("it said nothing");
-            format!("the process ended with {} and without a report: {last}", output.status)
+            let last = text.lines().last().unwrap_or("no error output");
+            format!("the process ended with {} without a report: {last}", output.status)
         })
     }
 }

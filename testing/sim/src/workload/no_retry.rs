@@ -1,6 +1,5 @@
-//! Producers that send each value once, over a connection of their own, and take a broker at its word: where it says
-//! that nothing was written, nobody may ever read the value. The SDK tries again until it knows more, so its callers
-//! are hardly ever told so.
+//! Producers that send each value once over a raw connection, without retries. If the broker reports that a value was
+//! not written, it must never be read. The SDK retries such errors, so its callers rarely see them.
 
 use std::{io, net::SocketAddr, time::Duration};
 
@@ -16,30 +15,30 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Pace, Stop, pause};
+use super::{LoadLevel, Stop, pause};
 use crate::{
     cluster::Access,
-    history::{Fact, History, Place, encode},
+    history::{Fact, History, TopicPartition, encode},
     random::Random,
 };
 
-/// How often, of a hundred times, a batch is one from the middle of a producer that nobody knows: it must be refused.
-const STRANGE_PERCENT: u64 = 10;
-const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
-/// An answer that takes longer is not waited for.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Percentage of batches with an unknown producer id and a non-zero sequence. The broker must reject them.
+const UNKNOWN_PRODUCER_PERCENT: u64 = 10;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of a produce request.
+const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Sends values to one partition until it is told to stop.
+/// Sends values to one partition until `stop` is set.
 pub async fn produce(
     access: Access,
     history: History,
     stop: Stop,
-    (client, place): (u64, Place),
-    pace: Pace,
+    (client, topic_partition): (u64, TopicPartition),
+    load: LoadLevel,
     mut random: Random,
 ) {
-    let gap_ms = pace.gap_ms(&mut random);
+    let gap_ms = load.gap_ms(&mut random);
     let (mut next, mut leader) = (1, None);
     while !stop.is_set() {
         let address = leader.take().unwrap_or_else(|| access.server(random.next()).to_owned());
@@ -50,10 +49,10 @@ pub async fn produce(
         while !stop.is_set() {
             let value = client << 32 | next;
             next += 1;
-            history.note(client, &place, value, Fact::Sent);
-            let (fact, goes_on) = connection.send(&place, &batch(value, &mut random), &mut leader).await;
-            history.note(client, &place, value, fact);
-            if !goes_on {
+            history.record(client, &topic_partition, value, Fact::Sent);
+            let (fact, is_usable) = connection.send(&topic_partition, &batch(value, &mut random), &mut leader).await;
+            history.record(client, &topic_partition, value, fact);
+            if !is_usable {
                 break;
             }
             pause(&mut random, 1..2 * gap_ms).await;
@@ -62,13 +61,13 @@ pub async fn produce(
     }
 }
 
-/// One value, as a rule without a producer.
+/// Builds a batch with one value, usually without a producer id.
 fn batch(value: u64, random: &mut Random) -> Bytes {
     let mut id = [0; 16];
     random.fill(&mut id);
-    let payload = encode(value, random.of(16..300) as usize);
+    let payload = encode(value, random.range(16..300) as usize);
     let mut builder = BatchBuilder::new();
-    // A small record fits into any batch.
+    // A small record always fits in the batch.
     let _fits = builder.append(&RecordParts {
         id,
         event_type: EventType::Event as u8,
@@ -78,15 +77,15 @@ fn batch(value: u64, random: &mut Random) -> Bytes {
         extension: &[],
         payload: &payload,
     });
-    let is_strange = random.percent(STRANGE_PERCENT);
-    let stamp = is_strange.then(|| ProducerStamp { id, epoch: 0, base_sequence: random.of(1..100) });
+    let is_unknown_producer = random.percent(UNKNOWN_PRODUCER_PERCENT);
+    let stamp = is_unknown_producer.then(|| ProducerStamp { id, epoch: 0, base_sequence: random.range(1..100) });
     let mut out = BytesMut::new();
     builder.build(Compression::None, stamp).encode_into(&mut out);
     out.freeze()
 }
 
-/// Whether this answer to one try means that nothing was written, now or later.
-fn is_surely_unwritten(code: ErrorCode) -> bool {
+/// Whether this error guarantees that the request was not and will not be written.
+fn is_definite_rejection(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::NotLeader
@@ -112,7 +111,7 @@ struct Connection {
 }
 
 impl Connection {
-    /// None where there is no broker that lets clients in.
+    /// Returns `None` if the connection or the handshake fails.
     async fn open(address: &str, token: &str) -> Option<Self> {
         let address: SocketAddr = address.parse().ok()?;
         let hello = wire::Hello {
@@ -125,32 +124,41 @@ impl Connection {
         let greeted = async {
             let stream = TcpStream::connect(address).await.ok()?;
             let mut connection = Self { stream, received: FrameBuffer::default(), next_request: 0 };
-            let answer = connection.exchange(Body::Hello(hello), &[]).await.ok()?;
-            matches!(answer, Body::Welcome(_)).then_some(connection)
+            let response = connection.exchange(Body::Hello(hello), &[]).await.ok()?;
+            matches!(response, Body::Welcome(_)).then_some(connection)
         };
-        timeout(CONNECT_PATIENCE, greeted).await.ok().flatten()
+        timeout(CONNECT_TIMEOUT, greeted).await.ok().flatten()
     }
 
-    /// What became of a batch, and whether the connection may be used further. `leader` becomes the address of the one
-    /// that is named instead.
-    async fn send(&mut self, place: &Place, batch: &Bytes, leader: &mut Option<String>) -> (Fact, bool) {
-        let produce = wire::Produce { topic: place.topic.clone(), partition: place.partition, ..Default::default() };
+    /// Sends a batch. Returns its outcome and whether the connection is still usable. Sets `leader` to the address in
+    /// an error's leader hint.
+    async fn send(
+        &mut self,
+        topic_partition: &TopicPartition,
+        batch: &Bytes,
+        leader: &mut Option<String>,
+    ) -> (Fact, bool) {
+        let produce = wire::Produce {
+            topic: topic_partition.topic.clone(),
+            partition: topic_partition.partition,
+            ..Default::default()
+        };
         let unknown = |reason: &str| (Fact::Unknown(reason.to_owned()), false);
-        match timeout(PATIENCE, self.exchange(Body::Produce(produce), batch)).await {
+        match timeout(TIMEOUT, self.exchange(Body::Produce(produce), batch)).await {
             Ok(Ok(Body::Produced(produced))) => (Fact::Acked(produced.base_offset), true),
             Ok(Ok(Body::Error(error))) => {
                 let (code, text) = (error.code(), format!("{:?}: {}", error.code(), error.message));
                 *leader = Some(error.leader_address).filter(|address| !address.is_empty());
-                let fact = if is_surely_unwritten(code) { Fact::Refused(text) } else { Fact::Unknown(text) };
+                let fact = if is_definite_rejection(code) { Fact::Rejected(text) } else { Fact::Unknown(text) };
                 (fact, code != ErrorCode::NotLeader)
             }
-            Ok(Ok(_)) => unknown("another answer than to a batch"),
+            Ok(Ok(_)) => unknown("unexpected response to a produce request"),
             Ok(Err(error)) => unknown(&error.to_string()),
-            Err(_) => unknown("no answer in time"),
+            Err(_) => unknown("timed out"),
         }
     }
 
-    /// Sends one request and waits for its answer.
+    /// Sends one request and waits for its response.
     async fn exchange(&mut self, body: Body, payload: &[u8]) -> io::Result<Body> {
         let request_id = self.next_request;
         self.next_request += 1;
@@ -161,9 +169,9 @@ impl Connection {
         loop {
             if let Some(frame) = self.received.next(limits::FRAME_SIZE_MAX).map_err(io::Error::other)? {
                 let (frame, _) = decode_frame::<wire::Frame>(frame).map_err(io::Error::other)?;
-                // What is of no request ends the session, and says nothing of the request under way.
-                let answer = frame.body.filter(|_| frame.request_id == request_id);
-                return answer.ok_or_else(|| io::ErrorKind::ConnectionAborted.into());
+                // A frame with another request id ends the session, and leaves this request's outcome unknown.
+                let response = frame.body.filter(|_| frame.request_id == request_id);
+                return response.ok_or_else(|| io::ErrorKind::ConnectionAborted.into());
             }
             if self.stream.read_buf(&mut self.received.room()).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
