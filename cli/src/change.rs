@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use crate::{Failure, output};
 
-/// Prints the JSON document of a command that may have had no effect, with the field `changed`. `None` means that the state
-/// before the command could not be read.
+/// Prints the JSON document of a command that may have had no effect, with the field `changed`. `None` means that the
+/// state before the command could not be read.
 ///
 /// # Errors
 /// As [`output::line`].

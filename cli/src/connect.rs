@@ -366,8 +366,8 @@ mod tests {
     #[test]
     fn the_control_plane_is_five_ports_above() {
         assert_eq!(control_addresses("a:7700, tls://b:7730").unwrap(), "a:7705,b:7735");
-        for wrong in ["ws://a:7710", "a", "a:65535", "a:x"] {
-            assert!(control_addresses(wrong).unwrap_err().to_string().contains(wrong), "{wrong}");
+        for invalid in ["ws://a:7710", "a", "a:65535", "a:x"] {
+            assert!(control_addresses(invalid).unwrap_err().to_string().contains(invalid), "{invalid}");
         }
     }
 }

@@ -6,8 +6,8 @@ pub(crate) use arqon_admin::format_time;
 pub(crate) use arqon_proto::quantity::parse_span as parse_duration;
 
 /// The accepted formats, for error messages.
-const FORMATS: &str = "a timestamp such as 2031-05-01T12:00:00Z, 2031-05-01 14:00+02:00 (UTC by default) or @1935403200 (Unix \
- seconds), or a duration ago such as 36h";
+const FORMATS: &str = "a timestamp such as 2031-05-01T12:00:00Z, 2031-05-01 14:00+02:00 (UTC by default) or \
+    @1935403200 (Unix seconds), or a duration ago such as 36h";
 /// Numbers from this one (September 2001) are Unix milliseconds; smaller ones are offsets.
 const TIME_MS_MIN: u64 = 1_000_000_000_000;
 

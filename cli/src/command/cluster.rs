@@ -130,8 +130,8 @@ fn describe(change: &wire::MoveStatus) -> String {
     format!("{}/{} {direction}: {phase}{behind}", change.topic, change.partition)
 }
 
-/// Polls the cluster status until `remaining` returns `None`. Otherwise it returns the remaining work, which is shown on a
-/// terminal; without one it is printed periodically, so that a script's log shows what it is waiting for.
+/// Polls the cluster status until `remaining` returns `None`. Its description of the remaining work is shown on a
+/// terminal. Without one it is printed periodically, so that a script's log shows what it is waiting for.
 async fn watch(
     control: &mut Control,
     remaining: impl Fn(&wire::ClusterStatusResponse) -> Option<String>,

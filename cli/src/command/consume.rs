@@ -299,8 +299,8 @@ mod tests {
         assert_eq!(parse_from("1700000000000"), Ok(From::Time(1_700_000_000_000)));
         assert_eq!(parse_from("2023-11-14T22:13:20Z"), Ok(From::Time(1_700_000_000_000)));
         assert_eq!(parse_from("2023-11-14 23:13:20+01:00"), Ok(From::Time(1_700_000_000_000)));
-        for wrong in ["-1", "yesterday", ""] {
-            assert!(parse_from(wrong).unwrap_err().contains("earliest"), "{wrong}");
+        for invalid in ["-1", "yesterday", ""] {
+            assert!(parse_from(invalid).unwrap_err().contains("earliest"), "{invalid}");
         }
     }
 

@@ -85,13 +85,13 @@ pub async fn queue(command: QueueCommand) -> Result<(), Failure> {
     if args.json {
         return change::json(json!({ "topic": args.topic, "group": args.group, "paused": paused }), changed);
     }
-    let whose = args.group.map_or_else(|| "all groups".to_owned(), |group| format!("group {group}"));
+    let scope = args.group.map_or_else(|| "all groups".to_owned(), |group| format!("group {group}"));
     match (changed, paused) {
-        (Some(false), true) => change::unchanged(format_args!("{} is already paused for {whose}", args.topic)),
+        (Some(false), true) => change::unchanged(format_args!("{} is already paused for {scope}", args.topic)),
         (Some(false), false) if group.is_empty() => change::unchanged(format_args!("{} is not paused", args.topic)),
-        (Some(false), false) => change::unchanged(format_args!("{} is not paused for {whose}", args.topic)),
-        (_, true) => output::line(format_args!("paused {} for {whose}", args.topic)),
-        (_, false) => output::line(format_args!("resumed {} for {whose}", args.topic)),
+        (Some(false), false) => change::unchanged(format_args!("{} is not paused for {scope}", args.topic)),
+        (_, true) => output::line(format_args!("paused {} for {scope}", args.topic)),
+        (_, false) => output::line(format_args!("resumed {} for {scope}", args.topic)),
     }
 }
 

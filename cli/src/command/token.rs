@@ -110,8 +110,8 @@ fn mint(args: &TokenArgs) -> Result<(), Failure> {
     if subject.is_empty() {
         return Err(Failure::usage("--subject is empty"));
     }
-    if let Some(wrong) = args.permissions.iter().find(|text| Permission::parse(text).is_none()) {
-        return Err(Failure::usage(format!("--permission {wrong:?} must be VERB:NAME, such as publish:demo.*")));
+    if let Some(invalid) = args.permissions.iter().find(|text| Permission::parse(text).is_none()) {
+        return Err(Failure::usage(format!("--permission {invalid:?} must be VERB:NAME, such as publish:demo.*")));
     }
     let path = args.key.as_deref().unwrap_or(Path::new(""));
     let pem = std::fs::read(path).map_err(|error| file_failed(path, &error))?;

@@ -31,7 +31,7 @@ fn errors_without_a_server_name_the_cause() {
     // Below the ports that are handed out, so nothing listens there.
     let closed = "127.0.0.1:9".to_owned();
     let notes = folder.path().join("notes.png");
-    fs::write(&notes, "no picture").unwrap();
+    fs::write(&notes, "not an image").unwrap();
     let input = folder.path().display().to_string();
     let key = folder.path().join("none.pem").display().to_string();
     let token = |command: &mut std::process::Command| {

@@ -176,7 +176,7 @@ impl Cluster {
     pub fn stop(mut self) {
         self.signal(rustix::process::Signal::TERM);
         let status = self.child.wait().unwrap();
-        assert!(status.success(), "arqon up ended with {status}");
+        assert!(status.success(), "arqon up exited with {status}");
     }
 
     /// Kills `arqon up` itself.

@@ -134,8 +134,8 @@ mod tests {
         };
         assert_eq!(row(&spec, &edge), ["one", "a", "b", "unknown", "unknown", "unknown", "unknown", "unknown"]);
         assert_eq!(document_of(&spec, &edge)["state"], "unknown");
-        let answered = wire::EdgeStatus { silent: Vec::new(), ..edge.clone() };
-        assert_eq!(row(&spec, &answered), ["one", "a", "b", "blocked", "4", "0.0", "0", "0"]);
+        let responsive = wire::EdgeStatus { silent: Vec::new(), ..edge.clone() };
+        assert_eq!(row(&spec, &responsive), ["one", "a", "b", "blocked", "4", "0.0", "0", "0"]);
         assert_eq!(notes(&spec, &edge), ["one: a/0, a/1: b/0 is full", "one: no leader responded for a/2"]);
         let spec = wire::EdgeSpec { operator: "nvm".into(), ..spec };
         let registration =

@@ -119,7 +119,7 @@ pub struct Verification {
     pub failed: usize,
     /// Whether all replicas hold the same bytes.
     pub replicas_agree: bool,
-    /// What was found wrong, one line each; at most 20.
+    /// The errors that were found, one line each; at most 20.
     pub errors: Vec<String>,
 }
 

@@ -55,9 +55,9 @@ pub fn exec(waited_for: Duration) -> Result<(), Failure> {
     let mut arguments = env::args_os();
     let name = arguments.next().unwrap_or_else(|| OsString::from("arqon"));
     // The running binary, even if the file at its path has been replaced.
-    let mut program = Command::new("/proc/self/exe");
-    program.arg0(name).args(arguments).env(DELAY_VARIABLE, waited_for.as_secs().to_string());
-    Err(Failure::failed(format!("cannot restart: {}", program.exec())))
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0(name).args(arguments).env(DELAY_VARIABLE, waited_for.as_secs().to_string());
+    Err(Failure::failed(format!("cannot restart: {}", command.exec())))
 }
 
 #[cfg(test)]

@@ -341,12 +341,12 @@ mod tests {
     #[tokio::test]
     async fn invalid_json_is_reported_with_its_line() {
         assert_eq!(payloads(b"{\"a\": 1}\r\n\n[2]\n  \n", Format::Jsonl).await.unwrap(), ["{\"a\": 1}", "[2]"]);
-        for (wrong, part) in [
+        for (invalid, part) in [
             (&b"{}\n\n{\"a\": 1,}\n{}"[..], "line 3: invalid JSON: key must be a string at column 9"),
             (b"{}\n{} {}\n", "line 2: invalid JSON"),
             (b"{}\n\"\xe4\"\n", "line 2: not UTF-8"),
         ] {
-            let error = payloads(wrong, Format::Jsonl).await.unwrap_err().to_string();
+            let error = payloads(invalid, Format::Jsonl).await.unwrap_err().to_string();
             assert!(error.contains(part) && error.contains("nothing was published"), "{error}");
         }
     }

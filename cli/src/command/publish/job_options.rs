@@ -133,8 +133,8 @@ mod tests {
     #[test]
     fn priorities_are_words_or_numbers() {
         assert_eq!(["high", "low", "-9", "0", "9"].map(parse_priority), [Ok(5), Ok(-5), Ok(-9), Ok(0), Ok(9)]);
-        for wrong in ["10", "-10", "", "higher"] {
-            assert!(parse_priority(wrong).unwrap_err().contains("-9 to 9"), "{wrong}");
+        for invalid in ["10", "-10", "", "higher"] {
+            assert!(parse_priority(invalid).unwrap_err().contains("-9 to 9"), "{invalid}");
         }
     }
 

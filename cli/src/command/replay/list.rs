@@ -69,7 +69,7 @@ pub(super) fn promotion_text(promotion: &wire::Promotion) -> String {
     let wire::Promotion { topic, operator_type, version, retires, .. } = promotion;
     let others = retired_operators(promotion);
     let others = if others.is_empty() { String::new() } else { format!(" ({})", others.join(", ")) };
-    format!("{operator_type}@{version} is promoted on {topic}; retired: version {}{others}", retires.join(", "))
+    format!("{operator_type}@{version} is promoted on {topic}; retired version {}{others}", retires.join(", "))
 }
 
 fn retired_operators(promotion: &wire::Promotion) -> Vec<String> {

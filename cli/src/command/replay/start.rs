@@ -219,7 +219,8 @@ async fn warn_about_retention(connect: &ConnectControl, replay: &Replay, from_ms
     {
         let kept_from = format_time(replay.state.created_ms - topic.retention_ms);
         eprintln!(
-            "arqon: --from is beyond the retention of {source}, which reaches back to {kept_from}; no job has been removed yet"
+            "arqon: --from is beyond the retention of {source}, which reaches back to {kept_from}; no job has been \
+             removed yet"
         );
     }
 }
@@ -231,7 +232,8 @@ async fn incomplete_range(connect: &ConnectControl, replay: &Replay) -> String {
     let start = oldest.map_or_else(|| "the oldest retained job".to_owned(), format_time);
     let (source, partitions) = (&replay.spec.source, &replay.trimmed);
     format!(
-        "the range may be incomplete: retention has removed older jobs of {source} (partitions {partitions:?}); the replay starts at {start}"
+        "the range may be incomplete: retention has removed older jobs of {source} (partitions {partitions:?}); the \
+         replay starts at {start}"
     )
 }
 
@@ -276,7 +278,7 @@ async fn offset(
     topic: &str,
     partition: u32,
     point: Option<Point>,
-    otherwise: From,
+    default: From,
 ) -> Result<u64, Failure> {
     let from = match point {
         Some(Point::Offset(offset)) => {
@@ -284,7 +286,7 @@ async fn offset(
             return Ok(offset.max(first).min(client.list_offsets(topic, partition, From::Latest).await?));
         }
         Some(Point::Time(time_ms)) => From::Time(time_ms),
-        None => otherwise,
+        None => default,
     };
     Ok(client.list_offsets(topic, partition, from).await?)
 }

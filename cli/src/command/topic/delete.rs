@@ -86,7 +86,7 @@ pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
     if !args.yes && std::io::stdin().is_terminal() {
         confirm_deletion(&topic, &also_deleted, &kept)?;
     }
-    // The jobs topic goes first, because the cluster refuses to delete a topic that a jobs topic needs.
+    // The jobs topic goes first, because the cluster does not delete a topic that a jobs topic needs.
     for name in std::iter::once(&topic).chain(&also_deleted).map(|contents| &contents.topic) {
         let request = control.request(wire::DeleteTopicRequest { topic: name.clone() });
         control.client().delete_topic(request).await?;

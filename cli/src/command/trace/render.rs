@@ -144,9 +144,9 @@ mod tests {
         let mut root = Tree::new(event("in", 1_700_000_000_000, None));
         let mut job = Tree::new(event("x.jobs", 1_700_000_000_003, Some(derived)));
         job.is_requested = false;
-        let mut answer = Tree::new(event("x.results", 1_700_000_001_003, Some(result)));
-        answer.is_requested = false;
-        job.effects.push(answer);
+        let mut result_event = Tree::new(event("x.results", 1_700_000_001_003, Some(result)));
+        result_event.is_requested = false;
+        job.effects.push(result_event);
         root.effects.push(job);
         root
     }

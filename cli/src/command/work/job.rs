@@ -114,8 +114,8 @@ pub(super) async fn run_job(job: Job, settings: &JobSettings, mut stop: watch::R
     Outcome { partition, offset, attempt, settled, ended, retry_in, detail, stored, denied: None }
 }
 
-/// The error, if a command's standard error says that the worker's token may not use the artifacts of `jobs_topic`. Every
-/// other job would fail as well. Denials of other topics are left alone, since a single job can cause them.
+/// The error, if a command's standard error says that the worker's token may not use the artifacts of `jobs_topic`.
+/// Every other job would fail as well. Denials of other topics are left alone, since a single job can cause them.
 fn denied_artifacts(problem: &str, jobs_topic: &str) -> Option<String> {
     const DENIED: &str = "AUTHORIZATION_DENIED: the token does not allow ";
     let topics = [artifacts_topic_of(jobs_topic), format!("{jobs_topic}.artifacts")];

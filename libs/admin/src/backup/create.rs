@@ -139,7 +139,7 @@ impl Run<'_> {
             let problem =
                 format!("the events before offset {end} differ from those that were backed up ({})", damaged.problem);
             let advice = "this is a different topic with the same name; choose another directory with --out";
-            return Err(Error::failed(format!("{problem}: {advice}")).at(self.source.location(partition)));
+            return Err(Error::failed(format!("{problem}; {advice}")).at(self.source.location(partition)));
         }
         self.commit_segment(partition, writer)
     }

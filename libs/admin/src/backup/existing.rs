@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn a_directory_is_locked_against_other_backups() {
         let folder = tempfile::tempdir().unwrap();
-        let dir = folder.path().join("made/here");
+        let dir = folder.path().join("new/directory");
         let guard = lock(&dir).unwrap();
         assert!(lock(&dir).unwrap_err().to_string().contains("another backup"));
         drop(guard);

@@ -164,8 +164,7 @@ fn caveats(
         (
             *own_count > 0,
             format!(
-                "{operator} itself produced the original results of {own_count} jobs; a promotion ignores those \
-             jobs"
+                "{operator} itself produced the original results of {own_count} jobs; a promotion ignores those jobs"
             ),
         ),
         (
@@ -176,8 +175,8 @@ fn caveats(
         (
             *baseline_mismatch_count > 0,
             format!(
-                "the baseline does not apply to {baseline_mismatch_count} jobs: their original results were not produced by \
-             {baseline_operator}"
+                "the baseline does not apply to {baseline_mismatch_count} jobs: their original results were \
+                 not produced by {baseline_operator}"
             ),
         ),
         (!replay.has_ended(), "the replay is not done yet; these are partial results".to_owned()),

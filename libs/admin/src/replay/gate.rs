@@ -33,8 +33,8 @@ impl Gate<'_> {
         }
         if !self.mentions("unchecked") && (counts.is_mostly_unchecked() || succeeded - counts.unchecked < required) {
             return Ok(Some(format!(
-                "nothing was compared in {} of {succeeded} jobs, because every value is ignored by the rules or is noise; \
-                 narrow the rules, or set a limit for data.unchecked in --if",
+                "nothing was compared in {} of {succeeded} jobs, because every value is ignored by the rules or is \
+                 noise; narrow the rules, or set a limit for data.unchecked in --if",
                 counts.unchecked
             )));
         }

@@ -145,8 +145,8 @@ mod tests {
         let position: EventPosition = "nvm.results/2/1041".parse().unwrap();
         assert_eq!((&*position.topic, position.partition, position.offset), ("nvm.results", 2, 1041));
         assert_eq!(position.to_string(), "nvm.results/2/1041");
-        for wrong in ["", "nvm.results", "nvm.results/2", "nvm.results/a/1", "nvm.results/2/-1"] {
-            assert!(wrong.parse::<EventPosition>().is_err(), "{wrong}");
+        for invalid in ["", "nvm.results", "nvm.results/2", "nvm.results/a/1", "nvm.results/2/-1"] {
+            assert!(invalid.parse::<EventPosition>().is_err(), "{invalid}");
         }
     }
 }
