@@ -1,7 +1,7 @@
 //! The replicated state of a partition, derived from its log: producer sequences, job states and consumer offsets.
 //!
 //! ```text
-//!   producers.rs   contiguous sequences per producer          (deduplication)
+//!   producers.rs   contiguous sequences per producer          (deduplication; stored in producer_table.rs)
 //!   results.rs     one result per job, keyed by job offset    (deduplication)
 //!   queue.rs       next, floor, leases and pending per group  (work queues)
 //!   edges.rs       cursors of the circuit edges that read from this partition
@@ -10,7 +10,8 @@
 //!   jobs.rs        scheduled, prioritized and withdrawn jobs, and job ids
 //!   artifacts.rs   age of the artifacts that jobs and results reference
 //!   order.rs       jobs that wait for earlier jobs with the same key
-//!   past.rs        delivery history of a job
+//!   history.rs     delivery history of a job
+//!   priorities.rs  cached priority lookups
 //!   ranges.rs      a map from offset ranges to values
 //!   offsets.rs     a set of offsets
 //!   in_flight.rs   entries that the leader has proposed but not yet applied
@@ -21,23 +22,23 @@
 //! byte-identical checkpoints. Time-dependent logic (producer expiry) uses batch timestamps.
 
 mod artifacts;
-mod beside;
 mod consumers;
 mod derived;
 mod edges;
 #[cfg(test)]
 pub(crate) mod fixtures;
+mod history;
 mod in_flight;
 mod jobs;
 mod machine;
 mod offsets;
 mod order;
-mod past;
+mod priorities;
+mod producer_table;
 mod producers;
 mod queue;
 mod ranges;
 mod results;
-mod scopes;
 #[cfg(test)]
 mod tests;
 
@@ -52,11 +53,11 @@ use prost::Message;
 pub(crate) use consumers::{ConsumerGroup, Consumers, GroupKey, MemberId};
 pub(crate) use derived::{Before, Derived, Misplaced};
 pub(crate) use edges::{Edge, Edges, is_newer};
+pub(crate) use history::{REASON_SIZE_MAX, truncated};
 pub(crate) use in_flight::{Admission, InFlight};
-pub(crate) use jobs::{Jobs, from_on};
+pub(crate) use jobs::{Jobs, iter_from};
 pub(crate) use machine::PartitionMachine;
-pub(crate) use past::{REASON_SIZE_MAX, shortened};
-pub(crate) use queue::{Holder, Pending, Queue, REPLAY_GROUP, push_range, ranges_of};
+pub(crate) use queue::{LeaseOwner, Pending, Queue, REPLAY_GROUP, push_range, ranges_of};
 pub(crate) use ranges::Ranges;
 
 use artifacts::Artifacts;
@@ -65,9 +66,9 @@ use producers::Producers;
 use queue::Queues;
 use results::Results;
 
-/// Why the leader refuses a batch.
+/// Why the leader rejects a batch.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Refused {
+pub(crate) enum Rejection {
     /// Some sequences are already in the log; all of them are listed.
     Duplicate(Vec<wire::Duplicate>),
     /// Some sequences are proposed but not yet committed; the caller waits for the commit.
@@ -269,7 +270,7 @@ impl PartitionState {
     }
 
     /// The queues whose jobs have results here, if there are more than `count`.
-    pub(crate) fn job_queues_over(&self, count: usize) -> Vec<wire::StampSource> {
+    pub(crate) fn result_queues_if_over(&self, count: usize) -> Vec<wire::StampSource> {
         let queues = self.results.queues();
         if queues.len() > count { queues.collect() } else { Vec::new() }
     }

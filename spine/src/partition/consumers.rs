@@ -57,23 +57,24 @@ impl ConsumerGroups {
             return;
         }
         let mut readable = replica.group.readable();
-        // Not a `wait_for` predicate: that would lock the state under the `readable` lock, the reverse of the usual order.
-        let knows_groups = || replica.machine.lock().state.format() >= FORMAT_CIRCUITS;
-        while !knows_groups() {
+        // Not a `wait_for` predicate: that would lock the state under the `readable` lock, the reverse of the usual
+        // order.
+        let supports_groups = || replica.machine.lock().state.format() >= FORMAT_CIRCUITS;
+        while !supports_groups() {
             if readable.changed().await.is_err() {
                 return;
             }
         }
         // A leader has applied all entries from earlier terms.
-        let mut is_sure = true;
+        let mut is_state_current = true;
         loop {
             // An entry with an unknown outcome may still be applied.
-            if std::mem::take(&mut is_sure) || leading.see_past().await.is_ok() {
+            if std::mem::take(&mut is_state_current) || leading.barrier().await.is_ok() {
                 let (sender, requests) = mpsc::channel(REQUEST_COUNT_MAX);
                 self.coordinator.send_replace(Some(sender));
                 let failure = Coordinator::new(replica, &leading).run(requests).await;
                 // Clients with pending requests will retry.
-                tracing::debug!(partition = replica.name(), %failure, "consumer groups begin anew");
+                tracing::debug!(partition = replica.name(), %failure, "restarting the consumer group coordinator");
             }
             sleep(RETRY_DELAY).await;
         }
@@ -126,10 +127,12 @@ impl ConsumerGroups {
 }
 
 fn check(request: &wire::SyncConsumerRequest) -> Result<(), Error> {
-    let (Some(key), Some(sync)) = (&request.key, &request.sync) else { return Err(invalid("group", "is missing")) };
+    let (Some(key), Some(sync)) = (&request.key, &request.sync) else {
+        return Err(invalid("group", "the request has no group"));
+    };
     check_tenant("group", &key.name).map_err(|cause| invalid("group", cause))?;
     if MemberId::new(&sync.member).is_none() {
-        return Err(invalid("member", "the id of a member has 16 bytes"));
+        return Err(invalid("member", "a member id must be 16 bytes"));
     }
     if sync.client.len() > limits::NAME_SIZE_MAX {
         return Err(invalid(
@@ -138,7 +141,7 @@ fn check(request: &wire::SyncConsumerRequest) -> Result<(), Error> {
         ));
     }
     if !sync.protocol.is_empty() {
-        return Err(invalid("protocol", "members cannot share the partitions by themselves yet"));
+        return Err(invalid("protocol", "client-side assignment protocols are not supported; leave protocol empty"));
     }
     let positions = sync.commits.iter().filter_map(|commit| commit.position.as_ref());
     let mut metadata = positions.map(|position| &position.metadata).chain([&sync.metadata]);
@@ -150,7 +153,13 @@ fn check(request: &wire::SyncConsumerRequest) -> Result<(), Error> {
     let partitions = sync.commits.iter().map(|commit| commit.partition);
     let mut partitions = partitions.chain(sync.returned.iter().map(|returned| returned.partition));
     if partitions.any(|partition| partition >= request.partition_count) {
-        return Err(invalid("partition", format_args!("the topic has {} from 0", request.partition_count)));
+        return Err(invalid(
+            "partition",
+            format_args!(
+                "partition is out of range: the topic has {} partitions, numbered from 0",
+                request.partition_count
+            ),
+        ));
     }
     Ok(())
 }

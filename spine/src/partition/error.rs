@@ -11,6 +11,6 @@ pub(super) fn overloaded(what: impl Display) -> Error {
     error(Why::Overloaded, what).retry_after(RETRY_AFTER_MS)
 }
 
-pub(super) fn unknown_outcome(why: impl Display) -> Error {
-    error(Why::UnknownOutcome, format_args!("may or may not be written: {why}"))
+pub(super) fn unknown_outcome(reason: impl Display) -> Error {
+    error(Why::UnknownOutcome, format_args!("the write may or may not have been committed: {reason}"))
 }

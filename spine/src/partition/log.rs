@@ -40,6 +40,6 @@ pub(super) use self::{
     proposer::Proposer,
     retention::Retention,
     size_limits::SizeLimits,
-    submit::{Submission, SubmitQueue, Unplaced, WeakSubmitQueue},
+    submit::{NotProposed, Submission, SubmitQueue, WeakSubmitQueue},
 };
 pub use self::{read_ahead::Ahead, retention::TrimBefore, submitted::Submitted};

@@ -18,8 +18,8 @@ use crate::{
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Once a partition has results from more queues than this, it forgets those of deleted topics and replays.
-const QUEUE_COUNT_TIDY: usize = 1_024;
-const TIDY_INTERVAL: Duration = Duration::from_secs(60);
+const CLEANUP_QUEUE_COUNT: usize = 1_024;
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of edge definitions per entry. Each has up to three expressions.
 const EDGE_COUNT_MAX: usize = 32;
 
@@ -40,7 +40,7 @@ impl MetadataSync {
         loop {
             settings.borrow_and_update();
             edges.borrow_and_update();
-            if let Some(record) = self.undecided() {
+            if let Some(record) = self.unrecorded() {
                 if self.leading.propose(record).await.is_err() {
                     sleep(RETRY_DELAY).await;
                 }
@@ -49,13 +49,13 @@ impl MetadataSync {
             tokio::select! {
                 changed = settings.changed() => if changed.is_err() { return },
                 changed = edges.changed() => if changed.is_err() { return },
-                () = sleep(TIDY_INTERVAL) => {}
+                () = sleep(CLEANUP_INTERVAL) => {}
             }
         }
     }
 
     /// The metadata changes that are not in the log yet.
-    fn undecided(&self) -> Option<wire::ControlRecord> {
+    fn unrecorded(&self) -> Option<wire::ControlRecord> {
         let settings = self.replica.settings();
         let shared = self.replica.machine.lock();
         if settings.format > shared.state.format() {
@@ -69,19 +69,19 @@ impl MetadataSync {
         if shared.state.partition_count() < settings.partition_count {
             return Some(wire::ControlRecord { partition_count: settings.partition_count, ..Default::default() });
         }
-        let queues = shared.state.job_queues_over(QUEUE_COUNT_TIDY);
-        let edges = self.undecided_edges(&shared.state);
+        let queues = shared.state.result_queues_if_over(CLEANUP_QUEUE_COUNT);
+        let edges = self.unrecorded_edges(&shared.state);
         let writers: Vec<u64> = shared.state.derived().edges().collect();
         drop(shared);
-        let forgotten: Vec<_> = queues.into_iter().filter(|queue| self.is_gone(queue)).collect();
+        let forgotten: Vec<_> = queues.into_iter().filter(|queue| self.is_deleted(queue)).collect();
         let is_closed = |edge: &u64| matches!(self.replica.services.is_edge_open(*edge), Ok(false));
         let closed_edges: Vec<u64> = writers.into_iter().filter(is_closed).collect();
-        let is_any = !forgotten.is_empty() || !edges.is_empty() || !closed_edges.is_empty();
-        is_any.then(|| wire::ControlRecord { forgotten, edges, closed_edges, ..Default::default() })
+        let has_changes = !forgotten.is_empty() || !edges.is_empty() || !closed_edges.is_empty();
+        has_changes.then(|| wire::ControlRecord { forgotten, edges, closed_edges, ..Default::default() })
     }
 
     /// The edge changes that are not in the log yet, or as many as fit in one entry.
-    fn undecided_edges(&self, state: &PartitionState) -> Vec<wire::EdgeCommand> {
+    fn unrecorded_edges(&self, state: &PartitionState) -> Vec<wire::EdgeCommand> {
         let wanted = self.replica.edges.borrow().clone();
         let mut commands = Vec::new();
         for facts in &wanted.edges {
@@ -89,18 +89,18 @@ impl MetadataSync {
                 // The entry that raises the format comes first.
                 continue;
             }
-            let known = state.edges().get(facts.id);
-            let command = match known {
-                Some(known) if facts.resumes > known.resumes() => EdgeCommand::Resume(wire::EdgeResume {
+            let recorded = state.edges().get(facts.id);
+            let command = match recorded {
+                Some(recorded) if facts.resumes > recorded.resumes() => EdgeCommand::Resume(wire::EdgeResume {
                     resumes: facts.resumes,
                     // An edge that was only paused, or is running, must not skip its backlog.
-                    from: match known.stopped().is_some() || facts.losses > known.losses() {
+                    from: match recorded.stopped().is_some() || facts.losses > recorded.losses() {
                         true => facts.resume_from.into(),
                         false => wire::EdgeStart::Cursor.into(),
                     },
                     losses: facts.losses,
                 }),
-                Some(known) if !is_newer(&facts.definition, known.definition()) => continue,
+                Some(recorded) if !is_newer(&facts.definition, recorded.definition()) => continue,
                 _ => EdgeCommand::Apply(wire::EdgeApply {
                     definition: Some(facts.definition.clone()),
                     earliest: facts.is_earliest || self.replica.partition.0 >= facts.first_partition_count,
@@ -113,9 +113,9 @@ impl MetadataSync {
                 return commands;
             }
         }
-        let is_gone = |id: &u64| *id < wanted.next_id && wanted.edges.iter().all(|facts| facts.id != *id);
-        let gone = state.edges().iter().map(|(id, _)| id).filter(is_gone);
-        commands.extend(gone.take(EDGE_COUNT_MAX).map(|edge_id| {
+        let is_deleted = |id: &u64| *id < wanted.next_id && wanted.edges.iter().all(|facts| facts.id != *id);
+        let deleted = state.edges().iter().map(|(id, _)| id).filter(is_deleted);
+        commands.extend(deleted.take(EDGE_COUNT_MAX).map(|edge_id| {
             let command = Some(EdgeCommand::End(wire::EdgeEnd {}));
             wire::EdgeCommand { edge_id, command }
         }));
@@ -123,7 +123,7 @@ impl MetadataSync {
     }
 
     /// Whether no job of that queue can get a result any more, as its topic or its replay was deleted.
-    fn is_gone(&self, queue: &wire::StampSource) -> bool {
+    fn is_deleted(&self, queue: &wire::StampSource) -> bool {
         let claims = wire::LeaseClaims {
             tenant: self.replica.topic.tenant.clone(),
             topic: queue.topic.clone(),
@@ -133,6 +133,6 @@ impl MetadataSync {
             replay_id: queue.replay_id.clone(),
             ..Default::default()
         };
-        self.replica.services.check_claims(&claims).is_err_and(|refused| refused.why == Why::LeaseLost)
+        self.replica.services.check_claims(&claims).is_err_and(|cause| cause.why == Why::LeaseLost)
     }
 }

@@ -80,20 +80,20 @@ pub(super) async fn run(
 ) {
     let mut status = replica.group.watch();
     let mut needs_barrier = None;
-    let mut early = None;
+    let mut early_request = None;
     loop {
         status.borrow_and_update();
         if let Some(leading) = Leading::now(&replica, &submissions) {
             let term = leading.term();
-            let mut lead = QueueLeader::new(&replica, leading);
-            early.take().into_iter().for_each(|request| lead.take(request));
+            let mut leader = QueueLeader::new(&replica, leading);
+            early_request.take().into_iter().for_each(|request| leader.accept(request));
             let needs_barrier_now = needs_barrier == Some(term);
             let end = tokio::select! {
                 biased;
                 _ = closing.wait_for(|is_closing| *is_closing) => Exit::Closed,
-                end = lead.run(needs_barrier_now, &mut status, &mut requests) => end,
+                end = leader.run(needs_barrier_now, &mut status, &mut requests) => end,
             };
-            lead.give_up();
+            leader.step_down();
             match end {
                 Exit::Closed => return,
                 Exit::NotLeader => {}
@@ -102,8 +102,8 @@ pub(super) async fn run(
             }
             continue;
         }
-        if let Some(request) = early.take() {
-            request.refuse(replica.not_leader());
+        if let Some(request) = early_request.take() {
+            request.reject(replica.not_leader());
         }
         tokio::select! {
             biased;
@@ -111,8 +111,8 @@ pub(super) async fn run(
             changed = status.changed() => if changed.is_err() { return },
             request = requests.recv() => match request {
                 // Leadership may show here before its change wakes this task.
-                Some(request) if replica.leading_term().is_some() => early = Some(request),
-                Some(request) => request.refuse(replica.not_leader()),
+                Some(request) if replica.leading_term().is_some() => early_request = Some(request),
+                Some(request) => request.reject(replica.not_leader()),
                 None => return,
             },
         }

@@ -11,7 +11,7 @@ use crate::state::REPLAY_GROUP;
 
 /// Default replay rate in jobs per second while live jobs are being published or delivered. It barely affects live
 /// jobs (`arqon-bench queue`).
-const RATE_BESIDE_LIVE: u32 = 500;
+const RATE_WITH_LIVE_JOBS: u32 = 500;
 
 /// Metadata of a jobs topic's replays and of the operator versions that serve it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -82,7 +82,7 @@ impl Replay {
     pub(super) fn rate(&self, is_alone: bool) -> f64 {
         let spec = self.spec();
         let partitions = spec.ranges.iter().filter(|range| range.first < range.end).count().max(1) as u64;
-        let rate = if spec.rate == 0 && !is_alone { RATE_BESIDE_LIVE } else { spec.rate };
+        let rate = if spec.rate == 0 && !is_alone { RATE_WITH_LIVE_JOBS } else { spec.rate };
         f64::from(rate) / partitions as f64
     }
 }

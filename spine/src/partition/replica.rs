@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     error::{Error, Why, error, invalid},
-    state::{InFlight, PartitionMachine, PartitionState, Refused},
+    state::{InFlight, PartitionMachine, PartitionState, Rejection},
 };
 
 /// State that only one part uses belongs to that part, not here.
@@ -78,7 +78,7 @@ impl Replica {
 
     /// The current term, if this replica is the leader and accepts writes.
     pub(super) fn leading_term(&self) -> Option<Term> {
-        led_in(&self.status.borrow())
+        leading_term_of(&self.status.borrow())
     }
 
     /// The term in which this replica leads, or an error that redirects the client to the leader.
@@ -96,8 +96,8 @@ impl Replica {
     /// First retained offset. Segments are deleted shortly after the trim entry is applied, at different times on each
     /// replica, but this value never decreases across leader changes.
     pub(super) fn log_start(&self) -> Offset {
-        let told = (*self.machine.log_start().borrow()).map_or(Offset(0), |start| Offset(start.offset));
-        self.group.log().log_start().max(told)
+        let committed = (*self.machine.log_start().borrow()).map_or(Offset(0), |start| Offset(start.offset));
+        self.group.log().log_start().max(committed)
     }
 
     /// Calls `visit` with the applied state and with the entries that the leader of `term` has in flight.
@@ -145,11 +145,15 @@ impl Replica {
     /// yet.
     pub(super) fn require_format(&self, format: u32) -> Result<(), Error> {
         if self.settings().format < format {
-            let message = "not every node may know this yet; `arqon cluster finish-upgrade` allows it";
+            let message =
+                "this feature needs the upgrade to be finished on all nodes; run `arqon cluster finish-upgrade`";
             return Err(error(Why::UpgradeUnfinished, message));
         }
         if self.machine.lock().state.format() < format {
-            return Err(overloaded(format_args!("{} has not heard of the upgrade yet", self.name())));
+            return Err(overloaded(format_args!(
+                "{} has not applied the cluster upgrade yet; retry shortly",
+                self.name()
+            )));
         }
         Ok(())
     }
@@ -207,8 +211,8 @@ impl Replica {
     }
 
     /// The error for a node that is shutting down. The next leader is not known yet.
-    pub(super) fn is_stopping(&self) -> Error {
-        let message = format_args!("the node that leads {} stops", self.name());
+    pub(super) fn stopping_error(&self) -> Error {
+        let message = format_args!("the leader of {} is shutting down", self.name());
         error(Why::NotLeader(None), message).retry_after(RETRY_AFTER_MS)
     }
 
@@ -219,8 +223,8 @@ impl Replica {
             ProposeError::Overloaded => {
                 overloaded(format_args!("{} has too many bytes waiting to be committed", self.name()))
             }
-            ProposeError::UnknownOutcome(why) => unknown_outcome(why),
-            ProposeError::Stopped(why) if is_submitted => unknown_outcome(why),
+            ProposeError::UnknownOutcome(reason) => unknown_outcome(reason),
+            ProposeError::Stopped(reason) if is_submitted => unknown_outcome(reason),
             ProposeError::Stopped(_) => self.not_leader(),
         }
     }
@@ -229,7 +233,7 @@ impl Replica {
         match cause {
             ReadError::OutOfRange { log_start } => error(
                 Why::OutOfRange { log_start: log_start.0 },
-                format_args!("{} starts at offset {log_start}, what came before has been trimmed", self.name()),
+                format_args!("{} starts at offset {log_start}; earlier records have been trimmed", self.name()),
             ),
             ReadError::Damaged { first, last, .. } => error(
                 Why::Damaged,
@@ -240,28 +244,33 @@ impl Replica {
         }
     }
 
-    /// The answer to a refused batch; `Refused::InFlight` has to be waited for instead.
-    pub(super) fn refused(&self, cause: Refused) -> Error {
+    /// The error for a rejected batch. Callers should wait on `Rejection::InFlight` instead of reporting it.
+    pub(super) fn rejection_error(&self, cause: Rejection) -> Error {
         match cause {
-            Refused::Duplicate(duplicates) => {
-                let message = format!("{} of the batch's records are in {} already", duplicates.len(), self.name());
+            Rejection::Duplicate(duplicates) => {
+                let message =
+                    format!("{} of the batch's records are already stored in {}", duplicates.len(), self.name());
                 error(Why::Duplicate(duplicates), message)
             }
-            Refused::InFlight => overloaded("the same records are being written"),
-            Refused::UnknownProducer => error(
+            Rejection::InFlight => overloaded("an earlier write of the same records is still in flight"),
+            Rejection::UnknownProducer => error(
                 Why::UnknownProducer,
-                format_args!("the producer is not known to {} (any more) and its sequence is above 0", self.name()),
+                format_args!("the producer is unknown to {} or has expired, and its sequence is above 0", self.name()),
             ),
-            Refused::Fenced { epoch } => error(
+            Rejection::Fenced { epoch } => error(
                 Why::ProducerFenced,
-                format_args!("the producer has written to {} with the newer epoch {epoch}", self.name()),
+                format_args!("the producer is fenced: it has written to {} with the newer epoch {epoch}", self.name()),
             ),
-            Refused::OutOfOrder { expected } => {
-                error(Why::OutOfOrder, format_args!("the next sequence for {} is {expected}", self.name()))
-            }
-            Refused::SequenceOverflow => invalid("base_sequence", "the batch's sequences run over the largest number"),
-            Refused::Misplaced(_) => overloaded("the circuit's events do not come next"),
-            Refused::TooManyScopes => overloaded(format_args!("{} takes results of no more queue groups", self.name())),
+            Rejection::OutOfOrder { expected } => error(
+                Why::OutOfOrder,
+                format_args!("sequence is out of order: {} expects sequence {expected}", self.name()),
+            ),
+            Rejection::SequenceOverflow => invalid("base_sequence", "the batch's sequence numbers overflow 64 bits"),
+            Rejection::Misplaced(_) => overloaded("the circuit's outputs are out of sequence"),
+            Rejection::TooManyScopes => overloaded(format_args!(
+                "{} has reached its limit of queue groups that may write results to it",
+                self.name()
+            )),
         }
     }
 }
@@ -273,7 +282,7 @@ impl std::fmt::Debug for Replica {
 }
 
 /// The term in which a replica of that status leads and takes writes, if it does.
-pub(super) fn led_in(status: &Status) -> Option<Term> {
+pub(super) fn leading_term_of(status: &Status) -> Option<Term> {
     (status.is_leader && status.ready && status.stopped.is_none()).then_some(status.term)
 }
 

@@ -1,7 +1,7 @@
 //! Leader-only tasks, which change state only by proposing entries.
 //!
 //! Their in-memory state is dropped when the term ends. The next leader, which may be this node again, starts from the
-//! applied state. An entry with an unknown outcome may still be applied, so call [`Leading::see_past`] as a barrier
+//! applied state. An entry with an unknown outcome may still be applied, so call [`Leading::barrier`] as a barrier
 //! before making decisions based on the state.
 
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::{
     Replica,
     log::{SubmitQueue, WeakSubmitQueue},
-    replica::led_in,
+    replica::leading_term_of,
 };
 
 /// A term in which this replica leads and takes writes.
@@ -49,7 +49,7 @@ impl Leading {
         let mut status = self.replica.group.watch();
         // The predicate runs under the status lock. Borrowing the status again would deadlock behind a waiting writer.
         // An error means that the group is gone.
-        let _ = status.wait_for(|status| led_in(status) != Some(self.term)).await;
+        let _ = status.wait_for(|status| leading_term_of(status) != Some(self.term)).await;
     }
 
     /// Proposes a control entry. Resolves when the entry is applied locally.
@@ -67,7 +67,7 @@ impl Leading {
     ///
     /// # Errors
     /// As [`Self::propose`]. The outcome of earlier proposals then remains unknown.
-    pub(super) async fn see_past(&self) -> Result<(), ProposeError> {
+    pub(super) async fn barrier(&self) -> Result<(), ProposeError> {
         self.propose(wire::ControlRecord::default()).await.map(drop)
     }
 }

@@ -59,7 +59,7 @@ mod tests {
     const HOUR: u64 = STEP_MS;
 
     #[test]
-    fn the_oldest_is_told_until_the_last_record_is_gone_that_names_it() {
+    fn the_oldest_artifact_is_reported_until_its_last_reference_is_trimmed() {
         let mut artifacts = Artifacts::default();
         assert_eq!(artifacts.first_ms(), None);
         for (offset, time_ms) in [(0, 9 * HOUR), (1, 0), (2, 5 * HOUR + 7), (3, 6 * HOUR), (4, 5 * HOUR), (5, 8 * HOUR)]

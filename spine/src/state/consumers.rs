@@ -73,26 +73,26 @@ pub(crate) struct Member {
     pub(crate) version: u64,
 }
 
-/// One partition of the group's topic.
+/// The owner and committed offset of one partition of the group's topic.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Share {
+pub(crate) struct Assignment {
     pub(crate) owner: Option<MemberId>,
     pub(crate) epoch: u64,
     sequence: u64,
     /// The partition is being revoked: the owner must return it.
     pub(crate) ends: bool,
-    heir: Option<MemberId>,
+    successor: Option<MemberId>,
     pub(crate) position: Option<wire::ConsumerPosition>,
 }
 
-impl Share {
+impl Assignment {
     /// The intended owner. `None` if the partition is unowned, or is being revoked without a successor.
-    fn meant_for(&self) -> Option<MemberId> {
-        if self.ends { self.heir } else { self.owner }
+    fn intended_owner(&self) -> Option<MemberId> {
+        if self.ends { self.successor } else { self.owner }
     }
 
-    fn pass_on(&mut self) {
-        self.owner = self.heir.take();
+    fn transfer(&mut self) {
+        self.owner = self.successor.take();
         self.ends = false;
         if self.owner.is_some() {
             self.epoch += 1;
@@ -107,7 +107,7 @@ pub(crate) struct ConsumerGroup {
     /// Name of its topic.
     pub(crate) topic: String,
     members: BTreeMap<MemberId, Member>,
-    shares: BTreeMap<u32, Share>,
+    shares: BTreeMap<u32, Assignment>,
     pub(crate) empty_since_ms: u64,
     /// The topic's partition count when the group was created.
     pub(crate) first_partition_count: u32,
@@ -122,16 +122,16 @@ impl ConsumerGroup {
         self.members.iter().map(|(id, member)| (*id, member))
     }
 
-    pub(crate) fn shares(&self) -> impl ExactSizeIterator<Item = (u32, &Share)> {
+    pub(crate) fn shares(&self) -> impl ExactSizeIterator<Item = (u32, &Assignment)> {
         self.shares.iter().map(|(partition, share)| (*partition, share))
     }
 
     /// Applies a change and returns, for each of its commits, whether it was rejected.
     pub(crate) fn apply(&mut self, change: &wire::ConsumerChange, time_ms: u64) -> Vec<bool> {
-        let refused = change.commits.iter().map(|commit| !self.commit(commit)).collect();
+        let rejected = change.commits.iter().map(|commit| !self.commit(commit)).collect();
         for wire::ConsumerPartition { partition, epoch } in &change.returned {
             if self.shares.get(partition).is_some_and(|share| share.epoch == *epoch) {
-                self.pass_on(*partition);
+                self.transfer(*partition);
             }
         }
         change.left.iter().filter_map(|id| MemberId::new(id)).for_each(|id| self.leave(id, time_ms));
@@ -156,7 +156,7 @@ impl ConsumerGroup {
             }
             self.empty_since_ms = time_ms;
         }
-        refused
+        rejected
     }
 
     /// Applies an offset commit. Returns whether the member owns the partition in that epoch.
@@ -178,12 +178,12 @@ impl ConsumerGroup {
         if self.members.remove(&id).is_none() {
             return;
         }
-        for share in self.shares.values_mut().filter(|share| share.heir == Some(id)) {
-            share.heir = None;
+        for share in self.shares.values_mut().filter(|share| share.successor == Some(id)) {
+            share.successor = None;
         }
         let owned: Vec<u32> =
             self.shares().filter(|(_, share)| share.owner == Some(id)).map(|(partition, _)| partition).collect();
-        owned.into_iter().for_each(|partition| self.pass_on(partition));
+        owned.into_iter().for_each(|partition| self.transfer(partition));
         if self.members.is_empty() {
             self.empty_since_ms = time_ms;
         }
@@ -191,12 +191,12 @@ impl ConsumerGroup {
 
     fn assign(&mut self, partition: u32, id: MemberId) {
         let share = self.shares.entry(partition).or_default();
-        if share.meant_for() == Some(id) {
+        if share.intended_owner() == Some(id) {
             return;
         }
-        share.heir = Some(id);
+        share.successor = Some(id);
         if share.owner.is_none() {
-            self.pass_on(partition);
+            self.transfer(partition);
         } else {
             // Even if the partition is assigned back to its owner: a revocation that was announced is not undone.
             share.ends = true;
@@ -205,10 +205,10 @@ impl ConsumerGroup {
         }
     }
 
-    fn pass_on(&mut self, partition: u32) {
+    fn transfer(&mut self, partition: u32) {
         let Some(share) = self.shares.get_mut(&partition) else { return };
         let before = share.owner;
-        share.pass_on();
+        share.transfer();
         let after = share.owner;
         self.changed(before);
         self.changed(after);
@@ -230,8 +230,8 @@ impl ConsumerGroup {
         let mut has: BTreeMap<MemberId, Vec<u32>> = self.members.keys().map(|id| (*id, Vec::new())).collect();
         let mut free = Vec::new();
         for partition in 0..count {
-            let meant_for = self.shares.get(&partition).and_then(Share::meant_for);
-            match meant_for.and_then(|id| has.get_mut(&id)) {
+            let intended_owner = self.shares.get(&partition).and_then(Assignment::intended_owner);
+            match intended_owner.and_then(|id| has.get_mut(&id)) {
                 Some(partitions) => partitions.push(partition),
                 None => free.push(partition),
             }
@@ -267,13 +267,13 @@ impl ConsumerGroup {
             metadata: member.metadata.clone(),
             version: member.version,
         };
-        let share = |(partition, share): (&u32, &Share)| wire::ConsumerShareState {
+        let share = |(partition, share): (&u32, &Assignment)| wire::ConsumerShareState {
             partition: *partition,
             owner: id(share.owner),
             epoch: share.epoch,
             sequence: share.sequence,
             ends: share.ends,
-            heir: id(share.heir),
+            heir: id(share.successor),
             position: share.position.clone(),
         };
         wire::ConsumerGroupState {
@@ -301,9 +301,9 @@ impl ConsumerGroup {
         });
         let shares = state.shares.into_iter().map(|share| {
             let wire::ConsumerShareState { partition, epoch, sequence, ends, .. } = share;
-            let (owner, heir) = (maybe(&share.owner)?, maybe(&share.heir)?);
+            let (owner, successor) = (maybe(&share.owner)?, maybe(&share.heir)?);
             let position = share.position.as_ref().map(own_position);
-            Ok((partition, Share { owner, epoch, sequence, ends, heir, position }))
+            Ok((partition, Assignment { owner, epoch, sequence, ends, successor, position }))
         });
         let group = Self {
             members: members.collect::<Result<_, _>>()?,
@@ -339,12 +339,12 @@ impl Consumers {
 
     /// Applies the changes and returns, for each of their commits, whether it was rejected.
     pub(super) fn apply(&mut self, changes: &[wire::ConsumerChange], time_ms: u64) -> Vec<bool> {
-        let mut refused = Vec::new();
+        let mut rejected = Vec::new();
         for change in changes {
             let Some(named) = &change.group else { continue };
             let key = GroupKey::new(named);
             if change.joined.is_empty() && !self.groups.contains_key(&key) {
-                refused.extend(change.commits.iter().map(|_| true));
+                rejected.extend(change.commits.iter().map(|_| true));
                 continue;
             }
             let group = self.groups.entry(key.clone()).or_insert_with(|| ConsumerGroup {
@@ -352,12 +352,12 @@ impl Consumers {
                 first_partition_count: change.partition_count,
                 ..Default::default()
             });
-            refused.extend(group.apply(change, time_ms));
+            rejected.extend(group.apply(change, time_ms));
             if change.forgotten && group.members.is_empty() {
                 self.groups.remove(&key);
             }
         }
-        refused
+        rejected
     }
 
     pub(super) fn encode(&self) -> Vec<wire::ConsumerGroupState> {
@@ -410,7 +410,7 @@ mod tests {
         Some(group.shares[&partition].position.as_ref()?.offset)
     }
 
-    /// The story: a member is given up for dead, another one goes on in its place, and then the first one wakes.
+    /// A member's session expires, another member takes over its partition, and then the first one commits.
     #[test]
     fn a_commit_of_a_past_owner_has_no_effect() {
         let mut group = ConsumerGroup::default();
@@ -425,10 +425,14 @@ mod tests {
         assert_eq!(group.apply(&commits(late), 5), [true, true, true]);
         assert_eq!(offset(&group, 0), Some(10));
         assert_eq!(group.apply(&commits(vec![commit(0, second, 2, 2, 20)]), 5), [false]);
-        assert_eq!(group.apply(&commits(vec![commit(0, second, 2, 1, 15)]), 5), [false], "it came late");
+        assert_eq!(
+            group.apply(&commits(vec![commit(0, second, 2, 1, 15)]), 5),
+            [false],
+            "an overtaken commit is accepted and ignored"
+        );
         assert_eq!(offset(&group, 0), Some(20));
-        let nobody = wire::ConsumerCommit { member: Bytes::new(), ..commit(7, 0, 0, 1, 1) };
-        assert_eq!(group.apply(&commits(vec![nobody]), 5), [true]);
+        let anonymous = wire::ConsumerCommit { member: Bytes::new(), ..commit(7, 0, 0, 1, 1) };
+        assert_eq!(group.apply(&commits(vec![anonymous]), 5), [true]);
     }
 
     #[test]
@@ -441,14 +445,14 @@ mod tests {
         let before = version(&group, 1);
         change(&mut group, joined([2]), 2);
         assert_eq!((owned_by(&group, 1), owned_by(&group, 2)), (vec![(0, 1, false), (1, 1, true)], vec![]));
-        assert!(version(&group, 1) > before, "it is told");
+        assert!(version(&group, 1) > before, "the owner is notified");
         let returned = |epoch| wire::ConsumerChange {
             commits: vec![commit(1, 1, 1, 1, 33)],
             returned: vec![wire::ConsumerPartition { partition: 1, epoch }],
             ..Default::default()
         };
         change(&mut group, returned(7), 2);
-        assert_eq!(owned_by(&group, 2), [], "that was another time");
+        assert_eq!(owned_by(&group, 2), [], "a return with another epoch has no effect");
         change(&mut group, returned(1), 2);
         assert_eq!((owned_by(&group, 2), offset(&group, 1)), (vec![(1, 2, false)], Some(33)));
         change(&mut group, returned(1), 2);
@@ -456,23 +460,19 @@ mod tests {
     }
 
     #[test]
-    fn an_heir_that_leaves_gives_the_owner_a_new_epoch() {
+    fn the_owner_gets_a_new_epoch_if_its_successor_leaves() {
         let mut group = ConsumerGroup::default();
         change(&mut group, joined([1]), 2);
         change(&mut group, joined([2]), 2);
         change(&mut group, wire::ConsumerChange { left: vec![id(2)], ..Default::default() }, 2);
-        assert_eq!(
-            owned_by(&group, 1),
-            [(0, 1, false), (1, 1, true)],
-            "it was told to return it, and perhaps has begun"
-        );
+        assert_eq!(owned_by(&group, 1), [(0, 1, false), (1, 1, true)], "an announced revocation is not undone");
         let returned = vec![wire::ConsumerPartition { partition: 1, epoch: 1 }];
         change(&mut group, wire::ConsumerChange { returned, ..Default::default() }, 2);
         assert_eq!(owned_by(&group, 1), [(0, 1, false), (1, 2, false)]);
     }
 
     #[test]
-    fn positions_are_set_and_groups_forgotten_only_without_members() {
+    fn only_an_empty_group_can_be_reset_or_deleted() {
         let named = |change: wire::ConsumerChange| {
             let group = Some(wire::ConsumerGroupKey { name: "g".into(), ..Default::default() });
             [wire::ConsumerChange { group, ..change }]
@@ -481,7 +481,7 @@ mod tests {
         let resets = || wire::ConsumerChange { resets: vec![commit(0, 0, 0, 0, 7)], ..Default::default() };
         let forget = || wire::ConsumerChange { forgotten: true, ..Default::default() };
         all.apply(&named(resets()), 1);
-        assert_eq!(all.iter().len(), 0, "only a member makes a group");
+        assert_eq!(all.iter().len(), 0, "only a joining member creates a group");
         all.apply(&named(joined([1])), 1);
         all.apply(&named(resets()), 1);
         all.apply(&named(forget()), 1);
@@ -498,9 +498,9 @@ mod tests {
         assert_eq!(all.iter().len(), 0);
     }
 
-    /// Members come, go, return what they are asked to, and partitions are added.
+    /// Members join, leave and return revoked partitions, and partitions are added.
     #[test]
-    fn shares_are_even_and_as_few_partitions_move_as_that_takes() {
+    fn a_rebalance_is_even_and_moves_the_fewest_partitions() {
         for seed in 0..300 {
             let mut random = StdRng::seed_from_u64(seed);
             let mut group = ConsumerGroup::default();
@@ -508,39 +508,39 @@ mod tests {
             for step in 0..40 {
                 let what = format!("seed {seed}, step {step}");
                 let members: Vec<MemberId> = group.members.keys().copied().collect();
-                let meant = |group: &ConsumerGroup| -> Vec<Option<MemberId>> {
-                    (0..count).map(|at| group.shares.get(&at).and_then(Share::meant_for)).collect()
+                let intended = |group: &ConsumerGroup| -> Vec<Option<MemberId>> {
+                    (0..count).map(|at| group.shares.get(&at).and_then(Assignment::intended_owner)).collect()
                 };
-                let before = meant(&group);
-                let mut happens = wire::ConsumerChange::default();
+                let before = intended(&group);
+                let mut event = wire::ConsumerChange::default();
                 match random.random_range(0..4) {
                     0 if next_member < 250 => {
                         let coming = random.random_range(1..5);
-                        happens = joined(next_member..next_member + coming);
+                        event = joined(next_member..next_member + coming);
                         next_member += coming;
                     }
                     1 => {
                         let leaves = |_: &&MemberId| random.random_range(0..3) == 0;
-                        happens.left = members.iter().filter(leaves).map(|id| id.to_bytes()).collect();
+                        event.left = members.iter().filter(leaves).map(|id| id.to_bytes()).collect();
                     }
                     2 => count += random.random_range(0..3),
                     _ => {
                         let returned = group.shares().filter(|(_, share)| share.ends);
-                        happens.returned = returned
+                        event.returned = returned
                             .map(|(partition, share)| wire::ConsumerPartition { partition, epoch: share.epoch })
                             .collect();
                     }
                 }
-                change(&mut group, happens, count);
+                change(&mut group, event, count);
                 if group.members.is_empty() {
                     continue;
                 }
-                let after = (0..count).map(|at| group.shares[&at].meant_for());
+                let after = (0..count).map(|at| group.shares[&at].intended_owner());
                 let after: Vec<MemberId> = after.map(|id| id.expect(&what)).collect();
                 let sizes = |of: &dyn Fn(MemberId) -> usize| group.members.keys().map(|id| of(*id)).collect::<Vec<_>>();
                 let now = sizes(&|id| after.iter().filter(|owner| **owner == id).count());
                 assert!(now.iter().max().unwrap() - now.iter().min().unwrap() <= 1, "{what}: {now:?}");
-                // What nobody could have kept: more than the share that they may have, those with most first.
+                // Each member can keep at most its quota. Those with the most partitions get the larger quotas.
                 let mut kept = sizes(&|id| before.iter().filter(|owner| **owner == Some(id)).count());
                 kept.sort_unstable_by(|one, other| other.cmp(one));
                 let (least, odd) = (count as usize / kept.len(), count as usize % kept.len());

@@ -54,7 +54,7 @@ pub(crate) enum Misplaced {
 }
 
 /// Checks that outputs for the sorted source `offsets` directly follow the existing ones, which end at `next`.
-fn judge(next: u64, before: Before, offsets: &[u64]) -> Result<(), Misplaced> {
+fn check_sequence(next: u64, before: Before, offsets: &[u64]) -> Result<(), Misplaced> {
     let is_new = offsets.first().is_none_or(|first| *first >= next);
     if is_new && (next == before.previous || (before.is_first && next < before.previous)) {
         return Ok(());
@@ -116,7 +116,7 @@ pub(crate) struct Derived {
 
 /// The result of checking a batch of outputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Judged {
+pub(super) enum SequenceCheck {
     /// The outputs are next in sequence.
     Next,
     /// The outputs are rejected.
@@ -126,16 +126,17 @@ pub(super) enum Judged {
 }
 
 impl Derived {
-    pub(super) fn check(&self, stamps: &Stamps, before: Before, in_flight: &DerivedInFlight) -> Judged {
-        let Some(origin) = Origin::of(stamps) else { return Judged::Next };
+    pub(super) fn check(&self, stamps: &Stamps, before: Before, in_flight: &DerivedInFlight) -> SequenceCheck {
+        let Some(origin) = Origin::of(stamps) else { return SequenceCheck::Next };
         if self.closed.contains(origin.edge) {
-            return Judged::Not(Misplaced::Closed);
+            return SequenceCheck::Not(Misplaced::Closed);
         }
         let applied = self.next.get(&origin).copied().unwrap_or(0);
         let Some((next, _)) = in_flight.0.get(&origin) else {
-            return judge(applied, before, &offsets(stamps)).map_or_else(Judged::Not, |()| Judged::Next);
+            return check_sequence(applied, before, &offsets(stamps))
+                .map_or_else(SequenceCheck::Not, |()| SequenceCheck::Next);
         };
-        judge(*next, before, &offsets(stamps)).map_or(Judged::Undecided, |()| Judged::Next)
+        check_sequence(*next, before, &offsets(stamps)).map_or(SequenceCheck::Undecided, |()| SequenceCheck::Next)
     }
 
     /// Records committed outputs. The leader has checked their sequence. It is not checked again, because the entry is
@@ -170,7 +171,7 @@ impl Derived {
         };
         let mut closed = Vec::new();
         if !self.closed.is_empty() {
-            self.closed.serialize_into(&mut closed).expect("a vector takes everything");
+            self.closed.serialize_into(&mut closed).expect("writing into memory does not fail");
         }
         (self.next.iter().map(state).collect(), closed)
     }
@@ -201,19 +202,23 @@ mod tests {
 
     /// The table of ADR 16.
     #[test]
-    fn what_a_target_says_to_outputs() {
+    fn sequence_check_covers_every_case() {
         let batch = [12, 15, 20];
-        assert_eq!(judge(10, after(10), &batch), Ok(()));
-        assert_eq!(judge(7, from_cursor(10), &batch), Ok(()));
-        assert_eq!(judge(0, from_cursor(10), &batch), Ok(()));
-        assert_eq!(judge(7, after(10), &batch), Err(Misplaced::Lost(7)));
-        assert_eq!(judge(13, after(10), &batch), Err(Misplaced::Known(13)));
-        assert_eq!(judge(16, from_cursor(10), &batch), Err(Misplaced::Known(16)));
-        assert_eq!(judge(21, from_cursor(10), &batch), Err(Misplaced::Known(21)));
-        assert_eq!(judge(90, after(10), &batch), Err(Misplaced::Known(90)));
-        assert_eq!(judge(12, after(10), &batch), Err(Misplaced::Differs(12)));
-        assert_eq!(judge(15, from_cursor(10), &batch), Err(Misplaced::Differs(15)));
-        assert_eq!(judge(90, after(90), &batch), Err(Misplaced::Known(90)), "whatever the sender believes");
+        assert_eq!(check_sequence(10, after(10), &batch), Ok(()));
+        assert_eq!(check_sequence(7, from_cursor(10), &batch), Ok(()));
+        assert_eq!(check_sequence(0, from_cursor(10), &batch), Ok(()));
+        assert_eq!(check_sequence(7, after(10), &batch), Err(Misplaced::Lost(7)));
+        assert_eq!(check_sequence(13, after(10), &batch), Err(Misplaced::Known(13)));
+        assert_eq!(check_sequence(16, from_cursor(10), &batch), Err(Misplaced::Known(16)));
+        assert_eq!(check_sequence(21, from_cursor(10), &batch), Err(Misplaced::Known(21)));
+        assert_eq!(check_sequence(90, after(10), &batch), Err(Misplaced::Known(90)));
+        assert_eq!(check_sequence(12, after(10), &batch), Err(Misplaced::Differs(12)));
+        assert_eq!(check_sequence(15, from_cursor(10), &batch), Err(Misplaced::Differs(15)));
+        assert_eq!(
+            check_sequence(90, after(90), &batch),
+            Err(Misplaced::Known(90)),
+            "known outputs are rejected whatever predecessor they name"
+        );
     }
 
     fn stamps(edge: u64, offsets: &[u64]) -> Stamps {
@@ -221,10 +226,10 @@ mod tests {
         Stamps { sources: vec![StampSource { edge_id: edge, ..Default::default() }], stamps: stamps.collect() }
     }
 
-    /// The story: a log was overloaded and took none of the second batch. The third one found what it said came before,
-    /// and was written; the second one was then taken for known.
+    /// Regression: the second batch was rejected by backpressure but still counted as the predecessor of the third,
+    /// which was written. The retry of the second was then mistaken for a duplicate.
     #[test]
-    fn outputs_that_were_not_proposed_do_not_come_before_others() {
+    fn a_rolled_back_batch_does_not_count_as_a_predecessor() {
         let (derived, mut flight) = (Derived::default(), DerivedInFlight::default());
         let (first, second, third) = (stamps(3, &[4]), stamps(3, &[5, 6]), stamps(3, &[9]));
         let origin = Origin::of(&first).unwrap();
@@ -232,31 +237,31 @@ mod tests {
         let before = flight.admit(origin, &second);
         flight.withdraw(origin, before);
         flight.settle(origin);
-        assert_eq!(derived.check(&third, after(7), &flight), Judged::Undecided);
-        assert_eq!(derived.check(&second, after(5), &flight), Judged::Next);
+        assert_eq!(derived.check(&third, after(7), &flight), SequenceCheck::Undecided);
+        assert_eq!(derived.check(&second, after(5), &flight), SequenceCheck::Next);
     }
 
     #[test]
-    fn outputs_in_flight_count_and_are_told_as_known_only_when_they_are_applied() {
+    fn in_flight_outputs_are_reported_as_known_only_once_applied() {
         let (mut derived, mut flight) = (Derived::default(), DerivedInFlight::default());
         let (first, second) = (stamps(3, &[4, 5]), stamps(3, &[8]));
         let origin = Origin::of(&first).unwrap();
-        assert_eq!(derived.check(&first, from_cursor(2), &flight), Judged::Next);
+        assert_eq!(derived.check(&first, from_cursor(2), &flight), SequenceCheck::Next);
         flight.admit(origin, &first);
-        assert_eq!(derived.check(&first, from_cursor(2), &flight), Judged::Undecided);
-        assert_eq!(derived.check(&second, after(6), &flight), Judged::Next);
+        assert_eq!(derived.check(&first, from_cursor(2), &flight), SequenceCheck::Undecided);
+        assert_eq!(derived.check(&second, after(6), &flight), SequenceCheck::Next);
         derived.record(&first);
         flight.settle(origin);
-        assert_eq!(derived.check(&first, from_cursor(2), &flight), Judged::Not(Misplaced::Known(6)));
-        assert_eq!(derived.check(&stamps(4, &[1]), from_cursor(0), &flight), Judged::Next, "another edge");
+        assert_eq!(derived.check(&first, from_cursor(2), &flight), SequenceCheck::Not(Misplaced::Known(6)));
+        assert_eq!(derived.check(&stamps(4, &[1]), from_cursor(0), &flight), SequenceCheck::Next, "another edge");
         let (states, closed) = derived.encode();
         let mut again = Derived::decode(states, &closed).unwrap();
-        assert_eq!(again.check(&second, after(6), &flight), Judged::Next);
+        assert_eq!(again.check(&second, after(6), &flight), SequenceCheck::Next);
         assert!(again.edges().eq([3]));
         again.close(&[3]);
         let (states, closed) = again.encode();
         assert!(states.is_empty());
         let again = Derived::decode(states, &closed).unwrap();
-        assert_eq!(again.check(&second, after(6), &flight), Judged::Not(Misplaced::Closed));
+        assert_eq!(again.check(&second, after(6), &flight), SequenceCheck::Not(Misplaced::Closed));
     }
 }

@@ -40,7 +40,7 @@ impl Edge {
     /// The newest definition.
     pub(crate) fn definition(&self) -> &EdgeDefinition {
         let newest = self.boundaries.last().and_then(|boundary| boundary.definition.as_ref());
-        newest.expect("an edge is made with a definition, and decoded with one")
+        newest.expect("an edge is created and decoded only with a definition")
     }
 
     /// How often it was resumed.
@@ -60,11 +60,11 @@ impl Edge {
 
     fn advance(&mut self, offset: u64) {
         self.cursor = self.cursor.max(offset);
-        let holds = self.boundaries.iter().rposition(|boundary| boundary.offset <= self.cursor).unwrap_or(0);
-        self.boundaries.drain(..holds);
+        let current = self.boundaries.iter().rposition(|boundary| boundary.offset <= self.cursor).unwrap_or(0);
+        self.boundaries.drain(..current);
     }
 
-    fn resume(&mut self, resume: &wire::EdgeResume, kept: u64, end: u64) {
+    fn resume(&mut self, resume: &wire::EdgeResume, log_start: u64, end: u64) {
         if resume.resumes <= self.resumes {
             return;
         }
@@ -79,9 +79,9 @@ impl Edge {
             EdgeStart::Cursor => {}
             EdgeStart::Latest => self.advance(end),
             EdgeStart::Earliest => {
-                self.cursor = kept;
+                self.cursor = log_start;
                 // The definition that applied to those events is no longer known, so use the oldest known one.
-                self.boundaries[0].offset = self.boundaries[0].offset.min(kept);
+                self.boundaries[0].offset = self.boundaries[0].offset.min(log_start);
             }
         }
     }
@@ -90,11 +90,11 @@ impl Edge {
 /// Whether `definition` supersedes `known`: its revision is later, partitions were added to its targets, or the
 /// cluster was upgraded to a newer language. Languages above 1 appear only in logs of format 7.
 pub(crate) fn is_newer(definition: &EdgeDefinition, known: &EdgeDefinition) -> bool {
-    let age = |definition: &EdgeDefinition| {
+    let version_of = |definition: &EdgeDefinition| {
         let count = |target: &Option<wire::EdgeTarget>| target.as_ref().map_or(0, |target| target.partition_count);
         (definition.revision, count(&definition.target), count(&definition.failed), definition.language.max(1))
     };
-    age(definition) > age(known)
+    version_of(definition) > version_of(known)
 }
 
 /// All edges that read from one partition, by id.
@@ -119,12 +119,12 @@ impl Edges {
         self.version
     }
 
-    /// Applies the edge commands of an entry that precedes offset `end`. `kept` is the first retained offset.
-    pub(super) fn apply(&mut self, record: &wire::ControlRecord, kept: u64, end: u64) {
+    /// Applies the edge commands of an entry that precedes offset `end`. `log_start` is the first retained offset.
+    pub(super) fn apply(&mut self, record: &wire::ControlRecord, log_start: u64, end: u64) {
         for wire::EdgeCommand { edge_id, command } in &record.edges {
             self.version += 1;
             match command {
-                Some(Command::Apply(apply)) => self.apply_definition(*edge_id, apply, kept, end),
+                Some(Command::Apply(apply)) => self.apply_definition(*edge_id, apply, log_start, end),
                 Some(Command::Stop(stop)) => {
                     if let Some(edge) = self.edges.get_mut(edge_id)
                         && edge.resumes == stop.resumes
@@ -135,7 +135,7 @@ impl Edges {
                 }
                 Some(Command::Resume(resume)) => {
                     if let Some(edge) = self.edges.get_mut(edge_id) {
-                        edge.resume(resume, kept, end);
+                        edge.resume(resume, log_start, end);
                     }
                 }
                 Some(Command::End(_)) => drop(self.edges.remove(edge_id)),
@@ -149,7 +149,7 @@ impl Edges {
         }
     }
 
-    fn apply_definition(&mut self, id: u64, apply: &wire::EdgeApply, kept: u64, end: u64) {
+    fn apply_definition(&mut self, id: u64, apply: &wire::EdgeApply, log_start: u64, end: u64) {
         let Some(definition) = &apply.definition else { return };
         let boundary = |offset| EdgeBoundary { offset, definition: Some(definition.clone()) };
         match self.edges.get_mut(&id) {
@@ -159,7 +159,7 @@ impl Edges {
             }
             Some(_) => {}
             None => {
-                let cursor = if apply.earliest { kept } else { end };
+                let cursor = if apply.earliest { log_start } else { end };
                 let (boundaries, losses, resumes) = (vec![boundary(cursor)], apply.losses, apply.resumes);
                 self.edges.insert(id, Edge { cursor, boundaries, resumes, losses, stopped: None });
             }
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn events_keep_the_definition_that_held_when_they_were_written() {
+    fn events_use_the_definition_in_effect_when_they_were_written() {
         let mut edges = Edges::default();
         apply(&mut edges, 10, definition(2, 4), false);
         assert_eq!(shape(&edges), (10, vec![(10, 2)]));
@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(shape(&edges).0, 3);
         let stop = |resumes| Command::Stop(wire::EdgeStop { resumes, offset: 5, reason: "no".to_owned() });
         run(&mut edges, 11, stop(1));
-        assert!(edges.get(7).unwrap().stopped().is_none(), "it speaks of another time");
+        assert!(edges.get(7).unwrap().stopped().is_none(), "a stop with another resume count is ignored");
         run(&mut edges, 11, stop(0));
         assert!(edges.get(7).unwrap().stopped().is_some());
         let resume =
@@ -270,10 +270,9 @@ mod tests {
         assert_eq!(shape(&edges), (3, vec![(3, 1)]));
     }
 
-    /// The story: an expression fails on all events, somebody mends it, and what had come until then was still judged
-    /// by the old one.
+    /// Regression: an expression failed on every event and was corrected, but the backlog still used the old one.
     #[test]
-    fn what_waits_behind_failures_is_for_the_mended_definition() {
+    fn the_backlog_after_a_stop_uses_the_corrected_definition() {
         let mut edges = Edges::default();
         apply(&mut edges, 0, definition(1, 1), false);
         run(&mut edges, 400, Command::Stop(wire::EdgeStop { resumes: 0, offset: 99, reason: "no".to_owned() }));

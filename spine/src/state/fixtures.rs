@@ -15,12 +15,12 @@ use arqon_proto::{
 
 use super::*;
 
-/// The bytes of the fixture `name`; `made` is what this program writes for it.
-pub(crate) fn fixture(name: &str, made: &[u8]) -> Bytes {
+/// Reads the fixture `name`. `written` is what this version writes for it.
+pub(crate) fn fixture(name: &str, written: &[u8]) -> Bytes {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name);
     if !path.exists() && std::env::var_os("ARQON_WRITE_FIXTURES").is_some() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(&path, made).unwrap();
+        fs::write(&path, written).unwrap();
     }
     fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display())).into()
 }
@@ -35,7 +35,7 @@ fn data(producer: u8, epoch: u32, base_sequence: u64, count: u32, offset: u64) -
     Batch { header, stamps: Bytes::new(), records: Bytes::new() }
 }
 
-/// Results of jobs that a group of workers was granted, in a replay or not.
+/// A batch of job results, from a replay unless `replay_id` is empty.
 fn results(replay_id: &str, acked_floor: u64, jobs: &[u64]) -> Batch {
     let source = StampSource {
         topic: "a.jobs".into(),
@@ -70,7 +70,7 @@ fn grant(jobs: impl IntoIterator<Item = (u64, u32)>) -> Command {
     })
 }
 
-/// The state after these entries, which follow each other without gap.
+/// The state after applying these entries at contiguous offsets.
 fn after(entries: impl IntoIterator<Item = Batch>) -> PartitionState {
     let mut state = PartitionState::default();
     let mut next = 0;
@@ -82,7 +82,7 @@ fn after(entries: impl IntoIterator<Item = Batch>) -> PartitionState {
     state
 }
 
-/// One of everything that a partition remembers.
+/// A state that uses every feature of format 1.
 fn state() -> PartitionState {
     let ack = |jobs: &[u64]| Command::Ack(QueueAck { ranges: ranges_of(jobs.iter().map(|job| (*job, 1))) });
     let nack = Command::Nack(QueueNack { ranges: ranges_of([(2, 1)]), delay_ms: 250, ..Default::default() });
@@ -93,7 +93,7 @@ fn state() -> PartitionState {
         data(1, 0, 0, 3, 0),
         data(1, 0, 3, 1, 3),
         data(2, 4, 0, 2, 4),
-        // The same producer, started anew.
+        // The same producer after a restart.
         data(2, 5, 0, 1, 6),
         results("", 2, &[7, 3]),
         results("replay-1", 0, &[9]),
@@ -110,10 +110,10 @@ fn state() -> PartitionState {
 }
 
 #[test]
-fn the_state_of_a_partition_is_written_and_restored_as_ever() {
-    let made = state().checkpoint();
-    let bytes = fixture("partition-state-v1.bin", &made);
-    assert_eq!(bytes, made);
+fn format_1_checkpoint_matches_its_fixture() {
+    let written = state().checkpoint();
+    let bytes = fixture("partition-state-v1.bin", &written);
+    assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!(state.checkpoint(), bytes);
     assert_eq!(state.last_time_ms(), 1_700_000_000_009);
@@ -125,15 +125,15 @@ fn the_state_of_a_partition_is_written_and_restored_as_ever() {
     };
     let known =
         [(2, 2), (3, 3)].map(|(sequence, offset)| Duplicate { sequence, offset: Some(offset), ..Default::default() });
-    assert_eq!(check(&data(1, 0, 2, 2, 0)), Err(Refused::Duplicate(known.to_vec())));
+    assert_eq!(check(&data(1, 0, 2, 2, 0)), Err(Rejection::Duplicate(known.to_vec())));
     assert_eq!(check(&data(1, 0, 4, 1, 0)), Ok(()));
-    assert_eq!(check(&data(2, 4, 2, 1, 0)), Err(Refused::Fenced { epoch: 5 }));
+    assert_eq!(check(&data(2, 4, 2, 1, 0)), Err(Rejection::Fenced { epoch: 5 }));
     assert_eq!(check(&data(2, 5, 1, 1, 0)), Ok(()));
 
     let known = [1, 3, 7].map(|sequence| Duplicate { sequence, ..Default::default() });
-    assert_eq!(check(&results("", 0, &[1, 3, 4, 7])), Err(Refused::Duplicate(known.to_vec())));
+    assert_eq!(check(&results("", 0, &[1, 3, 4, 7])), Err(Rejection::Duplicate(known.to_vec())));
     assert_eq!(check(&results("", 0, &[2, 4])), Ok(()));
-    assert!(matches!(check(&results("replay-1", 0, &[9])), Err(Refused::Duplicate(_))));
+    assert!(matches!(check(&results("replay-1", 0, &[9])), Err(Rejection::Duplicate(_))));
 
     let queues: Vec<_> = state.queues().map(|(group, queue)| (group, queue.floor(), queue.next())).collect();
     assert_eq!(queues, [("g", 2, 6), ("h", 101, 102)]);
@@ -143,11 +143,11 @@ fn the_state_of_a_partition_is_written_and_restored_as_ever() {
     let pending: Vec<_> = queue.pending().iter().map(|(job, at)| (*job, at.attempt, at.delay_ms)).collect();
     assert_eq!(pending, [(2, 1, 250)]);
     let (_, lease) = queue.leases().each().next().unwrap();
-    assert_eq!((lease.holder.worker.as_str(), lease.holder.operator_id.as_str()), ("w-1", "rig-1"));
-    assert_eq!((lease.holder.operator_version.as_str(), lease.holder.lease_ms), ("1.2.0", 30_000));
+    assert_eq!((lease.owner.worker.as_str(), lease.owner.operator_id.as_str()), ("w-1", "rig-1"));
+    assert_eq!((lease.owner.operator_version.as_str(), lease.owner.lease_ms), ("1.2.0", 30_000));
 }
 
-/// One of everything that came with format 2, after an entry of before.
+/// A state that uses every feature added in format 2, after one entry of format 1.
 fn state_of_format_2() -> PartitionState {
     let results = |topic_id: &'static [u8], recoveries| {
         let source = StampSource {
@@ -165,7 +165,7 @@ fn state_of_format_2() -> PartitionState {
     let taken = |jobs: [(u64, u32); 2]| {
         Command::Grant(QueueGrant { ranges: ranges_of(jobs), worker: "w".into(), queue_id: 77, ..Default::default() })
     };
-    let given_back = |unstarted, reason: &str| {
+    let nack = |unstarted, reason: &str| {
         Command::Nack(QueueNack { ranges: ranges_of([(0, 1)]), delay_ms: 5, unstarted, reason: reason.into() })
     };
     let again =
@@ -176,7 +176,7 @@ fn state_of_format_2() -> PartitionState {
         results(b"topic of 16 byte", 0),
         results(b"topic of 16 byte", 1),
         control(ControlRecord { partition_count: 3, ..Default::default() }),
-        commands("g", vec![taken([(0, 1), (1, 1)]), given_back(true, ""), grant([(0, 2)]), again]),
+        commands("g", vec![taken([(0, 1), (1, 1)]), nack(true, ""), grant([(0, 2)]), again]),
     ];
     let mut state = PartitionState::default();
     for (time_ms, mut batch) in (1_700_000_000_001..).zip(entries) {
@@ -187,22 +187,22 @@ fn state_of_format_2() -> PartitionState {
 }
 
 #[test]
-fn the_state_of_a_partition_of_format_2_is_written_and_restored_as_ever() {
-    let made = state_of_format_2().checkpoint();
-    let bytes = fixture("partition-state-v2.bin", &made);
-    assert_eq!(bytes, made);
+fn format_2_checkpoint_matches_its_fixture() {
+    let written = state_of_format_2().checkpoint();
+    let bytes = fixture("partition-state-v2.bin", &written);
+    assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!(state.checkpoint(), bytes);
     assert_eq!((state.format(), state.partition_count()), (2, 3));
     let queue = state.queue("g").unwrap();
     assert_eq!(queue.id(), 77);
     let pending = &queue.pending()[&0];
-    assert_eq!((pending.attempt, pending.past.unstarted()), (2, 1));
-    assert_eq!(pending.past.reasons().iter().map(ToString::to_string).collect::<Vec<_>>(), ["exit status 3"]);
-    assert_eq!(state.job_queues_over(0).len(), 3, "each topic of the name has its own results");
+    assert_eq!((pending.attempt, pending.history.unstarted()), (2, 1));
+    assert_eq!(pending.history.reasons().iter().map(ToString::to_string).collect::<Vec<_>>(), ["exit status 3"]);
+    assert_eq!(state.result_queues_if_over(0).len(), 3, "results are tracked per topic id and recovery");
 }
 
-/// One of everything that circuits brought with format 3.
+/// A state that uses every circuit feature added in format 3.
 fn state_of_format_3() -> PartitionState {
     use arqon_proto::wire::{
         Cursor, EdgeApply, EdgeCommand, EdgeDefinition, EdgeEnd, EdgeResume, EdgeStart, EdgeStop, EdgeTarget,
@@ -237,7 +237,7 @@ fn state_of_format_3() -> PartitionState {
     let stop = |resumes| OfEdge::Stop(EdgeStop { resumes, offset: 5, reason: "it failed".into() });
     let resume = OfEdge::Resume(EdgeResume { resumes: 1, from: EdgeStart::Cursor.into(), losses: 2 });
     let cursors = vec![Cursor { edge_id: 1, offset: 2 }];
-    // What other edges have derived into this partition; one of them is gone.
+    // Outputs that other edges wrote to this partition. One of those edges is closed later.
     let outputs = |edge_id, partition, offset: u64, causes: &[u64]| {
         let source = StampSource { topic: "in".into(), partition, edge_id, hops: 1, ..Default::default() };
         let mut batch = data(0, 0, 0, causes.len() as u32, offset);
@@ -258,10 +258,10 @@ fn state_of_format_3() -> PartitionState {
 }
 
 #[test]
-fn the_state_of_a_partition_of_format_3_is_written_and_restored_as_ever() {
-    let made = state_of_format_3().checkpoint();
-    let bytes = fixture("partition-state-v3.bin", &made);
-    assert_eq!(bytes, made);
+fn format_3_checkpoint_matches_its_fixture() {
+    let written = state_of_format_3().checkpoint();
+    let bytes = fixture("partition-state-v3.bin", &written);
+    assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!(state.checkpoint(), bytes);
     assert_eq!(state.format(), 3);
@@ -275,7 +275,7 @@ fn the_state_of_a_partition_of_format_3_is_written_and_restored_as_ever() {
     assert!(state.derived().edges().eq([7]));
 }
 
-/// One of everything that jobs got with format 4.
+/// A state that uses every job feature added in format 4.
 fn state_of_format_4() -> PartitionState {
     use arqon_proto::{
         encode_job_stamps, job_id_stamp,
@@ -313,8 +313,7 @@ fn state_of_format_4() -> PartitionState {
     let ended = QueueEnd { ranges: ranges_of([(7, 1)]), end: end(JobEndKind::Expired, "too late"), hold_ms: 0 };
     let entries = [
         commands("", vec![raise]),
-        // Offsets 0 to 3 wait for their time, 4 comes early, 5, 6 and 8 one after the other, 9 is another job of the id
-        // of 7.
+        // Offsets 0 to 3 are scheduled, 4 has a priority, 5, 6 and 8 are ordered, and 9 duplicates the id of 7.
         jobs(vec![due(5_000), due(7_000), due(9_000), due(11_000)]),
         jobs(vec![
             JobStamp { priority: 3, ..Default::default() },
@@ -324,7 +323,7 @@ fn state_of_format_4() -> PartitionState {
             plain,
             with_id(),
         ]),
-        // The time of 0 has come, 1 was in the way.
+        // Job 0 is due, and job 1 is rewritten because it blocks retention.
         jobs(vec![moved(0, 0, 5_000, 0), moved(1, 1, 7_000, 7_000)]),
         control(ControlRecord { jobs: Some(changes), ..Default::default() }),
         commands(
@@ -337,15 +336,15 @@ fn state_of_format_4() -> PartitionState {
 }
 
 #[test]
-fn the_state_of_a_partition_of_format_4_is_written_and_restored_as_ever() {
-    let made = state_of_format_4().checkpoint();
-    let bytes = fixture("partition-state-v4.bin", &made);
-    assert_eq!(bytes, made);
+fn format_4_checkpoint_matches_its_fixture() {
+    let written = state_of_format_4().checkpoint();
+    let bytes = fixture("partition-state-v4.bin", &written);
+    assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!(state.checkpoint(), bytes);
     let jobs = state.jobs();
     assert_eq!(jobs.due(u64::MAX).collect::<Vec<_>>(), [(7_000, 11), (11_000, 3)]);
-    assert_eq!([jobs.place_of(0), jobs.place_of(1), jobs.place_of(4)], [10, 11, 4]);
+    assert_eq!([jobs.current_offset(0), jobs.current_offset(1), jobs.current_offset(4)], [10, 11, 4]);
     assert_eq!(
         (jobs.is_parked(9), jobs.is_parked(7), jobs.is_paused("h"), jobs.is_paused("g")),
         (true, false, true, false)
@@ -360,14 +359,14 @@ fn the_state_of_a_partition_of_format_4_is_written_and_restored_as_ever() {
     assert_eq!((replay.id(), replay.next(), replay.floor(), replay.job_count()), (77, 5, 4, 1));
 }
 
-/// Artifacts that records name, with format 5.
+/// Artifact references, added in format 5.
 fn state_of_format_5() -> PartitionState {
     use arqon_proto::{
         encode_job_stamps,
         wire::{JobStamp, RaiseFormatCommand},
     };
     let hours = |hours: u64| 1_700_000_000_000 + hours * 3_600_000;
-    let naming = |artifacts_ms| {
+    let referencing = |artifacts_ms| {
         let mut batch = data(0, 0, 0, 1, 0);
         batch.set_stamps(encode_job_stamps([Some(JobStamp { artifacts_ms, ..Default::default() })]));
         batch
@@ -375,20 +374,20 @@ fn state_of_format_5() -> PartitionState {
     let log_start = Some(LogStart { term: 1, index: 2, offset: 1 });
     let entries = [
         commands("", vec![Command::RaiseFormat(RaiseFormatCommand { format: 5 })]),
-        naming(hours(1)),
-        naming(hours(7)),
-        naming(hours(5)),
-        naming(hours(6)),
+        referencing(hours(1)),
+        referencing(hours(7)),
+        referencing(hours(5)),
+        referencing(hours(6)),
         control(ControlRecord { log_start, ..Default::default() }),
     ];
     after(entries)
 }
 
 #[test]
-fn the_state_of_a_partition_of_format_5_is_written_and_restored_as_ever() {
-    let made = state_of_format_5().checkpoint();
-    let bytes = fixture("partition-state-v5.bin", &made);
-    assert_eq!(bytes, made);
+fn format_5_checkpoint_matches_its_fixture() {
+    let written = state_of_format_5().checkpoint();
+    let bytes = fixture("partition-state-v5.bin", &written);
+    assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!(state.checkpoint(), bytes);
     assert_eq!(state.format(), 5);
@@ -411,14 +410,14 @@ fn state_of_format_7() -> PartitionState {
 }
 
 #[test]
-fn the_state_of_a_partition_of_format_7_is_written_and_restored_as_ever() {
-    let made = state_of_format_7().checkpoint();
-    let bytes = fixture("partition-state-v7.bin", &made);
-    assert_eq!(bytes, made);
+fn format_7_checkpoint_matches_its_fixture() {
+    let written = state_of_format_7().checkpoint();
+    let bytes = fixture("partition-state-v7.bin", &written);
+    assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!((state.checkpoint(), state.format()), (bytes.to_vec().into(), 7));
     let queue = state.queue("g").unwrap();
-    let pending: Vec<_> = queue.pending().iter().map(|(job, at)| (*job, at.past.crashes(), at.hold_ms)).collect();
+    let pending: Vec<_> = queue.pending().iter().map(|(job, at)| (*job, at.history.crashes(), at.hold_ms)).collect();
     assert_eq!(pending, [(0, 1, 0), (2, 0, 30_000)]);
     assert_eq!(queue.leases().each().map(|(job, lease)| (job, lease.attempt)).collect::<Vec<_>>(), [(1, 2)]);
 }

@@ -6,14 +6,14 @@ use std::collections::{HashMap, HashSet};
 use arqon_proto::{Batch, BatchKind, Header, Offset, Term, decode_stamps, limits, wire::Stamps};
 
 use super::{
-    PartitionState, Refused,
-    derived::{Before, DerivedInFlight, Judged, Origin},
+    PartitionState, Rejection,
+    derived::{Before, DerivedInFlight, Origin, SequenceCheck},
     results::{JobScope, by_source},
 };
 
 /// A producer's batches in flight.
 #[derive(Clone, Debug)]
-pub(super) struct FlightProducer {
+pub(super) struct InFlightProducer {
     pub epoch: u32,
     /// First sequence of this epoch that is in flight.
     pub first_sequence: u64,
@@ -24,29 +24,29 @@ pub(super) struct FlightProducer {
 
 /// Results in flight of one queue.
 #[derive(Debug, Default)]
-pub(super) struct FlightScope {
+pub(super) struct InFlightScope {
     floor: u64,
     offsets: HashSet<u64>,
 }
 
-impl FlightScope {
+impl InFlightScope {
     /// Whether the job at `offset` will count as having a result once the in-flight batches are applied.
     pub(super) fn contains(&self, offset: u64) -> bool {
         offset < self.floor || self.offsets.contains(&offset)
     }
 }
 
-pub(super) type FlightResults = HashMap<JobScope, FlightScope>;
+pub(super) type InFlightResults = HashMap<JobScope, InFlightScope>;
 
-/// Everything in flight of one term. Entries of older terms are either applied or gone once
-/// the leader is ready in a newer one.
+/// Everything that is in flight in one term. Entries of older terms are either applied or lost once the leader is
+/// ready in a newer one.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
     term: Term,
     last_time_ms: u64,
     next_offset: u64,
-    producers: HashMap<[u8; 16], FlightProducer>,
-    results: FlightResults,
+    producers: HashMap<[u8; 16], InFlightProducer>,
+    results: InFlightResults,
     derived: DerivedInFlight,
     /// The latest epoch issued to each producer, which may not have written under it yet.
     opened: HashMap<[u8; 16], u32>,
@@ -63,7 +63,7 @@ pub(crate) struct Admission {
     /// The offset that its first record gets if this node stays leader.
     pub base_offset: Offset,
     // The producer's previous entry, restored if the batch is not proposed.
-    before: Option<FlightProducer>,
+    before: Option<InFlightProducer>,
     // Likewise, the previous source offset of the batch's edge.
     derived_before: u64,
 }
@@ -106,13 +106,13 @@ impl InFlight {
     /// Whether the batch may be proposed after all that is in flight. Changes nothing.
     ///
     /// # Errors
-    /// [`Refused`].
+    /// [`Rejection`].
     pub(crate) fn check(
         &self,
         state: &PartitionState,
         header: &Header,
         stamps: Option<&Stamps>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), Rejection> {
         if header.has_producer() {
             state.producers.check(header, self.producers.get(&header.producer_id))?;
         }
@@ -122,14 +122,14 @@ impl InFlight {
     /// As `check`, and counts the batch as in flight.
     ///
     /// # Errors
-    /// [`Refused`].
+    /// [`Rejection`].
     pub(crate) fn admit(
         &mut self,
         state: &PartitionState,
         header: &Header,
         stamps: Option<&Stamps>,
         now_ms: u64,
-    ) -> Result<Admission, Refused> {
+    ) -> Result<Admission, Rejection> {
         self.check(state, header, stamps)?;
         Ok(self.take(state, header, stamps, now_ms))
     }
@@ -137,12 +137,17 @@ impl InFlight {
     /// Checks that an edge's outputs directly follow the applied and in-flight ones. Changes nothing.
     ///
     /// # Errors
-    /// [`Refused::InFlight`] and [`Refused::Misplaced`].
-    pub(crate) fn check_derived(&self, state: &PartitionState, stamps: &Stamps, before: Before) -> Result<(), Refused> {
+    /// [`Rejection::InFlight`] and [`Rejection::Misplaced`].
+    pub(crate) fn check_derived(
+        &self,
+        state: &PartitionState,
+        stamps: &Stamps,
+        before: Before,
+    ) -> Result<(), Rejection> {
         match state.derived.check(stamps, before, &self.derived) {
-            Judged::Next => Ok(()),
-            Judged::Not(misplaced) => Err(Refused::Misplaced(misplaced)),
-            Judged::Undecided => Err(Refused::InFlight),
+            SequenceCheck::Next => Ok(()),
+            SequenceCheck::Not(misplaced) => Err(Rejection::Misplaced(misplaced)),
+            SequenceCheck::Undecided => Err(Rejection::InFlight),
         }
     }
 
@@ -157,7 +162,7 @@ impl InFlight {
         stamps: &Stamps,
         before: Before,
         now_ms: u64,
-    ) -> Result<Admission, Refused> {
+    ) -> Result<Admission, Rejection> {
         self.check_derived(state, stamps, before)?;
         Ok(self.take(state, header, Some(stamps), now_ms))
     }
@@ -167,7 +172,7 @@ impl InFlight {
         if header.has_producer() {
             before = self.producers.get(&header.producer_id).cloned();
             let next_sequence = header.base_sequence + u64::from(header.record_count);
-            let flight = self.producers.entry(header.producer_id).or_insert_with(|| FlightProducer {
+            let flight = self.producers.entry(header.producer_id).or_insert_with(|| InFlightProducer {
                 epoch: header.producer_epoch,
                 first_sequence: header.base_sequence,
                 next_sequence,
@@ -201,7 +206,7 @@ impl InFlight {
             && let Some(flight) = self.producers.get_mut(&header.producer_id)
         {
             // Earlier batches may have been applied meanwhile, so keep the current count.
-            *flight = FlightProducer { batch_count: flight.batch_count, ..before };
+            *flight = InFlightProducer { batch_count: flight.batch_count, ..before };
         }
         if let Some(origin) = stamps.and_then(Origin::of) {
             self.derived.withdraw(origin, admission.derived_before);
@@ -226,8 +231,8 @@ impl InFlight {
         {
             flight.first_sequence = header.base_sequence + u64::from(header.record_count);
         }
-        // `PartitionState::apply` has read them before, so they decode.
-        // What a producer writes has no cause, and the rest of a stamp is never in flight.
+        // `PartitionState::apply` has already decoded the stamps, so they are valid. A producer's batch has no source,
+        // and no other part of a stamp is tracked in flight.
         let stamps = (!header.has_producer()).then(|| decode_stamps(&batch.stamps, header.record_count).ok()?);
         self.settle(header, stamps.flatten().as_ref());
     }

@@ -35,11 +35,11 @@ pub(crate) struct Jobs {
     scheduled_offsets: RoaringTreemap,
     parked: RoaringTreemap,
     /// Job offsets for each non-zero priority.
-    rows: BTreeMap<i32, RoaringTreemap>,
+    by_priority: BTreeMap<i32, RoaringTreemap>,
     /// Jobs that were re-appended when due, kept until all groups have settled them.
-    moved: Moved,
+    moved: OffsetMap,
     /// Jobs that were re-appended while still scheduled.
-    carried: Moved,
+    deferred: OffsetMap,
     ids: Ids,
     withdrawn: BTreeMap<u64, Withdrawal>,
     /// Paused groups; an empty name means all groups.
@@ -50,12 +50,12 @@ pub(crate) struct Jobs {
 
 /// Maps between the original and current offsets of re-appended jobs.
 #[derive(Debug, Default, PartialEq)]
-struct Moved {
+struct OffsetMap {
     to: BTreeMap<u64, u64>,
     from: BTreeMap<u64, u64>,
 }
 
-impl Moved {
+impl OffsetMap {
     fn put(&mut self, first: u64, now: u64) {
         if let Some(before) = self.to.insert(first, now) {
             self.from.remove(&before);
@@ -87,7 +87,7 @@ struct Ids {
 
 impl Ids {
     /// Returns the job that already has this id, or else registers the id for `offset`.
-    fn take(&mut self, id: [u8; 16], offset: u64, time_ms: u64) -> Option<u64> {
+    fn register(&mut self, id: [u8; 16], offset: u64, time_ms: u64) -> Option<u64> {
         if let Some(first) = self.first.get(&id) {
             return Some(*first);
         }
@@ -98,9 +98,9 @@ impl Ids {
 
     fn expire(&mut self, time_ms: u64) {
         let is_old = |ids: &Self| {
-            let (made_ms, _) = ids.in_order.front()?;
-            let is_late = made_ms + limits::JOB_ID_EXPIRY_MS <= time_ms;
-            Some(is_late || ids.in_order.len() > limits::JOB_ID_COUNT_MAX)
+            let (created_ms, _) = ids.in_order.front()?;
+            let is_expired = created_ms + limits::JOB_ID_EXPIRY_MS <= time_ms;
+            Some(is_expired || ids.in_order.len() > limits::JOB_ID_COUNT_MAX)
         };
         while is_old(self) == Some(true) {
             let oldest = self.in_order.pop_front();
@@ -110,7 +110,7 @@ impl Ids {
 }
 
 /// The members of `offsets` from `from` on.
-pub(crate) fn from_on(offsets: &RoaringTreemap, from: u64) -> impl Iterator<Item = u64> {
+pub(crate) fn iter_from(offsets: &RoaringTreemap, from: u64) -> impl Iterator<Item = u64> {
     let mut members = offsets.iter();
     members.advance_to(from);
     members
@@ -122,7 +122,7 @@ impl Jobs {
         let mut known = Vec::new();
         for (index, job) in jobs {
             let offset = base_offset + index;
-            if let Some(first) = self.place(offset, time_ms, job) {
+            if let Some(first) = self.record_one(offset, time_ms, job) {
                 known.push(wire::KnownJob { offset, first });
             }
         }
@@ -131,18 +131,18 @@ impl Jobs {
     }
 
     /// Records one job. If its id is a duplicate, returns the offset of the existing job.
-    fn place(&mut self, offset: u64, time_ms: u64, job: &JobStamp) -> Option<u64> {
+    fn record_one(&mut self, offset: u64, time_ms: u64, job: &JobStamp) -> Option<u64> {
         if let Some(origin) = &job.origin {
             if !self.unschedule(origin.due_ms, origin.offset) {
                 // It was withdrawn before this entry.
                 self.parked.insert(offset);
                 return None;
             }
-            self.carried.remove(origin.first);
-            let moved = if job.due_ms > 0 { &mut self.carried } else { &mut self.moved };
+            self.deferred.remove(origin.first);
+            let moved = if job.due_ms > 0 { &mut self.deferred } else { &mut self.moved };
             moved.put(origin.first, offset);
         } else if let Ok(id) = <[u8; 16]>::try_from(&job.id[..])
-            && let Some(first) = self.ids.take(id, offset, time_ms)
+            && let Some(first) = self.ids.register(id, offset, time_ms)
         {
             self.parked.insert(offset);
             return Some(first);
@@ -152,7 +152,7 @@ impl Jobs {
             self.scheduled_offsets.insert(offset);
             self.parked.insert(offset);
         } else if job.priority != 0 {
-            self.rows.entry(job.priority).or_default().insert(offset);
+            self.by_priority.entry(job.priority).or_default().insert(offset);
         }
         None
     }
@@ -164,7 +164,7 @@ impl Jobs {
 
     /// Applies the part of an entry that precedes its queue commands. Returns the withdrawn jobs.
     pub(super) fn apply(&mut self, command: JobsCommand) -> Vec<u64> {
-        let mut gone = Vec::new();
+        let mut withdrawn = Vec::new();
         for withdrawal in command.withdrawn {
             let offset = withdrawal.offset;
             // A scheduled job may have been re-appended before this entry; the withdrawal does not cover the copy.
@@ -172,17 +172,17 @@ impl Jobs {
                 continue;
             }
             self.parked.insert(offset);
-            self.rows.values_mut().for_each(|row| _ = row.remove(offset));
+            self.by_priority.values_mut().for_each(|offsets| _ = offsets.remove(offset));
             self.withdrawn.insert(offset, withdrawal);
-            gone.push(offset);
+            withdrawn.push(offset);
         }
         for offset in command.cancelled {
-            self.cancelled.extend([offset].into_iter().chain(self.first_of(offset)));
+            self.cancelled.extend([offset].into_iter().chain(self.original_offset(offset)));
         }
         for offset in command.ended {
             self.withdrawn.remove(&offset);
-            if let Some(first) = self.carried.from.get(&offset).copied() {
-                self.carried.remove(first);
+            if let Some(first) = self.deferred.from.get(&offset).copied() {
+                self.deferred.remove(first);
             }
         }
         for pause in command.pauses {
@@ -197,15 +197,15 @@ impl Jobs {
         for range in &command.handled {
             self.parked.insert_range(range.first..range.first + u64::from(range.count));
         }
-        gone
+        withdrawn
     }
 
     /// Drops the state for offsets below `offset`.
     pub(super) fn trim(&mut self, offset: u64) {
         self.parked.remove_range(..offset);
         self.cancelled.remove_range(..offset);
-        self.rows.values_mut().for_each(|row| _ = row.remove_range(..offset));
-        self.rows.retain(|_, row| !row.is_empty());
+        self.by_priority.values_mut().for_each(|offsets| _ = offsets.remove_range(..offset));
+        self.by_priority.retain(|_, offsets| !offsets.is_empty());
         self.moved.trim(offset);
     }
 
@@ -268,13 +268,13 @@ impl Jobs {
     }
 
     /// The current offset of the job that was published at `first`.
-    pub(crate) fn place_of(&self, first: u64) -> u64 {
-        self.moved.to.get(&first).or_else(|| self.carried.to.get(&first)).copied().unwrap_or(first)
+    pub(crate) fn current_offset(&self, first: u64) -> u64 {
+        self.moved.to.get(&first).or_else(|| self.deferred.to.get(&first)).copied().unwrap_or(first)
     }
 
     /// The original offset of the job at `offset`, if it was re-appended.
-    pub(crate) fn first_of(&self, offset: u64) -> Option<u64> {
-        self.moved.from.get(&offset).or_else(|| self.carried.from.get(&offset)).copied()
+    pub(crate) fn original_offset(&self, offset: u64) -> Option<u64> {
+        self.moved.from.get(&offset).or_else(|| self.deferred.from.get(&offset)).copied()
     }
 
     /// The offset of the job with this id.
@@ -305,7 +305,7 @@ impl Jobs {
 
     /// Job offsets for each non-zero priority.
     pub(crate) fn rows(&self) -> &BTreeMap<i32, RoaringTreemap> {
-        &self.rows
+        &self.by_priority
     }
 
     /// Returns `None` if the state is empty.
@@ -321,10 +321,12 @@ impl Jobs {
             ids.put_u64_le(self.ids.first.get(id).copied().unwrap_or_default());
             ids.put_u64_le(*time_ms);
         }
-        let priorities =
-            self.rows.iter().map(|(priority, row)| wire::PriorityState { priority: *priority, offsets: to_bytes(row) });
+        let priorities = self
+            .by_priority
+            .iter()
+            .map(|(priority, offsets)| wire::PriorityState { priority: *priority, offsets: to_bytes(offsets) });
         let (moved_first, moved_to) =
-            self.moved.to.iter().chain(&self.carried.to).map(|(first, now)| (*first, *now)).unzip();
+            self.moved.to.iter().chain(&self.deferred.to).map(|(first, now)| (*first, *now)).unzip();
         Some(JobsState {
             due_gaps: due_gaps.collect(),
             due_offsets: self.scheduled.iter().map(|(_, offset)| *offset).collect(),
@@ -351,14 +353,14 @@ impl Jobs {
         }
         jobs.scheduled_offsets.extend(state.due_offsets);
         jobs.parked = to_offsets(&state.parked, "offsets of jobs")?;
-        for row in state.priorities {
-            jobs.rows.insert(row.priority, to_offsets(&row.offsets, "offsets of jobs")?);
+        for offsets in state.priorities {
+            jobs.by_priority.insert(offsets.priority, to_offsets(&offsets.offsets, "offsets of jobs")?);
         }
         jobs.withdrawn = state.withdrawn.into_iter().map(|withdrawal| (withdrawal.offset, withdrawal)).collect();
         for (first, now) in state.moved_first.into_iter().zip(state.moved_to) {
             let was_scheduled = jobs.withdrawn.get(&now).is_some_and(|withdrawal| withdrawal.due_ms > 0);
-            let is_carried = was_scheduled || jobs.scheduled_offsets.contains(now);
-            let moved = if is_carried { &mut jobs.carried } else { &mut jobs.moved };
+            let is_deferred = was_scheduled || jobs.scheduled_offsets.contains(now);
+            let moved = if is_deferred { &mut jobs.deferred } else { &mut jobs.moved };
             moved.put(first, now);
         }
         for entry in state.ids.chunks(ID_SIZE) {
@@ -367,7 +369,7 @@ impl Jobs {
             let (Some(id), Some(offset), Some(time_ms)) = (entry.first_chunk::<16>(), number(16), number(24)) else {
                 return Err(DecodeError::Truncated { what: "job ids", need: ID_SIZE, have: entry.len() });
             };
-            jobs.ids.take(*id, offset, time_ms);
+            jobs.ids.register(*id, offset, time_ms);
         }
         jobs.paused = state.paused.into_iter().collect();
         jobs.cancelled = to_offsets(&state.cancelled, "offsets of jobs")?;
@@ -384,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scheduled_job_that_was_written_again_and_withdrawn_is_restored_as_it_was() {
+    fn a_rewritten_and_withdrawn_scheduled_job_survives_a_checkpoint() {
         let mut jobs = Jobs::default();
         jobs.record(3, 1, &stamps(JobStamp { due_ms: 1_000, ..Default::default() }));
         let origin = Some(wire::JobOrigin { first: 3, offset: 3, due_ms: 1_000 });
@@ -394,13 +396,13 @@ mod tests {
 
         let mut restored = Jobs::decode(jobs.encode().expect("it has a job")).expect("its own state");
         assert_eq!(restored, jobs);
-        // All groups are far beyond: people still ask for the job by its first offset until it has its result.
+        // All groups are far ahead, but clients still refer to the job by its original offset until it has a result.
         restored.settled(1_000);
-        assert_eq!(restored.place_of(3), 40);
+        assert_eq!(restored.current_offset(3), 40);
     }
 
     #[test]
-    fn a_job_that_expired_before_its_time_came_is_known_until_it_has_its_result() {
+    fn a_job_that_expired_before_it_was_due_keeps_its_original_offset_until_it_has_a_result() {
         let mut jobs = Jobs::default();
         jobs.record(3, 1, &stamps(JobStamp { due_ms: 1_000, ..Default::default() }));
         let origin = Some(wire::JobOrigin { first: 3, offset: 3, due_ms: 1_000 });
@@ -410,9 +412,9 @@ mod tests {
             ..Default::default()
         });
         jobs.settled(1_000);
-        assert_eq!(jobs.first_of(40), Some(3));
+        assert_eq!(jobs.original_offset(40), Some(3));
         jobs.apply(JobsCommand { ended: vec![40], ..Default::default() });
         jobs.settled(1_000);
-        assert_eq!(jobs.first_of(40), None);
+        assert_eq!(jobs.original_offset(40), None);
     }
 }

@@ -34,8 +34,8 @@ impl PartitionMachine {
     /// Locks the state. Never hold the guard across an await.
     ///
     /// # Panics
-    /// Unwinds if the lock is poisoned, since the state may be half updated. The replica's tasks and `crate::panics`
-    /// catch that.
+    /// Unwinds if the lock is poisoned, since the state may be half updated. The replica's tasks and request
+    /// handlers catch that.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Shared> {
         self.shared.lock().unwrap_or_else(|_| unwind_poisoned())
     }

@@ -45,7 +45,7 @@ impl Offsets {
     }
 
     /// Moves the floor up over the offsets that follow it without a gap.
-    pub(super) fn close_up(&mut self) {
+    pub(super) fn advance_floor(&mut self) {
         let mut end = self.floor;
         for offset in &self.above {
             if offset != end {
@@ -111,21 +111,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_sets_have_equal_bytes_however_they_came_about() {
-        let mut chance = StdRng::seed_from_u64(1);
+    fn equal_sets_serialize_to_equal_bytes() {
+        let mut random = StdRng::seed_from_u64(1);
         let mut offsets = RoaringTreemap::new();
         for _ in 0..1_000 {
-            let first = (1 << 32) - 20_000 + chance.random_range(0..40_000);
-            let range = first..first + (1 << chance.random_range(0..16));
-            match chance.random_range(0..5) {
+            let first = (1 << 32) - 20_000 + random.random_range(0..40_000);
+            let range = first..first + (1 << random.random_range(0..16));
+            match random.random_range(0..5) {
                 0 => _ = offsets.insert_range(range),
                 1 => offsets.extend(range.step_by(3)),
                 2 => range.for_each(|offset| _ = offsets.remove(offset)),
                 _ => _ = offsets.remove_range(range),
             }
-            let mut anew = Vec::new();
-            RoaringTreemap::from_sorted_iter(&offsets).unwrap().serialize_into(&mut anew).unwrap();
-            assert!(serialize(&offsets) == anew);
+            let mut expected = Vec::new();
+            RoaringTreemap::from_sorted_iter(&offsets).unwrap().serialize_into(&mut expected).unwrap();
+            assert!(serialize(&offsets) == expected);
         }
     }
 }

@@ -18,7 +18,7 @@ use super::ranges::Ranges;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Order {
     keys: Ranges<u64>,
-    lines: HashMap<u64, Line>,
+    queues: HashMap<u64, KeyQueue>,
     /// Jobs that were skipped and never delivered.
     held: Ranges<()>,
     /// The held jobs that are ready to run.
@@ -27,17 +27,17 @@ pub(crate) struct Order {
 
 /// The jobs of one key, in their order. Most keys have a single one.
 #[derive(Clone, Debug, PartialEq)]
-struct Line {
+struct KeyQueue {
     first: u64,
     others: VecDeque<u64>,
     /// How many of them were delivered and are not done.
-    out_count: u32,
+    outstanding_count: u32,
 }
 
-impl Line {
+impl KeyQueue {
     /// The job that is ready to run, if any.
     fn free(&self) -> Option<u64> {
-        (self.out_count == 0).then_some(self.first)
+        (self.outstanding_count == 0).then_some(self.first)
     }
 
     fn insert(&mut self, offset: u64) {
@@ -53,7 +53,7 @@ impl Line {
     /// Removes a job. It must not be the key's only job.
     fn remove(&mut self, offset: u64) {
         if offset == self.first {
-            self.first = self.others.pop_front().expect("the line of a single job goes as a whole");
+            self.first = self.others.pop_front().expect("a key's only job is removed with its whole queue");
         } else if let Ok(at) = self.others.binary_search(&offset) {
             self.others.remove(at);
         }
@@ -61,7 +61,7 @@ impl Line {
 }
 
 /// Updates `free` when a key's ready job changes from `before` to `now`.
-fn pass_turn(free: &mut Ranges<()>, before: Option<u64>, now: Option<u64>) {
+fn update_free(free: &mut Ranges<()>, before: Option<u64>, now: Option<u64>) {
     if before == now {
         return;
     }
@@ -76,7 +76,7 @@ fn pass_turn(free: &mut Ranges<()>, before: Option<u64>, now: Option<u64>) {
 impl Order {
     /// Whether a job of this key has to wait.
     pub(crate) fn is_busy(&self, key: u64) -> bool {
-        self.lines.contains_key(&key)
+        self.queues.contains_key(&key)
     }
 
     /// Whether later jobs of the same key wait for this one.
@@ -98,10 +98,10 @@ impl Order {
     }
 
     /// Held jobs that become ready once the delivered jobs in `first..end` are done.
-    pub(crate) fn behind(&self, first: u64, end: u64) -> impl Iterator<Item = u64> {
+    pub(crate) fn unblocked_by(&self, first: u64, end: u64) -> impl Iterator<Item = u64> {
         self.keys.each_within(first, end).filter_map(|(offset, key)| {
-            let line = self.lines.get(key).filter(|line| line.out_count == 1)?;
-            if line.first == offset { line.others.front().copied() } else { Some(line.first) }
+            let queue = self.queues.get(key).filter(|queue| queue.outstanding_count == 1)?;
+            if queue.first == offset { queue.others.front().copied() } else { Some(queue.first) }
         })
     }
 
@@ -113,12 +113,12 @@ impl Order {
         self.keys.insert(offset, offset + 1, &order);
         self.held.insert(offset, offset + 1, &());
         let mut before = None;
-        let line = self.lines.entry(order).and_modify(|line| {
-            before = line.free();
-            line.insert(offset);
+        let queue = self.queues.entry(order).and_modify(|queue| {
+            before = queue.free();
+            queue.insert(offset);
         });
-        let line = line.or_insert_with(|| Line { first: offset, others: VecDeque::new(), out_count: 0 });
-        pass_turn(&mut self.free, before, line.free());
+        let queue = queue.or_insert_with(|| KeyQueue { first: offset, others: VecDeque::new(), outstanding_count: 0 });
+        update_free(&mut self.free, before, queue.free());
     }
 
     /// Marks a held job as delivered. Returns `false` if it was not held.
@@ -126,9 +126,9 @@ impl Order {
         if !self.held.remove(offset, offset + 1) {
             return false;
         }
-        if let Some(line) = self.keys.get(offset).and_then(|key| self.lines.get_mut(key)) {
-            pass_turn(&mut self.free, line.free(), None);
-            line.out_count += 1;
+        if let Some(queue) = self.keys.get(offset).and_then(|key| self.queues.get_mut(key)) {
+            update_free(&mut self.free, queue.free(), None);
+            queue.outstanding_count += 1;
         }
         true
     }
@@ -138,16 +138,16 @@ impl Order {
         self.keys.remove_and(first, end, |jobs, key, _| {
             for offset in jobs.offsets() {
                 let was_held = self.held.remove(offset, offset + 1);
-                let Entry::Occupied(mut entry) = self.lines.entry(*key) else { continue };
+                let Entry::Occupied(mut entry) = self.queues.entry(*key) else { continue };
                 if entry.get().others.is_empty() {
-                    pass_turn(&mut self.free, entry.remove().free(), None);
+                    update_free(&mut self.free, entry.remove().free(), None);
                     continue;
                 }
-                let line = entry.get_mut();
-                let before = line.free();
-                line.remove(offset);
-                line.out_count -= u32::from(!was_held);
-                pass_turn(&mut self.free, before, line.free());
+                let queue = entry.get_mut();
+                let before = queue.free();
+                queue.remove(offset);
+                queue.outstanding_count -= u32::from(!was_held);
+                update_free(&mut self.free, before, queue.free());
             }
         });
     }
@@ -160,13 +160,13 @@ impl Order {
         self.keys.each().map(|(offset, order)| OrderedJob { offset, order: *order }).collect()
     }
 
-    /// Restores the state. Jobs for which `is_out` is true count as delivered; the others are held.
-    pub(super) fn decode(jobs: Vec<OrderedJob>, is_out: impl Fn(u64) -> bool) -> Self {
+    /// Restores the state. Jobs for which `is_outstanding` is true count as delivered; the others are held.
+    pub(super) fn decode(jobs: Vec<OrderedJob>, is_outstanding: impl Fn(u64) -> bool) -> Self {
         let mut order = Self::default();
         // No job has the largest offset.
         for job in jobs.into_iter().filter(|job| job.offset < u64::MAX) {
             order.hold(job);
-            if is_out(job.offset) {
+            if is_outstanding(job.offset) {
                 order.release(job.offset);
             }
         }
@@ -183,12 +183,12 @@ mod tests {
     }
 
     #[test]
-    fn the_next_of_a_key_is_free_when_the_one_before_is_done() {
+    fn the_next_job_of_a_key_is_free_when_its_predecessor_is_done() {
         let mut order = Order::decode(vec![job(3, 7), job(5, 8)], |_| true);
         assert!(order.is_busy(7) && !order.is_busy(9));
         [job(9, 7), job(12, 7), job(11, 8)].into_iter().for_each(|job| order.hold(job));
         assert_eq!(order.free().count(), 0);
-        assert_eq!(order.behind(0, 6).collect::<Vec<_>>(), [9, 11]);
+        assert_eq!(order.unblocked_by(0, 6).collect::<Vec<_>>(), [9, 11]);
         order.end(3, 4);
         assert_eq!(order.free().collect::<Vec<_>>(), [9]);
         let restored = Order::decode(order.encode(), |offset| offset == 5);

@@ -5,53 +5,53 @@ use arqon_proto::{DecodeError, Header, Offset, limits, wire};
 use prost::encoding::message;
 
 use super::{
-    PartitionState, Refused,
-    in_flight::FlightProducer,
-    scopes::{ProducerId, Scope, Scopes, offset_in},
+    PartitionState, Rejection,
+    in_flight::InFlightProducer,
+    producer_table::{ProducerId, ProducerTable, Scope, offset_in},
 };
 
 impl PartitionState {
     /// For a batch rejected as a duplicate or as fenced: an offset below which its stored copy, if any, must be.
     /// `None` if nothing was ever written under its epoch and sequences.
-    pub(crate) fn stands_before(&self, header: &Header) -> Option<Offset> {
-        self.producers.stands_before(header)
+    pub(crate) fn search_bound(&self, header: &Header) -> Option<Offset> {
+        self.producers.search_bound(header)
     }
 }
 
 /// The deduplication state of all producers that the partition tracks.
 #[derive(Debug, Default)]
 pub(super) struct Producers {
-    scopes: Scopes,
+    scopes: ProducerTable,
 }
 
 impl Producers {
     /// Whether the leader may propose the batch, seeing what is applied and what is in flight.
-    pub(super) fn check(&self, header: &Header, in_flight: Option<&FlightProducer>) -> Result<(), Refused> {
+    pub(super) fn check(&self, header: &Header, in_flight: Option<&InFlightProducer>) -> Result<(), Rejection> {
         let first = header.base_sequence;
-        let end = first.checked_add(u64::from(header.record_count)).ok_or(Refused::SequenceOverflow)?;
+        let end = first.checked_add(u64::from(header.record_count)).ok_or(Rejection::SequenceOverflow)?;
         let applied = self.scopes.get(&header.producer_id);
         let (epoch, next) = match (in_flight, applied) {
             (Some(flight), _) => (flight.epoch, flight.next_sequence),
             (None, Some(scope)) => (scope.epoch, scope.next_sequence),
             (None, None) if first == 0 || planted::has(Bug::SequencesNotInCheckpoint) => return Ok(()),
-            (None, None) => return Err(Refused::UnknownProducer),
+            (None, None) => return Err(Rejection::UnknownProducer),
         };
         if header.producer_epoch < epoch {
             // Batches of older epochs may be in flight before the first one of this epoch.
             let are_applied = applied.is_some_and(|scope| scope.epoch >= epoch);
-            return Err(if are_applied { Refused::Fenced { epoch } } else { Refused::InFlight });
+            return Err(if are_applied { Rejection::Fenced { epoch } } else { Rejection::InFlight });
         }
         // A new epoch starts its own sequences.
         let (next, is_known_epoch) = if header.producer_epoch > epoch { (0, false) } else { (next, true) };
         if first > next {
-            return Err(Refused::OutOfOrder { expected: next });
+            return Err(Rejection::OutOfOrder { expected: next });
         }
         if first == next || !is_known_epoch {
             return Ok(());
         }
         let known_end = end.min(next);
         if in_flight.is_some_and(|flight| known_end > flight.first_sequence) {
-            return Err(Refused::InFlight);
+            return Err(Rejection::InFlight);
         }
         let offset_of = |sequence| applied.and_then(|scope| scope.offset_of(sequence));
         let known = (first..known_end).map(|sequence| wire::Duplicate {
@@ -59,7 +59,7 @@ impl Producers {
             offset: offset_of(sequence),
             ..Default::default()
         });
-        Err(Refused::Duplicate(known.collect()))
+        Err(Rejection::Duplicate(known.collect()))
     }
 
     /// The newest epoch of a producer that has written.
@@ -67,18 +67,20 @@ impl Producers {
         self.scopes.get(id).map(|scope| scope.epoch)
     }
 
-    /// See [`PartitionState::stands_before`].
-    fn stands_before(&self, header: &Header) -> Option<Offset> {
+    /// See [`PartitionState::search_bound`].
+    fn search_bound(&self, header: &Header) -> Option<Offset> {
         let anywhere = Some(Offset(u64::MAX));
         let Some(scope) = self.scopes.get(&header.producer_id) else { return anywhere };
-        let present: Vec<_> = scope.batches().collect();
-        let (next_sequence, batches) = match scope.former() {
-            _ if header.producer_epoch == scope.epoch => (scope.next_sequence, &present),
-            Some(former) if header.producer_epoch == former.epoch => (former.next_sequence, &former.batches),
+        let current: Vec<_> = scope.batches().collect();
+        let (next_sequence, batches) = match scope.previous_epoch() {
+            _ if header.producer_epoch == scope.epoch => (scope.next_sequence, &current),
+            Some(previous_epoch) if header.producer_epoch == previous_epoch.epoch => {
+                (previous_epoch.next_sequence, &previous_epoch.batches)
+            }
             // Epochs only increase, so nothing was written under an epoch between the two.
-            Some(former) if header.producer_epoch > former.epoch => return None,
-            Some(former) => return former.batches.first().map(|oldest| Offset(oldest.offset)),
-            None => return present.first().map(|oldest| Offset(oldest.offset)),
+            Some(previous_epoch) if header.producer_epoch > previous_epoch.epoch => return None,
+            Some(previous_epoch) => return previous_epoch.batches.first().map(|oldest| Offset(oldest.offset)),
+            None => return current.first().map(|oldest| Offset(oldest.offset)),
         };
         let end = header.base_sequence.saturating_add(u64::from(header.record_count)).min(next_sequence);
         if end <= header.base_sequence {
@@ -128,8 +130,8 @@ impl Producers {
         while let Some(oldest) = self.scopes.oldest()
             && self.scopes.len() > 1
         {
-            let is_silent = oldest.last_time_ms.saturating_add(limits::PRODUCER_EXPIRY_MS) <= time_ms;
-            if !is_silent && self.scopes.len() <= limits::PRODUCER_COUNT_MAX {
+            let is_idle = oldest.last_time_ms.saturating_add(limits::PRODUCER_EXPIRY_MS) <= time_ms;
+            if !is_idle && self.scopes.len() <= limits::PRODUCER_COUNT_MAX {
                 return;
             }
             self.scopes.remove_oldest();
@@ -152,23 +154,23 @@ impl Producers {
     }
 
     pub(super) fn decode(states: Vec<wire::ProducerState>) -> Result<Self, DecodeError> {
-        let mut scopes = Scopes::default();
+        let mut scopes = ProducerTable::default();
         for state in states {
             let id = ProducerId::try_from(&state.producer_id[..])
                 .map_err(|_| DecodeError::Value { field: "producer id size", value: state.producer_id.len() as u64 })?;
             if scopes.get(&id).is_some() {
                 return Err(DecodeError::Value { field: "producer given twice", value: state.next_sequence });
             }
-            let broken = || DecodeError::Value { field: "batches of a producer", value: state.batches.len() as u64 };
+            let malformed = || DecodeError::Value { field: "batches of a producer", value: state.batches.len() as u64 };
             let end_of = |batch: &wire::ProducerBatch| batch.sequence.checked_add(u64::from(batch.count));
             if state.batches.iter().any(|batch| end_of(batch).is_none()) {
-                return Err(broken());
+                return Err(malformed());
             }
             let mut batches = state.batches.iter().copied();
-            let mut scope = Scope::new(state.epoch, state.last_time_ms, batches.next().ok_or_else(broken)?);
+            let mut scope = Scope::new(state.epoch, state.last_time_ms, batches.next().ok_or_else(malformed)?);
             batches.for_each(|batch| scope.push(batch));
             if scope.next_sequence != state.next_sequence {
-                return Err(broken());
+                return Err(malformed());
             }
             scopes.insert(id, scope);
         }

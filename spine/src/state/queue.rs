@@ -33,11 +33,11 @@ use arqon_proto::{
 
 use super::{
     CommandOutcome, QueueOutcome,
-    beside::Beside,
+    history::{DeliveryEnd, History},
     jobs::Jobs,
     offsets::Offsets,
     order::Order,
-    past::{End, Past},
+    priorities::PriorityLookup,
     ranges::Ranges,
 };
 
@@ -46,7 +46,7 @@ pub(crate) const REPLAY_GROUP: &str = "replay/";
 
 /// The owner of a set of leases, and their duration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Holder {
+pub(crate) struct LeaseOwner {
     /// The request that fetched the jobs. Declared first because it is the quickest field to tell owners apart.
     pub request: RequestName,
     pub worker: String,
@@ -60,8 +60,8 @@ pub(crate) struct Holder {
 pub(crate) struct Lease {
     /// Number of deliveries, including this one.
     pub attempt: u32,
-    pub holder: Arc<Holder>,
-    pub past: Past,
+    pub owner: Arc<LeaseOwner>,
+    pub history: History,
 }
 
 /// A job that was delivered and is waiting for its next attempt.
@@ -71,7 +71,7 @@ pub(crate) struct Pending {
     pub attempt: u32,
     /// Retry delay, measured from the command.
     pub delay_ms: u32,
-    pub past: Past,
+    pub history: History,
     /// Set if the job will not be retried and only its result remains to be written.
     pub end: Option<Arc<JobEnd>>,
     /// For a job cancelled while running: its lease duration. The job stays unsettled, and its key locked, until the
@@ -81,8 +81,8 @@ pub(crate) struct Pending {
 
 impl Pending {
     /// Number of deliveries that a worker started. Only these count towards the attempt limit.
-    pub(crate) fn begun(&self) -> u32 {
-        self.attempt.saturating_sub(self.past.unstarted())
+    pub(crate) fn started(&self) -> u32 {
+        self.attempt.saturating_sub(self.history.unstarted())
     }
 
     /// Whether the job gets another attempt.
@@ -90,7 +90,7 @@ impl Pending {
     /// A first crash may have been caused by another job, so it is never final: the job is retried alone, past the
     /// limit if need be. A limit of 1 is strict, since it promises that no job starts twice.
     pub(crate) fn has_attempt_left(&self, attempts_max: u32) -> bool {
-        self.end.is_none() && (self.begun() < attempts_max || (self.past.crashes() == 1 && attempts_max > 1))
+        self.end.is_none() && (self.started() < attempts_max || (self.history.crashes() == 1 && attempts_max > 1))
     }
 }
 
@@ -104,7 +104,7 @@ pub(crate) struct Queue {
     leases: Ranges<Lease>,
     pending: BTreeMap<u64, Pending>,
     /// Like `next`, for each non-zero priority.
-    ahead: BTreeMap<i32, u64>,
+    next_by_priority: BTreeMap<i32, u64>,
     order: Order,
     /// For replays: the number of jobs delivered.
     job_count: u64,
@@ -130,7 +130,7 @@ pub(crate) fn push_range(out: &mut Vec<OffsetRange>, first: u64, count: u32, att
 }
 
 /// Calls `with` for each part of `range` as either held or not, in order.
-fn divide(range: &OffsetRange, held: impl Iterator<Item = (u64, u64)>, mut with: impl FnMut(u64, u64, bool)) {
+fn split_range(range: &OffsetRange, held: impl Iterator<Item = (u64, u64)>, mut with: impl FnMut(u64, u64, bool)) {
     let end = range.first + u64::from(range.count);
     let mut next = range.first;
     for (from, to) in held {
@@ -153,7 +153,7 @@ impl Queue {
             settled: Offsets::starting_at(offset),
             leases: Ranges::default(),
             pending: BTreeMap::new(),
-            ahead: BTreeMap::new(),
+            next_by_priority: BTreeMap::new(),
             order: Order::default(),
             job_count: 0,
         }
@@ -171,7 +171,7 @@ impl Queue {
 
     /// Like [`Self::next`], for the jobs of a non-zero priority.
     pub(crate) fn next_of(&self, priority: i32) -> u64 {
-        self.ahead.get(&priority).copied().unwrap_or(0)
+        self.next_by_priority.get(&priority).copied().unwrap_or(0)
     }
 
     /// Per-key ordering state.
@@ -234,39 +234,45 @@ impl Queue {
         end.is_some_and(|end| self.leases.has_all(range.first, end, |lease| lease.attempt == range.attempt))
     }
 
-    fn grant(&mut self, range: &OffsetRange, holder: &Arc<Holder>, beside: &mut Beside, lost: &mut Vec<OffsetRange>) {
-        let lease = Lease { attempt: range.attempt, holder: holder.clone(), past: Past::default() };
+    fn grant(
+        &mut self,
+        range: &OffsetRange,
+        owner: &Arc<LeaseOwner>,
+        priorities: &mut PriorityLookup,
+        lost: &mut Vec<OffsetRange>,
+    ) {
+        let lease = Lease { attempt: range.attempt, owner: owner.clone(), history: History::default() };
         let end = range.first + u64::from(range.count);
         if range.attempt > 1 {
-            return (range.first..end).for_each(|offset| self.grant_again(offset, &lease, lost));
+            return (range.first..end).for_each(|offset| self.redeliver(offset, &lease, lost));
         }
-        let (mut at, mut refused) = (range.first, Vec::new());
+        let (mut at, mut rejected) = (range.first, Vec::new());
         while at < end {
-            let apart = self.first_apart(at, end, beside);
-            refused.extend(self.grant_row(at, apart.map_or(end, |(offset, _)| offset), beside));
-            let Some((offset, priority)) = apart else { break };
+            let special = self.first_special(at, end, priorities);
+            rejected.extend(self.grant_default_priority(at, special.map_or(end, |(offset, _)| offset), priorities));
+            let Some((offset, priority)) = special else { break };
             at = offset + 1;
-            if !self.grant_apart(offset, priority, beside) {
-                refused.push((offset, at));
+            if !self.grant_special(offset, priority, priorities) {
+                rejected.push((offset, at));
             }
         }
-        divide(range, refused.into_iter(), |first, end, is_refused| match is_refused {
+        split_range(range, rejected.into_iter(), |first, end, is_rejected| match is_rejected {
             true => push_range(lost, first, (end - first) as u32, range.attempt),
             false => self.leases.insert(first, end, &lease),
         });
     }
 
     /// The first job in `from..to` that has a priority or is held for its key, and its priority.
-    fn first_apart(&self, from: u64, to: u64, beside: &mut Beside) -> Option<(u64, i32)> {
-        let other = beside.first_of(from, to);
+    fn first_special(&self, from: u64, to: u64, priorities: &mut PriorityLookup) -> Option<(u64, i32)> {
+        let other = priorities.first_within(from, to);
         let held = self.order.held().first_within(from, other.map_or(to, |(offset, _)| offset));
         held.map(|offset| (offset, 0)).or(other)
     }
 
-    fn grant_again(&mut self, offset: u64, lease: &Lease, lost: &mut Vec<OffsetRange>) {
+    fn redeliver(&mut self, offset: u64, lease: &Lease, lost: &mut Vec<OffsetRange>) {
         match self.pending.remove(&offset) {
             Some(pending) if pending.attempt + 1 == lease.attempt && pending.end.is_none() => {
-                self.leases.insert(offset, offset + 1, &Lease { past: pending.past, ..lease.clone() });
+                self.leases.insert(offset, offset + 1, &Lease { history: pending.history, ..lease.clone() });
             }
             other => {
                 self.pending.extend(other.map(|pending| (offset, pending)));
@@ -276,24 +282,24 @@ impl Queue {
     }
 
     /// Grants default-priority jobs for the first time. Returns the part of the range that lies below `next`.
-    fn grant_row(&mut self, first: u64, end: u64, beside: &mut Beside) -> Option<(u64, u64)> {
+    fn grant_default_priority(&mut self, first: u64, end: u64, priorities: &mut PriorityLookup) -> Option<(u64, u64)> {
         let fresh = first.max(self.next).min(end);
         if fresh < end {
-            self.pass(fresh, beside);
+            self.pass(fresh, priorities);
             self.next = end;
         }
         (first < fresh).then_some((first, fresh))
     }
 
     /// Skips the default-priority jobs before `end`: they are no longer in the log, or will not be delivered.
-    fn pass(&mut self, end: u64, beside: &mut Beside) {
+    fn pass(&mut self, end: u64, priorities: &mut PriorityLookup) {
         let mut first = self.next;
         while first < end {
-            let apart = self.first_apart(first, end, beside).map_or(end, |(offset, _)| offset);
-            if first < apart {
-                self.settle_unless_outstanding(first, apart);
+            let special = self.first_special(first, end, priorities).map_or(end, |(offset, _)| offset);
+            if first < special {
+                self.settle_unless_outstanding(first, special);
             }
-            first = apart + 1;
+            first = special + 1;
         }
     }
 
@@ -310,22 +316,22 @@ impl Queue {
     }
 
     /// Grants a held or prioritized job for the first time. Returns `false` if it is no longer due a first grant.
-    fn grant_apart(&mut self, offset: u64, priority: i32, beside: &mut Beside) -> bool {
+    fn grant_special(&mut self, offset: u64, priority: i32, priorities: &mut PriorityLookup) -> bool {
         let is_held = self.order.release(offset);
         let next = if priority == 0 { self.next } else { self.next_of(priority) };
         if offset < next {
             return is_held;
         }
         if priority == 0 {
-            self.pass(offset, beside);
+            self.pass(offset, priorities);
             self.next = offset + 1;
         } else {
-            beside.each_of(priority, next, offset, |passed| {
+            priorities.for_each_with(priority, next, offset, |passed| {
                 if !self.order.is_held(passed) {
                     self.settled.insert(passed);
                 }
             });
-            self.ahead.insert(priority, offset + 1);
+            self.next_by_priority.insert(priority, offset + 1);
         }
         // Logs of older leaders have grants of cancelled jobs.
         !self.settled.contains(offset)
@@ -341,15 +347,16 @@ impl Queue {
         // Jobs at or above `next` are skipped when the queue reaches them.
         if offset < self.next {
             self.settled.insert(offset);
-            self.settled.close_up();
+            self.settled.advance_floor();
         }
     }
 
     /// Ends the current leases in `range` and returns them with their delivery history. Adds the rest of the range
     /// to `lost`.
-    fn end_leases(&mut self, range: &OffsetRange, lost: &mut Vec<OffsetRange>) -> Vec<(u64, u64, Past)> {
-        let held: Vec<_> = self.leased_of(range).map(|(first, end, lease)| (first, end, lease.past.clone())).collect();
-        divide(range, held.iter().map(|(first, end, _)| (*first, *end)), |first, end, is_held| {
+    fn end_leases(&mut self, range: &OffsetRange, lost: &mut Vec<OffsetRange>) -> Vec<(u64, u64, History)> {
+        let held: Vec<_> =
+            self.leased_of(range).map(|(first, end, lease)| (first, end, lease.history.clone())).collect();
+        split_range(range, held.iter().map(|(first, end, _)| (*first, *end)), |first, end, is_held| {
             if !is_held {
                 push_range(lost, first, (end - first) as u32, range.attempt);
             }
@@ -361,9 +368,15 @@ impl Queue {
     }
 
     /// Moves the leased jobs in `range` to pending, for a retry.
-    fn give_back(&mut self, range: &OffsetRange, delay_ms: u32, how: &End, lost: &mut Vec<OffsetRange>) {
-        for (first, end, past) in self.end_leases(range, lost) {
-            let pending = Pending { attempt: range.attempt, delay_ms, past: past.and(how), end: None, hold_ms: 0 };
+    fn requeue(&mut self, range: &OffsetRange, delay_ms: u32, delivery_end: &DeliveryEnd, lost: &mut Vec<OffsetRange>) {
+        for (first, end, history) in self.end_leases(range, lost) {
+            let pending = Pending {
+                attempt: range.attempt,
+                delay_ms,
+                history: history.with(delivery_end),
+                end: None,
+                hold_ms: 0,
+            };
             self.pending.extend((first..end).map(|offset| (offset, pending.clone())));
         }
     }
@@ -379,8 +392,8 @@ impl Queue {
     /// Marks the leased or pending jobs in `range` as final: they will not be retried.
     fn end(&mut self, range: &OffsetRange, end: &Arc<JobEnd>, hold_ms: u32, lost: &mut Vec<OffsetRange>) {
         let mut others = Vec::new();
-        for (first, to, past) in self.end_leases(range, &mut others) {
-            let pending = Pending { attempt: range.attempt, delay_ms: 0, past, end: Some(end.clone()), hold_ms };
+        for (first, to, history) in self.end_leases(range, &mut others) {
+            let pending = Pending { attempt: range.attempt, delay_ms: 0, history, end: Some(end.clone()), hold_ms };
             self.pending.extend((first..to).map(|offset| (offset, pending.clone())));
         }
         for offset in others.iter().flat_map(|range| range.first..range.first + u64::from(range.count)) {
@@ -395,16 +408,16 @@ impl Queue {
         &mut self,
         range: &OffsetRange,
         command: &Command,
-        holder: &Arc<Holder>,
-        beside: &mut Beside,
+        owner: &Arc<LeaseOwner>,
+        priorities: &mut PriorityLookup,
         lost: &mut Vec<OffsetRange>,
     ) {
         let attempt = range.attempt;
         match command {
-            Command::Grant(_) => self.grant(range, holder, beside, lost),
+            Command::Grant(_) => self.grant(range, owner, priorities, lost),
             Command::End(end) => self.end(range, &Arc::new(end.end.clone().unwrap_or_default()), end.hold_ms, lost),
             Command::Renew(_) => {
-                divide(range, self.leased_of(range).map(|(first, end, _)| (first, end)), |first, end, is_held| {
+                split_range(range, self.leased_of(range).map(|(first, end, _)| (first, end)), |first, end, is_held| {
                     if !is_held {
                         push_range(lost, first, (end - first) as u32, attempt);
                     }
@@ -420,13 +433,13 @@ impl Queue {
                 }
             }
             Command::Nack(nack) => {
-                let how = End::new(nack.unstarted, &nack.reason, self.outstanding_count());
-                self.give_back(range, nack.delay_ms, &how, lost);
+                let delivery_end = DeliveryEnd::new(nack.unstarted, &nack.reason, self.outstanding_count());
+                self.requeue(range, nack.delay_ms, &delivery_end, lost);
             }
             Command::Expire(expire) => {
-                let how =
-                    End::new(expire.unstarted, &expire.reason, self.outstanding_count()).crashed_if(expire.crashed);
-                self.give_back(range, 0, &how, lost);
+                let delivery_end = DeliveryEnd::new(expire.unstarted, &expire.reason, self.outstanding_count())
+                    .crashed_if(expire.crashed);
+                self.requeue(range, 0, &delivery_end, lost);
             }
             Command::Bury(_) => {
                 for offset in range.first..range.first + u64::from(range.count) {
@@ -438,7 +451,7 @@ impl Queue {
                     }
                 }
             }
-            // They name no jobs.
+            // These commands do not refer to jobs.
             Command::Delete(_) | Command::RaiseFormat(_) | Command::Hold(_) | Command::Pass(_) => {}
         }
     }
@@ -483,12 +496,12 @@ impl Queues {
     fn apply_command(&mut self, group: &str, command: &Command, jobs: &Jobs) -> Vec<OffsetRange> {
         // A replay goes through its jobs in the order of the log.
         let is_replay = group.starts_with(REPLAY_GROUP);
-        let no_rows = BTreeMap::new();
-        let beside = &mut Beside::new(if is_replay { &no_rows } else { jobs.rows() });
-        let mut holder = Arc::default();
+        let no_priorities = BTreeMap::new();
+        let priorities = &mut PriorityLookup::new(if is_replay { &no_priorities } else { jobs.rows() });
+        let mut owner = Arc::default();
         let ranges = match command {
             Command::Grant(grant) => {
-                holder = Arc::new(Holder {
+                owner = Arc::new(LeaseOwner {
                     worker: grant.worker.clone(),
                     operator_id: grant.operator_id.clone(),
                     operator_version: grant.operator_version.clone(),
@@ -517,9 +530,9 @@ impl Queues {
             Command::Pass(pass) => {
                 let new = || Queue::starting_at(pass.queue_id, pass.start);
                 let queue = self.groups.entry(group.to_owned()).or_insert_with(new);
-                queue.pass(pass.end, beside);
+                queue.pass(pass.end, priorities);
                 queue.next = queue.next.max(pass.end);
-                queue.settled.close_up();
+                queue.settled.advance_floor();
                 return Vec::new();
             }
             Command::Ack(ack) => &ack.ranges,
@@ -535,14 +548,14 @@ impl Queues {
         };
         let Some(queue) = self.groups.get_mut(group) else { return ranges.clone() };
         let mut lost = Vec::new();
-        ranges.iter().for_each(|range| queue.command(range, command, &holder, beside, &mut lost));
+        ranges.iter().for_each(|range| queue.command(range, command, &owner, priorities, &mut lost));
         if is_replay && matches!(command, Command::Grant(_)) {
             let count = |ranges: &[OffsetRange]| -> u64 {
                 ranges.iter().filter(|range| range.attempt == 1).map(|range| u64::from(range.count)).sum()
             };
             queue.job_count += count(ranges) - count(&lost);
         }
-        queue.settled.close_up();
+        queue.settled.advance_floor();
         lost
     }
 
@@ -553,10 +566,10 @@ impl Queues {
     pub(super) fn decode(states: Vec<QueueState>) -> Result<Self, DecodeError> {
         let mut groups = BTreeMap::new();
         // Workers take many jobs at a time: their leases share one holder.
-        let mut holders = HashSet::new();
+        let mut owners = HashSet::new();
         for state in states {
             let group = state.group.clone();
-            if groups.insert(group, decode_queue(state, &mut holders)?).is_some() {
+            if groups.insert(group, decode_queue(state, &mut owners)?).is_some() {
                 return Err(DecodeError::Value { field: "queue given twice", value: groups.len() as u64 });
             }
         }
@@ -564,34 +577,34 @@ impl Queues {
     }
 }
 
-fn texts(past: &Past) -> Vec<String> {
-    past.reasons().iter().map(ToString::to_string).collect()
+fn reason_strings(history: &History) -> Vec<String> {
+    history.reasons().iter().map(ToString::to_string).collect()
 }
 
 fn encode_queue(group: &str, queue: &Queue) -> QueueState {
     let leases = queue.leases.each().map(|(offset, lease)| LeaseState {
         offset,
         attempt: lease.attempt,
-        worker: lease.holder.worker.clone(),
-        operator_id: lease.holder.operator_id.clone(),
-        operator_version: lease.holder.operator_version.clone(),
-        lease_ms: lease.holder.lease_ms,
-        unstarted: lease.past.unstarted(),
-        reasons: texts(&lease.past),
-        request: lease.holder.request.0,
-        crashes: lease.past.crashes(),
+        worker: lease.owner.worker.clone(),
+        operator_id: lease.owner.operator_id.clone(),
+        operator_version: lease.owner.operator_version.clone(),
+        lease_ms: lease.owner.lease_ms,
+        unstarted: lease.history.unstarted(),
+        reasons: reason_strings(&lease.history),
+        request: lease.owner.request.0,
+        crashes: lease.history.crashes(),
     });
     let pending = queue.pending.iter().map(|(offset, pending)| PendingState {
         offset: *offset,
         attempt: pending.attempt,
         delay_ms: pending.delay_ms,
-        unstarted: pending.past.unstarted(),
-        reasons: texts(&pending.past),
+        unstarted: pending.history.unstarted(),
+        reasons: reason_strings(&pending.history),
         end: pending.end.as_deref().cloned(),
-        crashes: pending.past.crashes(),
+        crashes: pending.history.crashes(),
         hold_ms: pending.hold_ms,
     });
-    let ahead = queue.ahead.iter().map(|(priority, next)| PriorityNext { priority: *priority, next: *next });
+    let ahead = queue.next_by_priority.iter().map(|(priority, next)| PriorityNext { priority: *priority, next: *next });
     QueueState {
         group: group.to_owned(),
         next: queue.next,
@@ -606,15 +619,16 @@ fn encode_queue(group: &str, queue: &Queue) -> QueueState {
     }
 }
 
-fn decode_queue(state: QueueState, holders: &mut HashSet<Arc<Holder>>) -> Result<Queue, DecodeError> {
+fn decode_queue(state: QueueState, owners: &mut HashSet<Arc<LeaseOwner>>) -> Result<Queue, DecodeError> {
     let mut queue = Queue::starting_at(state.queue_id, state.next);
     queue.job_count = state.job_count;
     queue.settled = Offsets::decode(state.floor, &state.settled, "settled jobs")?;
-    queue.ahead = state.ahead.iter().map(|row| (row.priority, row.next)).collect();
+    queue.next_by_priority =
+        state.ahead.iter().map(|priority_next| (priority_next.priority, priority_next.next)).collect();
     let fits = |queue: &Queue, offset: u64| {
         let is_free = !queue.is_outstanding(offset);
         // Those with a priority may be ahead.
-        let is_granted = offset < queue.next || queue.ahead.values().any(|next| offset < *next);
+        let is_granted = offset < queue.next || queue.next_by_priority.values().any(|next| offset < *next);
         if is_granted && !queue.settled.contains(offset) && is_free {
             Ok(())
         } else {
@@ -623,32 +637,32 @@ fn decode_queue(state: QueueState, holders: &mut HashSet<Arc<Holder>>) -> Result
     };
     for lease in state.leases {
         fits(&queue, lease.offset)?;
-        let holder = Holder {
+        let owner = LeaseOwner {
             worker: lease.worker,
             operator_id: lease.operator_id,
             operator_version: lease.operator_version,
             lease_ms: lease.lease_ms,
             request: RequestName(lease.request),
         };
-        let holder = match holders.get(&holder) {
+        let owner = match owners.get(&owner) {
             Some(known) => known.clone(),
             None => {
-                let holder = Arc::new(holder);
-                holders.insert(holder.clone());
-                holder
+                let owner = Arc::new(owner);
+                owners.insert(owner.clone());
+                owner
             }
         };
-        let past = Past::of(lease.unstarted, lease.crashes, lease.reasons);
-        queue.leases.insert(lease.offset, lease.offset + 1, &Lease { attempt: lease.attempt, holder, past });
+        let history = History::new(lease.unstarted, lease.crashes, lease.reasons);
+        queue.leases.insert(lease.offset, lease.offset + 1, &Lease { attempt: lease.attempt, owner, history });
     }
     for pending in state.pending {
         fits(&queue, pending.offset)?;
-        let past = Past::of(pending.unstarted, pending.crashes, pending.reasons);
+        let history = History::new(pending.unstarted, pending.crashes, pending.reasons);
         let end = pending.end.map(Arc::new);
         let (attempt, delay_ms, hold_ms) = (pending.attempt, pending.delay_ms, pending.hold_ms);
-        queue.pending.insert(pending.offset, Pending { attempt, delay_ms, past, end, hold_ms });
+        queue.pending.insert(pending.offset, Pending { attempt, delay_ms, history, end, hold_ms });
     }
-    let is_out = |offset| queue.is_outstanding(offset);
-    queue.order = Order::decode(state.ordered, is_out);
+    let is_outstanding = |offset| queue.is_outstanding(offset);
+    queue.order = Order::decode(state.ordered, is_outstanding);
     Ok(queue)
 }

@@ -146,12 +146,12 @@ impl<V> Ranges<V> {
         (bits != 0).then(|| part.block + u64::from(bits.trailing_zeros()))
     }
 
-    /// Whether every offset in `first..end` has a value that satisfies `is_meant`.
-    pub(crate) fn has_all(&self, first: u64, end: u64, is_meant: impl Fn(&V) -> bool) -> bool {
+    /// Whether every offset in `first..end` has a value that satisfies `predicate`.
+    pub(crate) fn has_all(&self, first: u64, end: u64, predicate: impl Fn(&V) -> bool) -> bool {
         parts(first, end).all(|part| {
             self.blocks.get(&part.block).is_some_and(|block| {
                 let mut own = block.values.iter().filter(|(bits, _)| bits & part.bits != 0);
-                part.bits & !block.bits == 0 && own.all(|(_, value)| is_meant(value))
+                part.bits & !block.bits == 0 && own.all(|(_, value)| predicate(value))
             })
         })
     }
@@ -232,31 +232,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_hold_what_a_map_of_single_offsets_holds() {
-        let mut chance = StdRng::seed_from_u64(1);
+    fn ranges_match_a_map_of_single_offsets() {
+        let mut random = StdRng::seed_from_u64(1);
         for base in [0, u64::MAX - 400] {
-            let (mut ranges, mut map, mut told) = (Ranges::default(), BTreeMap::new(), BTreeSet::new());
+            let (mut ranges, mut map, mut reported) = (Ranges::default(), BTreeMap::new(), BTreeSet::new());
             for _ in 0..20_000 {
-                let (first, value) = (base + chance.random_range(0..=400), chance.random_range(0..3));
-                let count_max = if chance.random_ratio(1, 20) { 200 } else { 6 };
-                let end = first.saturating_add(chance.random_range(0..count_max));
+                let (first, value) = (base + random.random_range(0..=400), random.random_range(0..3));
+                let count_max = if random.random_ratio(1, 20) { 200 } else { 6 };
+                let end = first.saturating_add(random.random_range(0..count_max));
                 let inside: Vec<(u64, i32)> = map.range(first..end).map(|(at, value)| (*at, *value)).collect();
                 assert_eq!(ranges.each_within(first, end).map(|(at, value)| (at, *value)).collect::<Vec<_>>(), inside);
                 assert_eq!(ranges.first_within(first, end), inside.first().map(|(at, _)| *at));
                 let has_all = (first..end).all(|at| map.get(&at).is_some_and(|known| *known != value));
                 assert_eq!(ranges.has_all(first, end, |known| *known != value), has_all);
                 if inside.is_empty() {
-                    ranges.insert_and(first, end, &value, |block| assert!(told.insert((block, value))));
+                    ranges.insert_and(first, end, &value, |block| assert!(reported.insert((block, value))));
                     map.extend((first..end).map(|at| (at, value)));
                 } else {
                     ranges.remove_and(first, end, |part, value, is_last| {
                         part.offsets().for_each(|at| assert_eq!(map.remove(&at), Some(*value)));
-                        assert!(!is_last || told.remove(&(part.block, *value)));
+                        assert!(!is_last || reported.remove(&(part.block, *value)));
                     });
                     assert_eq!(map.range(first..end).count(), 0);
                 }
                 assert_eq!((ranges.len(), ranges.get(first)), (map.len(), map.get(&first)));
-                assert_eq!(told, map.iter().map(|(at, value)| (block_of(*at), *value)).collect());
+                assert_eq!(reported, map.iter().map(|(at, value)| (block_of(*at), *value)).collect());
             }
             ranges.remove(base, base.saturating_add(1_000));
             assert!(ranges.blocks.is_empty());
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn how_the_offsets_came_by_their_values_does_not_count() {
+    fn equality_does_not_depend_on_insertion_order() {
         let (mut one, mut two) = (Ranges::default(), Ranges::default());
         one.insert(3, 6, &'a');
         one.insert(6, 70, &'b');

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 
 use super::{
-    Refused,
-    in_flight::FlightResults,
+    Rejection,
+    in_flight::InFlightResults,
     offsets::{Offsets, to_bytes, to_offsets},
 };
 
@@ -48,7 +48,7 @@ impl From<&StampSource> for JobScope {
 
 /// The jobs of one queue that have a result.
 #[derive(Debug, Default)]
-struct Known {
+struct ScopeResults {
     jobs: Offsets,
     /// The subset with a cancelled result, kept for as long as their queue may ask.
     cancelled: RoaringTreemap,
@@ -57,7 +57,7 @@ struct Known {
 /// The scopes of all queues whose results are in this partition.
 #[derive(Debug, Default)]
 pub(super) struct Results {
-    scopes: BTreeMap<JobScope, Known>,
+    scopes: BTreeMap<JobScope, ScopeResults>,
 }
 
 /// Groups the job offsets in `stamps` by source. A record without a cause is not a job result.
@@ -75,7 +75,7 @@ pub(super) fn by_source(stamps: &Stamps) -> Vec<(&StampSource, Vec<u64>)> {
 
 impl Results {
     /// Whether the leader may propose results with these stamps.
-    pub(super) fn check(&self, stamps: &Stamps, in_flight: &FlightResults) -> Result<(), Refused> {
+    pub(super) fn check(&self, stamps: &Stamps, in_flight: &InFlightResults) -> Result<(), Rejection> {
         if planted::has(Bug::UnfencedLease) {
             return Ok(());
         }
@@ -91,15 +91,15 @@ impl Results {
                     let cancelled = applied.cancelled.contains(offset);
                     known.push(arqon_proto::wire::Duplicate { sequence: offset, cancelled, ..Default::default() });
                 } else if flight.is_some_and(|flight| flight.contains(offset)) {
-                    return Err(Refused::InFlight);
+                    return Err(Rejection::InFlight);
                 }
             }
         }
         if !known.is_empty() {
-            return Err(Refused::Duplicate(known));
+            return Err(Rejection::Duplicate(known));
         }
         if new_scope_count > 0 && self.scopes.len() + in_flight.len() + new_scope_count > SCOPE_COUNT_MAX {
-            return Err(Refused::TooManyScopes);
+            return Err(Rejection::TooManyScopes);
         }
         Ok(())
     }
@@ -172,7 +172,7 @@ impl Results {
         let mut scopes = BTreeMap::new();
         for state in states {
             let jobs = Offsets::decode(state.floor, &state.above, "job scope")?;
-            let known = Known { jobs, cancelled: to_offsets(&state.cancelled, "cancelled jobs")? };
+            let known = ScopeResults { jobs, cancelled: to_offsets(&state.cancelled, "cancelled jobs")? };
             let scope = JobScope {
                 topic: state.topic,
                 partition: state.partition,

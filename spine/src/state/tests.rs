@@ -43,11 +43,11 @@ fn run(state: &mut PartitionState, command: queue_command::Command) -> Vec<Offse
 }
 
 fn grant(offsets: impl IntoIterator<Item = (u64, u32)>) -> queue_command::Command {
-    let holder = QueueGrant { worker: "w".into(), lease_ms: 1_000, ..Default::default() };
-    queue_command::Command::Grant(QueueGrant { ranges: ranges_of(offsets), ..holder })
+    let owner = QueueGrant { worker: "w".into(), lease_ms: 1_000, ..Default::default() };
+    queue_command::Command::Grant(QueueGrant { ranges: ranges_of(offsets), ..owner })
 }
 
-fn check(state: &PartitionState, in_flight: &InFlight, batch: &Batch) -> Result<(), Refused> {
+fn check(state: &PartitionState, in_flight: &InFlight, batch: &Batch) -> Result<(), Rejection> {
     in_flight.check(state, &batch.header, None)
 }
 
@@ -56,7 +56,7 @@ fn restored(state: &PartitionState) -> PartitionState {
 }
 
 #[test]
-fn a_queue_command_of_a_newer_program_changes_nothing_and_is_not_passed_over() {
+fn an_unknown_queue_command_is_an_error_and_changes_nothing() {
     let mut state = PartitionState::default();
     state.apply(&data(&state, 1, 0, 0, 2, 0)).unwrap();
     run(&mut state, grant([(0, 1)]));
@@ -74,22 +74,22 @@ fn a_queue_command_of_a_newer_program_changes_nothing_and_is_not_passed_over() {
 fn a_resent_batch_is_a_duplicate_with_its_offsets_and_a_gap_is_refused() {
     let mut state = PartitionState::default();
     let nothing = InFlight::default();
-    assert_eq!(check(&state, &nothing, &data(&state, 1, 0, 3, 1, 0)), Err(Refused::UnknownProducer));
+    assert_eq!(check(&state, &nothing, &data(&state, 1, 0, 3, 1, 0)), Err(Rejection::UnknownProducer));
     let first = data(&state, 1, 0, 0, 3, 100);
     check(&state, &nothing, &first).unwrap();
     state.apply(&first).unwrap();
     for state in [restored(&state), state] {
-        let Err(Refused::Duplicate(known)) = check(&state, &nothing, &data(&state, 1, 0, 1, 4, 0)) else { panic!() };
+        let Err(Rejection::Duplicate(known)) = check(&state, &nothing, &data(&state, 1, 0, 1, 4, 0)) else { panic!() };
         let wanted = [(1, 101), (2, 102)].map(|(sequence, offset)| Duplicate {
             sequence,
             offset: Some(offset),
             ..Default::default()
         });
         assert_eq!(known, wanted);
-        assert_eq!(check(&state, &nothing, &data(&state, 1, 0, 4, 1, 0)), Err(Refused::OutOfOrder { expected: 3 }));
+        assert_eq!(check(&state, &nothing, &data(&state, 1, 0, 4, 1, 0)), Err(Rejection::OutOfOrder { expected: 3 }));
         assert_eq!(check(&state, &nothing, &data(&state, 1, 0, 3, 1, 0)), Ok(()));
         let overflow = data(&state, 1, 0, u64::MAX, 1, 0);
-        assert_eq!(check(&state, &nothing, &overflow), Err(Refused::SequenceOverflow));
+        assert_eq!(check(&state, &nothing, &overflow), Err(Rejection::SequenceOverflow));
     }
 }
 
@@ -99,7 +99,7 @@ fn offsets_of_the_last_five_batches_are_remembered() {
     for at in 0..7u64 {
         state.apply(&data(&state, 1, 0, at, 1, at * 10)).unwrap();
     }
-    let Err(Refused::Duplicate(known)) = check(&state, &InFlight::default(), &data(&state, 1, 0, 0, 7, 0)) else {
+    let Err(Rejection::Duplicate(known)) = check(&state, &InFlight::default(), &data(&state, 1, 0, 0, 7, 0)) else {
         panic!()
     };
     let offsets: Vec<_> = known.iter().map(|known| known.offset).collect();
@@ -111,21 +111,21 @@ fn a_new_epoch_starts_at_zero_and_fences_the_old_one() {
     let mut state = PartitionState::default();
     let nothing = InFlight::default();
     state.apply(&data(&state, 1, 4, 0, 2, 0)).unwrap();
-    assert_eq!(check(&state, &nothing, &data(&state, 1, 5, 2, 1, 2)), Err(Refused::OutOfOrder { expected: 0 }));
+    assert_eq!(check(&state, &nothing, &data(&state, 1, 5, 2, 1, 2)), Err(Rejection::OutOfOrder { expected: 0 }));
     state.apply(&data(&state, 1, 5, 0, 1, 2)).unwrap();
-    assert_eq!(check(&state, &nothing, &data(&state, 1, 4, 2, 1, 3)), Err(Refused::Fenced { epoch: 5 }));
+    assert_eq!(check(&state, &nothing, &data(&state, 1, 4, 2, 1, 3)), Err(Rejection::Fenced { epoch: 5 }));
     assert_eq!(check(&state, &nothing, &data(&state, 1, 5, 1, 1, 3)), Ok(()));
 }
 
 #[test]
-fn a_producer_is_forgotten_after_silence_by_batch_times_or_by_too_many_others() {
+fn producers_are_evicted_when_idle_or_over_the_limit() {
     let mut state = PartitionState::default();
     state.apply(&data(&state, 1, 0, 0, 1, 0)).unwrap();
     let mut later = data(&state, 2, 0, 0, 1, 1);
     later.header.time_ms += limits::PRODUCER_EXPIRY_MS;
     state.apply(&later).unwrap();
     let resent = data(&state, 1, 0, 1, 1, 2);
-    assert_eq!(check(&state, &InFlight::default(), &resent), Err(Refused::UnknownProducer));
+    assert_eq!(check(&state, &InFlight::default(), &resent), Err(Rejection::UnknownProducer));
 
     let mut state = PartitionState::default();
     for at in 0..=limits::PRODUCER_COUNT_MAX as u64 {
@@ -144,14 +144,14 @@ fn a_producer_is_forgotten_after_silence_by_batch_times_or_by_too_many_others() 
         batch.header.producer_id[..8].copy_from_slice(&id.to_le_bytes());
         check(&state, &InFlight::default(), &batch)
     };
-    assert_eq!(next_of(1), Err(Refused::UnknownProducer));
+    assert_eq!(next_of(1), Err(Rejection::UnknownProducer));
     assert_eq!(next_of(2), Ok(()));
-    assert_eq!(next_of(3), Err(Refused::OutOfOrder { expected: 1 }));
+    assert_eq!(next_of(3), Err(Rejection::OutOfOrder { expected: 1 }));
 }
 
 #[test]
 #[should_panic(expected = "is a duplicate")]
-fn a_duplicate_that_was_committed_stops_the_program() {
+fn applying_a_committed_duplicate_panics() {
     let mut state = PartitionState::default();
     state.apply(&data(&state, 1, 0, 0, 2, 0)).unwrap();
     state.apply(&data(&state, 1, 0, 1, 1, 2)).unwrap();
@@ -166,14 +166,14 @@ fn batches_in_flight_count_as_written_until_they_are_applied_or_withdrawn() {
     in_flight.admit(&state, &a.header, None, 5).unwrap();
     let admission = in_flight.admit(&state, &b.header, None, 3).unwrap();
     assert_eq!((admission.time_ms, admission.base_offset), (5, Offset(2)));
-    assert_eq!(check(&state, &in_flight, &a), Err(Refused::InFlight));
+    assert_eq!(check(&state, &in_flight, &a), Err(Rejection::InFlight));
     in_flight.withdraw(&b.header, None, admission);
     assert_eq!(check(&state, &in_flight, &b), Ok(()));
     in_flight.admit(&state, &b.header, None, 3).unwrap();
     state.apply(&a).unwrap();
     in_flight.applied(&a);
-    assert!(matches!(check(&state, &in_flight, &a), Err(Refused::Duplicate(_))));
-    assert_eq!(check(&state, &in_flight, &b), Err(Refused::InFlight));
+    assert!(matches!(check(&state, &in_flight, &a), Err(Rejection::Duplicate(_))));
+    assert_eq!(check(&state, &in_flight, &b), Err(Rejection::InFlight));
     // Another leader's entry of a newer term: b is gone, and may be sent again.
     let mut other = data(&state, 2, 0, 0, 1, 2);
     other.header.term = Term(2);
@@ -205,20 +205,20 @@ fn a_job_has_one_result_below_the_floor_and_above_it() {
     };
     let (batch, stamps) = results(&[7, 3], 2);
     in_flight.admit(&state, &batch.header, Some(&stamps), 1).unwrap();
-    assert_eq!(check(&state, &in_flight, &[3, 4]), Err(Refused::InFlight));
-    assert_eq!(check(&state, &in_flight, &[1]), Err(Refused::InFlight), "the floor in flight counts");
+    assert_eq!(check(&state, &in_flight, &[3, 4]), Err(Rejection::InFlight));
+    assert_eq!(check(&state, &in_flight, &[1]), Err(Rejection::InFlight), "the floor in flight counts");
     assert_eq!(check(&state, &in_flight, &[4]), Ok(()));
     state.apply(&batch).unwrap();
     in_flight.applied(&batch);
     for state in [restored(&state), state] {
-        let Err(Refused::Duplicate(known)) = check(&state, &in_flight, &[1, 3, 4, 7]) else { panic!() };
+        let Err(Rejection::Duplicate(known)) = check(&state, &in_flight, &[1, 3, 4, 7]) else { panic!() };
         assert_eq!(known.iter().map(|known| known.sequence).collect::<Vec<_>>(), [1, 3, 7]);
         assert_eq!(check(&state, &in_flight, &[2, 4]), Ok(()));
     }
 }
 
 #[test]
-fn a_group_starts_where_it_is_first_granted_and_passes_over_what_is_gone() {
+fn a_group_starts_at_its_first_grant_and_skips_missing_offsets() {
     use queue_command::Command::Ack;
     let mut state = PartitionState::default();
     let stale = Ack(QueueAck { ranges: ranges_of([(40, 1)]) });
@@ -232,7 +232,7 @@ fn a_group_starts_where_it_is_first_granted_and_passes_over_what_is_gone() {
 }
 
 #[test]
-fn bytes_that_no_checkpoint_made_are_errors() {
+fn invalid_checkpoints_are_errors() {
     let whole = PartitionState {
         last_time_ms: 3,
         ..PartitionState::restore(
@@ -268,7 +268,7 @@ fn bytes_that_no_checkpoint_made_are_errors() {
 }
 
 #[test]
-fn a_job_keeps_its_latest_reasons_and_counts_what_was_begun() {
+fn a_job_keeps_its_latest_reasons_and_counts_started_attempts() {
     use queue_command::Command::{Expire, Nack};
     let mut state = PartitionState::default();
     for attempt in 1..=9 {
@@ -283,18 +283,18 @@ fn a_job_keeps_its_latest_reasons_and_counts_what_was_begun() {
     }
     let mut state = restored(&state);
     let pending = state.queue(GROUP).unwrap().pending();
-    assert_eq!((pending[&0].begun(), pending[&1].begun()), (6, 6));
-    let sizes: Vec<_> = pending[&0].past.reasons().iter().map(|reason| (&reason[..1], reason.len())).collect();
+    assert_eq!((pending[&0].started(), pending[&1].started()), (6, 6));
+    let sizes: Vec<_> = pending[&0].history.reasons().iter().map(|reason| (&reason[..1], reason.len())).collect();
     assert_eq!(sizes, [("2", 403), ("4", 803), ("5", 1_003), ("7", 1_023), ("8", 1_023)]);
-    assert!(pending[&1].past.reasons().is_empty());
-    // They go with the job, and end with it.
+    assert!(pending[&1].history.reasons().is_empty());
+    // The reasons stay with the job when it is redelivered.
     run(&mut state, grant([(0, 10)]));
-    assert_eq!(state.queue(GROUP).unwrap().leases().get(0).unwrap().past.reasons().len(), 5);
+    assert_eq!(state.queue(GROUP).unwrap().leases().get(0).unwrap().history.reasons().len(), 5);
 }
 
 /// What format 2 added to queues: the same entries must lead to the same bytes in all versions from now on.
 #[test]
-fn a_queue_of_format_2_is_written_as_ever() {
+fn format_2_queue_matches_its_fixture() {
     use queue_command::Command::{Expire, Grant, Nack};
     let mut state = PartitionState::default();
     let grant = |leases: &[(u64, u32)]| {
@@ -313,16 +313,16 @@ fn a_queue_of_format_2_is_written_as_ever() {
         Expire(QueueExpire { ranges: ranges_of([(2, 1)]), unstarted: false, reason: "silent".into(), crashed: false }),
     );
     run(&mut state, grant(&[(0, 2)]));
-    let made = state.checkpoint();
-    let bytes = fixtures::fixture("queue-state-v2.bin", &made);
-    assert_eq!(bytes, made);
+    let written = state.checkpoint();
+    let bytes = fixtures::fixture("queue-state-v2.bin", &written);
+    assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     let queue = state.queue(GROUP).unwrap();
-    assert_eq!((queue.id(), queue.pending()[&1].begun(), queue.pending()[&2].begun()), (77, 0, 1));
-    assert_eq!(queue.leases().get(0).unwrap().past.reasons(), [reason().into()]);
+    assert_eq!((queue.id(), queue.pending()[&1].started(), queue.pending()[&2].started()), (77, 0, 1));
+    assert_eq!(queue.leases().get(0).unwrap().history.reasons(), [reason().into()]);
 }
 
-/// What a job may be, told in the simplest way.
+/// The state of a job in the model.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Model {
     Leased(u32),
@@ -335,7 +335,7 @@ enum Step {
     GrantNew(u64),
     GrantAgain(prop::sample::Index),
     Ack(u64, u32),
-    /// Whether nobody had begun.
+    /// The flag says whether the job was unstarted.
     Nack(u64, u32, bool),
     Renew(u64, u32),
     Expire(u64, u32, bool),
@@ -361,7 +361,7 @@ fn any_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The command of a step and what the model says of it.
+/// Applies a step to the model. Returns its command and whether that should take effect.
 fn take_step(step: &Step, model: &mut BTreeMap<u64, Model>) -> Option<(queue_command::Command, bool)> {
     use queue_command::Command::{Ack, Bury, Delete, Expire, Nack, Renew};
     let ranges = |offset: u64, attempt: u32| ranges_of([(offset, attempt)]);
@@ -447,9 +447,8 @@ fn compare(queue: &Queue, model: &BTreeMap<u64, Model>) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
-    /// Jobs go the ways of the drawing in queue.rs and no other, attempts only grow, the floor
-    /// never goes back, and a replica that restarts anywhere has the same bytes as one that
-    /// does not.
+    /// Jobs follow only the transitions drawn in queue.rs, attempts only increase, the floor never moves back, and a
+    /// replica that restarts at any point has the same checkpoint as one that does not.
     #[test]
     fn queues_follow_the_model(steps in prop::collection::vec(any_step(), 1..80)) {
         let mut state = PartitionState::default();
@@ -491,13 +490,13 @@ proptest! {
     /// Whatever a client sends in whatever order, the log holds every sequence at most once and
     /// without a gap, because a batch is proposed only if the check lets it.
     #[test]
-    fn what_the_check_lets_through_never_stops_the_program(
+    fn admitted_batches_always_apply(
         sends in prop::collection::vec((0u8..3, 0u32..3, 0u64..12, 1u32..4, 0usize..3), 1..60),
     ) {
         let mut state = PartitionState::default();
         let mut in_flight = InFlight::default();
         in_flight.begin(Term(1), Offset(0));
-        let mut line = std::collections::VecDeque::new();
+        let mut proposed = std::collections::VecDeque::new();
         let mut written: BTreeMap<(u8, u32), Vec<u64>> = BTreeMap::new();
         let mut next_offset = 0;
         for (producer, epoch, sequence, count, applied_count) in sends {
@@ -505,9 +504,9 @@ proptest! {
             if in_flight.admit(&state, &batch.header, None, 0).is_ok() {
                 next_offset += u64::from(count);
                 written.entry((producer, epoch)).or_default().extend(sequence..sequence + u64::from(count));
-                line.push_back(batch);
+                proposed.push_back(batch);
             }
-            for batch in line.drain(..applied_count.min(line.len())) {
+            for batch in proposed.drain(..applied_count.min(proposed.len())) {
                 state.apply(&batch).unwrap();
                 in_flight.applied(&batch);
             }

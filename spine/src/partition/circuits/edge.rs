@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{
     outlet::{Next, Outlet, Output},
-    rule::{Made, Rule},
+    rule::{Rule, Transformed},
     source::SourceEvent,
 };
 use crate::{
@@ -28,7 +28,7 @@ const WAITING_COUNT_MAX: usize = 32_768;
 const RATE_SPAN: Duration = Duration::from_secs(5);
 
 /// Identifies an outlet: whether it is for failed events, and its partition.
-pub(super) type Way = (bool, u32);
+pub(super) type OutletKey = (bool, u32);
 
 pub(super) struct Edge {
     id: u64,
@@ -43,18 +43,18 @@ pub(super) struct Edge {
     cursor: u64,
     /// The next event to look at.
     position: u64,
-    outlets: BTreeMap<Way, Outlet>,
+    outlets: BTreeMap<OutletKey, Outlet>,
     /// Generation number. Responses to batches sent before a restart are ignored.
     pub run: u64,
     failures: u32,
     /// The offending offset and the reason for a stop, to be recorded in the state.
     stopping: Option<(u64, String)>,
     /// The stop waits until all earlier outputs are written, and the offending event is not processed again.
-    stops_behind: bool,
+    stops_after_flush: bool,
     pub is_paused: bool,
     is_ended: bool,
     /// Output buffer limit in bytes.
-    room: usize,
+    buffer_size: usize,
     /// Whether the output buffer is full.
     is_full: bool,
     counters: Counters,
@@ -87,10 +87,10 @@ impl Edge {
             run,
             failures: 0,
             stopping: None,
-            stops_behind: false,
+            stops_after_flush: false,
             is_paused: false,
             is_ended: false,
-            room: 0,
+            buffer_size: 0,
             is_full: false,
             counters,
             rate: Rate::default(),
@@ -100,7 +100,7 @@ impl Edge {
     }
 
     /// Applies the stored state. Returns `false` if the edge must restart.
-    pub(super) fn follow(&mut self, known: &state::Edge) -> bool {
+    pub(super) fn sync(&mut self, known: &state::Edge) -> bool {
         if known.resumes() != self.resumes {
             return false;
         }
@@ -130,7 +130,7 @@ impl Edge {
 
     /// The offending offset and the reason, if the edge should be stopped now.
     pub(super) fn stopping(&self) -> Option<&(u64, String)> {
-        self.stopping.as_ref().filter(|_| !self.stops_behind || self.is_idle())
+        self.stopping.as_ref().filter(|_| !self.stops_after_flush || self.is_idle())
     }
 
     pub(super) fn counters(&self) -> Counters {
@@ -149,7 +149,7 @@ impl Edge {
 
     /// Whether buffered outputs must no longer be written: the edge has ended, or stopped for an administrator.
     fn is_over(&self) -> bool {
-        self.is_ended || (self.stopping.is_some() && !self.stops_behind)
+        self.is_ended || (self.stopping.is_some() && !self.stops_after_flush)
     }
 
     pub(super) fn stop(&mut self, offset: u64, reason: String) {
@@ -159,12 +159,12 @@ impl Edge {
     /// Offset of the next event to process, if the edge can accept one.
     pub(super) fn wants(&self) -> Option<u64> {
         let is_closed = self.is_paused || self.is_ended || self.is_full || self.stopping.is_some();
-        let may_look = !is_closed && !self.rules.is_empty();
-        (may_look && (!self.barriers.contains(&self.position) || self.is_idle())).then_some(self.position)
+        let may_process = !is_closed && !self.rules.is_empty();
+        (may_process && (!self.barriers.contains(&self.position) || self.is_idle())).then_some(self.position)
     }
 
     /// Processes an event, unless it is before the edge's position.
-    pub(super) fn look_at(&mut self, event: &SourceEvent<'_>) {
+    pub(super) fn process(&mut self, event: &SourceEvent<'_>) {
         if self.wants().is_none_or(|position| position > event.offset) {
             return;
         }
@@ -173,9 +173,9 @@ impl Edge {
         let rule = rule.clone();
         self.position = event.offset + 1;
         let (is_failure, partition, record) = match rule.apply(self.id, event) {
-            Made::Nothing => (false, 0, None),
-            Made::Event { partition, record } => (false, partition, Some(record)),
-            Made::Failure { partition, record } => (true, partition, Some(record)),
+            Transformed::Nothing => (false, 0, None),
+            Transformed::Event { partition, record } => (false, partition, Some(record)),
+            Transformed::Failure { partition, record } => (true, partition, Some(record)),
         };
         self.failures = if is_failure { self.failures + 1 } else { 0 };
         if event.offset >= self.counters.counted_to {
@@ -190,25 +190,25 @@ impl Edge {
             let outlet = outlet.or_insert_with(new);
             let (offset, revision) = (event.offset, rule.definition.revision);
             outlet.push(Output { offset, revision, hops: event.hops + 1, record });
-            self.weigh();
+            self.update_is_full();
         }
         if self.failures >= FAILURES_MAX {
             let reason = format!("it failed on {FAILURES_MAX} events in a row; the last ones say why in their headers");
-            self.stops_behind = true;
+            self.stops_after_flush = true;
             self.stop(event.offset, reason);
         }
     }
 
     /// Sets the output buffer limit in bytes.
-    pub(super) fn set_room(&mut self, room: usize) {
-        self.room = room;
-        self.weigh();
+    pub(super) fn set_buffer_size(&mut self, buffer_size: usize) {
+        self.buffer_size = buffer_size;
+        self.update_is_full();
     }
 
-    fn weigh(&mut self) {
+    fn update_is_full(&mut self) {
         let loads = self.outlets.values().map(Outlet::load);
         let (count, size) = loads.fold((0, 0), |(count, size), load| (count + load.0, size + load.1));
-        self.is_full = count >= WAITING_COUNT_MAX || size >= self.room;
+        self.is_full = count >= WAITING_COUNT_MAX || size >= self.buffer_size;
     }
 
     /// Skips to `offset`, because there are no relevant events before it.
@@ -237,33 +237,37 @@ impl Edge {
     }
 
     /// Hands out all batches that are due, each with its outlet and its number.
-    pub(super) fn send(&mut self, now: Instant, mut send: impl FnMut((Way, u64), &Outlet, Before, Batch)) {
+    pub(super) fn send(&mut self, now: Instant, mut send: impl FnMut((OutletKey, u64), &Outlet, Before, Batch)) {
         if self.is_over() {
             return;
         }
-        for (way, outlet) in &mut self.outlets {
+        for (outlet_key, outlet) in &mut self.outlets {
             while let Some((number, before, batch)) = outlet.next_batch(&self.stamp, now) {
-                send((*way, number), outlet, before, batch);
+                send((*outlet_key, number), outlet, before, batch);
             }
         }
     }
 
     /// Handles the response to a batch. Returns `false` if the edge must restart.
-    pub(super) fn answered(&mut self, (way, number): (Way, u64), answer: Result<Derived, Error>) -> bool {
-        let Some(outlet) = self.outlets.get_mut(&way) else { return true };
+    pub(super) fn on_response(
+        &mut self,
+        (outlet_key, number): (OutletKey, u64),
+        response: Result<Derived, Error>,
+    ) -> bool {
+        let Some(outlet) = self.outlets.get_mut(&outlet_key) else { return true };
         let (written, blocked) = (outlet.written_count, outlet.blocked_count);
-        let next = outlet.answered(number, answer, Instant::now());
+        let next = outlet.on_response(number, response, Instant::now());
         let written = outlet.written_count - written;
         self.counters.failed += outlet.blocked_count - blocked;
-        self.weigh();
-        if !way.0 {
+        self.update_is_full();
+        if !outlet_key.0 {
             self.counters.derived += written;
         }
         match next {
-            Next::GoOn => {}
-            Next::GoBack => return false,
+            Next::Continue => {}
+            Next::Restart => return false,
             Next::Stop(reason) => {
-                self.stops_behind = false;
+                self.stops_after_flush = false;
                 self.stop(self.done(), reason);
             }
             Next::End => self.is_ended = true,

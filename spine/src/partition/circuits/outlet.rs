@@ -25,7 +25,7 @@ const BATCH_COUNT_MAX: usize = 2_048;
 const BATCH_SIZE_MAX: usize = 1 << 20;
 /// Limits on in-flight batches. Partial batches cost as much as full ones, so fewer are allowed.
 const SENT_COUNT_MAX: usize = 16;
-const SENT_PARTLY_MAX: usize = 4;
+const PARTIAL_SENT_COUNT_MAX: usize = 4;
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
@@ -39,12 +39,12 @@ pub(super) struct Output {
     pub record: Record,
 }
 
-/// What an edge does after an answer.
+/// What an edge does after a response.
 #[derive(Debug, PartialEq)]
 pub(super) enum Next {
-    GoOn,
+    Continue,
     /// Outputs were lost in transit, so the edge restarts from its cursor.
-    GoBack,
+    Restart,
     /// The edge stops until an administrator intervenes.
     Stop(String),
     /// The edge ends permanently.
@@ -119,7 +119,7 @@ impl Outlet {
     /// Why the outlet is stalled, if it is.
     pub(super) fn problem(&self) -> Option<String> {
         let name = || format!("{}/{}", self.target.topic, self.partition);
-        self.problem.as_ref().map(|problem| format!("{} takes nothing: {problem}", name()))
+        self.problem.as_ref().map(|problem| format!("cannot write to {}: {problem}", name()))
     }
 
     pub(super) fn retry_at(&self) -> Option<Instant> {
@@ -145,7 +145,7 @@ impl Outlet {
             // It is not known yet which outputs the target already has.
             (true, _) => 1,
             (false, true) => SENT_COUNT_MAX,
-            (false, false) => SENT_PARTLY_MAX,
+            (false, false) => PARTIAL_SENT_COUNT_MAX,
         };
         self.sent.len() < sent_max
     }
@@ -161,8 +161,8 @@ impl Outlet {
         let rest = self.waiting.range(sent_count..).take(BATCH_COUNT_MAX);
         // Allocate up front, because growing the buffer would copy it.
         let first_size = self.waiting[sent_count].record.encoded_size();
-        let room = BytesMut::with_capacity(self.unsent_size().min(BATCH_SIZE_MAX + first_size));
-        let mut builder = BatchBuilder::in_buffer(room);
+        let buffer_size = BytesMut::with_capacity(self.unsent_size().min(BATCH_SIZE_MAX + first_size));
+        let mut builder = BatchBuilder::in_buffer(buffer_size);
         let mut stamps = Stamps { sources: Vec::new(), stamps: Vec::with_capacity(rest.len()) };
         let (mut size, mut next) = (0, 0);
         for output in rest {
@@ -196,27 +196,27 @@ impl Outlet {
     }
 
     /// Handles the response to a batch.
-    pub(super) fn answered(&mut self, number: u64, answer: Result<Derived, Error>, now: Instant) -> Next {
+    pub(super) fn on_response(&mut self, number: u64, response: Result<Derived, Error>, now: Instant) -> Next {
         // Ignore responses to batches that have since been resent.
-        let Some(index) = self.sent.iter().position(|sent| sent.number == number) else { return Next::GoOn };
-        if matches!(answer, Ok(Derived::Written(_))) {
+        let Some(index) = self.sent.iter().position(|sent| sent.number == number) else { return Next::Continue };
+        if matches!(response, Ok(Derived::Written(_))) {
             let written: Vec<Sent> = self.sent.drain(..=index).collect();
             self.written_count += written.iter().map(|sent| sent.count as u64).sum::<u64>();
-            return self.is_known(written[index].next);
+            return self.acknowledge_to(written[index].next);
         }
         // The batches sent after it will be rejected too.
         self.sent.truncate(index);
-        let refused = match answer {
+        let cause = match response {
             // This one was rejected because an earlier batch is late or failed. That batch's response has the cause.
             Ok(Derived::Not(Misplaced::Lost(_))) | Err(_) if index > 0 => {
                 self.retry_at = Some(now + RETRY_MIN);
-                return Next::GoOn;
+                return Next::Continue;
             }
             Ok(Derived::Not(Misplaced::Known(next))) => {
                 self.sent.clear();
-                return self.is_known(next);
+                return self.acknowledge_to(next);
             }
-            Ok(Derived::Not(Misplaced::Lost(_))) => return Next::GoBack,
+            Ok(Derived::Not(Misplaced::Lost(_))) => return Next::Restart,
             Ok(Derived::Not(Misplaced::Closed)) => return Next::End,
             Ok(Derived::Not(Misplaced::Differs(next))) => {
                 let (topic, partition) = (&self.target.topic, self.partition);
@@ -225,25 +225,25 @@ impl Outlet {
                     next.saturating_sub(1)
                 ));
             }
-            Ok(Derived::Written(_)) => return Next::GoOn,
+            Ok(Derived::Written(_)) => return Next::Continue,
             // Blocked outputs are reported in the verdicts. Continue with the rest.
-            Err(refused) if !refused.blocked().is_empty() => {
-                self.leave_out(refused.blocked());
-                return Next::GoOn;
+            Err(cause) if !cause.blocked().is_empty() => {
+                self.drop_blocked(cause.blocked());
+                return Next::Continue;
             }
-            Err(refused) => refused,
+            Err(cause) => cause,
         };
         self.retry_at = Some(now + self.retry_delay);
         // Do not report short outages such as a leader change.
-        if self.retry_delay > RETRY_MIN * 8 || refused.why == Why::TopicFull {
-            self.problem = Some(refused.message);
+        if self.retry_delay > RETRY_MIN * 8 || cause.why == Why::TopicFull {
+            self.problem = Some(cause.message);
         }
         self.retry_delay = (self.retry_delay * 2).min(RETRY_MAX);
-        Next::GoOn
+        Next::Continue
     }
 
     /// Drops the outputs in the first batch that a policy blocked.
-    fn leave_out(&mut self, blocked: &[wire::BlockedRecord]) {
+    fn drop_blocked(&mut self, blocked: &[wire::BlockedRecord]) {
         for blocked in blocked.iter().rev() {
             if let Some(output) = self.waiting.remove(blocked.record as usize) {
                 self.waiting_size -= output.record.encoded_size();
@@ -252,7 +252,7 @@ impl Outlet {
         }
     }
 
-    fn is_known(&mut self, next: u64) -> Next {
+    fn acknowledge_to(&mut self, next: u64) -> Next {
         while self.waiting.front().is_some_and(|output| output.offset < next)
             && let Some(output) = self.waiting.pop_front()
         {
@@ -260,7 +260,7 @@ impl Outlet {
         }
         self.before = Before { previous: next.max(self.before.previous), is_first: false };
         (self.retry_at, self.retry_delay, self.problem) = (None, RETRY_MIN, None);
-        Next::GoOn
+        Next::Continue
     }
 }
 
@@ -295,37 +295,37 @@ mod tests {
     const WRITTEN: Result<Derived, Error> = Ok(Derived::Written(Offset(0)));
 
     #[test]
-    fn batches_follow_each_other_and_tell_what_came_before() {
+    fn pipelined_batches_name_their_predecessor() {
         let mut outlet = outlet(&[5, 7]);
         assert_eq!(send(&mut outlet), Some((0, Before { previous: 3, is_first: true }, 2)));
         push(&mut outlet, 9);
         assert_eq!(send(&mut outlet), None, "it is not known yet what the target has");
-        assert_eq!(outlet.answered(0, WRITTEN, Instant::now()), Next::GoOn);
+        assert_eq!(outlet.on_response(0, WRITTEN, Instant::now()), Next::Continue);
         assert_eq!((outlet.first_offset(), send(&mut outlet)), (Some(9), Some((1, after(8), 1))));
         push(&mut outlet, 10);
         assert_eq!(send(&mut outlet), Some((2, after(10), 1)));
-        for offset in 12..12 + SENT_PARTLY_MAX as u64 {
+        for offset in 12..12 + PARTIAL_SENT_COUNT_MAX as u64 {
             push(&mut outlet, offset);
             send(&mut outlet);
         }
-        assert_eq!(outlet.sent.len(), SENT_PARTLY_MAX, "so many that are not full are enough");
-        outlet.answered(2, WRITTEN, Instant::now());
-        assert_eq!(outlet.first_offset(), Some(12), "what came before is written, too");
-        assert_eq!((outlet.answered(1, WRITTEN, Instant::now()), outlet.written_count), (Next::GoOn, 4));
+        assert_eq!(outlet.sent.len(), PARTIAL_SENT_COUNT_MAX, "partial batches in flight are limited");
+        outlet.on_response(2, WRITTEN, Instant::now());
+        assert_eq!(outlet.first_offset(), Some(12), "a success also acknowledges earlier batches");
+        assert_eq!((outlet.on_response(1, WRITTEN, Instant::now()), outlet.written_count), (Next::Continue, 4));
     }
 
     #[test]
-    fn what_the_target_has_already_is_not_sent_again() {
+    fn outputs_that_the_target_has_are_not_resent() {
         let mut outlet = outlet(&[5, 7, 9]);
         send(&mut outlet);
-        outlet.answered(0, Ok(Derived::Not(Misplaced::Known(8))), Instant::now());
+        outlet.on_response(0, Ok(Derived::Not(Misplaced::Known(8))), Instant::now());
         assert_eq!(send(&mut outlet), Some((1, after(8), 1)));
-        assert_eq!(outlet.answered(1, Ok(Derived::Not(Misplaced::Lost(2))), Instant::now()), Next::GoBack);
+        assert_eq!(outlet.on_response(1, Ok(Derived::Not(Misplaced::Lost(2))), Instant::now()), Next::Restart);
     }
 
-    /// The story: a pause was over while an answer was waited for, and whoever looked when to go on was told: at once.
+    /// Regression: a backoff expired while a response was pending, and the outlet kept asking for an immediate wakeup.
     #[test]
-    fn nobody_is_woken_for_a_pause_that_is_over() {
+    fn an_expired_backoff_schedules_no_wakeup() {
         let mut outlet = outlet(&[5]);
         send(&mut outlet);
         push(&mut outlet, 6);
@@ -333,13 +333,13 @@ mod tests {
         assert_eq!((send(&mut outlet), outlet.retry_at()), (None, None));
     }
 
-    /// The story: an edge began at its cursor again, tens of thousands of events before what the target had; it heard so of the
-    /// first of them, and sent the others.
+    /// Regression: an edge restarted from a cursor far behind the target. It learned that from the first response, but
+    /// still sent the other outputs.
     #[test]
-    fn what_the_target_has_already_is_not_even_taken() {
+    fn outputs_that_the_target_has_are_not_buffered() {
         let mut outlet = outlet(&[5, 7]);
         send(&mut outlet);
-        outlet.answered(0, Ok(Derived::Not(Misplaced::Known(90))), Instant::now());
+        outlet.on_response(0, Ok(Derived::Not(Misplaced::Known(90))), Instant::now());
         push(&mut outlet, 9);
         push(&mut outlet, 89);
         assert_eq!(send(&mut outlet), None);
@@ -348,29 +348,29 @@ mod tests {
     }
 
     #[test]
-    fn what_a_policy_blocks_is_left_out_and_the_rest_goes_on() {
+    fn blocked_outputs_are_dropped_and_the_rest_is_resent() {
         let mut outlet = outlet(&[5, 7, 9]);
         send(&mut outlet);
         push(&mut outlet, 11);
         let blocked = [0, 2].map(|record| wire::BlockedRecord { record, ..Default::default() }).to_vec();
-        let refused = Err(error(Why::Blocked(blocked), ""));
-        assert_eq!((outlet.answered(0, refused, Instant::now()), outlet.blocked_count), (Next::GoOn, 2));
+        let cause = Err(error(Why::Blocked(blocked), ""));
+        assert_eq!((outlet.on_response(0, cause, Instant::now()), outlet.blocked_count), (Next::Continue, 2));
         assert_eq!((outlet.first_offset(), outlet.load().0), (Some(7), 2));
         assert_eq!(send(&mut outlet), Some((1, Before { previous: 3, is_first: true }, 2)));
     }
 
     #[test]
-    fn what_is_behind_a_refused_batch_goes_out_again_with_it() {
-        let refused = || Err(error(Why::Overloaded, "full"));
+    fn batches_after_a_rejected_one_are_resent_with_it() {
+        let cause = || Err(error(Why::Overloaded, "full"));
         let mut outlet = outlet(&[5]);
         send(&mut outlet);
-        outlet.answered(0, WRITTEN, Instant::now());
+        outlet.on_response(0, WRITTEN, Instant::now());
         push(&mut outlet, 6);
         send(&mut outlet);
         push(&mut outlet, 7);
         send(&mut outlet);
-        assert_eq!(outlet.answered(2, Ok(Derived::Not(Misplaced::Lost(6))), Instant::now()), Next::GoOn);
-        outlet.answered(1, refused(), Instant::now());
+        assert_eq!(outlet.on_response(2, Ok(Derived::Not(Misplaced::Lost(6))), Instant::now()), Next::Continue);
+        outlet.on_response(1, cause(), Instant::now());
         assert_eq!(send(&mut outlet), None);
         outlet.retry_at = None;
         assert_eq!(send(&mut outlet), Some((3, after(6), 2)));

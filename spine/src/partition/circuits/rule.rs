@@ -15,7 +15,7 @@ const ARRAY_HEADERS: [&str; 2] = ["arqonbus-dtype", "arqonbus-shape"];
 /// After this many hops (derivations and results), an event is considered to be in a cycle.
 const HOP_COUNT_MAX: u32 = 32;
 /// Events without a key move to the next partition after this many source offsets.
-const TURN_LENGTH: u64 = 16;
+const ROUND_ROBIN_LENGTH: u64 = 16;
 /// Headers of an event on which an expression has failed.
 const FAILED_EDGE_HEADER: &str = "arqonbus-failed-edge";
 const FAILED_REASON_HEADER: &str = "arqonbus-failed-reason";
@@ -41,7 +41,7 @@ enum Results {
 
 /// The output of an edge for one event.
 #[derive(Debug, PartialEq)]
-pub(super) enum Made {
+pub(super) enum Transformed {
     Nothing,
     Event {
         partition: u32,
@@ -88,17 +88,17 @@ impl Rule {
         })
     }
 
-    pub(super) fn apply(&self, edge_id: u64, event: &SourceEvent<'_>) -> Made {
+    pub(super) fn apply(&self, edge_id: u64, event: &SourceEvent<'_>) -> Transformed {
         if event.is_result && !self.takes_result(event) {
-            return Made::Nothing;
+            return Transformed::Nothing;
         }
         if event.hops >= HOP_COUNT_MAX {
             let reason = format!("it is the last of {HOP_COUNT_MAX} events that were derived from each other");
             return self.fail(edge_id, event, &reason);
         }
         match self.derive(edge_id, event) {
-            Ok(Some((partition, record))) => Made::Event { partition, record },
-            Ok(None) => Made::Nothing,
+            Ok(Some((partition, record))) => Transformed::Event { partition, record },
+            Ok(None) => Transformed::Nothing,
             Err(reason) => self.fail(edge_id, event, &reason),
         }
     }
@@ -149,7 +149,7 @@ impl Rule {
     }
 
     /// The original event, with the failure added as headers if they fit.
-    fn fail(&self, edge_id: u64, event: &SourceEvent<'_>, reason: &str) -> Made {
+    fn fail(&self, edge_id: u64, event: &SourceEvent<'_>, reason: &str) -> Transformed {
         let plain = Record {
             id: derived_id(edge_id, event, b"failure"),
             event_type: EventType::Event as u8,
@@ -161,7 +161,7 @@ impl Rule {
         marked.headers.push((FAILED_REASON_HEADER.to_owned(), reason.to_owned()));
         let record = if marked.check().is_ok() { marked } else { plain };
         let count = self.definition.failed.as_ref().map_or(1, |target| target.partition_count);
-        Made::Failure { partition: partition_for(&record.key, event.offset, count), record }
+        Transformed::Failure { partition: partition_for(&record.key, event.offset, count), record }
     }
 }
 
@@ -184,5 +184,9 @@ fn is_failed(event: &SourceEvent<'_>) -> bool {
 
 /// Partitions keyed events as a producer would. Others go round-robin, a few at a time.
 fn partition_for(key: &[u8], offset: u64, count: u32) -> u32 {
-    if key.is_empty() { (offset / TURN_LENGTH % u64::from(count.max(1))) as u32 } else { partition_of(key, count) }
+    if key.is_empty() {
+        (offset / ROUND_ROBIN_LENGTH % u64::from(count.max(1))) as u32
+    } else {
+        partition_of(key, count)
+    }
 }

@@ -23,13 +23,13 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{
     Derived, Source,
-    edge::{Counters, Edge, Way},
+    edge::{Counters, Edge, OutletKey},
 };
 use crate::{
     error::Error,
     partition::{
         Replica,
-        log::read_ahead::{Reading, read_jobs},
+        log::read_ahead::{PendingRead, read_jobs},
         term::Leading,
     },
     state::Misplaced,
@@ -40,7 +40,7 @@ const CURSOR_DELAY: Duration = Duration::from_secs(1);
 /// The cursor is committed immediately once it lags by more events than this.
 const CURSOR_LAG_MAX: u64 = 20_000;
 /// Minimum interval between progress reports.
-const TELL_INTERVAL: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// Read at a time, in bytes.
 const READ_SIZE: usize = 2 << 20;
 /// Output buffer limits in bytes: the total for all edges, and the minimum and maximum per edge.
@@ -48,10 +48,10 @@ const WAITING_TOTAL_MAX: usize = 64 << 20;
 const WAITING_SIZE_MAX: (usize, usize) = (1 << 20, 16 << 20);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Yield the CPU after this long, since an expression can take milliseconds per event.
-const TURN_TIME_MAX: Duration = Duration::from_millis(1);
+const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Identifies the batch that a response is for: edge id, run, outlet and batch number.
-type Address = (u64, u64, (Way, u64));
+type BatchId = (u64, u64, (OutletKey, u64));
 
 pub(super) struct Runner {
     source: Source,
@@ -63,13 +63,13 @@ pub(super) struct Runner {
     counters: BTreeMap<u64, Counters>,
     /// Incremented whenever an edge starts.
     next_run: u64,
-    sent: FuturesUnordered<BoxFuture<'static, (Address, Result<Derived, Error>)>>,
+    sent: FuturesUnordered<BoxFuture<'static, (BatchId, Result<Derived, Error>)>>,
     /// Read-ahead of old events and its start offset. It runs while the preceding events are processed.
-    ahead: Option<(Offset, Reading)>,
+    ahead: Option<(Offset, PendingRead)>,
     /// The in-flight control entry.
     entry: Option<BoxFuture<'static, Result<Applied, ProposeError>>>,
     entry_due: Option<Instant>,
-    tell_due: Option<Instant>,
+    progress_due: Option<Instant>,
     progress: Arc<Mutex<Vec<wire::EdgeProgress>>>,
 }
 
@@ -87,7 +87,7 @@ impl Runner {
             ahead: None,
             entry: None,
             entry_due: None,
-            tell_due: None,
+            progress_due: None,
             progress,
         }
     }
@@ -96,7 +96,7 @@ impl Runner {
         let mut readable = self.replica.group.readable();
         let mut changes = self.replica.machine.edges();
         let mut wanted = self.replica.edges.subscribe();
-        self.follow();
+        self.sync();
         let mut retry_at = None;
         loop {
             // Futures that are always ready must not starve other work in this task.
@@ -106,34 +106,38 @@ impl Runner {
             if changes.has_changed().unwrap_or(true) | wanted.has_changed().unwrap_or(true) {
                 changes.borrow_and_update();
                 wanted.borrow_and_update();
-                self.follow();
+                self.sync();
             }
-            while let Some(Some((address, answer))) = self.sent.next().now_or_never() {
-                self.answered(address, answer);
+            while let Some(Some((batch_id, response))) = self.sent.next().now_or_never() {
+                self.on_response(batch_id, response);
             }
             let mut is_busy = false;
             if retry_at.is_none_or(|at| at <= now) {
                 match self.read().await {
                     Ok(has_read) => (is_busy, retry_at) = (has_read, None),
-                    Err(refused) => {
-                        tracing::warn!(partition = self.replica.name(), refused, "circuits cannot read");
+                    Err(cause) => {
+                        tracing::warn!(
+                            partition = self.replica.name(),
+                            error = cause,
+                            "cannot read events for circuits"
+                        );
                         retry_at = Some(now + RETRY_DELAY);
                     }
                 }
             }
             self.send(now);
-            self.write_down(now);
-            self.tell(now);
+            self.propose_changes(now);
+            self.publish_progress(now);
             if is_busy {
                 // Let other tasks run.
                 tokio::task::yield_now().await;
                 continue;
             }
             let due = self.edges.values().filter_map(Edge::retry_at).chain(retry_at);
-            let due = due.chain(self.entry_due.filter(|_| self.entry.is_none())).chain(self.tell_due).min();
+            let due = due.chain(self.entry_due.filter(|_| self.entry.is_none())).chain(self.progress_due).min();
             tokio::select! {
-                Some((address, answer)) = self.sent.next() => self.answered(address, answer),
-                Some(outcome) = OptionFuture::from(self.entry.as_mut()) => self.written_down(outcome.is_ok()),
+                Some((batch_id, response)) = self.sent.next() => self.on_response(batch_id, response),
+                Some(outcome) = OptionFuture::from(self.entry.as_mut()) => self.on_entry_outcome(outcome.is_ok()),
                 changed = readable.changed() => if changed.is_err() { return },
                 changed = changes.changed() => if changed.is_err() { return } else { changes.mark_changed() },
                 changed = wanted.changed() => if changed.is_err() { return } else { wanted.mark_changed() },
@@ -143,30 +147,31 @@ impl Runner {
     }
 
     /// Applies changes from the state and the metadata.
-    fn follow(&mut self) {
+    fn sync(&mut self) {
         let shared = self.replica.machine.lock();
         let known = shared.state.edges();
         self.counters.extend(self.edges.iter().map(|(id, edge)| (*id, edge.counters())));
         self.counters.retain(|id, _| known.get(*id).is_some());
         self.edges.retain(|id, _| known.get(*id).is_some_and(|known| known.stopped().is_none()));
         for (id, known) in known.iter().filter(|(_, known)| known.stopped().is_none()) {
-            let goes_on = self.edges.get_mut(&id).is_some_and(|edge| edge.follow(known));
-            if !goes_on {
+            let continues = self.edges.get_mut(&id).is_some_and(|edge| edge.sync(known));
+            if !continues {
                 self.next_run += 1;
                 let counters = self.counters.get(&id).copied().unwrap_or_default();
                 self.edges.insert(id, Edge::new(id, known, self.next_run, self.source.stamp(), counters));
             }
         }
         let wanted = self.replica.edges.borrow();
-        let room = (WAITING_TOTAL_MAX / self.edges.len().max(1)).clamp(WAITING_SIZE_MAX.0, WAITING_SIZE_MAX.1);
+        let buffer_size = (WAITING_TOTAL_MAX / self.edges.len().max(1)).clamp(WAITING_SIZE_MAX.0, WAITING_SIZE_MAX.1);
         for (id, edge) in &mut self.edges {
-            edge.set_room(room);
+            edge.set_buffer_size(buffer_size);
             let facts = wanted.edges.iter().find(|facts| facts.id == *id);
             let (losses, resumes) = known.get(*id).map_or((0, 0), |known| (known.losses(), known.resumes()));
             // Pause an edge that the metadata has deleted (it ends soon) or resumed (it may restart at another offset).
             edge.is_paused = facts.is_none_or(|facts| facts.is_paused || facts.resumes > resumes);
             if facts.is_some_and(|facts| facts.losses > losses) {
-                let reason = "a majority of the source or the target was lost for good: events may be missing, or have come again";
+                let reason = "a majority of the source or the target was lost for good: events may be missing, or \
+                              have come again";
                 edge.stop(edge.done(), reason.to_owned());
             }
         }
@@ -177,9 +182,9 @@ impl Runner {
         let end = self.readable.next_offset;
         let Some(from) = self.edges.values().filter_map(Edge::wants).min().map(Offset) else { return Ok(false) };
         let Some(through) = self.readable.index.filter(|_| from < end) else { return Ok(false) };
-        let kept = self.replica.log_start();
-        if from < kept {
-            self.edges.values_mut().for_each(|edge| edge.skip_to(kept.0));
+        let log_start = self.replica.log_start();
+        if from < log_start {
+            self.edges.values_mut().for_each(|edge| edge.skip_to(log_start.0));
             return Ok(true);
         }
         let batches = self.read_events(from, through).await?;
@@ -187,8 +192,8 @@ impl Runner {
             return Ok(false);
         }
         for batch in &batches {
-            let looked_at = self.look_at(batch).await;
-            looked_at.map_err(|cause| format!("offset {}: {cause}", batch.header.base_offset))?;
+            let processed = self.process(batch).await;
+            processed.map_err(|cause| format!("offset {}: {cause}", batch.header.base_offset))?;
         }
         Ok(true)
     }
@@ -201,7 +206,7 @@ impl Runner {
             return log.read_data(from, through, READ_SIZE).map_err(|cause| self.replica.read_error(cause).message);
         }
         let reading = ahead.map_or_else(|| read_jobs(log, from, through, READ_SIZE), |(_, reading)| reading);
-        let read = reading.await.map_err(|_| "the node is stopping".to_owned())?;
+        let read = reading.await.map_err(|_| "the node is shutting down".to_owned())?;
         let batches = read.map_err(|cause| self.replica.read_error(cause).message)?;
         let next = batches.last().map(|batch| batch.header.next_offset());
         let next = next.filter(|next| *next < self.readable.next_offset && !log.is_recent(*next));
@@ -209,29 +214,30 @@ impl Runner {
         Ok(batches)
     }
 
-    async fn look_at(&mut self, batch: &Batch) -> Result<(), DecodeError> {
-        let mut turn = Instant::now();
+    async fn process(&mut self, batch: &Batch) -> Result<(), DecodeError> {
+        let mut last_yield = Instant::now();
         let next = batch.header.next_offset().0;
         let stamps = decode_stamps(&batch.stamps, batch.header.record_count)?;
-        let is_moved = |job: &wire::JobStamp| job.origin.is_some();
+        let has_origin = |job: &wire::JobStamp| job.origin.is_some();
         let mut stamps = stamps.iter().flat_map(|stamps| stamps.iter());
         let mut records = RecordCursor::new(batch)?;
         for offset in batch.header.base_offset.0..next {
             let stamp = stamps.next();
             let hops = stamp.map_or(0, |stamp| stamp.source.hops);
             // A rewritten job is processed only at the offset where it was published.
-            let is_again = stamp.and_then(|stamp| stamp.job).is_some_and(is_moved);
-            if is_again || !self.edges.values().any(|edge| edge.wants().is_some_and(|position| position <= offset)) {
+            let is_rewritten = stamp.and_then(|stamp| stamp.job).is_some_and(has_origin);
+            if is_rewritten || !self.edges.values().any(|edge| edge.wants().is_some_and(|position| position <= offset))
+            {
                 records.skip()?;
                 continue;
             }
             let Some((record, section)) = records.read()? else { break };
             let mut event = self.source.event(offset, batch.header.time_ms, hops, record, section);
             event.stated_outcome = stamp.map(|stamp| stamp.outcome).unwrap_or_default();
-            self.edges.values_mut().for_each(|edge| edge.look_at(&event));
-            if turn.elapsed() >= TURN_TIME_MAX {
+            self.edges.values_mut().for_each(|edge| edge.process(&event));
+            if last_yield.elapsed() >= YIELD_INTERVAL {
                 tokio::task::yield_now().await;
-                turn = Instant::now();
+                last_yield = Instant::now();
             }
         }
         Ok(())
@@ -243,33 +249,33 @@ impl Runner {
             let run = edge.run;
             edge.send(now, |batch_of, outlet, before, batch| {
                 let sent = services.derive(tenant.clone(), outlet.target.clone(), outlet.partition, before, batch);
-                let address = (*id, run, batch_of);
-                self.sent.push(Box::pin(async move { (address, sent.await) }));
+                let batch_id = (*id, run, batch_of);
+                self.sent.push(Box::pin(async move { (batch_id, sent.await) }));
             });
         }
     }
 
-    fn answered(&mut self, (id, run, batch): Address, answer: Result<Derived, Error>) {
+    fn on_response(&mut self, (id, run, batch): BatchId, response: Result<Derived, Error>) {
         // Nodes from before format 7 sort a few results into good and failed differently. During a rolling upgrade, the
         // outputs that such a leader has written are kept and the edge continues after them.
         let may_differ = || {
             self.replica.class == TopicClass::Results && self.replica.machine.lock().state.format() < FORMAT_OUTCOMES
         };
-        let answer = match answer {
+        let response = match response {
             Ok(Derived::Not(Misplaced::Differs(next))) if may_differ() => Ok(Derived::Not(Misplaced::Known(next))),
-            answer => answer,
+            response => response,
         };
         let Some(edge) = self.edges.get_mut(&id).filter(|edge| edge.run == run) else { return };
-        if edge.answered(batch, answer) {
+        if edge.on_response(batch, response) {
             return;
         }
         self.counters.insert(id, edge.counters());
         self.edges.remove(&id);
-        self.follow();
+        self.sync();
     }
 
     /// Proposes one entry with all cursors that have moved, and with the edges that stop.
-    fn write_down(&mut self, now: Instant) {
+    fn propose_changes(&mut self, now: Instant) {
         if self.entry.is_some() {
             return;
         }
@@ -295,7 +301,7 @@ impl Runner {
         self.entry = Some(Box::pin(self.leading.propose(record)));
     }
 
-    fn written_down(&mut self, is_written: bool) {
+    fn on_entry_outcome(&mut self, is_written: bool) {
         planted::crash_point("cursor-written");
         self.entry = None;
         self.entry_due = if is_written { None } else { Some(Instant::now() + CURSOR_DELAY) };
@@ -306,8 +312,8 @@ impl Runner {
     }
 
     /// Publishes edge progress for status requests.
-    fn tell(&mut self, now: Instant) {
-        if self.tell_due.is_some_and(|due| due > now) {
+    fn publish_progress(&mut self, now: Instant) {
+        if self.progress_due.is_some_and(|due| due > now) {
             return;
         }
         let mut progress: Vec<_> = self.edges.values_mut().map(Edge::progress).collect();
@@ -319,9 +325,9 @@ impl Runner {
             derived,
             ..Default::default()
         }));
-        let mut told = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut published = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
         // Do not schedule a wakeup if nothing has changed.
-        self.tell_due = (*told != progress).then_some(now + TELL_INTERVAL);
-        *told = progress;
+        self.progress_due = (*published != progress).then_some(now + PROGRESS_INTERVAL);
+        *published = progress;
     }
 }

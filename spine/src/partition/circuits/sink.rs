@@ -13,13 +13,13 @@ use crate::{
     partition::{
         Replica,
         error::{overloaded, unknown_outcome},
-        log::{PolicyGate, Submission, SubmitQueue, Unplaced, job_stamps},
+        log::{NotProposed, PolicyGate, Submission, SubmitQueue, job_stamps},
     },
-    state::{Before, Misplaced, Refused},
+    state::{Before, Misplaced, Rejection},
 };
 
 /// How long an out-of-order batch waits for its predecessor.
-const OVERTAKEN_PATIENCE: Duration = Duration::from_millis(100);
+const REORDER_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The result of writing an edge's outputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,39 +57,39 @@ impl EdgeSink {
         if !replica.services.is_edge_open(stamps.sources[0].edge_id)? {
             return Ok(Derived::Not(Misplaced::Closed));
         }
-        let batch = self.policies.judge_outputs(batch).await?;
-        let (mut readable, mut placed_outputs) = (replica.group.readable(), self.submissions.watch_edge_batches());
+        let batch = self.policies.evaluate_outputs(batch).await?;
+        let (mut readable, mut edge_batches) = (replica.group.readable(), self.submissions.watch_edge_batches());
         loop {
             readable.borrow_and_update();
-            placed_outputs.borrow_and_update();
+            edge_batches.borrow_and_update();
             let size = batch.header.batch_size();
             self.submissions.reserve(size)?;
-            let (reply, placed) = oneshot::channel();
+            let (reply, proposed) = oneshot::channel();
             let (stamps, derived) = (Some(stamps.clone()), Some(before));
             let submission =
-                Submission::Data { batch: batch.clone(), stamps, partition_count: 0, judging: None, derived, reply };
+                Submission::Data { batch: batch.clone(), stamps, partition_count: 0, evaluation: None, derived, reply };
             self.submissions.try_push(size, submission)?;
-            match placed.await.map_err(|_| unknown_outcome("the partition is shutting down"))? {
-                Ok(placed) => {
-                    let applied = placed.applied().await.map_err(|cause| replica.propose_error(&cause, true))?;
+            match proposed.await.map_err(|_| unknown_outcome("the partition is shutting down"))? {
+                Ok(proposed) => {
+                    let applied = proposed.applied().await.map_err(|cause| replica.propose_error(&cause, true))?;
                     replica.metrics.count_produced(&batch, started);
                     return Ok(Derived::Written(applied.base_offset));
                 }
                 // This batch may have overtaken its predecessor.
-                Err(Unplaced::Refused(Refused::Misplaced(Misplaced::Lost(_))))
-                    if !before.is_first && Instant::now() < started + OVERTAKEN_PATIENCE =>
+                Err(NotProposed::Rejected(Rejection::Misplaced(Misplaced::Lost(_))))
+                    if !before.is_first && Instant::now() < started + REORDER_TIMEOUT =>
                 {
                     // Either way it is tried again.
-                    let _ = timeout_at(started + OVERTAKEN_PATIENCE, placed_outputs.changed()).await;
+                    let _ = timeout_at(started + REORDER_TIMEOUT, edge_batches.changed()).await;
                 }
-                Err(Unplaced::Refused(Refused::Misplaced(misplaced))) => return Ok(Derived::Not(misplaced)),
+                Err(NotProposed::Rejected(Rejection::Misplaced(misplaced))) => return Ok(Derived::Not(misplaced)),
                 // The in-flight entry that they depend on is either applied soon or lost when this term ends.
-                Err(Unplaced::Refused(Refused::InFlight)) => {
+                Err(NotProposed::Rejected(Rejection::InFlight)) => {
                     replica.require_leader()?;
                     readable.changed().await.map_err(|_| replica.not_leader())?;
                 }
-                Err(Unplaced::Refused(refused)) => return Err(replica.refused(refused)),
-                Err(Unplaced::Failed(refused)) => return Err(refused),
+                Err(NotProposed::Rejected(cause)) => return Err(replica.rejection_error(cause)),
+                Err(NotProposed::Failed(cause)) => return Err(cause),
             }
         }
     }
@@ -97,19 +97,27 @@ impl EdgeSink {
     /// Checks that a batch holds one edge's outputs from one partition, in order, and returns its stamps.
     fn check_outputs(&self, batch: &Batch) -> Result<Stamps, Error> {
         if !matches!(self.replica.class, TopicClass::Events | TopicClass::Streams | TopicClass::Jobs) {
-            return Err(invalid("topic", format_args!("{} takes nothing from circuits", self.replica.topic.name)));
+            return Err(invalid(
+                "topic",
+                format_args!("{} cannot be the target of a circuit edge", self.replica.topic.name),
+            ));
         }
         let stamps = decode_stamps(&batch.stamps, batch.header.record_count).map_err(|cause| bad_batch(&cause))?;
-        let is_of_one = |stamps: &Stamps| {
+        let is_one_edge = |stamps: &Stamps| {
             let origin = |source: &wire::StampSource| (source.edge_id, source.partition, source.recoveries);
             let first = stamps.sources.first().map(origin);
             first.is_some_and(|(edge, ..)| edge > 0)
                 && stamps.sources.iter().all(|source| Some(origin(source)) == first)
                 && stamps.stamps.is_sorted_by(|one, next| one.offset < next.offset)
         };
-        let stamps = stamps.filter(is_of_one).ok_or_else(|| invalid("stamps", "they are not those of one edge"))?;
+        let stamps = stamps.filter(is_one_edge).ok_or_else(|| {
+            invalid("stamps", "the stamps must come from one edge and one source partition, in order")
+        })?;
         if self.replica.machine.lock().state.format() < FORMAT_CIRCUITS {
-            return Err(overloaded(format_args!("{} has not heard of the upgrade yet", self.replica.name())));
+            return Err(overloaded(format_args!(
+                "{} has not applied the cluster upgrade yet; retry shortly",
+                self.replica.name()
+            )));
         }
         Ok(stamps)
     }

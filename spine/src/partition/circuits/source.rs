@@ -14,7 +14,7 @@ pub(crate) struct Source {
     stamp: StampSource,
     /// Input for derived event ids: the topic, the partition and its count of quorum losses.
     identity: Vec<u8>,
-    is_of_results: bool,
+    is_results_topic: bool,
 }
 
 impl Source {
@@ -31,7 +31,7 @@ impl Source {
         // Topics created before ids existed have an empty id. No later topic with the same name has that provenance.
         let name = [replica.topic.tenant.as_bytes(), &[0], replica.topic.name.as_bytes(), &[0]].concat();
         let identity = [&name[..], &replica.topic_id, &partition, &recoveries].concat();
-        Self { stamp, identity, is_of_results: replica.class == TopicClass::Results }
+        Self { stamp, identity, is_results_topic: replica.class == TopicClass::Results }
     }
 
     /// The provenance stamp for derived events.
@@ -65,7 +65,7 @@ impl Source {
             identity: &self.identity,
             offset,
             hops,
-            is_result: self.is_of_results,
+            is_result: self.is_results_topic,
             stated_outcome: Outcome::Unspecified,
             record,
             payload,

@@ -16,7 +16,7 @@ use tokio::{
 
 use super::{
     ENTRY_SIZE_MAX,
-    live_group::{Live, Poll, Reply, Waiter, in_use},
+    live_group::{LiveGroup, Poll, Reply, Waiter, in_use},
 };
 use crate::{
     error::{Why, error, invalid},
@@ -29,7 +29,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// A tick this late means that the node itself stalled, not the members.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// How often to check for unused groups.
-const TIDY_INTERVAL: Duration = Duration::from_secs(60);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 /// Longest poll. Shorter than the timeout of requests between nodes.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -39,7 +39,7 @@ pub(super) enum Request {
 }
 
 /// The in-flight entry and the requests waiting for it.
-struct Flight {
+struct InFlightEntry {
     outcome: BoxFuture<'static, Result<Applied, ProposeError>>,
     waiters: Vec<(GroupKey, Vec<Waiter>)>,
 }
@@ -49,10 +49,10 @@ pub(super) struct Coordinator<'a> {
     replica: &'a Replica,
     leading: &'a Leading,
     /// Groups that have members or pending changes.
-    groups: BTreeMap<GroupKey, Live>,
+    groups: BTreeMap<GroupKey, LiveGroup>,
     /// Groups with changes to write.
     changing: BTreeSet<GroupKey>,
-    flight: Option<Flight>,
+    in_flight: Option<InFlightEntry>,
 }
 
 impl<'a> Coordinator<'a> {
@@ -60,23 +60,23 @@ impl<'a> Coordinator<'a> {
         let now = Instant::now();
         let shared = replica.machine.lock();
         let known = shared.state.consumers().iter().filter(|(_, group)| group.members().len() > 0);
-        let groups = known.map(|(key, group)| (key.clone(), Live::new(group, now))).collect();
+        let groups = known.map(|(key, group)| (key.clone(), LiveGroup::new(group, now))).collect();
         drop(shared);
-        Self { replica, leading, groups, changing: BTreeSet::new(), flight: None }
+        Self { replica, leading, groups, changing: BTreeSet::new(), in_flight: None }
     }
 
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>) -> ProposeError {
         let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut last_tick, mut tidy_at) = (Instant::now(), Instant::now() + TIDY_INTERVAL);
+        let (mut last_tick, mut cleanup_at) = (Instant::now(), Instant::now() + CLEANUP_INTERVAL);
         loop {
-            self.write_down();
+            self.propose_changes();
             let was_idle = self.groups.is_empty();
             tokio::select! {
-                Some(outcome) = OptionFuture::from(self.flight.as_mut().map(|flight| &mut flight.outcome)) => {
-                    let waiters = self.flight.take().map(|flight| flight.waiters).unwrap_or_default();
+                Some(outcome) = OptionFuture::from(self.in_flight.as_mut().map(|in_flight| &mut in_flight.outcome)) => {
+                    let waiters = self.in_flight.take().map(|in_flight| in_flight.waiters).unwrap_or_default();
                     match outcome {
-                        Ok(applied) => self.written_down(applied, waiters),
+                        Ok(applied) => self.on_entry_outcome(applied, waiters),
                         Err(failure) => return failure,
                     }
                 }
@@ -95,9 +95,9 @@ impl<'a> Coordinator<'a> {
                     last_tick = now;
                     self.tick(now, if pause > PAUSE_MIN { pause } else { Duration::ZERO });
                 }
-                () = tokio::time::sleep_until(tidy_at) => {
-                    self.forget_the_old();
-                    tidy_at = Instant::now() + TIDY_INTERVAL;
+                () = tokio::time::sleep_until(cleanup_at) => {
+                    self.delete_unused();
+                    cleanup_at = Instant::now() + CLEANUP_INTERVAL;
                 }
             }
             if was_idle {
@@ -129,7 +129,8 @@ impl<'a> Coordinator<'a> {
             if is_full {
                 let (groups, positions) = (limits::CONSUMER_GROUP_COUNT_MAX, limits::CONSUMER_POSITION_COUNT_MAX);
                 let message = format_args!(
-                    "there are too many groups: {} holds {groups}, with {positions} positions; delete some",
+                    "too many consumer groups: {} is limited to {groups} groups and {positions} offsets; delete \
+                     unused groups",
                     self.replica.name()
                 );
                 let _ = reply.send(Err(invalid("group", message)));
@@ -151,7 +152,7 @@ impl<'a> Coordinator<'a> {
         let key = GroupKey::new(named);
         let shared = self.replica.machine.lock();
         let group = shared.state.consumers().get(&key);
-        let refusal = match group {
+        let rejection = match group {
             None => {
                 let message = format!("group {:?} of {} does not exist", named.name, named.topic);
                 Some(error(Why::NotFound, message).about(named.name.clone()))
@@ -159,9 +160,9 @@ impl<'a> Coordinator<'a> {
             Some(_) if request.force => None,
             group => in_use(group),
         };
-        let is_busy = || self.changing.contains(&key).then(|| overloaded("the group changes just now"));
-        if let Some(refused) = refusal.or_else(is_busy) {
-            let _ = reply.send(Err(refused));
+        let is_busy = || self.changing.contains(&key).then(|| overloaded("another change to the group is in progress"));
+        if let Some(cause) = rejection.or_else(is_busy) {
+            let _ = reply.send(Err(cause));
             return;
         }
         let known = group.map_or(0, |group| group.shares().filter(|(_, share)| share.position.is_some()).count());
@@ -171,8 +172,8 @@ impl<'a> Coordinator<'a> {
     }
 
     /// Proposes the pending changes, unless an entry is in flight.
-    fn write_down(&mut self) {
-        if self.flight.is_some() || self.changing.is_empty() {
+    fn propose_changes(&mut self) {
+        if self.in_flight.is_some() || self.changing.is_empty() {
             return;
         }
         let (mut size, mut consumers, mut waiters) = (0, Vec::new(), Vec::new());
@@ -188,10 +189,10 @@ impl<'a> Coordinator<'a> {
         }
         drop(shared);
         let record = wire::ControlRecord { consumers, ..Default::default() };
-        self.flight = Some(Flight { outcome: Box::pin(self.leading.propose(record)), waiters });
+        self.in_flight = Some(InFlightEntry { outcome: Box::pin(self.leading.propose(record)), waiters });
     }
 
-    fn written_down(&mut self, applied: Applied, waiters: Vec<(GroupKey, Vec<Waiter>)>) {
+    fn on_entry_outcome(&mut self, applied: Applied, waiters: Vec<(GroupKey, Vec<Waiter>)>) {
         let outcome = QueueOutcome::decode(applied.outcome).expect("the state machine of this process encoded it");
         let mut refused = outcome.refused_commits.into_iter();
         let now = Instant::now();
@@ -200,7 +201,7 @@ impl<'a> Coordinator<'a> {
             let live = self.groups.entry(key.clone()).or_default();
             let group = shared.state.consumers().get(&key);
             waiters.into_iter().for_each(|waiter| live.settle(waiter, group, &mut refused, now));
-            live.answer_polls(group, now);
+            live.respond_to_polls(group, now);
             if live.is_idle() {
                 self.groups.remove(&key);
             }
@@ -217,7 +218,7 @@ impl<'a> Coordinator<'a> {
     }
 
     /// Deletes groups that have had no members for a week or whose topic was deleted.
-    fn forget_the_old(&mut self) {
+    fn delete_unused(&mut self) {
         let services = &self.replica.services;
         let now_ms = if services.clock_is_sound() { services.now_ms() } else { 0 };
         let shared = self.replica.machine.lock();

@@ -45,7 +45,7 @@ pub(super) enum Waiter {
 }
 
 #[derive(Default)]
-pub(super) struct Live {
+pub(super) struct LiveGroup {
     /// The topic's partition count, as reported by the members' nodes.
     partition_count: u32,
     sessions: BTreeMap<MemberId, Session>,
@@ -57,7 +57,7 @@ pub(super) struct Live {
     pub(super) waiters: Vec<Waiter>,
 }
 
-impl Live {
+impl LiveGroup {
     /// Restarts the session timers of all members.
     pub(super) fn new(group: &ConsumerGroup, now: Instant) -> Self {
         let session = |length_ms| {
@@ -84,9 +84,9 @@ impl Live {
         now: Instant,
     ) -> bool {
         let Some(sync) = &request.sync else { return false };
-        let refusal = self.refuses(sync, group);
-        if let Some(refused) = refusal {
-            let _ = poll.reply.send(Err(refused));
+        let rejection = self.check_limits(sync, group);
+        if let Some(cause) = rejection {
+            let _ = poll.reply.send(Err(cause));
             return false;
         }
         let id = poll.member;
@@ -153,14 +153,17 @@ impl Live {
         self.waiters.push(Waiter::Member { poll, commits });
     }
 
-    fn refuses(&self, sync: &wire::ConsumerSync, group: Option<&ConsumerGroup>) -> Option<Error> {
+    fn check_limits(&self, sync: &wire::ConsumerSync, group: Option<&ConsumerGroup>) -> Option<Error> {
         if self.change_size + sync.encoded_len() > ENTRY_SIZE_MAX {
-            return Some(overloaded(format_args!("group {:?} has much to write down", sync.group)));
+            return Some(overloaded(format_args!(
+                "group {:?} has too many changes waiting to be committed",
+                sync.group
+            )));
         }
         let count = group.map_or(0, |group| group.members().len()).max(self.sessions.len());
         let is_new = || MemberId::new(&sync.member).is_none_or(|id| !self.sessions.contains_key(&id));
         if sync.joining && count >= limits::CONSUMER_COUNT_MAX && is_new() {
-            let message = format_args!("group {:?} has {count} members, which is the limit", sync.group);
+            let message = format_args!("group {:?} has reached the limit of {count} members", sync.group);
             return Some(invalid("group", message));
         }
         None
@@ -233,7 +236,7 @@ impl Live {
     }
 
     /// Responds to polls that have an update or have timed out.
-    pub(super) fn answer_polls(&mut self, group: Option<&ConsumerGroup>, now: Instant) {
+    pub(super) fn respond_to_polls(&mut self, group: Option<&ConsumerGroup>, now: Instant) {
         let due = self.polls.values().filter(|poll| is_due(poll, group, now));
         let due: Vec<MemberId> = due.map(|poll| poll.member).collect();
         for poll in due.iter().filter_map(|member| self.polls.remove(member)) {
@@ -244,7 +247,7 @@ impl Live {
     /// Expires polls and sessions. Sessions are first extended by `pause`, the time for which this node stalled.
     /// Returns `true` if there are changes to write.
     pub(super) fn tick(&mut self, group: Option<&ConsumerGroup>, now: Instant, pause: Duration) -> bool {
-        self.answer_polls(group, now);
+        self.respond_to_polls(group, now);
         self.sessions.values_mut().for_each(|session| session.ends_at += pause);
         let due = self.sessions.iter().filter(|(_, session)| session.ends_at <= now);
         let ended: Vec<MemberId> = due.map(|(id, _)| *id).collect();
@@ -304,7 +307,7 @@ mod tests {
         GroupKey { tenant: "t".into(), topic_id: vec![1; 16].into(), name: "g".into() }
     }
 
-    fn say(live: &mut Live, sync: wire::ConsumerSync, now: Instant) {
+    fn send_sync(live: &mut LiveGroup, sync: wire::ConsumerSync, now: Instant) {
         let (reply, _answer) = oneshot::channel();
         let member = MemberId::new(&ID).expect("16 bytes");
         let sync = Some(wire::ConsumerSync { member: member.to_bytes(), ..sync });
@@ -313,22 +316,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_group_is_looked_after_until_it_is_written_that_its_last_member_is_gone() {
-        let (now, mut live) = (Instant::now(), Live::default());
-        say(&mut live, wire::ConsumerSync { joining: true, ..Default::default() }, now);
+    async fn a_group_stays_live_until_its_last_member_is_removed_in_the_log() {
+        let (now, mut live) = (Instant::now(), LiveGroup::default());
+        send_sync(&mut live, wire::ConsumerSync { joining: true, ..Default::default() }, now);
         assert_eq!(live.take_change(&key(), None).joined.len(), 1);
         live.waiters.clear();
-        // While that entry is on its way, the member falls silent.
+        // The session expires while that entry is in flight.
         assert!(live.tick(None, now + Duration::from_secs(3_600), Duration::ZERO) && !live.is_idle());
         assert_eq!(live.take_change(&key(), None).left, [ID.to_vec()]);
         assert!(live.is_idle());
     }
 
     #[tokio::test]
-    async fn who_joins_and_leaves_while_an_entry_is_on_its_way_is_no_member() {
-        let (now, mut live) = (Instant::now(), Live::default());
-        say(&mut live, wire::ConsumerSync { joining: true, ..Default::default() }, now);
-        say(&mut live, wire::ConsumerSync { leaving: true, ..Default::default() }, now);
+    async fn a_member_that_joins_and_leaves_within_one_entry_is_not_added() {
+        let (now, mut live) = (Instant::now(), LiveGroup::default());
+        send_sync(&mut live, wire::ConsumerSync { joining: true, ..Default::default() }, now);
+        send_sync(&mut live, wire::ConsumerSync { leaving: true, ..Default::default() }, now);
         let change = live.take_change(&key(), None);
         let mut group = ConsumerGroup::default();
         group.apply(&change, 5);

@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use crate::partition::Replica;
 
 /// Interval between polls. Each poll queries every partition of the jobs topic and its results.
-const LOOK_INTERVAL: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Poll interval until the floor is first known.
 const FIRST_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -44,14 +44,14 @@ impl ArtifactRetention {
         if self.replica.topic.artifacts_of.is_empty() {
             return;
         }
-        let mut before_ms = None;
+        let mut previous_ms = None;
         loop {
             let mut pause = FIRST_INTERVAL;
             if let Some(needed_ms) = self.needed_from_ms().await {
                 // One poll can miss a job that is being dead-lettered in both topics, but two polls cannot.
-                if let Some(before_ms) = before_ms.replace(needed_ms) {
-                    self.keep_from(needed_ms.min(before_ms));
-                    pause = LOOK_INTERVAL;
+                if let Some(previous_ms) = previous_ms.replace(needed_ms) {
+                    self.keep_from(needed_ms.min(previous_ms));
+                    pause = POLL_INTERVAL;
                 }
             }
             sleep(pause).await;
@@ -61,17 +61,21 @@ impl ArtifactRetention {
     /// Artifacts uploaded before this time are no longer needed. `None` while that is unknown.
     pub(crate) async fn needed_from_ms(&self) -> Option<u64> {
         let (tenant, jobs) = (self.replica.topic.tenant.clone(), self.replica.topic.artifacts_of.clone());
-        let named_ms = match self.replica.services.artifacts_needed_ms(tenant, jobs).await {
-            Ok(named_ms) => named_ms.unwrap_or(u64::MAX),
-            Err(refused) => {
-                tracing::debug!(partition = self.replica.name(), refused = refused.message, "artifacts are kept");
+        let referenced_ms = match self.replica.services.artifacts_needed_ms(tenant, jobs).await {
+            Ok(referenced_ms) => referenced_ms.unwrap_or(u64::MAX),
+            Err(cause) => {
+                tracing::debug!(
+                    partition = self.replica.name(),
+                    error = cause.message,
+                    "cannot determine which artifacts are needed; keeping them"
+                );
                 return None;
             }
         };
         // With a wrong clock, everything could look old.
         let (now_ms, _) = self.replica.services.times_ms();
         let recent_ms = now_ms.saturating_sub(limits::ARTIFACT_KEPT_MS_MIN);
-        self.replica.services.clock_is_sound().then_some(named_ms.min(recent_ms))
+        self.replica.services.clock_is_sound().then_some(referenced_ms.min(recent_ms))
     }
 
     /// Raises the floor to the first artifact uploaded at or after `time_ms`.
@@ -80,7 +84,7 @@ impl ArtifactRetention {
         match self.replica.group.log().offset_at_time(time_ms, through) {
             Ok(floor) => _ = self.floor.fetch_max(floor.0, Relaxed),
             Err(error) => {
-                tracing::warn!(partition = self.replica.name(), %error, "artifacts are kept: their log cannot be read")
+                tracing::warn!(partition = self.replica.name(), %error, "cannot read the log; keeping artifacts")
             }
         }
     }

@@ -21,7 +21,7 @@ use tokio::sync::Mutex;
 use crate::{
     error::{Error, Why, error},
     partition::{Replica, error::unknown_outcome},
-    state::Refused,
+    state::Rejection,
 };
 
 /// Maximum number of log bytes read to find one batch.
@@ -42,45 +42,48 @@ impl DuplicateCheck {
         Self { replica, searching: Mutex::default() }
     }
 
-    /// The answer to a producer's batch that was refused for `cause` by the leader of `term`.
-    pub(super) async fn rejection_error(&self, sent: &Batch, term: Term, cause: Refused) -> Error {
-        let answer = match cause {
-            Refused::Duplicate(_) | Refused::Fenced { .. } => self.judge_repeat(sent, cause).await,
-            other => self.replica.refused(other),
+    /// The error for a producer's batch that the leader of `term` rejected for `cause`.
+    pub(super) async fn rejection_error(&self, sent: &Batch, term: Term, cause: Rejection) -> Error {
+        let response = match cause {
+            Rejection::Duplicate(_) | Rejection::Fenced { .. } => self.compare_with_log(sent, cause).await,
+            other => self.replica.rejection_error(other),
         };
-        if !matches!(answer.why, Why::OutOfOrder | Why::ProducerFenced | Why::UnknownProducer) {
-            return answer;
+        if !matches!(response.why, Why::OutOfOrder | Why::ProducerFenced | Why::UnknownProducer) {
+            return response;
         }
         match self.replica.confirm_leader().await {
-            Ok(()) if self.replica.leading_term() == Some(term) => answer,
+            Ok(()) if self.replica.leading_term() == Some(term) => response,
             _ => self.replica.not_leader(),
         }
     }
 
-    /// The error for a batch that was refused as a duplicate or for having an older epoch.
-    async fn judge_repeat(&self, sent: &Batch, refused: Refused) -> Error {
-        let before = self.replica.machine.lock().state.stands_before(&sent.header);
-        let standing = match before {
+    /// The error for a batch that was rejected as a duplicate or for having an older epoch.
+    async fn compare_with_log(&self, sent: &Batch, rejection: Rejection) -> Error {
+        let before = self.replica.machine.lock().state.search_bound(&sent.header);
+        let stored_batches = match before {
             Some(before) => self.find(&sent.header, before).await,
             None => Ok(Vec::new()),
         };
         let policies = self.replica.services.policies(&self.replica.topic.tenant, &self.replica.topic.name);
-        let is_judged = policies.is_some_and(|bound| bound.deciding.is_some());
-        match standing.and_then(|standing| same_events(sent, &standing, is_judged)) {
-            Ok(known) if !known.is_empty() => self.replica.refused(Refused::Duplicate(known)),
-            Ok(_) if matches!(refused, Refused::Fenced { .. }) => self.replica.refused(refused),
+        let has_policy = policies.is_some_and(|bound| bound.deciding.is_some());
+        match stored_batches.and_then(|stored_batches| same_events(sent, &stored_batches, has_policy)) {
+            Ok(known) if !known.is_empty() => self.replica.rejection_error(Rejection::Duplicate(known)),
+            Ok(_) if matches!(rejection, Rejection::Fenced { .. }) => self.replica.rejection_error(rejection),
             Ok(_) => error(
                 Why::UnknownProducer,
-                format_args!("other events of this producer are in {} under these sequences", self.replica.name()),
+                format_args!(
+                    "{} stores other events under this producer's sequence numbers; start a new epoch",
+                    self.replica.name()
+                ),
             ),
-            Err(Unclear(why)) => unknown_outcome(why).about("producer_epoch").retry_after(RETRY_AFTER_MS),
+            Err(Inconclusive(reason)) => unknown_outcome(reason).about("producer_epoch").retry_after(RETRY_AFTER_MS),
         }
     }
 
     /// The batches before `before` that hold any of the header's sequences under its epoch, in order.
-    async fn find(&self, header: &Header, before: Offset) -> Result<Vec<Batch>, Unclear> {
+    async fn find(&self, header: &Header, before: Offset) -> Result<Vec<Batch>, Inconclusive> {
         // One search at a time, to bound disk and memory use when many batches are retried.
-        let _turn = self.searching.lock().await;
+        let _guard = self.searching.lock().await;
         let (log_start, end) = (self.replica.log_start(), self.replica.group.log().next_offset());
         let mut before = before.min(end);
         let mut found = Vec::new();
@@ -92,10 +95,10 @@ impl DuplicateCheck {
             let mut batches = self.read_between(from, before, &header.producer_id, &mut left).await?;
             before = from;
             while let Some(batch) = batches.pop() {
-                match place(header, &batch.header) {
-                    Place::Elsewhere => {}
-                    Place::Before => return Ok(found),
-                    Place::Among => found.insert(0, batch),
+                match position_of(header, &batch.header) {
+                    Position::Unrelated => {}
+                    Position::Before => return Ok(found),
+                    Position::Overlapping => found.insert(0, batch),
                 }
             }
             if found.first().is_some_and(|first| first.header.base_sequence <= header.base_sequence) {
@@ -103,7 +106,11 @@ impl DuplicateCheck {
             }
             count *= 2;
         }
-        if log_start == Offset(0) { Ok(found) } else { Err(Unclear("the log does not reach back that far".to_owned())) }
+        if log_start == Offset(0) {
+            Ok(found)
+        } else {
+            Err(Inconclusive("the earlier write may be in the part of the log that has been trimmed".to_owned()))
+        }
     }
 
     /// The producer's batches that start in `from..end`. Reads at most `left` bytes.
@@ -113,19 +120,19 @@ impl DuplicateCheck {
         end: Offset,
         producer: &[u8; 16],
         left: &mut usize,
-    ) -> Result<Vec<Batch>, Unclear> {
+    ) -> Result<Vec<Batch>, Inconclusive> {
         let (log, anywhere) = (self.replica.group.log(), RaftIndex(u64::MAX));
         let mut out: Vec<Batch> = Vec::new();
         let mut next = from;
         while next < end {
             if *left == 0 {
-                return Err(Unclear("it would stand too far back to look for it".to_owned()));
+                return Err(Inconclusive("the earlier write is too far back in the log to search for".to_owned()));
             }
             let read = if log.is_recent(next) {
                 log.read_data(next, anywhere, STEP_SIZE)
             } else {
                 let reading = self.replica.services.ahead().read(log, next, anywhere, STEP_SIZE);
-                reading.await.map_err(|_| Unclear("the node is stopping".to_owned()))?
+                reading.await.map_err(|_| Inconclusive("the node is shutting down".to_owned()))?
             };
             let batches = read.map_err(|cause| self.unreadable(cause))?;
             let Some(last) = batches.last() else { break };
@@ -138,56 +145,56 @@ impl DuplicateCheck {
         Ok(out)
     }
 
-    fn unreadable(&self, cause: ReadError) -> Unclear {
-        Unclear(self.replica.read_error(cause).message)
+    fn unreadable(&self, cause: ReadError) -> Inconclusive {
+        Inconclusive(self.replica.read_error(cause).message)
     }
 }
 
 /// Why the records stored under a batch's sequence numbers cannot be determined.
-struct Unclear(String);
+struct Inconclusive(String);
 
 /// How a stored batch relates to the one being searched for.
-enum Place {
+enum Position {
     /// Another producer's, or one of later sequences.
-    Elsewhere,
-    /// It holds sequences that are looked for.
-    Among,
-    /// Of the same producer, and older than all that is looked for.
+    Unrelated,
+    /// It has some of the wanted sequences.
+    Overlapping,
+    /// From the same producer, and older than all wanted sequences.
     Before,
 }
 
-fn place(wanted: &Header, stored: &Header) -> Place {
+fn position_of(wanted: &Header, stored: &Header) -> Position {
     let end = |header: &Header| header.base_sequence + u64::from(header.record_count);
     if stored.producer_id != wanted.producer_id || stored.producer_epoch > wanted.producer_epoch {
-        return Place::Elsewhere;
+        return Position::Unrelated;
     }
     if stored.producer_epoch < wanted.producer_epoch || end(stored) <= wanted.base_sequence {
-        return Place::Before;
+        return Position::Before;
     }
-    if stored.base_sequence >= end(wanted) { Place::Elsewhere } else { Place::Among }
+    if stored.base_sequence >= end(wanted) { Position::Unrelated } else { Position::Overlapping }
 }
 
-/// The records of `sent` that are stored in `standing` under the same sequences. Empty if any stored record differs.
+/// The records of `sent` that `stored_batches` has under the same sequences. Empty if any stored record differs.
 /// Offsets are included only if all records are stored, because clients use the first as the batch's offset.
-fn same_events(sent: &Batch, standing: &[Batch], is_judged: bool) -> Result<Vec<wire::Duplicate>, Unclear> {
-    let compared = compare(sent, standing, is_judged);
-    let mut known = compared.map_err(|cause| Unclear(format!("the records cannot be compared: {cause}")))?;
+fn same_events(sent: &Batch, stored_batches: &[Batch], has_policy: bool) -> Result<Vec<wire::Duplicate>, Inconclusive> {
+    let compared = compare(sent, stored_batches, has_policy);
+    let mut known = compared.map_err(|cause| Inconclusive(format!("the records cannot be compared: {cause}")))?;
     if known.len() < sent.header.record_count as usize {
         known.iter_mut().for_each(|known| known.offset = None);
     }
     Ok(known)
 }
 
-fn compare(sent: &Batch, standing: &[Batch], is_judged: bool) -> Result<Vec<wire::Duplicate>, DecodeError> {
+fn compare(sent: &Batch, stored_batches: &[Batch], has_policy: bool) -> Result<Vec<wire::Duplicate>, DecodeError> {
     let (first, count) = (sent.header.base_sequence, u64::from(sent.header.record_count));
     let mut known = Vec::new();
-    for stored in standing {
+    for stored in stored_batches {
         let header = &stored.header;
         let begin = header.base_sequence.max(first);
         let end = (header.base_sequence + u64::from(header.record_count)).min(first + count);
         let is_whole = header.base_sequence == first && header.record_count == sent.header.record_count;
         let is_equal = is_whole && header.compression == sent.header.compression && stored.records == sent.records;
-        if !is_equal && !have_equal_records(sent, stored, begin..end, is_judged)? {
+        if !is_equal && !have_equal_records(sent, stored, begin..end, has_policy)? {
             return Ok(Vec::new());
         }
         let offset = |sequence| Some(header.base_offset.0 + (sequence - header.base_sequence));
@@ -204,7 +211,7 @@ fn have_equal_records(
     one: &Batch,
     other: &Batch,
     sequences: std::ops::Range<u64>,
-    is_judged: bool,
+    has_policy: bool,
 ) -> Result<bool, DecodeError> {
     let at = |batch: &Batch| {
         let mut records = RecordCursor::new(batch)?;
@@ -214,16 +221,16 @@ fn have_equal_records(
     let (mut one, mut other) = (at(one)?, at(other)?);
     for _ in sequences {
         let (one, other) = (one.read()?.map(|(record, _)| record), other.read()?.map(|(record, _)| record));
-        if !one.zip(other).is_some_and(|(one, other)| is_same(one, other, is_judged)) {
+        if !one.zip(other).is_some_and(|(one, other)| is_same(one, other, has_policy)) {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// If the topic has a policy (`is_judged`), it may have modified the stored payload, so the id decides instead.
-fn is_same<'a>(mut sent: RecordRef<'a>, stored: RecordRef<'a>, is_judged: bool) -> bool {
-    if is_judged && sent.id != [0; 16] {
+/// If the topic has a policy (`has_policy`), it may have modified the stored payload, so the id decides instead.
+fn is_same<'a>(mut sent: RecordRef<'a>, stored: RecordRef<'a>, has_policy: bool) -> bool {
+    if has_policy && sent.id != [0; 16] {
         sent.payload = stored.payload;
     }
     sent == stored

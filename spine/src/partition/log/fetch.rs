@@ -7,7 +7,7 @@ use arqon_raft::Readable;
 use arqon_storage::ReadError;
 use tokio::time::Instant;
 
-use super::read_ahead::{self, Place};
+use super::read_ahead::{self, ChunkKey};
 use crate::{
     error::{Error, Why, error, invalid},
     partition::Replica,
@@ -53,7 +53,7 @@ impl Reader {
                 Some((fetched, batches)) if !request.jobs.is_empty() => {
                     let next = batches.last().map_or(request.offset, |batch| batch.header.next_offset().0);
                     let wanted: Vec<_> =
-                        batches.into_iter().filter(|batch| answers_any(batch, &request.jobs)).collect();
+                        batches.into_iter().filter(|batch| has_result_of_any(batch, &request.jobs)).collect();
                     if !wanted.is_empty() || Instant::now() >= deadline {
                         return Ok((wire::Fetched { next, ..fetched }, wanted));
                     }
@@ -98,7 +98,7 @@ impl Reader {
                 Some(through) => log.offset_at_time(time_ms, through).map_err(|cause| replica.read_error(cause))?,
                 None => readable.next_offset,
             },
-            None => return Err(invalid("at", "ask for earliest, latest or a time")),
+            None => return Err(invalid("at", "specify earliest, latest or a time")),
         };
         Ok(wire::OffsetsListed { offset: offset.0 })
     }
@@ -118,7 +118,11 @@ impl Reader {
         if offset > readable.next_offset && !request.any_replica {
             return Err(error(
                 Why::OutOfRange { log_start: log_start.0 },
-                format_args!("{} ends at offset {}, not at {offset}", self.replica.name(), readable.next_offset),
+                format_args!(
+                    "{} ends at offset {}, so offset {offset} is out of range",
+                    self.replica.name(),
+                    readable.next_offset
+                ),
             ));
         }
         let Some(through) = readable.index.filter(|_| offset < readable.next_offset) else { return Ok(None) };
@@ -143,17 +147,17 @@ impl Reader {
         through: RaftIndex,
         end: Offset,
     ) -> Result<Result<Vec<Batch>, ReadError>, Error> {
-        let (log, kept, group) = (self.replica.group.log(), self.replica.services.ahead(), self.replica.group.id());
-        let place = Place { group, offset };
-        let reading = kept.take(place).unwrap_or_else(|| kept.read(log, offset, through, size_max));
+        let (log, cache, group) = (self.replica.group.log(), self.replica.services.ahead(), self.replica.group.id());
+        let key = ChunkKey { group, offset };
+        let reading = cache.take(key).unwrap_or_else(|| cache.read(log, offset, through, size_max));
         let mut batches = match reading.await.map_err(|_| self.replica.not_leader())? {
             Ok(batches) => batches,
             Err(cause) => return Ok(Err(cause)),
         };
-        read_ahead::cut(&mut batches, size_max);
+        read_ahead::truncate(&mut batches, size_max);
         let next = batches.last().map(|batch| batch.header.next_offset());
         if let Some(offset) = next.filter(|next| *next < end && !log.is_recent(*next)) {
-            kept.keep(Place { group, offset }, size_max, kept.read(log, offset, through, size_max));
+            cache.keep(ChunkKey { group, offset }, size_max, cache.read(log, offset, through, size_max));
         }
         Ok(Ok(batches))
     }
@@ -171,7 +175,7 @@ impl Reader {
 }
 
 /// Whether a batch contains the result of a job published at one of the offsets in `jobs`.
-fn answers_any(batch: &Batch, jobs: &[u64]) -> bool {
+fn has_result_of_any(batch: &Batch, jobs: &[u64]) -> bool {
     let stamps = decode_stamps(&batch.stamps, batch.header.record_count).ok().flatten();
     stamps.is_some_and(|stamps| stamps.iter().any(|stamp| jobs.contains(&stamp.first.unwrap_or(stamp.offset))))
 }

@@ -9,9 +9,9 @@ use crate::partition::{Replica, replay::Replay};
 
 /// A retention hold. It keeps records regardless of the age and size limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Holder {
-    pub kind: Kind,
-    /// Name of the holder, within its kind.
+pub(super) struct Hold {
+    pub kind: HoldKind,
+    /// Name of the group, edge or topic that owns the hold.
     pub name: String,
     /// Records before this offset are not needed.
     pub floor: Offset,
@@ -19,7 +19,7 @@ pub(super) struct Holder {
 
 /// The kind of retention hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum HoldKind {
     /// A queue group, which needs every job from its first unsettled one on.
     Queue,
     /// An edge of a circuit, which derives from every event from its cursor on.
@@ -32,7 +32,7 @@ pub(super) enum Kind {
     Unworked,
 }
 
-impl Kind {
+impl HoldKind {
     fn name(self) -> &'static str {
         match self {
             Self::Queue => "queue",
@@ -44,46 +44,51 @@ impl Kind {
     }
 }
 
-impl std::fmt::Display for Holder {
+impl std::fmt::Display for Hold {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.kind {
-            Kind::Queue => {
-                write!(f, "queue group {:?}, which has settled its jobs to offset {}", self.name, self.floor)
+            HoldKind::Queue => {
+                write!(f, "queue group {:?}, which has settled its jobs up to offset {}", self.name, self.floor)
             }
-            Kind::Edge => write!(f, "edge {:?} of a circuit, which has derived to offset {}", self.name, self.floor),
-            Kind::Scheduled => write!(f, "jobs from offset {} on that wait for their time", self.floor),
-            Kind::Artifacts => {
+            HoldKind::Edge => {
+                write!(f, "circuit edge {:?}, which has processed events up to offset {}", self.name, self.floor)
+            }
+            HoldKind::Scheduled => write!(f, "scheduled jobs starting at offset {}", self.floor),
+            HoldKind::Artifacts => {
                 write!(
                     f,
-                    "artifacts from offset {} on that jobs of {:?} or their results may name",
+                    "artifacts starting at offset {} that jobs in {:?} or their results may reference",
                     self.floor, self.name
                 )
             }
-            Kind::Unworked => write!(f, "jobs from offset {} on that nobody has worked on", self.floor),
+            HoldKind::Unworked => write!(f, "jobs starting at offset {} that no worker has received", self.floor),
         }
     }
 }
 
-impl Holder {
+impl Hold {
     /// Tells the administrator how to release the hold.
     pub(super) fn remedy(&self, topic: &str) -> String {
         match self.kind {
-            Kind::Queue => format!("`arqon group delete {topic} {}` gives the group up", self.name),
-            Kind::Edge => {
+            HoldKind::Queue => {
+                format!("run the group's workers, or release the hold with `arqon group delete {topic} {}`", self.name)
+            }
+            HoldKind::Edge => {
                 let circuit = self.name.split('/').next().unwrap_or_default();
                 format!(
-                    "`arqon circuit describe {circuit}` tells what holds it up, `arqon circuit delete {circuit}` gives it up"
+                    "see what blocks the edge with `arqon circuit describe {circuit}`, or release the hold with \
+                     `arqon circuit delete {circuit}`"
                 )
             }
-            Kind::Scheduled => format!("they are most of what {topic} has: give it a higher limit"),
-            Kind::Artifacts => format!(
-                "they go a day after they were put, and when the jobs and results have gone that name them: keep those of {} for \
-                 a shorter time, or give {topic} a higher limit",
+            HoldKind::Scheduled => format!("scheduled jobs fill most of {topic}; raise its size limit"),
+            HoldKind::Artifacts => format!(
+                "artifacts are kept for a day after upload, and for as long as jobs or results reference them; \
+                 shorten the retention of {}, or raise the size limit of {topic}",
                 self.name
             ),
-            Kind::Unworked => format!(
-                "start a worker, drop some with `arqon topic trim {topic}`, or all that come to be too many with `arqon \
-                 topic alter {topic} --unworked-jobs drop`"
+            HoldKind::Unworked => format!(
+                "start a worker, drop some jobs with `arqon topic trim {topic}`, or let size retention drop them \
+                 with `arqon topic alter {topic} --unworked-jobs drop`"
             ),
         }
     }
@@ -101,52 +106,53 @@ impl Holds {
     }
 
     /// All retention holds on this partition, except those of replays.
-    fn all(&self) -> Vec<Holder> {
+    fn all(&self) -> Vec<Hold> {
         let shared = self.replica.machine.lock();
-        let queue = |(group, queue): (&str, &crate::state::Queue)| Holder {
-            kind: Kind::Queue,
+        let queue = |(group, queue): (&str, &crate::state::Queue)| Hold {
+            kind: HoldKind::Queue,
             name: group.to_owned(),
             floor: Offset(queue.floor()),
         };
-        let edge = |(_, edge): (u64, &crate::state::Edge)| Holder {
-            kind: Kind::Edge,
+        let edge = |(_, edge): (u64, &crate::state::Edge)| Hold {
+            kind: HoldKind::Edge,
             name: format!("{}/{}", edge.definition().circuit, edge.definition().edge),
             floor: Offset(edge.cursor()),
         };
         // Replays have a separate mechanism: see `of_replays`.
         let live = shared.state.live_queues();
-        let mut holders: Vec<_> = live.map(queue).collect();
-        let is_unworked = holders.is_empty();
-        holders.extend(shared.state.edges().iter().map(edge));
+        let mut all_holds: Vec<_> = live.map(queue).collect();
+        let is_unworked = all_holds.is_empty();
+        all_holds.extend(shared.state.edges().iter().map(edge));
         let scheduled = shared.state.jobs().floor().map(Offset);
-        holders.extend(scheduled.map(|floor| Holder { kind: Kind::Scheduled, name: String::new(), floor }));
+        all_holds.extend(scheduled.map(|floor| Hold { kind: HoldKind::Scheduled, name: String::new(), floor }));
         drop(shared);
-        let artifacts = |floor| Holder { kind: Kind::Artifacts, name: self.replica.topic.artifacts_of.clone(), floor };
-        holders.extend(self.artifacts.floor().map(artifacts));
+        let artifacts =
+            |floor| Hold { kind: HoldKind::Artifacts, name: self.replica.topic.artifacts_of.clone(), floor };
+        all_holds.extend(self.artifacts.floor().map(artifacts));
         let settings = self.replica.settings();
         if is_unworked
             && self.replica.class == TopicClass::Jobs
             && settings.keeps_unworked
             && settings.retention_bytes > 0
         {
-            holders.push(Holder { kind: Kind::Unworked, name: String::new(), floor: self.replica.log_start() });
+            all_holds.push(Hold { kind: HoldKind::Unworked, name: String::new(), floor: self.replica.log_start() });
         }
-        holders
+        all_holds
     }
 
     /// The hold with the lowest floor.
-    pub(super) fn lowest(&self) -> Option<Holder> {
-        self.all().into_iter().min_by_key(|holder| holder.floor)
+    pub(super) fn lowest(&self) -> Option<Hold> {
+        self.all().into_iter().min_by_key(|hold| hold.floor)
     }
 
     /// The hold with the lowest floor among those that also block age retention and trims.
-    pub(super) fn lowest_strict(&self) -> Option<Holder> {
-        self.all().into_iter().filter(|holder| holder.kind != Kind::Unworked).min_by_key(|holder| holder.floor)
+    pub(super) fn lowest_strict(&self) -> Option<Hold> {
+        self.all().into_iter().filter(|hold| hold.kind != HoldKind::Unworked).min_by_key(|hold| hold.floor)
     }
 
-    /// Whether size retention may run, that is, there is no [`Kind::Unworked`] hold.
+    /// Whether size retention may run, that is, there is no [`HoldKind::Unworked`] hold.
     pub(super) fn allow_size_retention(&self) -> bool {
-        self.all().iter().all(|holder| holder.kind != Kind::Unworked)
+        self.all().iter().all(|hold| hold.kind != HoldKind::Unworked)
     }
 
     /// The first offset that each replay still needs.
@@ -170,11 +176,11 @@ impl Holds {
             size: if floor.0 < committed { log.size_from(floor) } else { 0 },
             name,
         };
-        let holds_any = |holder: &Holder| holder.kind != Kind::Unworked || holder.floor.0 < committed;
-        let holders = self.all().into_iter().filter(holds_any);
+        let holds_any = |hold: &Hold| hold.kind != HoldKind::Unworked || hold.floor.0 < committed;
+        let all_holds = self.all().into_iter().filter(holds_any);
         let replays = self.of_replays().into_iter();
         let replays = replays
             .map(|(replay, floor)| status("replay", replay.spec().name.clone(), floor.max(self.replica.log_start())));
-        holders.map(|holder| status(holder.kind.name(), holder.name, holder.floor)).chain(replays).collect()
+        all_holds.map(|hold| status(hold.kind.name(), hold.name, hold.floor)).chain(replays).collect()
     }
 }

@@ -17,22 +17,22 @@ use crate::{
 const FULL_RETRY_MS: u32 = 1_000;
 
 /// Why a client's batch is invalid.
-enum Bad {
+enum Invalid {
     Batch(DecodeError),
     Job(BadJobHeader),
 }
 
-impl From<DecodeError> for Bad {
+impl From<DecodeError> for Invalid {
     fn from(cause: DecodeError) -> Self {
         Self::Batch(cause)
     }
 }
 
-impl From<Bad> for Error {
-    fn from(bad: Bad) -> Self {
+impl From<Invalid> for Error {
+    fn from(bad: Invalid) -> Self {
         match bad {
-            Bad::Batch(cause) => bad_batch(&cause),
-            Bad::Job(cause) => invalid(cause.header, &cause),
+            Invalid::Batch(cause) => bad_batch(&cause),
+            Invalid::Job(cause) => invalid(cause.header, &cause),
         }
     }
 }
@@ -44,26 +44,26 @@ pub(super) fn check_batch(
     batch: &Batch,
     has_leases: bool,
 ) -> Result<Option<Vec<Option<JobStamp>>>, Error> {
-    let is_of_jobs = replica.class == TopicClass::Jobs;
+    let is_jobs_topic = replica.class == TopicClass::Jobs;
     // The broker creates such jobs, and dead letters, from existing records.
-    let is_moved = has_leases && replica.class != TopicClass::Results;
-    let times_ms = if is_of_jobs { replica.services.times_ms() } else { (0, 0) };
+    let is_rewritten = has_leases && replica.class != TopicClass::Results;
+    let times_ms = if is_jobs_topic { replica.services.times_ms() } else { (0, 0) };
     let mut jobs = Vec::new();
-    let look = |index: u32, record: &RecordRef<'_>| {
-        let wish = if is_of_jobs { wanted(record, times_ms).map_err(Bad::Job)? } else { None };
-        let artifacts_ms = oldest_artifact_ms(replica, record, is_moved).map_err(Bad::Job)?;
-        if wish.is_some() || artifacts_ms > 0 {
+    let check_record = |index: u32, record: &RecordRef<'_>| {
+        let options = if is_jobs_topic { parse_options(record, times_ms).map_err(Invalid::Job)? } else { None };
+        let artifacts_ms = oldest_artifact_ms(replica, record, is_rewritten).map_err(Invalid::Job)?;
+        if options.is_some() || artifacts_ms > 0 {
             jobs.resize_with(batch.header.record_count as usize, || None);
-            jobs[index as usize] = Some(JobStamp { artifacts_ms, ..wish.unwrap_or_default() });
+            jobs[index as usize] = Some(JobStamp { artifacts_ms, ..options.unwrap_or_default() });
         }
         Ok(())
     };
-    check_each_record::<Bad>(batch, look)?;
+    check_each_record::<Invalid>(batch, check_record)?;
     if jobs.is_empty() {
         return Ok(None);
     }
-    let names_artifacts = jobs.iter().flatten().any(|job| job.artifacts_ms > 0);
-    replica.require_format(if names_artifacts { FORMAT_ARTIFACTS } else { FORMAT_JOBS })?;
+    let has_artifacts = jobs.iter().flatten().any(|job| job.artifacts_ms > 0);
+    replica.require_format(if has_artifacts { FORMAT_ARTIFACTS } else { FORMAT_JOBS })?;
     check_scheduled_count(replica, jobs.iter().flatten())?;
     Ok(Some(jobs))
 }
@@ -75,12 +75,12 @@ pub(crate) fn stamp_job_options(replica: &Replica, batch: &mut Batch, stamps: &m
     }
     let (times_ms, mut has_options) = (replica.services.times_ms(), false);
     let stamp = |index: u32, record: RecordRef<'_>| {
-        if let Some(options) = wanted(&record, times_ms).map_err(Bad::Job)? {
+        if let Some(options) = parse_options(&record, times_ms).map_err(Invalid::Job)? {
             let job = stamps.stamps[index as usize].job.get_or_insert_default();
             *job = JobStamp { artifacts_ms: job.artifacts_ms, ..options };
             has_options = true;
         }
-        Ok::<_, Bad>(())
+        Ok::<_, Invalid>(())
     };
     records(batch, stamp)?;
     if has_options {
@@ -97,25 +97,25 @@ pub(crate) fn stamp_artifacts(replica: &Replica, batch: &mut Batch, stamps: &mut
     if replica.class != TopicClass::Jobs || replica.machine.lock().state.format() < FORMAT_ARTIFACTS {
         return Ok(());
     }
-    let mut names_any = false;
-    let looked = records::<DecodeError>(batch, |index, record| {
+    let mut has_artifacts = false;
+    let result = records::<DecodeError>(batch, |index, record| {
         // An invalid artifact reference retains nothing, and the job is still created.
         let artifacts_ms = oldest_artifact_ms(replica, &record, true).unwrap_or(0);
         if artifacts_ms > 0 {
-            names_any = true;
+            has_artifacts = true;
             stamps.stamps[index as usize].job = Some(JobStamp { artifacts_ms, ..Default::default() });
         }
         Ok(())
     });
-    looked.map_err(|cause| bad_batch(&cause))?;
-    if names_any {
+    result.map_err(|cause| bad_batch(&cause))?;
+    if has_artifacts {
         put_stamps(batch, stamps.encode_to_vec().into())?;
     }
     Ok(())
 }
 
 /// Parses a job's options, given bounds on the current time, so that it neither becomes due nor expires early.
-fn wanted(record: &RecordRef<'_>, (first_ms, last_ms): (u64, u64)) -> Result<Option<JobStamp>, BadJobHeader> {
+fn parse_options(record: &RecordRef<'_>, (first_ms, last_ms): (u64, u64)) -> Result<Option<JobStamp>, BadJobHeader> {
     let last = job_stamp(record, last_ms)?;
     if first_ms == last_ms || record.headers().next().is_none() {
         return Ok(last);
@@ -129,20 +129,24 @@ fn wanted(record: &RecordRef<'_>, (first_ms, last_ms): (u64, u64)) -> Result<Opt
 fn check_scheduled_count<'a>(replica: &Replica, mut jobs: impl Iterator<Item = &'a JobStamp>) -> Result<(), Error> {
     let is_scheduled = jobs.any(|job| job.due_ms > 0);
     if is_scheduled && replica.machine.lock().state.jobs().scheduled_count() >= limits::SCHEDULED_COUNT_MAX {
-        let message = format_args!("{} has {} scheduled jobs, its limit", replica.name(), limits::SCHEDULED_COUNT_MAX);
+        let message = format_args!(
+            "{} has reached the limit of {} scheduled jobs; retry when some have become due",
+            replica.name(),
+            limits::SCHEDULED_COUNT_MAX
+        );
         return Err(error(Why::TopicFull, message).about(replica.topic.name.clone()).retry_after(FULL_RETRY_MS));
     }
     Ok(())
 }
 
-/// Upload time of the oldest artifact that a record references, or 0 if it has none. `is_moved`: the broker is
+/// Upload time of the oldest artifact that a record references, or 0 if it has none. `is_rewritten`: the broker is
 /// rewriting the record and has retained its artifacts in the meantime.
-fn oldest_artifact_ms(replica: &Replica, record: &RecordRef<'_>, is_moved: bool) -> Result<u64, BadJobHeader> {
+fn oldest_artifact_ms(replica: &Replica, record: &RecordRef<'_>, is_rewritten: bool) -> Result<u64, BadJobHeader> {
     if !matches!(replica.class, TopicClass::Jobs | TopicClass::Results | TopicClass::Dead) {
         return Ok(0);
     }
     let names = named_artifacts(record.headers())?;
-    if !is_moved {
+    if !is_rewritten {
         names.iter().try_for_each(|name| check_artifact(replica, name))?;
     }
     Ok(names.iter().map(|name| name.time_ms.max(1)).min().unwrap_or(0))
@@ -151,13 +155,17 @@ fn oldest_artifact_ms(replica: &Replica, record: &RecordRef<'_>, is_moved: bool)
 fn check_artifact(replica: &Replica, name: &ArtifactName) -> Result<(), BadJobHeader> {
     let bad = |problem: String| Err(BadJobHeader { header: ARTIFACTS_HEADER, problem });
     if !replica.services.keeps_artifacts(&replica.topic.tenant, &name.topic, &replica.topic.name) {
-        return bad(format!("names {name}, and {:?} keeps no artifacts for {:?}", name.topic, replica.topic.name));
+        return bad(format!(
+            "references {name}, but {:?} is not the artifact topic of {:?}",
+            name.topic, replica.topic.name
+        ));
     }
     let age_ms = replica.services.now_ms().saturating_sub(name.time_ms);
     if age_ms > limits::ARTIFACT_NAMED_MS_MAX {
         let (hours, hours_max) = (age_ms / 3_600_000, limits::ARTIFACT_NAMED_MS_MAX / 3_600_000);
         return bad(format!(
-            "names {name}, which was put {hours} hours ago and may be gone: put it again, and name it within {hours_max} hours"
+            "references {name}, which was uploaded {hours} hours ago and may have been deleted; upload it again \
+             and reference it within {hours_max} hours"
         ));
     }
     Ok(())

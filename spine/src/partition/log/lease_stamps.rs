@@ -42,8 +42,8 @@ pub(super) fn outcomes_to_stamp<'a>(
         Ok(Outcome::Unspecified | Outcome::Succeeded | Outcome::Failed) => true,
         known => known.is_ok() && author == Author::Broker,
     };
-    if let Some(refused) = outcomes.iter().find(|outcome| !is_allowed(**outcome)) {
-        let message = format_args!("got {refused}; a client can state only 1 (succeeded) or 2 (failed)");
+    if let Some(outcome) = outcomes.iter().find(|outcome| !is_allowed(**outcome)) {
+        let message = format_args!("got {outcome}; a client can state only 1 (succeeded) or 2 (failed)");
         return Err(invalid("outcomes", message));
     }
     // During a rolling upgrade old nodes would not see the outcome, so the payload decides for every reader.
@@ -64,22 +64,28 @@ pub(super) fn stamp(
 ) -> Result<Option<Arc<Stamps>>, Error> {
     let count = batch.header.record_count as usize;
     // Only the broker has tokens for a jobs topic. It uses them to retry dead letters.
-    let is_again = replica.class == TopicClass::Jobs && !tokens.is_empty();
-    if !is_again && !matches!(replica.class, TopicClass::Results | TopicClass::Dead) {
+    let is_retry = replica.class == TopicClass::Jobs && !tokens.is_empty();
+    if !is_retry && !matches!(replica.class, TopicClass::Results | TopicClass::Dead) {
         let is_plain = tokens.is_empty();
-        let refusal = || invalid("lease_tokens", format_args!("{} is no topic for results", replica.topic.name));
-        return if is_plain { Ok(None) } else { Err(refusal()) };
+        let unexpected = || {
+            invalid(
+                "lease_tokens",
+                format_args!("{} is not a results topic, so it takes no lease tokens", replica.topic.name),
+            )
+        };
+        return if is_plain { Ok(None) } else { Err(unexpected()) };
     }
     if tokens.len() != count {
         let message = format_args!(
-            "{} takes results of granted jobs only: {count} records came with {} lease tokens",
+            "{} accepts only results of leased jobs: got {count} records with {} lease tokens; send one token per \
+             record",
             replica.topic.name,
             tokens.len()
         );
         return Err(invalid("lease_tokens", message));
     }
     if batch.header.has_producer() {
-        return Err(invalid("producer_id", "results are de-duplicated by their job, not by producer"));
+        return Err(invalid("producer_id", "results are deduplicated by job, so they must not have a producer id"));
     }
     let keys = replica.services.lease_keys();
     let claims: Vec<_> = tokens.iter().map(|token| verify(replica, &keys, token)).collect::<Result<_, _>>()?;
@@ -103,7 +109,7 @@ fn verify(replica: &Replica, keys: &[LeaseKey], token: &Bytes) -> Result<LeaseCl
     let is_partition = claims.partition == replica.partition.0 || replica.class != TopicClass::Results;
     if claims.tenant != replica.topic.tenant || claims.results_topic != replica.topic.name || !is_partition {
         let message = format_args!(
-            "the lease of job {} of {}/{} gives no right to write to {}",
+            "the lease on job {} of {}/{} does not allow writing to {}",
             claims.offset,
             claims.topic,
             claims.partition,
@@ -113,7 +119,10 @@ fn verify(replica: &Replica, keys: &[LeaseKey], token: &Bytes) -> Result<LeaseCl
     }
     replica.services.check_claims(&claims)?;
     if !claims.topic_id.is_empty() && replica.machine.lock().state.format() < FORMAT_IDENTITY {
-        return Err(overloaded(format_args!("{} has not heard of the upgrade yet", replica.name())));
+        return Err(overloaded(format_args!(
+            "{} has not applied the cluster upgrade yet; retry shortly",
+            replica.name()
+        )));
     }
     Ok(claims)
 }
@@ -130,7 +139,7 @@ fn sources_of(claims: &[LeaseClaims]) -> Result<Vec<(StampSource, u64, u32)>, Er
     for claims in claims {
         // A DUPLICATE response lists job offsets, so each must identify one record.
         if !offsets.insert(claims.offset) {
-            return Err(invalid("lease_tokens", format_args!("two records of the batch answer job {}", claims.offset)));
+            return Err(invalid("lease_tokens", format_args!("the batch has two results for job {}", claims.offset)));
         }
         let floor = floors.entry(scope(claims)).or_insert(claims.acked_floor);
         *floor = claims.acked_floor.max(*floor);

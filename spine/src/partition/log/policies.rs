@@ -22,14 +22,14 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Author {
     Client,
-    /// The bus itself, about a job or a policy.
+    /// The broker itself, writing about a job or a policy.
     Broker,
     /// A circuit.
     Edge,
 }
 
 /// A policy evaluation in progress.
-pub(crate) struct Judging {
+pub(crate) struct Evaluation {
     policy: Arc<PolicyState>,
     judged: JoinHandle<Judged>,
 }
@@ -47,7 +47,7 @@ impl PolicyGate {
 
     /// Starts evaluating the topic's policies on a batch, unless there are none or a Shield has already done so.
     /// `judged_by` identifies the policy that the Shield evaluated.
-    pub(super) fn start(&self, batch: &Batch, author: Author, judged_by: &str) -> Option<Judging> {
+    pub(super) fn start(&self, batch: &Batch, author: Author, judged_by: &str) -> Option<Evaluation> {
         if author == Author::Broker && self.replica.class != TopicClass::Jobs {
             return None;
         }
@@ -60,23 +60,23 @@ impl PolicyGate {
         if !judged_by.is_empty() && judged_by == policy_mark(&policy) {
             return None;
         }
-        let judging = self.replica.services.judge(policy.clone(), self.replica.topic.clone(), batch.clone());
-        Some(Judging { policy, judged: tokio::spawn(judging) })
+        let evaluation = self.replica.services.judge(policy.clone(), self.replica.topic.clone(), batch.clone());
+        Some(Evaluation { policy, judged: tokio::spawn(evaluation) })
     }
 
     /// Waits for the evaluation and returns the batch to write.
     ///
     /// # Errors
     /// POLICY_BLOCKED with the offending events; OVERLOADED if the policy engine is busy or failed.
-    pub(super) async fn finish(&self, judging: Judging, batch: Batch) -> Result<(Batch, Vec<Verdicts>), Error> {
-        let Judging { policy, judged } = judging;
+    pub(super) async fn finish(&self, evaluation: Evaluation, batch: Batch) -> Result<(Batch, Vec<Verdicts>), Error> {
+        let Evaluation { policy, judged } = evaluation;
         let judged = judged.await.unwrap_or_else(|error| {
             tracing::error!(tenant = policy.tenant, policy = policy.name, %error, "the policy engine failed");
             Judged::engine_failed("the evaluation ended unexpectedly")
         });
         let refusal = judged.refusal(&policy.name);
         let verdicts = judged.verdicts.into_iter();
-        let verdicts: Vec<_> = verdicts.map(|said| self.located(said)).collect();
+        let verdicts: Vec<_> = verdicts.map(|verdicts| self.with_location(verdicts)).collect();
         if let Some(refusal) = refusal {
             self.replica.services.tell_verdicts(&self.replica.topic.tenant, verdicts);
             return Err(refusal.into());
@@ -84,7 +84,10 @@ impl PolicyGate {
         let Some(mut changed) = judged.batch else { return Ok((batch, verdicts)) };
         changed.set_stamps(batch.stamps);
         if changed.header.batch_size() > limits::BATCH_SIZE_MAX {
-            let message = format!("with what policy {:?} puts into it, the batch is over its size limit", policy.name);
+            let message = format!(
+                "the batch exceeds the size limit after the changes of policy {:?}; send fewer records at a time",
+                policy.name
+            );
             return Err(invalid("batch", message));
         }
         Ok((changed, verdicts))
@@ -94,10 +97,10 @@ impl PolicyGate {
     ///
     /// # Errors
     /// POLICY_BLOCKED with the offending events.
-    pub(crate) async fn judge_outputs(&self, batch: Batch) -> Result<Batch, Error> {
+    pub(crate) async fn evaluate_outputs(&self, batch: Batch) -> Result<Batch, Error> {
         let replica = &self.replica;
-        let Some(judging) = self.start(&batch, Author::Edge, "") else { return Ok(batch) };
-        match self.finish(judging, batch.clone()).await {
+        let Some(evaluation) = self.start(&batch, Author::Edge, "") else { return Ok(batch) };
+        match self.finish(evaluation, batch.clone()).await {
             Ok((judged, verdicts)) => {
                 replica.services.tell_verdicts(&replica.topic.tenant, verdicts);
                 Ok(judged)
@@ -106,7 +109,7 @@ impl PolicyGate {
         }
     }
 
-    fn located(&self, said: Verdicts) -> Verdicts {
-        Verdicts { topic: self.replica.topic.name.clone(), partition: self.replica.partition.0, ..said }
+    fn with_location(&self, verdicts: Verdicts) -> Verdicts {
+        Verdicts { topic: self.replica.topic.name.clone(), partition: self.replica.partition.0, ..verdicts }
     }
 }

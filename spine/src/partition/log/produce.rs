@@ -38,10 +38,10 @@ impl Writer {
     pub(crate) fn submit(&self, author: Author, request: wire::Produce, mut batch: Batch) -> Result<Submitted, Error> {
         let replica = &self.context.replica;
         let term = replica.require_leader()?;
-        let durability = Durability::try_from(request.durability)
-            .map_err(|_| invalid("durability", "it is not a level that this broker knows"))?;
+        let durability =
+            Durability::try_from(request.durability).map_err(|_| invalid("durability", "unknown durability level"))?;
         if !batch.stamps.is_empty() {
-            return Err(invalid("stamps", "only the bus stamps records"));
+            return Err(invalid("stamps", "stamps are set by the broker; send the batch without them"));
         }
         let has_leases = !request.lease_tokens.is_empty();
         let jobs = job_stamps::check_batch(replica, &batch, has_leases)?;
@@ -57,7 +57,7 @@ impl Writer {
             }
         };
         let size = batch.header.batch_size();
-        let (reply, placed) = oneshot::channel();
+        let (reply, proposed) = oneshot::channel();
         let submitted = Submitted {
             context: self.context.clone(),
             term,
@@ -65,13 +65,13 @@ impl Writer {
             durability,
             batch: batch.clone(),
             stamps: stamps.clone(),
-            placed,
+            proposed,
         };
         self.submissions.reserve(size)?;
         let partition_count = request.partition_count;
-        let judging = self.context.policies.start(&batch, author, &request.judged_by);
+        let evaluation = self.context.policies.start(&batch, author, &request.judged_by);
         self.submissions
-            .try_push(size, Submission::Data { batch, stamps, partition_count, judging, derived: None, reply })?;
+            .try_push(size, Submission::Data { batch, stamps, partition_count, evaluation, derived: None, reply })?;
         Ok(submitted)
     }
 
@@ -83,14 +83,16 @@ impl Writer {
         let replica = &self.context.replica;
         let term = replica.require_leader()?;
         let id = <[u8; 16]>::try_from(&request.producer_id[..]).ok().filter(|id| *id != [0; 16]);
-        let Some(id) = id else { return Err(invalid("producer_id", "it is not a UUID of 16 bytes")) };
+        let Some(id) = id else {
+            return Err(invalid("producer_id", "a producer id must be a non-zero UUID of 16 bytes"));
+        };
         if matches!(replica.class, TopicClass::Results | TopicClass::Dead) {
-            return Err(invalid("producer_id", "results are de-duplicated by their job, not by producer"));
+            return Err(invalid("producer_id", "results are deduplicated by job, so they must not have a producer id"));
         }
         let now_ms = replica.services.now_ms();
         let epoch = replica.with_in_flight(term, |state, in_flight| in_flight.open(state, id, now_ms));
         let Some(producer_epoch) = epoch else {
-            return Err(invalid("producer_id", "it has used up its epochs: take another id"));
+            return Err(invalid("producer_id", "the producer has used up its epochs; use a new producer id"));
         };
         Ok(wire::Produced { producer_epoch, ..Default::default() })
     }

@@ -9,14 +9,14 @@ use prost::Message;
 use tokio::sync::{mpsc, watch};
 
 use super::{
-    PolicyGate, SizeLimits, Submission, SubmitQueue, Unplaced,
-    policies::Judging,
-    submit::{Counters, Placed},
+    NotProposed, PolicyGate, SizeLimits, Submission, SubmitQueue,
+    policies::Evaluation,
+    submit::{Counters, Proposed},
 };
 use crate::{
     error::{Error, Why, error},
     partition::{Replica, error::overloaded},
-    state::{Admission, Before, InFlight, PartitionState, Refused},
+    state::{Admission, Before, InFlight, PartitionState, Rejection},
 };
 
 pub(crate) struct Proposer {
@@ -48,15 +48,17 @@ impl Proposer {
             };
             match submission {
                 None => return,
-                Some(Submission::Data { batch, stamps, partition_count, judging, derived, reply }) => {
+                Some(Submission::Data { batch, stamps, partition_count, evaluation, derived, reply }) => {
                     let size = batch.header.batch_size();
-                    let placed = match judging {
-                        Some(judging) => self.place_judged(judging, batch, stamps.as_deref(), partition_count).await,
-                        None => self.place(batch, stamps.as_deref(), partition_count, derived, None).await,
+                    let proposed = match evaluation {
+                        Some(evaluation) => {
+                            self.propose_after_policy(evaluation, batch, stamps.as_deref(), partition_count).await
+                        }
+                        None => self.propose_batch(batch, stamps.as_deref(), partition_count, derived, None).await,
                     };
                     self.counters.release(size);
                     // The caller may have stopped waiting.
-                    let _ = reply.send(placed);
+                    let _ = reply.send(proposed);
                 }
                 Some(Submission::Control { term, record, reply }) => {
                     let _ = reply.send(self.propose_control(term, &record).await);
@@ -66,58 +68,59 @@ impl Proposer {
     }
 
     /// Waits for the policy verdict on a client's batch, then proposes or rejects the batch.
-    async fn place_judged(
+    async fn propose_after_policy(
         &self,
-        judging: Judging,
+        evaluation: Evaluation,
         batch: Batch,
         stamps: Option<&Stamps>,
         partition_count: u32,
-    ) -> Result<Placed, Unplaced> {
-        let (batch, verdicts, blocked) = match self.policies.finish(judging, batch.clone()).await {
-            Ok((judged, verdicts)) => (judged, verdicts, None),
+    ) -> Result<Proposed, NotProposed> {
+        let (batch, verdicts, blocked) = match self.policies.finish(evaluation, batch.clone()).await {
+            Ok((evaluated, verdicts)) => (evaluated, verdicts, None),
             Err(blocked) => (batch, Vec::new(), Some(blocked)),
         };
-        let placed = self.place(batch, stamps, partition_count, None, blocked).await?;
-        let first_offset = Some(placed.base_offset.0);
-        let verdicts = verdicts.into_iter().map(|said| wire::Verdicts { first_offset, ..said }).collect();
+        let proposed = self.propose_batch(batch, stamps, partition_count, None, blocked).await?;
+        let first_offset = Some(proposed.base_offset.0);
+        let verdicts =
+            verdicts.into_iter().map(|batch_verdicts| wire::Verdicts { first_offset, ..batch_verdicts }).collect();
         self.replica.services.tell_verdicts(&self.replica.topic.tenant, verdicts);
-        Ok(placed)
+        Ok(proposed)
     }
 
     /// Proposes a batch, unless it is `blocked` or fails admission.
-    async fn place(
+    async fn propose_batch(
         &self,
         mut batch: Batch,
         stamps: Option<&Stamps>,
         partition_count: u32,
         derived: Option<Before>,
         blocked: Option<Error>,
-    ) -> Result<Placed, Unplaced> {
-        let term = self.replica.require_leader().map_err(Unplaced::Failed)?;
+    ) -> Result<Proposed, NotProposed> {
+        let term = self.replica.require_leader().map_err(NotProposed::Failed)?;
         let derived = derived.zip(stamps);
         // A rewritten job either frees space or was already accepted.
-        let is_moved =
+        let is_rewritten =
             stamps.is_some_and(|stamps| stamps.iter().any(|stamp| stamp.job.is_some_and(|job| job.origin.is_some())));
-        let refuses = || match is_moved {
+        let check_limits = || match is_rewritten {
             true => self.size_limits.check_disks(),
             false => self.size_limits.check_write(batch.header.batch_size()),
         };
-        let refusal = self.check_layout(partition_count).err().or_else(refuses).or(blocked);
-        if let Some(refusal) = refusal {
+        let failure = self.check_partition_count(partition_count).err().or_else(check_limits).or(blocked);
+        if let Some(failure) = failure {
             // A producer that retries a stored batch must still learn that it is a duplicate.
             let check = |state: &PartitionState, in_flight: &mut InFlight| match derived {
                 Some((before, stamps)) => in_flight.check_derived(state, stamps, before),
                 None => in_flight.check(state, &batch.header, stamps),
             };
-            let known = |refused: &Refused| {
+            let known = |rejection: &Rejection| {
                 matches!(
-                    refused,
-                    Refused::Duplicate(_) | Refused::InFlight | Refused::Fenced { .. } | Refused::Misplaced(_)
+                    rejection,
+                    Rejection::Duplicate(_) | Rejection::InFlight | Rejection::Fenced { .. } | Rejection::Misplaced(_)
                 )
             };
             return Err(match self.replica.with_in_flight(term, check) {
-                Err(refused) if known(&refused) => Unplaced::Refused(refused),
-                _ => Unplaced::Failed(refusal),
+                Err(rejection) if known(&rejection) => NotProposed::Rejected(rejection),
+                _ => NotProposed::Failed(failure),
             });
         }
         let admit = |state: &PartitionState, in_flight: &mut InFlight| {
@@ -127,7 +130,7 @@ impl Proposer {
                 None => in_flight.admit(state, &batch.header, stamps, now_ms),
             }
         };
-        let admission = self.replica.with_in_flight(term, admit).map_err(Unplaced::Refused)?;
+        let admission = self.replica.with_in_flight(term, admit).map_err(NotProposed::Rejected)?;
         if derived.is_some() {
             self.counters.edge_batch_count.send_modify(|count| *count += 1);
         }
@@ -136,31 +139,34 @@ impl Proposer {
         let header = batch.header.clone();
         let Admission { time_ms, base_offset, .. } = admission;
         match self.replica.group.propose(term, batch).await {
-            Ok(proposal) => Ok(Placed { proposal: Some(proposal), base_offset, time_ms }),
+            Ok(proposal) => Ok(Proposed { proposal: Some(proposal), base_offset, time_ms }),
             Err(cause) => {
                 // After an unknown outcome it may still be applied: it stays in flight.
                 if !matches!(cause, ProposeError::UnknownOutcome(_)) {
                     self.replica.machine.lock().in_flight.withdraw(&header, stamps, admission);
                 }
-                Err(Unplaced::Failed(self.replica.propose_error(&cause, false)))
+                Err(NotProposed::Failed(self.replica.propose_error(&cause, false)))
             }
         }
     }
 
     /// Checks that a producer that partitioned by `partition_count` may write now. Events before the entry that records
     /// a new count are all partitioned by the old count, and events after it by the new one.
-    fn check_layout(&self, partition_count: u32) -> Result<(), Error> {
+    fn check_partition_count(&self, partition_count: u32) -> Result<(), Error> {
         if partition_count == 0 || self.replica.settings().format < FORMAT_IDENTITY {
             return Ok(());
         }
         let applied = self.replica.machine.lock().state.partition_count();
         let known = self.proposed_partition_count.max(applied);
         if partition_count < known {
-            let message = format_args!("topic {} has {known} partitions by now", self.replica.topic.name);
+            let message = format_args!("topic {} now has {known} partitions", self.replica.topic.name);
             return Err(error(Why::PartitionsAdded, message).about("partition_count"));
         }
         if partition_count > known {
-            return Err(overloaded(format_args!("{} has not heard of new partitions yet", self.replica.name())));
+            return Err(overloaded(format_args!(
+                "{} has not applied the new partition count yet; retry shortly",
+                self.replica.name()
+            )));
         }
         Ok(())
     }

@@ -21,22 +21,22 @@ const REMEMBERED_COUNT: usize = 4_096;
 
 /// Hashes of the events that this replica quarantined recently.
 #[derive(Default)]
-struct Quarantined {
+struct RecentEvents {
     newer: BTreeSet<u64>,
     older: BTreeSet<u64>,
 }
 
-impl Quarantined {
+impl RecentEvents {
     /// The events in `blocked` that are not quarantined yet, and their hashes.
     fn new_among(
         &self,
         batch: &Batch,
         blocked: &[BlockedRecord],
     ) -> Result<(Vec<BlockedRecord>, Vec<u64>), DecodeError> {
-        let mut meant = blocked.iter().filter(|blocked| blocked.quarantined).peekable();
+        let mut marked = blocked.iter().filter(|blocked| blocked.quarantined).peekable();
         let (mut new, mut hashes) = (Vec::new(), Vec::new());
         records(batch, |index, record| {
-            if let Some(blocked) = meant.next_if(|blocked| blocked.record == index) {
+            if let Some(blocked) = marked.next_if(|blocked| blocked.record == index) {
                 let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((record.id, record.payload));
                 // Without an id, an identical event is not necessarily a retry.
                 if record.id == [0; 16] || !(self.newer.contains(&hash) || self.older.contains(&hash)) {
@@ -60,7 +60,7 @@ impl Quarantined {
 /// Writes quarantined events to the tenant's quarantine topic.
 pub(super) struct Quarantine {
     replica: Arc<Replica>,
-    recent: Mutex<Quarantined>,
+    recent: Mutex<RecentEvents>,
 }
 
 impl Quarantine {
@@ -68,29 +68,29 @@ impl Quarantine {
         Self { replica, recent: Mutex::default() }
     }
 
-    /// Stores the events that `refusal` marks as quarantined, and returns the error for the producer.
-    pub(super) async fn store(&self, batch: &Batch, refusal: Error) -> Error {
-        if !refusal.blocked().iter().any(|blocked| blocked.quarantined) {
-            return refusal;
+    /// Stores the events that `rejection` marks as quarantined, and returns the error for the producer.
+    pub(super) async fn store(&self, batch: &Batch, rejection: Error) -> Error {
+        if !rejection.blocked().iter().any(|blocked| blocked.quarantined) {
+            return rejection;
         }
-        let (new, hashes) = match self.recent().new_among(batch, refusal.blocked()) {
+        let (new, hashes) = match self.recent().new_among(batch, rejection.blocked()) {
             Ok(new) => new,
             Err(cause) => return bad_batch(&cause),
         };
-        let place = format!("{}/{}", self.replica.topic.name, self.replica.partition);
-        let Some(aside) = quarantined(&place, batch, &new) else { return refusal };
+        let origin = format!("{}/{}", self.replica.topic.name, self.replica.partition);
+        let Some(events) = quarantined(&origin, batch, &new) else { return rejection };
         let request = wire::Produce { topic: QUARANTINE_TOPIC.to_owned(), ..Default::default() };
         if let Err(cause) =
-            self.replica.services.produce_routed(self.replica.topic.tenant.clone(), request, aside).await
+            self.replica.services.produce_routed(self.replica.topic.tenant.clone(), request, events).await
         {
             // None of the batch was written, so it can be retried unchanged.
-            return overloaded(format_args!("{QUARANTINE_TOPIC} takes nothing: {}", cause.message));
+            return overloaded(format_args!("cannot write to {QUARANTINE_TOPIC}: {}", cause.message));
         }
         self.recent().add(hashes);
-        refusal
+        rejection
     }
 
-    fn recent(&self) -> MutexGuard<'_, Quarantined> {
+    fn recent(&self) -> MutexGuard<'_, RecentEvents> {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -20,10 +20,10 @@ use tokio::{sync::oneshot, task::spawn_blocking};
 
 /// Maximum number of read-ahead chunks per node. The oldest is evicted first, so a consumer that has left does not
 /// hold one for long.
-const PART_COUNT_MAX: usize = 8;
+const CHUNK_COUNT_MAX: usize = 8;
 /// Maximum total size of the chunks in bytes, unless a single chunk is larger.
-const PARTS_SIZE_MAX: usize = 32 << 20;
-/// Read at a time by [`read_on`], in bytes.
+const CACHE_SIZE_MAX: usize = 32 << 20;
+/// Read at a time by [`read_more`], in bytes.
 const STEP_SIZE: usize = 1 << 20;
 /// Number of reader threads. One or two nearly saturate a disk.
 const THREAD_COUNT: usize = 2;
@@ -36,34 +36,34 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// A pending disk read. The receiver returns an error when the node is stopping.
-pub(crate) type Reading = oneshot::Receiver<Result<Vec<Batch>, ReadError>>;
+pub(crate) type PendingRead = oneshot::Receiver<Result<Vec<Batch>, ReadError>>;
 
-struct Job {
+struct ReadTask {
     read: Box<dyn FnOnce() + Send>,
     log: Log,
 }
 
-/// Where a part begins.
+/// The Raft group and first offset of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct ChunkKey {
     pub group: GroupId,
     pub offset: Offset,
 }
 
 /// A read-ahead chunk that has not been requested yet.
 #[derive(Debug)]
-struct Part {
-    place: Place,
+struct Chunk {
+    key: ChunkKey,
     size_max: usize,
-    reading: Reading,
+    reading: PendingRead,
 }
 
 /// The read-ahead cache and reader threads, shared by all partitions of a node.
 #[derive(Debug)]
 pub struct Ahead {
-    parts: Mutex<VecDeque<Part>>,
+    chunks: Mutex<VecDeque<Chunk>>,
     /// Channel to the reader threads, which exit when it is dropped. `None`: callers read inline.
-    jobs: Option<mpsc::Sender<Job>>,
+    tasks: Option<mpsc::Sender<ReadTask>>,
 }
 
 impl Ahead {
@@ -71,73 +71,73 @@ impl Ahead {
     ///
     /// # Errors
     /// A thread cannot be started.
-    #[expect(clippy::disallowed_methods, reason = "a simulated store has no threads, and then none is started here")]
+    #[expect(clippy::disallowed_methods, reason = "no thread is started under simulation, where the store has none")]
     pub fn start(has_threads: bool) -> io::Result<Self> {
         if !has_threads {
-            return Ok(Self { parts: Mutex::default(), jobs: None });
+            return Ok(Self { chunks: Mutex::default(), tasks: None });
         }
-        let (jobs, queue) = mpsc::channel::<Job>();
+        let (tasks, queue) = mpsc::channel::<ReadTask>();
         let queue = Arc::new(Mutex::new(queue));
         for _ in 0..THREAD_COUNT {
             let queue = Arc::clone(&queue);
             thread::Builder::new().name("log-reader".to_owned()).spawn(move || run(&queue))?;
         }
-        Ok(Self { parts: Mutex::default(), jobs: Some(jobs) })
+        Ok(Self { chunks: Mutex::default(), tasks: Some(tasks) })
     }
 
     /// Reads committed batches from `offset` on, for a consumer.
-    pub(crate) fn read(&self, log: &Log, offset: Offset, through: RaftIndex, size_max: usize) -> Reading {
+    pub(crate) fn read(&self, log: &Log, offset: Offset, through: RaftIndex, size_max: usize) -> PendingRead {
         let reader = log.clone();
-        let (read, reading) = job(move || reader.read_data(offset, through, size_max));
-        match &self.jobs {
-            // When the threads have ended, the reading ends with an error.
-            Some(jobs) => drop(jobs.send(Job { read, log: log.clone() })),
+        let (read, reading) = read_task(move || reader.read_data(offset, through, size_max));
+        match &self.tasks {
+            // If the threads have exited, the receiver returns an error.
+            Some(tasks) => drop(tasks.send(ReadTask { read, log: log.clone() })),
             None => read(),
         }
         reading
     }
 
-    /// The part at `place`, if it was read ahead or is being read; of any size.
-    pub(crate) fn take(&self, place: Place) -> Option<Reading> {
-        let mut parts = self.lock();
-        let at = parts.iter().position(|part| part.place == place)?;
-        parts.remove(at).map(|part| part.reading)
+    /// Takes the chunk at `key`, whatever its size, if it was read ahead or is being read.
+    pub(crate) fn take(&self, key: ChunkKey) -> Option<PendingRead> {
+        let mut chunks = self.lock();
+        let at = chunks.iter().position(|chunk| chunk.key == key)?;
+        chunks.remove(at).map(|chunk| chunk.reading)
     }
 
-    /// Keeps a part of about `size_max` bytes until it is taken or displaced.
-    pub(crate) fn keep(&self, place: Place, size_max: usize, reading: Reading) {
-        let mut parts = self.lock();
-        parts.retain(|part| part.place != place);
-        parts.push_back(Part { place, size_max, reading });
-        let mut size: usize = parts.iter().map(|part| part.size_max).sum();
-        while parts.len() > PART_COUNT_MAX || size > PARTS_SIZE_MAX && parts.len() > 1 {
-            size -= parts.pop_front().map_or(0, |part| part.size_max);
+    /// Caches a chunk of about `size_max` bytes until it is taken or evicted.
+    pub(crate) fn keep(&self, key: ChunkKey, size_max: usize, reading: PendingRead) {
+        let mut chunks = self.lock();
+        chunks.retain(|chunk| chunk.key != key);
+        chunks.push_back(Chunk { key, size_max, reading });
+        let mut size: usize = chunks.iter().map(|chunk| chunk.size_max).sum();
+        while chunks.len() > CHUNK_COUNT_MAX || size > CACHE_SIZE_MAX && chunks.len() > 1 {
+            size -= chunks.pop_front().map_or(0, |chunk| chunk.size_max);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Part>> {
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Chunk>> {
+        self.chunks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Reads committed batches from `offset` on, for a worker or a circuit.
-pub(crate) fn read_jobs(log: &Log, offset: Offset, through: RaftIndex, size_max: usize) -> Reading {
-    read_on(Vec::new(), log, offset, through, size_max)
+pub(crate) fn read_jobs(log: &Log, offset: Offset, through: RaftIndex, size_max: usize) -> PendingRead {
+    read_more(Vec::new(), log, offset, through, size_max)
 }
 
-/// Appends about `size_max` bytes of batches from `offset` on to `at_hand`. Reads in steps, so that one retained
+/// Appends about `size_max` bytes of batches from `offset` on to `loaded`. Reads in steps, so that one retained
 /// batch does not pin the memory of the entire read.
-#[expect(clippy::disallowed_methods, reason = "a simulated store has no threads, and then none is started here")]
-pub(crate) fn read_on(
-    mut at_hand: Vec<Batch>,
+#[expect(clippy::disallowed_methods, reason = "no thread is started under simulation, where the store has none")]
+pub(crate) fn read_more(
+    mut loaded: Vec<Batch>,
     log: &Log,
     mut offset: Offset,
     through: RaftIndex,
     size_max: usize,
-) -> Reading {
+) -> PendingRead {
     let log = log.clone();
     let has_threads = log.store_has_threads();
-    let (read, reading) = job(move || {
+    let (read, reading) = read_task(move || {
         let mut size = 0;
         while size < size_max {
             match log.read_data(offset, through, STEP_SIZE.min(size_max - size)) {
@@ -145,14 +145,14 @@ pub(crate) fn read_on(
                     let Some(last) = more.last() else { break };
                     offset = last.header.next_offset();
                     size += more.iter().map(|batch| batch.header.batch_size()).sum::<usize>();
-                    at_hand.extend(more);
+                    loaded.extend(more);
                 }
-                Err(cause) if at_hand.is_empty() => return Err(cause),
+                Err(cause) if loaded.is_empty() => return Err(cause),
                 // The reader that reaches this offset retries the read and reports the error.
                 Err(_) => break,
             }
         }
-        Ok(at_hand)
+        Ok(loaded)
     });
     if has_threads {
         spawn_blocking(read);
@@ -163,35 +163,37 @@ pub(crate) fn read_on(
 }
 
 /// Wraps a read as a task for a thread, and returns it with the receiver for its result.
-fn job(read: impl FnOnce() -> Result<Vec<Batch>, ReadError> + Send + 'static) -> (Box<dyn FnOnce() + Send>, Reading) {
+fn read_task(
+    read: impl FnOnce() -> Result<Vec<Batch>, ReadError> + Send + 'static,
+) -> (Box<dyn FnOnce() + Send>, PendingRead) {
     let (sender, reading) = oneshot::channel();
-    let job = move || {
+    let read_task = move || {
         // Skip chunks that were evicted while queued.
         if !sender.is_closed() {
             drop(sender.send(read()));
         }
     };
-    (Box::new(job), reading)
+    (Box::new(read_task), reading)
 }
 
 /// Runs queued reads until the channel closes.
-#[expect(clippy::disallowed_methods, reason = "on a thread of its own, which a simulation does not have")]
-fn run(queue: &Mutex<mpsc::Receiver<Job>>) {
+#[expect(clippy::disallowed_methods, reason = "runs on a reader thread, which does not exist under simulation")]
+fn run(queue: &Mutex<mpsc::Receiver<ReadTask>>) {
     if let Err(error) = rustix::process::setpriority_process(None, THREAD_NICENESS) {
-        tracing::debug!(%error, "readers of old data run with the priority of all others");
+        tracing::debug!(%error, "cannot lower the priority of a log reader thread");
     }
     let mut written_before = 0;
     loop {
-        let job = queue.lock().unwrap_or_else(PoisonError::into_inner).recv();
-        let Ok(Job { read, log }) = job else { return };
-        let waited = waited_for_processor();
-        // A broken read must not end the reads of all others.
+        let read_task = queue.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let Ok(ReadTask { read, log }) = read_task else { return };
+        let waited = cpu_wait_time();
+        // A panic in one read must not stop the thread.
         drop(catch_unwind(AssertUnwindSafe(read)));
         let written = log.store_written_size();
         // Do not keep a closing log open during the pause.
         drop(log);
-        let others_append = std::mem::replace(&mut written_before, written) != written;
-        if let (true, Some(before), Some(after)) = (others_append, waited, waited_for_processor()) {
+        let has_appends = std::mem::replace(&mut written_before, written) != written;
+        if let (true, Some(before), Some(after)) = (has_appends, waited, cpu_wait_time()) {
             let pause = after.saturating_sub(before) * PAUSE_FACTOR;
             if pause >= PAUSE_MIN {
                 thread::sleep(pause.min(PAUSE_MAX));
@@ -200,14 +202,14 @@ fn run(queue: &Mutex<mpsc::Receiver<Job>>) {
     }
 }
 
-/// How long this thread has waited for a processor in all; `None` where the kernel does not say.
-fn waited_for_processor() -> Option<Duration> {
+/// Total time that this thread has waited for a CPU; `None` if the kernel does not report it.
+fn cpu_wait_time() -> Option<Duration> {
     let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     Some(Duration::from_nanos(statistics.split_whitespace().nth(1)?.parse().ok()?))
 }
 
-/// Cuts a part to what is asked for now: about `size_max` bytes, at least one batch.
-pub(crate) fn cut(batches: &mut Vec<Batch>, size_max: usize) {
+/// Truncates a chunk to about `size_max` bytes, keeping at least one batch.
+pub(crate) fn truncate(batches: &mut Vec<Batch>, size_max: usize) {
     let mut size = 0;
     let fits = |batch: &Batch| {
         size += batch.header.batch_size();
@@ -223,37 +225,37 @@ mod tests {
 
     use super::*;
 
-    fn place(offset: u64) -> Place {
-        Place { group: GroupId(1), offset: Offset(offset) }
+    fn key(offset: u64) -> ChunkKey {
+        ChunkKey { group: GroupId(1), offset: Offset(offset) }
     }
 
     #[tokio::test]
-    async fn a_part_is_given_once_and_the_oldest_makes_room() {
+    async fn a_chunk_is_taken_once_and_the_oldest_is_evicted() {
         let ahead = Ahead::start(true).unwrap();
-        for offset in 0..=PART_COUNT_MAX as u64 {
-            let (read, reading) = job(|| Ok(Vec::new()));
+        for offset in 0..=CHUNK_COUNT_MAX as u64 {
+            let (read, reading) = read_task(|| Ok(Vec::new()));
             read();
-            ahead.keep(place(offset), 1, reading);
+            ahead.keep(key(offset), 1, reading);
         }
-        assert!(ahead.take(place(0)).is_none());
-        assert!(ahead.take(place(1)).is_some() && ahead.take(place(1)).is_none());
-        assert!(ahead.take(Place { group: GroupId(2), ..place(2) }).is_none());
-        assert!(ahead.take(place(2)).unwrap().await.unwrap().unwrap().is_empty());
-        // Two parts of half of the bytes, and a third one.
+        assert!(ahead.take(key(0)).is_none());
+        assert!(ahead.take(key(1)).is_some() && ahead.take(key(1)).is_none());
+        assert!(ahead.take(ChunkKey { group: GroupId(2), ..key(2) }).is_none());
+        assert!(ahead.take(key(2)).unwrap().await.unwrap().unwrap().is_empty());
+        // Three chunks of half the cache size each.
         for offset in 20..=22 {
-            ahead.keep(place(offset), PARTS_SIZE_MAX / 2, job(|| Ok(Vec::new())).1);
+            ahead.keep(key(offset), CACHE_SIZE_MAX / 2, read_task(|| Ok(Vec::new())).1);
         }
-        assert!(ahead.take(place(20)).is_none() && ahead.take(place(3)).is_none());
-        assert!(ahead.take(place(21)).is_some() && ahead.take(place(22)).is_some());
+        assert!(ahead.take(key(20)).is_none() && ahead.take(key(3)).is_none());
+        assert!(ahead.take(key(21)).is_some() && ahead.take(key(22)).is_some());
     }
 
     #[test]
-    fn a_part_is_cut_to_what_is_asked_for_and_never_to_nothing() {
+    fn truncate_keeps_the_requested_size_and_at_least_one_batch() {
         let batch = Batch::internal(BatchKind::Control, vec![0; 872].into());
         let size = batch.header.batch_size();
         for (size_max, count) in [(0, 1), (size, 1), (3 * size - 1, 2), (3 * size, 3), (10 * size, 4)] {
             let mut batches = vec![batch.clone(); 4];
-            cut(&mut batches, size_max);
+            truncate(&mut batches, size_max);
             assert_eq!(batches.len(), count, "{size_max} bytes");
         }
     }

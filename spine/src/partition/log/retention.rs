@@ -27,9 +27,9 @@ use crate::{
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a trim response waits for the leader's own segments to be deleted.
-const TRIM_PATIENCE: Duration = Duration::from_secs(5);
+const TRIM_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a trim is to drop.
+/// The records that a trim deletes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrimBefore {
     /// Records before this offset.
@@ -109,7 +109,7 @@ impl Retention {
         let start = wire::LogStart { term: position.term.0, index: position.index.0, offset: offset.0 };
         self.propose_start(submissions, term, start).await?;
         // The next read on the leader sees the new start. Followers trim when they apply the entry.
-        timeout(TRIM_PATIENCE, replica.group.trimmed(position)).await.ok();
+        timeout(TRIM_TIMEOUT, replica.group.trimmed(position)).await.ok();
         Ok(offset)
     }
 
@@ -124,14 +124,17 @@ impl Retention {
             }
         };
         if before > readable.next_offset {
-            let message =
-                format_args!("{} ends at offset {}, before {before}", self.replica.name(), readable.next_offset);
+            let message = format_args!(
+                "{} ends at offset {}, so it cannot be trimmed to {before}",
+                self.replica.name(),
+                readable.next_offset
+            );
             return Err(error(Why::OutOfRange { log_start: self.replica.log_start().0 }, message).about("before"));
         }
         match self.holds.lowest_strict() {
-            Some(holder) if holder.floor < before => {
-                let (name, remedy) = (self.replica.name(), holder.remedy(&self.replica.topic.name));
-                let message = format!("{name} cannot be trimmed to {before}: it is held by {holder}; {remedy}");
+            Some(hold) if hold.floor < before => {
+                let (name, remedy) = (self.replica.name(), hold.remedy(&self.replica.topic.name));
+                let message = format!("{name} cannot be trimmed to {before}: it is held by {hold}; {remedy}");
                 Err(invalid("before", message))
             }
             _ => Ok(before),
@@ -146,9 +149,9 @@ impl Retention {
         // With a wrong clock, everything could look old.
         let age_ms = limit(settings.retention_ms).filter(|_| self.replica.services.clock_is_sound());
         let size = limit(settings.retention_bytes).filter(|_| self.holds.allow_size_retention());
-        let floor = self.holds.lowest_strict().map_or(Offset(u64::MAX), |holder| holder.floor);
+        let floor = self.holds.lowest_strict().map_or(Offset(u64::MAX), |hold| hold.floor);
         let point = self.replica.group.log().retention_point(self.replica.services.now_ms(), age_ms, size, floor);
-        let Some((position, offset)) = point.and_then(|point| self.before_replays(point)) else { return };
+        let Some((position, offset)) = point.and_then(|point| self.limit_to_replay_holds(point)) else { return };
         let start = wire::LogStart { term: position.term.0, index: position.index.0, offset: offset.0 };
         let known = *self.replica.machine.log_start().borrow();
         if known.is_some_and(|known| known.index >= start.index) {
@@ -158,15 +161,15 @@ impl Retention {
         match self.propose_start(&submissions, term, start).await {
             Ok(()) if is_unworked => self.count_dropped(offset.0.saturating_sub(log_start.0)),
             Ok(()) => {}
-            // The next round looks again.
-            Err(refused) => {
-                tracing::debug!(partition = self.replica.name(), refused = refused.message, "log start not moved");
+            // The next round retries.
+            Err(cause) => {
+                tracing::debug!(partition = self.replica.name(), error = cause.message, "cannot advance the log start");
             }
         }
     }
 
     /// Moves the trim position `point` back to keep what replays need, up to the limit on what they may retain.
-    fn before_replays(&self, point: (LogPosition, Offset)) -> Option<(LogPosition, Offset)> {
+    fn limit_to_replay_holds(&self, point: (LogPosition, Offset)) -> Option<(LogPosition, Offset)> {
         let holds = self.holds.of_replays();
         let Some(floor) = holds.iter().map(|(_, floor)| *floor).min().filter(|floor| *floor < point.1) else {
             return Some(point);
@@ -192,7 +195,7 @@ impl Retention {
             topic = self.replica.topic.name,
             partition = self.replica.partition.0,
             jobs = count,
-            "jobs that nobody has worked on were dropped by the topic's limits"
+            "retention dropped jobs that no worker had received"
         );
     }
 
@@ -222,7 +225,7 @@ impl Retention {
                 topic = self.replica.topic.name,
                 partition = self.replica.partition.0,
                 %error,
-                "log not trimmed"
+                "cannot trim the log"
             ),
         }
     }

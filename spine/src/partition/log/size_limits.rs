@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The limits are checked again after this many bytes of new records.
-const JUDGED_SIZE: u64 = 1 << 20;
+const CHECK_INTERVAL_SIZE: u64 = 1 << 20;
 /// Retry delay sent with TOPIC_FULL and STORAGE_FULL, in milliseconds. Nothing changes until a worker settles jobs
 /// or space is freed.
 const RETRY_AFTER_MS: u32 = 500;
@@ -39,26 +39,26 @@ pub(crate) struct SizeLimits {
     is_full: AtomicBool,
     /// Bytes offered since that check.
     size_since: AtomicU64,
-    judged: Notify,
+    checked: Notify,
 }
 
 impl SizeLimits {
     pub(crate) fn new(replica: Arc<Replica>, holds: Arc<Holds>) -> Self {
-        Self { replica, holds, is_full: AtomicBool::new(false), size_since: AtomicU64::new(0), judged: Notify::new() }
+        Self { replica, holds, is_full: AtomicBool::new(false), size_since: AtomicU64::new(0), checked: Notify::new() }
     }
 
     /// Waits until more data has been written or rejected. Used by the one task that can free space ahead of time.
     pub(crate) async fn grown(&self) {
-        self.judged.notified().await;
+        self.checked.notified().await;
     }
 
     /// The error to return if `size` more bytes cannot be written now. Cheap except for one call per MiB.
     pub(super) fn check_write(&self, size: usize) -> Option<Error> {
         let since = self.size_since.fetch_add(size as u64, Relaxed) + size as u64;
-        if since < JUDGED_SIZE && !self.is_full.load(Relaxed) {
+        if since < CHECK_INTERVAL_SIZE && !self.is_full.load(Relaxed) {
             return self.check_disks();
         }
-        self.judged.notify_one();
+        self.checked.notify_one();
         self.check_now()
     }
 
@@ -75,16 +75,17 @@ impl SizeLimits {
         if limit == 0 {
             return None;
         }
-        let holder = self.holds.lowest()?;
+        let hold = self.holds.lowest()?;
         // What size retention would delete if there were no holds.
         let (_, end) = self.replica.group.log().retention_point(0, None, Some(limit), Offset(u64::MAX))?;
-        if end <= holder.floor {
+        if end <= hold.floor {
             return None;
         }
         let message = format_args!(
-            "{} holds its limit of {limit} bytes and keeps more for {holder}; it takes records again when that moves on; {}",
+            "{} is at its size limit of {limit} bytes, and retention is blocked by {hold}; writes resume when \
+             that hold advances; {}",
             self.replica.name(),
-            holder.remedy(&self.replica.topic.name)
+            hold.remedy(&self.replica.topic.name)
         );
         Some(error(Why::TopicFull, message).about(self.replica.topic.name.clone()).retry_after(RETRY_AFTER_MS))
     }
@@ -97,7 +98,7 @@ impl SizeLimits {
             return None;
         }
         let reason = self.replica.services.storage_refusal(&self.replica.status.borrow().voters)?;
-        let message = format_args!("{} takes no records: {reason}", self.replica.name());
+        let message = format_args!("{} is rejecting writes: {reason}", self.replica.name());
         Some(error(Why::StorageFull, message).retry_after(RETRY_AFTER_MS))
     }
 }

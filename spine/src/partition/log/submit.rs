@@ -12,14 +12,14 @@ use tokio::{
     sync::{mpsc, oneshot, watch},
 };
 
-use super::policies::Judging;
+use super::policies::Evaluation;
 use crate::{
     error::Error,
     partition::{Replica, error::overloaded, metrics::add},
-    state::{Before, Refused},
+    state::{Before, Rejection},
 };
 
-/// Maximum number of batches and control entries queued for the submission task.
+/// Maximum number of batches and control entries queued for the proposer.
 const SUBMISSION_COUNT_MAX: usize = 4_096;
 
 /// Something to propose.
@@ -31,33 +31,33 @@ pub(crate) enum Submission {
         /// The partition count that the client used to choose the partition; 0 if not given.
         partition_count: u32,
         /// The policy evaluation in progress, if any.
-        judging: Option<Judging>,
+        evaluation: Option<Evaluation>,
         /// For a batch from a circuit edge: what the edge expects to precede it.
         derived: Option<Before>,
-        reply: oneshot::Sender<Result<Placed, Unplaced>>,
+        reply: oneshot::Sender<Result<Proposed, NotProposed>>,
     },
     /// Queue commands that are valid only in `term`.
     Control { term: Term, record: wire::ControlRecord, reply: oneshot::Sender<Result<Proposal, ProposeError>> },
 }
 
 /// A batch that was proposed.
-pub(crate) struct Placed {
+pub(crate) struct Proposed {
     pub(super) proposal: Option<Proposal>,
     /// Offset and time that it gets if this node stays leader.
     pub base_offset: Offset,
     pub time_ms: u64,
 }
 
-impl Placed {
+impl Proposed {
     /// Waits until the batch is applied.
     pub(crate) async fn applied(mut self) -> Result<Applied, ProposeError> {
-        let outcome = self.proposal.as_mut().expect("only the end of a `Placed` takes it").await;
+        let outcome = self.proposal.as_mut().expect("the proposal is taken only when this value is consumed").await;
         self.proposal = None;
         outcome
     }
 }
 
-impl Drop for Placed {
+impl Drop for Proposed {
     /// A proposal counts toward the in-flight bytes until it is dropped. The batch stays in flight even if the caller
     /// stops waiting for the outcome.
     fn drop(&mut self) {
@@ -69,8 +69,8 @@ impl Drop for Placed {
 
 /// Why a batch was not proposed.
 #[derive(Debug)]
-pub(crate) enum Unplaced {
-    Refused(Refused),
+pub(crate) enum NotProposed {
+    Rejected(Rejection),
     Failed(Error),
 }
 
@@ -136,7 +136,7 @@ impl SubmitQueue {
         if before > 0 && before + size > limits::UNCOMMITTED_SIZE_MAX {
             self.counters.release(size);
             add(&self.replica.metrics.overloaded_count, 1);
-            return Err(overloaded(format_args!("{} has too many bytes in line", self.replica.name())));
+            return Err(overloaded(format_args!("{} has too many bytes queued for writing", self.replica.name())));
         }
         Ok(())
     }
@@ -147,7 +147,7 @@ impl SubmitQueue {
             let replica = &self.replica;
             self.counters.release(size);
             add(&replica.metrics.overloaded_count, 1);
-            overloaded(format_args!("{} has too many batches in line", replica.name()))
+            overloaded(format_args!("{} has too many batches queued for writing", replica.name()))
         })
     }
 
@@ -164,12 +164,12 @@ impl SubmitQueue {
     /// # Errors
     /// OVERLOADED and NOT_LEADER: nothing was written.
     pub(crate) async fn try_push_control(&self, term: Term, record: wire::ControlRecord) -> Result<Proposal, Error> {
-        let (reply, placed) = oneshot::channel();
+        let (reply, proposed) = oneshot::channel();
         self.sender
             .try_send(Submission::Control { term, record, reply })
-            .map_err(|_| overloaded(format_args!("{} has too many batches in line", self.replica.name())))?;
-        // The submission task drops what it has not proposed when it ends.
-        let proposal = placed.await.map_err(|_| self.replica.not_leader())?;
+            .map_err(|_| overloaded(format_args!("{} has too many batches queued for writing", self.replica.name())))?;
+        // The proposer drops what it has not proposed when it ends.
+        let proposal = proposed.await.map_err(|_| self.replica.not_leader())?;
         proposal.map_err(|cause| self.replica.propose_error(&cause, false))
     }
 
@@ -182,10 +182,10 @@ impl SubmitQueue {
         let sender = self.sender.clone();
         async move {
             let stopped = || ProposeError::Stopped("the partition is shutting down".into());
-            let (reply, placed) = oneshot::channel();
+            let (reply, proposed) = oneshot::channel();
             let submission = Submission::Control { term, record, reply };
             sender.send(submission).await.map_err(|_| stopped())?;
-            placed.await.map_err(|_| stopped())??.await
+            proposed.await.map_err(|_| stopped())??.await
         }
     }
 }

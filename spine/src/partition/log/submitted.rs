@@ -9,7 +9,7 @@ use arqon_proto::{
 use prost::Message;
 use tokio::{sync::oneshot, time::Instant};
 
-use super::{PolicyGate, Unplaced, duplicates::DuplicateCheck, submit::Placed};
+use super::{NotProposed, PolicyGate, duplicates::DuplicateCheck, submit::Proposed};
 use crate::{
     error::{Error, Why},
     partition::{
@@ -17,7 +17,7 @@ use crate::{
         error::{overloaded, unknown_outcome},
         metrics::add,
     },
-    state::{JobsOutcome, Refused},
+    state::{JobsOutcome, Rejection},
 };
 
 /// How long a duplicate waits for the original batch that is still in flight.
@@ -38,11 +38,11 @@ pub struct Submitted {
     pub(super) durability: Durability,
     pub(super) batch: Batch,
     pub(super) stamps: Option<Arc<Stamps>>,
-    pub(super) placed: oneshot::Receiver<Result<Placed, Unplaced>>,
+    pub(super) proposed: oneshot::Receiver<Result<Proposed, NotProposed>>,
 }
 
 impl Submitted {
-    /// Waits until the batch is as durable as its request asks.
+    /// Waits until the batch has the requested durability.
     ///
     /// # Errors
     /// NOT_LEADER and OVERLOADED: nothing was written. UNKNOWN_OUTCOME: send the same batch
@@ -63,22 +63,22 @@ impl Submitted {
 
     async fn wait(mut self) -> Result<wire::Produced, Error> {
         let replica = self.context.replica.clone();
-        let placed = match (&mut self.placed).await {
-            Ok(Ok(placed)) => placed,
-            Ok(Err(Unplaced::Refused(Refused::InFlight))) => return Err(self.wait_for_first().await),
-            Ok(Err(Unplaced::Refused(cause))) => return Err(self.refused(cause).await),
-            Ok(Err(Unplaced::Failed(cause))) if !cause.blocked().is_empty() => {
+        let proposed = match (&mut self.proposed).await {
+            Ok(Ok(proposed)) => proposed,
+            Ok(Err(NotProposed::Rejected(Rejection::InFlight))) => return Err(self.wait_for_original().await),
+            Ok(Err(NotProposed::Rejected(cause))) => return Err(self.rejection_error(cause).await),
+            Ok(Err(NotProposed::Failed(cause))) if !cause.blocked().is_empty() => {
                 return Err(Box::pin(self.context.policies.quarantine.store(&self.batch, cause)).await);
             }
-            Ok(Err(Unplaced::Failed(cause))) => return Err(cause),
-            // The submission task drops what it has not proposed when it ends.
+            Ok(Err(NotProposed::Failed(cause))) => return Err(cause),
+            // The proposer drops what it has not proposed when it ends.
             Err(_) => return Err(replica.not_leader()),
         };
         if self.durability == Durability::LeaderReceived {
             replica.metrics.count_produced(&self.batch, self.started);
-            return Ok(produced(placed.base_offset, placed.time_ms, self.durability));
+            return Ok(produced(proposed.base_offset, proposed.time_ms, self.durability));
         }
-        let applied = placed.applied().await.map_err(|cause| replica.propose_error(&cause, true))?;
+        let applied = proposed.applied().await.map_err(|cause| replica.propose_error(&cause, true))?;
         replica.metrics.count_produced(&self.batch, self.started);
         let produced = produced(applied.base_offset, applied.time_ms, self.durability);
         if applied.outcome.is_empty() {
@@ -88,21 +88,21 @@ impl Submitted {
         Ok(wire::Produced { known: outcome.known, ..produced })
     }
 
-    async fn refused(&self, cause: Refused) -> Error {
+    async fn rejection_error(&self, cause: Rejection) -> Error {
         if !self.batch.header.has_producer() {
-            return self.context.replica.refused(cause);
+            return self.context.replica.rejection_error(cause);
         }
         // Boxed to keep this future small: the path is rare, and many batches wait at once.
         Box::pin(self.context.duplicates.rejection_error(&self.batch, self.term, cause)).await
     }
 
     /// Handles a retry of an in-flight batch: reports it as a duplicate once the original is committed.
-    async fn wait_for_first(&self) -> Error {
+    async fn wait_for_original(&self) -> Error {
         let replica = &self.context.replica;
         let mut readable = replica.group.readable();
         let mut status = replica.group.watch();
-        let give_up = tokio::time::sleep(DUPLICATE_WAIT);
-        tokio::pin!(give_up);
+        let deadline = tokio::time::sleep(DUPLICATE_WAIT);
+        tokio::pin!(deadline);
         loop {
             readable.borrow_and_update();
             status.borrow_and_update();
@@ -114,15 +114,15 @@ impl Submitted {
                 shared.in_flight.check(&shared.state, &self.batch.header, self.stamps.as_deref())
             };
             match checked {
-                Err(Refused::InFlight) => {}
-                Err(cause) => return self.refused(cause).await,
+                Err(Rejection::InFlight) => {}
+                Err(cause) => return self.rejection_error(cause).await,
                 // The first one was not written after all.
                 Ok(()) => return overloaded("the first attempt to write this batch failed"),
             }
             tokio::select! {
                 _ = readable.changed() => {}
                 changed = status.changed() => if changed.is_err() { return replica.not_leader() },
-                () = &mut give_up => return unknown_outcome("the same batch, sent before, is still not committed"),
+                () = &mut deadline => return unknown_outcome("an earlier write of this batch is still in flight"),
             }
         }
     }

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use arqon_proto::{wire, wire::queue_command::Command};
 
 use super::{
-    entry::{Entry, Part},
+    entry::{Entry, Waiter},
     requests::{DeleteGroup, Pause},
-    waiting::Lines,
+    waiting::WaitingWorkers,
 };
 use crate::{
     error::{Error, invalid},
@@ -41,7 +41,7 @@ impl<'a> AdminRequests<'a> {
     }
 
     /// Adds one delete command per deletable group. Responds to the other delete requests immediately.
-    pub(super) fn add_deletes(&mut self, entry: &mut Entry, workers: &Lines) {
+    pub(super) fn add_deletes(&mut self, entry: &mut Entry, workers: &WaitingWorkers) {
         let mut going = BTreeSet::new();
         for delete in std::mem::take(&mut self.deleting) {
             if going.contains(&delete.group) {
@@ -60,8 +60,8 @@ impl<'a> AdminRequests<'a> {
             };
             if !delete.force && leased_count + waiting_count > 0 {
                 let message = format!(
-                    "group {:?} of {} is in use: {leased_count} jobs are leased and {waiting_count} workers wait; stop \
-                     its workers first, or force it",
+                    "group {:?} of {} is in use: {leased_count} jobs are leased and {waiting_count} workers are \
+                     waiting; stop its workers first, or force the deletion",
                     delete.group,
                     self.replica.name()
                 );
@@ -71,7 +71,7 @@ impl<'a> AdminRequests<'a> {
             } else {
                 let group = delete.group.clone();
                 going.insert(group.clone());
-                entry.put(&group, Command::Delete(wire::QueueDelete {}), Part::Delete(delete));
+                entry.add(&group, Command::Delete(wire::QueueDelete {}), Waiter::Delete(delete));
             }
         }
     }

@@ -8,7 +8,8 @@
 //! If the job has just been rewritten at another offset when the entry is applied, the cancellation is retried there.
 //!
 //! A worker that is running the job gets a notice. If later jobs with the same key wait for it, the job is settled only
-//! when that worker releases it or its lease ends (`Clock::holds`). The result and the response do not wait for that.
+//! when that worker releases it or its lease ends (`GroupTimers::holds`). The result and the response do not wait for
+//! that.
 
 use std::collections::BTreeSet;
 
@@ -16,9 +17,9 @@ use arqon_proto::{FORMAT_OUTCOMES, limits, wire, wire::queue_command::Command};
 use tokio::time::Instant;
 
 use super::{
-    dead_letter_writer::{Away, DeadJob},
-    entry::{Entry, Part},
-    finalizer::Burials,
+    dead_letter_writer::{EndedJob, Finalized},
+    entry::{Entry, Waiter},
+    finalizer::Finalizer,
     notices::{Notice, Recipient},
     requests::Cancel,
     timers::{Timers, millis},
@@ -30,17 +31,17 @@ use crate::{
 };
 
 /// Cancellation requests in progress.
-pub(super) struct Cancelling<'a> {
+pub(super) struct Cancellations<'a> {
     replica: &'a Replica,
     /// Requests that wait for the next entry.
-    asked: Vec<Cancel>,
+    queued: Vec<Cancel>,
     /// Requests whose entry is in flight or committed, with group (empty if none has received the job) and offset.
     ending: Vec<(String, u64, Cancel)>,
 }
 
-/// What is to be done about a job.
+/// How to handle a cancellation request.
 enum Plan {
-    Refuse(Error),
+    Reject(Error),
     /// The job has already ended; `true` if it was cancelled.
     Done(bool),
     /// Its result is already being written.
@@ -50,23 +51,23 @@ enum Plan {
     Withdraw(u64),
 }
 
-impl<'a> Cancelling<'a> {
+impl<'a> Cancellations<'a> {
     pub(super) fn new(replica: &'a Replica) -> Self {
-        Self { replica, asked: Vec::new(), ending: Vec::new() }
+        Self { replica, queued: Vec::new(), ending: Vec::new() }
     }
 
     pub(super) fn push(&mut self, cancel: Cancel) {
-        self.asked.push(cancel);
+        self.queued.push(cancel);
     }
 
     /// Adds commands for the queued requests, or responds to those that need none.
-    pub(super) fn add_to(&mut self, entry: &mut Entry, timers: &Timers<'_>, burials: &Burials, now: Instant) {
-        for cancel in std::mem::take(&mut self.asked) {
+    pub(super) fn add_to(&mut self, entry: &mut Entry, timers: &Timers<'_>, finalizer: &Finalizer, now: Instant) {
+        for cancel in std::mem::take(&mut self.queued) {
             let end = wire::JobEnd { kind: wire::JobEndKind::Cancelled.into(), reason: cancel.reason.clone() };
-            let (offset, plan) = self.plan(cancel.first, burials);
+            let (offset, plan) = self.plan(cancel.first, finalizer);
             let group = match plan {
-                Plan::Refuse(refused) => {
-                    let _ = cancel.reply.send(Err(refused));
+                Plan::Reject(cause) => {
+                    let _ = cancel.reply.send(Err(cause));
                     continue;
                 }
                 Plan::Done(is_cancelled) => {
@@ -78,7 +79,7 @@ impl<'a> Cancelling<'a> {
                     // Groups that have not reached the job will skip it.
                     entry.jobs().handled.push(wire::OffsetRange { first: offset, count: 1, attempt: 0 });
                     for (group, attempt) in &groups {
-                        self.put_end(group, wire::LeaseRef { offset, attempt: *attempt }, &end, timers, now, entry);
+                        self.add_end(group, wire::LeaseRef { offset, attempt: *attempt }, &end, timers, now, entry);
                     }
                     groups.into_iter().next().map(|(group, _)| group).unwrap_or_default()
                 }
@@ -92,7 +93,7 @@ impl<'a> Cancelling<'a> {
     }
 
     /// Ends a job that `group` has leased or pending.
-    fn put_end(
+    fn add_end(
         &self,
         group: &str,
         job: wire::LeaseRef,
@@ -104,36 +105,38 @@ impl<'a> Cancelling<'a> {
         let ranges = ranges_of([(job.offset, job.attempt)]);
         let mut command = wire::QueueEnd { ranges, end: Some(end.clone()), hold_ms: 0 };
         let shared = self.replica.machine.lock();
-        let leased = shared.state.queue(group).and_then(|queue| Some((queue, &queue.leases().get(job.offset)?.holder)));
-        let Some((queue, holder)) = leased else { return entry.put_own(group, Command::End(command)) };
-        let is_unstarted = timers.by_group.get(group).is_some_and(|clock| clock.begun.is_unstarted(job.offset));
+        let leased = shared.state.queue(group).and_then(|queue| Some((queue, &queue.leases().get(job.offset)?.owner)));
+        let Some((queue, owner)) = leased else { return entry.add_internal(group, Command::End(command)) };
+        let is_unstarted =
+            timers.by_group.get(group).is_some_and(|group_timers| group_timers.started.is_unstarted(job.offset));
         if shared.state.format() >= FORMAT_OUTCOMES && queue.order().is_ordered(job.offset) && !is_unstarted {
-            command.hold_ms = holder.lease_ms;
+            command.hold_ms = owner.lease_ms;
         }
-        let recipient = Recipient { queue_id: queue.id(), group: group.to_owned(), worker: holder.worker.clone() };
-        let notice = Notice { recipient, lease: job, expires_at: now + millis(holder.lease_ms) };
-        entry.put(group, Command::End(command), Part::Cancel(Box::new(notice)));
+        let recipient = Recipient { queue_id: queue.id(), group: group.to_owned(), worker: owner.worker.clone() };
+        let notice = Notice { recipient, lease: job, expires_at: now + millis(owner.lease_ms) };
+        entry.add(group, Command::End(command), Waiter::Cancel(Box::new(notice)));
     }
 
     /// The current offset of the job published at `first`, and how to cancel it.
-    fn plan(&self, first: u64, burials: &Burials) -> (u64, Plan) {
-        let place = || self.replica.machine.lock().state.jobs().place_of(first);
-        let mut offset = place();
+    fn plan(&self, first: u64, finalizer: &Finalizer) -> (u64, Plan) {
+        let current = || self.replica.machine.lock().state.jobs().current_offset(first);
+        let mut offset = current();
         loop {
-            let plan = self.plan_at(first, offset, burials);
+            let plan = self.plan_at(first, offset, finalizer);
             // The job may have become due and moved meanwhile. A plan based on its old, now parked offset is invalid.
-            match place() {
+            match current() {
                 same if same == offset => return (offset, plan),
                 moved => offset = moved,
             }
         }
     }
 
-    fn plan_at(&self, first: u64, offset: u64, burials: &Burials) -> Plan {
+    fn plan_at(&self, first: u64, offset: u64, finalizer: &Finalizer) -> Plan {
         let (log_start, end) = (self.replica.log_start().0, self.replica.group.readable().borrow().next_offset.0);
         if offset < log_start || first >= end {
-            let message = format_args!("{} has jobs from offset {log_start} to {end}", self.replica.name());
-            return Plan::Refuse(error(Why::OutOfRange { log_start }, message));
+            let message =
+                format_args!("no such job: {} has jobs from offset {log_start} to {end}", self.replica.name());
+            return Plan::Reject(error(Why::OutOfRange { log_start }, message));
         }
         // Read this before taking the state lock, because the log has its own lock.
         let due_ms = read_job_stamp(self.replica, offset).map_or(0, |stamp| stamp.due_ms);
@@ -143,9 +146,9 @@ impl<'a> Cancelling<'a> {
             return Plan::Withdraw(due_ms);
         }
         // Its result is stored and this entry removes it from the queue, so there will be no later notification.
-        let buried = |group: &str| {
-            let is_it = |(job, _): &&(DeadJob, bool)| job.offset == offset && job.group == group;
-            burials.buried.iter().find(is_it).map(|(_, is_cancelled)| Plan::Done(*is_cancelled))
+        let finalized = |group: &str| {
+            let is_it = |(job, _): &&(EndedJob, bool)| job.offset == offset && job.group == group;
+            finalizer.finalized.iter().find(is_it).map(|(_, is_cancelled)| Plan::Done(*is_cancelled))
         };
         let (mut held, mut is_ending, mut is_done) = (Vec::new(), None, jobs.is_parked(offset));
         let (mut group_count, mut done_count) = (0, 0);
@@ -165,12 +168,12 @@ impl<'a> Cancelling<'a> {
         is_done |= group_count > 0 && done_count == group_count;
         match is_ending {
             _ if !held.is_empty() => Plan::End(held),
-            Some(group) => buried(&group).unwrap_or(Plan::Wait(group)),
-            None if jobs.withdrawn().contains_key(&offset) => buried("").unwrap_or(Plan::Wait(String::new())),
+            Some(group) => finalized(&group).unwrap_or(Plan::Wait(group)),
+            None if jobs.withdrawn().contains_key(&offset) => finalized("").unwrap_or(Plan::Wait(String::new())),
             None if is_done => Plan::Done(jobs.is_cancelled(offset)),
-            None if jobs.withdrawn().len() >= limits::WITHDRAWN_COUNT_MAX => {
-                Plan::Refuse(overloaded("the results of many ended jobs are still to be written"))
-            }
+            None if jobs.withdrawn().len() >= limits::WITHDRAWN_COUNT_MAX => Plan::Reject(overloaded(
+                "too many cancelled or expired jobs are waiting for their results to be written",
+            )),
             None => Plan::Withdraw(0),
         }
     }
@@ -181,7 +184,7 @@ impl<'a> Cancelling<'a> {
             ending.0 == group && lost.iter().any(|(offset, _)| *offset == ending.1)
         };
         let again = self.ending.extract_if(.., is_lost).map(|(_, _, cancel)| cancel);
-        self.asked.extend(again);
+        self.queued.extend(again);
     }
 
     /// Handles an entry that tried to withdraw `wanted` and succeeded for `withdrawn`.
@@ -190,23 +193,23 @@ impl<'a> Cancelling<'a> {
             let is_lost = |ending: &mut (String, u64, Cancel)| ending.0.is_empty() && ending.1 == lost.offset;
             // The job has moved to another offset.
             let again = self.ending.extract_if(.., is_lost).map(|(_, _, cancel)| cancel);
-            self.asked.extend(again);
+            self.queued.extend(again);
         }
     }
 
     /// Responds to the cancellations of jobs whose results are now stored.
-    pub(super) fn on_finalized(&mut self, results: &[(DeadJob, Away)]) {
-        for (job, away) in results.iter().filter(|(_, away)| *away != Away::NotYet) {
+    pub(super) fn on_finalized(&mut self, results: &[(EndedJob, Finalized)]) {
+        for (job, finalized) in results.iter().filter(|(_, finalized)| *finalized != Finalized::Unwritten) {
             let is_this = |ending: &mut (String, u64, Cancel)| ending.0 == job.group && ending.1 == job.offset;
             for (_, _, cancel) in self.ending.extract_if(.., is_this) {
-                let _ = cancel.reply.send(Ok(*away == Away::Cancelled));
+                let _ = cancel.reply.send(Ok(*finalized == Finalized::Cancelled));
             }
         }
     }
 
     /// Fails all cancellation requests. The outcome is unknown for those whose entry was in flight.
     pub(super) fn fail_all(&mut self, cause: &Error) {
-        for cancel in self.asked.drain(..).chain(self.ending.drain(..).map(|(_, _, cancel)| cancel)) {
+        for cancel in self.queued.drain(..).chain(self.ending.drain(..).map(|(_, _, cancel)| cancel)) {
             let _ = cancel.reply.send(Err(cause.clone()));
         }
     }

@@ -5,43 +5,43 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use arqon_proto::wire::{QueueCommand, queue_command::Command};
 use roaring::RoaringTreemap;
 
-use crate::state::{Jobs, Queue, from_on};
+use crate::state::{Jobs, Queue, iter_from};
 
 /// A job to be handed out.
 #[derive(Clone, Copy)]
-pub(super) struct Next {
+pub(super) struct Candidate {
     pub offset: u64,
     /// Number of deliveries, including this one.
     pub attempt: u32,
     /// Number of started attempts, including this one.
-    pub begun: u32,
+    pub started: u32,
     /// It was held back for its key, and is now unblocked.
     pub is_free: bool,
     /// Its latest attempt ended with the death of its worker.
     pub is_suspect: bool,
 }
 
-impl Next {
+impl Candidate {
     pub(super) fn first_attempt(offset: u64, is_free: bool) -> Self {
-        Self { offset, attempt: 1, begun: 1, is_free, is_suspect: false }
+        Self { offset, attempt: 1, started: 1, is_free, is_suspect: false }
     }
 
     /// The next attempt of a pending job.
     pub(super) fn retry(queue: &Queue, offset: u64) -> Option<Self> {
         let pending = queue.pending().get(&offset)?;
-        let (attempt, begun) = (pending.attempt + 1, pending.begun() + 1);
-        Some(Self { offset, attempt, begun, is_free: false, is_suspect: pending.past.crashes() > 0 })
+        let (attempt, started) = (pending.attempt + 1, pending.started() + 1);
+        Some(Self { offset, attempt, started, is_free: false, is_suspect: pending.history.crashes() > 0 })
     }
 }
 
 /// A group's jobs that are still available for this entry.
-pub(super) struct Stock {
+pub(super) struct Candidates {
     pub queue_id: u64,
     /// Start offset of the queue, if it does not exist yet.
     pub start: Option<u64>,
     pub floor: u64,
     /// Jobs that were delivered or held back before.
-    pub again: VecDeque<Next>,
+    pub redeliveries: VecDeque<Candidate>,
     /// Ranges of jobs never delivered, in delivery order.
     pub fresh: VecDeque<(u64, u64)>,
     /// How many more first deliveries are allowed.
@@ -50,25 +50,25 @@ pub(super) struct Stock {
     pub end: u64,
 }
 
-impl Stock {
+impl Candidates {
     /// The next job. Redeliveries come first.
-    pub(super) fn first(&self) -> Option<Next> {
-        let fresh = |(offset, _): &(u64, u64)| Next::first_attempt(*offset, false);
+    pub(super) fn first(&self) -> Option<Candidate> {
+        let fresh = |(offset, _): &(u64, u64)| Candidate::first_attempt(*offset, false);
         let fresh = self.fresh.front().filter(|_| self.free_count > 0).map(fresh);
         // A redelivered job is already outstanding, so it needs no free slot.
-        self.again.front().copied().or(fresh)
+        self.redeliveries.front().copied().or(fresh)
     }
 
     pub(super) fn take_first(&mut self) {
-        if self.again.pop_front().is_none() {
-            self.pass_first();
+        if self.redeliveries.pop_front().is_none() {
+            self.skip_first();
             self.free_count -= 1;
         }
     }
 
     /// Like `take_first`, for a job that is skipped.
-    pub(super) fn pass_first(&mut self) {
-        if self.again.pop_front().is_some() {
+    pub(super) fn skip_first(&mut self) {
+        if self.redeliveries.pop_front().is_some() {
             return;
         }
         if let Some((first, end)) = self.fresh.front_mut() {
@@ -84,7 +84,7 @@ impl Stock {
 /// offset before which there is no undelivered default-priority job.
 pub(super) fn fresh(
     jobs: &Jobs,
-    rows: &BTreeMap<i32, RoaringTreemap>,
+    by_priority: &BTreeMap<i32, RoaringTreemap>,
     queue: Option<&Queue>,
     (from, end): (u64, u64),
     wanted_count: usize,
@@ -93,10 +93,11 @@ pub(super) fn fresh(
     let is_held = |offset: &u64| queue.is_some_and(|queue| queue.order().is_held(*offset));
     let mut left = wanted_count;
     let mut out = VecDeque::new();
-    let take = |out: &mut VecDeque<(u64, u64)>, left: &mut usize, is_before: bool| {
-        for (priority, row) in rows.iter().rev().filter(|(priority, _)| (**priority > 0) == is_before) {
+    let take = |out: &mut VecDeque<(u64, u64)>, left: &mut usize, is_above_default: bool| {
+        for (priority, offsets) in by_priority.iter().rev().filter(|(priority, _)| (**priority > 0) == is_above_default)
+        {
             let first = queue.map_or(0, |queue| queue.next_of(*priority));
-            let waiting = from_on(row, first).take_while(|offset| *offset < end);
+            let waiting = iter_from(offsets, first).take_while(|offset| *offset < end);
             // A job cancelled while a group holds it stays in its priority queue.
             let waiting = waiting.filter(|offset| !is_held(offset) && !jobs.is_parked(*offset));
             for offset in waiting.take(*left) {
@@ -110,7 +111,7 @@ pub(super) fn fresh(
     // Default-priority jobs are all offsets from `next` to the end, except these.
     let held = queue.map(|queue| queue.order().held().each_within(next, end).map(|(offset, ())| offset));
     let mut others: Vec<Others<'_>> =
-        rows.values().chain([jobs.parked()]).map(|set| boxed(from_on(set, next))).collect();
+        by_priority.values().chain([jobs.parked()]).map(|set| boxed(iter_from(set, next))).collect();
     others.extend(held.map(boxed));
     let mut at = next;
     while at < end && left > 0 {
@@ -144,7 +145,7 @@ pub(super) fn freed(queue: &Queue, group: &str, commands: &[QueueCommand]) -> BT
         _ => None,
     });
     let ranges = acknowledged.flatten();
-    ranges.flat_map(|range| queue.order().behind(range.first, range.first + u64::from(range.count))).collect()
+    ranges.flat_map(|range| queue.order().unblocked_by(range.first, range.first + u64::from(range.count))).collect()
 }
 
 type Others<'a> = std::iter::Peekable<Box<dyn Iterator<Item = u64> + 'a>>;

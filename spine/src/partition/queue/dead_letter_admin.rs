@@ -33,7 +33,7 @@ use crate::{
 /// Maximum number of concurrent job writes.
 const CONCURRENT_COUNT: usize = 16;
 /// Headers that applied only to the original job. Priority, ordering and TTL carry over.
-const PAST_HEADERS: [&str; 5] = [DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, JOB_ID_HEADER, REASON_HEADER];
+const ORIGINAL_ONLY_HEADERS: [&str; 5] = [DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, JOB_ID_HEADER, REASON_HEADER];
 
 /// The operations on a partition of a dead-letter topic.
 pub(crate) struct DeadLetterAdmin {
@@ -54,7 +54,7 @@ impl DeadLetterAdmin {
     /// NOT_LEADER; VALIDATION_ERROR if this is not a dead-letter topic.
     pub(crate) fn list(&self) -> Result<DeadLetters, Error> {
         let replica = &self.replica;
-        self.require_letters()?;
+        self.require_dead_letter_leader()?;
         let mut handled: Vec<OffsetRange> = Vec::new();
         for offset in replica.machine.lock().state.jobs().parked() {
             push_range(&mut handled, offset, 1, 0);
@@ -78,7 +78,7 @@ impl DeadLetterAdmin {
         jobs_topic: Option<&str>,
     ) -> Result<HandleDeadLettersResponse, Error> {
         let replica = &self.replica;
-        let term = self.require_letters()?;
+        let term = self.require_dead_letter_leader()?;
         replica.require_format(FORMAT_JOBS)?;
         if offsets.len() > LETTER_COUNT_MAX {
             return Err(invalid(
@@ -86,7 +86,7 @@ impl DeadLetterAdmin {
                 format_args!("{} offsets were given, the limit is {LETTER_COUNT_MAX}", offsets.len()),
             ));
         }
-        let _turn = self.handling.lock().await;
+        let _guard = self.handling.lock().await;
         let (log_start, end) = (replica.log_start().0, replica.group.readable().borrow().next_offset.0);
         let mut open: Vec<u64> = offsets.iter().copied().filter(|offset| (log_start..end).contains(offset)).collect();
         open.sort_unstable();
@@ -98,7 +98,7 @@ impl DeadLetterAdmin {
         let jobs = match jobs_topic {
             None => Vec::new(),
             Some(topic) => {
-                let tried = open.clone().into_iter().map(|offset| self.try_again(offset, topic));
+                let tried = open.clone().into_iter().map(|offset| self.retry(offset, topic));
                 let jobs: Vec<_> = stream::iter(tried).buffered(CONCURRENT_COUNT).try_collect().await?;
                 jobs.into_iter().flatten().collect()
             }
@@ -113,33 +113,34 @@ impl DeadLetterAdmin {
         Ok(HandleDeadLettersResponse { count: open.len() as u32, jobs })
     }
 
-    fn require_letters(&self) -> Result<arqon_proto::Term, Error> {
+    fn require_dead_letter_leader(&self) -> Result<arqon_proto::Term, Error> {
         if self.replica.class != TopicClass::Dead {
-            return Err(invalid("topic", format_args!("{} has no dead letters", self.replica.topic.name)));
+            return Err(invalid("topic", format_args!("{} is not a dead-letter topic", self.replica.topic.name)));
         }
         self.replica.require_leader()
     }
 
     /// Creates a job from a dead letter. Returns its offset, or `None` if the job already existed.
-    async fn try_again(&self, offset: u64, topic: &str) -> Result<Option<u64>, Error> {
+    async fn retry(&self, offset: u64, topic: &str) -> Result<Option<u64>, Error> {
         let batch = batch_with(&self.replica, offset)?;
         let stamps =
             decode_stamps(&batch.stamps, batch.header.record_count).map_err(|cause| error(Why::Internal, cause))?;
         let stamp = stamps.as_ref().and_then(|stamps| stamps.at(offset - batch.header.base_offset.0));
         let (partition, hops) = stamp.map_or((0, 0), |stamp| (stamp.source.partition, stamp.source.hops));
         let letter = read_record(&self.replica, offset)?;
-        let headers = letter.headers.into_iter().filter(|(name, _)| !PAST_HEADERS.contains(&&**name)).collect();
-        let record = Record { id: self.id_of_next(offset), headers, ..letter };
+        let headers =
+            letter.headers.into_iter().filter(|(name, _)| !ORIGINAL_ONLY_HEADERS.contains(&&**name)).collect();
+        let record = Record { id: self.retry_id(offset), headers, ..letter };
         let claims = LeaseClaims { hops, ..claims(&self.replica, "", 0, offset, 0, topic.to_owned()) };
         match write_leased(&self.replica, &claims, partition, &record, wire::Outcome::Unspecified).await {
             Ok(produced) => Ok(Some(produced.base_offset)),
             Err(Error { why: Why::Duplicate(_), .. }) => Ok(None),
-            Err(refused) => Err(refused),
+            Err(cause) => Err(cause),
         }
     }
 
     /// A UUIDv8 derived from the dead letter, so that a retry produces the same event.
-    fn id_of_next(&self, offset: u64) -> [u8; 16] {
+    fn retry_id(&self, offset: u64) -> [u8; 16] {
         let mut hash = Context::new(&SHA256);
         hash.update(self.replica.topic.tenant.as_bytes());
         hash.update(&self.replica.topic_id);

@@ -30,28 +30,28 @@ const JOB_ID_SIZE_MAX: usize = 1_024;
 /// Maximum number of jobs written concurrently.
 const CONCURRENT_COUNT: usize = 16;
 
-/// A job that has had its last attempt.
+/// A job that will not run again: it was cancelled, has expired or has no attempts left.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct DeadJob {
+pub(super) struct EndedJob {
     pub group: String,
     pub offset: u64,
-    /// How often it was handed out.
+    /// Number of deliveries.
     pub attempt: u32,
 }
 
 /// Whether a job's final records are committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Away {
+pub(super) enum Finalized {
     /// Its result says that it was cancelled.
     Cancelled,
     /// It has another result: from a worker that finished first, or with another end reason.
     Ended,
-    NotYet,
+    Unwritten,
 }
 
-/// Writes the jobs to the dead-letter topic and their results.
-pub(super) async fn write_all(replica: Arc<Replica>, jobs: Vec<DeadJob>) -> Vec<(DeadJob, Away)> {
-    let one = |job: DeadJob| {
+/// Writes the dead letters and results of the jobs, concurrently.
+pub(super) async fn write_all(replica: Arc<Replica>, jobs: Vec<EndedJob>) -> Vec<(EndedJob, Finalized)> {
+    let one = |job: EndedJob| {
         let replica = replica.clone();
         async move {
             let result = DeadLetterWriter { replica: &replica }.write_job(&job).await;
@@ -60,11 +60,11 @@ pub(super) async fn write_all(replica: Arc<Replica>, jobs: Vec<DeadJob>) -> Vec<
                     partition = replica.name(),
                     group = job.group,
                     offset = job.offset,
-                    cause = cause.message,
-                    "a job that has ended has no result yet"
+                    error = cause.message,
+                    "cannot write the dead letter or result of an ended job; will retry"
                 );
             }
-            (job, result.unwrap_or(Away::NotYet))
+            (job, result.unwrap_or(Finalized::Unwritten))
         }
     };
     stream::iter(jobs).map(one).buffer_unordered(CONCURRENT_COUNT).collect().await
@@ -91,11 +91,11 @@ struct DeadLetterWriter<'a> {
 }
 
 impl DeadLetterWriter<'_> {
-    async fn write_job(&self, job: &DeadJob) -> Result<Away, Error> {
+    async fn write_job(&self, job: &EndedJob) -> Result<Finalized, Error> {
         let replay = self.replay_of(&job.group);
         if replay.is_none() && job.group.starts_with(REPLAY_GROUP) {
             // The replay has ended, so its results are no longer needed.
-            return Ok(Away::Ended);
+            return Ok(Finalized::Ended);
         }
         let record = read_record(self.replica, job.offset)?;
         let end = self.end_of(job);
@@ -124,7 +124,7 @@ impl DeadLetterWriter<'_> {
         } else {
             self.write(job, (results_topic, replay_id), &self.result_record(job, &record, &reason), outcome).await?
         };
-        Ok(if is_cancelled { Away::Cancelled } else { Away::Ended })
+        Ok(if is_cancelled { Finalized::Cancelled } else { Finalized::Ended })
     }
 
     /// The running replay that owns this queue group, if any.
@@ -138,7 +138,7 @@ impl DeadLetterWriter<'_> {
     }
 
     /// The recorded reason why the job was ended, if any.
-    fn end_of(&self, job: &DeadJob) -> Option<wire::JobEnd> {
+    fn end_of(&self, job: &EndedJob) -> Option<wire::JobEnd> {
         let shared = self.replica.machine.lock();
         if job.group.is_empty() {
             return shared.state.jobs().withdrawn().get(&job.offset)?.end.clone();
@@ -147,27 +147,27 @@ impl DeadLetterWriter<'_> {
     }
 
     /// A human-readable failure reason that covers all attempts still on record.
-    fn reason(&self, job: &DeadJob) -> String {
+    fn reason(&self, job: &EndedJob) -> String {
         let shared = self.replica.machine.lock();
         let pending = shared.state.queue(&job.group).and_then(|queue| queue.pending().get(&job.offset));
         let Some(pending) = pending else { return format!("{} attempts without an ack", job.attempt) };
-        let (begun, reasons) = (pending.begun(), pending.past.reasons());
-        let mut out = format!("{begun} attempts without an ack");
+        let (started, reasons) = (pending.started(), pending.history.reasons());
+        let mut out = format!("{started} attempts without an ack");
         for (before, reason) in (0..reasons.len() as u32).rev().zip(reasons) {
-            let _ = write!(out, "; attempt {}: {reason}", begun.saturating_sub(before));
+            let _ = write!(out, "; attempt {}: {reason}", started.saturating_sub(before));
         }
         out
     }
 
     /// The original job, with the reason added as a header if it fits.
-    fn dead_record(&self, job: &DeadJob, record: &Record, reason: &str) -> Record {
+    fn dead_record(&self, job: &EndedJob, record: &Record, reason: &str) -> Record {
         let plain = Record { id: self.derived_id(job, "dead"), ..record.clone() };
         let mut marked = plain.clone();
         marked.headers.push((REASON_HEADER.to_owned(), reason.to_owned()));
         if marked.check().is_ok() { marked } else { plain }
     }
 
-    fn result_record(&self, job: &DeadJob, record: &Record, reason: &str) -> Record {
+    fn result_record(&self, job: &EndedJob, record: &Record, reason: &str) -> Record {
         let headers = record.headers.iter().filter(|(name, _)| name == "traceparent").cloned().collect();
         Record {
             id: self.derived_id(job, "result"),
@@ -181,7 +181,7 @@ impl DeadLetterWriter<'_> {
     }
 
     /// A UUIDv8 derived from the job, so that a retry produces the same event.
-    fn derived_id(&self, job: &DeadJob, kind: &str) -> [u8; 16] {
+    fn derived_id(&self, job: &EndedJob, kind: &str) -> [u8; 16] {
         let mut hash = Context::new(&SHA256);
         for text in [&self.replica.topic.tenant, &self.replica.topic.name, &job.group, kind] {
             hash.update(&(text.len() as u64).to_le_bytes());
@@ -200,20 +200,20 @@ impl DeadLetterWriter<'_> {
     /// cancels it.
     async fn write(
         &self,
-        job: &DeadJob,
+        job: &EndedJob,
         (topic, replay_id): (&str, &str),
         record: &Record,
         outcome: Outcome,
     ) -> Result<bool, Error> {
         let cancels = outcome == Outcome::Cancelled;
-        let (floor, begun, first) = {
+        let (floor, started, first) = {
             let shared = self.replica.machine.lock();
             let queue = shared.state.queue(&job.group);
-            let begun = queue.and_then(|queue| queue.pending().get(&job.offset)).map(|pending| pending.begun());
-            let first = shared.state.jobs().first_of(job.offset);
-            (queue.map_or(0, |queue| queue.floor()), begun.unwrap_or(job.attempt), first)
+            let started = queue.and_then(|queue| queue.pending().get(&job.offset)).map(|pending| pending.started());
+            let first = shared.state.jobs().original_offset(job.offset);
+            (queue.map_or(0, |queue| queue.floor()), started.unwrap_or(job.attempt), first)
         };
-        let claims = claims(self.replica, &job.group, floor, job.offset, begun, topic.to_owned());
+        let claims = claims(self.replica, &job.group, floor, job.offset, started, topic.to_owned());
         let claims = wire::LeaseClaims { first, replay_id: replay_id.to_owned(), cancelled: cancels, ..claims };
         match write_leased(self.replica, &claims, self.replica.partition.0, record, outcome).await {
             // An earlier attempt, or for a result the worker itself, wrote it first.

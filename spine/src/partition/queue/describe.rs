@@ -18,40 +18,40 @@ use crate::{
 pub(super) fn describe(replica: &Replica, first: u64) -> Result<JobDescription, Error> {
     let end = replica.group.readable().borrow().next_offset.0;
     if first >= end {
-        let message = format_args!("{} ends at offset {end}", replica.name());
+        let message = format_args!("no such job: {} ends at offset {end}", replica.name());
         return Err(error(Why::OutOfRange { log_start: replica.log_start().0 }, message));
     }
     // A scheduled job that was rewritten when it became due is still the same job.
     let origin = read_job_stamp(replica, first).and_then(|stamp| stamp.origin);
     let first = origin.map_or(first, |origin| origin.first);
-    let place = replica.machine.lock().state.jobs().place_of(first);
+    let current = replica.machine.lock().state.jobs().current_offset(first);
     let mut out = JobDescription {
         topic: replica.topic.name.clone(),
         partition: replica.partition.0,
         offset: first,
         ..Default::default()
     };
-    if place < replica.log_start().0 {
+    if current < replica.log_start().0 {
         return Ok(out);
     }
-    let stamp = read_job_stamp(replica, place).unwrap_or_default();
+    let stamp = read_job_stamp(replica, current).unwrap_or_default();
     if !stamp.id.is_empty() {
         let other = replica.machine.lock().state.jobs().with_id(&stamp.id).filter(|other| *other != first);
         // Only the first submission of a job id counts as a job.
         if let Some(other) = other.filter(|_| stamp.origin.is_none()) {
             return describe(replica, other);
         }
-        let record = read_record(replica, place)?;
+        let record = read_record(replica, current)?;
         let id = record.headers.into_iter().find(|(name, _)| name == JOB_ID_HEADER);
         out.job_id = id.map(|(_, id)| id).unwrap_or_default();
     }
     let shared = replica.machine.lock();
     let jobs = shared.state.jobs();
-    let is_parked = jobs.is_parked(place);
+    let is_parked = jobs.is_parked(current);
     // A scheduled job is never delivered from the offset where it waits.
-    let seen = shared.state.live_queues().filter(|_| !jobs.is_scheduled(place));
-    out.groups = seen.map(|(group, queue)| progress(group, queue, place, is_parked)).collect();
-    out.state = state_of(&shared.state, place, &out.groups).into();
+    let seen = shared.state.live_queues().filter(|_| !jobs.is_scheduled(current));
+    out.groups = seen.map(|(group, queue)| progress(group, queue, current, is_parked)).collect();
+    out.state = state_of(&shared.state, current, &out.groups).into();
     (out.due_ms, out.expires_ms, out.priority) = (stamp.due_ms, stamp.expires_ms, stamp.priority);
     Ok(out)
 }
@@ -60,16 +60,16 @@ pub(super) fn describe(replica: &Replica, first: u64) -> Result<JobDescription, 
 fn progress(group: &str, queue: &Queue, offset: u64, is_parked: bool) -> JobProgress {
     let out = JobProgress { group: group.to_owned(), ..Default::default() };
     if let Some(lease) = queue.leases().get(offset) {
-        let reasons = lease.past.reasons().iter().map(ToString::to_string).collect();
-        let (attempt, worker) = (lease.attempt.saturating_sub(lease.past.unstarted()), lease.holder.worker.clone());
+        let reasons = lease.history.reasons().iter().map(ToString::to_string).collect();
+        let (attempt, worker) = (lease.attempt.saturating_sub(lease.history.unstarted()), lease.owner.worker.clone());
         return JobProgress { state: JobState::Running.into(), attempt, worker, reasons, ..out };
     }
     if let Some(pending) = queue.pending().get(&offset) {
         let state = if pending.end.is_some() { JobState::Ending } else { JobState::Retrying };
-        let reasons = pending.past.reasons().iter().map(ToString::to_string).collect();
+        let reasons = pending.history.reasons().iter().map(ToString::to_string).collect();
         return JobProgress {
             state: state.into(),
-            attempt: pending.begun(),
+            attempt: pending.started(),
             reasons,
             awaits_release: pending.hold_ms > 0,
             ..out

@@ -7,9 +7,9 @@ use arqon_raft::{Applied, ProposeError};
 use futures_util::future::BoxFuture;
 
 use super::{
-    grants::{Granted, PassedOver, expired},
+    grants::{Granted, Skipped, expired},
     notices::Notice,
-    requests::{DeleteGroup, Pause, Settle, Waiting},
+    requests::{DeleteGroup, Pause, Settle, WorkRequest},
 };
 use crate::{error::Error, state::ranges_of};
 
@@ -17,30 +17,30 @@ use crate::{error::Error, state::ranges_of};
 pub(super) const ENTRY_RANGE_COUNT_MAX: usize = 20_000;
 
 /// The request that a command in the in-flight entry belongs to.
-pub(super) enum Part {
-    Own,
+pub(super) enum Waiter {
+    Internal,
     Settle { settle: Settle, lost: Vec<wire::LeaseRef> },
-    Grant(Box<Served>),
+    Grant(Box<Assignment>),
     Delete(DeleteGroup),
     Cancel(Box<Notice>),
 }
 
-/// A worker that gets jobs.
-pub(super) struct Served {
+/// The jobs that one worker is granted.
+pub(super) struct Assignment {
     /// The group whose queue the jobs come from.
     pub group: String,
     /// The worker's own group. It differs from `group` for replay jobs.
-    pub line: String,
-    pub waiting: Waiting,
+    pub worker_group: String,
+    pub waiting: WorkRequest,
     pub granted: Granted,
 }
 
-impl Part {
-    pub(super) fn refuse(self, cause: Error) {
+impl Waiter {
+    pub(super) fn reject(self, cause: Error) {
         match self {
-            Self::Own | Self::Cancel(_) => {}
+            Self::Internal | Self::Cancel(_) => {}
             Self::Settle { settle, .. } => drop(settle.reply.send(Err(cause))),
-            Self::Grant(served) => served.waiting.refuse(cause),
+            Self::Grant(served) => served.waiting.reject(cause),
             Self::Delete(delete) => drop(delete.reply.send(Err(cause))),
         }
     }
@@ -51,14 +51,14 @@ impl Part {
 pub(super) struct Entry {
     pub record: wire::ControlRecord,
     /// One for each queue command in `record`.
-    pub parts: Vec<Part>,
+    pub waiters: Vec<Waiter>,
     pub pauses: Vec<Pause>,
     range_count: usize,
 }
 
 impl Entry {
     pub(super) fn is_empty(&self) -> bool {
-        self.parts.is_empty() && self.record.jobs.is_none()
+        self.waiters.is_empty() && self.record.jobs.is_none()
     }
 
     /// The entry's command for changes that apply to all groups.
@@ -67,42 +67,42 @@ impl Entry {
     }
 
     /// Adds a command that no request is waiting for.
-    pub(super) fn put_own(&mut self, group: &str, command: Command) {
-        self.put(group, command, Part::Own);
+    pub(super) fn add_internal(&mut self, group: &str, command: Command) {
+        self.add(group, command, Waiter::Internal);
     }
 
-    pub(super) fn put(&mut self, group: &str, command: Command, part: Part) {
+    pub(super) fn add(&mut self, group: &str, command: Command, waiter: Waiter) {
         self.range_count += ranges_in(&command).len();
         self.record.queue.push(wire::QueueCommand { group: group.to_owned(), command: Some(command) });
-        self.parts.push(part);
+        self.waiters.push(waiter);
     }
 
     /// Records the jobs that the grants of this entry skip.
-    pub(super) fn add_skipped(&mut self, passed: PassedOver) {
-        for (group, jobs) in passed.held {
-            self.put_own(&group, Command::Hold(wire::QueueHold { jobs }));
+    pub(super) fn add_skipped(&mut self, skipped: Skipped) {
+        for (group, jobs) in skipped.held {
+            self.add_internal(&group, Command::Hold(wire::QueueHold { jobs }));
         }
-        for (group, jobs) in passed.ended {
-            self.put_own(
+        for (group, jobs) in skipped.ended {
+            self.add_internal(
                 &group,
                 Command::End(wire::QueueEnd { ranges: ranges_of(jobs), end: Some(expired()), hold_ms: 0 }),
             );
         }
-        if !passed.expired.is_empty() {
-            self.jobs().withdrawn.extend(passed.expired);
+        if !skipped.expired.is_empty() {
+            self.jobs().withdrawn.extend(skipped.expired);
         }
     }
 
     /// Whether another command fits. The entry may exceed the limit by at most one command.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.range_count < ENTRY_RANGE_COUNT_MAX
     }
 }
 
 /// A proposed entry whose outcome is not known yet.
-pub(super) struct Flight {
+pub(super) struct InFlightEntry {
     pub(super) record: wire::ControlRecord,
-    pub(super) parts: Vec<Part>,
+    pub(super) waiters: Vec<Waiter>,
     pub(super) pauses: Vec<Pause>,
     pub(super) outcome: BoxFuture<'static, Result<Applied, ProposeError>>,
 }
@@ -122,7 +122,7 @@ pub(super) fn ranges_in(command: &Command) -> &[wire::OffsetRange] {
 }
 
 /// The offset and attempt of each lease in `ranges`.
-pub(super) fn each(ranges: &[wire::OffsetRange]) -> impl Iterator<Item = (u64, u32)> + '_ {
+pub(super) fn leases_in(ranges: &[wire::OffsetRange]) -> impl Iterator<Item = (u64, u32)> + '_ {
     ranges.iter().flat_map(|range| (0..u64::from(range.count)).map(move |at| (range.first + at, range.attempt)))
 }
 
@@ -131,5 +131,5 @@ pub(super) fn without(ranges: &[wire::OffsetRange], lost: &BTreeSet<(u64, u32)>)
     if lost.is_empty() {
         return ranges.to_vec();
     }
-    ranges_of(each(ranges).filter(|lease| !lost.contains(lease)))
+    ranges_of(leases_in(ranges).filter(|lease| !lost.contains(lease)))
 }

@@ -12,44 +12,48 @@ use futures_util::{FutureExt, future::BoxFuture};
 use tokio::time::Instant;
 
 use super::{
-    dead_letter_writer::{self, Away, DeadJob},
+    dead_letter_writer::{self, EndedJob, Finalized},
     entry::Entry,
     timers::Timers,
 };
 use crate::{partition::Replica, state::ranges_of};
 
 /// Maximum number of jobs dead-lettered at a time.
-const DEAD_COUNT_MAX: usize = 64;
+const BATCH_COUNT_MAX: usize = 64;
 /// Retry delay after dead-lettering a job fails.
-const DEAD_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(super) struct Burials {
-    pub(super) running: Option<BoxFuture<'static, Vec<(DeadJob, Away)>>>,
+pub(super) struct Finalizer {
+    pub(super) running: Option<BoxFuture<'static, Vec<(EndedJob, Finalized)>>>,
     /// Jobs that have a result but are still in the queue, each with whether the result is a cancellation.
-    pub(super) buried: Vec<(DeadJob, bool)>,
+    pub(super) finalized: Vec<(EndedJob, bool)>,
     retry_at: Option<Instant>,
 }
 
-impl Burials {
+impl Finalizer {
     /// Starts writing the next dead jobs, unless writes are in flight or the retry delay has not passed.
     pub(super) fn start(&mut self, replica: &Arc<Replica>, timers: &Timers<'_>, now: Instant) {
         if self.running.is_some() || self.retry_at.is_some_and(|at| at > now) {
             return;
         }
-        let is_free =
-            |group: &str, offset: u64| !self.buried.iter().any(|(job, _)| job.offset == offset && job.group == group);
-        let dead = timers.by_group.iter().flat_map(|(group, clock)| clock.dead.iter().map(move |job| (group, job)));
+        let is_free = |group: &str, offset: u64| {
+            !self.finalized.iter().any(|(job, _)| job.offset == offset && job.group == group)
+        };
+        let dead = timers
+            .by_group
+            .iter()
+            .flat_map(|(group, group_timers)| group_timers.dead.iter().map(move |job| (group, job)));
         let dead = dead
             .filter(|(group, (offset, _))| is_free(group, **offset))
-            .map(|(group, (offset, attempt))| DeadJob { group: group.clone(), offset: *offset, attempt: *attempt });
+            .map(|(group, (offset, attempt))| EndedJob { group: group.clone(), offset: *offset, attempt: *attempt });
         let shared = replica.machine.lock();
         // A job may expire for one group while another runs it. The first result wins, so let that worker go first.
         let is_leased = |offset| shared.state.live_queues().any(|(_, queue)| queue.leases().get(offset).is_some());
         let withdrawn = shared.state.jobs().withdrawn().keys();
         let withdrawn = withdrawn.filter(|offset| is_free("", **offset) && !is_leased(**offset));
-        let withdrawn = withdrawn.map(|offset| DeadJob { group: String::new(), offset: *offset, attempt: 0 });
-        let jobs: Vec<_> = dead.chain(withdrawn).take(DEAD_COUNT_MAX).collect();
+        let withdrawn = withdrawn.map(|offset| EndedJob { group: String::new(), offset: *offset, attempt: 0 });
+        let jobs: Vec<_> = dead.chain(withdrawn).take(BATCH_COUNT_MAX).collect();
         drop(shared);
         if !jobs.is_empty() {
             self.running = Some(dead_letter_writer::write_all(replica.clone(), jobs).boxed());
@@ -57,46 +61,47 @@ impl Burials {
     }
 
     /// Records the per-job outcome of the writes that were in flight.
-    pub(super) fn ended(&mut self, results: Vec<(DeadJob, Away)>) {
+    pub(super) fn ended(&mut self, results: Vec<(EndedJob, Finalized)>) {
         self.running = None;
         let mut is_complete = true;
-        for (job, away) in results {
-            is_complete &= away != Away::NotYet;
-            if away != Away::NotYet {
-                self.buried.push((job, away == Away::Cancelled));
+        for (job, finalized) in results {
+            is_complete &= finalized != Finalized::Unwritten;
+            if finalized != Finalized::Unwritten {
+                self.finalized.push((job, finalized == Finalized::Cancelled));
             }
         }
-        self.retry_at = if is_complete { None } else { Some(Instant::now() + DEAD_PAUSE) };
+        self.retry_at = if is_complete { None } else { Some(Instant::now() + RETRY_DELAY) };
     }
 
     /// Adds commands that remove the jobs whose results are stored, except those that still hold their key.
     pub(super) fn add_to(&self, entry: &mut Entry, timers: &Timers<'_>) {
-        let mut buried: BTreeMap<&str, BTreeMap<u64, u32>> = BTreeMap::new();
-        let is_held =
-            |job: &DeadJob| timers.by_group.get(&job.group).is_some_and(|clock| clock.holds.contains(job.offset));
-        for (job, is_cancelled) in self.buried.iter().filter(|(job, _)| !is_held(job)) {
-            buried.entry(&job.group).or_default().insert(job.offset, job.attempt);
+        let mut finalized: BTreeMap<&str, BTreeMap<u64, u32>> = BTreeMap::new();
+        let is_held = |job: &EndedJob| {
+            timers.by_group.get(&job.group).is_some_and(|group_timers| group_timers.holds.contains(job.offset))
+        };
+        for (job, is_cancelled) in self.finalized.iter().filter(|(job, _)| !is_held(job)) {
+            finalized.entry(&job.group).or_default().insert(job.offset, job.attempt);
             if *is_cancelled {
                 entry.jobs().cancelled.push(job.offset);
             }
         }
-        for (group, jobs) in buried {
+        for (group, jobs) in finalized {
             if group.is_empty() {
                 entry.jobs().ended.extend(jobs.into_keys());
             } else {
-                entry.put_own(group, Command::Bury(wire::QueueBury { ranges: ranges_of(jobs) }));
+                entry.add_internal(group, Command::Bury(wire::QueueBury { ranges: ranges_of(jobs) }));
             }
         }
     }
 
     /// The jobs have left the queue of `group`.
     pub(super) fn forget(&mut self, group: &str, offsets: &BTreeSet<u64>) {
-        self.buried.retain(|(job, _)| job.group != group || !offsets.contains(&job.offset));
+        self.finalized.retain(|(job, _)| job.group != group || !offsets.contains(&job.offset));
     }
 
     /// The whole queue of `group` is gone.
     pub(super) fn forget_group(&mut self, group: &str) {
-        self.buried.retain(|(job, _)| job.group != group);
+        self.finalized.retain(|(job, _)| job.group != group);
     }
 
     /// When the retry delay ends, if it is still running at `now`.

@@ -14,24 +14,24 @@ use bytes::BytesMut;
 use tokio::time::Instant;
 
 use super::{
-    candidates::{self, Next, Stock},
+    candidates::{self, Candidate, Candidates},
     claims::claims,
-    job_batch::{Known, Stamped},
-    replay_jobs::Found,
-    requests::Waiting,
-    scan_budget::Look,
-    timers::Clock,
-    waiting::Line,
+    job_batch::{GrantStamp, JobBatch},
+    replay_jobs::ReplayJobs,
+    requests::WorkRequest,
+    scan_budget::ScanBudget,
+    timers::GroupTimers,
+    waiting::WorkerQueue,
 };
 use crate::{
     error::{Error, Why, error, invalid},
     partition::{
         Replica,
         error::overloaded,
-        log::read_ahead::{self, Place},
+        log::read_ahead::{self, ChunkKey},
         replay::Replay,
     },
-    state::{Holder, Jobs, ranges_of},
+    state::{Jobs, LeaseOwner, ranges_of},
 };
 
 /// Bytes of batches that one entry's grants hold in memory until it is committed.
@@ -52,7 +52,7 @@ const EXPIRED_COUNT_MAX: usize = 1_000;
 /// Maximum number of jobs per group that one entry holds back behind earlier jobs with the same key.
 const HELD_COUNT_MAX: usize = 10_000;
 /// After a replay has skipped this many jobs, its position is committed even without a grant.
-const PASSED_COUNT_MIN: u64 = 10_000;
+const SKIPPED_COUNT_MIN: u64 = 10_000;
 
 /// Jobs for one worker.
 pub(super) struct Granted {
@@ -70,24 +70,24 @@ pub(super) struct Granted {
 }
 
 impl Granted {
-    pub(super) fn command(&self, holder: &Holder) -> QueueGrant {
+    pub(super) fn command(&self, owner: &LeaseOwner) -> QueueGrant {
         QueueGrant {
             ranges: self.ranges.clone(),
-            worker: holder.worker.clone(),
-            operator_id: holder.operator_id.clone(),
-            operator_version: holder.operator_version.clone(),
-            lease_ms: holder.lease_ms,
+            worker: owner.worker.clone(),
+            operator_id: owner.operator_id.clone(),
+            operator_version: owner.operator_version.clone(),
+            lease_ms: owner.lease_ms,
             queue_id: self.queue_id,
             start: self.start,
             ordered: self.ordered.clone(),
-            request: holder.request.0,
+            request: owner.request.0,
         }
     }
 }
 
 /// Jobs that were skipped instead of granted. They go into the entry before the grants.
 #[derive(Default)]
-pub(super) struct PassedOver {
+pub(super) struct Skipped {
     /// By group: jobs that wait for earlier jobs with the same key.
     pub held: BTreeMap<String, Vec<OrderedJob>>,
     /// Jobs that expired before their first attempt.
@@ -95,7 +95,7 @@ pub(super) struct PassedOver {
     /// By group: jobs that expired after a failed attempt.
     pub ended: BTreeMap<String, Vec<(u64, u32)>>,
     /// For replays and new paused groups: the offset before which no more jobs are delivered.
-    pub passed: Vec<(String, wire::QueuePass)>,
+    pub passes: Vec<(String, wire::QueuePass)>,
 }
 
 /// The grants of one control entry.
@@ -107,10 +107,10 @@ pub(super) struct Grants<'a> {
     size: usize,
     new_group_count: usize,
     // Loaded batches, by base offset.
-    read: BTreeMap<u64, Arc<Known>>,
+    read: BTreeMap<u64, Arc<JobBatch>>,
     // For groups that read from disk: the next offset, and the bytes granted this time.
     next: Vec<(u64, usize)>,
-    passed: PassedOver,
+    skipped: Skipped,
     // Jobs that this very entry withdraws before it grants any.
     withdrawn: BTreeSet<u64>,
     // The commands that precede the grants in this entry.
@@ -118,12 +118,12 @@ pub(super) struct Grants<'a> {
     // By group: keys of the jobs that this entry grants or skips. Later jobs with these keys wait.
     busy: BTreeMap<String, BTreeSet<u64>>,
     // Loaded jobs of the replay being served.
-    pub(super) found: Found,
-    pub(super) look: Look,
+    pub(super) replay_jobs: ReplayJobs,
+    pub(super) scan_budget: ScanBudget,
 }
 
 /// What to do with the next job.
-enum Turn {
+enum Eligibility {
     Now,
     /// It must wait for earlier jobs with the same key.
     Held,
@@ -131,16 +131,16 @@ enum Turn {
 }
 
 impl<'a> Grants<'a> {
-    /// With batches that were read before.
+    /// `loaded` has the batches that were read in advance.
     pub(super) fn new(
         replica: &'a Replica,
-        at_hand: Vec<Batch>,
+        loaded: Vec<Batch>,
         withdrawn: BTreeSet<u64>,
         commands: &'a [wire::QueueCommand],
     ) -> Self {
         let readable = *replica.group.readable().borrow();
         let key = replica.services.lease_keys().last().cloned();
-        let read = at_hand.into_iter().map(|batch| (batch.header.base_offset.0, Known::new(batch))).collect();
+        let read = loaded.into_iter().map(|batch| (batch.header.base_offset.0, JobBatch::new(batch))).collect();
         Self {
             replica,
             readable,
@@ -150,25 +150,25 @@ impl<'a> Grants<'a> {
             new_group_count: 0,
             read,
             next: Vec::new(),
-            passed: PassedOver::default(),
+            skipped: Skipped::default(),
             withdrawn,
             commands,
             busy: BTreeMap::new(),
-            found: Found::default(),
-            look: Look::new(Instant::now()),
+            replay_jobs: ReplayJobs::default(),
+            scan_budget: ScanBudget::new(Instant::now()),
         }
     }
 
-    /// Serves a group's waiting workers while jobs and space last. Removes served and refused workers from `line`.
+    /// Serves a group's waiting workers while jobs and space last. Removes the served and rejected workers.
     pub(super) fn of_group(
         &mut self,
         group: &str,
-        line: &mut Line,
-        clock: &mut Clock,
-    ) -> Vec<(u64, Waiting, Result<Granted, Error>)> {
+        worker_queue: &mut WorkerQueue,
+        group_timers: &mut GroupTimers,
+    ) -> Vec<(u64, WorkRequest, Result<Granted, Error>)> {
         let replays = self.replica.replays.borrow().clone();
-        let takes_live = |waiting: &Waiting| waiting.takes_live(&replays);
-        let mut next = next_of(line, 0, takes_live);
+        let takes_live = |waiting: &WorkRequest| waiting.takes_live(&replays);
+        let mut next = next_of(worker_queue, 0, takes_live);
         let (is_paused, is_known) = {
             let shared = self.replica.machine.lock();
             (shared.state.jobs().is_paused(group), shared.state.queue(group).is_some())
@@ -176,92 +176,102 @@ impl<'a> Grants<'a> {
         if next.is_none() || (is_paused && is_known) {
             return Vec::new();
         }
-        let wanted_count = line.values().map(|waiting| waiting.job_count_max).sum();
-        let Some(mut stock) = self.stock(group, clock, wanted_count) else {
+        let wanted_count = worker_queue.values().map(|waiting| waiting.job_count_max).sum();
+        let Some(mut candidates) = self.candidates(group, group_timers, wanted_count) else {
             let (name, topic) = (self.replica.name(), &self.replica.topic.name);
-            let message =
-                format!("{name} has as many groups as it may; `arqon group delete {topic} GROUP` removes one");
+            let message = format!(
+                "{name} has reached its limit of queue groups; remove one with `arqon group delete {topic} \
+                 GROUP`"
+            );
             let full = || invalid("group", &message);
-            return std::mem::take(line).into_iter().map(|(ticket, waiting)| (ticket, waiting, Err(full()))).collect();
+            return std::mem::take(worker_queue)
+                .into_iter()
+                .map(|(ticket, waiting)| (ticket, waiting, Err(full())))
+                .collect();
         };
         let mut out = Vec::new();
         if is_paused {
             // Normally the first grant creates the queue. Create it now, or nothing would retain the group's jobs.
-            let pass = wire::QueuePass { end: stock.floor, start: stock.floor, queue_id: stock.queue_id };
-            self.passed.passed.push((group.to_owned(), pass));
+            let pass =
+                wire::QueuePass { end: candidates.floor, start: candidates.floor, queue_id: candidates.queue_id };
+            self.skipped.passes.push((group.to_owned(), pass));
             return out;
         }
-        let (size_before, beyond) = (self.size, stock.fresh.back().map(|(_, end)| *end));
-        while stock.first().is_some()
+        let (size_before, beyond) = (self.size, candidates.fresh.back().map(|(_, end)| *end));
+        while candidates.first().is_some()
             && self.size < GRANTED_SIZE_MAX
             && let Some(ticket) = next
-            && let Some(waiting) = line.remove(&ticket)
+            && let Some(waiting) = worker_queue.remove(&ticket)
         {
-            next = next_of(line, ticket, takes_live);
+            next = next_of(worker_queue, ticket, takes_live);
             if !waiting.is_wanted() {
                 out.push((ticket, waiting, Err(self.replica.not_leader())));
                 continue;
             }
-            let granted = self.serve(group, &mut stock, waiting.job_count_max, &waiting, None);
+            let granted = self.serve(group, &mut candidates, waiting.job_count_max, &waiting, None);
             if granted.as_ref().is_ok_and(|granted| granted.leases.is_empty()) {
                 // None of the remaining jobs can be granted now.
-                line.insert(ticket, waiting);
+                worker_queue.insert(ticket, waiting);
                 break;
             }
-            let is_refused = granted.is_err();
+            let is_failed = granted.is_err();
             out.push((ticket, waiting, granted));
-            if is_refused {
+            if is_failed {
                 break;
             }
         }
         if self.size > size_before
-            && let Some(next) = stock.fresh.front().map(|(next, _)| *next).or(beyond)
-            && next < stock.end
+            && let Some(next) = candidates.fresh.front().map(|(next, _)| *next).or(beyond)
+            && next < candidates.end
             && !self.replica.group.log().is_recent(Offset(next))
         {
-            clock.read_ahead = Some(Offset(next));
+            group_timers.read_ahead = Some(Offset(next));
             self.next.push((next, self.size - size_before));
         }
         out
     }
 
-    /// Grants a replay's jobs to the workers in `line` that run its operator: at most `job_count_max` jobs, of which at
-    /// most `new_count_max` are first deliveries.
+    /// Grants a replay's jobs to the workers in `worker_queue` that run its operator: at most `job_count_max`
+    /// jobs, of which at most `new_count_max` are first deliveries.
     pub(super) fn of_replay(
         &mut self,
         replay: &Replay,
-        line: &mut Line,
-        clock: &mut Clock,
+        worker_queue: &mut WorkerQueue,
+        group_timers: &mut GroupTimers,
         job_count_max: usize,
         new_count_max: usize,
-    ) -> Vec<(u64, Waiting, Result<Granted, Error>)> {
-        let takes_it = |waiting: &Waiting| waiting.takes_replay(replay.spec()) && waiting.is_wanted();
-        let mut next_ticket = next_of(line, 0, takes_it);
+    ) -> Vec<(u64, WorkRequest, Result<Granted, Error>)> {
+        let accepts_replay = |waiting: &WorkRequest| waiting.takes_replay(replay.spec()) && waiting.is_wanted();
+        let mut next_ticket = next_of(worker_queue, 0, accepts_replay);
         let (mut out, mut left) = (Vec::new(), job_count_max);
         if next_ticket.is_none() || left == 0 {
             return out;
         }
-        let mut stock = self.replay_stock(replay, clock, new_count_max);
+        let mut candidates = self.replay_candidates(replay, group_timers, new_count_max);
         let mut last = 0;
-        while stock.first().is_some()
+        while candidates.first().is_some()
             && self.size < GRANTED_SIZE_MAX
             && left > 0
             && let Some(ticket) = next_ticket
-            && let Some(waiting) = line.remove(&ticket)
+            && let Some(waiting) = worker_queue.remove(&ticket)
         {
-            next_ticket = next_of(line, ticket, takes_it);
+            next_ticket = next_of(worker_queue, ticket, accepts_replay);
             let count = waiting.job_count_max.min(left);
-            let granted = self.serve(&replay.group, &mut stock, count, &waiting, Some(replay));
+            let granted = self.serve(&replay.group, &mut candidates, count, &waiting, Some(replay));
             let granted = match granted {
                 Ok(granted) if granted.leases.is_empty() => {
-                    line.insert(ticket, waiting);
+                    worker_queue.insert(ticket, waiting);
                     break;
                 }
                 Ok(granted) => granted,
                 // The live queue reports the read error if it ever reaches this job.
-                Err(refused) => {
-                    tracing::debug!(replay = replay.id, refused = refused.message, "a replay cannot go on");
-                    line.insert(ticket, waiting);
+                Err(cause) => {
+                    tracing::debug!(
+                        replay = replay.id,
+                        error = cause.message,
+                        "cannot grant the next jobs of a replay"
+                    );
+                    worker_queue.insert(ticket, waiting);
                     break;
                 }
             };
@@ -275,42 +285,55 @@ impl<'a> Grants<'a> {
             };
             out.push((ticket, waiting, Ok(Granted { replay: Some(lease), ..granted })));
         }
-        let next = stock.fresh.front().map_or(stock.end, |(next, _)| *next);
-        clock.scanned = next;
+        let next = candidates.fresh.front().map_or(candidates.end, |(next, _)| *next);
+        group_timers.scanned = next;
         let known = self.replica.machine.lock().state.queue(&replay.group).map_or(replay.first, |queue| queue.next());
-        if next >= known.max(last) + PASSED_COUNT_MIN || (next >= replay.end && known < replay.end) {
-            let pass = wire::QueuePass { end: next, start: replay.first, queue_id: stock.queue_id };
-            self.passed.passed.push((replay.group.clone(), pass));
+        if next >= known.max(last) + SKIPPED_COUNT_MIN || (next >= replay.end && known < replay.end) {
+            let pass = wire::QueuePass { end: next, start: replay.first, queue_id: candidates.queue_id };
+            self.skipped.passes.push((replay.group.clone(), pass));
         }
         out
     }
 
-    fn replay_stock(&mut self, replay: &Replay, clock: &mut Clock, new_count_max: usize) -> Stock {
+    fn replay_candidates(
+        &mut self,
+        replay: &Replay,
+        group_timers: &mut GroupTimers,
+        new_count_max: usize,
+    ) -> Candidates {
         let log_start = self.replica.log_start().0;
         let shared = self.replica.machine.lock();
         let (jobs, queue) = (shared.state.jobs(), shared.state.queue(&replay.group));
-        let from = replay.first.max(log_start).max(clock.scanned);
+        let from = replay.first.max(log_start).max(group_timers.scanned);
         // Use only loaded batches; do not wait for the disk.
-        let end = self.found.end().clamp(from, replay.end.max(from));
+        let end = self.replay_jobs.end().clamp(from, replay.end.max(from));
         // Take the whole range, since it is not known how many of the jobs the replay selects.
         let (fresh, _) = candidates::fresh(jobs, Jobs::default().rows(), queue, (from, end), usize::MAX);
         let Some(queue) = queue else {
             let (queue_id, start) = (self.new_queue_id(), Some(replay.first));
             let free_count = limits::OUTSTANDING_COUNT_MAX.min(new_count_max);
-            return Stock { queue_id, start, floor: replay.first, again: VecDeque::new(), fresh, free_count, end };
+            return Candidates {
+                queue_id,
+                start,
+                floor: replay.first,
+                redeliveries: VecDeque::new(),
+                fresh,
+                free_count,
+                end,
+            };
         };
-        let next = |offset: &u64| Next::retry(queue, *offset);
+        let next = |offset: &u64| Candidate::retry(queue, *offset);
         let free: Vec<_> = queue.order().free().filter(|offset| *offset >= log_start).take(new_count_max).collect();
         let room = limits::OUTSTANDING_COUNT_MAX.saturating_sub(queue.outstanding_count());
         let free_count = room.min(new_count_max - free.len());
-        let free = free.into_iter().map(|offset| Next::first_attempt(offset, true));
-        let again = clock.ready.range(log_start..).filter_map(next).chain(free).collect();
-        Stock { queue_id: queue.id(), start: None, floor: queue.floor(), again, fresh, free_count, end }
+        let free = free.into_iter().map(|offset| Candidate::first_attempt(offset, true));
+        let redeliveries = group_timers.ready.range(log_start..).filter_map(next).chain(free).collect();
+        Candidates { queue_id: queue.id(), start: None, floor: queue.floor(), redeliveries, fresh, free_count, end }
     }
 
     /// Takes the jobs that were skipped instead of granted.
-    pub(super) fn take_passed_over(&mut self) -> PassedOver {
-        std::mem::take(&mut self.passed)
+    pub(super) fn take_skipped(&mut self) -> Skipped {
+        std::mem::take(&mut self.skipped)
     }
 
     /// Starts read-ahead for the groups that got jobs, while their grants are being committed.
@@ -319,40 +342,40 @@ impl<'a> Grants<'a> {
         for (next, size_max) in &self.next {
             let offset = Offset(*next);
             let (mut rest, mut end, mut size) = (Vec::new(), *next, 0);
-            while let Some(known) = self.at_hand(end) {
+            while let Some(known) = self.loaded(end) {
                 end = known.batch.header.next_offset().0;
                 size += known.batch.header.batch_size();
                 rest.push(known.batch.clone());
             }
             let more = (*size_max).clamp(READ_SIZE, AHEAD_SIZE_MAX).saturating_sub(size);
-            let kept = self.replica.services.ahead();
-            let reading = read_ahead::read_on(rest, log, Offset(end), through, more);
-            kept.keep(Place { group: self.replica.group.id(), offset }, size + more, reading);
+            let cache = self.replica.services.ahead();
+            let reading = read_ahead::read_more(rest, log, Offset(end), through, more);
+            cache.keep(ChunkKey { group: self.replica.group.id(), offset }, size + more, reading);
         }
     }
 
-    fn at_hand(&self, offset: u64) -> Option<&Arc<Known>> {
+    fn loaded(&self, offset: u64) -> Option<&Arc<JobBatch>> {
         let (_, known) = self.read.range(..=offset).next_back()?;
         known.holds(offset).then_some(known)
     }
 
     /// The jobs available to the group; `None` if adding the group would exceed the group limit.
-    fn stock(&mut self, group: &str, clock: &mut Clock, wanted_count: usize) -> Option<Stock> {
+    fn candidates(&mut self, group: &str, group_timers: &mut GroupTimers, wanted_count: usize) -> Option<Candidates> {
         let log_start = self.replica.group.log().log_start().0;
         let shared = self.replica.machine.lock();
         let end = self.readable.next_offset.0;
         let jobs = shared.state.jobs();
         if let Some(queue) = shared.state.queue(group) {
-            let next = |offset: &u64| Next::retry(queue, *offset);
+            let next = |offset: &u64| Candidate::retry(queue, *offset);
             let free = queue.order().free().chain(candidates::freed(queue, group, self.commands));
-            let free = free.map(|offset| Next::first_attempt(offset, true));
-            let again = clock.ready.iter().filter_map(next).chain(free).take(wanted_count).collect();
-            let from = log_start.max(clock.scanned);
+            let free = free.map(|offset| Candidate::first_attempt(offset, true));
+            let redeliveries = group_timers.ready.iter().filter_map(next).chain(free).take(wanted_count).collect();
+            let from = log_start.max(group_timers.scanned);
             let (fresh, scanned) = candidates::fresh(jobs, jobs.rows(), Some(queue), (from, end), wanted_count);
-            clock.scanned = scanned;
+            group_timers.scanned = scanned;
             let free_count = limits::OUTSTANDING_COUNT_MAX.saturating_sub(queue.outstanding_count());
             let floor = queue.floor();
-            return Some(Stock { queue_id: queue.id(), start: None, floor, again, fresh, free_count, end });
+            return Some(Candidates { queue_id: queue.id(), start: None, floor, redeliveries, fresh, free_count, end });
         }
         if shared.state.queues().count() + self.new_group_count >= limits::QUEUE_GROUP_COUNT_MAX {
             return None;
@@ -361,11 +384,11 @@ impl<'a> Grants<'a> {
         let queue_id = self.new_queue_id();
         let format = shared.state.format();
         let (fresh, _) = candidates::fresh(jobs, jobs.rows(), None, (log_start, end), wanted_count);
-        Some(Stock {
+        Some(Candidates {
             queue_id: if format >= FORMAT_IDENTITY { queue_id } else { 0 },
             start: (format >= FORMAT_JOBS).then_some(log_start),
             floor: log_start,
-            again: VecDeque::new(),
+            redeliveries: VecDeque::new(),
             fresh,
             free_count: limits::OUTSTANDING_COUNT_MAX,
             end,
@@ -381,18 +404,18 @@ impl<'a> Grants<'a> {
     fn serve(
         &mut self,
         group: &str,
-        stock: &mut Stock,
+        candidates: &mut Candidates,
         job_count_max: usize,
-        waiting: &Waiting,
+        waiting: &WorkRequest,
         replay: Option<&Replay>,
     ) -> Result<Granted, Error> {
-        let holder = &waiting.holder;
+        let owner = &waiting.owner;
         let key = self.key.clone().ok_or_else(|| overloaded("the cluster has no lease key yet"))?;
-        let (mut jobs, mut ordered) = (Vec::<(Next, Stamped)>::new(), Vec::new());
-        let mut batches: BTreeMap<u64, Arc<Known>> = BTreeMap::new();
-        let (mut size, mut last) = (0, None::<Arc<Known>>);
+        let (mut jobs, mut ordered) = (Vec::<(Candidate, GrantStamp)>::new(), Vec::new());
+        let mut batches: BTreeMap<u64, Arc<JobBatch>> = BTreeMap::new();
+        let (mut size, mut last) = (0, None::<Arc<JobBatch>>);
         while jobs.len() < job_count_max
-            && let Some(job) = stock.first()
+            && let Some(job) = candidates.first()
         {
             let offset = job.offset;
             // A suspect is granted by itself, so that the others can run on other workers meanwhile.
@@ -400,12 +423,12 @@ impl<'a> Grants<'a> {
                 break;
             }
             if self.withdrawn.contains(&offset) {
-                stock.pass_first();
+                candidates.skip_first();
                 continue;
             }
             // The job is usually in the same batch as the previous one.
             last = last.filter(|known| known.holds(offset));
-            if replay.is_some() && !self.look.goes_on(last.is_none(), Instant::now) {
+            if replay.is_some() && !self.scan_budget.try_scan(last.is_none(), Instant::now) {
                 break;
             }
             let known = match last.take().map_or_else(|| self.read(offset), Ok) {
@@ -414,29 +437,29 @@ impl<'a> Grants<'a> {
                 Err(_) if !jobs.is_empty() => break,
                 Err(cause) => return Err(cause),
             };
-            let (batch, stamped) = (&known.batch, known.stamped(offset));
-            let Stamped { expires_ms, order, .. } = stamped;
+            let (batch, grant_stamp) = (&known.batch, known.grant_stamp(offset));
+            let GrantStamp { expires_ms, order, .. } = grant_stamp;
             if let Some(replay) = replay
                 && job.attempt == 1
                 && !job.is_free
-                && !self.found.is_wanted(self.replica, replay, batch, offset)
+                && !self.replay_jobs.is_wanted(self.replica, replay, batch, offset)
             {
-                stock.pass_first();
+                candidates.skip_first();
                 continue;
             }
             let is_expired = replay.is_none() && expires_ms > 0 && expires_ms <= self.now_ms;
-            match if is_expired { Turn::Expired } else { self.turn(group, job, order) } {
-                Turn::Now => {}
-                Turn::Held if !self.may_hold(group) => break,
-                Turn::Held => {
-                    self.passed.held.entry(group.to_owned()).or_default().push(OrderedJob { offset, order });
-                    stock.pass_first();
+            match if is_expired { Eligibility::Expired } else { self.eligibility(group, job, order) } {
+                Eligibility::Now => {}
+                Eligibility::Held if !self.may_hold(group) => break,
+                Eligibility::Held => {
+                    self.skipped.held.entry(group.to_owned()).or_default().push(OrderedJob { offset, order });
+                    candidates.skip_first();
                     continue;
                 }
-                Turn::Expired if self.passed.expired.len() >= EXPIRED_COUNT_MAX => break,
-                Turn::Expired => {
+                Eligibility::Expired if self.skipped.expired.len() >= EXPIRED_COUNT_MAX => break,
+                Eligibility::Expired => {
                     self.expire(group, job);
-                    stock.pass_first();
+                    candidates.skip_first();
                     continue;
                 }
             }
@@ -457,45 +480,46 @@ impl<'a> Grants<'a> {
                 self.keep_busy(group, order);
                 ordered.extend((job.attempt == 1 && !job.is_free).then_some(OrderedJob { offset, order }));
             }
-            jobs.push((job, stamped));
-            stock.take_first();
+            jobs.push((job, grant_stamp));
+            candidates.take_first();
         }
         self.size += size;
         jobs.sort_by_key(|(job, _)| job.offset);
-        let mut claims = self.claims(group, stock.floor, holder);
+        let mut claims = self.claims(group, candidates.floor, owner);
         if let Some(replay) = replay {
             claims.replay_id.clone_from(&replay.id);
             claims.results_topic.clone_from(&replay.spec().results);
         }
         // All tokens of a grant lie in one buffer.
         let mut tokens = BytesMut::with_capacity(jobs.len() * (key.token_size(&claims) + OFFSET_GROWTH));
-        let tells_begun = self.replica.machine.lock().state.format() >= FORMAT_IDENTITY;
-        let lease = |&(Next { offset, attempt, begun, is_suspect, .. }, stamped): &(Next, Stamped)| {
-            (claims.hops, claims.first) = (stamped.hops, stamped.first);
-            // The attempt stored with the result is for people to read, so it counts only started attempts.
-            (claims.offset, claims.attempt) = (offset, begun);
-            key.sign_into(&claims, &mut tokens);
-            wire::Lease {
-                offset,
-                attempt,
-                lease_ms: holder.lease_ms,
-                token: tokens.split().freeze(),
-                begun: if tells_begun { begun } else { 0 },
-                alone: is_suspect && waiting.isolates,
-            }
-        };
+        let reports_started = self.replica.machine.lock().state.format() >= FORMAT_IDENTITY;
+        let lease =
+            |&(Candidate { offset, attempt, started, is_suspect, .. }, grant_stamp): &(Candidate, GrantStamp)| {
+                (claims.hops, claims.first) = (grant_stamp.hops, grant_stamp.first);
+                // The attempt stored with the result is for people to read, so it counts only started attempts.
+                (claims.offset, claims.attempt) = (offset, started);
+                key.sign_into(&claims, &mut tokens);
+                wire::Lease {
+                    offset,
+                    attempt,
+                    lease_ms: owner.lease_ms,
+                    token: tokens.split().freeze(),
+                    begun: if reports_started { started } else { 0 },
+                    alone: is_suspect && waiting.isolates,
+                }
+            };
         let leases = jobs.iter().map(lease).collect();
         let ranges = ranges_of(jobs.iter().map(|(job, _)| (job.offset, job.attempt)));
         let offsets: Vec<_> = jobs.iter().map(|(job, _)| Offset(job.offset)).collect();
         let batches = batches.values().flat_map(|known| known.parts_with(&offsets)).collect();
-        let (queue_id, start) = (stock.queue_id, stock.start);
+        let (queue_id, start) = (candidates.queue_id, candidates.start);
         Ok(Granted { leases, batches, ranges, ordered, queue_id, start, replay: None })
     }
 
     /// Whether the job with this ordering key can be granted now.
-    fn turn(&mut self, group: &str, job: Next, order: u64) -> Turn {
+    fn eligibility(&mut self, group: &str, job: Candidate, order: u64) -> Eligibility {
         if order == 0 || job.is_free || job.attempt > 1 {
-            return Turn::Now;
+            return Eligibility::Now;
         }
         let is_busy = self.busy.get(group).is_some_and(|busy| busy.contains(&order)) || {
             let shared = self.replica.machine.lock();
@@ -503,14 +527,14 @@ impl<'a> Grants<'a> {
         };
         if is_busy {
             self.keep_busy(group, order);
-            return Turn::Held;
+            return Eligibility::Held;
         }
-        Turn::Now
+        Eligibility::Now
     }
 
     /// Whether one more job may be held back for its key.
     fn may_hold(&self, group: &str) -> bool {
-        let now = self.passed.held.get(group).map_or(0, Vec::len);
+        let now = self.skipped.held.get(group).map_or(0, Vec::len);
         let shared = self.replica.machine.lock();
         let before = shared.state.queue(group).map_or(0, |queue| queue.order().held().len());
         now < HELD_COUNT_MAX && before + now < limits::HELD_COUNT_MAX
@@ -524,45 +548,45 @@ impl<'a> Grants<'a> {
     }
 
     /// Records a job that expired before a worker started it.
-    fn expire(&mut self, group: &str, job: Next) {
+    fn expire(&mut self, group: &str, job: Candidate) {
         if job.attempt > 1 {
-            self.passed.ended.entry(group.to_owned()).or_default().push((job.offset, job.attempt - 1));
+            self.skipped.ended.entry(group.to_owned()).or_default().push((job.offset, job.attempt - 1));
             return;
         }
         let end = Some(expired());
-        self.passed.expired.push(Withdrawal { offset: job.offset, due_ms: 0, end });
+        self.skipped.expired.push(Withdrawal { offset: job.offset, due_ms: 0, end });
     }
 
-    /// What the tokens of a grant have in common.
-    fn claims(&self, group: &str, floor: u64, holder: &Holder) -> LeaseClaims {
+    /// The claims that all tokens of a grant share.
+    fn claims(&self, group: &str, floor: u64, owner: &LeaseOwner) -> LeaseClaims {
         let results_topic = self.replica.topic.results_topic.clone();
         LeaseClaims {
-            operator_id: holder.operator_id.clone(),
-            operator_version: holder.operator_version.clone(),
+            operator_id: owner.operator_id.clone(),
+            operator_version: owner.operator_version.clone(),
             ..claims(self.replica, group, floor, 0, 0, results_topic)
         }
     }
 
-    fn read(&mut self, offset: u64) -> Result<Arc<Known>, Error> {
-        if self.at_hand(offset).is_none()
-            && let Some(batch) = self.found.batch_of(offset)
+    fn read(&mut self, offset: u64) -> Result<Arc<JobBatch>, Error> {
+        if self.loaded(offset).is_none()
+            && let Some(batch) = self.replay_jobs.batch_of(offset)
         {
-            self.read.insert(batch.header.base_offset.0, Known::new(batch));
+            self.read.insert(batch.header.base_offset.0, JobBatch::new(batch));
         }
-        if self.at_hand(offset).is_none() {
+        if self.loaded(offset).is_none() {
             for batch in read_committed(self.replica, Offset(offset), self.readable, READ_SIZE)? {
-                self.read.entry(batch.header.base_offset.0).or_insert_with(|| Known::new(batch));
+                self.read.entry(batch.header.base_offset.0).or_insert_with(|| JobBatch::new(batch));
             }
         }
-        self.at_hand(offset).cloned().ok_or_else(|| {
-            error(Why::Internal, format_args!("the log of {} does not hold offset {offset}", self.replica.name()))
+        self.loaded(offset).cloned().ok_or_else(|| {
+            error(Why::Internal, format_args!("the log of {} does not contain offset {offset}", self.replica.name()))
         })
     }
 }
 
-/// The first worker in `line`, from `ticket` on, that satisfies `takes`.
-fn next_of(line: &Line, ticket: u64, takes: impl Fn(&Waiting) -> bool) -> Option<u64> {
-    line.range(ticket..).find(|(_, waiting)| takes(waiting)).map(|(ticket, _)| *ticket)
+/// The first worker in `worker_queue`, from `ticket` on, that satisfies `takes`.
+fn next_of(worker_queue: &WorkerQueue, ticket: u64, takes: impl Fn(&WorkRequest) -> bool) -> Option<u64> {
+    worker_queue.range(ticket..).find(|(_, waiting)| takes(waiting)).map(|(ticket, _)| *ticket)
 }
 
 /// The end reason of an expired job.
@@ -575,8 +599,8 @@ pub(super) fn expired() -> wire::JobEnd {
 /// failure: the code that needs the jobs retries the read and reports the error.
 pub(super) async fn preload(replica: &Replica, offset: Offset) -> Vec<Batch> {
     let (log, readable) = (replica.group.log(), *replica.group.readable().borrow());
-    let kept = replica.services.ahead().take(Place { group: replica.group.id(), offset });
-    let reading = match (kept, readable.index) {
+    let cache = replica.services.ahead().take(ChunkKey { group: replica.group.id(), offset });
+    let reading = match (cache, readable.index) {
         (Some(reading), _) => reading,
         (None, Some(through)) if offset < readable.next_offset && !log.is_recent(offset) => {
             read_ahead::read_jobs(log, offset, through, READ_SIZE)

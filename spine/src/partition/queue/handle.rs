@@ -14,7 +14,7 @@ use tokio::{
 use super::{
     describe::describe,
     notices::Recipient,
-    requests::{Cancel, DeleteGroup, Pause, Request, Settle, SettleKind, Waiting, WorkReply},
+    requests::{Cancel, DeleteGroup, Pause, Request, Settle, SettleKind, WorkReply, WorkRequest},
 };
 use crate::{
     error::{Error, invalid},
@@ -24,7 +24,7 @@ use crate::{
         error::{overloaded, unknown_outcome},
         metrics::add,
     },
-    state::{Holder, REASON_SIZE_MAX, from_on, shortened},
+    state::{LeaseOwner, REASON_SIZE_MAX, iter_from, truncated},
 };
 
 /// Maximum number of worker requests queued for the queue task.
@@ -69,27 +69,26 @@ impl QueueHandle {
         check_tenant("worker", &request.worker).map_err(|cause| invalid("worker", cause))?;
         let name = RequestName(request.request);
         if request.jobs_max == 0 && !name.is_again() {
-            return Err(invalid("jobs_max", "ask for one job at least"));
+            return Err(invalid("jobs_max", "request at least one job"));
         }
         let lease_ms = match request.lease_ms {
             0 => limits::LEASE_MS_DEFAULT,
             lease_ms => lease_ms.clamp(limits::LEASE_MS_MIN, limits::LEASE_MS_MAX),
         };
-        let replays = WorkReplays::try_from(request.replays)
-            .map_err(|_| invalid("replays", "it is no choice that this broker knows"))?;
+        let replays = WorkReplays::try_from(request.replays).map_err(|_| invalid("replays", "unknown replay mode"))?;
         let kind = operator.as_ref().map(|operator| (operator.operator_type.clone(), operator.version.clone()));
         let (operator_id, operator_version) =
             operator.map(|operator| (operator.id, operator.version)).unwrap_or_default();
-        let holder =
-            Arc::new(Holder { worker: request.worker, operator_id, operator_version, lease_ms, request: name });
+        let owner =
+            Arc::new(LeaseOwner { worker: request.worker, operator_id, operator_version, lease_ms, request: name });
         let since = Instant::now();
         let wait_ms = request.wait_ms.min(limits::POLL_WAIT_MS_MAX);
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let job_count_max = request.jobs_max.min(limits::WORK_JOB_COUNT_MAX) as usize;
         let deadline = since + Duration::from_millis(u64::from(wait_ms));
-        let waiting = Waiting {
+        let waiting = WorkRequest {
             other_groups: Vec::new(),
-            holder,
+            owner,
             job_count_max,
             since,
             deadline,
@@ -98,8 +97,8 @@ impl QueueHandle {
             isolates: request.isolates,
             reply,
         };
-        self.ask(Request::Work { group: request.group, waiting })?;
-        answer.await.unwrap_or_else(|_| Err(self.replica.not_leader()))
+        self.send(Request::Work { group: request.group, waiting })?;
+        response.await.unwrap_or_else(|_| Err(self.replica.not_leader()))
     }
 
     /// Settles jobs; the answer names the leases that were lost.
@@ -116,11 +115,12 @@ impl QueueHandle {
     /// As [`Self::ack`].
     pub(crate) async fn nack(&self, request: wire::Nack) -> Result<wire::Settled, Error> {
         if request.delay_ms > limits::NACK_DELAY_MS_MAX {
-            let message = format_args!("{} ms is over the limit of {} ms", request.delay_ms, limits::NACK_DELAY_MS_MAX);
+            let message =
+                format_args!("the delay is {} ms, the limit is {} ms", request.delay_ms, limits::NACK_DELAY_MS_MAX);
             return Err(invalid("delay_ms", message));
         }
         let wire::Nack { group, leases, queue_id, delay_ms, unstarted, reason, .. } = request;
-        let reason = shortened(&reason, REASON_SIZE_MAX).to_owned();
+        let reason = truncated(&reason, REASON_SIZE_MAX).to_owned();
         self.settle(SettleKind::Nack { delay_ms, unstarted, reason }, group, leases, queue_id, 0).await
     }
 
@@ -135,7 +135,7 @@ impl QueueHandle {
             return self.poll_cancellations(request).await;
         }
         if request.unstarted.len() > request.leases.len() {
-            return Err(invalid("unstarted", "name some of the leases"));
+            return Err(invalid("unstarted", "unstarted leases must be a subset of the renewed leases"));
         }
         let kind = SettleKind::Renew { unstarted: request.unstarted, only_tells: request.only_tells };
         self.settle(kind, request.group, request.leases, request.queue_id, connection).await
@@ -146,10 +146,10 @@ impl QueueHandle {
         let wire::Renew { queue_id, group, worker, wait_ms, .. } = request;
         check_tenant("group", &group).map_err(|cause| invalid("group", cause))?;
         check_tenant("worker", &worker).map_err(|cause| invalid("worker", cause))?;
-        let (reply, answer) = oneshot::channel();
-        self.ask(Request::PollNotices(Recipient { queue_id, group, worker }, reply))?;
+        let (reply, response) = oneshot::channel();
+        self.send(Request::PollNotices(Recipient { queue_id, group, worker }, reply))?;
         let wait = Duration::from_millis(u64::from(wait_ms.min(limits::POLL_WAIT_MS_MAX)));
-        let lost = timeout(wait, answer).await.unwrap_or(Ok(Vec::new())).map_err(|_| self.replica.not_leader())?;
+        let lost = timeout(wait, response).await.unwrap_or(Ok(Vec::new())).map_err(|_| self.replica.not_leader())?;
         Ok(wire::Settled { lost })
     }
 
@@ -162,7 +162,8 @@ impl QueueHandle {
         if request.list_cancelled {
             self.replica.confirm_leader().await?;
             let shared = self.replica.machine.lock();
-            let offsets = from_on(shared.state.jobs().cancelled(), request.offset).take(CANCELLED_PAGE_COUNT).collect();
+            let offsets =
+                iter_from(shared.state.jobs().cancelled(), request.offset).take(CANCELLED_PAGE_COUNT).collect();
             return Ok(JobDescription { cancelled_jobs: Some(wire::CancelledJobs { offsets }), ..Default::default() });
         }
         describe(&self.replica, request.offset)
@@ -191,10 +192,10 @@ impl QueueHandle {
     async fn end_job(&self, first: u64, reason: &str) -> Result<bool, Error> {
         self.require_queue()?;
         self.replica.require_format(FORMAT_JOBS)?;
-        let (reply, answer) = oneshot::channel();
-        let reason = shortened(reason, REASON_SIZE_MAX).to_owned();
-        self.ask(Request::Cancel(Cancel { first, reason, reply }))?;
-        answer.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
+        let (reply, response) = oneshot::channel();
+        let reason = truncated(reason, REASON_SIZE_MAX).to_owned();
+        self.send(Request::Cancel(Cancel { first, reason, reply }))?;
+        response.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
     }
 
     /// Deletes a group's settled, leased and pending state, and returns whether the group existed. Without `force`, it
@@ -205,10 +206,10 @@ impl QueueHandle {
     /// UNKNOWN_OUTCOME.
     pub(crate) async fn delete_group(&self, group: &str, force: bool, only_check: bool) -> Result<bool, Error> {
         self.require_queue()?;
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let delete = DeleteGroup { group: group.to_owned(), force, only_check, reply };
-        self.ask(Request::DeleteGroup(delete))?;
-        answer.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
+        self.send(Request::DeleteGroup(delete))?;
+        response.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
     }
 
     /// Pauses or resumes job delivery to a group.
@@ -218,9 +219,9 @@ impl QueueHandle {
     pub(crate) async fn pause(&self, pause: &wire::QueuePause) -> Result<(), Error> {
         self.require_queue()?;
         self.replica.require_format(FORMAT_JOBS)?;
-        let (reply, answer) = oneshot::channel();
-        self.ask(Request::Pause(Pause { pause: pause.clone(), reply }))?;
-        answer.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
+        let (reply, response) = oneshot::channel();
+        self.send(Request::Pause(Pause { pause: pause.clone(), reply }))?;
+        response.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
     }
 
     /// Revokes all leases of an expired operator instance. Does nothing on a follower, because the leader's node sees
@@ -236,15 +237,15 @@ impl QueueHandle {
     /// Reports that a connection with prefetched jobs has closed. See [`Self::renew`].
     pub(crate) fn disconnected(&self, connection: u64) {
         // If the request queue is full or there is no leader, the leases expire normally.
-        let _ = self.ask(Request::Disconnected(connection));
+        let _ = self.send(Request::Disconnected(connection));
     }
 
     /// Stops granting jobs because the node is shutting down. Returns once in-flight grants are delivered or revoked.
     pub(crate) async fn drain(&self) {
-        let (reply, quiet) = oneshot::channel();
-        if self.replica.class == TopicClass::Jobs && self.requests.send(Request::Withhold(reply)).await.is_ok() {
-            // An error says that another node leads.
-            let _ = quiet.await;
+        let (reply, drained) = oneshot::channel();
+        if self.replica.class == TopicClass::Jobs && self.requests.send(Request::Drain(reply)).await.is_ok() {
+            // An error means that this replica does not lead.
+            let _ = drained.await;
         }
     }
 
@@ -258,24 +259,24 @@ impl QueueHandle {
     ) -> Result<wire::Settled, Error> {
         self.require_queue()?;
         if leases.is_empty() || leases.len() > SETTLE_COUNT_MAX {
-            return Err(invalid("leases", format_args!("name between 1 and {SETTLE_COUNT_MAX} of them")));
+            return Err(invalid("leases", format_args!("send between 1 and {SETTLE_COUNT_MAX} leases")));
         }
-        let (reply, answer) = oneshot::channel();
-        self.ask(Request::Settle(Settle { kind, group, leases, queue_id, connection, reply }))?;
-        answer.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
+        let (reply, response) = oneshot::channel();
+        self.send(Request::Settle(Settle { kind, group, leases, queue_id, connection, reply }))?;
+        response.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
     }
 
     fn require_queue(&self) -> Result<(), Error> {
         if self.replica.class != TopicClass::Jobs {
-            return Err(invalid("topic", format_args!("{} is no topic of jobs", self.replica.topic.name)));
+            return Err(invalid("topic", format_args!("{} is not a jobs topic", self.replica.topic.name)));
         }
         self.replica.require_leader().map(|_| ())
     }
 
-    fn ask(&self, request: Request) -> Result<(), Error> {
+    fn send(&self, request: Request) -> Result<(), Error> {
         self.requests.try_send(request).map_err(|_| {
             add(&self.replica.metrics.overloaded_count, 1);
-            overloaded(format_args!("{} has too many requests of workers in line", self.replica.name()))
+            overloaded(format_args!("{} has too many worker requests queued", self.replica.name()))
         })
     }
 }

@@ -7,7 +7,7 @@ use arqon_proto::{Batch, Offset, StampIndex, StampView};
 /// A batch smaller than this many bytes is sent whole, even if the worker gets only some of its jobs.
 const WHOLE_SIZE_MAX: usize = 4 << 10;
 
-pub(super) struct Known {
+pub(super) struct JobBatch {
     pub batch: Batch,
     /// Decoded lazily, because many batches are read but never inspected.
     stamps: OnceLock<Option<StampIndex>>,
@@ -15,7 +15,7 @@ pub(super) struct Known {
 
 /// The fields of a job's stamp that a grant needs.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Stamped {
+pub(super) struct GrantStamp {
     pub expires_ms: u64,
     pub order: u64,
     pub hops: u32,
@@ -23,7 +23,7 @@ pub(super) struct Stamped {
     pub first: Option<u64>,
 }
 
-impl Known {
+impl JobBatch {
     pub(super) fn new(batch: Batch) -> Arc<Self> {
         Arc::new(Self { batch, stamps: OnceLock::new() })
     }
@@ -32,8 +32,8 @@ impl Known {
         (self.batch.header.base_offset..self.batch.header.next_offset()).contains(&Offset(offset))
     }
 
-    pub(super) fn stamped(&self, offset: u64) -> Stamped {
-        let read = |StampView { source, job, .. }: StampView<'_>| Stamped {
+    pub(super) fn grant_stamp(&self, offset: u64) -> GrantStamp {
+        let read = |StampView { source, job, .. }: StampView<'_>| GrantStamp {
             expires_ms: job.map_or(0, |job| job.expires_ms),
             order: job.map_or(0, |job| job.order),
             hops: source.hops,

@@ -18,20 +18,20 @@ use tokio::{
 
 use super::{
     admin::AdminRequests,
-    cancel::Cancelling,
-    entry::{Entry, Flight, Part, Served, each, ranges_in, without},
-    finalizer::Burials,
+    cancel::Cancellations,
+    entry::{Assignment, Entry, InFlightEntry, Waiter, leases_in, ranges_in, without},
+    finalizer::Finalizer,
     grants::{self, Grants},
     notices::Notices,
     parked::ParkedSkipper,
     polling_groups::PollingGroups,
-    receipts::{Handed, Returns},
-    replays::Replaying,
+    receipts::{GrantedLeases, Undelivered},
+    replays::ReplayDelivery,
     requests::{Request, leased},
-    resent::Unheard,
+    resent::ResentRequests,
     settle::Settlements,
-    timers::{Clock, Timers},
-    waiting::Lines,
+    timers::{GroupTimers, Timers},
+    waiting::WaitingWorkers,
 };
 use crate::{
     error::Error,
@@ -48,7 +48,7 @@ const WAITING_COUNT_MAX: usize = 10_000;
 /// Extra time that a poll may wait if the in-flight entry kept it from checking the queue.
 const POLL_GRACE: Duration = Duration::from_secs(1);
 /// How long to wait for the outcome of the last entry after the term ends.
-const LAST_PATIENCE: Duration = Duration::from_secs(1);
+const LAST_ENTRY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after a control entry was rejected by backpressure.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -65,26 +65,26 @@ pub(super) struct QueueLeader<'a> {
     replica: &'a Arc<Replica>,
     leading: Leading,
     timers: Timers<'a>,
-    lines: Lines,
+    workers: WaitingWorkers,
     polling_groups: PollingGroups,
     settlements: Settlements<'a>,
     admin: AdminRequests<'a>,
-    cancelling: Cancelling<'a>,
+    cancellations: Cancellations<'a>,
     notices: Notices,
-    replaying: Replaying<'a>,
+    replay_delivery: ReplayDelivery<'a>,
     parked: ParkedSkipper<'a>,
-    burials: Burials,
-    unheard: Unheard,
-    returns: Returns,
-    flight: Option<Flight>,
+    finalizer: Finalizer,
+    resent: ResentRequests,
+    undelivered: Undelivered,
+    in_flight: Option<InFlightEntry>,
     /// Earliest time for the next entry after backpressure.
     retry_at: Option<Instant>,
     /// This partition's share of the gauge of leased jobs.
     leased_count: i64,
     /// Set when the node is shutting down: no more jobs are granted.
-    is_withheld: bool,
+    is_draining: bool,
     /// Callers waiting until no entry is in flight.
-    until_quiet: Vec<oneshot::Sender<()>>,
+    drain_waiters: Vec<oneshot::Sender<()>>,
 }
 
 // The event loop.
@@ -94,22 +94,22 @@ impl<'a> QueueLeader<'a> {
             replica,
             leading,
             timers: Timers::new(replica),
-            lines: Lines::default(),
+            workers: WaitingWorkers::default(),
             polling_groups: PollingGroups::default(),
             settlements: Settlements::new(replica),
             admin: AdminRequests::new(replica),
-            cancelling: Cancelling::new(replica),
+            cancellations: Cancellations::new(replica),
             notices: Notices::default(),
-            replaying: Replaying::new(replica),
+            replay_delivery: ReplayDelivery::new(replica),
             parked: ParkedSkipper::new(replica),
-            burials: Burials::default(),
-            unheard: Unheard::default(),
-            returns: Returns::default(),
-            flight: None,
+            finalizer: Finalizer::default(),
+            resent: ResentRequests::default(),
+            undelivered: Undelivered::default(),
+            in_flight: None,
             retry_at: None,
             leased_count: 0,
-            is_withheld: false,
-            until_quiet: Vec::new(),
+            is_draining: false,
+            drain_waiters: Vec::new(),
         }
     }
 
@@ -119,7 +119,7 @@ impl<'a> QueueLeader<'a> {
         status: &mut watch::Receiver<arqon_raft::Status>,
         requests: &mut mpsc::Receiver<Request>,
     ) -> Exit {
-        if needs_barrier && self.leading.see_past().await.is_err() {
+        if needs_barrier && self.leading.barrier().await.is_err() {
             tokio::time::sleep(RETRY_PAUSE).await;
             return Exit::Unknown;
         }
@@ -129,48 +129,48 @@ impl<'a> QueueLeader<'a> {
         let mut replays = self.replica.replays.subscribe();
         loop {
             if self.leading.is_over() {
-                self.hear_last().await;
+                self.await_last_entry().await;
                 return Exit::NotLeader;
             }
             readable.borrow_and_update();
             replays.borrow_and_update();
             let now = Instant::now();
             self.timers.expire_delays(now);
-            self.burials.start(self.replica, &self.timers, now);
-            if self.flight.is_none() {
+            self.finalizer.start(self.replica, &self.timers, now);
+            if self.in_flight.is_none() {
                 if self.retry_at.is_none_or(|at| at <= now) {
                     self.build(now).await;
                 }
                 // Runs after the entry is built, so that a poll with no wait still checks the queue once.
-                self.end_polls(now);
-                if self.flight.is_none() {
-                    self.until_quiet.drain(..).for_each(|waiting| _ = waiting.send(()));
+                self.expire_polls(now);
+                if self.in_flight.is_none() {
+                    self.drain_waiters.drain(..).for_each(|waiting| _ = waiting.send(()));
                 }
             } else if let Some(overdue) = now.checked_sub(POLL_GRACE) {
-                self.end_polls(overdue);
+                self.expire_polls(overdue);
             }
             let wake = self.next_wake(now);
-            let is_idle = self.flight.is_none();
+            let is_idle = self.in_flight.is_none();
             tokio::select! {
-                outcome = next(self.flight.as_mut().map(|flight| &mut flight.outcome)) => {
-                    if let Some(end) = self.landed(outcome) {
-                        return end;
+                outcome = next(self.in_flight.as_mut().map(|in_flight| &mut in_flight.outcome)) => {
+                    if let Some(exit) = self.on_outcome(outcome) {
+                        return exit;
                     }
                 }
                 request = requests.recv() => match request {
                     Some(request) => {
-                        self.take(request);
+                        self.accept(request);
                         while let Ok(more) = requests.try_recv() {
-                            self.take(more);
+                            self.accept(more);
                         }
                     }
                     None => return Exit::Closed,
                 },
-                results = next(self.burials.running.as_mut()) => {
-                    self.cancelling.on_finalized(&results);
-                    self.burials.ended(results);
+                results = next(self.finalizer.running.as_mut()) => {
+                    self.cancellations.on_finalized(&results);
+                    self.finalizer.ended(results);
                 }
-                Some(handed) = self.returns.came.recv() => self.timers.revoke_undelivered(&handed, Instant::now()),
+                Some(lost) = self.undelivered.receiver.recv() => self.timers.revoke_undelivered(&lost, Instant::now()),
                 changed = status.changed() => {
                     if changed.is_err() {
                         return Exit::Closed;
@@ -178,96 +178,99 @@ impl<'a> QueueLeader<'a> {
                     status.borrow_and_update();
                 }
                 // New jobs matter only if workers are waiting and an entry can be built.
-                _ = readable.changed(), if is_idle && self.lines.count() > 0 => {}
+                _ = readable.changed(), if is_idle && self.workers.count() > 0 => {}
                 _ = replays.changed(), if is_idle => {}
-                () = self.replaying.read(), if is_idle => {}
+                () = self.replay_delivery.read(), if is_idle => {}
                 () = tokio::time::sleep_until(wake.unwrap_or(now)), if wake.is_some() => {}
             }
         }
     }
 
     /// The last entry may commit even though the term has ended. If so, this node still delivers its jobs.
-    async fn hear_last(&mut self) {
-        self.refuse_workers(&self.replica.not_leader());
-        if let Some(flight) = &mut self.flight
-            && let Ok(outcome) = timeout(LAST_PATIENCE, &mut flight.outcome).await
+    async fn await_last_entry(&mut self) {
+        self.reject_workers(&self.replica.not_leader());
+        if let Some(in_flight) = &mut self.in_flight
+            && let Ok(outcome) = timeout(LAST_ENTRY_TIMEOUT, &mut in_flight.outcome).await
         {
-            self.landed(outcome);
+            self.on_outcome(outcome);
         }
     }
 
-    fn refuse_workers(&mut self, cause: &Error) {
-        self.lines.take_all().for_each(|waiting| waiting.refuse(cause.clone()));
+    fn reject_workers(&mut self, cause: &Error) {
+        self.workers.take_all().for_each(|waiting| waiting.reject(cause.clone()));
     }
 
-    pub(super) fn take(&mut self, request: Request) {
+    pub(super) fn accept(&mut self, request: Request) {
         match request {
-            Request::Work { waiting, .. } if self.is_withheld => waiting.refuse(self.replica.is_stopping()),
-            Request::Work { waiting, .. } if self.lines.count() >= WAITING_COUNT_MAX => {
-                waiting.refuse(overloaded(format_args!("too many workers wait for {}", self.replica.name())));
+            Request::Work { waiting, .. } if self.is_draining => waiting.reject(self.replica.stopping_error()),
+            Request::Work { waiting, .. } if self.workers.count() >= WAITING_COUNT_MAX => {
+                waiting.reject(overloaded(format_args!(
+                    "too many workers are waiting for jobs from {}",
+                    self.replica.name()
+                )));
             }
             Request::Work { group, mut waiting } => {
-                self.unheard.add(&waiting.holder);
+                self.resent.add(&waiting.owner);
                 if waiting.job_count_max == 0 {
-                    waiting.give_none(self.replica);
+                    waiting.respond_empty(self.replica);
                 } else {
                     waiting.other_groups = self.polling_groups.record(self.replica, &group, &waiting);
-                    self.lines.join(group, waiting);
+                    self.workers.join(group, waiting);
                 }
             }
             Request::Settle(settle) => {
-                let in_flight = self.flight.as_ref().map(|flight| &flight.record);
+                let in_flight = self.in_flight.as_ref().map(|in_flight| &in_flight.record);
                 self.settlements.push(settle, in_flight, &self.leading, &mut self.timers);
             }
             Request::DeleteGroup(delete) => self.admin.push_delete(delete),
             Request::Pause(pause) => self.admin.push_pause(pause),
-            Request::Cancel(cancel) => self.cancelling.push(cancel),
+            Request::Cancel(cancel) => self.cancellations.push(cancel),
             Request::PollNotices(recipient, reply) => self.notices.poll(recipient, reply, Instant::now()),
             Request::ExpireOperator(gone) => self.timers.revoke_operator(&gone),
             Request::Disconnected(connection) => self.timers.revoke_connection(connection),
-            Request::Withhold(reply) => {
-                self.is_withheld = true;
-                self.refuse_workers(&self.replica.is_stopping());
-                while let Ok(handed) = self.returns.came.try_recv() {
-                    self.timers.revoke_undelivered(&handed, Instant::now());
+            Request::Drain(reply) => {
+                self.is_draining = true;
+                self.reject_workers(&self.replica.stopping_error());
+                while let Ok(lost) = self.undelivered.receiver.try_recv() {
+                    self.timers.revoke_undelivered(&lost, Instant::now());
                 }
-                self.until_quiet.push(reply);
+                self.drain_waiters.push(reply);
             }
         }
     }
 
     /// Responds to polls that have timed out.
-    fn end_polls(&mut self, now: Instant) {
-        for waiting in self.lines.leave_due(now) {
-            waiting.give_none(self.replica);
+    fn expire_polls(&mut self, now: Instant) {
+        for waiting in self.workers.remove_due(now) {
+            waiting.respond_empty(self.replica);
         }
     }
 
     fn next_wake(&self, now: Instant) -> Option<Instant> {
-        let dead_retry = self.burials.retry_at(now);
-        if self.flight.is_some() {
-            let overdue = self.lines.first_deadline().map(|at| at + POLL_GRACE);
+        let dead_retry = self.finalizer.retry_at(now);
+        if self.in_flight.is_some() {
+            let overdue = self.workers.first_deadline().map(|at| at + POLL_GRACE);
             return [dead_retry, overdue].into_iter().flatten().min();
         }
         let retry = self.retry_at.filter(|at| *at > now);
         // Ignore timers during backpressure, since no entry can be proposed.
         let due = if retry.is_none() { self.timers.first_deadline() } else { None };
-        let replay = if self.lines.count() > 0 { self.replaying.next_wake(now) } else { None };
+        let replay = if self.workers.count() > 0 { self.replay_delivery.next_wake(now) } else { None };
         let pass = self.parked.next_wake(now);
-        [dead_retry, retry, due, replay, pass, self.lines.first_deadline()].into_iter().flatten().min()
+        [dead_retry, retry, due, replay, pass, self.workers.first_deadline()].into_iter().flatten().min()
     }
 
     /// Leadership has ended: redirects all pending requests to the next leader.
-    pub(super) fn give_up(&mut self) {
+    pub(super) fn step_down(&mut self) {
         self.set_leased_count(0);
         let error = self.replica.not_leader();
-        for part in self.flight.take().into_iter().flat_map(|flight| flight.parts) {
-            part.refuse(unknown_outcome("another leader took over"));
+        for waiter in self.in_flight.take().into_iter().flat_map(|in_flight| in_flight.waiters) {
+            waiter.reject(unknown_outcome("another leader took over"));
         }
         self.settlements.fail_all(&error);
         self.admin.fail_all(&error);
-        self.cancelling.fail_all(&unknown_outcome("another leader took over"));
-        self.refuse_workers(&error);
+        self.cancellations.fail_all(&unknown_outcome("another leader took over"));
+        self.reject_workers(&error);
     }
 }
 
@@ -276,37 +279,37 @@ impl QueueLeader<'_> {
     /// Collects all pending work, if any, into one entry and proposes it.
     async fn build(&mut self, now: Instant) {
         let mut entry = Entry::default();
-        self.admin.add_deletes(&mut entry, &self.lines);
-        if !entry.parts.is_empty() {
+        self.admin.add_deletes(&mut entry, &self.workers);
+        if !entry.waiters.is_empty() {
             // Other pending requests may concern the deleted groups, so they wait for the next entry.
-            return self.fly(entry);
+            return self.propose(entry);
         }
-        self.unheard.revoke_abandoned(self.replica, &mut self.lines, &mut self.timers, now);
-        let mut at_hand = Vec::new();
+        self.resent.revoke_abandoned(self.replica, &mut self.workers, &mut self.timers, now);
+        let mut loaded = Vec::new();
         for offset in self.next_jobs() {
-            at_hand.extend(grants::preload(self.replica, offset).await);
+            loaded.extend(grants::preload(self.replica, offset).await);
         }
         self.settlements.add_to(&mut entry, &mut self.timers, now);
         self.timers.add_expired(&mut entry, now);
-        self.burials.add_to(&mut entry, &self.timers);
+        self.finalizer.add_to(&mut entry, &self.timers);
         self.admin.add_pauses(&mut entry);
-        self.cancelling.add_to(&mut entry, &self.timers, &self.burials, now);
-        self.replaying.sync_with_metadata(&mut entry, now);
-        self.replaying.drop_trimmed(&mut entry);
+        self.cancellations.add_to(&mut entry, &self.timers, &self.finalizer, now);
+        self.replay_delivery.sync_with_metadata(&mut entry, now);
+        self.replay_delivery.drop_trimmed(&mut entry);
         self.parked.add_to(&mut entry, now);
-        self.put_grants(at_hand, &mut entry);
+        self.add_grants(loaded, &mut entry);
         if !entry.is_empty() {
-            self.fly(entry);
+            self.propose(entry);
         }
     }
 
-    fn fly(&mut self, Entry { record, parts, pauses, .. }: Entry) {
+    fn propose(&mut self, Entry { record, waiters, pauses, .. }: Entry) {
         let outcome = self.leading.propose(record.clone()).boxed();
-        self.flight = Some(Flight { record, parts, pauses, outcome });
+        self.in_flight = Some(InFlightEntry { record, waiters, pauses, outcome });
     }
 
-    fn put_grants(&mut self, at_hand: Vec<Batch>, entry: &mut Entry) {
-        if self.lines.count() == 0 || !entry.has_room() {
+    fn add_grants(&mut self, loaded: Vec<Batch>, entry: &mut Entry) {
+        if self.workers.count() == 0 || !entry.has_capacity() {
             return;
         }
         let withdrawn = entry.record.jobs.iter().flat_map(|jobs| {
@@ -314,45 +317,47 @@ impl QueueLeader<'_> {
             jobs.withdrawn.iter().map(|job| job.offset).chain(handled)
         });
         let withdrawn = withdrawn.collect();
-        let mut grants = Grants::new(self.replica, at_hand, withdrawn, &entry.record.queue);
+        let mut grants = Grants::new(self.replica, loaded, withdrawn, &entry.record.queue);
         let mut served = Vec::new();
-        let Lines { by_group, polls, group_of, .. } = &mut self.lines;
-        for (group, line) in by_group.iter_mut() {
-            let mut no_clock = Clock::default();
-            let clock = self.timers.by_group.get_mut(group).unwrap_or(&mut no_clock);
-            for (ticket, waiting, granted) in grants.of_group(group, line, clock) {
+        let WaitingWorkers { by_group, polls, group_of, .. } = &mut self.workers;
+        for (group, worker_queue) in by_group.iter_mut() {
+            let mut no_timers = GroupTimers::default();
+            let group_timers = self.timers.by_group.get_mut(group).unwrap_or(&mut no_timers);
+            for (ticket, waiting, granted) in grants.of_group(group, worker_queue, group_timers) {
                 polls.remove(ticket);
                 group_of.remove(&ticket);
                 match granted {
-                    Ok(granted) => served.push(Served { group: group.clone(), line: group.clone(), waiting, granted }),
-                    Err(cause) => waiting.refuse(cause),
+                    Ok(granted) => {
+                        served.push(Assignment { group: group.clone(), worker_group: group.clone(), waiting, granted })
+                    }
+                    Err(cause) => waiting.reject(cause),
                 }
             }
         }
         let serves_live = !served.is_empty();
-        for (ticket, replayed) in self.replaying.serve(&mut grants, by_group, &mut self.timers, serves_live) {
+        for (ticket, replayed) in self.replay_delivery.serve(&mut grants, by_group, &mut self.timers, serves_live) {
             polls.remove(ticket);
             group_of.remove(&ticket);
             served.push(replayed);
         }
-        by_group.retain(|_, line| !line.is_empty());
+        by_group.retain(|_, worker_queue| !worker_queue.is_empty());
         // Grants advance past skipped jobs, so those are recorded first.
-        let mut passed = grants.take_passed_over();
+        let mut skipped = grants.take_skipped();
         grants.read_ahead();
-        let passes = std::mem::take(&mut passed.passed);
+        let passes = std::mem::take(&mut skipped.passes);
         // A group's first grant may be the command that creates its queue.
         let is_served = |group: &String| served.iter().any(|served| served.group == *group);
-        let held = std::mem::take(&mut passed.held);
+        let held = std::mem::take(&mut skipped.held);
         let (mut held, others): (BTreeMap<_, _>, _) = held.into_iter().partition(|(group, _)| is_served(group));
-        passed.held = others;
-        entry.add_skipped(passed);
+        skipped.held = others;
+        entry.add_skipped(skipped);
         for served in served {
-            let (group, mut command) = (served.group.clone(), served.granted.command(&served.waiting.holder));
+            let (group, mut command) = (served.group.clone(), served.granted.command(&served.waiting.owner));
             command.ordered.extend(held.remove(&group).unwrap_or_default());
-            entry.put(&group, Command::Grant(command), Part::Grant(Box::new(served)));
+            entry.add(&group, Command::Grant(command), Waiter::Grant(Box::new(served)));
         }
         for (group, pass) in passes {
-            entry.put_own(&group, Command::Pass(pass));
+            entry.add_internal(&group, Command::Pass(pass));
         }
     }
 
@@ -361,106 +366,112 @@ impl QueueLeader<'_> {
         let log_start = self.replica.group.log().log_start();
         let shared = self.replica.machine.lock();
         let mut next_of = |group: &String| {
-            let clock = self.timers.by_group.get_mut(group);
-            let (ahead, scanned) = clock.map_or((None, 0), |clock| (clock.read_ahead.take(), clock.scanned));
+            let group_timers = self.timers.by_group.get_mut(group);
+            let (ahead, scanned) =
+                group_timers.map_or((None, 0), |group_timers| (group_timers.read_ahead.take(), group_timers.scanned));
             let ordinary = shared.state.queue(group).map(|queue| Offset(queue.next().max(scanned)));
             ahead.or(ordinary).unwrap_or(log_start)
         };
-        self.lines.by_group.keys().map(|group| next_of(group).max(log_start)).collect()
+        self.workers.by_group.keys().map(|group| next_of(group).max(log_start)).collect()
     }
 }
 
 // Handling an entry's outcome.
 impl QueueLeader<'_> {
     /// Handles the outcome of the in-flight entry.
-    fn landed(&mut self, outcome: Result<Applied, ProposeError>) -> Option<Exit> {
-        let flight = self.flight.take()?;
+    fn on_outcome(&mut self, outcome: Result<Applied, ProposeError>) -> Option<Exit> {
+        let in_flight = self.in_flight.take()?;
         let applied = match outcome {
             Ok(applied) => applied,
-            Err(cause) => return self.failed(flight, &cause),
+            Err(cause) => return self.on_failure(in_flight, &cause),
         };
         self.retry_at = None;
         let outcome = QueueOutcome::decode(applied.outcome).expect("the state machine of this process encoded it");
-        assert_eq!(outcome.commands.len(), flight.parts.len(), "each command has its outcome");
+        assert_eq!(
+            outcome.commands.len(),
+            in_flight.waiters.len(),
+            "the state machine returns one outcome per command"
+        );
         let now = Instant::now();
-        if let Some(jobs) = flight.record.jobs {
-            self.burials.forget("", &jobs.ended.into_iter().collect());
-            self.cancelling.on_withdrawn(&jobs.withdrawn, &outcome.withdrawn);
+        if let Some(jobs) = in_flight.record.jobs {
+            self.finalizer.forget("", &jobs.ended.into_iter().collect());
+            self.cancellations.on_withdrawn(&jobs.withdrawn, &outcome.withdrawn);
         }
-        for pause in flight.pauses {
+        for pause in in_flight.pauses {
             let _ = pause.reply.send(Ok(()));
         }
-        let commands = flight.record.queue.into_iter().zip(flight.parts).zip(outcome.commands);
-        for ((command, part), outcome) in commands {
-            let lost: BTreeSet<_> = each(&outcome.lost).collect();
+        let commands = in_flight.record.queue.into_iter().zip(in_flight.waiters).zip(outcome.commands);
+        for ((command, waiter), outcome) in commands {
+            let lost: BTreeSet<_> = leases_in(&outcome.lost).collect();
             if let Some(inner) = command.command {
                 let ranges = without(ranges_in(&inner), &lost);
                 if !ranges.is_empty() {
                     self.timers.update(&command.group, &inner, &ranges, now);
                 }
                 match inner {
-                    Command::End(_) if !lost.is_empty() => self.cancelling.retry_lost(&command.group, &lost),
+                    Command::End(_) if !lost.is_empty() => self.cancellations.retry_lost(&command.group, &lost),
                     Command::Bury(bury) => {
-                        self.burials.forget(&command.group, &each(&bury.ranges).map(|(offset, _)| offset).collect());
+                        self.finalizer
+                            .forget(&command.group, &leases_in(&bury.ranges).map(|(offset, _)| offset).collect());
                     }
                     Command::Delete(_) => {
                         self.timers.by_group.remove(&command.group);
-                        self.burials.forget_group(&command.group);
+                        self.finalizer.forget_group(&command.group);
                     }
                     _ => {}
                 }
             }
-            self.answer(part, lost);
+            self.respond(waiter, lost);
         }
         self.count_leased();
         None
     }
 
     /// Handles a failed proposal of the in-flight entry.
-    fn failed(&mut self, flight: Flight, cause: &ProposeError) -> Option<Exit> {
+    fn on_failure(&mut self, in_flight: InFlightEntry, cause: &ProposeError) -> Option<Exit> {
         let still_leads = !self.leading.is_over();
         // A leader that has not heard from a quorum recently rejects entries for a short time.
-        let is_pushed_back = match cause {
+        let is_backpressure = match cause {
             ProposeError::Overloaded => true,
             ProposeError::NotLeader { .. } => still_leads,
             ProposeError::UnknownOutcome(_) | ProposeError::Stopped(_) => false,
         };
         let error = self.replica.propose_error(cause, true);
-        for pause in flight.pauses {
+        for pause in in_flight.pauses {
             let _ = pause.reply.send(Err(error.clone()));
         }
-        self.cancelling.fail_all(&error);
-        for part in flight.parts {
-            match part {
+        self.cancellations.fail_all(&error);
+        for waiter in in_flight.waiters {
+            match waiter {
                 // Nothing was granted, so the worker keeps waiting.
-                Part::Grant(served) if is_pushed_back => self.lines.join(served.line, served.waiting),
-                part => part.refuse(error.clone()),
+                Waiter::Grant(served) if is_backpressure => self.workers.join(served.worker_group, served.waiting),
+                waiter => waiter.reject(error.clone()),
             }
         }
-        if is_pushed_back {
-            self.replaying.rewind(&mut self.timers);
+        if is_backpressure {
+            self.replay_delivery.rewind(&mut self.timers);
             self.retry_at = Some(Instant::now() + RETRY_PAUSE);
             return None;
         }
         Some(if still_leads { Exit::Unknown } else { Exit::NotLeader })
     }
 
-    fn answer(&mut self, part: Part, lost: BTreeSet<(u64, u32)>) {
-        match part {
-            Part::Cancel(notice) if lost.is_empty() => self.notices.post(*notice, Instant::now()),
-            Part::Own | Part::Cancel(_) => {}
-            Part::Delete(delete) => drop(delete.reply.send(Ok(true))),
-            Part::Settle { settle, lost: mut all } => {
+    fn respond(&mut self, waiter: Waiter, lost: BTreeSet<(u64, u32)>) {
+        match waiter {
+            Waiter::Cancel(notice) if lost.is_empty() => self.notices.post(*notice, Instant::now()),
+            Waiter::Internal | Waiter::Cancel(_) => {}
+            Waiter::Delete(delete) => drop(delete.reply.send(Ok(true))),
+            Waiter::Settle { settle, lost: mut all } => {
                 all.extend(lost.into_iter().map(|(offset, attempt)| wire::LeaseRef { offset, attempt }));
                 let _ = settle.reply.send(Ok(wire::Settled { lost: all }));
             }
-            Part::Grant(served) => {
-                let Served { group, waiting, mut granted, .. } = *served;
+            Waiter::Grant(served) => {
+                let Assignment { group, waiting, mut granted, .. } = *served;
                 if !lost.is_empty() {
                     granted.leases.retain(|lease| !lost.contains(&(lease.offset, lease.attempt)));
                 }
                 let (queue_id, ranges) = (granted.queue_id, without(&granted.ranges, &lost));
-                let receipt = self.returns.receipt(Handed { group, queue_id, ranges });
+                let receipt = self.undelivered.receipt(GrantedLeases { group, queue_id, ranges });
                 let leased = leased(self.replica, granted.leases, queue_id);
                 let leased = wire::Leased { replay: granted.replay, other_groups: waiting.other_groups, ..leased };
                 self.replica.metrics.work_latency.record(waiting.since.elapsed());

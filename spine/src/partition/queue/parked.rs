@@ -10,13 +10,13 @@ use tokio::time::Instant;
 use super::entry::Entry;
 use crate::{
     partition::Replica,
-    state::{Jobs, Queue, from_on, ranges_of},
+    state::{Jobs, Queue, iter_from, ranges_of},
 };
 
 /// Minimum interval between entries written only for this purpose.
 const OWN_ENTRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of offsets scanned per group and entry.
-const LOOK_COUNT_MAX: usize = 10_000;
+const SCAN_COUNT_MAX: usize = 10_000;
 
 pub(super) struct ParkedSkipper<'a> {
     replica: &'a Replica,
@@ -46,19 +46,19 @@ impl<'a> ParkedSkipper<'a> {
         for (group, queue) in shared.state.live_queues().filter(|(_, queue)| is_free(jobs, queue, queue.floor())) {
             if queue.floor() < queue.next() {
                 // Jobs cancelled while another group held them are still in their priority queues.
-                let passed = from_on(jobs.parked(), queue.floor()).take_while(|offset| *offset < queue.next());
+                let passed = iter_from(jobs.parked(), queue.floor()).take_while(|offset| *offset < queue.next());
                 let left = passed
-                    .take(LOOK_COUNT_MAX)
+                    .take(SCAN_COUNT_MAX)
                     .filter(|offset| is_free(jobs, queue, *offset) && !queue.is_settled(*offset));
                 entry.jobs().handled.extend(ranges_of(left.map(|offset| (offset, 0))));
                 continue;
             }
-            let is_beside = |offset| jobs.rows().values().any(|row| row.contains(offset));
-            let next = (queue.floor()..).take(LOOK_COUNT_MAX);
-            let count = next.take_while(|offset| is_beside(*offset) || is_free(jobs, queue, *offset)).count();
-            has_more |= count == LOOK_COUNT_MAX;
+            let has_priority = |offset| jobs.rows().values().any(|offsets| offsets.contains(offset));
+            let next = (queue.floor()..).take(SCAN_COUNT_MAX);
+            let count = next.take_while(|offset| has_priority(*offset) || is_free(jobs, queue, *offset)).count();
+            has_more |= count == SCAN_COUNT_MAX;
             let pass = QueuePass { end: queue.floor() + count as u64, start: queue.floor(), queue_id: queue.id() };
-            entry.put_own(group, Command::Pass(pass));
+            entry.add_internal(group, Command::Pass(pass));
         }
         if is_alone && !entry.is_empty() && !has_more {
             self.pass_at = Some(now + OWN_ENTRY_INTERVAL);

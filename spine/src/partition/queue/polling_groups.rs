@@ -11,7 +11,7 @@ use std::{
 use arqon_proto::wire::WorkReplays;
 use tokio::time::Instant;
 
-use super::requests::Waiting;
+use super::requests::WorkRequest;
 use crate::partition::Replica;
 
 /// How long a worker may take to ask again after an empty answer.
@@ -25,7 +25,7 @@ pub(super) struct PollingGroups(BTreeMap<String, Instant>);
 
 impl PollingGroups {
     /// Records a request for jobs. If its group is new to this partition, returns the other live groups.
-    pub(super) fn record(&mut self, replica: &Replica, group: &str, request: &Waiting) -> Vec<String> {
+    pub(super) fn record(&mut self, replica: &Replica, group: &str, request: &WorkRequest) -> Vec<String> {
         if request.replays == WorkReplays::Only {
             return Vec::new();
         }

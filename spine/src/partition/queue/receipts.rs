@@ -4,15 +4,15 @@
 use arqon_proto::wire;
 use tokio::sync::mpsc;
 
-/// Leases of one answer.
-pub(super) struct Handed {
+/// The leases in one response.
+pub(super) struct GrantedLeases {
     pub group: String,
     pub queue_id: u64,
     pub ranges: Vec<wire::OffsetRange>,
 }
 
 /// Accompanies a response with jobs. Dropping it before [`Self::confirm`] requeues them.
-pub struct Receipt(Option<(mpsc::UnboundedSender<Handed>, Handed)>);
+pub struct Receipt(Option<(mpsc::UnboundedSender<GrantedLeases>, GrantedLeases)>);
 
 impl Receipt {
     /// A receipt for a response without jobs.
@@ -28,28 +28,28 @@ impl Receipt {
 
 impl Drop for Receipt {
     fn drop(&mut self) {
-        if let Some((back, handed)) = self.0.take() {
+        if let Some((back, lost)) = self.0.take() {
             // The send fails if the term has ended. The worker's next request then informs the new leader.
-            let _ = back.send(handed);
+            let _ = back.send(lost);
         }
     }
 }
 
 /// Channel for undelivered responses. It never holds more items than there are leases.
-pub(super) struct Returns {
-    back: mpsc::UnboundedSender<Handed>,
-    pub(super) came: mpsc::UnboundedReceiver<Handed>,
+pub(super) struct Undelivered {
+    back: mpsc::UnboundedSender<GrantedLeases>,
+    pub(super) receiver: mpsc::UnboundedReceiver<GrantedLeases>,
 }
 
-impl Default for Returns {
+impl Default for Undelivered {
     fn default() -> Self {
-        let (back, came) = mpsc::unbounded_channel();
-        Self { back, came }
+        let (back, receiver) = mpsc::unbounded_channel();
+        Self { back, receiver }
     }
 }
 
-impl Returns {
-    pub(super) fn receipt(&self, handed: Handed) -> Receipt {
-        Receipt(Some((self.back.clone(), handed)))
+impl Undelivered {
+    pub(super) fn receipt(&self, lost: GrantedLeases) -> Receipt {
+        Receipt(Some((self.back.clone(), lost)))
     }
 }

@@ -9,7 +9,7 @@ use crate::partition::{Replica, circuits::Source, replay::Replay};
 
 /// The next jobs of a replay.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct ReplayJobs {
     filter: Option<Expression>,
     /// In offset order.
     batches: Vec<Batch>,
@@ -17,7 +17,7 @@ pub(super) struct Found {
     wanted: BTreeMap<u64, Vec<bool>>,
 }
 
-impl Found {
+impl ReplayJobs {
     /// Compiles the replay's filter, if it has one. No jobs are loaded yet.
     pub(super) fn new(replay: &Replay) -> Result<Self, Refusal> {
         let filter = &replay.spec().filter;
@@ -44,8 +44,8 @@ impl Found {
     pub(super) fn is_wanted(&mut self, replica: &Replica, replay: &Replay, batch: &Batch, offset: u64) -> bool {
         let base = batch.header.base_offset.0;
         let Self { filter, wanted, .. } = self;
-        let look = || select(replay, filter.as_ref(), &Source::new(replica), batch).unwrap_or_default();
-        let wanted = wanted.entry(base).or_insert_with(look);
+        let evaluate = || select(replay, filter.as_ref(), &Source::new(replica), batch).unwrap_or_default();
+        let wanted = wanted.entry(base).or_insert_with(evaluate);
         wanted.get((offset - base) as usize).copied().unwrap_or(false)
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use crate::partition::{Replica, replay::Replay};
 
 /// How often replay progress is checked.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Reports replay progress to the cluster metadata while this replica leads.
@@ -30,14 +30,18 @@ pub(crate) async fn report(replica: Arc<Replica>) {
             else {
                 continue;
             };
-            let told = replica.services.tell_replay(state.clone(), part).await;
-            if let Err(refused) = told {
-                tracing::debug!(partition = replica.name(), refused = refused.message, "a replay could not be told of");
+            let reported = replica.services.tell_replay(state.clone(), part).await;
+            if let Err(cause) = reported {
+                tracing::debug!(
+                    partition = replica.name(),
+                    error = cause.message,
+                    "cannot report the progress of a replay"
+                );
                 sleep(RETRY_DELAY).await;
             }
         }
         // Check again after either a change or the timeout.
-        let _ = timeout(LOOK_INTERVAL, replays.changed()).await;
+        let _ = timeout(CHECK_INTERVAL, replays.changed()).await;
     }
 }
 
@@ -58,8 +62,8 @@ fn unreported(replica: &Replica, replay: &Replay) -> Option<wire::ReplayPart> {
     let is_at_limit = replay.job_count_max.is_some_and(|limit| jobs >= limit);
     let done = (floor >= replay.end || log_start >= replay.end) || (is_settled && (is_at_end || is_at_limit));
     let cut_short = log_start > floor.max(replay.first) || replay.is_cut_short;
-    let is_news = done || cut_short != replay.is_cut_short;
-    is_news.then_some(wire::ReplayPart { partition, done, jobs, cut_short })
+    let has_changed = done || cut_short != replay.is_cut_short;
+    has_changed.then_some(wire::ReplayPart { partition, done, jobs, cut_short })
 }
 
 /// The jobs in a replay's range here: its offsets without duplicates, withdrawn jobs and scheduled jobs that were

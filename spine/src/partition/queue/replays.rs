@@ -7,16 +7,16 @@ use arqon_storage::ReadError;
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    entry::{Entry, Served},
+    entry::{Assignment, Entry},
     grants::Grants,
-    replay_jobs::Found,
+    replay_jobs::ReplayJobs,
     timers::Timers,
-    waiting::Line,
+    waiting::WorkerQueue,
 };
 use crate::{
     partition::{
         Replays, Replica,
-        log::read_ahead::Reading,
+        log::read_ahead::PendingRead,
         replay::{Replay, number_of},
     },
     state::{REPLAY_GROUP, ranges_of},
@@ -25,11 +25,11 @@ use crate::{
 /// Maximum number of jobs that one entry grants for a replay.
 const JOB_COUNT_MAX: usize = 1_000;
 /// Pause between scans, to yield the CPU.
-const LOOK_PAUSE: Duration = Duration::from_millis(1);
+const SCAN_PAUSE: Duration = Duration::from_millis(1);
 /// The rate limit is enforced over `RATE_WINDOW`, in steps of `RATE_STEP`.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 const RATE_STEP: Duration = Duration::from_millis(250);
-/// Without live work for so long, a replay has the queue to itself.
+/// After this long without live work, a replay has the queue to itself.
 const ALONE_AFTER: Duration = Duration::from_secs(1);
 /// Read at a time for a replay, in bytes.
 const READ_SIZE: usize = 256 << 10;
@@ -37,36 +37,36 @@ const READ_SIZE: usize = 256 << 10;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The replays of this partition, in one term of its leader.
-pub(super) struct Replaying<'a> {
+pub(super) struct ReplayDelivery<'a> {
     replica: &'a Replica,
     known: Arc<Replays>,
-    running: Vec<Running>,
+    running: Vec<RunningReplay>,
     /// Set while a replay is still scanning for its next jobs.
-    looks_on: bool,
+    is_scanning: bool,
     /// The read in progress and its replay number. Reads of old data have lower priority than appends.
-    reading: Option<(u64, Reading)>,
+    reading: Option<(u64, PendingRead)>,
     retry_at: Option<Instant>,
     /// When live work was last seen, and the end offset of the jobs at that time.
     live_at: Option<Instant>,
     jobs_end: u64,
 }
 
-struct Running {
+struct RunningReplay {
     replay: Replay,
     /// Token bucket: the jobs that the rate limit allows, and since when more have been accruing.
     allowed: f64,
     since: Instant,
     /// Jobs per second; 0 means unlimited.
     rate: f64,
-    found: Found,
+    replay_jobs: ReplayJobs,
 }
 
-impl Running {
+impl RunningReplay {
     fn new(replay: Replay, now: Instant) -> Option<Self> {
-        let found = Found::new(&replay).inspect_err(|cause| {
-            tracing::warn!(replay = replay.id, %cause, "this program does not understand the filter of a replay");
+        let replay_jobs = ReplayJobs::new(&replay).inspect_err(|cause| {
+            tracing::warn!(replay = replay.id, %cause, "this version cannot compile the filter of a replay");
         });
-        Some(Self { found: found.ok()?, replay, allowed: 0.0, since: now, rate: 0.0 })
+        Some(Self { replay_jobs: replay_jobs.ok()?, replay, allowed: 0.0, since: now, rate: 0.0 })
     }
 
     /// How many jobs may be granted now, and how many of them as first attempts. The job limit does not count retries.
@@ -99,13 +99,13 @@ fn step(rate: f64) -> f64 {
     (rate * RATE_STEP.as_secs_f64()).max(1.0)
 }
 
-impl<'a> Replaying<'a> {
+impl<'a> ReplayDelivery<'a> {
     pub(super) fn new(replica: &'a Replica) -> Self {
         Self {
             replica,
             known: Arc::default(),
             running: Vec::new(),
-            looks_on: false,
+            is_scanning: false,
             reading: None,
             retry_at: None,
             live_at: None,
@@ -124,8 +124,8 @@ impl<'a> Replaying<'a> {
         let follow = |state| {
             let replay = Replay::new(state, partition)?;
             match before.iter().position(|running| running.replay.state.number == state.number) {
-                Some(at) => Some(Running { replay, ..before.swap_remove(at) }),
-                None => Running::new(replay, now),
+                Some(at) => Some(RunningReplay { replay, ..before.swap_remove(at) }),
+                None => RunningReplay::new(replay, now),
             }
         };
         self.running = known.running.iter().filter_map(follow).collect();
@@ -134,7 +134,7 @@ impl<'a> Replaying<'a> {
         let shared = self.replica.machine.lock();
         let groups = shared.state.queues().map(|(group, _)| group).filter(|group| group.starts_with(REPLAY_GROUP));
         for group in groups.filter(|group| number_of(group).is_none_or(is_over)) {
-            entry.put_own(group, Command::Delete(wire::QueueDelete {}));
+            entry.add_internal(group, Command::Delete(wire::QueueDelete {}));
         }
         drop(shared);
         self.known = known;
@@ -150,7 +150,7 @@ impl<'a> Replaying<'a> {
             let pending = queue.pending().range(..log_start).map(|(offset, pending)| (*offset, pending.attempt));
             let ranges = ranges_of(pending.take(JOB_COUNT_MAX));
             if !ranges.is_empty() {
-                entry.put_own(&replay.group, Command::Bury(wire::QueueBury { ranges }));
+                entry.add_internal(&replay.group, Command::Bury(wire::QueueBury { ranges }));
             }
             let held = queue.order().held().each_within(0, log_start).map(|(offset, ())| (offset, 0));
             ranges_of(held.take(JOB_COUNT_MAX)).into_iter().for_each(|range| entry.jobs().handled.push(range));
@@ -163,22 +163,22 @@ impl<'a> Replaying<'a> {
         // Queues that the entry was to delete may still exist.
         self.known = Arc::default();
         for running in &mut self.running {
-            running.found.replace(Vec::new());
-            if let Some(clock) = timers.by_group.get_mut(&running.replay.group) {
-                clock.scanned = 0;
+            running.replay_jobs.replace(Vec::new());
+            if let Some(group_timers) = timers.by_group.get_mut(&running.replay.group) {
+                group_timers.scanned = 0;
             }
         }
     }
 
     /// When the next paused or rate-limited replay may continue.
     pub(super) fn next_wake(&self, now: Instant) -> Option<Instant> {
-        if self.looks_on {
-            return Some(now + LOOK_PAUSE);
+        if self.is_scanning {
+            return Some(now + SCAN_PAUSE);
         }
-        let is_running = |running: &&Running| !running.replay.is_paused();
-        let paced = self.running.iter().filter(is_running).filter_map(Running::next_at);
+        let is_running = |running: &&RunningReplay| !running.replay.is_paused();
+        let paced = self.running.iter().filter(is_running).filter_map(RunningReplay::next_at);
         // Do not miss a deadline that has just passed.
-        paced.chain(self.retry_at).min().map(|at| at.max(now + LOOK_PAUSE))
+        paced.chain(self.retry_at).min().map(|at| at.max(now + SCAN_PAUSE))
     }
 
     /// Whether there has been no live work for a while.
@@ -191,15 +191,15 @@ impl<'a> Replaying<'a> {
         self.live_at.is_none_or(|at| now.duration_since(at) >= ALONE_AFTER)
     }
 
-    /// Waits for what is being read.
+    /// Waits for the read in progress, or forever if there is none.
     pub(super) async fn read(&mut self) {
         let Some((number, reading)) = &mut self.reading else { return std::future::pending().await };
         let (number, read) = (*number, reading.await);
         self.reading = None;
-        self.take(number, read, Instant::now());
+        self.on_read(number, read, Instant::now());
     }
 
-    fn take(
+    fn on_read(
         &mut self,
         number: u64,
         read: Result<Result<Vec<Batch>, ReadError>, oneshot::error::RecvError>,
@@ -208,10 +208,10 @@ impl<'a> Replaying<'a> {
         let running = self.running.iter_mut().find(|running| running.replay.state.number == number);
         match (read, running) {
             (Ok(Ok(batches)), Some(running)) if !batches.is_empty() => {
-                running.found.replace(batches);
+                running.replay_jobs.replace(batches);
             }
             (read, Some(running)) => {
-                tracing::debug!(replay = running.replay.id, ?read, "the next jobs of a replay cannot be read");
+                tracing::debug!(replay = running.replay.id, ?read, "cannot read the next jobs of a replay");
                 self.retry_at = Some(now + RETRY_PAUSE);
             }
             (_, None) => {}
@@ -222,16 +222,16 @@ impl<'a> Replaying<'a> {
     pub(super) fn serve(
         &mut self,
         grants: &mut Grants<'_>,
-        lines: &mut BTreeMap<String, Line>,
+        workers: &mut BTreeMap<String, WorkerQueue>,
         timers: &mut Timers<'_>,
         serves_live: bool,
-    ) -> Vec<(u64, Served)> {
+    ) -> Vec<(u64, Assignment)> {
         let replica = self.replica;
         let (now, mut out) = (Instant::now(), Vec::new());
         let is_alone = self.is_alone(serves_live, replica.group.readable().borrow().next_offset.0, now);
         let Self { running, reading, retry_at, .. } = self;
         retry_at.take_if(|at| *at <= now);
-        let mut had_turn = None;
+        let mut first_served = None;
         for (at, running) in running.iter_mut().enumerate().filter(|(_, running)| !running.replay.is_paused()) {
             let (group, first) = (running.replay.group.clone(), running.replay.first);
             let (job_count, floor, next) = {
@@ -244,36 +244,43 @@ impl<'a> Replaying<'a> {
             if floor < replica.log_start().0 && !running.replay.is_cut_short {
                 continue;
             }
-            let clock = timers.by_group.entry(group.clone()).or_default();
-            clock.scanned = clock.scanned.max(next).max(replica.log_start().0);
-            grants.found = std::mem::take(&mut running.found);
-            for (name, line) in lines.iter_mut() {
-                for (ticket, waiting, granted) in grants.of_replay(&running.replay, line, clock, left, new_left) {
+            let group_timers = timers.by_group.entry(group.clone()).or_default();
+            group_timers.scanned = group_timers.scanned.max(next).max(replica.log_start().0);
+            grants.replay_jobs = std::mem::take(&mut running.replay_jobs);
+            for (name, worker_queue) in workers.iter_mut() {
+                for (ticket, waiting, granted) in
+                    grants.of_replay(&running.replay, worker_queue, group_timers, left, new_left)
+                {
                     match granted {
                         Ok(granted) => {
                             left -= granted.leases.len().min(left);
                             new_left -= granted.leases.iter().filter(|lease| lease.attempt == 1).count().min(new_left);
                             running.allowed -= granted.leases.len() as f64;
-                            out.push((ticket, Served { group: group.clone(), line: name.clone(), waiting, granted }));
+                            out.push((
+                                ticket,
+                                Assignment { group: group.clone(), worker_group: name.clone(), waiting, granted },
+                            ));
                         }
-                        Err(refused) => waiting.refuse(refused),
+                        Err(cause) => waiting.reject(cause),
                     }
                 }
             }
-            running.found = std::mem::take(&mut grants.found);
-            had_turn = had_turn.or((grants.look.job_count > 0).then_some(at));
-            let is_used_up = running.found.end() <= clock.scanned && clock.scanned < running.replay.end;
+            running.replay_jobs = std::mem::take(&mut grants.replay_jobs);
+            first_served = first_served.or((grants.scan_budget.job_count > 0).then_some(at));
+            let is_used_up =
+                running.replay_jobs.end() <= group_timers.scanned && group_timers.scanned < running.replay.end;
             if is_used_up && reading.is_none() && retry_at.is_none() {
                 let (log, through) = (replica.group.log(), replica.group.readable().borrow().index);
-                let read = |through| replica.services.ahead().read(log, Offset(clock.scanned), through, READ_SIZE);
+                let read =
+                    |through| replica.services.ahead().read(log, Offset(group_timers.scanned), through, READ_SIZE);
                 *reading = through.map(|through| (running.replay.state.number, read(through)));
             }
         }
         // Rotate for fairness: the first replay may have used up all workers and the whole scan budget.
-        if let Some(at) = had_turn {
+        if let Some(at) = first_served {
             running[at..].rotate_left(1);
         }
-        self.looks_on = grants.look.is_cut_off;
+        self.is_scanning = grants.scan_budget.is_exhausted;
         out
     }
 }

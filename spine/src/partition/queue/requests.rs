@@ -13,14 +13,14 @@ use crate::{
     error::Error,
     operators::Gone,
     partition::{Replays, Replica},
-    state::{Holder, PartitionState, Queue, ranges_of},
+    state::{LeaseOwner, PartitionState, Queue, ranges_of},
 };
 
 pub(crate) type WorkReply = Result<(wire::Leased, Vec<Batch>, Receipt), Error>;
 
-/// A worker that wants jobs.
-pub(crate) struct Waiting {
-    pub(super) holder: Arc<Holder>,
+/// A worker's long poll for jobs.
+pub(crate) struct WorkRequest {
+    pub(super) owner: Arc<LeaseOwner>,
     pub(super) job_count_max: usize,
     pub(super) since: Instant,
     pub(super) deadline: Instant,
@@ -34,7 +34,7 @@ pub(crate) struct Waiting {
     pub(super) reply: oneshot::Sender<WorkReply>,
 }
 
-impl Waiting {
+impl WorkRequest {
     /// Whether the caller is still waiting for the response.
     pub(super) fn is_wanted(&self) -> bool {
         !self.reply.is_closed()
@@ -45,22 +45,22 @@ impl Waiting {
         let waits = self.replays == WorkReplays::Only;
         self.operator
             .as_ref()
-            .is_none_or(|(kind, version)| replays.takes_live(kind, &self.holder.operator_id, version, waits))
+            .is_none_or(|(kind, version)| replays.takes_live(kind, &self.owner.operator_id, version, waits))
     }
 
     /// Whether it gets the jobs of a replay.
     pub(super) fn takes_replay(&self, spec: &wire::ReplaySpec) -> bool {
-        let is_meant = |(kind, version): &(String, String)| spec.is_for(kind, &self.holder.operator_id, version);
-        self.replays != WorkReplays::None && self.operator.as_ref().is_some_and(is_meant)
+        let is_target = |(kind, version): &(String, String)| spec.is_for(kind, &self.owner.operator_id, version);
+        self.replays != WorkReplays::None && self.operator.as_ref().is_some_and(is_target)
     }
 
     /// Responds with no jobs.
-    pub(super) fn give_none(self, replica: &Replica) {
+    pub(super) fn respond_empty(self, replica: &Replica) {
         let leased = wire::Leased { other_groups: self.other_groups, ..leased(replica, Vec::new(), 0) };
         let _ = self.reply.send(Ok((leased, Vec::new(), Receipt::empty())));
     }
 
-    pub(super) fn refuse(self, cause: Error) {
+    pub(super) fn reject(self, cause: Error) {
         // The caller may have stopped waiting.
         let _ = self.reply.send(Err(cause));
     }
@@ -94,11 +94,11 @@ pub(super) enum SettleKind {
     },
 }
 
-/// What workers ask of the queue task.
+/// A request to the queue task.
 pub(crate) enum Request {
     Work {
         group: String,
-        waiting: Waiting,
+        waiting: WorkRequest,
     },
     Settle(Settle),
     DeleteGroup(DeleteGroup),
@@ -110,7 +110,7 @@ pub(crate) enum Request {
     /// A connection over which workers reported prefetched jobs has closed.
     Disconnected(u64),
     /// Stop granting jobs. Answered once no grant is in flight.
-    Withhold(oneshot::Sender<()>),
+    Drain(oneshot::Sender<()>),
 }
 
 /// A request to pause or resume a queue.
@@ -154,7 +154,7 @@ impl Settle {
     }
 
     /// Splits the request's leases into those still held in `queue` and those that are lost.
-    pub(super) fn divide(&self, queue: Option<&Queue>) -> (Vec<wire::OffsetRange>, Vec<wire::LeaseRef>) {
+    pub(super) fn split(&self, queue: Option<&Queue>) -> (Vec<wire::OffsetRange>, Vec<wire::LeaseRef>) {
         let Some(queue) = queue else { return (Vec::new(), self.leases.clone()) };
         let of = |leases: &[wire::LeaseRef]| ranges_of(leases.iter().map(|lease| (lease.offset, lease.attempt)));
         let all = of(&self.leases);
@@ -168,14 +168,14 @@ impl Settle {
 }
 
 impl Request {
-    pub(super) fn refuse(self, cause: Error) {
+    pub(super) fn reject(self, cause: Error) {
         match self {
-            Self::Work { waiting, .. } => waiting.refuse(cause),
+            Self::Work { waiting, .. } => waiting.reject(cause),
             Self::Settle(settle) => drop(settle.reply.send(Err(cause))),
             Self::DeleteGroup(delete) => drop(delete.reply.send(Err(cause))),
             Self::Pause(pause) => drop(pause.reply.send(Err(cause))),
             Self::Cancel(cancel) => drop(cancel.reply.send(Err(cause))),
-            Self::PollNotices(..) | Self::ExpireOperator(_) | Self::Disconnected(_) | Self::Withhold(_) => {}
+            Self::PollNotices(..) | Self::ExpireOperator(_) | Self::Disconnected(_) | Self::Drain(_) => {}
         }
     }
 }

@@ -6,29 +6,29 @@ use std::{collections::BTreeMap, sync::Arc};
 use arqon_proto::RequestName;
 use tokio::time::Instant;
 
-use super::{timers::Timers, waiting::Lines};
-use crate::{partition::Replica, state::Holder};
+use super::{timers::Timers, waiting::WaitingWorkers};
+use crate::{partition::Replica, state::LeaseOwner};
 
 /// Requests retried since the last entry, keyed by the common part of their names.
 #[derive(Default)]
-pub(super) struct Unheard(BTreeMap<u64, Arc<Holder>>);
+pub(super) struct ResentRequests(BTreeMap<u64, Arc<LeaseOwner>>);
 
-impl Unheard {
-    pub(super) fn add(&mut self, holder: &Arc<Holder>) {
-        if !holder.request.is_again() {
+impl ResentRequests {
+    pub(super) fn add(&mut self, owner: &Arc<LeaseOwner>) {
+        if !owner.request.is_again() {
             return;
         }
-        let latest = self.0.entry(holder.request.common()).or_insert_with(|| holder.clone());
-        if latest.request.0 < holder.request.0 {
-            *latest = holder.clone();
+        let latest = self.0.entry(owner.request.common()).or_insert_with(|| owner.clone());
+        if latest.request.0 < owner.request.0 {
+            *latest = owner.clone();
         }
     }
 
-    /// Whether `holder` belongs to a request that its worker has abandoned.
-    fn has(&self, holder: &Holder) -> bool {
-        let RequestName(name) = holder.request;
-        let latest = self.0.get(&holder.request.common());
-        latest.is_some_and(|latest| latest.worker == holder.worker && name < latest.request.0)
+    /// Whether `owner` belongs to a request that its worker has abandoned.
+    fn has(&self, owner: &LeaseOwner) -> bool {
+        let RequestName(name) = owner.request;
+        let latest = self.0.get(&owner.request.common());
+        latest.is_some_and(|latest| latest.worker == owner.worker && name < latest.request.0)
     }
 
     /// Revokes the leases of abandoned requests. Must be called between two entries, when the grants of the previous
@@ -36,29 +36,29 @@ impl Unheard {
     pub(super) fn revoke_abandoned(
         &mut self,
         replica: &Replica,
-        lines: &mut Lines,
+        workers: &mut WaitingWorkers,
         timers: &mut Timers<'_>,
         now: Instant,
     ) {
-        let unheard = std::mem::take(self);
-        if unheard.0.is_empty() {
+        let resent = std::mem::take(self);
+        if resent.0.is_empty() {
             return;
         }
-        leave(lines, &unheard);
+        remove_abandoned(workers, &resent);
         let shared = replica.machine.lock();
         for (group, queue) in shared.state.queues() {
-            let mut lost = queue.leases().iter().filter(|(.., lease)| unheard.has(&lease.holder)).peekable();
+            let mut lost = queue.leases().iter().filter(|(.., lease)| resent.has(&lease.owner)).peekable();
             if lost.peek().is_some() {
-                let clock = timers.by_group.entry(group.to_owned()).or_default();
-                lost.for_each(|(first, end, _)| clock.take_back(first, end, now));
+                let group_timers = timers.by_group.entry(group.to_owned()).or_default();
+                lost.for_each(|(first, end, _)| group_timers.revoke(first, end, now));
             }
         }
     }
 }
 
 /// Removes abandoned requests that are still waiting, since their responses would be lost too.
-fn leave(lines: &mut Lines, unheard: &Unheard) {
-    let waiting = lines.by_group.values().flatten();
-    let given_up: Vec<_> = waiting.filter(|(_, waiting)| unheard.has(&waiting.holder)).map(|(at, _)| *at).collect();
-    given_up.into_iter().for_each(|ticket| drop(lines.leave(ticket)));
+fn remove_abandoned(workers: &mut WaitingWorkers, resent: &ResentRequests) {
+    let waiting = workers.by_group.values().flatten();
+    let abandoned: Vec<_> = waiting.filter(|(_, waiting)| resent.has(&waiting.owner)).map(|(at, _)| *at).collect();
+    abandoned.into_iter().for_each(|ticket| drop(workers.remove(ticket)));
 }

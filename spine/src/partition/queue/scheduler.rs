@@ -19,32 +19,32 @@ use crate::{
     error::{Error, Why, error},
     partition::{
         Replica,
-        log::{SizeLimits, Submission, Unplaced, records::batch_with, stamps::put_stamps},
+        log::{NotProposed, SizeLimits, Submission, records::batch_with, stamps::put_stamps},
         term::Leading,
     },
 };
 
 /// Maximum number of jobs rewritten in one entry.
-const MOVED_COUNT_MAX: usize = 5_000;
+const ENTRY_JOB_COUNT_MAX: usize = 5_000;
 /// Size of such an entry, in bytes, unless a single job is larger.
-const MOVED_SIZE_MAX: usize = 1 << 20;
+const ENTRY_SIZE_MAX: usize = 1 << 20;
 /// Jobs that become due within this interval share an entry, because an entry has a fixed cost on every node.
 const ENTRY_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How often to check for scheduled jobs that block retention, and for clock jumps.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Offsets and sizes in bytes of the entries in which this leader rewrote jobs that are not due yet.
 ///
 /// The state does not track job sizes. This is a lower bound on the total size of scheduled jobs, and is exact once all
 /// have been rewritten.
 #[derive(Default)]
-struct Carried(Vec<(Range<u64>, u64)>);
+struct RewrittenJobs(Vec<(Range<u64>, u64)>);
 
-impl Carried {
+impl RewrittenJobs {
     /// Whether these jobs are at most half of `log_size`. Beyond that, rewriting them costs more than it frees.
     /// `waiting_count` returns how many jobs in a range of offsets are still scheduled.
-    fn are_few(&mut self, log_size: u64, waiting_count: impl Fn(Range<u64>) -> u64) -> bool {
+    fn are_at_most_half(&mut self, log_size: u64, waiting_count: impl Fn(Range<u64>) -> u64) -> bool {
         let mut all = 0;
         self.0.retain(|(offsets, size)| {
             let count = waiting_count(offsets.clone());
@@ -60,12 +60,12 @@ pub(crate) struct Scheduler {
     replica: Arc<Replica>,
     leading: Leading,
     size_limits: Arc<SizeLimits>,
-    carried: Carried,
+    rewritten: RewrittenJobs,
 }
 
 impl Scheduler {
     pub(crate) fn new(replica: Arc<Replica>, leading: Leading, size_limits: Arc<SizeLimits>) -> Self {
-        Self { replica, leading, size_limits, carried: Carried::default() }
+        Self { replica, leading, size_limits, rewritten: RewrittenJobs::default() }
     }
 
     /// Runs for as long as this replica leads.
@@ -86,11 +86,11 @@ impl Scheduler {
             // Use the lower bound, so that no job runs early whichever clock is right.
             let (now_ms, _) = replica.services.times_ms();
             let (jobs, is_due) = match self.due_jobs(now_ms) {
-                due if due.is_empty() => (self.jobs_in_the_way(now_ms), false),
+                due if due.is_empty() => (self.jobs_blocking_retention(now_ms), false),
                 due => (due, true),
             };
             if jobs.is_empty() {
-                let pause = Duration::from_millis(due_ms.saturating_sub(now_ms)).min(LOOK_INTERVAL);
+                let pause = Duration::from_millis(due_ms.saturating_sub(now_ms)).min(CHECK_INTERVAL);
                 tokio::select! {
                     biased;
                     _ = scheduled.changed() => {}
@@ -99,19 +99,19 @@ impl Scheduler {
                 }
                 continue;
             }
-            let began = Instant::now();
-            match self.write_again(&jobs, is_due).await {
-                Ok(written) if !is_due => self.carried.0.push(written),
+            let started_at = Instant::now();
+            match self.rewrite(&jobs, is_due).await {
+                Ok(written) if !is_due => self.rewritten.0.push(written),
                 Ok(_) if replica.machine.lock().state.jobs().due(now_ms).next().is_some() => {}
-                Ok(_) => sleep_until(began + ENTRY_INTERVAL).await,
-                Err(refused) => {
+                Ok(_) => sleep_until(started_at + ENTRY_INTERVAL).await,
+                Err(cause) => {
                     tracing::debug!(
                         partition = replica.name(),
-                        refused = refused.message,
-                        "scheduled jobs stay where they are"
+                        error = cause.message,
+                        "cannot rewrite scheduled jobs; will retry"
                     );
                     sleep(RETRY_DELAY).await;
-                    if refused.why == Why::UnknownOutcome && self.leading.see_past().await.is_err() {
+                    if cause.why == Why::UnknownOutcome && self.leading.barrier().await.is_err() {
                         sleep(RETRY_DELAY).await;
                     }
                 }
@@ -122,11 +122,11 @@ impl Scheduler {
     /// Offsets of the jobs that are due, ordered by due time.
     fn due_jobs(&self, now_ms: u64) -> Vec<u64> {
         let shared = self.replica.machine.lock();
-        shared.state.jobs().due(now_ms).map(|(_, offset)| offset).take(MOVED_COUNT_MAX).collect()
+        shared.state.jobs().due(now_ms).map(|(_, offset)| offset).take(ENTRY_JOB_COUNT_MAX).collect()
     }
 
     /// Scheduled jobs that will soon block retention, lowest offset first.
-    fn jobs_in_the_way(&mut self, now_ms: u64) -> Vec<u64> {
+    fn jobs_blocking_retention(&mut self, now_ms: u64) -> Vec<u64> {
         let settings = self.replica.settings();
         let half = |limit: u64| (limit > 0).then_some(limit / 2);
         let age_ms = half(settings.retention_ms).filter(|_| self.replica.services.clock_is_sound());
@@ -142,18 +142,19 @@ impl Scheduler {
         // Rewriting gains nothing if a group holds an earlier offset or the log is mostly scheduled jobs.
         let is_held = shared.state.live_queues().any(|(_, queue)| queue.floor() < first);
         let are_all = end.saturating_sub(first) <= jobs.scheduled_count() as u64;
-        if is_held || are_all || !self.carried.are_few(log_size, |offsets| jobs.scheduled_count_in(offsets)) {
+        if is_held || are_all || !self.rewritten.are_at_most_half(log_size, |offsets| jobs.scheduled_count_in(offsets))
+        {
             return Vec::new();
         }
-        jobs.scheduled_offsets().take_while(|offset| *offset < wanted.0).take(MOVED_COUNT_MAX).collect()
+        jobs.scheduled_offsets().take_while(|offset| *offset < wanted.0).take(ENTRY_JOB_COUNT_MAX).collect()
     }
 
     /// Rewrites as many of `jobs` as fit in one entry, in order. Returns their new offsets and the entry's size.
-    async fn write_again(&self, jobs: &[u64], is_due: bool) -> Result<(Range<u64>, u64), Error> {
+    async fn rewrite(&self, jobs: &[u64], is_due: bool) -> Result<(Range<u64>, u64), Error> {
         let (mut builder, mut stamps) = (BatchBuilder::new(), Vec::with_capacity(jobs.len()));
         for (offset, found) in jobs.iter().zip(self.scheduled_records(jobs)?) {
             let Some((record, stamp)) = found else { continue };
-            let is_full = !stamps.is_empty() && builder.size() + record.size() > MOVED_SIZE_MAX;
+            let is_full = !stamps.is_empty() && builder.size() + record.size() > ENTRY_SIZE_MAX;
             if is_full || !builder.append_encoded(&record) {
                 break;
             }
@@ -167,17 +168,17 @@ impl Scheduler {
         let stamps = put_stamps(&mut batch, encode_job_stamps(stamps))?;
         let (size, count) = (batch.header.batch_size(), u64::from(batch.header.record_count));
         self.leading.submissions().reserve(size)?;
-        let (reply, placed) = oneshot::channel();
-        let submission = Submission::Data { batch, stamps, partition_count: 0, judging: None, derived: None, reply };
+        let (reply, proposed) = oneshot::channel();
+        let submission = Submission::Data { batch, stamps, partition_count: 0, evaluation: None, derived: None, reply };
         self.leading.submissions().push(size, submission).await?;
-        match placed.await.map_err(|_| self.replica.not_leader())? {
-            Ok(placed) => {
+        match proposed.await.map_err(|_| self.replica.not_leader())? {
+            Ok(proposed) => {
                 let first =
-                    placed.applied().await.map_err(|cause| self.replica.propose_error(&cause, true))?.base_offset.0;
+                    proposed.applied().await.map_err(|cause| self.replica.propose_error(&cause, true))?.base_offset.0;
                 Ok((first..first + count, size as u64))
             }
-            Err(Unplaced::Refused(refused)) => Err(self.replica.refused(refused)),
-            Err(Unplaced::Failed(refused)) => Err(refused),
+            Err(NotProposed::Rejected(cause)) => Err(self.replica.rejection_error(cause)),
+            Err(NotProposed::Failed(cause)) => Err(cause),
         }
     }
 
@@ -216,16 +217,16 @@ impl Scheduler {
 mod tests {
     use super::*;
 
-    /// The story: a trickle of small jobs comes behind a megabyte of scheduled ones, and each would have all of these written again.
+    /// Regression: small jobs trickled in behind a megabyte of scheduled jobs, and each one caused a rewrite of all.
     #[test]
-    fn jobs_are_not_written_again_before_as_much_else_has_come_or_they_have_become_fewer() {
-        let mut carried = Carried::default();
+    fn jobs_are_rewritten_only_while_they_are_at_most_half_of_the_log() {
+        let mut rewritten = RewrittenJobs::default();
         let from = |first: u64| move |offsets: Range<u64>| offsets.end.saturating_sub(offsets.start.max(first));
-        assert!(carried.are_few(1_000_000, from(0)), "nothing is known of their size before the first round");
-        carried.0.extend([(100..110, 600_000), (110..120, 400_000)]);
-        assert!(!carried.are_few(1_000_100, from(0)));
-        assert!(carried.are_few(2_000_000, from(0)));
-        assert!(!carried.are_few(1_000_100, from(105)));
-        assert!(carried.are_few(1_000_100, from(110)));
+        assert!(rewritten.are_at_most_half(1_000_000, from(0)), "their size is unknown before the first rewrite");
+        rewritten.0.extend([(100..110, 600_000), (110..120, 400_000)]);
+        assert!(!rewritten.are_at_most_half(1_000_100, from(0)));
+        assert!(rewritten.are_at_most_half(2_000_000, from(0)));
+        assert!(!rewritten.are_at_most_half(1_000_100, from(105)));
+        assert!(rewritten.are_at_most_half(1_000_100, from(110)));
     }
 }

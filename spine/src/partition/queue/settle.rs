@@ -6,7 +6,7 @@ use arqon_proto::{FORMAT_IDENTITY, wire, wire::queue_command::Command};
 use tokio::time::Instant;
 
 use super::{
-    entry::{Entry, Part},
+    entry::{Entry, Waiter},
     requests::{Settle, SettleKind},
     timers::{Timers, millis},
 };
@@ -46,16 +46,21 @@ impl<'a> Settlements<'a> {
         }
         let shared = self.replica.machine.lock();
         let queue = settle.queue(&shared.state);
-        let (held, lost) = settle.divide(queue);
+        let (held, lost) = settle.split(queue);
         if let Some(queue) = queue {
-            timers.by_group.entry(settle.group.clone()).or_default().tell(queue, &held, unstarted, settle.connection);
+            timers.by_group.entry(settle.group.clone()).or_default().record_report(
+                queue,
+                &held,
+                unstarted,
+                settle.connection,
+            );
         }
         let _ = settle.reply.send(Ok(wire::Settled { lost }));
     }
 
     /// Adds queued requests to the entry until it is full.
     pub(super) fn add_to(&mut self, entry: &mut Entry, timers: &mut Timers<'_>, now: Instant) {
-        while entry.has_room()
+        while entry.has_capacity()
             && let Some(settle) = self.queued.pop_front()
         {
             self.add_one(settle, entry, timers, now);
@@ -70,16 +75,16 @@ impl<'a> Settlements<'a> {
             let shared = self.replica.machine.lock();
             keeps_reasons = shared.state.format() >= FORMAT_IDENTITY;
             let queue = settle.queue(&shared.state);
-            (ranges, lost) = settle.divide(queue);
-            if let (Some(queue), Some(clock)) = (queue, timers.by_group.get_mut(&settle.group)) {
-                clock.update_holds(queue, &lost, matches!(settle.kind, SettleKind::Renew { .. }), now);
+            (ranges, lost) = settle.split(queue);
+            if let (Some(queue), Some(group_timers)) = (queue, timers.by_group.get_mut(&settle.group)) {
+                group_timers.update_holds(queue, &lost, matches!(settle.kind, SettleKind::Renew { .. }), now);
             }
             if let (SettleKind::Renew { unstarted, .. }, Some(queue)) = (&settle.kind, queue) {
-                let clock = timers.by_group.entry(settle.group.clone()).or_default();
+                let group_timers = timers.by_group.entry(settle.group.clone()).or_default();
                 for (first, end, lease) in ranges.iter().flat_map(|range| queue.leased_of(range)) {
-                    clock.leases.set(first, end, now + millis(lease.holder.lease_ms));
+                    group_timers.leases.set(first, end, now + millis(lease.owner.lease_ms));
                 }
-                clock.tell(queue, &ranges, unstarted, settle.connection);
+                group_timers.record_report(queue, &ranges, unstarted, settle.connection);
             }
         }
         if ranges.is_empty() {
@@ -100,7 +105,7 @@ impl<'a> Settlements<'a> {
             SettleKind::Renew { .. } => Command::Renew(wire::QueueRenew { ranges }),
         };
         let group = settle.group.clone();
-        entry.put(&group, command, Part::Settle { settle, lost });
+        entry.add(&group, command, Waiter::Settle { settle, lost });
     }
 
     pub(super) fn fail_all(&mut self, error: &Error) {

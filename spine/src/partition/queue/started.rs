@@ -12,24 +12,24 @@
 use crate::state::Ranges;
 
 #[derive(Debug, Default)]
-pub(super) struct Begun {
-    begun: Ranges<()>,
+pub(super) struct StartedJobs {
+    started: Ranges<()>,
     /// Unstarted jobs, each with the connection that reported it; 0 if no worker has the job.
     unstarted: Ranges<u64>,
 }
 
-impl Begun {
+impl StartedJobs {
     /// Marks these jobs as started, or possibly started.
-    pub(super) fn begin(&mut self, first: u64, end: u64) {
+    pub(super) fn mark_started(&mut self, first: u64, end: u64) {
         self.forget(first, end);
-        self.begun.insert(first, end, &());
+        self.started.insert(first, end, &());
     }
 
     /// Marks these jobs as unstarted, unless they are already marked as started.
-    pub(super) fn hold(&mut self, first: u64, end: u64, connection: u64) {
+    pub(super) fn mark_unstarted(&mut self, first: u64, end: u64, connection: u64) {
         self.unstarted.remove(first, end);
         let mut next = first;
-        for (from, to, ()) in self.begun.within(first, end) {
+        for (from, to, ()) in self.started.within(first, end) {
             self.unstarted.insert(next, from, &connection);
             next = to;
         }
@@ -38,7 +38,7 @@ impl Begun {
 
     /// Forgets these jobs because their leases have ended.
     pub(super) fn forget(&mut self, first: u64, end: u64) {
-        self.begun.remove(first, end);
+        self.started.remove(first, end);
         self.unstarted.remove(first, end);
     }
 
@@ -53,7 +53,7 @@ impl Begun {
     }
 
     /// Splits `first..end` into ranges, each with whether it is unstarted.
-    pub(super) fn divide(&self, first: u64, end: u64) -> Vec<(u64, u64, bool)> {
+    pub(super) fn split(&self, first: u64, end: u64) -> Vec<(u64, u64, bool)> {
         let (mut out, mut next) = (Vec::new(), first);
         for (from, to, _) in self.unstarted.within(first, end) {
             if next < from {
@@ -74,16 +74,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_begun_stays_so_until_its_lease_ends() {
-        let mut begun = Begun::default();
-        assert_eq!(begun.divide(0, 10), [(0, 10, false)], "whoever tells nothing may have begun");
-        begun.hold(2, 8, 1);
-        begun.begin(4, 5);
-        begun.hold(0, 10, 1);
-        assert_eq!(begun.divide(1, 12), [(1, 4, true), (4, 5, false), (5, 10, true), (10, 12, false)]);
-        begun.forget(4, 6);
-        assert_eq!(begun.divide(0, 10), [(0, 4, true), (4, 6, false), (6, 10, true)]);
-        begun.hold(4, 5, 1);
-        assert_eq!(begun.divide(4, 6), [(4, 5, true), (5, 6, false)]);
+    fn a_started_job_stays_started_until_its_lease_ends() {
+        let mut started = StartedJobs::default();
+        assert_eq!(started.split(0, 10), [(0, 10, false)], "a job without a report counts as started");
+        started.mark_unstarted(2, 8, 1);
+        started.mark_started(4, 5);
+        started.mark_unstarted(0, 10, 1);
+        assert_eq!(started.split(1, 12), [(1, 4, true), (4, 5, false), (5, 10, true), (10, 12, false)]);
+        started.forget(4, 6);
+        assert_eq!(started.split(0, 10), [(0, 4, true), (4, 6, false), (6, 10, true)]);
+        started.mark_unstarted(4, 5, 1);
+        assert_eq!(started.split(4, 6), [(4, 5, true), (5, 6, false)]);
     }
 }

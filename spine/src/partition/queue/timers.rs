@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use super::{
     deadlines::{Deadlines, RangeDeadlines},
     entry::{ENTRY_RANGE_COUNT_MAX, Entry, without},
-    receipts::Handed,
-    started::Begun,
+    receipts::GrantedLeases,
+    started::StartedJobs,
 };
 use crate::{
     operators::Gone,
@@ -27,7 +27,7 @@ use crate::{
 /// The timers of all groups of a partition.
 pub(super) struct Timers<'a> {
     replica: &'a Replica,
-    pub by_group: BTreeMap<String, Clock>,
+    pub by_group: BTreeMap<String, GroupTimers>,
 }
 
 impl<'a> Timers<'a> {
@@ -40,12 +40,12 @@ impl<'a> Timers<'a> {
         let replica = self.replica;
         let shared = replica.machine.lock();
         for (group, queue) in shared.state.queues() {
-            let clock = self.by_group.entry(group.to_owned()).or_default();
+            let group_timers = self.by_group.entry(group.to_owned()).or_default();
             for (first, end, lease) in queue.leases().iter() {
-                clock.leases.set(first, end, now + millis(lease.holder.lease_ms));
+                group_timers.leases.set(first, end, now + millis(lease.owner.lease_ms));
             }
             for (offset, pending) in queue.pending() {
-                clock.wait(*offset, pending, replica.attempts_max(), now);
+                group_timers.wait(*offset, pending, replica.attempts_max(), now);
             }
         }
     }
@@ -53,16 +53,21 @@ impl<'a> Timers<'a> {
     /// The earliest deadline of any lease, retry delay or key hold.
     pub(super) fn first_deadline(&self) -> Option<Instant> {
         let groups = self.by_group.values();
-        groups.flat_map(|clock| [clock.leases.first(), clock.delays.first(), clock.holds.first()]).flatten().min()
+        groups
+            .flat_map(|group_timers| {
+                [group_timers.leases.first(), group_timers.delays.first(), group_timers.holds.first()]
+            })
+            .flatten()
+            .min()
     }
 
     /// Ends the retry delays and key holds that are due.
     pub(super) fn expire_delays(&mut self, now: Instant) {
-        for clock in self.by_group.values_mut() {
-            while let Some(offset) = clock.delays.pop_due(now) {
-                clock.ready.insert(offset);
+        for group_timers in self.by_group.values_mut() {
+            while let Some(offset) = group_timers.delays.pop_due(now) {
+                group_timers.ready.insert(offset);
             }
-            while clock.holds.pop_due(now).is_some() {}
+            while group_timers.holds.pop_due(now).is_some() {}
         }
     }
 
@@ -71,10 +76,10 @@ impl<'a> Timers<'a> {
         let now = Instant::now();
         let shared = self.replica.machine.lock();
         for (group, queue) in shared.state.queues() {
-            let Some(clock) = self.by_group.get_mut(group) else { continue };
+            let Some(group_timers) = self.by_group.get_mut(group) else { continue };
             let own =
-                queue.leases().iter().filter(|(.., lease)| gone.held(&lease.holder.operator_id, &lease.holder.worker));
-            own.for_each(|(first, end, _)| clock.leases.set(first, end, now));
+                queue.leases().iter().filter(|(.., lease)| gone.held(&lease.owner.operator_id, &lease.owner.worker));
+            own.for_each(|(first, end, _)| group_timers.leases.set(first, end, now));
         }
     }
 
@@ -82,22 +87,22 @@ impl<'a> Timers<'a> {
     pub(super) fn revoke_connection(&mut self, connection: u64) {
         let now = Instant::now();
         let shared = self.replica.machine.lock();
-        for (group, clock) in &mut self.by_group {
+        for (group, group_timers) in &mut self.by_group {
             if let Some(queue) = shared.state.queue(group) {
-                clock.revoke_connection(queue, connection, now);
+                group_timers.revoke_connection(queue, connection, now);
             }
         }
     }
 
     /// Revokes the leases of a response that never reached its worker.
-    pub(super) fn revoke_undelivered(&mut self, handed: &Handed, now: Instant) {
+    pub(super) fn revoke_undelivered(&mut self, lost: &GrantedLeases, now: Instant) {
         let shared = self.replica.machine.lock();
-        let Some(queue) = shared.state.queue(&handed.group).filter(|queue| queue.id() == handed.queue_id) else {
+        let Some(queue) = shared.state.queue(&lost.group).filter(|queue| queue.id() == lost.queue_id) else {
             return;
         };
-        let clock = self.by_group.entry(handed.group.clone()).or_default();
-        for (first, end, _) in handed.ranges.iter().flat_map(|range| queue.leased_of(range)) {
-            clock.take_back(first, end, now);
+        let group_timers = self.by_group.entry(lost.group.clone()).or_default();
+        for (first, end, _) in lost.ranges.iter().flat_map(|range| queue.leased_of(range)) {
+            group_timers.revoke(first, end, now);
         }
     }
 
@@ -106,12 +111,12 @@ impl<'a> Timers<'a> {
         let shared = self.replica.machine.lock();
         let keeps_reasons = shared.state.format() >= FORMAT_IDENTITY;
         let counts_crashes = shared.state.format() >= FORMAT_OUTCOMES;
-        for (group, clock) in &mut self.by_group {
-            if !entry.has_room() {
+        for (group, group_timers) in &mut self.by_group {
+            if !entry.has_capacity() {
                 return;
             }
             let leases = shared.state.queue(group).map(Queue::leases);
-            let mut due: Vec<_> = clock.leases.due(now).take(ENTRY_RANGE_COUNT_MAX).collect();
+            let mut due: Vec<_> = group_timers.leases.due(now).take(ENTRY_RANGE_COUNT_MAX).collect();
             due.sort_unstable();
             // Keyed by whether the jobs were unstarted, and by lease owner.
             let mut expired: BTreeMap<(bool, &str), Vec<wire::OffsetRange>> = BTreeMap::new();
@@ -124,35 +129,35 @@ impl<'a> Timers<'a> {
                         push_range(ranges, from, (to - from) as u32, lease.attempt);
                         continue;
                     }
-                    for (from, to, unstarted) in clock.begun.divide(from, to) {
-                        let worker = if unstarted { "" } else { lease.holder.worker.as_str() };
+                    for (from, to, unstarted) in group_timers.started.split(from, to) {
+                        let worker = if unstarted { "" } else { lease.owner.worker.as_str() };
                         let ranges = expired.entry((unstarted, worker)).or_default();
                         push_range(ranges, from, (to - from) as u32, lease.attempt);
                     }
                 }
                 if !is_leased {
-                    clock.end_leases(first, end);
+                    group_timers.end_leases(first, end);
                 }
             }
             for ((unstarted, worker), ranges) in expired {
                 let reason = if worker.is_empty() { String::new() } else { format!("worker {worker} fell silent") };
                 let crashed = counts_crashes && !unstarted;
-                entry.put_own(group, Command::Expire(wire::QueueExpire { ranges, unstarted, reason, crashed }));
+                entry.add_internal(group, Command::Expire(wire::QueueExpire { ranges, unstarted, reason, crashed }));
             }
         }
     }
 
     /// Updates the timers and metrics for the `ranges` on which a committed command took effect.
     pub(super) fn update(&mut self, group: &str, command: &Command, ranges: &[wire::OffsetRange], now: Instant) {
-        let clock = self.by_group.entry(group.to_owned()).or_default();
+        let group_timers = self.by_group.entry(group.to_owned()).or_default();
         for range in ranges {
-            Self::update_range(self.replica, clock, group, command, range, now);
+            Self::update_range(self.replica, group_timers, group, command, range, now);
         }
     }
 
     fn update_range(
         replica: &Replica,
-        clock: &mut Clock,
+        group_timers: &mut GroupTimers,
         group: &str,
         command: &Command,
         range: &wire::OffsetRange,
@@ -162,26 +167,26 @@ impl<'a> Timers<'a> {
         let (first, attempt, count) = (range.first, range.attempt, range.count as usize);
         let end = first + count as u64;
         let mut wait = || {
-            clock.end_leases(first, end);
+            group_timers.end_leases(first, end);
             let attempts_max = replica.attempts_max();
             let shared = replica.machine.lock();
             // A job that became pending in this entry cannot also have been granted again in it.
             for (offset, pending) in
                 shared.state.queue(group).iter().flat_map(|queue| queue.pending().range(first..end))
             {
-                clock.wait(*offset, pending, attempts_max, now);
+                group_timers.wait(*offset, pending, attempts_max, now);
             }
         };
         match command {
             Command::Grant(grant) => {
-                if !clock.ready.is_empty() {
-                    (first..end).for_each(|offset| _ = clock.ready.remove(&offset));
+                if !group_timers.ready.is_empty() {
+                    (first..end).for_each(|offset| _ = group_timers.ready.remove(&offset));
                 }
-                clock.leases.set(first, end, now + millis(grant.lease_ms));
+                group_timers.leases.set(first, end, now + millis(grant.lease_ms));
                 add(&metrics.granted_count, count);
                 add(&metrics.redelivered_count, if attempt > 1 { count } else { 0 });
             }
-            Command::Ack(_) => clock.end_leases(first, end),
+            Command::Ack(_) => group_timers.end_leases(first, end),
             Command::Nack(_) | Command::End(_) => wait(),
             Command::Expire(_) => {
                 wait();
@@ -192,14 +197,14 @@ impl<'a> Timers<'a> {
                 // A later command of the same entry may have ended some.
                 let leases = shared.state.queue(group).into_iter().flat_map(|queue| queue.leased_of(range));
                 for (first, end, lease) in leases {
-                    clock.leases.set(first, end, now + millis(lease.holder.lease_ms));
+                    group_timers.leases.set(first, end, now + millis(lease.owner.lease_ms));
                 }
             }
             Command::Bury(_) => {
-                (first..end).for_each(|offset| _ = clock.dead.remove(&offset));
+                (first..end).for_each(|offset| _ = group_timers.dead.remove(&offset));
                 add(&metrics.dead_count, count);
             }
-            // They name no jobs.
+            // These commands do not refer to jobs.
             Command::Delete(_) | Command::RaiseFormat(_) | Command::Hold(_) | Command::Pass(_) => {}
         }
     }
@@ -207,9 +212,9 @@ impl<'a> Timers<'a> {
 
 /// One group's timers, on this leader's monotonic clock.
 #[derive(Debug, Default)]
-pub(super) struct Clock {
+pub(super) struct GroupTimers {
     pub(super) leases: RangeDeadlines,
-    pub(super) begun: Begun,
+    pub(super) started: StartedJobs,
     pub(super) delays: Deadlines<u64>,
     /// Pending jobs that may be handed out now.
     pub(super) ready: BTreeSet<u64>,
@@ -224,7 +229,7 @@ pub(super) struct Clock {
     pub(super) read_ahead: Option<Offset>,
 }
 
-impl Clock {
+impl GroupTimers {
     /// Schedules a job's next attempt, or marks it dead if it has none left.
     pub(super) fn wait(&mut self, offset: u64, pending: &Pending, attempts_max: u32, now: Instant) {
         if pending.has_attempt_left(attempts_max) {
@@ -251,11 +256,11 @@ impl Clock {
     /// The leases of `first..end` are over.
     pub(super) fn end_leases(&mut self, first: u64, end: u64) {
         self.leases.remove(first, end);
-        self.begun.forget(first, end);
+        self.started.forget(first, end);
     }
 
     /// Records a worker's report of its leases in `queue` and which of them are unstarted.
-    pub(super) fn tell(
+    pub(super) fn record_report(
         &mut self,
         queue: &Queue,
         named: &[wire::OffsetRange],
@@ -264,28 +269,28 @@ impl Clock {
     ) {
         let unstarted: BTreeSet<_> = unstarted.iter().map(|lease| (lease.offset, lease.attempt)).collect();
         for range in without(named, &unstarted) {
-            self.begun.begin(range.first, range.first + u64::from(range.count));
+            self.started.mark_started(range.first, range.first + u64::from(range.count));
         }
         for range in ranges_of(unstarted) {
-            queue.leased_of(&range).for_each(|(first, end, _)| self.begun.hold(first, end, connection));
+            queue.leased_of(&range).for_each(|(first, end, _)| self.started.mark_unstarted(first, end, connection));
         }
     }
 
     /// Expires these leases now because no worker has the jobs. Jobs reported as started are left alone.
-    pub(super) fn take_back(&mut self, first: u64, end: u64, now: Instant) {
-        self.begun.hold(first, end, 0);
-        for (from, to, _) in self.begun.divide(first, end).into_iter().filter(|(.., unstarted)| *unstarted) {
+    pub(super) fn revoke(&mut self, first: u64, end: u64, now: Instant) {
+        self.started.mark_unstarted(first, end, 0);
+        for (from, to, _) in self.started.split(first, end).into_iter().filter(|(.., unstarted)| *unstarted) {
             self.leases.set(from, to, now);
         }
     }
 
-    /// Like `take_back`, for jobs prefetched over a connection that has closed. Only workers that name their requests
+    /// Like `revoke`, for jobs prefetched over a connection that has closed. Only workers that name their requests
     /// keep the same connection while they work.
     fn revoke_connection(&mut self, queue: &Queue, connection: u64, now: Instant) {
-        let held: Vec<_> = self.begun.prefetched_over(connection).collect();
+        let held: Vec<_> = self.started.prefetched_over(connection).collect();
         let leases = held.into_iter().flat_map(|(first, end)| queue.leases().within(first, end));
-        for (first, end, _) in leases.filter(|(.., lease)| lease.holder.request.common() > 0) {
-            self.take_back(first, end, now);
+        for (first, end, _) in leases.filter(|(.., lease)| lease.owner.request.common() > 0) {
+            self.revoke(first, end, now);
         }
     }
 }

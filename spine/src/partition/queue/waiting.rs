@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-use super::{deadlines::Deadlines, requests::Waiting};
+use super::{deadlines::Deadlines, requests::WorkRequest};
 
 /// The waiting workers of one group, by ticket (arrival order).
-pub(super) type Line = BTreeMap<u64, Waiting>;
+pub(super) type WorkerQueue = BTreeMap<u64, WorkRequest>;
 
 /// The waiting workers of all groups of a partition.
 #[derive(Default)]
-pub(super) struct Lines {
-    pub(super) by_group: BTreeMap<String, Line>,
+pub(super) struct WaitingWorkers {
+    pub(super) by_group: BTreeMap<String, WorkerQueue>,
     pub(super) polls: Deadlines<u64>,
     pub(super) group_of: BTreeMap<u64, String>,
     next_ticket: u64,
 }
 
-impl Lines {
+impl WaitingWorkers {
     /// Total number of waiting workers.
     pub(super) fn count(&self) -> usize {
         self.group_of.len()
@@ -29,7 +29,7 @@ impl Lines {
         self.polls.first()
     }
 
-    pub(super) fn join(&mut self, group: String, waiting: Waiting) {
+    pub(super) fn join(&mut self, group: String, waiting: WorkRequest) {
         let ticket = self.next_ticket;
         self.next_ticket += 1;
         self.polls.set(ticket, waiting.deadline);
@@ -38,24 +38,24 @@ impl Lines {
     }
 
     /// Removes and returns the workers whose polls have timed out at `now`.
-    pub(super) fn leave_due(&mut self, now: Instant) -> Vec<Waiting> {
+    pub(super) fn remove_due(&mut self, now: Instant) -> Vec<WorkRequest> {
         let due: Vec<_> = self.polls.due(now).collect();
-        due.into_iter().filter_map(|ticket| self.leave(ticket)).collect()
+        due.into_iter().filter_map(|ticket| self.remove(ticket)).collect()
     }
 
-    pub(super) fn leave(&mut self, ticket: u64) -> Option<Waiting> {
+    pub(super) fn remove(&mut self, ticket: u64) -> Option<WorkRequest> {
         self.polls.remove(ticket);
         let group = self.group_of.remove(&ticket)?;
-        let line = self.by_group.get_mut(&group)?;
-        let waiting = line.remove(&ticket);
-        if line.is_empty() {
+        let worker_queue = self.by_group.get_mut(&group)?;
+        let waiting = worker_queue.remove(&ticket);
+        if worker_queue.is_empty() {
             self.by_group.remove(&group);
         }
         waiting
     }
 
     /// Removes and returns all waiting workers.
-    pub(super) fn take_all(&mut self) -> impl Iterator<Item = Waiting> + use<> {
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = WorkRequest> + use<> {
         std::mem::take(self).by_group.into_values().flatten().map(|(_, waiting)| waiting)
     }
 }

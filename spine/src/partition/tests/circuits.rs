@@ -1,4 +1,4 @@
-//! Edges of circuits: each event has its one output, whoever leads meanwhile.
+//! Circuit edges write exactly one output per event, across leader changes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +17,7 @@ fn target(topic: &str) -> Option<wire::EdgeTarget> {
     Some(wire::EdgeTarget { topic: topic.into(), partition_count: 1, ..Default::default() })
 }
 
-/// An edge that makes a job of each event.
+/// An edge that turns each event into a job.
 pub fn edge() -> EdgeFacts {
     EdgeFacts {
         id: EDGE,
@@ -38,7 +38,7 @@ pub fn edge() -> EdgeFacts {
     }
 }
 
-/// Tells all replicas of the source which circuits there are now.
+/// Sets the edges on all replicas of the source.
 pub fn configure(cluster: &Cluster, edges: Vec<EdgeFacts>) {
     let facts = Facts { edges: Arc::new(Edges { next_id: EDGE + 1, edges }), ..facts(topic(EVENTS)) };
     for replica in cluster.replicas(EVENTS) {
@@ -46,11 +46,11 @@ pub fn configure(cluster: &Cluster, edges: Vec<EdgeFacts>) {
     }
 }
 
-/// Source offsets and payloads of what was derived, once there are `count`.
+/// Waits for `count` outputs and returns their source offsets and payloads.
 pub async fn derived(cluster: &Cluster, count: u64) -> Vec<(u64, String)> {
     let leader = cluster.leader(JOBS).await;
     let mut readable = leader.group().readable();
-    timeout(PATIENCE, readable.wait_for(|readable| readable.next_offset.0 >= count)).await.expect("in time").unwrap();
+    timeout(TIMEOUT, readable.wait_for(|readable| readable.next_offset.0 >= count)).await.expect("in time").unwrap();
     let batches = drain(&leader).await;
     let mut causes = Vec::new();
     for batch in &batches {
@@ -72,7 +72,7 @@ async fn cursor(source: &Partition, offset: u64) {
     let mut readable = source.group().readable();
     let reaches =
         || source.replica().machine.lock().state.edges().get(EDGE).is_some_and(|edge| edge.cursor() == offset);
-    timeout(PATIENCE, readable.wait_for(|_| reaches())).await.expect("in time").unwrap();
+    timeout(TIMEOUT, readable.wait_for(|_| reaches())).await.expect("in time").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -99,9 +99,9 @@ async fn each_event_has_one_output_through_changes_of_both_leaders_and_a_restart
     assert_eq!(derived(&cluster, 402).await, events(0..402));
 }
 
-/// The story: somebody mends an expression twice, and no event comes in between; the first try went on.
+/// Regression: an expression was corrected twice with no event in between, and the first correction stayed in effect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_of_several_changes_holds_though_no_event_came_between_them() {
+async fn the_latest_edge_definition_applies_when_no_event_separates_the_changes() {
     let cluster = Cluster::start(1).await;
     let source = cluster.leader(EVENTS).await;
     for (revision, when) in (1..).zip(["false", "event.offset < 0", "true"]) {
@@ -110,14 +110,14 @@ async fn the_last_of_several_changes_holds_though_no_event_came_between_them() {
         configure(&cluster, vec![edge]);
         let knows = || source.parts.circuits.statuses().iter().any(|edge| edge.revision == revision);
         let mut changes = source.replica().machine.edges();
-        timeout(PATIENCE, changes.wait_for(|_| knows())).await.expect("in time").unwrap();
+        timeout(TIMEOUT, changes.wait_for(|_| knows())).await.expect("in time").unwrap();
     }
     send(&cluster.shared, 0).await;
     assert_eq!(derived(&cluster, 2).await, events(0..2));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_comes_while_an_edge_is_paused_is_derived_when_it_goes_on() {
+async fn a_resumed_edge_processes_the_events_written_while_it_was_paused() {
     let cluster = Cluster::start(1).await;
     configure(&cluster, vec![edge()]);
     send(&cluster.shared, 0).await;
@@ -131,13 +131,13 @@ async fn what_comes_while_an_edge_is_paused_is_derived_when_it_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_edge_that_is_gone_writes_nothing_more_and_holds_nothing() {
+async fn a_deleted_edge_stops_writing_and_releases_its_hold() {
     let cluster = Cluster::start(1).await;
     configure(&cluster, vec![edge()]);
     send(&cluster.shared, 0).await;
     derived(&cluster, 2).await;
     cluster.shared.closed_edges.lock().unwrap().push(EDGE);
-    // The target refuses it, before its source knows.
+    // The target rejects the output before the source learns that the edge is closed.
     send(&cluster.shared, 1).await;
     configure(&cluster, Vec::new());
     let source = cluster.leader(EVENTS).await;

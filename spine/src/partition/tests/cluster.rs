@@ -32,24 +32,24 @@ pub const DEAD: &str = "a.jobs.dead";
 pub const EVENTS: &str = "a.events";
 pub const ARTIFACTS: &str = "a.artifacts";
 pub const TENANT: &str = "acme";
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What all nodes of the test share, and the way between them.
+/// The fake node services that all nodes of a test share. It also routes requests between them.
 pub struct Shared {
     pub partitions: Mutex<HashMap<String, Vec<(NodeId, Partition)>>>,
     pub now_ms: AtomicU64,
-    /// It may be so much later: another clock says so.
-    pub unclear_ms: AtomicU64,
-    /// Topics whose next routed writes fail after they were done, as when an answer is lost.
-    pub lost_answer_count: AtomicU64,
+    /// How far the upper bound on the time is ahead of `now_ms`, as when clocks disagree.
+    pub clock_uncertainty_ms: AtomicU64,
+    /// Number of upcoming routed writes that succeed but report an unknown outcome, as if the response were lost.
+    pub lost_response_count: AtomicU64,
     pub ahead: Ahead,
     /// Whether disks are nearly full.
-    pub is_low: AtomicBool,
+    pub is_disk_low: AtomicBool,
     /// Whether clocks are wrong.
-    pub is_clock_off: AtomicBool,
-    /// Edges that the metadata have no more.
+    pub is_clock_wrong: AtomicBool,
+    /// Edges that were deleted from the metadata.
     pub closed_edges: Mutex<Vec<u64>>,
-    /// What leaders have told of replays.
+    /// The replay progress that leaders have reported.
     pub replay_parts: Mutex<Vec<wire::ReplayPart>>,
 }
 
@@ -71,7 +71,7 @@ impl Shared {
                 }
             })
         });
-        tokio::time::timeout(PATIENCE, select_all(leads)).await.expect("a leader in time").0
+        tokio::time::timeout(TIMEOUT, select_all(leads)).await.expect("a leader in time").0
     }
 }
 
@@ -101,7 +101,7 @@ impl Services for Shared {
         assert_eq!(tenant, TENANT);
         let replicas = self.partitions.lock().unwrap()[&request.topic].clone();
         let is_lost = self
-            .lost_answer_count
+            .lost_response_count
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1))
             .is_ok();
         Box::pin(async move {
@@ -140,7 +140,7 @@ impl Services for Shared {
 
     fn times_ms(&self) -> (u64, u64) {
         let now_ms = self.now_ms.load(Ordering::Relaxed);
-        (now_ms, now_ms + self.unclear_ms.load(Ordering::Relaxed))
+        (now_ms, now_ms + self.clock_uncertainty_ms.load(Ordering::Relaxed))
     }
 
     fn now_ms(&self) -> u64 {
@@ -153,7 +153,7 @@ impl Services for Shared {
 
     fn storage_refusal(&self, nodes: &[NodeId]) -> Option<String> {
         assert!(!nodes.is_empty(), "a leader knows its voters");
-        self.is_low.load(Ordering::Relaxed).then(|| "the disk is nearly full".to_owned())
+        self.is_disk_low.load(Ordering::Relaxed).then(|| "the disk is nearly full".to_owned())
     }
 
     fn is_topic_gone(&self, _tenant: &str, topic: &str, _topic_id: &[u8]) -> bool {
@@ -181,9 +181,10 @@ impl Services for Shared {
             let leader = replicas.into_iter().find(|(_, partition)| partition.replica().leading_term().is_some());
             leader.map(|(_, leader)| leader.full_status().artifacts_ms)
         };
-        let told: Option<Vec<u64>> = [JOBS, RESULTS, DEAD].into_iter().map(first_ms).collect();
-        let nobody = || error(Why::Overloaded, "");
-        let first_ms = told.ok_or_else(nobody).map(|told| told.into_iter().filter(|time_ms| *time_ms > 0).min());
+        let reported: Option<Vec<u64>> = [JOBS, RESULTS, DEAD].into_iter().map(first_ms).collect();
+        let no_leader = || error(Why::Overloaded, "");
+        let first_ms =
+            reported.ok_or_else(no_leader).map(|reported| reported.into_iter().filter(|time_ms| *time_ms > 0).min());
         Box::pin(async { first_ms })
     }
 
@@ -212,7 +213,7 @@ impl Services for Shared {
     fn tell_verdicts(&self, _tenant: &str, _verdicts: Vec<wire::Verdicts>) {}
 
     fn clock_is_sound(&self) -> bool {
-        !self.is_clock_off.load(Ordering::Relaxed)
+        !self.is_clock_wrong.load(Ordering::Relaxed)
     }
 }
 
@@ -232,11 +233,11 @@ impl Cluster {
         let shared = Arc::new(Shared {
             partitions: Mutex::default(),
             now_ms: AtomicU64::new(1_000_000),
-            unclear_ms: AtomicU64::new(0),
-            lost_answer_count: AtomicU64::new(0),
+            clock_uncertainty_ms: AtomicU64::new(0),
+            lost_response_count: AtomicU64::new(0),
             ahead: Ahead::start(true).unwrap(),
-            is_low: AtomicBool::new(false),
-            is_clock_off: AtomicBool::new(false),
+            is_disk_low: AtomicBool::new(false),
+            is_clock_wrong: AtomicBool::new(false),
             closed_edges: Mutex::default(),
             replay_parts: Mutex::default(),
         });
@@ -306,7 +307,7 @@ impl Cluster {
     }
 }
 
-/// What the metadata would say of a topic's only partition.
+/// The metadata of a topic with one partition.
 pub fn facts(topic: wire::TopicConfig) -> Facts {
     Facts {
         topic: Arc::new(topic),
@@ -366,7 +367,7 @@ pub fn payloads(batches: &[Batch]) -> Vec<(u64, String)> {
     out
 }
 
-/// Everything readable of a partition's leader.
+/// Fetches all committed batches from a partition's leader.
 pub async fn drain(partition: &Partition) -> Vec<Batch> {
     let mut out: Vec<Batch> = Vec::new();
     loop {
@@ -381,13 +382,13 @@ pub async fn drain(partition: &Partition) -> Vec<Batch> {
 }
 
 impl Error {
-    /// What a client hears.
-    pub fn told(&self) -> wire::Error {
+    /// The error as a client receives it.
+    pub fn to_wire(&self) -> wire::Error {
         self.clone().into()
     }
 
     pub fn code(&self) -> ErrorCode {
-        self.told().code()
+        self.to_wire().code()
     }
 }
 

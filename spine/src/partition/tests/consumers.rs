@@ -1,4 +1,4 @@
-//! Consumer groups while the leader that looks after them changes, and members come, go and die.
+//! Consumer groups while the coordinator moves and members join, leave and crash.
 
 use std::{
     collections::BTreeMap,
@@ -22,27 +22,27 @@ fn key() -> wire::ConsumerGroupKey {
     }
 }
 
-/// Asks whoever leads until one answers, as a node does.
+/// Retries on the current leader until it responds, as a node does.
 async fn ask(shared: &Shared, sync: wire::ConsumerSync) -> wire::ConsumerAssignment {
     let request =
         wire::SyncConsumerRequest { group: 0, key: Some(key()), partition_count: PARTITION_COUNT, sync: Some(sync) };
     loop {
         match shared.leader(CONSUMER_TOPIC).await.sync_consumer(&request).await {
             Ok(assignment) => return assignment,
-            Err(refused) => assert_eq!(refused.code(), wire::ErrorCode::NotLeader, "{refused:?}"),
+            Err(failure) => assert_eq!(failure.code(), wire::ErrorCode::NotLeader, "{failure:?}"),
         }
         tokio::task::yield_now().await;
     }
 }
 
-/// Who reads which partition from where, as the members see it.
+/// Partition ownership and offsets, as the members see them.
 #[derive(Default)]
 struct World {
     readers: BTreeMap<u32, u8>,
-    /// What the group has confirmed.
+    /// The committed offsets that the coordinator has confirmed.
     committed: BTreeMap<u32, u64>,
-    /// Those that may be taken for dead at any time.
-    frail: Vec<u8>,
+    /// Members with a short session, which may expire at any time.
+    short_lived: Vec<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -57,13 +57,13 @@ struct Member {
     task: JoinHandle<()>,
 }
 
-/// Reads what it is given, an event a request, and checks that nobody else does.
+/// Runs a member that consumes one event per request, and checks that no other member reads its partitions.
 async fn live(shared: Arc<Shared>, world: Arc<Mutex<World>>, id: u8, session_ms: u32, end: watch::Receiver<End>) {
     let member = Bytes::from(vec![id; 16]);
     let (mut known, mut sequence) = (0, 0);
-    let is_frail = session_ms < 10_000;
-    if is_frail {
-        world.lock().unwrap().frail.push(id);
+    let is_short_lived = session_ms < 10_000;
+    if is_short_lived {
+        world.lock().unwrap().short_lived.push(id);
     }
     let mut own: BTreeMap<u32, (u64, u64)> = BTreeMap::new();
     loop {
@@ -75,7 +75,7 @@ async fn live(shared: Arc<Shared>, world: Arc<Mutex<World>>, id: u8, session_ms:
         }
         let answer = ask(&shared, sync.clone()).await;
         if answer.expired {
-            assert!(is_frail, "member {id} has spoken in time");
+            assert!(is_short_lived, "member {id} expired although it sent heartbeats in time");
             return;
         }
         (known, sync.joining) = (answer.version, false);
@@ -89,7 +89,7 @@ async fn live(shared: Arc<Shared>, world: Arc<Mutex<World>>, id: u8, session_ms:
                 let mut world = world.lock().unwrap();
                 let before = world.readers.insert(partition, id);
                 assert!(
-                    before.is_none_or(|before| world.frail.contains(&before)),
+                    before.is_none_or(|before| world.short_lived.contains(&before)),
                     "{partition} is still read by {before:?}"
                 );
                 let offset = share.committed.as_ref().map_or(0, |position| position.offset);
@@ -107,7 +107,7 @@ async fn live(shared: Arc<Shared>, world: Arc<Mutex<World>>, id: u8, session_ms:
         let is_over = |share: &&wire::ConsumerShare| share.ends || end == End::Leaves;
         let returned: Vec<_> = answer.shares.iter().filter(is_over).map(|share| share.partition).collect();
         {
-            // Said before it is returned: the next one may begin at once.
+            // Record this before returning the partitions, since the next owner may start immediately.
             let mut world = world.lock().unwrap();
             for partition in &returned {
                 if own.remove(partition).is_some() && world.readers.get(partition) == Some(&id) {
@@ -131,10 +131,10 @@ async fn live(shared: Arc<Shared>, world: Arc<Mutex<World>>, id: u8, session_ms:
             ..sync
         };
         let answer = ask(&shared, act).await;
-        // What was returned with its commit, and had to be said again, is another's by then.
-        let is_refused = answer.refused.iter().any(|partition| !returned.contains(partition));
-        if is_refused || answer.expired && end != End::Leaves {
-            assert!(is_frail, "{id}: {answer:?}");
+        // A retried request may commit to a partition that it has already returned, which is rejected.
+        let is_rejected = answer.refused.iter().any(|partition| !returned.contains(partition));
+        if is_rejected || answer.expired && end != End::Leaves {
+            assert!(is_short_lived, "{id}: {answer:?}");
             return;
         }
         let mut world = world.lock().unwrap();
@@ -150,7 +150,7 @@ async fn live(shared: Arc<Shared>, world: Arc<Mutex<World>>, id: u8, session_ms:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_partition_has_one_reader_at_a_time_and_no_position_is_lost_whoever_leads() {
+async fn a_partition_has_one_owner_and_keeps_its_offset_across_leader_changes() {
     let cluster = Cluster::start(3).await;
     let world = Arc::new(Mutex::new(World::default()));
     let start = |id: u8, session_ms: u32| {
@@ -159,13 +159,13 @@ async fn a_partition_has_one_reader_at_a_time_and_no_position_is_lost_whoever_le
     };
     let mut members = vec![start(1, 60_000)];
     for round in 0..4 {
-        // One that will die has a short session, and all others one that does not end here.
+        // The member that will crash has a short session. The other sessions outlast the test.
         let (dying, leaving) = (start(10 + round, 1_000), start(20 + round, 60_000));
         members.push(start(30 + round, 60_000));
         move_leader(&cluster, CONSUMER_TOPIC).await;
         dying.end.send(End::Dies).unwrap();
         leaving.end.send(End::Leaves).unwrap();
-        timeout(PATIENCE, async { (dying.task.await.unwrap(), leaving.task.await.unwrap()) }).await.expect("in time");
+        timeout(TIMEOUT, async { (dying.task.await.unwrap(), leaving.task.await.unwrap()) }).await.expect("in time");
     }
     let request = wire::ListConsumersRequest {
         group: 0,
@@ -191,12 +191,12 @@ async fn a_partition_has_one_reader_at_a_time_and_no_position_is_lost_whoever_le
             readable.changed().await.unwrap();
         }
     };
-    timeout(PATIENCE, settled).await.expect("the living share all partitions");
+    timeout(TIMEOUT, settled).await.expect("the remaining members share all partitions");
     for member in &members {
         member.end.send(End::Leaves).unwrap();
     }
     for member in members {
-        timeout(PATIENCE, member.task).await.expect("in time").unwrap();
+        timeout(TIMEOUT, member.task).await.expect("in time").unwrap();
     }
     let leader = cluster.leader(CONSUMER_TOPIC).await;
     let known = leader.list_consumers(&request).await.unwrap();

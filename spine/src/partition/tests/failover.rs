@@ -1,4 +1,4 @@
-//! Leaders change and nodes restart; what was acknowledged stays.
+//! Acknowledged writes and leases survive leader changes and restarts.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,12 +18,12 @@ use crate::partition::Partition;
 pub async fn move_leader(cluster: &Cluster, topic: &str) -> Partition {
     let old = cluster.leader(topic).await;
     let own = old.group().status().leader.unwrap();
-    let heir = NodeId(own.0 % 3 + 1);
+    let successor = NodeId(own.0 % 3 + 1);
     let mut status = old.group().watch();
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while old.group().status().is_leader {
-            old.group().transfer_leader(heir).await.unwrap();
-            // An heir that lags does not take over: ask again.
+            old.group().transfer_leader(successor).await.unwrap();
+            // A lagging successor does not take over, so retry.
             let _ = timeout(Duration::from_secs(2), status.wait_for(|status| !status.is_leader)).await;
         }
     })
@@ -32,7 +32,7 @@ pub async fn move_leader(cluster: &Cluster, topic: &str) -> Partition {
     cluster.leader(topic).await
 }
 
-/// Sends `batch` until it is surely written once, as an SDK does.
+/// Retries a batch until it is known to be stored, as an SDK does.
 pub async fn send(shared: &Arc<Shared>, at: u64) {
     let batch = batch_of((at * 2..at * 2 + 2).map(|at| format!("event {at}")), Some((1, at * 2)));
     loop {
@@ -40,7 +40,7 @@ pub async fn send(shared: &Arc<Shared>, at: u64) {
         match leader.produce(produce_to(EVENTS), batch.clone()).await {
             Ok(_) => return,
             Err(cause) => match cause.code() {
-                ErrorCode::Duplicate => return assert_eq!(cause.told().duplicates.len(), 2),
+                ErrorCode::Duplicate => return assert_eq!(cause.to_wire().duplicates.len(), 2),
                 ErrorCode::NotLeader | ErrorCode::UnknownOutcome | ErrorCode::Overloaded => {
                     sleep(Duration::from_millis(u64::from(cause.retry_after_ms.max(5)))).await;
                 }
@@ -68,7 +68,7 @@ async fn a_producer_that_resends_over_changes_of_leader_writes_each_event_once()
     assert_eq!(payloads(&drain(&leader).await), wanted);
     for replica in cluster.replicas(EVENTS) {
         let mut readable = replica.group().readable();
-        timeout(PATIENCE, readable.wait_for(|readable| readable.next_offset.0 == 600)).await.unwrap().unwrap();
+        timeout(TIMEOUT, readable.wait_for(|readable| readable.next_offset.0 == 600)).await.unwrap().unwrap();
         assert_eq!(replica.machine_checkpoint(), leader.machine_checkpoint(), "replicas differ");
     }
 }
@@ -91,8 +91,8 @@ async fn leases_survive_a_change_of_leader_and_no_job_is_handed_out_twice() {
 
     let next = move_leader(&cluster, JOBS).await;
     assert_ne!(next.group().replica(), jobs.group().replica());
-    let sent_on = timeout(PATIENCE, waiting).await.unwrap().unwrap();
-    assert_eq!(code(sent_on), ErrorCode::NotLeader, "a worker must not wait at the old leader");
+    let redirected = timeout(TIMEOUT, waiting).await.unwrap().unwrap();
+    assert_eq!(code(redirected), ErrorCode::NotLeader, "a worker must not wait at the old leader");
     assert_eq!(code(jobs.ack(ack(&held)).await), ErrorCode::NotLeader);
 
     let (rest, _) = next.work(work(100, 20_000), None).await.unwrap();
@@ -103,7 +103,7 @@ async fn leases_survive_a_change_of_leader_and_no_job_is_handed_out_twice() {
     }
     assert!(next.ack(ack(&held)).await.unwrap().lost.is_empty());
     assert!(next.ack(ack(&rest.leases)).await.unwrap().lost.is_empty());
-    // The one whose worker is silent runs out at the new leader.
+    // The lease of the silent worker expires on the new leader.
     let again = take(&next, 1).await;
     assert_eq!((again[0].offset, again[0].attempt), (short.leases[0].offset, 2));
     result_of(&results, &again[0]).await.unwrap();
@@ -113,9 +113,9 @@ async fn leases_survive_a_change_of_leader_and_no_job_is_handed_out_twice() {
     assert_eq!((queue.floor, queue.leased), (10, 0));
 }
 
-/// The story: a leader stops just when it has handed out jobs, and the answer gets lost with it.
+/// The leader stops right after granting jobs, and its response is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_leader_gives_a_worker_the_jobs_that_the_one_before_could_not_tell_it_of() {
+async fn a_new_leader_redelivers_the_jobs_of_a_lost_response() {
     let cluster = Cluster::start(3).await;
     let jobs = cluster.leader(JOBS).await;
     put_jobs(&jobs, 2).await;
@@ -124,17 +124,16 @@ async fn a_new_leader_gives_a_worker_the_jobs_that_the_one_before_could_not_tell
     let (lost, _) = jobs.work(asked(name), None).await.unwrap();
     let others = take(&jobs, 1).await;
     let next = move_leader(&cluster, JOBS).await;
-    let again =
-        timeout(PATIENCE, next.work(asked(name.again(Resender::ToNode)), None)).await.unwrap().unwrap().0.leases;
+    let again = timeout(TIMEOUT, next.work(asked(name.again(Resender::ToNode)), None)).await.unwrap().unwrap().0.leases;
     assert_eq!((again[0].offset, again[0].attempt, again[0].begun), (lost.leases[0].offset, 2, 1));
     assert_eq!(next.ack(ack(&lost.leases)).await.unwrap().lost.len(), 1);
     assert!(next.ack(ack(&others)).await.unwrap().lost.is_empty());
 }
 
-/// The story: a consumer has read on at the new leader and comes back to the one of before, which is cut off and does not
-/// know it yet. It may say that it is no leader, and nothing of where the log begins or ends.
+/// A consumer has read further on the new leader and returns to the old one, which is isolated and does not know that
+/// it was deposed. The old leader may answer NOT_LEADER, but must not report where the log starts or ends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_of_before_calls_no_offset_wrong() {
+async fn a_deposed_leader_does_not_report_an_offset_as_out_of_range() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader(EVENTS).await;
     let beyond = || wire::Fetch { offset: 7, ..Default::default() };
@@ -145,14 +144,14 @@ async fn a_leader_of_before_calls_no_offset_wrong() {
     for (_, host) in (1..).zip(&cluster.hosts).filter(|(node, _)| NodeId(*node) != own) {
         host.shutdown().await;
     }
-    assert_eq!(code(timeout(PATIENCE, leader.fetch(beyond())).await.unwrap()), ErrorCode::NotLeader);
-    assert_eq!(code(timeout(PATIENCE, leader.list_offsets(earliest())).await.unwrap()), ErrorCode::NotLeader);
+    assert_eq!(code(timeout(TIMEOUT, leader.fetch(beyond())).await.unwrap()), ErrorCode::NotLeader);
+    assert_eq!(code(timeout(TIMEOUT, leader.list_offsets(earliest())).await.unwrap()), ErrorCode::NotLeader);
 }
 
-/// The story: a producer whose batch stood at the new leader asked the one of before, was told that its sequence is out of
-/// order there, and wrote the batch once more.
+/// Regression: a producer whose batch was stored on the new leader asked the deposed one, got OUT_OF_ORDER, and wrote
+/// the batch a second time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_of_before_calls_no_batch_unwritten() {
+async fn a_deposed_leader_does_not_report_a_batch_as_unwritten() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader(EVENTS).await;
     let batch = |producer, sequence| batch_of(["x".to_owned()], Some((producer, sequence)));
@@ -167,16 +166,16 @@ async fn a_leader_of_before_calls_no_batch_unwritten() {
     for (_, host) in (1..).zip(&cluster.hosts).filter(|(node, _)| NodeId(*node) != own) {
         host.shutdown().await;
     }
-    assert_eq!(code(timeout(PATIENCE, out_of_order()).await.unwrap()), ErrorCode::NotLeader);
-    assert_eq!(code(timeout(PATIENCE, unknown()).await.unwrap()), ErrorCode::NotLeader);
+    assert_eq!(code(timeout(TIMEOUT, out_of_order()).await.unwrap()), ErrorCode::NotLeader);
+    assert_eq!(code(timeout(TIMEOUT, unknown()).await.unwrap()), ErrorCode::NotLeader);
     assert_eq!(
-        code(timeout(PATIENCE, leader.produce(produce_to(EVENTS), batch(1, 0))).await.unwrap()),
+        code(timeout(TIMEOUT, leader.produce(produce_to(EVENTS), batch(1, 0))).await.unwrap()),
         ErrorCode::Duplicate
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn everything_is_there_after_a_restart() {
+async fn leases_and_producer_state_survive_a_restart() {
     let mut cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     let events = cluster.leader(EVENTS).await;
@@ -197,14 +196,14 @@ async fn everything_is_there_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_partition_that_shuts_down_answers_those_who_wait() {
+async fn shutdown_fails_waiting_requests() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     let waiting = tokio::spawn({
         let jobs = jobs.clone();
         async move { jobs.work(work(1, 30_000), None).await }
     });
-    // An ack comes after the worker in line.
+    // The ack is queued behind the worker's request, so the worker is waiting once it returns.
     put_jobs(&jobs, 1).await;
     let first = waiting.await.unwrap().unwrap().0;
     let waiting = tokio::spawn({
@@ -212,8 +211,8 @@ async fn a_partition_that_shuts_down_answers_those_who_wait() {
         async move { jobs.work(work(1, 30_000), None).await }
     });
     assert!(jobs.ack(ack(&first.leases)).await.unwrap().lost.is_empty());
-    timeout(PATIENCE, jobs.shutdown()).await.unwrap();
-    assert_eq!(code(timeout(PATIENCE, waiting).await.unwrap().unwrap()), ErrorCode::NotLeader);
+    timeout(TIMEOUT, jobs.shutdown()).await.unwrap();
+    assert_eq!(code(timeout(TIMEOUT, waiting).await.unwrap().unwrap()), ErrorCode::NotLeader);
     assert!(jobs.produce(produce_to(JOBS), batch_of(["late".into()], None)).await.is_err());
     assert!(jobs.work(work(1, 0), None).await.is_err());
 }

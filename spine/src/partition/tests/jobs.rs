@@ -1,4 +1,4 @@
-//! Jobs with a time, a priority, an order or an id, and those that end before a worker is done with them.
+//! Job options (delay, TTL, priority, ordering, id), cancellation, pausing and dead letters.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
@@ -30,11 +30,11 @@ fn batch(records: impl IntoIterator<Item = Record>) -> Batch {
     builder.build(Compression::Lz4, None)
 }
 
-/// A new leader has to say first which formats hold, and pushes back until then, as clients expect it.
+/// Publishes jobs. Retries on backpressure, which a new leader applies until it has recorded the format version.
 pub async fn put(jobs: &Partition, records: impl IntoIterator<Item = Record>) -> wire::Produced {
     let batch = batch(records);
     let produce = async || match jobs.produce(produce_to(JOBS), batch.clone()).await {
-        Err(refused) if refused.code() == ErrorCode::Overloaded => None,
+        Err(failure) if failure.code() == ErrorCode::Overloaded => None,
         produced => Some(produced.unwrap()),
     };
     let accepted = async {
@@ -45,12 +45,12 @@ pub async fn put(jobs: &Partition, records: impl IntoIterator<Item = Record>) ->
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, accepted).await.expect("the leader knows the formats in time")
+    timeout(TIMEOUT, accepted).await.expect("the leader records the format version in time")
 }
 
-/// Takes a job and gives its payload too.
+/// Leases one job and returns its payload and lease.
 pub async fn take_one(jobs: &Partition) -> (String, Lease) {
-    let (leased, batches) = timeout(PATIENCE, jobs.work(work(1, 20_000), None)).await.unwrap().unwrap();
+    let (leased, batches) = timeout(TIMEOUT, jobs.work(work(1, 20_000), None)).await.unwrap().unwrap();
     let lease = leased.leases.into_iter().next().expect("a job in time");
     let (_, payload) = payloads(&batches).into_iter().find(|(offset, _)| *offset == lease.offset).unwrap();
     (payload, lease)
@@ -66,7 +66,7 @@ async fn describe(jobs: &Partition, offset: u64) -> wire::JobDescription {
 
 async fn cancel(jobs: &Partition, offset: u64) -> Result<wire::JobDescription, Error> {
     let request = wire::CancelJob { offset, reason: "changed my mind".into(), ..Default::default() };
-    timeout(PATIENCE, jobs.cancel_job(&request)).await.unwrap()
+    timeout(TIMEOUT, jobs.cancel_job(&request)).await.unwrap()
 }
 
 async fn results(results: &Partition) -> Vec<String> {
@@ -74,7 +74,7 @@ async fn results(results: &Partition) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_comes_at_its_time_and_not_before_whoever_leads() {
+async fn a_scheduled_job_is_delivered_when_due_even_after_a_restart() {
     let mut cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     let later = [job("late", "", &[(DELAY_HEADER, "60000")]), job("early", "", &[(DUE_HEADER, "1030000")])];
@@ -93,13 +93,13 @@ async fn a_job_comes_at_its_time_and_not_before_whoever_leads() {
     cluster.shared.now_ms.store(NOW + 30_000, Ordering::Relaxed);
     let (payload, lease) = take_one(&jobs).await;
     assert_eq!(payload, "early");
-    // Its result names the job by the place that its author knows.
+    // The result refers to the job by the offset at which it was published.
     result_of(&answers, &lease).await.unwrap();
     let answer = &drain(&answers).await[0];
     let stamps = decode_stamps(&answer.stamps, 1).unwrap().unwrap();
     assert_eq!(stamps.at(0).unwrap().cause().first_offset, Some(1));
     assert_eq!(describe(&jobs, 1).await.state(), JobState::Running);
-    assert_eq!(describe(&jobs, lease.offset).await.offset, 1, "whoever works on it may ask as well");
+    assert_eq!(describe(&jobs, lease.offset).await.offset, 1, "the rewritten offset refers to the same job");
     assert!(jobs.ack(ack(&[lease])).await.unwrap().lost.is_empty());
     assert_eq!(describe(&jobs, 1).await.state(), JobState::Done);
     assert!(is_idle(&jobs).await);
@@ -108,26 +108,26 @@ async fn a_job_comes_at_its_time_and_not_before_whoever_leads() {
     assert_eq!(jobs.status().scheduled, 0);
 }
 
-/// The story: of three nodes one is away, and the clocks of the others are an hour apart. Jobs that were to wait half an hour came at
-/// once.
+/// Regression: one of three nodes was down and the clocks of the others were an hour apart. Jobs with a delay of half
+/// an hour ran immediately.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_does_not_come_before_its_time_whichever_clock_is_right() {
+async fn a_scheduled_job_is_never_early_when_clocks_disagree() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
-    cluster.shared.unclear_ms.store(3_600_000, Ordering::Relaxed);
+    cluster.shared.clock_uncertainty_ms.store(3_600_000, Ordering::Relaxed);
     put(&jobs, [job("in half an hour", "", &[(DELAY_HEADER, "1800000")])]).await;
     put(&jobs, [job("at a time", "", &[(DUE_HEADER, "2800000")]), job("now", "", &[])]).await;
     assert_eq!(take_one(&jobs).await.0, "now");
-    cluster.shared.unclear_ms.store(0, Ordering::Relaxed);
+    cluster.shared.clock_uncertainty_ms.store(0, Ordering::Relaxed);
     cluster.shared.now_ms.store(NOW + 1_800_000, Ordering::Relaxed);
     assert_eq!(take_one(&jobs).await.0, "at a time");
-    assert!(is_idle(&jobs).await, "the other one may have been written an hour later");
+    assert!(is_idle(&jobs).await, "the delayed job may have been published an hour later");
     cluster.shared.now_ms.store(NOW + 5_400_000, Ordering::Relaxed);
     assert_eq!(take_one(&jobs).await.0, "in half an hour");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn higher_priorities_come_first_and_each_in_its_own_order() {
+async fn jobs_are_delivered_by_priority_then_in_log_order() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     let of = |payload: &str, priority: &str| job(payload, "", &[(PRIORITY_HEADER, priority)]);
@@ -162,7 +162,7 @@ async fn the_next_job_of_a_key_waits_until_the_one_before_is_done() {
     drop(jobs);
     cluster.restart().await;
     let jobs = cluster.leader(JOBS).await;
-    // An attempt that fails keeps the others waiting.
+    // A failed attempt keeps later jobs with the same key waiting.
     let nack = ack(&leased.leases[..1]);
     let nack = wire::Nack { topic: nack.topic, group: nack.group, leases: nack.leases, ..Default::default() };
     jobs.nack(nack).await.unwrap();
@@ -179,7 +179,7 @@ async fn the_next_job_of_a_key_waits_until_the_one_before_is_done() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_next_job_of_a_key_goes_out_with_an_acknowledgement_only_if_that_counts() {
+async fn an_ack_unblocks_the_next_job_of_its_key_only_if_its_lease_is_valid() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put(&jobs, ["1", "2"].map(|payload| job(payload, "a", &[(IN_ORDER_HEADER, "key")]))).await;
@@ -196,9 +196,9 @@ async fn the_next_job_of_a_key_goes_out_with_an_acknowledgement_only_if_that_cou
     assert_eq!((next.as_str(), held_count), ("2", 0));
 }
 
-/// The story: with many jobs of one key the second worker got nothing for minutes, and the node answered nobody.
+/// Regression: with many jobs of one key, a second worker got nothing for minutes and the node stopped responding.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_comes_however_many_wait_for_another_key_before_it() {
+async fn a_backlog_of_one_key_does_not_block_other_keys() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     let of = |key: &str| job(key, key, &[(IN_ORDER_HEADER, "key")]);
@@ -212,13 +212,13 @@ async fn a_job_comes_however_many_wait_for_another_key_before_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_begins_with_a_job_whose_time_is_over_and_its_result_says_so() {
+async fn an_expired_job_is_not_delivered_and_gets_an_expired_result() {
     let cluster = Cluster::start(1).await;
     let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
     put(&jobs, [job("{\"job_id\":7}", "", &[(TTL_HEADER, "5000")]), job("lasting", "", &[])]).await;
     cluster.shared.now_ms.store(NOW + 5_000, Ordering::Relaxed);
     assert_eq!(take_one(&jobs).await.0, "lasting");
-    let told = async {
+    let stored = async {
         loop {
             let answers = results(&answers).await;
             if let Some(answer) = answers.first() {
@@ -227,16 +227,16 @@ async fn nobody_begins_with_a_job_whose_time_is_over_and_its_result_says_so() {
             tokio::task::yield_now().await;
         }
     };
-    let told = timeout(PATIENCE, told).await.unwrap();
-    assert!(told.contains("\"error\":\"EXPIRED: ") && told.contains("\"job_id\":7"), "{told}");
+    let stored = timeout(TIMEOUT, stored).await.unwrap();
+    assert!(stored.contains("\"error\":\"EXPIRED: ") && stored.contains("\"job_id\":7"), "{stored}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cancelled_job_has_that_result_and_no_other_wherever_it_was() {
+async fn a_job_cancelled_in_any_state_has_only_the_cancelled_result() {
     let cluster = Cluster::start(1).await;
     let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
     put(&jobs, [job("untouched", "", &[])]).await;
-    // Nobody has ever worked here.
+    // No group exists yet.
     assert!(cancel(&jobs, 0).await.unwrap().cancelled);
     let scheduled = job("scheduled", "", &[(DELAY_HEADER, "9000")]);
     put(&jobs, [scheduled, job("running", "", &[]), job("finished", "", &[]), job("waiting", "", &[])]).await;
@@ -250,19 +250,19 @@ async fn a_cancelled_job_has_that_result_and_no_other_wherever_it_was() {
     }
     assert_eq!(code(result_of(&answers, &running).await), ErrorCode::Duplicate);
     assert_eq!(jobs.ack(ack(&[running])).await.unwrap().lost.len(), 1);
-    assert!(cancel(&jobs, 2).await.unwrap().cancelled, "by the request before");
+    assert!(cancel(&jobs, 2).await.unwrap().cancelled, "an earlier request cancelled it");
     cluster.shared.now_ms.store(NOW + 9_000, Ordering::Relaxed);
     put(&jobs, [job("next", "", &[])]).await;
     assert_eq!(take_one(&jobs).await.0, "next");
-    let mut told = results(&answers).await;
-    told.sort();
-    assert_eq!(told.pop().as_deref(), Some("{\"error\":\"CANCELLED: changed my mind\"}"));
-    told.dedup();
-    assert_eq!((told.len(), told[0].as_str()), (2, "result of 3"));
+    let mut stored = results(&answers).await;
+    stored.sort();
+    assert_eq!(stored.pop().as_deref(), Some("{\"error\":\"CANCELLED: changed my mind\"}"));
+    stored.dedup();
+    assert_eq!((stored.len(), stored[0].as_str()), (2, "result of 3"));
     assert_eq!(code(cancel(&jobs, 77).await), ErrorCode::OffsetOutOfRange);
 }
 
-/// The story: a job is cancelled and handed out by one and the same entry. Both happened, and it had two results.
+/// Regression: one entry both cancelled and granted a job, and the job got two results.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_that_is_cancelled_as_a_worker_asks_for_it_has_one_result() {
     let cluster = Cluster::start(1).await;
@@ -278,10 +278,10 @@ async fn a_job_that_is_cancelled_as_a_worker_asks_for_it_has_one_result() {
     assert_eq!(results(&answers).await.len(), 60);
 }
 
-/// The story: a worker acknowledges a job while somebody cancels it. The entry that was to end the job found it done, and whoever
-/// had asked was never told.
+/// Regression: a worker acked a job while a client cancelled it. The cancelling entry found the job done, and the
+/// client never got a response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_cancels_a_job_as_it_is_done_is_told_so() {
+async fn a_cancellation_that_races_with_an_ack_reports_the_job_as_done() {
     let cluster = Cluster::start(1).await;
     let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
     for offset in 0..60 {
@@ -294,21 +294,21 @@ async fn who_cancels_a_job_as_it_is_done_is_told_so() {
     }
 }
 
-/// The story: the result that cancels a job is written and its answer lost. Written once more it is a duplicate, which was taken
-/// for the result of a worker.
+/// Regression: the response to writing a cancelled result was lost. The retry was a duplicate, which was mistaken for a
+/// worker's result.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_cancels_a_job_is_told_so_however_often_its_result_is_written() {
+async fn a_cancellation_is_reported_even_if_writing_its_result_is_retried() {
     let mut cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put(&jobs, [job("running", "", &[]), job("waiting", "", &[]), job("late", "", &[(TTL_HEADER, "5000")])]).await;
     take_one(&jobs).await;
     for offset in [0, 1] {
-        cluster.shared.lost_answer_count.store(1, Ordering::Relaxed);
+        cluster.shared.lost_response_count.store(1, Ordering::Relaxed);
         assert!(cancel(&jobs, offset).await.unwrap().cancelled, "job {offset}");
     }
     cluster.shared.now_ms.store(NOW + 5_000, Ordering::Relaxed);
     assert!(is_idle(&jobs).await);
-    assert!(!cancel(&jobs, 2).await.unwrap().cancelled, "its time was over before");
+    assert!(!cancel(&jobs, 2).await.unwrap().cancelled, "it had already expired");
     drop(jobs);
     cluster.restart().await;
     let jobs = cluster.leader(JOBS).await;
@@ -317,9 +317,9 @@ async fn who_cancels_a_job_is_told_so_however_often_its_result_is_written() {
     }
 }
 
-/// The story: several groups do all jobs, and one of them has begun with a job that is cancelled, or is done with it.
+/// Several groups each run all jobs. A job is cancelled after one group has started or finished it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cancelled_job_comes_to_no_group_any_more() {
+async fn a_cancelled_job_is_not_delivered_to_any_group() {
     let cluster = Cluster::start(1).await;
     let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
     put(&jobs, ["first", "running", "half done", "other"].map(|payload| job(payload, "", &[]))).await;
@@ -334,16 +334,16 @@ async fn a_cancelled_job_comes_to_no_group_any_more() {
     for offset in [1, 2] {
         assert!(cancel(&jobs, offset).await.unwrap().cancelled, "job {offset}");
         let is_done = async || describe(&jobs, offset).await.state() == JobState::Done;
-        timeout(PATIENCE, async { while !is_done().await {} }).await.expect("its result was the last thing");
+        timeout(TIMEOUT, async { while !is_done().await {} }).await.expect("the job is done once its result is stored");
     }
     assert_eq!((ask("second", 4).await, ask("third", 4).await), (vec![3], vec![0, 3]));
-    let mut told = results(&answers).await;
-    told.sort();
-    assert_eq!(told.len(), 3, "{told:?}");
+    let mut stored = results(&answers).await;
+    stored.sort();
+    assert_eq!(stored.len(), 3, "{stored:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_id_stands_for_one_job_however_often_it_is_submitted() {
+async fn submissions_with_the_same_job_id_are_one_job() {
     let mut cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     let order = |payload: &str| job(payload, "", &[(JOB_ID_HEADER, "order-17")]);
@@ -359,12 +359,12 @@ async fn an_id_stands_for_one_job_however_often_it_is_submitted() {
     let known = describe(&jobs, 2).await;
     assert_eq!((known.offset, known.job_id.as_str(), known.state()), (0, "order-17", JobState::Running));
     let ended = cancel(&jobs, 2).await.unwrap();
-    assert_eq!((ended.offset, ended.cancelled), (0, true), "whichever submission is named, the one job is meant");
-    assert!(cancel(&jobs, 0).await.unwrap().cancelled, "by the request before");
+    assert_eq!((ended.offset, ended.cancelled), (0, true), "both submissions refer to the same job");
+    assert!(cancel(&jobs, 0).await.unwrap().cancelled, "an earlier request cancelled it");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_paused_queue_hands_out_nothing_and_goes_on_where_it_was() {
+async fn a_paused_queue_delivers_nothing_until_it_is_resumed() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put(&jobs, [job("one", "", &[]), job("two", "", &[])]).await;
@@ -373,18 +373,18 @@ async fn a_paused_queue_hands_out_nothing_and_goes_on_where_it_was() {
     jobs.pause(&pause("", true)).await.unwrap();
     assert_eq!(jobs.status().paused, [""]);
     assert!(is_idle(&jobs).await && jobs.status().queues[0].paused);
-    assert!(jobs.ack(ack(&held)).await.unwrap().lost.is_empty(), "what a worker has it may finish");
+    assert!(jobs.ack(ack(&held)).await.unwrap().lost.is_empty(), "leased jobs can be finished while paused");
     let waiting = take_one(&jobs);
     let (woken, ()) = tokio::join!(waiting, async { jobs.pause(&pause("", false)).await.unwrap() });
     assert_eq!(woken.0, "two");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_letter_is_tried_again_once_or_dropped() {
+async fn a_dead_letter_is_retried_once_or_dropped() {
     let cluster = Cluster::start(1).await;
     let (jobs, dead) = (cluster.leader(JOBS).await, cluster.leader(DEAD).await);
     put(&jobs, [job("poison", "", &[(PRIORITY_HEADER, "3"), (JOB_ID_HEADER, "x")]), job("worse", "", &[])]).await;
-    let given_up = async {
+    let dead_lettered = async {
         while dead.status().committed < 2 {
             let leased = jobs.work(work(2, 100), None).await.unwrap().0.leases;
             if !leased.is_empty() {
@@ -393,14 +393,14 @@ async fn a_dead_letter_is_tried_again_once_or_dropped() {
             }
         }
     };
-    timeout(PATIENCE, given_up).await.unwrap();
+    timeout(TIMEOUT, dead_lettered).await.unwrap();
     let of = async |offset: u64| {
         let (_, batches) = dead.fetch(wire::Fetch { offset, ..Default::default() }).await.unwrap();
         payloads(&batches).into_iter().find(|(at, _)| *at == offset).unwrap().1
     };
     let (poison, worse) = if of(0).await == "poison" { (0, 1) } else { (1, 0) };
-    // The answer is lost: it is asked for again.
-    cluster.shared.lost_answer_count.store(1, Ordering::Relaxed);
+    // The response is lost, so the request is retried.
+    cluster.shared.lost_response_count.store(1, Ordering::Relaxed);
     dead.handle_letters(&[poison], Some(JOBS)).await.unwrap_err();
     let handled = dead.handle_letters(&[poison], Some(JOBS)).await.unwrap();
     assert_eq!((handled.count, handled.jobs.len()), (1, 0));
@@ -418,10 +418,10 @@ async fn a_dead_letter_is_tried_again_once_or_dropped() {
     assert!(is_idle(&jobs).await);
 }
 
-/// The story: jobs for next month are the first of their log, and the topic's limit is written ten times over after them, in
-/// fewer jobs than they are.
+/// Jobs scheduled for next month start the log. Ten times the topic's size limit is then written, in fewer jobs than
+/// are scheduled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_waits_long_makes_no_topic_full() {
+async fn a_long_delay_does_not_block_retention() {
     let cluster = Cluster::start(1).await;
     let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
     put(&jobs, (0..1_000).map(|_| job("next month", "", &[(DELAY_HEADER, "2592000000")]))).await;
@@ -437,12 +437,12 @@ async fn a_job_that_waits_long_makes_no_topic_full() {
             loop {
                 match jobs.produce(produce_to(JOBS), batch([job(&text, "", &[])])).await {
                     Ok(_) => return,
-                    Err(refused) if refused.code() == ErrorCode::TopicFull && at > 0 => tokio::task::yield_now().await,
-                    Err(refused) => panic!("{refused:?}"),
+                    Err(failure) if failure.code() == ErrorCode::TopicFull && at > 0 => tokio::task::yield_now().await,
+                    Err(failure) => panic!("{failure:?}"),
                 }
             }
         };
-        timeout(PATIENCE, written).await.expect("the topic takes records again");
+        timeout(TIMEOUT, written).await.expect("the topic takes records again");
         let leases = take(&jobs, 1).await;
         assert!(jobs.ack(ack(&leases)).await.unwrap().lost.is_empty());
     }
@@ -457,7 +457,7 @@ async fn a_job_that_waits_long_makes_no_topic_full() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jobs_for_later_that_are_most_of_a_log_do_not_go_round_in_it() {
+async fn scheduled_jobs_are_not_rewritten_when_they_fill_most_of_the_log() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     let mut random = StdRng::seed_from_u64(1);
@@ -470,7 +470,7 @@ async fn jobs_for_later_that_are_most_of_a_log_do_not_go_round_in_it() {
     while jobs.produce(produce_to(JOBS), batch([job(&large(), "", &later)])).await.is_ok() {
         count += 1;
     }
-    // Each refusal has the leader look for room.
+    // Each rejected write wakes the scheduler to look for space.
     for _ in 0..200 {
         count += u64::from(jobs.produce(produce_to(JOBS), batch([job("", "", &later)])).await.is_ok());
         assert!(is_idle(&jobs).await);
@@ -478,9 +478,9 @@ async fn jobs_for_later_that_are_most_of_a_log_do_not_go_round_in_it() {
     assert!(jobs.status().committed <= 3 * count, "{} records for {count} jobs", jobs.status().committed);
 }
 
-/// The story: a group is paused before its first job, while another works and the log is trimmed behind that one.
+/// A group is paused before its first job, while another group works and lets retention advance.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_paused_group_that_has_asked_for_jobs_keeps_them() {
+async fn a_paused_group_holds_retention_once_it_has_polled() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put(&jobs, [job("first", "", &[])]).await;
@@ -495,7 +495,7 @@ async fn a_paused_group_that_has_asked_for_jobs_keeps_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_waits_for_results_gets_only_those_of_his_jobs() {
+async fn a_fetch_by_job_returns_only_the_results_of_those_jobs() {
     let cluster = Cluster::start(1).await;
     let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
     put(&jobs, (0..4).map(|at| job(&at.to_string(), "", &[]))).await;
@@ -514,7 +514,7 @@ async fn whoever_waits_for_results_gets_only_those_of_his_jobs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_expires_for_one_group_is_still_that_of_another_which_works_on_it() {
+async fn a_job_that_expires_for_one_group_keeps_running_in_another() {
     let cluster = Cluster::start(1).await;
     let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
     let brief = job("brief", "", &[(TTL_HEADER, "1000")]);
@@ -526,7 +526,7 @@ async fn a_job_that_expires_for_one_group_is_still_that_of_another_which_works_o
     assert!(cancel(&jobs, 1).await.unwrap().cancelled);
     for batch in drain(&answers).await {
         let stamps = decode_stamps(&batch.stamps, batch.header.record_count).unwrap().unwrap();
-        assert!(stamps.iter().all(|stamp| stamp.offset == 1), "whoever waits for job 0 is to get its worker's result");
+        assert!(stamps.iter().all(|stamp| stamp.offset == 1), "job 0 must get its worker's result");
     }
     result_of(&answers, &begun[0]).await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! Outcomes in the stamps of results, and groups that would each store one.
+//! Outcomes in the stamps of results, and the warning about additional groups.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -32,13 +32,13 @@ async fn start() -> Cluster {
     let cluster = Cluster::start(1).await;
     let results = cluster.leader(RESULTS).await;
     let is_raised = || results.replica().machine.lock().state.format() >= FORMAT_OUTCOMES;
-    timeout(PATIENCE, results.group().readable().wait_for(|_| is_raised())).await.expect("in time").unwrap();
+    timeout(TIMEOUT, results.group().readable().wait_for(|_| is_raised())).await.expect("in time").unwrap();
     cluster
 }
 
 async fn wait_for_records(partition: &Partition, count: u64) {
     let mut readable = partition.group().readable();
-    timeout(PATIENCE, readable.wait_for(|readable| readable.next_offset.0 >= count)).await.expect("in time").unwrap();
+    timeout(TIMEOUT, readable.wait_for(|readable| readable.next_offset.0 >= count)).await.expect("in time").unwrap();
 }
 
 /// The job offset and the stamped outcome of each result, sorted by job.
@@ -59,14 +59,14 @@ async fn a_client_can_state_only_succeeded_or_failed() {
         answer(&cluster, "result", outcomes).await.unwrap();
     }
     for outcomes in [&[3][..], &[4], &[5], &[99], &[1, 1]] {
-        let refused = answer(&cluster, "result", outcomes).await.unwrap_err().told();
-        assert_eq!((refused.code(), &*refused.field), (ErrorCode::ValidationError, "outcomes"), "{outcomes:?}");
+        let failure = answer(&cluster, "result", outcomes).await.unwrap_err().to_wire();
+        assert_eq!((failure.code(), &*failure.field), (ErrorCode::ValidationError, "outcomes"), "{outcomes:?}");
     }
     assert_eq!(stamped(&cluster).await, [(0, Outcome::Unspecified), (1, Outcome::Succeeded), (2, Outcome::Failed)]);
 
     let request = wire::Produce { outcomes: vec![1], ..produce_to(EVENTS) };
-    let refused = cluster.leader(EVENTS).await.produce(request, batch_of(["event".to_owned()], None)).await;
-    assert_eq!(refused.unwrap_err().told().field, "outcomes");
+    let failure = cluster.leader(EVENTS).await.produce(request, batch_of(["event".to_owned()], None)).await;
+    assert_eq!(failure.unwrap_err().to_wire().field, "outcomes");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -120,7 +120,7 @@ async fn a_circuit_passes_exactly_the_results_that_succeeded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_group_is_told_of_the_other_groups_once() {
+async fn a_new_group_is_warned_once_about_the_other_groups() {
     let mut cluster = Cluster::start(1).await;
     let others = async |jobs: &Partition, group: &str, wait_ms| {
         let request = wire::Work { group: group.to_owned(), ..work(1, wait_ms) };

@@ -1,4 +1,4 @@
-//! Writing and reading.
+//! Produce and fetch.
 
 use std::sync::atomic::Ordering;
 
@@ -22,7 +22,7 @@ async fn pipelined_batches_are_written_in_order_and_a_resend_changes_nothing() {
     let batch = |at: u64| batch_of(text(at * 10..at * 10 + 10), Some((1, at * 10)));
     let mut submitted = Vec::new();
     for at in 0..50 {
-        // The first and the sixth batch are sent twice while they are in flight.
+        // Every fifth batch is sent twice while it is in flight.
         submitted.push((at, events.submit(produce_to(EVENTS), batch(at)).unwrap()));
         if at % 5 == 0 {
             submitted.push((1_000 + at, events.submit(produce_to(EVENTS), batch(at)).unwrap()));
@@ -33,19 +33,19 @@ async fn pipelined_batches_are_written_in_order_and_a_resend_changes_nothing() {
             Ok(produced) => assert_eq!((at < 1_000, produced.base_offset), (true, at * 10)),
             Err(cause) => {
                 assert_eq!((at >= 1_000, cause.code()), (true, ErrorCode::Duplicate), "{cause:?}");
-                assert_eq!(cause.told().duplicates.len(), 10);
-                assert_eq!(cause.told().duplicates[0].sequence, (at - 1_000) * 10);
+                assert_eq!(cause.to_wire().duplicates.len(), 10);
+                assert_eq!(cause.to_wire().duplicates[0].sequence, (at - 1_000) * 10);
             }
         }
     }
     cluster.shared.now_ms.store(7, Ordering::Relaxed);
     let after = events.produce(produce_to(EVENTS), batch(50)).await.unwrap();
-    assert_eq!(after.time_ms, 1_000_000, "the clock went back, the time of batches must not");
+    assert_eq!(after.time_ms, 1_000_000, "batch timestamps must not follow the clock backwards");
     let late = events.produce(produce_to(EVENTS), batch(49)).await.unwrap_err();
-    assert_eq!((late.code(), late.told().duplicates[3].offset), (ErrorCode::Duplicate, Some(493)));
+    assert_eq!((late.code(), late.to_wire().duplicates[3].offset), (ErrorCode::Duplicate, Some(493)));
     assert_eq!(code(events.produce(produce_to(EVENTS), batch(52)).await), ErrorCode::OutOfOrder);
-    let stranger = batch_of(text(0..1), Some((2, 5)));
-    assert_eq!(code(events.produce(produce_to(EVENTS), stranger).await), ErrorCode::UnknownProducer);
+    let unknown_producer = batch_of(text(0..1), Some((2, 5)));
+    assert_eq!(code(events.produce(produce_to(EVENTS), unknown_producer).await), ErrorCode::UnknownProducer);
 
     let batches = drain(&events).await;
     assert_eq!(payloads(&batches), (0..510).zip(text(0..510)).collect::<Vec<_>>());
@@ -54,7 +54,7 @@ async fn pipelined_batches_are_written_in_order_and_a_resend_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_waits_at_the_tail_and_is_told_when_it_is_out_of_range() {
+async fn a_fetch_waits_at_the_tail_and_fails_beyond_it() {
     let cluster = Cluster::start(3).await;
     let events = cluster.leader(EVENTS).await;
     let wait = wire::Fetch { wait_ms: 20_000, ..Default::default() };
@@ -75,14 +75,14 @@ async fn a_reader_waits_at_the_tail_and_is_told_when_it_is_out_of_range() {
 
     for replica in cluster.replicas(EVENTS) {
         let asked = wire::Fetch { any_replica: true, wait_ms: 20_000, ..Default::default() };
-        let (_, batches) = timeout(PATIENCE, replica.fetch(asked)).await.unwrap().unwrap();
+        let (_, batches) = timeout(TIMEOUT, replica.fetch(asked)).await.unwrap().unwrap();
         assert_eq!(payloads(&batches).len(), 3);
         if replica.group().replica() != events.group().replica() {
-            let refused = replica.fetch(wire::Fetch::default()).await.unwrap_err();
-            assert_eq!(refused.code(), ErrorCode::NotLeader);
-            assert_eq!(refused.told().leader_address, "node-1:7700");
-            let refused = replica.produce(produce_to(EVENTS), batch_of(text(0..1), None)).await;
-            assert_eq!(code(refused), ErrorCode::NotLeader);
+            let failure = replica.fetch(wire::Fetch::default()).await.unwrap_err();
+            assert_eq!(failure.code(), ErrorCode::NotLeader);
+            assert_eq!(failure.to_wire().leader_address, "node-1:7700");
+            let failure = replica.produce(produce_to(EVENTS), batch_of(text(0..1), None)).await;
+            assert_eq!(code(failure), ErrorCode::NotLeader);
         }
     }
 
@@ -102,23 +102,24 @@ async fn a_reader_waits_at_the_tail_and_is_told_when_it_is_out_of_range() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_batch_that_breaks_a_rule_is_refused_and_nothing_is_written() {
+async fn an_invalid_batch_is_rejected_and_nothing_is_written() {
     let cluster = Cluster::start(1).await;
     let events = cluster.leader(EVENTS).await;
     let results = cluster.leader(RESULTS).await;
     let good = || batch_of(text(0..2), None);
-    let refuse = async |partition: &crate::partition::Partition, request: wire::Produce, batch: Batch, field: &str| {
-        let cause = partition.produce(request, batch).await.unwrap_err();
-        assert_eq!((cause.code(), cause.field.as_str()), (ErrorCode::ValidationError, field), "{}", cause.message);
-        assert!(!cause.message.is_empty() && !cause.message.contains('\n'));
-    };
+    let assert_rejected =
+        async |partition: &crate::partition::Partition, request: wire::Produce, batch: Batch, field: &str| {
+            let cause = partition.produce(request, batch).await.unwrap_err();
+            assert_eq!((cause.code(), cause.field.as_str()), (ErrorCode::ValidationError, field), "{}", cause.message);
+            assert!(!cause.message.is_empty() && !cause.message.contains('\n'));
+        };
     let mut miscounted = good();
     miscounted.header.record_count = 3;
-    refuse(&events, produce_to(EVENTS), miscounted, "batch").await;
+    assert_rejected(&events, produce_to(EVENTS), miscounted, "batch").await;
     let mut stamped = good();
     stamped.set_stamps(Bytes::from_static(b"x"));
-    refuse(&events, produce_to(EVENTS), stamped, "stamps").await;
-    refuse(&events, wire::Produce { durability: 9, ..produce_to(EVENTS) }, good(), "durability").await;
+    assert_rejected(&events, produce_to(EVENTS), stamped, "stamps").await;
+    assert_rejected(&events, wire::Produce { durability: 9, ..produce_to(EVENTS) }, good(), "durability").await;
 
     let claims = |offset| LeaseClaims {
         tenant: TENANT.into(),
@@ -131,10 +132,10 @@ async fn a_batch_that_breaks_a_rule_is_refused_and_nothing_is_written() {
     };
     let key = keys()[0].clone();
     let sign = |claims: LeaseClaims| key.sign(&claims);
-    refuse(&events, with_tokens(EVENTS, [sign(claims(0)), sign(claims(1))]), good(), "lease_tokens").await;
-    refuse(&results, produce_to(RESULTS), good(), "lease_tokens").await;
-    refuse(&results, with_tokens(RESULTS, [sign(claims(0))]), good(), "lease_tokens").await;
-    refuse(&results, with_tokens(RESULTS, [sign(claims(4)), sign(claims(4))]), good(), "lease_tokens").await;
+    assert_rejected(&events, with_tokens(EVENTS, [sign(claims(0)), sign(claims(1))]), good(), "lease_tokens").await;
+    assert_rejected(&results, produce_to(RESULTS), good(), "lease_tokens").await;
+    assert_rejected(&results, with_tokens(RESULTS, [sign(claims(0))]), good(), "lease_tokens").await;
+    assert_rejected(&results, with_tokens(RESULTS, [sign(claims(4)), sign(claims(4))]), good(), "lease_tokens").await;
     let mut forged = sign(claims(1)).to_vec();
     forged[30] ^= 1;
     for other in [
@@ -143,11 +144,11 @@ async fn a_batch_that_breaks_a_rule_is_refused_and_nothing_is_written() {
         sign(LeaseClaims { partition: 1, ..claims(1) }),
         sign(LeaseClaims { results_topic: "b.results".into(), ..claims(1) }),
     ] {
-        refuse(&results, with_tokens(RESULTS, [sign(claims(0)), other]), good(), "lease_tokens").await;
+        assert_rejected(&results, with_tokens(RESULTS, [sign(claims(0)), other]), good(), "lease_tokens").await;
     }
     let numbered = batch_of(text(0..2), Some((1, 0)));
     let both = with_tokens(RESULTS, [sign(claims(0)), sign(claims(1))]);
-    refuse(&results, both.clone(), numbered, "producer_id").await;
+    assert_rejected(&results, both.clone(), numbered, "producer_id").await;
     for partition in [&events, &results] {
         assert_eq!(partition.status().log_end, 0);
     }
@@ -159,7 +160,7 @@ async fn a_batch_that_breaks_a_rule_is_refused_and_nothing_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_received_is_answered_with_the_offset_that_it_gets() {
+async fn leader_received_durability_returns_the_final_offset() {
     let cluster = Cluster::start(3).await;
     let events = cluster.leader(EVENTS).await;
     let request = wire::Produce { durability: Durability::LeaderReceived.into(), ..produce_to(EVENTS) };
@@ -173,7 +174,7 @@ async fn leader_received_is_answered_with_the_offset_that_it_gets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn too_much_at_once_is_pushed_back_and_what_was_accepted_is_written() {
+async fn a_burst_gets_backpressure_and_accepted_batches_are_written() {
     let cluster = Cluster::start(1).await;
     let events = cluster.leader(EVENTS).await;
     let mut builder = BatchBuilder::new();
@@ -198,5 +199,5 @@ async fn too_much_at_once_is_pushed_back_and_what_was_accepted_is_written() {
     }
     assert!((1..60).contains(&written_count), "{written_count}");
     assert_eq!(events.status().committed, written_count * 3);
-    assert!(timeout(PATIENCE, events.produce(produce_to(EVENTS), batch)).await.unwrap().is_ok());
+    assert!(timeout(TIMEOUT, events.produce(produce_to(EVENTS), batch)).await.unwrap().is_ok());
 }

@@ -1,4 +1,4 @@
-//! Work queues: every job to one worker at a time, and one result a job.
+//! Job queues: each job is leased to one worker at a time and has one result.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl Partition {
-    /// For a worker who surely hears the answer.
+    /// Leases jobs and confirms that the response was delivered.
     pub async fn work(
         &self,
         request: wire::Work,
@@ -59,7 +59,7 @@ pub async fn take(jobs: &Partition, count: usize) -> Vec<Lease> {
     let mut out = Vec::new();
     while out.len() < count {
         let wanted = work((count - out.len()) as u32, 20_000);
-        let (leased, batches) = timeout(PATIENCE, jobs.work(wanted, None)).await.unwrap().unwrap();
+        let (leased, batches) = timeout(TIMEOUT, jobs.work(wanted, None)).await.unwrap().unwrap();
         let offsets: BTreeSet<_> = payloads(&batches).into_iter().map(|(offset, _)| offset).collect();
         assert!(leased.leases.iter().all(|lease| offsets.contains(&lease.offset)), "a job came without its record");
         out.extend(leased.leases);
@@ -72,7 +72,7 @@ pub async fn result_of(results: &Partition, lease: &Lease) -> Result<wire::Produ
     results.produce(request, batch_of([format!("result of {}", lease.offset)], None)).await
 }
 
-/// The only process of an operator.
+/// The expiry of an operator's only instance.
 pub fn gone(operator_id: &str) -> Gone {
     let (operator_id, instance) = (operator_id.to_owned(), String::new());
     Gone { key: OperatorKey { tenant: TENANT.into(), operator_id, instance }, others: Vec::new() }
@@ -108,7 +108,7 @@ async fn many_workers_share_the_jobs_and_each_has_one_result() {
     for _ in 0..3 {
         put_jobs(&jobs, 100).await;
     }
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while let Some(worker) = workers.join_next().await {
             worker.unwrap();
         }
@@ -134,13 +134,13 @@ async fn many_workers_share_the_jobs_and_each_has_one_result() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_given_back_comes_again_after_its_delay_and_its_old_lease_is_lost() {
+async fn a_nacked_job_is_redelivered_after_its_delay_under_a_new_lease() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put_jobs(&jobs, 3).await;
     let first = take(&jobs, 3).await;
     assert_eq!(offsets(&first), [(0, 1), (1, 1), (2, 1)]);
-    // Longer than a slow machine takes until it asks for the job again.
+    // Longer than a slow machine needs to send the next request.
     let delay = Duration::from_secs(5);
     let started = Instant::now();
     jobs.nack(nack(&first[1..2], delay.as_millis() as u32)).await.unwrap();
@@ -159,7 +159,7 @@ async fn a_job_given_back_comes_again_after_its_delay_and_its_old_lease_is_lost(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_runs_out_unless_it_is_renewed_and_an_expired_operator_loses_its_own() {
+async fn a_lease_expires_without_renewal_or_with_its_operator() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put_jobs(&jobs, 3).await;
@@ -174,7 +174,7 @@ async fn a_lease_runs_out_unless_it_is_renewed_and_an_expired_operator_loses_its
     let (owned, _) = jobs.work(work(1, 0), Some(op)).await.unwrap();
     assert_eq!(offsets(&[silent.leases.clone(), busy.leases.clone(), owned.leases].concat()), [(0, 1), (1, 1), (2, 1)]);
 
-    jobs.expire_operator(&gone("somebody else")).await;
+    jobs.expire_operator(&gone("another-op")).await;
     jobs.expire_operator(&gone("op")).await;
     let taken_over = take(&jobs, 1).await;
     assert_eq!(offsets(&taken_over), [(2, 2)]);
@@ -191,7 +191,7 @@ async fn a_lease_runs_out_unless_it_is_renewed_and_an_expired_operator_loses_its
             }
         }
     };
-    let again = timeout(PATIENCE, again).await.expect("the job of the silent worker comes again");
+    let again = timeout(TIMEOUT, again).await.expect("the job of the silent worker is redelivered");
     assert_eq!(offsets(&again), [(0, 2)]);
     assert!(started.elapsed() >= lease);
     tokio::time::sleep_until(granted + lease).await;
@@ -203,8 +203,8 @@ async fn a_lease_runs_out_unless_it_is_renewed_and_an_expired_operator_loses_its
 async fn a_job_without_attempts_left_is_dead_lettered_once_with_its_one_result() {
     let cluster = Cluster::start(1).await;
     let (jobs, results, dead) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await, cluster.leader(DEAD).await);
-    // The answers of the first writes are lost: the move is tried again.
-    cluster.shared.lost_answer_count.store(3, Ordering::Relaxed);
+    // The responses to the first writes are lost, so dead-lettering is retried.
+    cluster.shared.lost_response_count.store(3, Ordering::Relaxed);
     put_jobs(&jobs, 2).await;
     let first = take(&jobs, 2).await;
     jobs.nack(nack(&first, 0)).await.unwrap();
@@ -215,7 +215,7 @@ async fn a_job_without_attempts_left_is_dead_lettered_once_with_its_one_result()
     jobs.nack(wire::Nack { reason: "no such colour".into(), ..nack(&second, 0) }).await.unwrap();
 
     let mut readable = jobs.group().readable();
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while jobs.status().queues[0].floor < 2 {
             readable.changed().await.unwrap();
         }
@@ -238,25 +238,25 @@ async fn a_job_without_attempts_left_is_dead_lettered_once_with_its_one_result()
         .unwrap();
     }
     letters.sort();
-    let told = "2 attempts without an ack; attempt 1: given back without a reason; attempt 2: no such colour";
-    let reason = Some(told.to_owned());
+    let expected = "2 attempts without an ack; attempt 1: given back without a reason; attempt 2: no such colour";
+    let reason = Some(expected.to_owned());
     let letter = |at: u32| (format!("{{\"job_id\":\"job-{at}\"}}"), reason.clone());
     assert_eq!(letters, [letter(0), letter(1)]);
     let mut answers: Vec<_> = payloads(&drain(&results).await).into_iter().map(|(_, payload)| payload).collect();
     answers.sort();
     assert_eq!(
         answers,
-        ["result of 1".to_owned(), format!("{{\"error\":\"DEAD_LETTERED: {told}\",\"job_id\":\"job-0\"}}")]
+        ["result of 1".to_owned(), format!("{{\"error\":\"DEAD_LETTERED: {expected}\",\"job_id\":\"job-0\"}}")]
     );
-    // Nobody but the bus writes dead letters.
+    // Only the broker can write dead letters.
     let forged = dead.produce(with_tokens(DEAD, [second[0].token.clone()]), batch_of(["x".into()], None)).await;
     assert_eq!(code(forged), ErrorCode::ValidationError);
 }
 
-/// A worker that holds several jobs is killed while it works on the first, again and again. The others must not end among
-/// the dead letters with it.
+/// A worker with several leased jobs is repeatedly killed while it runs the first. The other jobs must not be
+/// dead-lettered with it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_work_that_was_begun_counts_as_an_attempt() {
+async fn only_started_deliveries_count_as_attempts() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put_jobs(&jobs, 3).await;
@@ -265,32 +265,31 @@ async fn only_work_that_was_begun_counts_as_an_attempt() {
         let (wire::Ack { topic, group, leases, .. }, unstarted) = (ack(leases), ack(unstarted).leases);
         wire::Renew { topic, group, leases, unstarted, only_tells: true, ..Default::default() }
     };
-    let told = |leases: &[Lease]| leases.iter().map(|lease| (lease.offset, lease.begun)).collect::<Vec<_>>();
-    let take =
-        async || timeout(PATIENCE, jobs.work(work(3, 20_000), Some(op.clone()))).await.unwrap().unwrap().0.leases;
+    let summary = |leases: &[Lease]| leases.iter().map(|lease| (lease.offset, lease.begun)).collect::<Vec<_>>();
+    let take = async || timeout(TIMEOUT, jobs.work(work(3, 20_000), Some(op.clone()))).await.unwrap().unwrap().0.leases;
     let first = take().await;
-    assert_eq!(told(&first), [(0, 1), (1, 1), (2, 1)]);
+    assert_eq!(summary(&first), [(0, 1), (1, 1), (2, 1)]);
     jobs.renew(renew(&first, &first), 0).await.unwrap();
     jobs.renew(renew(&first[..1], &[]), 0).await.unwrap();
-    // Held up on its way, from before the first job was begun.
+    // A delayed report from before the first job started.
     jobs.renew(renew(&first, &first), 0).await.unwrap();
     jobs.expire_operator(&gone("op")).await;
     let mut held = take().await;
-    assert_eq!(told(&held), [(0, 2), (1, 1), (2, 1)]);
+    assert_eq!(summary(&held), [(0, 2), (1, 1), (2, 1)]);
     for _ in 0..5 {
         jobs.nack(wire::Nack { unstarted: true, ..nack(&held, 0) }).await.unwrap();
         held = take().await;
-        assert_eq!(told(&held), [(0, 2), (1, 1), (2, 1)]);
+        assert_eq!(summary(&held), [(0, 2), (1, 1), (2, 1)]);
     }
-    // Nothing is told: all may have been begun, and the first one has no attempt left.
+    // Without a report all jobs count as started, and the first has no attempts left.
     jobs.expire_operator(&gone("op")).await;
     held = take().await;
-    assert_eq!(told(&held), [(1, 2), (2, 2)]);
+    assert_eq!(summary(&held), [(1, 2), (2, 2)]);
     assert!(jobs.ack(ack(&held)).await.unwrap().lost.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_that_went_away_while_it_waited_takes_no_job_with_it() {
+async fn an_abandoned_poll_is_granted_no_job() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     for _ in 0..5 {
@@ -301,41 +300,41 @@ async fn a_worker_that_went_away_while_it_waited_takes_no_job_with_it() {
     assert_eq!(offsets(&one), [(0, 1)]);
 }
 
-/// The story: an answer with jobs gets lost. Their worker asks again, or is gone for good; nobody waits for the end of leases
-/// that nobody knows of, and no attempt is used up.
+/// A response with jobs is lost, and the worker either resends its request or is gone. The jobs are redelivered without
+/// waiting for their leases to expire, and no attempt is used up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jobs_that_never_reached_their_worker_are_handed_out_again_at_once() {
+async fn jobs_that_never_reached_their_worker_are_redelivered_immediately() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put_jobs(&jobs, 3).await;
     let named = |name: RequestName| wire::Work { request: name.0, ..work(3, 20_000) };
-    let take = async |request| timeout(PATIENCE, jobs.work(request, None)).await.unwrap().unwrap().0.leases;
-    let told = |leases: &[Lease]| leases.iter().map(|lease| (lease.attempt, lease.begun)).collect::<Vec<_>>();
+    let take = async |request| timeout(TIMEOUT, jobs.work(request, None)).await.unwrap().unwrap().0.leases;
+    let summary = |leases: &[Lease]| leases.iter().map(|lease| (lease.attempt, lease.begun)).collect::<Vec<_>>();
 
     // The connection ended before the answer was sent.
-    drop(timeout(PATIENCE, jobs.hand_out(work(3, 20_000), None)).await.unwrap().unwrap());
+    drop(timeout(TIMEOUT, jobs.hand_out(work(3, 20_000), None)).await.unwrap().unwrap());
     let first = RequestName::new(1);
     let lost = take(named(first)).await;
-    assert_eq!(told(&lost), [(2, 1); 3]);
+    assert_eq!(summary(&lost), [(2, 1); 3]);
 
-    // It ended on the way.
+    // The connection closed while the response was in transit.
     let again = first.again(Resender::ToNode);
     let held = take(named(again)).await;
-    assert_eq!(told(&held), [(3, 1); 3]);
+    assert_eq!(summary(&held), [(3, 1); 3]);
     assert_eq!(jobs.ack(ack(&lost)).await.unwrap().lost.len(), 3, "no job has two leases");
-    // Nobody else loses his jobs to a request of that kind, nor to one that was held up.
+    // Neither another worker's resent request nor a delayed one revokes these leases.
     for other in [RequestName::new(1 << 40).again(Resender::Worker), first.again(Resender::ToNode)] {
         assert!(jobs.work(wire::Work { wait_ms: 0, ..named(other) }, None).await.unwrap().0.leases.is_empty());
     }
     assert!(jobs.ack(ack(&held[..1])).await.unwrap().lost.is_empty());
 
-    // Nobody waits for the jobs any more.
-    let given_back = wire::Work { jobs_max: 0, ..named(first.last(Resender::ToNode)) };
-    assert!(take(given_back).await.is_empty());
+    // The worker abandons the request.
+    let release = wire::Work { jobs_max: 0, ..named(first.last(Resender::ToNode)) };
+    assert!(take(release).await.is_empty());
     let held = take(named(RequestName::new(2 << 40))).await;
-    assert_eq!(told(&held), [(4, 1); 2]);
+    assert_eq!(summary(&held), [(4, 1); 2]);
 
-    // One is begun, the other waits in the hands of a worker whose connection ends.
+    // One job has started. The other is only prefetched when the worker's connection closes.
     let wire::Ack { topic, group, leases, .. } = ack(&held);
     let unstarted = vec![leases[1]];
     jobs.renew(wire::Renew { topic, group, leases, unstarted, only_tells: true, ..Default::default() }, 7)
@@ -343,29 +342,29 @@ async fn jobs_that_never_reached_their_worker_are_handed_out_again_at_once() {
         .unwrap();
     jobs.disconnected(7);
     let next = take(work(3, 20_000)).await;
-    assert_eq!((next[0].offset, told(&next)), (held[1].offset, vec![(5, 1)]));
-    assert!(jobs.ack(ack(&held[..1])).await.unwrap().lost.is_empty(), "what is begun goes on");
+    assert_eq!((next[0].offset, summary(&next)), (held[1].offset, vec![(5, 1)]));
+    assert!(jobs.ack(ack(&held[..1])).await.unwrap().lost.is_empty(), "a started job keeps its lease");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_stops_hands_out_nothing_more_and_keeps_nobody_waiting() {
+async fn a_draining_node_stops_granting_and_rejects_waiting_workers() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put_jobs(&jobs, 1).await;
-    let unheard = timeout(PATIENCE, jobs.hand_out(work(1, 20_000), None)).await.unwrap().unwrap();
+    let undelivered = timeout(TIMEOUT, jobs.hand_out(work(1, 20_000), None)).await.unwrap().unwrap();
     let mut waiting = Box::pin(jobs.work(work(1, 30_000), None));
     assert!(futures_util::poll!(&mut waiting).is_pending());
-    drop(unheard);
-    timeout(PATIENCE, jobs.withhold_jobs()).await.unwrap();
-    let refused = timeout(PATIENCE, waiting).await.unwrap().unwrap_err();
-    assert_eq!((refused.code(), refused.told().leader_address.as_str()), (ErrorCode::NotLeader, ""));
+    drop(undelivered);
+    timeout(TIMEOUT, jobs.withhold_jobs()).await.unwrap();
+    let failure = timeout(TIMEOUT, waiting).await.unwrap().unwrap_err();
+    assert_eq!((failure.code(), failure.to_wire().leader_address.as_str()), (ErrorCode::NotLeader, ""));
     assert_eq!(code(jobs.work(work(1, 0), None).await), ErrorCode::NotLeader);
     let queue = jobs.status().queues.remove(0);
     assert_eq!((queue.leased, queue.pending), (0, 1), "the next leader has nothing to wait for");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_answer_holds_only_as_many_jobs_as_fit() {
+async fn a_grant_is_limited_to_the_response_size() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     for at in 0..12u8 {
@@ -381,22 +380,22 @@ async fn an_answer_holds_only_as_many_jobs_as_fit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_no_worker_may_ask_is_refused_by_name() {
+async fn an_invalid_worker_request_is_rejected_with_its_field() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
-    let refused = [
+    let failure = [
         ("group", wire::Work { group: String::new(), ..work(1, 0) }),
         ("worker", wire::Work { worker: "a b".into(), ..work(1, 0) }),
         ("jobs_max", work(0, 0)),
     ];
-    for (field, request) in refused {
+    for (field, request) in failure {
         assert_eq!(jobs.work(request, None).await.unwrap_err().field, field);
     }
     assert_eq!(jobs.ack(ack(&[])).await.unwrap_err().field, "leases");
     let lease = Lease { offset: 3, attempt: 1, ..Default::default() };
     assert_eq!(jobs.nack(nack(std::slice::from_ref(&lease), u32::MAX)).await.unwrap_err().field, "delay_ms");
     assert_eq!(jobs.ack(ack(&[lease])).await.unwrap().lost.len(), 1);
-    // Groups have a limit; jobs must be there, or nothing is granted and no group made.
+    // The number of groups is limited. A group is created only by a grant, so publish a job first.
     put_jobs(&jobs, 1).await;
     for at in 0..limits::QUEUE_GROUP_COUNT_MAX {
         let request = wire::Work { group: format!("g{at}"), ..work(1, 0) };
@@ -406,7 +405,7 @@ async fn what_no_worker_may_ask_is_refused_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_grant_ends_with_a_batch_rather_than_in_the_midst_of_one() {
+async fn a_grant_prefers_to_end_at_a_batch_boundary() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     for _ in 0..4 {
@@ -416,7 +415,7 @@ async fn a_grant_ends_with_a_batch_rather_than_in_the_midst_of_one() {
         let (leased, batches) = jobs.work(work(job_count_max, 20_000), None).await.unwrap();
         (leased.leases.len(), batches.len())
     };
-    // Not when less than half of what was asked for would come.
+    // A grant stops at a batch boundary only if it has at least half of the requested jobs.
     assert_eq!(work_some(4).await, (4, 1));
     assert_eq!(work_some(5).await, (5, 2));
     assert_eq!(work_some(5).await, (3, 1));
@@ -424,10 +423,10 @@ async fn a_grant_ends_with_a_batch_rather_than_in_the_midst_of_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jobs_that_lie_on_the_disk_come_whole_and_in_order_to_workers_of_two_groups() {
+async fn jobs_read_from_disk_reach_two_groups_complete_and_in_order() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
-    // Nobody has worked on them yet: a limit by size would drop them.
+    // No group holds these jobs yet, so size retention would drop them.
     jobs.configure(&facts(wire::TopicConfig { retention_bytes: 0, ..topic(JOBS) }));
     let big = "j".repeat(128 << 10);
     // More than the log keeps in memory.
@@ -441,7 +440,7 @@ async fn jobs_that_lie_on_the_disk_come_whole_and_in_order_to_workers_of_two_gro
     while seen[0] < count as u64 {
         for (group, next) in ["g", "h"].into_iter().zip(&mut seen) {
             let request = wire::Work { group: group.into(), ..work(30, 20_000) };
-            let (leased, batches) = timeout(PATIENCE, jobs.work(request, None)).await.unwrap().unwrap();
+            let (leased, batches) = timeout(TIMEOUT, jobs.work(request, None)).await.unwrap().unwrap();
             let payloads = payloads(&batches);
             for lease in &leased.leases {
                 let (_, payload) = payloads.iter().find(|(offset, _)| *offset == lease.offset).unwrap();

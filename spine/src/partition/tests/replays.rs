@@ -1,4 +1,4 @@
-//! Jobs of the past for another version of an operator, beside the live ones.
+//! Replays of old jobs to another operator version, alongside live jobs.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -39,7 +39,7 @@ fn running(replay: Arc<ReplayState>) -> Facts {
     with(Replays { next_number: 100, running: vec![replay], promotions: Vec::new() })
 }
 
-/// Asks as a worker of a version of genesis.
+/// Requests jobs as a worker of the given version of the `genesis` operator.
 async fn ask(
     jobs: &Partition,
     version: &str,
@@ -49,7 +49,7 @@ async fn ask(
 ) -> (wire::Leased, Vec<String>) {
     let operator = Operator { id: "op".into(), version: version.into(), operator_type: "genesis".into() };
     let request = wire::Work { replays: replays.into(), ..work(count, wait_ms) };
-    let (leased, batches) = timeout(PATIENCE, jobs.work(request, Some(operator))).await.unwrap().unwrap();
+    let (leased, batches) = timeout(TIMEOUT, jobs.work(request, Some(operator))).await.unwrap().unwrap();
     let of_lease = |offset: &u64| leased.leases.iter().any(|lease| lease.offset == *offset);
     let payloads =
         payloads(&batches).into_iter().filter(|(offset, _)| of_lease(offset)).map(|(_, text)| text).collect();
@@ -67,7 +67,7 @@ async fn settle(jobs: &Partition, leased: &wire::Leased) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replay_gives_old_jobs_to_its_version_alone_and_the_live_queue_does_not_notice() {
+async fn a_replay_serves_only_its_version_and_does_not_affect_the_live_queue() {
     let mut cluster = Cluster::start(1).await;
     let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
     put_jobs(&jobs, 6).await;
@@ -77,24 +77,24 @@ async fn a_replay_gives_old_jobs_to_its_version_alone_and_the_live_queue_does_no
     }
     settle(&jobs, &live).await;
     jobs.configure(&running(replay(1, 5, |_| {})));
-    // Neither the old version, nor one that knows nothing of replays, gets any.
+    // The old version gets no replay jobs, even if it accepts them.
     let (others, _) = ask(&jobs, "1", WorkReplays::Also, 1, 0).await;
     assert_eq!((offsets(&others.leases), others.replay), (vec![4], None));
     let (candidate, _) = ask(&jobs, "2", WorkReplays::Only, 3, 20_000).await;
     assert_eq!(offsets(&candidate.leases), [1, 2, 3]);
-    let told = candidate.replay.clone().unwrap();
-    assert_eq!((told.id.as_str(), told.results_topic.as_str(), told.effects), ("again@7", RESULTS, false));
+    let reported = candidate.replay.clone().unwrap();
+    assert_eq!((reported.id.as_str(), reported.results_topic.as_str(), reported.effects), ("again@7", RESULTS, false));
     for lease in &candidate.leases {
-        // The live results of the same jobs are another matter.
+        // Replay results are deduplicated separately from the live results of the same jobs.
         result_of(&answers, lease).await.unwrap();
         assert_eq!(code(result_of(&answers, lease).await), ErrorCode::Duplicate);
     }
-    // Its author asks about the live job, and can end no other.
+    // Describing or cancelling a job refers to the live job, never to its replay.
     let known = jobs.describe_job(&wire::DescribeJob { offset: 1, ..Default::default() }).await.unwrap();
     let groups: Vec<_> = known.groups.iter().map(|group| &*group.group).collect();
     assert_eq!((known.state(), groups), (wire::JobState::Done, vec!["g"]));
     let cancel = wire::CancelJob { offset: 1, ..Default::default() };
-    assert!(!timeout(PATIENCE, jobs.cancel_job(&cancel)).await.unwrap().unwrap().cancelled);
+    assert!(!timeout(TIMEOUT, jobs.cancel_job(&cancel)).await.unwrap().unwrap().cancelled);
     settle(&jobs, &candidate).await;
     drop((jobs, answers));
     cluster.restart().await;
@@ -103,12 +103,12 @@ async fn a_replay_gives_old_jobs_to_its_version_alone_and_the_live_queue_does_no
     let (rest, _) = ask(&jobs, "2", WorkReplays::Only, 3, 20_000).await;
     assert_eq!(offsets(&rest.leases), [4]);
     settle(&jobs, &rest).await;
-    let part = told_part(&cluster, |part| part.done).await;
+    let part = reported_part(&cluster, |part| part.done).await;
     assert_eq!((part.jobs, part.cut_short), (4, false));
     let queues =
         |jobs: &Partition| jobs.status().queues.iter().map(|queue| queue.group.clone()).collect::<BTreeSet<_>>();
     assert_eq!(queues(&jobs), BTreeSet::from(["g".to_owned(), "replay/again@7".to_owned()]));
-    // It is over: its queue goes, and the live one goes on where it was.
+    // The replay ends: its queue is deleted, and the live queue continues where it was.
     jobs.configure(&with(Replays { next_number: 100, ..Default::default() }));
     let (live, _) = ask(&jobs, "1", WorkReplays::None, 9, 0).await;
     assert_eq!(offsets(&live.leases), [5]);
@@ -122,18 +122,18 @@ async fn a_replay_gives_old_jobs_to_its_version_alone_and_the_live_queue_does_no
     assert_eq!(seen.iter().filter(|(replay, _)| replay == "again@7").count(), 3);
 }
 
-/// Waits until the metadata are told so.
-async fn told_part(cluster: &Cluster, is_meant: fn(&wire::ReplayPart) -> bool) -> wire::ReplayPart {
-    let told = async {
+/// Waits for a progress report that satisfies `predicate`.
+async fn reported_part(cluster: &Cluster, predicate: fn(&wire::ReplayPart) -> bool) -> wire::ReplayPart {
+    let reported = async {
         loop {
             let parts = cluster.shared.replay_parts.lock().unwrap().clone();
-            match parts.into_iter().find(is_meant) {
+            match parts.into_iter().find(predicate) {
                 Some(part) => return part,
                 None => tokio::time::sleep(std::time::Duration::from_millis(10)).await,
             }
         }
     };
-    timeout(PATIENCE, told).await.expect("the replay gets so far")
+    timeout(TIMEOUT, reported).await.expect("the replay reports this progress in time")
 }
 
 /// Two jobs of one key, and two others.
@@ -141,7 +141,7 @@ async fn put_four(jobs: &Partition) {
     put(jobs, ["a", "a", "b", "c"].map(|key| job("", key, &[(IN_ORDER_HEADER, "key")]))).await;
 }
 
-/// The first two that can go fail, and the second of their key is held.
+/// Fails the first two deliverable jobs, which leaves the second job with key "a" held back.
 async fn fail_two(jobs: &Partition) {
     let (leased, _) = ask(jobs, "2", WorkReplays::Only, 2, 20_000).await;
     assert_eq!(offsets(&leased.leases), [0, 2]);
@@ -150,7 +150,7 @@ async fn fail_two(jobs: &Partition) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replay_at_its_limit_tries_failed_jobs_again_and_ends_without_those_that_are_held() {
+async fn a_replay_at_its_limit_retries_failed_jobs_and_skips_held_ones() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put_four(&jobs).await;
@@ -160,12 +160,12 @@ async fn a_replay_at_its_limit_tries_failed_jobs_again_and_ends_without_those_th
     assert_eq!(offsets(&again.leases), [0, 2]);
     settle(&jobs, &again).await;
     assert!(ask(&jobs, "2", WorkReplays::Only, 9, 0).await.0.leases.is_empty());
-    assert_eq!(told_part(&cluster, |part| part.done).await.jobs, 2);
+    assert_eq!(reported_part(&cluster, |part| part.done).await.jobs, 2);
 }
 
-/// The story: the candidate's workers fail and stay away, until the jobs that they had are no longer kept.
+/// The candidate's workers fail and stay down until their jobs have been trimmed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replay_that_is_cut_short_gives_up_failed_and_held_jobs_and_goes_on() {
+async fn a_trimmed_replay_drops_failed_and_held_jobs_and_continues() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put_four(&jobs).await;
@@ -175,7 +175,7 @@ async fn a_replay_that_is_cut_short_gives_up_failed_and_held_jobs_and_goes_on() 
     fail_two(&jobs).await;
     let mut next = jobs.trim(TrimBefore::Offset(Offset(18)), false).await.unwrap().0;
     assert!(next > 4);
-    let parts = vec![told_part(&cluster, |part| part.cut_short).await];
+    let parts = vec![reported_part(&cluster, |part| part.cut_short).await];
     jobs.configure(&running(Arc::new(ReplayState { parts, ..(*state).clone() })));
     while next < 19 {
         let (leased, _) = ask(&jobs, "2", WorkReplays::Only, 1, 20_000).await;
@@ -183,7 +183,7 @@ async fn a_replay_that_is_cut_short_gives_up_failed_and_held_jobs_and_goes_on() 
         settle(&jobs, &leased).await;
         next += 1;
     }
-    assert!(told_part(&cluster, |part| part.done).await.cut_short);
+    assert!(reported_part(&cluster, |part| part.done).await.cut_short);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -194,7 +194,7 @@ async fn two_replays_take_turns_at_one_worker() {
     let running = [7, 8].map(|number| Arc::new(ReplayState { number, ..(*replay(0, 1_000, |_| {})).clone() })).into();
     jobs.configure(&with(Replays { next_number: 100, running, promotions: Vec::new() }));
     let next = async || ask(&jobs, "2", WorkReplays::Only, 1, 20_000).await.0.replay.unwrap().id;
-    // From then on both have jobs at hand.
+    // After this, both replays have jobs loaded.
     while next().await == "again@7" {}
     assert_eq!([next().await, next().await, next().await], ["again@7", "again@8", "again@7"]);
 }
@@ -212,7 +212,7 @@ async fn take_all(jobs: &Partition, count: usize) -> (Vec<u64>, Vec<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replay_takes_what_its_filter_and_sample_want_and_no_more_than_its_limit() {
+async fn a_replay_applies_its_filter_sample_and_limit() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put_jobs(&jobs, 400).await;
@@ -244,7 +244,7 @@ async fn a_replay_takes_what_its_filter_and_sample_want_and_no_more_than_its_lim
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_promoted_version_takes_over_from_those_that_it_names() {
+async fn a_promoted_version_replaces_the_versions_that_it_retires() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put_jobs(&jobs, 9).await;
@@ -259,11 +259,11 @@ async fn a_promoted_version_takes_over_from_those_that_it_names() {
     assert_eq!([gets("1", WorkReplays::None).await, gets("2", WorkReplays::Only).await], [1, 0]);
     jobs.configure(&with(Replays { promotions: vec![promotion("2", "1")], ..Default::default() }));
     assert_eq!([gets("1", WorkReplays::None).await, gets("2", WorkReplays::Only).await], [0, 1]);
-    assert_eq!(gets("1.5", WorkReplays::None).await, 1, "it was not named");
+    assert_eq!(gets("1.5", WorkReplays::None).await, 1, "version 1.5 was not retired");
     let both = vec![promotion("2", "1"), promotion("3", "2")];
     jobs.configure(&with(Replays { promotions: both, ..Default::default() }));
     assert_eq!([gets("1", WorkReplays::None).await, gets("2", WorkReplays::Only).await], [0, 0]);
-    // Undone.
+    // Undo the promotions.
     jobs.configure(&with(Replays::default()));
     assert_eq!([gets("1", WorkReplays::None).await, gets("2", WorkReplays::Only).await], [1, 0]);
 }

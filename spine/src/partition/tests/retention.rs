@@ -1,4 +1,4 @@
-//! Old segments go, on every replica alike, and never what a queue still needs.
+//! Retention deletes the same segments on every replica, and never those that a queue still needs.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -10,7 +10,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    cluster::{Cluster, EVENTS, JOBS, PATIENCE, batch_of, code, drain, facts, produce_to, topic},
+    cluster::{Cluster, EVENTS, JOBS, TIMEOUT, batch_of, code, drain, facts, produce_to, topic},
     queue::{ack, put_jobs, take},
 };
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
     partition::{Facts, Partition, TrimBefore},
 };
 
-/// Text that does not compress, so that `count` of them fill some segments.
+/// Writes `count` incompressible records of 100 kB, to fill segments.
 pub async fn fill(partition: &Partition, topic: &str, count: u64) {
     try_fill(partition, topic, count).await.unwrap();
 }
@@ -41,11 +41,11 @@ pub async fn trimmed(partition: &Partition) -> u64 {
             }
         }
     };
-    timeout(PATIENCE, moved).await.expect("the log is trimmed in time")
+    timeout(TIMEOUT, moved).await.expect("the log is trimmed in time")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_over_the_size_limit_goes_on_every_replica_and_readers_are_told() {
+async fn size_retention_trims_every_replica_and_fetches_report_the_log_start() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader(EVENTS).await;
     fill(&leader, EVENTS, 60).await;
@@ -55,7 +55,7 @@ async fn what_is_over_the_size_limit_goes_on_every_replica_and_readers_are_told(
     }
     assert_eq!(starts, vec![starts[0]; 3], "the log start is the same everywhere");
     let gone = leader.fetch(wire::Fetch { offset: 0, ..Default::default() }).await;
-    assert_eq!(gone.as_ref().unwrap_err().told().log_start, starts[0]);
+    assert_eq!(gone.as_ref().unwrap_err().to_wire().log_start, starts[0]);
     assert_eq!(code(gone), ErrorCode::OffsetOutOfRange);
     let (_, kept) = leader.fetch(wire::Fetch { offset: starts[0], ..Default::default() }).await.unwrap();
     assert_eq!(kept[0].header.base_offset.0, starts[0]);
@@ -66,33 +66,33 @@ async fn what_is_over_the_size_limit_goes_on_every_replica_and_readers_are_told(
     assert_eq!(leader.status().committed, 60);
 }
 
-/// The story: a worker takes a job and keeps it, while others write until the topic's limit is
-/// reached. Writers are told who is in the way, and go on as soon as it is not.
+/// A worker keeps one job leased while producers fill the topic. The error names the hold, and writes resume as soon as
+/// it is released.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_topic_that_is_full_behind_a_queue_names_it_and_goes_on_when_the_queue_does() {
+async fn a_full_topic_names_the_holding_group_and_recovers_when_it_advances() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     let known = batch_of(["known".to_owned()], Some((9, 0)));
     jobs.produce(produce_to(JOBS), known.clone()).await.unwrap();
     let held = take(&jobs, 1).await;
-    let mut refused = None;
+    let mut failure = None;
     for _ in 0..200 {
         if let Err(error) = try_fill(&jobs, JOBS, 1).await {
-            refused = Some(error);
+            failure = Some(error);
             break;
         }
     }
-    let refused = refused.expect("a limit of 1 MiB is reached");
-    assert_eq!((refused.code(), refused.field.as_str()), (ErrorCode::TopicFull, JOBS));
-    assert!(refused.message.contains("a.jobs/0") && refused.message.contains("queue group \"g\""), "{refused:?}");
-    assert!(refused.message.contains("to offset 0") && refused.retry_after_ms > 0, "{refused:?}");
-    assert!(refused.message.contains("`arqon group delete a.jobs g`"), "{refused:?}");
+    let failure = failure.expect("a limit of 1 MiB is reached");
+    assert_eq!((failure.code(), failure.field.as_str()), (ErrorCode::TopicFull, JOBS));
+    assert!(failure.message.contains("a.jobs/0") && failure.message.contains("queue group \"g\""), "{failure:?}");
+    assert!(failure.message.contains("to offset 0") && failure.retry_after_ms > 0, "{failure:?}");
+    assert!(failure.message.contains("`arqon group delete a.jobs g`"), "{failure:?}");
     let status = jobs.full_status();
     let holder = &status.holders[0];
     assert_eq!((holder.kind.as_str(), holder.name.as_str(), holder.floor), ("queue", "g", 0));
     assert_eq!((holder.records, holder.size), (status.committed, status.size));
-    assert_eq!((status.log_start, status.refuses.as_str()), (0, refused.message.as_str()));
-    // Whoever repeats a batch that stands in the log learns just that.
+    assert_eq!((status.log_start, status.refuses.as_str()), (0, failure.message.as_str()));
+    // A retry of a stored batch is still reported as a duplicate.
     assert_eq!(code(jobs.produce(produce_to(JOBS), known).await), ErrorCode::Duplicate);
     // All other jobs are settled; the first one still holds everything.
     let rest = take(&jobs, status.committed as usize - 1).await;
@@ -104,19 +104,19 @@ async fn a_topic_that_is_full_behind_a_queue_names_it_and_goes_on_when_the_queue
     assert_eq!(jobs.full_status().refuses, "");
 }
 
-/// The story: a group that nobody works in any more has a job that it never settles. Its operator gives it up.
+/// An abandoned group has a job that it never settles, and the administrator deletes the group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_topic_that_is_full_behind_a_group_takes_records_when_the_group_is_deleted() {
+async fn a_full_topic_recovers_when_the_holding_group_is_deleted() {
     let mut cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put_jobs(&jobs, 1).await;
     let held = take(&jobs, 1).await;
     while try_fill(&jobs, JOBS, 1).await.is_ok() {}
-    let refused = jobs.delete_group("g", false, false).await.unwrap_err();
-    assert_eq!((refused.code(), refused.field.as_str()), (ErrorCode::ValidationError, "group"));
-    assert!(refused.message.contains("1 jobs are leased"), "{refused:?}");
+    let failure = jobs.delete_group("g", false, false).await.unwrap_err();
+    assert_eq!((failure.code(), failure.field.as_str()), (ErrorCode::ValidationError, "group"));
+    assert!(failure.message.contains("1 jobs are leased"), "{failure:?}");
     assert!(jobs.delete_group("g", true, true).await.unwrap());
-    assert_eq!(code(try_fill(&jobs, JOBS, 1).await), ErrorCode::TopicFull, "that was only asked");
+    assert_eq!(code(try_fill(&jobs, JOBS, 1).await), ErrorCode::TopicFull, "a dry run changes nothing");
     assert!(!jobs.delete_group("other", false, false).await.unwrap());
     assert!(jobs.delete_group("g", true, false).await.unwrap());
     fill(&jobs, JOBS, 1).await;
@@ -127,39 +127,43 @@ async fn a_topic_that_is_full_behind_a_group_takes_records_when_the_group_is_del
     let jobs = cluster.leader(JOBS).await;
     assert!(jobs.full_status().queues.is_empty(), "it stays deleted");
     let again = take(&jobs, 1).await;
-    assert_eq!((again[0].offset, again[0].attempt), (jobs.status().log_start, 1), "one of its name begins anew");
+    assert_eq!(
+        (again[0].offset, again[0].attempt),
+        (jobs.status().log_start, 1),
+        "a re-created group starts at the log start"
+    );
 }
 
-/// The story: producers are deployed before the first worker, and the topic has a limit by size. Each job that was
-/// acknowledged is there when the worker comes.
+/// Producers are deployed before the first worker, and the topic has a size limit. Every acknowledged job is still
+/// there when the worker starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jobs_that_nobody_has_worked_on_hold_the_size_limit() {
+async fn unworked_jobs_block_size_retention() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     let by_age = wire::TopicConfig { retention_ms: 3_600_000, ..topic(JOBS) };
     let keeping = Facts { keeps_unworked: true, ..facts(by_age) };
     jobs.configure(&keeping);
     let mut written = 0;
-    let refused = loop {
+    let failure = loop {
         match try_fill(&jobs, JOBS, 1).await {
             Ok(()) => written += 1,
-            Err(refused) => break refused,
+            Err(failure) => break failure,
         }
     };
-    assert_eq!(refused.code(), ErrorCode::TopicFull);
-    for part in ["nobody has worked on", "start a worker", "`arqon topic alter a.jobs --unworked-jobs drop`"] {
-        assert!(refused.message.contains(part), "{refused:?}");
+    assert_eq!(failure.code(), ErrorCode::TopicFull);
+    for part in ["no worker has received", "start a worker", "`arqon topic alter a.jobs --unworked-jobs drop`"] {
+        assert!(failure.message.contains(part), "{failure:?}");
     }
     let status = jobs.full_status();
     let holder = &status.holders[0];
     assert_eq!((holder.kind.as_str(), holder.floor, holder.records), ("unworked", 0, written));
-    // The first worker finds them all, and makes room.
+    // The first worker receives all of them, and its group takes over the hold.
     let taken = take(&jobs, written as usize).await;
     assert_eq!((taken[0].offset, jobs.full_status().holders[0].kind.as_str()), (0, "queue"));
     jobs.delete_group("g", true, false).await.unwrap();
     assert_eq!(code(try_fill(&jobs, JOBS, 1).await), ErrorCode::TopicFull);
     assert_eq!(jobs.full_status().dropped_unworked, 0);
-    // The age limit drops them all the same, and that is counted.
+    // Age retention still drops them, and counts them.
     cluster.shared.now_ms.fetch_add(7_200_000, Ordering::Relaxed);
     let start = trimmed(&jobs).await;
     let dropped = async {
@@ -167,12 +171,12 @@ async fn jobs_that_nobody_has_worked_on_hold_the_size_limit() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, dropped).await.expect("it is told");
-    // So may whoever asks for it.
+    timeout(TIMEOUT, dropped).await.expect("the dropped jobs are counted");
+    // An explicit trim drops them too.
     while try_fill(&jobs, JOBS, 1).await.is_ok() {}
     let end = jobs.status().committed;
     assert!(jobs.trim(TrimBefore::Offset(Offset(end)), false).await.unwrap().0 > start);
-    assert_eq!(jobs.full_status().dropped_unworked, start, "that was asked for");
+    assert_eq!(jobs.full_status().dropped_unworked, start, "an explicit trim is not counted");
     jobs.configure(&Facts { keeps_unworked: false, ..keeping });
     fill(&jobs, JOBS, 30).await;
 }
@@ -182,36 +186,36 @@ async fn a_disk_that_is_nearly_full_stops_new_records_and_nothing_else() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put_jobs(&jobs, 2).await;
-    cluster.shared.is_low.store(true, Ordering::Relaxed);
-    let refused = jobs.produce(produce_to(JOBS), batch_of(["x".to_owned()], None)).await.unwrap_err();
-    assert_eq!(refused.code(), ErrorCode::StorageFull);
-    assert!(refused.message.contains("a.jobs/0") && refused.retry_after_ms > 0, "{refused:?}");
-    assert_eq!(drain(&jobs).await.len(), 1, "reads go on");
+    cluster.shared.is_disk_low.store(true, Ordering::Relaxed);
+    let failure = jobs.produce(produce_to(JOBS), batch_of(["x".to_owned()], None)).await.unwrap_err();
+    assert_eq!(failure.code(), ErrorCode::StorageFull);
+    assert!(failure.message.contains("a.jobs/0") && failure.retry_after_ms > 0, "{failure:?}");
+    assert_eq!(drain(&jobs).await.len(), 1, "reads still work");
     let taken = take(&jobs, 2).await;
-    assert!(jobs.ack(ack(&taken)).await.unwrap().lost.is_empty(), "queues go on");
-    cluster.shared.is_low.store(false, Ordering::Relaxed);
+    assert!(jobs.ack(ack(&taken)).await.unwrap().lost.is_empty(), "queues still work");
+    cluster.shared.is_disk_low.store(false, Ordering::Relaxed);
     put_jobs(&jobs, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_goes_by_age_while_the_clock_is_wrong() {
+async fn age_retention_pauses_while_the_clock_is_wrong() {
     let cluster = Cluster::start(1).await;
     let events = cluster.leader(EVENTS).await;
     let by_age = wire::TopicConfig { retention_ms: 1_000, retention_bytes: 0, ..topic(EVENTS) };
     events.configure(&facts(by_age));
     fill(&events, EVENTS, 30).await;
-    cluster.shared.is_clock_off.store(true, Ordering::Relaxed);
+    cluster.shared.is_clock_wrong.store(true, Ordering::Relaxed);
     cluster.shared.now_ms.fetch_add(3_600_000, Ordering::Relaxed);
     let submissions = events.parts.submissions.downgrade();
     events.parts.retention.propose_log_start(&submissions).await;
     assert_eq!(events.status().log_start, 0);
-    cluster.shared.is_clock_off.store(false, Ordering::Relaxed);
+    cluster.shared.is_clock_wrong.store(false, Ordering::Relaxed);
     events.parts.retention.propose_log_start(&submissions).await;
     assert!(trimmed(&events).await > 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_time_of_batches_never_goes_back_whatever_the_clock_does() {
+async fn batch_timestamps_never_decrease() {
     let mut cluster = Cluster::start(3).await;
     let write = async |partition: &Partition| {
         partition.produce(produce_to(EVENTS), batch_of(["x".to_owned()], None)).await.unwrap().time_ms
@@ -219,7 +223,7 @@ async fn the_time_of_batches_never_goes_back_whatever_the_clock_does() {
     let first = write(&cluster.leader(EVENTS).await).await;
     cluster.shared.now_ms.store(first - 500_000, Ordering::Relaxed);
     assert_eq!(write(&cluster.leader(EVENTS).await).await, first);
-    // A leader that has just started knows it from the log.
+    // A restarted leader gets the latest timestamp from the log.
     cluster.restart().await;
     assert_eq!(write(&cluster.leader(EVENTS).await).await, first);
     cluster.shared.now_ms.store(first + 5, Ordering::Relaxed);

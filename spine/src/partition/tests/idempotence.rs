@@ -1,4 +1,4 @@
-//! A producer's batches that come again, and others in their place.
+//! Idempotent produce: retried batches, and different batches with the same sequence numbers.
 
 use std::collections::HashSet;
 
@@ -13,10 +13,10 @@ use crate::partition::Partition;
 const ID: [u8; 16] = [7; 16];
 
 fn batch(epoch: u32, base_sequence: u64, payloads: &[&str]) -> Batch {
-    batch_packed(Compression::None, epoch, base_sequence, payloads)
+    compressed_batch(Compression::None, epoch, base_sequence, payloads)
 }
 
-fn batch_packed(compression: Compression, epoch: u32, base_sequence: u64, payloads: &[&str]) -> Batch {
+fn compressed_batch(compression: Compression, epoch: u32, base_sequence: u64, payloads: &[&str]) -> Batch {
     let mut builder = BatchBuilder::new();
     for payload in payloads {
         builder.push(&Record { payload: payload.to_string().into(), ..Default::default() }).unwrap();
@@ -24,25 +24,25 @@ fn batch_packed(compression: Compression, epoch: u32, base_sequence: u64, payloa
     builder.build(compression, Some(ProducerStamp { id: ID, epoch, base_sequence }))
 }
 
-/// The code, and the offsets that come with it.
+/// Produces a batch that must fail. Returns the error code and the offsets of the duplicates.
 async fn answer(events: &Partition, batch: Batch) -> (ErrorCode, Vec<Option<u64>>) {
-    let refused = events.produce(produce_to(EVENTS), batch).await.unwrap_err();
-    (refused.code(), refused.told().duplicates.iter().map(|known| known.offset).collect())
+    let failure = events.produce(produce_to(EVENTS), batch).await.unwrap_err();
+    (failure.code(), failure.to_wire().duplicates.iter().map(|known| known.offset).collect())
 }
 
 async fn write(events: &Partition, batch: Batch) -> u64 {
     events.produce(produce_to(EVENTS), batch).await.unwrap().base_offset
 }
 
-/// The story: a service started again with its producer id, and its sequences began again. It was told that its new
-/// events were written, at the offsets of old ones.
+/// Regression: a service restarted with the same producer id and sequences from 0. Its new events were reported as
+/// stored, at the offsets of old ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_same_events_are_duplicates() {
     let mut cluster = Cluster::start(1).await;
     let events = cluster.leader(EVENTS).await;
     let long = "long ".repeat(100);
     assert_eq!(write(&events, batch(0, 0, &["a", "b", &long])).await, 0);
-    // More batches than the partition remembers, and somebody else's between them.
+    // More batches than the state remembers, interleaved with other batches.
     for at in 3..40 {
         write(&events, batch(0, at, &[&format!("{at}")])).await;
         write(&events, batch_of(["other".to_owned()], None)).await;
@@ -51,14 +51,14 @@ async fn only_the_same_events_are_duplicates() {
         let events = cluster.leader(EVENTS).await;
         let whole = (ErrorCode::Duplicate, vec![Some(0), Some(1), Some(2)]);
         assert_eq!(answer(&events, batch(0, 0, &["a", "b", &long])).await, whole);
-        assert_eq!(answer(&events, batch_packed(Compression::Lz4, 0, 0, &["a", "b", &long])).await, whole);
+        assert_eq!(answer(&events, compressed_batch(Compression::Lz4, 0, 0, &["a", "b", &long])).await, whole);
         assert_eq!(answer(&events, batch(0, 1, &["b"])).await, (ErrorCode::Duplicate, vec![Some(1)]));
         let over_batches = batch(0, 2, &[&long, "3", "4"]);
         assert_eq!(answer(&events, over_batches).await, (ErrorCode::Duplicate, vec![Some(2), Some(3), Some(5)]));
         for other in [batch(0, 0, &["new"]), batch(0, 0, &["a", "new"]), batch(0, 39, &["new"])] {
             assert_eq!(answer(&events, other).await, (ErrorCode::UnknownProducer, vec![]));
         }
-        // Not all of it is written, so no offset may pass for that of the whole.
+        // The batch is only partly stored, so no offset may be mistaken for that of the whole batch.
         assert_eq!(answer(&events, batch(0, 39, &["39", "new"])).await, (ErrorCode::Duplicate, vec![None]));
         cluster.restart().await;
     }
@@ -77,10 +77,10 @@ async fn a_producer_is_fenced_only_where_nothing_was_written() {
     let mut answers = Vec::new();
     for submitted in submitted {
         let outcome = submitted.outcome().await;
-        answers.push(outcome.map(|produced| produced.base_offset).map_err(|refused| refused.code()));
+        answers.push(outcome.map(|produced| produced.base_offset).map_err(|failure| failure.code()));
     }
     assert_eq!(answers, [Ok(2), Ok(3), Err(ErrorCode::Duplicate), Err(ErrorCode::ProducerFenced)]);
-    // The restored state does not know the epochs of before: the log does.
+    // The restored state lacks the earlier epochs, so the log is searched.
     for _ in 0..2 {
         let events = cluster.leader(EVENTS).await;
         assert_eq!(answer(&events, batch(3, 1, &["b", "c"])).await, (ErrorCode::Duplicate, vec![Some(1), Some(2)]));
@@ -92,7 +92,7 @@ async fn a_producer_is_fenced_only_where_nothing_was_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_opening_of_a_producer_gets_an_epoch_above_all_others() {
+async fn each_producer_session_gets_a_higher_epoch() {
     let mut cluster = Cluster::start(1).await;
     let ask = || wire::Produce { producer_id: ID.to_vec().into(), ..produce_to(EVENTS) };
     let mut given = HashSet::new();
@@ -108,10 +108,10 @@ async fn each_opening_of_a_producer_gets_an_epoch_above_all_others() {
         cluster.restart().await;
     }
     let results = cluster.leader(RESULTS).await;
-    let nobody = wire::Produce { producer_id: vec![0; 16].into(), ..produce_to(EVENTS) };
+    let anonymous = wire::Produce { producer_id: vec![0; 16].into(), ..produce_to(EVENTS) };
     let events = cluster.leader(EVENTS).await;
-    for refused in [events.open_producer(&nobody), results.open_producer(&ask())] {
-        assert_eq!(refused.unwrap_err().field, "producer_id");
+    for failure in [events.open_producer(&anonymous), results.open_producer(&ask())] {
+        assert_eq!(failure.unwrap_err().field, "producer_id");
     }
     write(&events, batch(u32::MAX, 0, &["last"])).await;
     assert_eq!(code(events.open_producer(&ask())), ErrorCode::ValidationError);

@@ -17,7 +17,7 @@ use crate::partition::{Operator, Partition};
 async fn lease(jobs: &Partition, wait_ms: u32) -> Vec<Lease> {
     let operator = Operator { id: "op".into(), version: "1".into(), operator_type: "t".into() };
     let request = wire::Work { isolates: true, ..work(9, wait_ms) };
-    timeout(PATIENCE, jobs.work(request, Some(operator))).await.unwrap().unwrap().0.leases
+    timeout(TIMEOUT, jobs.work(request, Some(operator))).await.unwrap().unwrap().0.leases
 }
 
 fn summary(leases: &[Lease]) -> Vec<(u64, u32, bool)> {
@@ -26,7 +26,7 @@ fn summary(leases: &[Lease]) -> Vec<(u64, u32, bool)> {
 
 async fn cancel(jobs: &Partition, offset: u64) {
     let request = wire::CancelJob { offset, ..Default::default() };
-    assert!(timeout(PATIENCE, jobs.cancel_job(&request)).await.unwrap().unwrap().cancelled);
+    assert!(timeout(TIMEOUT, jobs.cancel_job(&request)).await.unwrap().unwrap().cancelled);
 }
 
 /// The topic allows two attempts. Job 1 is on its last one when job 0 kills the worker.
@@ -53,7 +53,7 @@ async fn after_a_crash_each_job_is_retried_alone_even_on_its_last_attempt_and_by
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cancelled_job_keeps_its_key_until_its_worker_lets_go() {
+async fn a_cancelled_job_keeps_its_key_until_its_worker_releases_it() {
     let cluster = Cluster::start(3).await;
     let jobs = cluster.leader(JOBS).await;
     put(&jobs, ["old", "new"].map(|name| job(name, "customer", &[(IN_ORDER_HEADER, "key")]))).await;
@@ -68,7 +68,7 @@ async fn a_cancelled_job_keeps_its_key_until_its_worker_lets_go() {
     assert_eq!(renewed.lost, held.leases);
     assert_eq!(lease(&jobs, 200).await, []);
     let next = move_leader(&cluster, JOBS).await;
-    // The answer comes when the new leader has written the result again, and would settle the job.
+    // The response comes once the new leader has rewritten the result and could settle the job.
     cancel(&next, 0).await;
     assert_eq!(lease(&next, 200).await, []);
     next.nack(nack(&leased.leases, 0)).await.unwrap();

@@ -36,18 +36,18 @@ pub(super) struct Scope {
     next: u32,
 }
 
-/// What is known of a producer besides its newest batch.
+/// The part of a producer's state that precedes its newest batch.
 #[derive(Debug, Default)]
 struct Older {
     /// Oldest first; unused slots have a count of 0.
     batches: [wire::ProducerBatch; OLDER_COUNT],
-    former: Option<Box<Former>>,
+    previous_epoch: Option<Box<PreviousEpoch>>,
 }
 
 /// The previous epoch, kept to distinguish its last batches from batches that never arrived. It is not
 /// checkpointed: a restored replica searches the log instead.
 #[derive(Debug)]
-pub(super) struct Former {
+pub(super) struct PreviousEpoch {
     pub epoch: u32,
     pub next_sequence: u64,
     /// Oldest first, at least one.
@@ -94,15 +94,15 @@ impl Scope {
     /// Starts a new epoch with `batch` as its first batch.
     pub fn restart(&mut self, epoch: u32, batch: wire::ProducerBatch) {
         let batches = self.batches().collect();
-        let former = Former { epoch: self.epoch, next_sequence: self.next_sequence, batches };
+        let previous_epoch = PreviousEpoch { epoch: self.epoch, next_sequence: self.next_sequence, batches };
         self.epoch = epoch;
-        self.older = Some(Box::new(Older { former: Some(Box::new(former)), ..Older::default() }));
+        self.older = Some(Box::new(Older { previous_epoch: Some(Box::new(previous_epoch)), ..Older::default() }));
         self.set_newest(batch);
     }
 
     /// The previous epoch, if this replica saw it end.
-    pub fn former(&self) -> Option<&Former> {
-        self.older.as_ref()?.former.as_deref()
+    pub fn previous_epoch(&self) -> Option<&PreviousEpoch> {
+        self.older.as_ref()?.previous_epoch.as_deref()
     }
 
     fn newest(&self) -> wire::ProducerBatch {
@@ -131,9 +131,9 @@ pub(super) fn offset_in(mut batches: impl Iterator<Item = wire::ProducerBatch>, 
     held.map(|batch| batch.offset + (sequence - batch.sequence))
 }
 
-/// Scopes by producer, in the order of use.
+/// Scopes by producer id, in least recently used order.
 #[derive(Debug)]
-pub(super) struct Scopes {
+pub(super) struct ProducerTable {
     table: HashTable<u32>,
     hasher: RandomState,
     scopes: Vec<Scope>,
@@ -142,30 +142,30 @@ pub(super) struct Scopes {
     newest: u32,
 }
 
-impl Default for Scopes {
+impl Default for ProducerTable {
     fn default() -> Self {
-        #[expect(clippy::disallowed_methods, reason = "clients choose the ids: nobody may know where they fall")]
+        #[expect(clippy::disallowed_methods, reason = "clients choose the ids, so the hash must be unpredictable")]
         let hasher = RandomState::new();
         Self { table: HashTable::new(), hasher, scopes: Vec::new(), oldest: NONE, newest: NONE }
     }
 }
 
-impl Scopes {
+impl ProducerTable {
     pub fn len(&self) -> usize {
         self.scopes.len()
     }
 
-    fn place(&self, id: &ProducerId) -> Option<u32> {
+    fn index_of(&self, id: &ProducerId) -> Option<u32> {
         self.table.find(self.hasher.hash_one(id), |at| self.scopes[*at as usize].id == *id).copied()
     }
 
     pub fn get(&self, id: &ProducerId) -> Option<&Scope> {
-        self.place(id).map(|at| &self.scopes[at as usize])
+        self.index_of(id).map(|at| &self.scopes[at as usize])
     }
 
     /// Returns the scope of `id` and marks it as most recently used.
     pub fn touch(&mut self, id: &ProducerId) -> Option<&mut Scope> {
-        let at = self.place(id)?;
+        let at = self.index_of(id)?;
         self.unlink(at);
         self.link(at);
         Some(&mut self.scopes[at as usize])
@@ -176,7 +176,7 @@ impl Scopes {
     /// # Panics
     /// Beyond 2^32 scopes.
     pub fn insert(&mut self, id: ProducerId, scope: Scope) {
-        let at = u32::try_from(self.scopes.len()).expect("scopes are limited to far fewer");
+        let at = u32::try_from(self.scopes.len()).expect("the producer limit is far below 2^32");
         self.scopes.push(Scope { id, ..scope });
         let (hasher, scopes) = (&self.hasher, &self.scopes);
         let hash_of = |at: &u32| hasher.hash_one(scopes[*at as usize].id);
@@ -195,7 +195,7 @@ impl Scopes {
             return;
         }
         self.unlink(at);
-        self.forget_place(at);
+        self.unindex(at);
         self.scopes.swap_remove(at as usize);
         // The last scope has moved into the gap.
         let from = self.scopes.len() as u32;
@@ -204,7 +204,7 @@ impl Scopes {
         }
         let Scope { id, previous, next, .. } = self.scopes[at as usize];
         let entry = self.table.find_mut(self.hasher.hash_one(id), |at| *at == from);
-        *entry.expect("every scope has its place in the table") = at;
+        *entry.expect("every scope has an entry in the table") = at;
         *self.next_of(previous) = at;
         *self.previous_of(next) = at;
     }
@@ -214,7 +214,7 @@ impl Scopes {
         std::iter::successors(self.oldest(), |scope| self.scopes.get(scope.next as usize))
     }
 
-    fn forget_place(&mut self, at: u32) {
+    fn unindex(&mut self, at: u32) {
         let hash = self.hasher.hash_one(self.scopes[at as usize].id);
         if let Ok(entry) = self.table.find_entry(hash, |other| *other == at) {
             entry.remove();
@@ -262,7 +262,7 @@ mod tests {
     proptest! {
         #[test]
         fn scopes_come_in_the_order_of_use(steps in prop::collection::vec((0u8..12, prop::bool::weighted(0.3)), 0..200)) {
-            let (mut scopes, mut model) = (Scopes::default(), VecDeque::new());
+            let (mut scopes, mut model) = (ProducerTable::default(), VecDeque::new());
             for (number, removes) in steps {
                 if removes {
                     scopes.remove_oldest();

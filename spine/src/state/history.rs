@@ -14,10 +14,10 @@ const REASONS_SIZE: usize = 8 << 20;
 
 /// The deliveries of a job that have ended. Jobs that failed together share one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Past(Option<Arc<Ended>>);
+pub(crate) struct History(Option<Arc<Deliveries>>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Ended {
+struct Deliveries {
     unstarted: u32,
     crashes: u32,
     reasons: Vec<Arc<str>>,
@@ -25,7 +25,7 @@ struct Ended {
 
 /// How one more delivery ended.
 #[derive(Clone, Debug)]
-pub(super) enum End {
+pub(super) enum DeliveryEnd {
     /// No worker had started the job.
     Unstarted,
     /// The attempt failed; the reason is empty if none was given.
@@ -34,14 +34,14 @@ pub(super) enum End {
     Crashed(Arc<str>),
 }
 
-impl End {
+impl DeliveryEnd {
     /// Truncates `reason` to fit the budget of a group with `outstanding_count` jobs.
     pub(super) fn new(is_unstarted: bool, reason: &str, outstanding_count: usize) -> Self {
         if is_unstarted {
             return Self::Unstarted;
         }
         let size_max = (REASONS_SIZE / outstanding_count.max(1)).clamp(REASON_SIZE_MIN, REASON_SIZE_MAX);
-        Self::Failed(shortened(reason, size_max).into())
+        Self::Failed(truncated(reason, size_max).into())
     }
 
     /// Turns a failed attempt into a crash if `is_crash`.
@@ -53,54 +53,55 @@ impl End {
     }
 }
 
-impl Past {
-    pub(super) fn of(unstarted: u32, crashes: u32, reasons: Vec<String>) -> Self {
+impl History {
+    pub(super) fn new(unstarted: u32, crashes: u32, reasons: Vec<String>) -> Self {
         if unstarted == 0 && crashes == 0 && reasons.is_empty() {
             return Self::default();
         }
         let reasons = reasons.into_iter().map(Arc::from).collect();
-        Self(Some(Arc::new(Ended { unstarted, crashes, reasons })))
+        Self(Some(Arc::new(Deliveries { unstarted, crashes, reasons })))
     }
 
     /// Deliveries that no worker started. They do not count as attempts.
     pub(crate) fn unstarted(&self) -> u32 {
-        self.0.as_ref().map_or(0, |ended| ended.unstarted)
+        self.0.as_ref().map_or(0, |deliveries| deliveries.unstarted)
     }
 
     /// How many of the latest attempts, in a row, ended with the death of their worker.
     pub(crate) fn crashes(&self) -> u32 {
-        self.0.as_ref().map_or(0, |ended| ended.crashes)
+        self.0.as_ref().map_or(0, |deliveries| deliveries.crashes)
     }
 
     /// Failure reasons of the latest attempts, in order. Attempts from before the cluster stored reasons have none.
     pub(crate) fn reasons(&self) -> &[Arc<str>] {
-        self.0.as_ref().map_or(&[], |ended| &ended.reasons)
+        self.0.as_ref().map_or(&[], |deliveries| &deliveries.reasons)
     }
 
     /// Returns the history with one more delivery added.
-    pub(super) fn and(&self, end: &End) -> Self {
+    pub(super) fn with(&self, end: &DeliveryEnd) -> Self {
         let reason = match end {
-            End::Failed(reason) if reason.is_empty() => return self.clone(),
-            End::Failed(reason) | End::Crashed(reason) => Some(reason),
-            End::Unstarted => None,
+            DeliveryEnd::Failed(reason) if reason.is_empty() => return self.clone(),
+            DeliveryEnd::Failed(reason) | DeliveryEnd::Crashed(reason) => Some(reason),
+            DeliveryEnd::Unstarted => None,
         };
-        let mut ended = self.0.as_deref().cloned().unwrap_or_default();
+        let mut deliveries = self.0.as_deref().cloned().unwrap_or_default();
         match reason {
-            None => ended.unstarted += 1,
+            None => deliveries.unstarted += 1,
             Some(reason) => {
-                if ended.reasons.len() >= REASON_COUNT_MAX {
-                    ended.reasons.remove(0);
+                if deliveries.reasons.len() >= REASON_COUNT_MAX {
+                    deliveries.reasons.remove(0);
                 }
-                ended.reasons.push(reason.clone());
-                ended.crashes = if matches!(end, End::Crashed(_)) { ended.crashes.saturating_add(1) } else { 0 };
+                deliveries.reasons.push(reason.clone());
+                deliveries.crashes =
+                    if matches!(end, DeliveryEnd::Crashed(_)) { deliveries.crashes.saturating_add(1) } else { 0 };
             }
         }
-        Self(Some(Arc::new(ended)))
+        Self(Some(Arc::new(deliveries)))
     }
 }
 
 /// The start of `text` that has at most `size_max` bytes.
-pub(crate) fn shortened(text: &str, size_max: usize) -> &str {
+pub(crate) fn truncated(text: &str, size_max: usize) -> &str {
     let end = (0..=size_max.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or(0)]
 }
