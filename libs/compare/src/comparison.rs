@@ -237,8 +237,12 @@ impl<F: Read + Write + Seek> Comparison<F> {
         let beyond_noise =
             self.differences.iter().filter(|(location, _)| is_noise(location)).filter_map(|(location, found)| {
                 let mut found = Difference { job_count: *unexplained.get(&location.digest())?, ..found.clone() };
-                found.example.note =
-                    Some("the baseline also varies here, but this difference is larger or of another kind".to_owned());
+                let note = if found.change.is_over_limit() {
+                    "the baseline also varies here, but the limit set by a rule takes precedence over noise"
+                } else {
+                    "the baseline also varies here, but this difference is larger or of another kind"
+                };
+                found.example.note = Some(note.to_owned());
                 Some((location, found))
             });
         let beyond_noise: Vec<_> = beyond_noise.collect();

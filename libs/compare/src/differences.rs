@@ -9,6 +9,7 @@ use crate::{
     limits::PATH_COUNT_MAX,
     number::Distance,
     path::{self, Step},
+    rules::Tolerance,
     summary::{Example, Extremes},
 };
 
@@ -37,7 +38,7 @@ impl Location {
     }
 }
 
-/// A set of ways in which two values differ without a magnitude.
+/// Flags that describe how two values differ, apart from the magnitude.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Kinds(pub(crate) u8);
 
@@ -46,6 +47,8 @@ impl Kinds {
     pub(crate) const VALUE: Self = Self(1);
     /// A value is missing or empty, or has another type or length.
     pub(crate) const STRUCTURE: Self = Self(2);
+    /// The difference exceeds a tolerance, cosine or bit-error limit that a rule sets for the path.
+    pub(crate) const OVER_LIMIT: Self = Self(4);
 
     pub(crate) fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
@@ -60,6 +63,22 @@ pub(crate) struct Change {
 }
 
 impl Change {
+    /// A difference that exceeds the limit of a rule.
+    pub(crate) fn over_limit(extremes: Extremes) -> Self {
+        Self { kinds: Kinds::OVER_LIMIT, extremes }
+    }
+
+    /// A difference between two numbers that `tolerance`, if a rule sets one, does not allow.
+    pub(crate) fn of_numbers(distance: Distance, tolerance: Option<Tolerance>) -> Self {
+        let Distance { absolute, relative } = distance;
+        let extremes = Extremes { absolute_max: Some(absolute), relative_max: Some(relative), ..Extremes::default() };
+        if tolerance.is_some() { Self::over_limit(extremes) } else { Self { extremes, ..Self::default() } }
+    }
+
+    pub(crate) fn is_over_limit(&self) -> bool {
+        self.kinds.contains(Kinds::OVER_LIMIT)
+    }
+
     fn join(&mut self, other: &Self) {
         self.kinds.0 |= other.kinds.0;
         self.extremes.join(&other.extremes);
@@ -69,18 +88,6 @@ impl Change {
 impl From<Kinds> for Change {
     fn from(kinds: Kinds) -> Self {
         Self { kinds, ..Self::default() }
-    }
-}
-
-impl From<Extremes> for Change {
-    fn from(extremes: Extremes) -> Self {
-        Self { extremes, ..Self::default() }
-    }
-}
-
-impl From<Distance> for Change {
-    fn from(Distance { absolute, relative }: Distance) -> Self {
-        Extremes { absolute_max: Some(absolute), relative_max: Some(relative), ..Extremes::default() }.into()
     }
 }
 

@@ -158,7 +158,8 @@ fn write_noise(out: &mut String, summary: &Summary) -> Result {
         true => write!(out, "Both runs gave the same results.")?,
         false => write!(
             out,
-            "Similar differences in the new version are ignored as noise; as a result, {} counted as equal.",
+            "Similar differences in the new version are ignored as noise unless they exceed a rule's \
+             limit; as a result, {} counted as equal.",
             counted(noise.jobs_excused, "job")
         )?,
     }

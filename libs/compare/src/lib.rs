@@ -30,7 +30,8 @@
 //!
 //! - Identical payloads, and payloads that are equal under the rules for their schema.
 //! - With a baseline, a job that differs only by *noise*: in paths that vary between two runs of the old version, in
-//!   the same way, and by at most three times as much (ten times with fewer than 10 baseline jobs).
+//!   the same way, and by at most three times as much (ten times with fewer than 10 baseline jobs). Noise never
+//!   overrides a rule: a difference beyond a `tolerance`, `cosine` or `bits` limit is always a change.
 //!
 //! # What a baseline cannot detect
 //!

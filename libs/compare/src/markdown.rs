@@ -63,7 +63,7 @@ fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Re
         writeln!(
             out,
             "\nThe baseline reran {} on the old version. Similar differences in the new version are \
-             ignored as noise; as a result, {} counted as equal.",
+             ignored as noise unless they exceed a rule's limit; as a result, {} counted as equal.",
             counted(noise.jobs, "job"),
             counted(noise.jobs_excused, "job")
         )?;

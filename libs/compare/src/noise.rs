@@ -6,36 +6,45 @@ use crate::{
     limits::{NOISE_FACTOR_MAX, SMALL_BASELINE_JOB_COUNT, SMALL_BASELINE_NOISE_FACTOR_MAX},
 };
 
-/// Bytes of an encoded difference: the digest of its path, its kinds, and three magnitudes (NaN: none).
-pub(crate) const RECORD_SIZE: usize = 8 + 1 + 3 * 8;
+/// Bytes of an encoded difference: the digest of its path, its kinds, and the absolute difference (NaN: none).
+pub(crate) const RECORD_SIZE: usize = 8 + 1 + 8;
 
-/// Whether `change` is of a kind that the baseline showed at the same path, and not much larger.
+/// Whether `change` is of a kind that the baseline showed at the same path, and not much larger. A change that exceeds
+/// a rule's limit is never noise, even if the baseline exceeds that limit too.
+///
+/// Only absolute differences are compared. Relative ones are always large near zero, and cosines and bit-error rates
+/// are recorded only when they exceed a rule's limit.
 pub(crate) fn explains(noise: &Change, change: &Change, baseline_job_count: u64) -> bool {
     let factor =
         if baseline_job_count < SMALL_BASELINE_JOB_COUNT { SMALL_BASELINE_NOISE_FACTOR_MAX } else { NOISE_FACTOR_MAX };
-    let is_within = |(noise, size): (Option<f64>, Option<f64>)| {
-        size.is_none_or(|size| noise.is_some_and(|noise| size <= factor * noise))
-    };
-    noise.kinds.contains(change.kinds) && sizes(noise).into_iter().zip(sizes(change)).all(is_within)
+    let is_within = |size| noise.extremes.absolute_max.is_some_and(|noise| size <= factor * noise);
+    !change.is_over_limit() && noise.kinds.contains(change.kinds) && change.extremes.absolute_max.is_none_or(is_within)
 }
 
-/// The magnitudes of a change, each 0 for equal values. Relative distances are left out: near zero they are always large.
-fn sizes(change: &Change) -> [Option<f64>; 3] {
-    let Extremes { absolute_max, cosine_min, bit_error_rate_max, .. } = change.extremes;
-    [absolute_max, cosine_min.map(|cosine| 1.0 - cosine), bit_error_rate_max]
-}
-
-/// A job's difference as it waits in the temporary file until the whole baseline is known.
+/// Encodes a job's difference for the spool file, where it stays until the whole baseline is known.
 pub(crate) fn encode(digest: u64, change: &Change) -> impl Iterator<Item = u8> + use<> {
-    let Extremes { absolute_max, cosine_min, bit_error_rate_max, .. } = change.extremes;
-    let numbers = [absolute_max, cosine_min, bit_error_rate_max].map(|number| number.unwrap_or(f64::NAN).to_le_bytes());
-    digest.to_le_bytes().into_iter().chain([change.kinds.0]).chain(numbers.into_iter().flatten())
+    let absolute_max = change.extremes.absolute_max.unwrap_or(f64::NAN);
+    digest.to_le_bytes().into_iter().chain([change.kinds.0]).chain(absolute_max.to_le_bytes())
 }
 
 pub(crate) fn decode(record: &[u8; RECORD_SIZE]) -> (u64, Change) {
     let word = |at: usize| std::array::from_fn(|index| record[at + index]);
-    let [absolute_max, cosine_min, bit_error_rate_max] =
-        [9, 17, 25].map(|at| Some(f64::from_le_bytes(word(at))).filter(|number| !number.is_nan()));
-    let extremes = Extremes { absolute_max, relative_max: None, cosine_min, bit_error_rate_max };
+    let absolute_max = Some(f64::from_le_bytes(word(9))).filter(|number| !number.is_nan());
+    let extremes = Extremes { absolute_max, ..Extremes::default() };
     (u64::from_le_bytes(word(0)), Change { kinds: Kinds(record[8]), extremes })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{number::Distance, rules::Tolerance};
+
+    #[test]
+    fn noise_never_explains_a_change_that_exceeds_a_tolerance() {
+        for (tolerance, is_noise) in [(None, true), (Some(Tolerance { absolute: 0.1, relative: 0.0 }), false)] {
+            let [noise, change] = [0.5, 0.2].map(|size| Change::of_numbers(Distance::new(size, 1.0), tolerance));
+            let record = encode(7, &change).collect::<Vec<_>>().try_into().unwrap();
+            assert_eq!(explains(&noise, &decode(&record).1, 1), is_noise, "{tolerance:?}");
+        }
+    }
 }

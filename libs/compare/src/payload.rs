@@ -162,7 +162,7 @@ impl<'v> Walk<'_, 'v> {
             let size = |bytes: &[u8]| Some(format!("{} bytes", bytes.len()));
             let note = Some(format!("bit-error rate {rate:.6}, the maximum is {max}"));
             let job = self.job;
-            self.add(extremes.into(), || Example { job, old: size(old), new: size(new), note });
+            self.add(Change::over_limit(extremes), || Example { job, old: size(old), new: size(new), note });
         } else if max < 1.0 {
             self.confirm();
         }
@@ -245,9 +245,10 @@ impl<'v> Walk<'_, 'v> {
         if one.is_equal(other) {
             return self.confirm();
         }
-        let distance = one.distance(other);
-        if !self.is_tolerated(distance, self.rule.tolerance(&self.steps)) {
-            self.add_difference(Some(old), Some(new), distance.map_or_else(|| Kinds::VALUE.into(), Change::from), None);
+        let (distance, tolerance) = (one.distance(other), self.rule.tolerance(&self.steps));
+        if !self.is_tolerated(distance, tolerance) {
+            let change = distance.map_or(Kinds::VALUE.into(), |distance| Change::of_numbers(distance, tolerance));
+            self.add_difference(Some(old), Some(new), change, None);
         }
     }
 
@@ -260,7 +261,7 @@ impl<'v> Walk<'_, 'v> {
         };
         let rate = bit_error_rate(&one, &other);
         if rate > max {
-            let change = Extremes { bit_error_rate_max: Some(rate), ..Default::default() }.into();
+            let change = Change::over_limit(Extremes { bit_error_rate_max: Some(rate), ..Default::default() });
             self.add_difference(
                 Some(old),
                 Some(new),
@@ -287,7 +288,10 @@ impl<'v> Walk<'_, 'v> {
     fn check_cosine(&mut self, similarity: f64, min: f64) -> Option<(Change, String)> {
         if similarity < min {
             let extremes = Extremes { cosine_min: Some(similarity), ..Default::default() };
-            return Some((extremes.into(), format!("cosine similarity {similarity:.6}, the minimum is {min}")));
+            return Some((
+                Change::over_limit(extremes),
+                format!("cosine similarity {similarity:.6}, the minimum is {min}"),
+            ));
         }
         if min > -1.0 {
             self.confirm();
@@ -361,23 +365,38 @@ impl<'v> Walk<'_, 'v> {
         loop {
             match (old.next(), new.next()) {
                 (None, None) => break,
+                (Some(old), Some(new)) if self.exceeds_limit(old, new) => {
+                    let kinds = Kinds(Kinds::VALUE.0 | Kinds::OVER_LIMIT.0);
+                    self.add_difference(Some(old), Some(new), kinds.into(), None);
+                }
                 (old, new) => self.mismatch(old, new, None),
             }
         }
         self.steps.pop();
     }
 
-    /// Whether two elements are equal within the tolerances. Beyond [`TRIAL_DEPTH_MAX`] levels they must match exactly,
-    /// because each level of unordered arrays would double the work.
+    /// Whether two elements are equal within the tolerances.
     fn is_equal(&self, old: &'v Value<'v>, new: &'v Value<'v>) -> bool {
+        self.trial(old, new).is_some_and(|found| found.is_empty())
+    }
+
+    /// Whether two elements differ by more than a rule's limit allows, at any depth.
+    fn exceeds_limit(&self, old: &'v Value<'v>, new: &'v Value<'v>) -> bool {
+        self.rule.has_limits()
+            && self.trial(old, new).is_some_and(|found| found.iter().any(|(_, found)| found.change.is_over_limit()))
+    }
+
+    /// Compares two elements without recording the differences. Returns `None` beyond [`TRIAL_DEPTH_MAX`] levels, where
+    /// elements must match exactly, because each level of unordered arrays would multiply the work.
+    fn trial(&self, old: &'v Value<'v>, new: &'v Value<'v>) -> Option<Differences> {
         if self.trial_depth == TRIAL_DEPTH_MAX {
-            return false;
+            return None;
         }
         let (schema, steps, trial_depth) = (self.schema.clone(), self.steps.clone(), self.trial_depth + 1);
         let found = Differences::default();
         let mut walk = Walk { rule: self.rule, job: self.job, schema, steps, trial_depth, found, is_confirmed: true };
         walk.values(old, new);
-        walk.found.is_empty()
+        Some(walk.found)
     }
 
     /// Equal elements have the same sort key, and numbers sort numerically.

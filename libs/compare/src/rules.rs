@@ -112,6 +112,11 @@ impl Rule {
         self.first(|setting| *setting == Setting::Ignore, steps).is_some()
     }
 
+    /// Whether any entry sets a tolerance, cosine or bit-error limit.
+    pub(crate) fn has_limits(&self) -> bool {
+        self.entries.iter().any(|Entry { setting, .. }| setting.is_tolerance() || setting.limit().is_some())
+    }
+
     pub(crate) fn ignores_artifacts(&self) -> bool {
         self.entries.iter().any(|entry| entry.setting == Setting::IgnoreArtifacts)
     }

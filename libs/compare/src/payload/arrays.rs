@@ -44,11 +44,12 @@ impl Walk<'_, '_> {
             return;
         }
         let distance = old.difference(new).map(|(absolute, largest)| Distance::new(absolute, largest));
-        if self.is_tolerated(distance, self.rule.array_tolerance(&self.steps)) {
+        let tolerance = self.rule.array_tolerance(&self.steps);
+        if self.is_tolerated(distance, tolerance) {
             return;
         }
         // A number that becomes NaN or infinite is not a small deviation.
-        let change = distance.map_or_else(|| Kinds::STRUCTURE.into(), Change::from);
+        let change = distance.map_or(Kinds::STRUCTURE.into(), |distance| Change::of_numbers(distance, tolerance));
         let job = self.job;
         self.add(change, || example(job, &old.to_string(), &new.to_string(), None));
     }

@@ -80,6 +80,17 @@ fn rules_apply_to_the_elements_of_arrays() {
 }
 
 #[test]
+fn noise_does_not_widen_the_limits_of_array_rules() {
+    let job = (Some(floats("2", &[1.0, 0.0])), Some(floats("2", &[1.0, 0.5])), Some(floats("2", &[1.0, 1.0])));
+    for (rule, changed) in
+        [("", 0), ("tolerance=[{path='$',absolute=0.1}]", 1), ("cosine=[{path='$',at_least=0.99}]", 1)]
+    {
+        let summary = compared(&format!("[[rule]]\nschema='*'\n{rule}"), std::slice::from_ref(&job));
+        assert_eq!(summary.counts.changed, changed, "{rule}");
+    }
+}
+
+#[test]
 fn inapplicable_entries_are_reported_for_arrays() {
     let vector = floats("2", &[1.0, 2.0]);
     for (entry, result, expected) in [

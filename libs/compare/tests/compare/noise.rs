@@ -77,3 +77,27 @@ fn a_larger_baseline_allows_a_smaller_deviation() {
     assert_eq!(compared("", &vec![job("[0.1]"); 20]).counts.changed, 20);
     assert_eq!(compared("", &vec![job("[0.7]"); 20]).counts.changed, 0);
 }
+
+#[test]
+fn an_explicit_limit_takes_precedence_over_noise() {
+    const TOLERANCE: &str = "tolerance=[{path='a',absolute=0.1}]";
+    const COSINE: &str = "cosine=[{path='a',at_least=0.99}]";
+    // The rule, the value of `a` in the old, baseline and new result, and whether the job is changed.
+    for (rule, values, is_changed) in [
+        (TOLERANCE, ["1", "1.5", "1.2"], true),
+        (TOLERANCE, ["1", "1.5", "1.05"], false),
+        ("tolerance=[{path='b',absolute=0.1}]", ["1", "1.5", "1.2"], false),
+        (COSINE, ["[1,0]", "[1,1]", "[1,0.5]"], true),
+        (COSINE, ["[1,0]", "[1,1]", "[1,0.01]"], false),
+        ("bits=[{path='a',at_most=0.01}]", [r#""AAAA""#, r#""AAAH""#, r#""AAAB""#], true),
+        ("bits=[{path='$',at_most=0}]", ["0", "7", "1"], true),
+        ("unordered=['a']\ntolerance=[{path='a[*]',absolute=0.1}]", ["[1,5]", "[5,1.5]", "[5,1.2]"], true),
+        ("unordered=['a']\ntolerance=[{path='b',absolute=0.1}]", ["[1,5]", "[5,1.5]", "[5,1.2]"], false),
+    ] {
+        let [old, baseline, new] = values.map(|value| Some(succeeded(&format!(r#"{{"a":{value}}}"#))));
+        let summary = compared(&format!("[[rule]]\nschema='*'\n{rule}"), &[(old, new, baseline)]);
+        assert_eq!(summary.counts.changed, u64::from(is_changed), "{rule}: {values:?}");
+        let note = summary.paths.first().and_then(|path| path.example.note.as_deref());
+        assert_eq!(note.is_some_and(|note| note.contains("takes precedence")), is_changed, "{rule}: {note:?}");
+    }
+}
