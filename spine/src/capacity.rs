@@ -205,7 +205,7 @@ impl Capacity {
     }
 
     /// One line if new clients cannot connect.
-    pub(crate) fn refuses_clients(&self) -> Option<String> {
+    pub(crate) fn connection_problem(&self) -> Option<String> {
         let at_limit = || {
             let count = self.clients.count_max();
             let remedy =
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tightest_limit_decides_and_is_named() {
+    fn the_tightest_limit_applies_and_is_reported() {
         let limit = |shares: Shares| (shares.replica_limit(0).count, shares.replica_limit(0).cause);
         assert_eq!(limit(files(1_024)), (168, "the open-file limit of 1024 (ulimit -n, LimitNOFILE)".into()));
         assert_eq!(limit(files(1 << 20)), (16_382, "vm.max_map_count = 65530".into()));
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_never_get_the_files_of_logs_and_always_get_some() {
+    fn clients_get_a_minimum_of_descriptors_but_never_those_of_logs() {
         for file_count in [256, 1_000, 1_024, 4_096, 20_000, 65_536, 1 << 20] {
             let shares = files(file_count);
             let limit = shares.replica_limit(0).count;

@@ -22,7 +22,7 @@ use std::{
 /// Maximum tolerated clock skew.
 pub(crate) const ERROR_MS_MAX: i64 = 5_000;
 /// An unconfirmed clock is trusted again after running this long without a jump.
-const EVEN_PATIENCE: Duration = Duration::from_secs(600);
+const STABLE_PERIOD: Duration = Duration::from_secs(600);
 
 /// A node's wall clock. Clones share the same offset.
 #[derive(Clone, Debug, Default)]
@@ -44,16 +44,16 @@ impl Clock {
 }
 
 /// The system clock's Unix time in milliseconds; 0 if it is before 1970.
-#[expect(clippy::disallowed_methods, reason = "the one place that looks at the wall clock")]
+#[expect(clippy::disallowed_methods, reason = "the only place that reads the wall clock")]
 pub(crate) fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
 }
 
 /// The result of comparing the local clock with other nodes' clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Judgement {
+pub(crate) struct ClockAssessment {
     /// Whether the local clock is wrong.
-    pub is_off: bool,
+    pub is_skewed: bool,
     /// Offset to add to the local clock for the best estimate of the true time, in ms.
     pub correction_ms: i64,
     /// Whether another clock agrees with the local one.
@@ -62,25 +62,25 @@ pub(crate) struct Judgement {
     pub other_ms: i64,
 }
 
-/// Pure function. `moved_ms` is the wall clock's drift against the monotonic clock; `others_ms` holds each other
+/// Pure function. `drift_ms` is the wall clock's drift against the monotonic clock; `others_ms` holds each other
 /// clock minus the local one.
-fn judge(moved_ms: i64, mut others_ms: Vec<i64>) -> Judgement {
+fn assess(drift_ms: i64, mut others_ms: Vec<i64>) -> ClockAssessment {
     let is_large = |ms: i64| ms.saturating_abs() > ERROR_MS_MAX;
     others_ms.push(0);
     others_ms.sort_unstable();
     match others_ms.as_slice() {
         [_] => {
-            let (is_off, correction_ms) = (is_large(moved_ms), moved_ms.saturating_neg());
-            Judgement { is_off, correction_ms, ..Judgement::default() }
+            let (is_skewed, correction_ms) = (is_large(drift_ms), drift_ms.saturating_neg());
+            ClockAssessment { is_skewed, correction_ms, ..ClockAssessment::default() }
         }
         [first, second] => {
             // One of the two is the local clock.
             let other = first.saturating_add(*second);
-            let is_off = is_large(other) && is_large(moved_ms);
-            let other_ms = if is_large(other) && !is_off { other } else { 0 };
-            Judgement {
-                is_off,
-                correction_ms: if is_off { other } else { 0 },
+            let is_skewed = is_large(other) && is_large(drift_ms);
+            let other_ms = if is_large(other) && !is_skewed { other } else { 0 };
+            ClockAssessment {
+                is_skewed,
+                correction_ms: if is_skewed { other } else { 0 },
                 is_confirmed: !is_large(other),
                 other_ms,
             }
@@ -89,14 +89,14 @@ fn judge(moved_ms: i64, mut others_ms: Vec<i64>) -> Judgement {
             let middle = all.len() / 2;
             if all.len() % 2 == 1 {
                 let median = all[middle];
-                let is_off = is_large(median);
-                return Judgement { is_off, correction_ms: median, is_confirmed: !is_off, other_ms: 0 };
+                let is_skewed = is_large(median);
+                return ClockAssessment { is_skewed, correction_ms: median, is_confirmed: !is_skewed, other_ms: 0 };
             }
             // If the clocks split into two equal halves, either could be wrong. Treat neither as wrong, or all
             // nodes would step down.
             let (low, high) = (all[middle - 1], all[middle]);
-            Judgement {
-                is_off: is_large(low) && is_large(high),
+            ClockAssessment {
+                is_skewed: is_large(low) && is_large(high),
                 correction_ms: i64::midpoint(low, high),
                 is_confirmed: !is_large(low) && !is_large(high),
                 other_ms: match (is_large(low), is_large(high)) {
@@ -126,29 +126,29 @@ impl ClockWatch {
     }
 
     /// Evaluates the wall clock; `others_ms` holds each other clock minus the local one.
-    pub(crate) fn observe(&mut self, wall_ms: u64, monotonic: Duration, others_ms: Vec<i64>) -> Judgement {
-        let passed_ms = i64::try_from(monotonic.saturating_sub(self.base.1).as_millis()).unwrap_or(i64::MAX);
-        let moved_ms = wall_ms.wrapping_sub(self.base.0).cast_signed().saturating_sub(passed_ms);
+    pub(crate) fn observe(&mut self, wall_ms: u64, monotonic: Duration, others_ms: Vec<i64>) -> ClockAssessment {
+        let elapsed_ms = i64::try_from(monotonic.saturating_sub(self.base.1).as_millis()).unwrap_or(i64::MAX);
+        let drift_ms = wall_ms.wrapping_sub(self.base.0).cast_signed().saturating_sub(elapsed_ms);
         let is_alone = others_ms.is_empty();
-        let mut judgement = judge(moved_ms, others_ms);
-        if self.was_confirmed && moved_ms.saturating_abs() <= ERROR_MS_MAX {
+        let mut assessment = assess(drift_ms, others_ms);
+        if self.was_confirmed && drift_ms.saturating_abs() <= ERROR_MS_MAX {
             // The local clock has not jumped since it was confirmed, so the conflicting clock is the wrong one.
-            judgement.other_ms = 0;
+            assessment.other_ms = 0;
         }
-        if judgement.is_confirmed {
+        if assessment.is_confirmed {
             *self = Self { was_confirmed: true, ..Self::new(wall_ms, monotonic) };
-        } else if !judgement.is_off {
+        } else if !assessment.is_skewed {
             self.jumped = None;
         } else {
-            let (moved_before, since) = *self.jumped.get_or_insert((moved_ms, monotonic));
-            if moved_ms.saturating_sub(moved_before).saturating_abs() > ERROR_MS_MAX {
-                self.jumped = Some((moved_ms, monotonic));
-            } else if is_alone && monotonic.saturating_sub(since) >= EVEN_PATIENCE {
+            let (drift_before, since) = *self.jumped.get_or_insert((drift_ms, monotonic));
+            if drift_ms.saturating_sub(drift_before).saturating_abs() > ERROR_MS_MAX {
+                self.jumped = Some((drift_ms, monotonic));
+            } else if is_alone && monotonic.saturating_sub(since) >= STABLE_PERIOD {
                 *self = Self::new(wall_ms, monotonic);
-                return Judgement::default();
+                return ClockAssessment::default();
             }
         }
-        judgement
+        assessment
     }
 }
 
@@ -157,9 +157,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_decides_where_three_clocks_are_known() {
-        // Own clock right, one other wrong; own clock wrong; own clock jumped to where it should be.
-        for (moved_ms, others_ms, is_off, correction_ms) in [
+    fn skew_is_measured_against_the_median_of_three_or_more_clocks() {
+        // Cases: one other clock is wrong; the local clock is wrong; the local clock jumped to the correct time.
+        for (drift_ms, others_ms, is_skewed, correction_ms) in [
             (0, vec![0, 60_000], false, 0),
             (0, vec![-60_000, -60_100], true, -60_000),
             (0, vec![5_000, 5_000], false, 5_000),
@@ -169,70 +169,74 @@ mod tests {
             (0, vec![i64::MAX, i64::MAX, i64::MIN], false, i64::MAX / 2),
             (0, vec![i64::MAX, i64::MAX, 6_000], true, i64::MAX / 2 + 3_000),
         ] {
-            let judgement = judge(moved_ms, others_ms.clone());
-            assert_eq!((judgement.is_off, judgement.correction_ms), (is_off, correction_ms), "{others_ms:?}");
+            let assessment = assess(drift_ms, others_ms.clone());
+            assert_eq!((assessment.is_skewed, assessment.correction_ms), (is_skewed, correction_ms), "{others_ms:?}");
         }
     }
 
     #[test]
-    fn of_two_equal_halves_neither_is_wrong() {
-        // Both nodes of each half judge so: leaders go on, whichever half is right.
+    fn an_even_split_marks_no_clock_as_skewed() {
+        // No node in either half considers itself wrong, so leaders stay, whichever half is right.
         for others_ms in [vec![0, 60_000, 60_000], vec![0, -60_000, -60_000], vec![1, -2, 60_000, 60_001, 60_002]] {
-            let judgement = judge(0, others_ms.clone());
-            assert!(!judgement.is_off && !judgement.is_confirmed, "{others_ms:?}");
+            let assessment = assess(0, others_ms.clone());
+            assert!(!assessment.is_skewed && !assessment.is_confirmed, "{others_ms:?}");
         }
-        let judgement = judge(0, vec![60_000, 60_002, 60_004]);
-        assert_eq!((judgement.is_off, judgement.correction_ms), (true, 60_001), "a clock alone against three is wrong");
-        assert!(judge(0, vec![1, 2, 60_000]).is_confirmed);
-        // The time may be that of either half.
-        let other_ms = |others_ms| judge(0, others_ms).other_ms;
+        let assessment = assess(0, vec![60_000, 60_002, 60_004]);
+        assert_eq!(
+            (assessment.is_skewed, assessment.correction_ms),
+            (true, 60_001),
+            "a clock that disagrees with three others is wrong"
+        );
+        assert!(assess(0, vec![1, 2, 60_000]).is_confirmed);
+        // Either half may have the true time.
+        let other_ms = |others_ms| assess(0, others_ms).other_ms;
         assert_eq!([other_ms(vec![0, 60_000, 60_001]), other_ms(vec![0, -60_000, -60_001])], [60_000, -60_000]);
         assert_eq!([other_ms(vec![60_000]), other_ms(vec![1, 2, 60_000]), other_ms(vec![])], [60_000, 0, 0]);
-        assert_eq!(judge(-60_000, vec![60_000]).other_ms, 0, "the own one moved");
+        assert_eq!(assess(-60_000, vec![60_000]).other_ms, 0, "the local clock jumped");
     }
 
     #[test]
-    fn of_two_clocks_the_one_that_moved_is_wrong() {
-        assert!(!judge(0, vec![60_000]).is_off, "the other one may have jumped");
-        let judgement = judge(-60_000, vec![60_000]);
-        assert_eq!((judgement.is_off, judgement.correction_ms), (true, 60_000));
-        assert!(!judge(60_000, vec![100]).is_off, "both moved, or it was set right");
+    fn with_two_clocks_the_one_that_jumped_is_skewed() {
+        assert!(!assess(0, vec![60_000]).is_skewed, "the other clock may have jumped");
+        let assessment = assess(-60_000, vec![60_000]);
+        assert_eq!((assessment.is_skewed, assessment.correction_ms), (true, 60_000));
+        assert!(!assess(60_000, vec![100]).is_skewed, "both clocks jumped, or the local one was corrected");
     }
 
     #[test]
-    fn a_clock_that_was_confirmed_and_ran_evenly_is_right_against_one_other() {
+    fn a_confirmed_stable_clock_wins_against_one_conflicting_clock() {
         let seconds = Duration::from_secs;
         let mut watch = ClockWatch::new(0, Duration::ZERO);
-        assert_eq!(watch.observe(1_000, seconds(1), vec![60_000]).other_ms, 60_000, "nobody knows");
+        assert_eq!(watch.observe(1_000, seconds(1), vec![60_000]).other_ms, 60_000, "either clock may be right");
         watch.observe(2_000, seconds(2), vec![3, 60_000]);
         assert_eq!(watch.observe(3_000, seconds(3), vec![60_000]).other_ms, 0);
-        assert!(watch.observe(33_000, seconds(4), vec![30_000]).is_off, "it jumped");
+        assert!(watch.observe(33_000, seconds(4), vec![30_000]).is_skewed, "the local clock jumped");
     }
 
     #[test]
-    fn a_clock_alone_is_believed_again_when_it_ran_evenly_for_a_while() {
+    fn a_lone_clock_is_trusted_again_after_a_stable_period() {
         let seconds = Duration::from_secs;
         let mut watch = ClockWatch::new(1_000_000, seconds(10));
-        assert!(!watch.observe(1_001_000, seconds(11), vec![]).is_off);
+        assert!(!watch.observe(1_001_000, seconds(11), vec![]).is_skewed);
         let jumped = watch.observe(1_062_000, seconds(12), vec![]);
-        assert_eq!((jumped.is_off, jumped.correction_ms), (true, -60_000));
-        // It jumps again: the patience begins anew.
-        assert!(watch.observe(1_662_000, seconds(312), vec![]).is_off);
-        assert!(watch.observe(1_962_000, seconds(611), vec![]).is_off);
-        assert!(watch.observe(1_962_000, seconds(911), vec![]).is_off);
-        assert!(watch.observe(2_262_000, seconds(1_212), vec![]).is_off);
-        assert!(!watch.observe(2_562_000, seconds(1_512), vec![]).is_off);
-        assert!(!watch.observe(2_563_000, seconds(1_513), vec![]).is_off);
+        assert_eq!((jumped.is_skewed, jumped.correction_ms), (true, -60_000));
+        // A second jump restarts the waiting period.
+        assert!(watch.observe(1_662_000, seconds(312), vec![]).is_skewed);
+        assert!(watch.observe(1_962_000, seconds(611), vec![]).is_skewed);
+        assert!(watch.observe(1_962_000, seconds(911), vec![]).is_skewed);
+        assert!(watch.observe(2_262_000, seconds(1_212), vec![]).is_skewed);
+        assert!(!watch.observe(2_562_000, seconds(1_512), vec![]).is_skewed);
+        assert!(!watch.observe(2_563_000, seconds(1_513), vec![]).is_skewed);
     }
 
     #[test]
-    fn slow_correction_over_months_is_no_jump_where_others_confirm_it() {
+    fn slow_drift_confirmed_by_other_clocks_is_not_a_jump() {
         let mut watch = ClockWatch::new(0, Duration::ZERO);
         for day in 1..200u64 {
-            // A second a day against the monotonic clock.
-            let judgement = watch.observe(day * 86_401_000, Duration::from_secs(day * 86_400), vec![1]);
-            assert!(!judgement.is_off);
+            // Drifts one second a day against the monotonic clock.
+            let assessment = watch.observe(day * 86_401_000, Duration::from_secs(day * 86_400), vec![1]);
+            assert!(!assessment.is_skewed);
         }
-        assert!(!watch.observe(200 * 86_401_000, Duration::from_secs(200 * 86_400), vec![]).is_off);
+        assert!(!watch.observe(200 * 86_401_000, Duration::from_secs(200 * 86_400), vec![]).is_skewed);
     }
 }

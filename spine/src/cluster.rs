@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   join.rs          bootstrap, join and rejoin: determines this node's metadata replica
-//!   join_handler.rs  answers nodes that join
+//!   join_handler.rs  serves nodes that join
 //!   ready.rs         readiness to serve clients
 //!   safe_stop.rs     whether this node may be stopped
 //!   report.rs        status reports that nodes exchange
@@ -34,12 +34,12 @@ pub(crate) use balance::Balancer;
 pub(crate) use health::Health;
 pub(crate) use join::open_metadata;
 pub(crate) use join_handler::JoinHandler;
-pub(crate) use leadership::{hand_to, restore_preferred_leaders, track_remote_leaders};
+pub(crate) use leadership::{restore_preferred_leaders, track_remote_leaders, transfer_leadership};
 pub(crate) use members::{Membership, run_upkeep};
 pub(crate) use monitor::HealthMonitor;
 pub(crate) use ready::Readiness;
 pub use recover::{Kept, LostPartition, RecoverError, UnsafeRecovery};
 pub(crate) use report::Reports;
-pub(crate) use safe_stop::must_stay;
+pub(crate) use safe_stop::stop_blocker;
 pub(crate) use slow_disk::watch_disk;
 pub(crate) use token_keys::TokenKeys;

@@ -89,11 +89,11 @@ pub struct ConfigError {
 /// Warns if a secret file is world-readable. The secret is still used.
 pub(crate) fn warn_if_public(file: &Path) {
     if std::fs::metadata(file).is_ok_and(|of| of.permissions().mode() & 0o004 != 0) {
-        tracing::warn!(file = %file.display(), "every user of this machine can read this secret: chmod 600 takes that back");
+        tracing::warn!(file = %file.display(), "every user of this machine can read this secret; restrict it with chmod 600");
     }
 }
 
-fn refuse<T>(key: impl Into<String>, problem: impl Into<String>) -> Result<T, ConfigError> {
+fn reject<T>(key: impl Into<String>, problem: impl Into<String>) -> Result<T, ConfigError> {
     Err(ConfigError { key: key.into(), problem: problem.into() })
 }
 
@@ -112,17 +112,20 @@ impl fmt::Debug for Secret {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Node id, starting at 1.
+    /// This node's id: a number from 1 that is unique in the cluster. Required.
     pub node: u64,
-    /// Cluster name. A data directory is permanently tied to one cluster.
+    /// Name of the cluster, the same on all nodes. A data directory is permanently tied to one cluster. Required.
     pub cluster: String,
-    /// The data directory.
+    /// Directory for this node's data. Like all paths, it is relative to the directory of the configuration file.
+    /// Required.
     pub data: PathBuf,
-    /// Dev mode: allows a missing or publicly known cluster secret, and non-loopback addresses without TLS.
+    /// Development mode: allows a missing or weak cluster secret, and listening on non-loopback addresses without TLS.
+    /// Do not use it in production. Default: `false`.
     #[serde(default)]
     pub dev: bool,
-    /// Form a single-node cluster if the data directory is empty. Without this flag such a node does not start,
-    /// because it might be a member of an existing cluster that has lost its disk.
+    /// Creates a single-node cluster if the data directory is empty. Without it, an empty node that has no peers does
+    /// not start, because it might be a member of an existing cluster that has lost its disk. Not allowed if `peers`
+    /// lists other nodes. Default: `false`.
     #[serde(default)]
     pub bootstrap: bool,
     /// Version of the binary, reported in the cluster status and metrics. Not read from the file.
@@ -131,46 +134,52 @@ pub struct Config {
     /// Path of the config file. It is read again when the node is asked whether it is safe to stop.
     #[serde(skip)]
     pub file: Option<PathBuf>,
-    /// Runtime threads for sockets and Raft groups, applied by the binary that starts the node. Default: one per core.
-    /// Fewer threads are cheaper when nodes share a machine.
+    /// Number of runtime threads for networking and Raft, from 1 to 1024. Fewer threads use less CPU when several nodes
+    /// share a machine. Default: one per core.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub threads: Option<usize>,
-    /// Shared secret that nodes use to authenticate each other, at least 32 bytes.
+    /// Shared secret with which nodes authenticate each other: at least 32 bytes, the same on all nodes. Outside
+    /// development mode, either this or `cluster_secret_file` is required; setting both is an error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_secret: Option<Secret>,
-    /// A file containing the cluster secret. Leading and trailing whitespace is ignored.
+    /// Path of a file that contains the cluster secret, instead of `cluster_secret`. Leading and trailing whitespace is
+    /// ignored. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_secret_file: Option<PathBuf>,
-    /// Where this node listens.
+    /// The addresses that this node listens on. Default: loopback only.
     #[serde(default)]
     pub listen: Listen,
-    /// Client authentication.
+    /// How clients are authenticated. Required.
     pub auth: Auth,
-    /// Certificates; without them the ports speak plain TCP.
+    /// Certificates for TLS on the client, peer and control ports. Default: none, so these ports use plain TCP and,
+    /// outside development mode, may only listen on loopback addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
-    /// Storage settings.
+    /// Disk settings. Optional.
     #[serde(default)]
     pub storage: Storage,
-    /// Logging settings, applied by the binary that starts the node.
+    /// Logging settings. Optional.
     #[serde(default)]
     pub log: Log,
-    /// Every node of the cluster, this one included; empty for a single node.
+    /// The nodes of the cluster, including this one, with their advertised addresses; at most 31. Default: none, for a
+    /// single node.
     #[serde(default)]
     pub peers: Vec<Peer>,
 }
 
-/// Addresses to listen on. Port 0 takes a free port.
+/// Addresses to listen on, as `ip:port`. Port 0 picks a free port. Outside development mode, a non-loopback address
+/// requires TLS.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Listen {
-    /// The client protocol.
+    /// Address for producers, consumers, workers and Shields. Default: `127.0.0.1:7700`.
     pub client: String,
-    /// Other nodes.
+    /// Address for replication and other traffic between nodes. Default: `127.0.0.1:7701`.
     pub peer: String,
-    /// The gRPC control plane.
+    /// Address of the gRPC control plane, which serves administration requests. Default: `127.0.0.1:7705`.
     pub control: String,
-    /// Metrics and health over HTTP.
+    /// Address for metrics and health checks, over plain HTTP. Must be a loopback address outside development mode.
+    /// Default: `127.0.0.1:7720`.
     pub admin: String,
 }
 
@@ -185,30 +194,31 @@ impl Default for Listen {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Peer {
-    /// Node id.
+    /// The node's id, as in its own `node` setting. Required.
     pub node: u64,
-    /// Its peer port.
+    /// The `host:port` at which other nodes reach its peer port. Required.
     pub peer: String,
-    /// Its client port.
+    /// The `host:port` at which clients reach its client port. Required.
     pub client: String,
-    /// Its control port.
+    /// The `host:port` at which administrators reach its control port. Required.
     pub control: String,
 }
 
-/// Which tokens are accepted.
+/// Which tokens are accepted. At least one entry in `keys` or `issuers` is required.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Auth {
-    /// The audience that a token must name.
+    /// The audience (`aud` claim) that a token must have. Default: `arqonbus`.
     #[serde(default = "audience_default")]
     pub audience: String,
-    /// Leasing jobs needs `publish:` on the results topic as well as `subscribe:` on the jobs topic.
+    /// Requires a worker to have `publish:` on the results topic as well as `subscribe:` on the jobs topic. If off,
+    /// `subscribe:` is enough to lease jobs, and workers without `publish:` are logged. Default: `false`.
     #[serde(default)]
     pub strict_permissions: bool,
-    /// The keys that tokens may be signed with.
+    /// Public keys that verify token signatures. List several to rotate keys. Default: none.
     #[serde(default)]
     pub keys: Vec<AuthKey>,
-    /// Trusted identity providers.
+    /// Identity providers whose tokens are accepted; at most 100. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub issuers: Vec<Issuer>,
 }
@@ -226,37 +236,37 @@ impl Default for Auth {
 impl Auth {
     fn check(&self) -> Result<(), ConfigError> {
         if self.keys.is_empty() && self.issuers.is_empty() {
-            return refuse("auth.keys", "at least one key is needed, or one of auth.issuers");
+            return reject("auth.keys", "at least one key, or one entry in auth.issuers, is required");
         }
         if self.audience.is_empty() {
-            return refuse("auth.audience", "it is empty");
+            return reject("auth.audience", "must not be empty");
         }
         if self.issuers.len() > limits::ISSUER_COUNT_MAX {
-            return refuse("auth.issuers", format!("there are more than {}", limits::ISSUER_COUNT_MAX));
+            return reject("auth.issuers", format!("too many issuers, the limit is {}", limits::ISSUER_COUNT_MAX));
         }
         let mut seen = HashSet::new();
         for (index, issuer) in self.issuers.iter().enumerate() {
             if let Err((key, problem)) = issuer.check() {
-                return refuse(format!("auth.issuers[{index}].{key}"), problem);
+                return reject(format!("auth.issuers[{index}].{key}"), problem);
             }
             if !seen.insert(&issuer.issuer) {
-                return refuse(format!("auth.issuers[{index}].issuer"), format!("{} is used twice", issuer.issuer));
+                return reject(format!("auth.issuers[{index}].issuer"), format!("{} is used twice", issuer.issuer));
             }
         }
         Ok(())
     }
 }
 
-/// One key that tokens may be signed with.
+/// A public key that verifies token signatures.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuthKey {
-    /// Key id; a token that names one is checked with that key only.
+    /// Key id. A token with a `kid` header is verified only with the key of that id. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kid: Option<String>,
-    /// `EdDSA` or `RS256`.
+    /// Signature algorithm: `EdDSA` or `RS256`. Required.
     pub algorithm: TokenAlgorithm,
-    /// The public key in PEM.
+    /// Path of the public key, in PEM format. Required.
     pub public_key_file: PathBuf,
 }
 
@@ -264,17 +274,22 @@ pub struct AuthKey {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Storage {
-    /// `auto`, `uring` or `plain`.
+    /// How the disk is written: `uring` (io_uring; the node does not start without it), `plain` (pwrite and fdatasync)
+    /// or `auto` (io_uring if it is available, otherwise `plain`). Default: `auto`.
     pub backend: Backend,
-    /// The node rejects new data when less disk space than this is free. At least 64 MiB.
+    /// Free disk space below which the node rejects new records, in bytes or as a size such as `"1GiB"`. At least 64
+    /// MiB. Default: 512 MiB.
     #[serde(deserialize_with = "quantity::bytes")]
     pub reserve_bytes: u64,
-    /// Caps the reserve at this percentage of the disk size, from 1 to 100.
+    /// Caps `reserve_bytes` at this percentage of the disk's size, which matters on small disks. From 1 to 100.
+    /// Default: 5.
     pub reserve_percent_max: u64,
-    /// Total read rate across all logs for detecting corruption, in bytes per second; 0 disables scrubbing.
+    /// Rate at which stored data is read in the background to detect corruption, across all logs, in bytes per second
+    /// or as a size such as `"4MiB"`. 0 disables scrubbing. Default: 4 MiB.
     #[serde(deserialize_with = "quantity::bytes")]
     pub scrub_bytes_per_second: u64,
-    /// When the metadata log has more entries than this, its older half is dropped. At least 16.
+    /// Number of entries in the metadata log above which its older half is dropped. The metadata itself is kept. At
+    /// least 16. Default: 10000.
     pub metadata_entries_max: u64,
 }
 
@@ -316,7 +331,7 @@ impl Storage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Backend {
-    /// io_uring where it is allowed.
+    /// io_uring if it is available, otherwise `Plain`.
     #[default]
     Auto,
     /// io_uring, or the node does not start.
@@ -329,9 +344,9 @@ pub enum Backend {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Log {
-    /// `error`, `warn`, `info`, `debug` or `trace`.
+    /// Least severe level that is logged: `error`, `warn`, `info`, `debug` or `trace`. Default: `info`.
     pub level: String,
-    /// Log one JSON object per line.
+    /// Logs one JSON object per line instead of text. Default: `false`.
     pub json: bool,
 }
 
@@ -344,13 +359,14 @@ impl Default for Log {
 /// The listen addresses of a checked configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListenAddresses {
-    /// The client protocol.
+    /// Address for producers, consumers, workers and Shields. Default: `127.0.0.1:7700`.
     pub client: SocketAddr,
-    /// Other nodes.
+    /// Address for replication and other traffic between nodes. Default: `127.0.0.1:7701`.
     pub peer: SocketAddr,
-    /// The gRPC control plane.
+    /// Address of the gRPC control plane, which serves administration requests. Default: `127.0.0.1:7705`.
     pub control: SocketAddr,
-    /// Metrics and health over HTTP.
+    /// Address for metrics and health checks, over plain HTTP. Must be a loopback address outside development mode.
+    /// Default: `127.0.0.1:7720`.
     pub admin: SocketAddr,
 }
 
@@ -368,7 +384,7 @@ impl Config {
         let folder = path.parent().unwrap_or(Path::new(""));
         config.data = folder.join(&config.data);
         config.cluster_secret_file = config.cluster_secret_file.map(|file| folder.join(file));
-        config.tls = config.tls.map(|tls| tls.below(folder));
+        config.tls = config.tls.map(|tls| tls.relative_to(folder));
         for key in &mut config.auth.keys {
             key.public_key_file = folder.join(&key.public_key_file);
         }
@@ -404,16 +420,16 @@ impl Config {
     /// The first key that is wrong.
     pub fn check(&self) -> Result<(), ConfigError> {
         if self.node == 0 {
-            return refuse("node", "nodes are numbered from 1");
+            return reject("node", "node ids start at 1");
         }
         if let Err(error) = check_tenant("cluster", &self.cluster) {
-            return refuse("cluster", format!("{:?} is not valid: {}", error.name, error.rule));
+            return reject("cluster", format!("{:?} is not valid: {}", error.name, error.rule));
         }
         if self.data.as_os_str().is_empty() {
-            return refuse("data", "it is empty");
+            return reject("data", "must not be empty");
         }
         if self.threads.is_some_and(|threads| !(1..=THREAD_COUNT_MAX).contains(&threads)) {
-            return refuse("threads", format!("it must be from 1 to {THREAD_COUNT_MAX}"));
+            return reject("threads", format!("must be between 1 and {THREAD_COUNT_MAX}"));
         }
         self.check_storage()?;
         self.listen_addresses()?;
@@ -421,7 +437,10 @@ impl Config {
         self.check_secret_keys()?;
         self.auth.check()?;
         if !["error", "warn", "info", "debug", "trace"].contains(&self.log.level.as_str()) {
-            return refuse("log.level", format!("{:?} is none of error, warn, info, debug, trace", self.log.level));
+            return reject(
+                "log.level",
+                format!("{:?} is not a log level; use error, warn, info, debug or trace", self.log.level),
+            );
         }
         Ok(())
     }
@@ -434,16 +453,17 @@ impl Config {
         let mut seen = HashSet::new();
         let mut read = |key: &str, text: &str| {
             let is_secure = self.tls.is_some() && key != "admin";
-            let remedy = if key == "admin" { "only with dev = true" } else { "give [tls]" };
+            let remedy =
+                if key == "admin" { "use a loopback address, or set dev = true" } else { "add a [tls] section" };
             let key = format!("listen.{key}");
             let Ok(address) = text.parse::<SocketAddr>() else {
-                return refuse(key, format!("{text:?} is not an ip:port"));
+                return reject(key, format!("{text:?} is not an ip:port"));
             };
             if !self.dev && !is_secure && !address.ip().is_loopback() {
-                return refuse(key, format!("{address} is open to the network without TLS; {remedy}"));
+                return reject(key, format!("{address} is open to the network without TLS; {remedy}"));
             }
             if address.port() != 0 && !seen.insert(address) {
-                return refuse(key, format!("{address} is used twice"));
+                return reject(key, format!("{address} is used twice"));
             }
             Ok(address)
         };
@@ -458,29 +478,31 @@ impl Config {
     fn check_storage(&self) -> Result<(), ConfigError> {
         let Storage { reserve_bytes, reserve_percent_max, metadata_entries_max, .. } = self.storage;
         if reserve_bytes < limits::RESERVE_SIZE_MIN {
-            let least = limits::RESERVE_SIZE_MIN;
-            let problem = format!("{reserve_bytes} is less than {least}, which requests on their way may take");
-            return refuse("storage.reserve_bytes", problem);
+            let minimum = limits::RESERVE_SIZE_MIN;
+            let problem = format!(
+                "{reserve_bytes} is less than the minimum of {minimum} bytes, which in-flight requests may need"
+            );
+            return reject("storage.reserve_bytes", problem);
         }
         if !(1..=100).contains(&reserve_percent_max) {
-            let problem = format!("{reserve_percent_max} is no share of the disk from 1 to 100");
-            return refuse("storage.reserve_percent_max", problem);
+            let problem = format!("{reserve_percent_max} is not a percentage between 1 and 100");
+            return reject("storage.reserve_percent_max", problem);
         }
         if metadata_entries_max < METADATA_ENTRY_COUNT_MIN {
-            let problem = format!("{metadata_entries_max} is less than {METADATA_ENTRY_COUNT_MIN}");
-            return refuse("storage.metadata_entries_max", problem);
+            let problem = format!("{metadata_entries_max} is less than the minimum of {METADATA_ENTRY_COUNT_MIN}");
+            return reject("storage.metadata_entries_max", problem);
         }
         Ok(())
     }
 
     fn check_peers(&self) -> Result<(), ConfigError> {
         if self.peers.len() > NODE_COUNT_MAX {
-            return refuse("peers", format!("there are {}, the limit is {NODE_COUNT_MAX}", self.peers.len()));
+            return reject("peers", format!("{} peers are listed, the limit is {NODE_COUNT_MAX}", self.peers.len()));
         }
         let (mut nodes, mut addresses) = (HashSet::new(), HashSet::new());
         for (index, peer) in self.peers.iter().enumerate() {
             if peer.node == 0 || !nodes.insert(peer.node) {
-                return refuse(format!("peers[{index}].node"), format!("{} is 0 or used twice", peer.node));
+                return reject(format!("peers[{index}].node"), format!("node id {} is 0 or used twice", peer.node));
             }
             for (name, address) in [("peer", &peer.peer), ("client", &peer.client), ("control", &peer.control)] {
                 let key = format!("peers[{index}].{name}");
@@ -489,28 +511,31 @@ impl Config {
                     .filter(|(host, _)| !host.is_empty())
                     .and_then(|(_, p)| p.parse::<u16>().ok());
                 if port.is_none_or(|port| port == 0) {
-                    return refuse(key, format!("{address:?} is not a host:port"));
+                    return reject(key, format!("{address:?} is not a host:port"));
                 }
                 if !addresses.insert(address) {
-                    return refuse(key, format!("{address} is used twice"));
+                    return reject(key, format!("{address} is used twice"));
                 }
             }
         }
         if !self.peers.is_empty() && !nodes.contains(&self.node) {
-            return refuse("peers", format!("this node, {}, is not among them", self.node));
+            return reject("peers", format!("this node, {}, is not listed; add it to [[peers]]", self.node));
         }
         if self.bootstrap && nodes.iter().any(|node| *node != self.node) {
-            let problem = "peers names other nodes, and a cluster of several is formed when all are up: leave it out";
-            return refuse("bootstrap", problem);
+            let problem = "cannot be set when peers lists other nodes; remove it, because a multi-node cluster bootstraps \
+             itself once all nodes are up";
+            return reject("bootstrap", problem);
         }
         Ok(())
     }
 
     fn check_secret_keys(&self) -> Result<(), ConfigError> {
         match (&self.cluster_secret, &self.cluster_secret_file) {
-            (Some(_), Some(_)) => refuse("cluster_secret", "give it or cluster_secret_file, not both"),
+            (Some(_), Some(_)) => {
+                reject("cluster_secret", "set either cluster_secret or cluster_secret_file, not both")
+            }
             (Some(secret), None) => self.check_secret("cluster_secret", &secret.0),
-            (None, None) if !self.dev => refuse("cluster_secret", "it is missing; so is cluster_secret_file"),
+            (None, None) if !self.dev => reject("cluster_secret", "missing; set cluster_secret or cluster_secret_file"),
             _ => Ok(()),
         }
     }
@@ -520,14 +545,14 @@ impl Config {
             return Ok(());
         }
         if secret.len() < CLUSTER_SECRET_SIZE_MIN {
-            return refuse(
+            return reject(
                 key,
-                format!("it has {} bytes, at least {CLUSTER_SECRET_SIZE_MIN} are needed", secret.len()),
+                format!("the secret has {} bytes, at least {CLUSTER_SECRET_SIZE_MIN} are required", secret.len()),
             );
         }
         let repeated = secret.bytes().collect::<HashSet<u8>>().len() < 8;
         if secret == DEV_SECRET || repeated {
-            return refuse(key, "it can be guessed");
+            return reject(key, "the secret is easy to guess; use a random one");
         }
         Ok(())
     }
@@ -571,7 +596,7 @@ impl Config {
             .map_err(|error| ConfigError { key: "auth.keys".into(), problem: error.to_string() })
     }
 
-    /// All nodes, this one with the addresses `own` when `peers` does not name it.
+    /// All configured nodes. If `peers` is empty, only this node, with the addresses `own`.
     #[must_use]
     pub fn nodes(&self, own: &ListenAddresses) -> Vec<wire::NodeInfo> {
         if self.peers.is_empty() {
@@ -588,7 +613,7 @@ impl Config {
         nodes
     }
 
-    /// This node's number.
+    /// This node's id.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
         NodeId(self.node)
@@ -637,7 +662,7 @@ public_key_file = "k.pem"
 "#;
 
     #[test]
-    fn the_least_configuration_has_the_documented_defaults() {
+    fn a_minimal_configuration_has_the_documented_defaults() {
         let config = Config::parse(GOOD).unwrap();
         let addresses = config.listen_addresses().unwrap();
         assert_eq!(addresses.client.to_string(), "127.0.0.1:7700");
@@ -650,7 +675,7 @@ public_key_file = "k.pem"
     }
 
     #[test]
-    fn every_refusal_is_one_line_that_names_the_key() {
+    fn every_error_is_one_line_that_names_the_key() {
         let peers = |rest: &str| format!("{GOOD}\n[[peers]]\nnode = 2\npeer = \"a:1\"\nclient = \"a:2\"\n{rest}");
         let cases = [
             (GOOD.replace("node = 1", "node = 0"), "node: "),
@@ -660,7 +685,7 @@ public_key_file = "k.pem"
             (GOOD.replace("\"demo\"", "\"a b\""), "cluster: "),
             (GOOD.replace("data = \"d\"", "data = \"\""), "data: "),
             (GOOD.replace("data = \"d\"", ""), "data"),
-            (GOOD.replace("0123456789abcdef0123456789abcdef", "short"), "cluster_secret: it has 5 bytes"),
+            (GOOD.replace("0123456789abcdef0123456789abcdef", "short"), "cluster_secret: the secret has 5 bytes"),
             (GOOD.replace("0123456789abcdef0123456789abcdef", &"a".repeat(40)), "cluster_secret: "),
             (GOOD.replace("0123456789abcdef0123456789abcdef", DEV_SECRET), "cluster_secret: "),
             (GOOD.replace("EdDSA", "HS256"), "algorithm"),
@@ -679,7 +704,7 @@ public_key_file = "k.pem"
             (
                 peers("control = \"a:3\"\n[[peers]]\nnode = 1\npeer = \"a:4\"\nclient = \"a:5\"\ncontrol = \"a:6\"")
                     .replace("node = 1\ncluster", "node = 1\nbootstrap = true\ncluster"),
-                "bootstrap: peers names other nodes",
+                "bootstrap: cannot be set when peers lists other nodes",
             ),
             (peers("control = \"a\""), "peers[0].control: "),
             (peers("control = \"a:2\""), "peers[0].control: a:2 is used twice"),
@@ -694,7 +719,7 @@ public_key_file = "k.pem"
     }
 
     #[test]
-    fn dev_mode_and_only_dev_mode_opens_up() {
+    fn only_dev_mode_allows_insecure_settings() {
         let open = format!("{}[listen]\nclient = \"0.0.0.0:0\"\n", GOOD.replace("node = 1", "node = 1\ndev = true"));
         let open = open.replace("cluster_secret = \"0123456789abcdef0123456789abcdef\"", "");
         assert_eq!(Config::parse(&open).unwrap().secret().unwrap(), DEV_SECRET.as_bytes());
@@ -702,28 +727,28 @@ public_key_file = "k.pem"
     }
 
     #[test]
-    fn tls_opens_every_port_but_admin() {
+    fn tls_allows_public_addresses_except_for_the_admin_port() {
         let tls = "[tls]\ncertificate_file = \"c\"\nkey_file = \"k\"\nca_file = \"ca\"\n";
         let open = "[listen]\nclient = \"0.0.0.0:1\"\npeer = \"0.0.0.0:2\"\ncontrol = \"0.0.0.0:3\"\n";
         Config::parse(&format!("{GOOD}{open}{tls}")).unwrap();
         let error = Config::parse(&format!("{GOOD}{open}")).unwrap_err().to_string();
-        assert_eq!(error, "listen.client: 0.0.0.0:1 is open to the network without TLS; give [tls]");
+        assert_eq!(error, "listen.client: 0.0.0.0:1 is open to the network without TLS; add a [tls] section");
         let error = Config::parse(&format!("{GOOD}{open}admin = \"0.0.0.0:4\"\n{tls}")).unwrap_err();
         assert_eq!(error.key, "listen.admin");
     }
 
     #[test]
-    fn certificates_are_named_when_they_cannot_be_used() {
+    fn tls_errors_name_the_key_and_file() {
         let folder = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
         let tls = "[tls]\ncertificate_file = \"c.pem\"\nkey_file = \"k.pem\"\nca_file = \"ca.pem\"\n";
         write("node.toml", &format!("{GOOD}{tls}"));
         let tls = Config::load(&folder.path().join("node.toml")).unwrap().tls.unwrap();
-        let refused =
+        let load_error =
             || tls.read().and_then(|files| tls.ports(&files)).err().map(|error| error.to_string()).unwrap_or_default();
         let names = |key: &str, file: &str| {
             let path = folder.path().join(file);
-            assert!(refused().starts_with(&format!("{key}: {}: ", path.display())), "{}", refused());
+            assert!(load_error().starts_with(&format!("{key}: {}: ", path.display())), "{}", load_error());
         };
         let (own, other) = (rcgen::KeyPair::generate().unwrap(), rcgen::KeyPair::generate().unwrap());
         let certificate = rcgen::CertificateParams::new(vec!["a".to_owned()]).unwrap().self_signed(&own).unwrap();
@@ -739,11 +764,11 @@ public_key_file = "k.pem"
         write("k.pem", &own.serialize_pem());
         names("tls.ca_file", "ca.pem");
         write("ca.pem", &certificate.pem());
-        assert_eq!(refused(), "");
+        assert_eq!(load_error(), "");
     }
 
     #[test]
-    fn files_are_named_when_they_cannot_be_used() {
+    fn secret_and_key_file_errors_name_the_key() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.toml");
         std::fs::write(
@@ -755,7 +780,7 @@ public_key_file = "k.pem"
         assert_eq!(config.data, folder.path().join("d"));
         assert!(config.secret().unwrap_err().to_string().starts_with("cluster_secret_file: "));
         std::fs::write(folder.path().join("s"), "short\n").unwrap();
-        assert!(config.secret().unwrap_err().to_string().contains("it has 5 bytes"));
+        assert!(config.secret().unwrap_err().to_string().contains("the secret has 5 bytes"));
         std::fs::write(folder.path().join("s"), "0123456789abcdef0123456789abcdef\n").unwrap();
         assert_eq!(config.secret().unwrap().len(), 32);
         assert!(config.verifier().unwrap_err().to_string().starts_with("auth.keys[0].public_key_file: "));

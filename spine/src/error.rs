@@ -1,6 +1,6 @@
 //! Broker errors. Wire error codes are used only at the network boundary; [`codes`] converts to and from them.
 
-#[expect(clippy::disallowed_types, reason = "the one place that turns errors into codes, and back")]
+#[expect(clippy::disallowed_types, reason = "the only place that converts between errors and wire codes")]
 mod codes;
 mod start;
 
@@ -80,7 +80,7 @@ pub enum Why {
 }
 
 impl Error {
-    /// Names the field or the name at fault.
+    /// Sets the offending field or name.
     pub(crate) fn about(self, field: impl Into<String>) -> Self {
         Self { field: field.into(), ..self }
     }
@@ -129,7 +129,7 @@ pub(crate) fn invalid(field: &str, problem: impl Display) -> Error {
     error(Why::Invalid, problem).about(field)
 }
 
-/// The batch that was sent cannot be read.
+/// The request's batch is malformed.
 pub(crate) fn bad_batch(cause: &DecodeError) -> Error {
     invalid("batch", cause)
 }
@@ -142,7 +142,7 @@ pub(crate) fn not_found(kind: &str, name: &str) -> Error {
 
 /// `node` sent a malformed response.
 pub(crate) fn malformed(node: NodeId) -> Error {
-    error(Why::UnknownOutcome, format_args!("the answer of node {node} is malformed"))
+    error(Why::UnknownOutcome, format_args!("node {node} sent a malformed response"))
 }
 
 /// `node` is starting and has not caught up with the metadata.

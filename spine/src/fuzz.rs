@@ -1,7 +1,7 @@
 //! Seeded fuzz targets for the two state machines.
 //!
 //! Each case feeds random entries, many of which do not fit the state, to two replicas, one of which keeps restarting from its
-//! checkpoint. Nothing may panic, both must give the same answers and checkpoints, and a checkpoint must survive a round trip.
+//! checkpoint. Nothing may panic, both must give the same results and checkpoints, and a checkpoint must survive a round trip.
 //! `STATE_CASES` and `STATE_SEED` go further.
 
 mod metadata;

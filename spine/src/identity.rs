@@ -30,7 +30,7 @@ use self::seen::Seen;
 use crate::{cluster::Health, metadata::MetadataGroup};
 
 /// How long authentication waits for an unknown key to be fetched from its issuer.
-const KEY_PATIENCE: Duration = Duration::from_secs(3);
+const KEY_FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 const WATCH_MS_MAX: u32 = 60_000;
 
@@ -40,24 +40,24 @@ pub(crate) struct Identity {
     settings: Verifier,
     current: watch::Sender<Arc<Verifier>>,
     /// Per issuer: notified when a client presents a token with an unknown key.
-    asked: HashMap<String, Notify>,
+    refetch_signals: HashMap<String, Notify>,
     seen: Mutex<Seen>,
     health: Arc<Health>,
 }
 
 impl Identity {
     pub(crate) fn new(settings: Verifier, health: Arc<Health>) -> Self {
-        let asked = settings.issuers().map(|issuer| (issuer.issuer.clone(), Notify::new())).collect();
+        let refetch_signals = settings.issuers().map(|issuer| (issuer.issuer.clone(), Notify::new())).collect();
         Self {
             current: watch::Sender::new(Arc::new(settings.clone())),
             settings,
-            asked,
+            refetch_signals,
             seen: Mutex::default(),
             health,
         }
     }
 
-    /// Whether a token that was verified earlier has neither expired nor been revoked .
+    /// Whether a token that was verified earlier has neither expired nor been revoked.
     pub(crate) fn is_valid(&self, session: &Session) -> bool {
         self.current.borrow().check(session, self.health.now_seconds()).is_ok()
     }
@@ -72,9 +72,9 @@ impl Identity {
         self.current.subscribe()
     }
 
-    pub(crate) fn ask_again(&self, issuer: &str) {
-        if let Some(asked) = self.asked.get(issuer) {
-            asked.notify_one();
+    pub(crate) fn request_refetch(&self, issuer: &str) {
+        if let Some(refetch_signals) = self.refetch_signals.get(issuer) {
+            refetch_signals.notify_one();
         }
     }
 
@@ -86,11 +86,11 @@ impl Identity {
         let mut current = self.watch();
         let verifier = current.borrow().clone();
         let mut verified = verifier.verify(token, self.health.now_seconds());
-        if let Some(issuer) = verified.as_ref().err().and_then(|why| verifier.to_ask_again(token, why)) {
-            self.ask_again(issuer);
+        if let Some(issuer) = verified.as_ref().err().and_then(|cause| verifier.to_ask_again(token, cause)) {
+            self.request_refetch(issuer);
             // Other changes may come first, such as the keys of another issuer.
             let has_key = |now: &Arc<Verifier>| !now.lacks_key(token, self.health.now_seconds());
-            let _ = timeout(KEY_PATIENCE, current.wait_for(has_key)).await;
+            let _ = timeout(KEY_FETCH_TIMEOUT, current.wait_for(has_key)).await;
             verified = current.borrow().verify(token, self.health.now_seconds());
         }
         verified.inspect(|session| self.seen.lock().unwrap_or_else(PoisonError::into_inner).record(session))
@@ -129,11 +129,11 @@ impl Identity {
 
     /// Long poll for Shields: returns when the identity state differs from the Shield's copy, or on timeout.
     pub(crate) async fn watch_identity(&self, request: wire::WatchIdentity) -> wire::Identity {
-        request.unknown_keys_of.iter().for_each(|issuer| self.ask_again(issuer));
+        request.unknown_keys_of.iter().for_each(|issuer| self.request_refetch(issuer));
         let mut current = self.watch();
         let is_other = |verifier: &Arc<Verifier>| verifier.identity().version != request.known;
-        let patience = Duration::from_millis(request.wait_ms.min(WATCH_MS_MAX).into());
-        let _ = timeout(patience, current.wait_for(is_other)).await;
+        let wait = Duration::from_millis(request.wait_ms.min(WATCH_MS_MAX).into());
+        let _ = timeout(wait, current.wait_for(is_other)).await;
         current.borrow().identity()
     }
 }

@@ -25,7 +25,7 @@ mod replays;
 mod state;
 
 pub(crate) use circuits::{current, derives, failed_topic};
-pub(crate) use group::{MetadataGroup, MetadataReader, Place, Published};
+pub(crate) use group::{LocalReplica, MetadataGroup, MetadataReader, Published};
 pub use members::{metadata_replica, replica_on, wanted_replicas};
 pub use policies::BoundPolicies;
 pub(crate) use replays::{has_ended, is_of_one_operator, replay_id, replay_results, spec as replay_spec};

@@ -29,15 +29,15 @@ use crate::{
     extensions::Extensions,
     partition::Ahead,
     ports::{
-        admin::{self, Front},
+        admin::{self, AdminState},
         client, control,
     },
     routing::Router,
 };
 
 /// How long each step of a shutdown may take.
-const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(10);
-const CLOSED_LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+const FAILURE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A running node.
 pub struct Node {
@@ -74,14 +74,14 @@ impl Node {
     /// # Errors
     /// As [`Node::start`].
     pub async fn start_on(config: Config, listeners: Listeners) -> Result<Self, StartError> {
-        Self::start_by(config, listeners, Clock::default()).await
+        Self::start_with_clock(config, listeners, Clock::default()).await
     }
 
     /// Starts a node on pre-bound ports, using `clock` as its wall clock.
     ///
     /// # Errors
     /// As [`Node::start`].
-    pub async fn start_by(config: Config, listeners: Listeners, clock: Clock) -> Result<Self, StartError> {
+    pub async fn start_with_clock(config: Config, listeners: Listeners, clock: Clock) -> Result<Self, StartError> {
         let (keys, store) = open(&config)?;
         Self::start_with(config, keys, listeners, clock, store, Extensions::default()).await
     }
@@ -113,21 +113,21 @@ impl Node {
             certificates.iter().for_each(|certificates| certificates.warn());
 
             let listen = config.listen_addresses()?;
-            let refused = |source| StartError::Listen { key: "client", address: listen.client, source };
-            let addresses = listeners.addresses().map_err(refused)?;
+            let listen_error = |source| StartError::Listen { key: "client", address: listen.client, source };
+            let addresses = listeners.addresses().map_err(listen_error)?;
             let [client, peer, control_port, admin_port] =
                 [listeners.client, listeners.peer, listeners.control, listeners.admin]
                     .map(tokio::net::TcpListener::from_std);
             let (client, peer, control_port, admin_port) = (
-                client.map_err(refused)?,
-                peer.map_err(refused)?,
-                control_port.map_err(refused)?,
-                admin_port.map_err(refused)?,
+                client.map_err(listen_error)?,
+                peer.map_err(listen_error)?,
+                control_port.map_err(listen_error)?,
+                admin_port.map_err(listen_error)?,
             );
 
             let ahead = Ahead::start(store.has_threads()).map_err(StartError::Thread)?;
             let node = config.node_id();
-            tracing::info!(node = node.0, cluster = config.cluster, backend = store.backend_name(), "node starts");
+            tracing::info!(node = node.0, cluster = config.cluster, backend = store.backend_name(), "node starting");
 
             let nodes = config.nodes(&addresses);
             let cluster = config.cluster.clone();
@@ -145,16 +145,16 @@ impl Node {
             host.limit_incoming(capacity.peer_count_max());
             host.set_peers(nodes.iter().map(|info| (info.node.into(), info.peer_address.clone())));
             // The admin port also reports status while the node waits for its peers.
-            let (front, news) = Front::new();
+            let (admin_state, progress) = AdminState::new();
             let stopping = watch::Sender::new(false);
             let admin_port = GatedListener { gate: capacity.admin.clone(), listener: admin_port };
             let mut admin = serve_port(
                 &host,
                 &stopping,
                 "admin port",
-                admin::serve(front.clone(), admin_port, stopping.subscribe()),
+                admin::serve(admin_state.clone(), admin_port, stopping.subscribe()),
             );
-            let metadata = match open_metadata(&host, &store, node, &nodes, config.bootstrap, &news).await {
+            let metadata = match open_metadata(&host, &store, node, &nodes, config.bootstrap, &progress).await {
                 Ok(metadata) => metadata,
                 Err(error) => {
                     // Its port is free when this returns.
@@ -177,7 +177,7 @@ impl Node {
             };
             let components = Components::new(resources, verifier, clock, extensions);
             components.peer_port.listen();
-            front.open(components.reports.clone(), components.metric_sources());
+            admin_state.open(components.reports.clone(), components.metric_sources());
             let tasks = components.start_tasks(ahead);
             let client = client::serve(Arc::new(components.client_port()), client, certificates.clone());
             let (api, identity) = (components.api.clone(), components.identity.clone());
@@ -206,9 +206,9 @@ impl Node {
     /// Waits for a failure that only a restart fixes, and describes it in one line: a log closed by a failed write or
     /// fsync, or a quarantined metadata replica. The rest of the node keeps running.
     pub async fn closed(&self) -> String {
-        let mut looks = interval(CLOSED_LOOK_INTERVAL);
+        let mut ticks = interval(FAILURE_POLL_INTERVAL);
         loop {
-            looks.tick().await;
+            ticks.tick().await;
             if let Some(reason) = closed(&self.components.router) {
                 return reason;
             }
@@ -219,9 +219,9 @@ impl Node {
     /// calling [`Node::shutdown`], which may wait for it. Acknowledged events are safe, as after any crash.
     pub async fn failed(&self) -> String {
         let storage = async {
-            let mut looks = interval(CLOSED_LOOK_INTERVAL);
+            let mut ticks = interval(FAILURE_POLL_INTERVAL);
             loop {
-                looks.tick().await;
+                ticks.tick().await;
                 if let Some(thread) = self.components.resources.store.panicked_thread() {
                     return format!("storage thread {thread:?} panicked");
                 }
@@ -248,11 +248,11 @@ impl Node {
                 task.abort();
             }
             join(tasks, "tasks").await;
-            if timeout(SHUTDOWN_PATIENCE, router.replicas.shutdown()).await.is_err() {
+            if timeout(SHUTDOWN_TIMEOUT, router.replicas.shutdown()).await.is_err() {
                 tracing::warn!("partitions did not stop in time");
             }
-            if timeout(SHUTDOWN_PATIENCE, router.host.shutdown()).await.is_err() {
-                tracing::warn!("groups did not stop in time");
+            if timeout(SHUTDOWN_TIMEOUT, router.host.shutdown()).await.is_err() {
+                tracing::warn!("Raft groups did not stop in time");
             }
             tracing::info!(node = router.node.0, "node stopped");
         })
@@ -284,11 +284,11 @@ fn serve_port(
 
 async fn join(tasks: Vec<JoinHandle<()>>, what: &str) {
     for mut task in tasks {
-        match timeout(SHUTDOWN_PATIENCE, &mut task).await {
+        match timeout(SHUTDOWN_TIMEOUT, &mut task).await {
             Ok(Err(error)) if error.is_panic() => tracing::error!(%error, what, "a task has panicked"),
             Ok(_) => {}
             Err(_) => {
-                tracing::warn!(what, "did not stop in time");
+                tracing::warn!(what, "a task did not stop in time");
                 task.abort();
             }
         }
@@ -298,10 +298,10 @@ async fn join(tasks: Vec<JoinHandle<()>>, what: &str) {
 /// Describes, in one line, a failure that a restart can fix: a log closed by a failed write or fsync, or a
 /// quarantined metadata replica, which a restart copies again. Other replica failures would recur after a restart.
 fn closed(router: &Router) -> Option<String> {
-    let given_up = || {
+    let quarantine_reason = || {
         let mut quarantined = router.host.quarantined().into_iter();
         quarantined.find(|(group, _)| *group == GroupId::METADATA).map(|(_, reason)| reason)
     };
-    let metadata = router.metadata.group().closed().or_else(given_up);
+    let metadata = router.metadata.group().closed().or_else(quarantine_reason);
     metadata.map(|reason| format!("the metadata group: {reason}")).or_else(|| router.replicas.closed())
 }

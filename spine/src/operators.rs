@@ -71,8 +71,9 @@ impl Gone {
     /// Whether this instance owned the leases that `worker` holds for `operator_id`. Leases of workers whose name
     /// matches no instance end with the last instance.
     pub(crate) fn held(&self, operator_id: &str, worker: &str) -> bool {
-        let is_anybodys = self.key.instance.is_empty() || self.others.is_empty();
-        let is_own = worker == self.key.instance || (is_anybodys && !self.others.iter().any(|other| other == worker));
+        let owns_unmatched = self.key.instance.is_empty() || self.others.is_empty();
+        let is_own =
+            worker == self.key.instance || (owns_unmatched && !self.others.iter().any(|other| other == worker));
         self.key.operator_id == operator_id && is_own
     }
 }
@@ -123,7 +124,7 @@ impl Operators {
             Ok::<_, DecodeError>(())
         });
         if let Err(error) = read {
-            tracing::warn!(%error, offset = batch.header.base_offset.0, "records of the operators' topic passed over");
+            tracing::warn!(%error, offset = batch.header.base_offset.0, "skipped malformed records in the operator topic");
         }
         left
     }
@@ -175,7 +176,7 @@ impl Operators {
     }
 
     /// Extends every heartbeat deadline by `pause`, the time for which this node itself was paused.
-    pub(crate) fn forgive(&self, pause: Duration) {
+    pub(crate) fn extend_deadlines(&self, pause: Duration) {
         for entry in self.lock().values_mut() {
             entry.last_seen += pause;
         }
@@ -225,7 +226,7 @@ impl Operators {
 
     /// The live processes that a replay is for and that have asked this node for replay jobs of its topic.
     pub(crate) fn replay_workers(&self, spec: &wire::ReplaySpec) -> Vec<wire::ReplayWorker> {
-        let takes_it = |(key, entry): &(&OperatorKey, &Entry)| {
+        let is_eligible = |(key, entry): &(&OperatorKey, &Entry)| {
             let wire::OperatorRegistration { operator_type, operator_id, version, .. } = &entry.registration;
             let asks = key.tenant == spec.tenant && entry.live && entry.replay_topics.contains(&spec.source);
             asks && spec.is_for(operator_type, operator_id, version)
@@ -234,7 +235,7 @@ impl Operators {
             operator_id: key.operator_id.clone(),
             instance: key.instance.clone(),
         };
-        self.lock().iter().filter(takes_it).map(worker).collect()
+        self.lock().iter().filter(is_eligible).map(worker).collect()
     }
 
     /// All operators of `tenant`, by id.
@@ -270,7 +271,7 @@ impl Operators {
     /// TARGET_NOT_FOUND for a heartbeat from an unregistered operator.
     pub(crate) fn rewrite(&self, session: &Session, batch: &Batch) -> Result<Batch, Error> {
         if batch.header.record_count as usize > limits::BATCH_RECORD_COUNT_MAX || batch.header.record_count == 0 {
-            return Err(invalid("record count", "a batch needs records"));
+            return Err(invalid("record count", "the batch is empty or has too many records"));
         }
         let mut builder = BatchBuilder::new();
         // Types of instances registered earlier in this very batch.
@@ -279,9 +280,9 @@ impl Operators {
             let id = self.check(session, &record, &mut registered)?;
             let key = Bytes::from(format!("{}/{id}", session.tenant));
             let record = Record { key, ..record.to_record() };
-            builder.push(&record).map_err(Refusal::from)
+            builder.push(&record).map_err(Rejection::from)
         });
-        visited.map_err(|refusal: Refusal| refusal.0)?;
+        visited.map_err(|rejection: Rejection| rejection.0)?;
         // Drop the producer sequence: duplicate registrations and heartbeats are harmless, and producer ids
         // of different tenants must not collide.
         Ok(builder.build(Compression::None, None))
@@ -292,11 +293,11 @@ impl Operators {
         session: &Session,
         record: &RecordRef<'_>,
         registered: &mut HashMap<(String, String), String>,
-    ) -> Result<String, Refusal> {
+    ) -> Result<String, Rejection> {
         match record.schema {
             REGISTRATION_SCHEMA => {
                 let registration = wire::OperatorRegistration::decode(record.payload)
-                    .map_err(|_| invalid("payload", "it is not an OperatorRegistration"))?;
+                    .map_err(|_| invalid("payload", "the payload is not an OperatorRegistration"))?;
                 check_registration(&registration, record.payload.len())?;
                 may_execute(session, &registration.operator_type)?;
                 let wire::OperatorRegistration { operator_id, instance, operator_type, .. } = registration;
@@ -305,7 +306,7 @@ impl Operators {
             }
             HEARTBEAT_SCHEMA => {
                 let heartbeat = wire::OperatorHeartbeat::decode(record.payload)
-                    .map_err(|_| invalid("payload", "it is not an OperatorHeartbeat"))?;
+                    .map_err(|_| invalid("payload", "the payload is not an OperatorHeartbeat"))?;
                 let wire::OperatorHeartbeat { operator_id, instance, .. } = heartbeat;
                 let key = OperatorKey {
                     tenant: session.tenant.clone(),
@@ -318,23 +319,26 @@ impl Operators {
                 may_execute(session, &operator_type)?;
                 Ok(operator_id)
             }
-            other => Err(Refusal(invalid(
+            other => Err(Rejection(invalid(
                 "schema",
-                format!("{other:?} does not belong here; use {REGISTRATION_SCHEMA} or {HEARTBEAT_SCHEMA}"),
+                format!(
+                    "schema {other:?} is not allowed in the operator topic; use {REGISTRATION_SCHEMA} or \
+                 {HEARTBEAT_SCHEMA}"
+                ),
             ))),
         }
     }
 }
 
-struct Refusal(Error);
+struct Rejection(Error);
 
-impl From<Error> for Refusal {
+impl From<Error> for Rejection {
     fn from(error: Error) -> Self {
         Self(error)
     }
 }
 
-impl From<DecodeError> for Refusal {
+impl From<DecodeError> for Rejection {
     fn from(error: DecodeError) -> Self {
         Self(bad_batch(&error))
     }
@@ -355,10 +359,13 @@ fn check_registration(registration: &wire::OperatorRegistration, size: usize) ->
         check_tenant("instance", &registration.instance)?;
     }
     if registration.version.is_empty() || registration.version.len() > limits::NAME_SIZE_MAX {
-        return Err(invalid("version", "it is empty or too long"));
+        return Err(invalid("version", "the version is empty or too long"));
     }
     if size > REGISTRATION_SIZE_MAX {
-        return Err(invalid("payload", format!("a registration has at most {REGISTRATION_SIZE_MAX} bytes")));
+        return Err(invalid(
+            "payload",
+            format!("the registration has {size} bytes, the limit is {REGISTRATION_SIZE_MAX}"),
+        ));
     }
     Ok(())
 }
@@ -439,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_lives_while_it_beats_and_is_named_when_it_expires() {
+    fn an_operator_is_live_while_it_sends_heartbeats_and_its_expiry_is_reported() {
         let (operators, start) = (Operators::default(), Instant::now());
         let ada = session("acme", "execute:genesis");
         let admitted = |id: &str| operators.admit(&ada, id, "w").map_err(|error| error.why);
@@ -450,7 +457,7 @@ mod tests {
         assert!(operators.expire(start + EXPIRY).is_empty());
         let gone = Gone { key: key(""), others: Vec::new() };
         assert_eq!(operators.expire(start + EXPIRY * 2), std::slice::from_ref(&gone));
-        assert!(operators.expire(start + EXPIRY * 2).is_empty(), "named once");
+        assert!(operators.expire(start + EXPIRY * 2).is_empty(), "an expiry is reported once");
         let expired = operators.admit(&ada, "g1", "w").unwrap_err();
         assert!(expired.why == Why::NotFound && expired.message.contains("g1"));
         operators.follow(&operators.rewrite(&ada, &heartbeat(false)).unwrap(), seen(start + EXPIRY * 3));
@@ -461,19 +468,19 @@ mod tests {
     }
 
     #[test]
-    fn processes_with_one_id_live_and_die_for_themselves() {
+    fn instances_of_one_operator_expire_independently() {
         let (operators, start) = (Operators::default(), Instant::now());
         let ada = session("acme", "execute:genesis");
-        let say = |batch: Batch, at| operators.follow(&operators.rewrite(&ada, &batch).unwrap(), seen(at));
+        let publish = |batch: Batch, at| operators.follow(&operators.rewrite(&ada, &batch).unwrap(), seen(at));
         for instance in ["one", "two", ""] {
-            assert!(say(registration_of("genesis", instance), start).is_empty());
+            assert!(publish(registration_of("genesis", instance), start).is_empty());
         }
-        let left = say(heartbeat_of(true, "one"), start);
+        let left = publish(heartbeat_of(true, "one"), start);
         assert_eq!((left[0].key.clone(), left[0].others.len()), (key("one"), 2));
-        assert_eq!(operators.list("acme").len(), 2, "who left is not shown beside the others");
-        // Killed, and started again before anybody knows.
-        say(heartbeat_of(false, ""), start + EXPIRY / 2);
-        say(registration_of("genesis", "two-again"), start + EXPIRY / 2);
+        assert_eq!(operators.list("acme").len(), 2, "an instance that has left is not listed while others are live");
+        // An instance is killed and restarted before it expires.
+        publish(heartbeat_of(false, ""), start + EXPIRY / 2);
+        publish(registration_of("genesis", "two-again"), start + EXPIRY / 2);
         let expired = operators.expire(start + EXPIRY);
         assert_eq!(expired.iter().map(|gone| &gone.key).collect::<Vec<_>>(), [&key("two")]);
         assert!(expired[0].others.contains(&"two-again".to_owned()) && expired[0].others.contains(&String::new()));
@@ -481,7 +488,7 @@ mod tests {
         assert_eq!(operators.expire(start + EXPIRY * 2).len(), 2);
         assert!(operators.admit(&ada, "g1", "two-again").unwrap_err().message.contains("expired"));
         let unknown = operators.rewrite(&ada, &heartbeat_of(false, "two")).unwrap_err();
-        assert_eq!(unknown.why, Why::NotFound, "it registers again");
+        assert_eq!(unknown.why, Why::NotFound, "the instance must register again");
     }
 
     #[test]
@@ -501,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_registration_is_refused() {
+    fn invalid_registrations_are_rejected() {
         let operators = Operators::default();
         let ada = session("acme", "execute:*");
         let nameless =
@@ -517,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_long_after_it_was_written_makes_nobody_live() {
+    fn an_old_registration_does_not_make_an_operator_live() {
         let operators = Operators::default();
         let ada = session("acme", "execute:genesis");
         let old = Seen { is_fresh: false, ..seen(Instant::now()) };
@@ -527,11 +534,11 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_of_the_node_itself_expires_nobody() {
+    fn a_pause_of_the_node_does_not_expire_operators() {
         let (operators, start) = (Operators::default(), Instant::now());
         let ada = session("acme", "execute:genesis");
         operators.follow(&operators.rewrite(&ada, &registration("genesis")).unwrap(), seen(start));
-        operators.forgive(EXPIRY * 4);
+        operators.extend_deadlines(EXPIRY * 4);
         assert!(operators.expire(start + EXPIRY * 4).is_empty());
         assert_eq!(operators.expire(start + EXPIRY * 5).len(), 1);
     }

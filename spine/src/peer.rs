@@ -1,9 +1,9 @@
 //! Node-to-node RPCs other than Raft's own: message types and helpers for sending them. `ports/peer.rs` is the server.
 //!
 //! ```text
-//!   ask, ask_within    call one node
-//!   ask_aside          call one node on a separate connection, to avoid head-of-line blocking
-//!   ask_all            call several nodes concurrently and collect the responses that arrive in time
+//!   call, call_with_timeout   call one node
+//!   call_bulk                 call one node on a separate connection, to avoid head-of-line blocking
+//!   call_all                  call several nodes concurrently and collect the responses that arrive in time
 //! ```
 //!
 //! Request kinds and encodings must not change, because nodes running other versions depend on them.
@@ -78,24 +78,24 @@ impl<const COUNT: usize> Body for Numbers<COUNT> {
 }
 
 /// A node-to-node RPC.
-pub(crate) trait Request {
+pub(crate) trait Rpc {
     /// Its name on the wire.
     const KIND: &'static str;
     /// The request body.
-    type Question: Body;
+    type Request: Body;
     /// The response body.
-    type Answer: Body;
+    type Response: Body;
 
     /// # Errors
     /// The request is malformed.
-    fn read(question: Bytes) -> Result<Self::Question, String> {
-        Self::Question::from_bytes(question).ok_or_else(|| "a malformed request".to_owned())
+    fn read(request: Bytes) -> Result<Self::Request, String> {
+        Self::Request::from_bytes(request).ok_or_else(|| "malformed request".to_owned())
     }
 
     /// # Errors
     /// The error message to return to the caller.
-    fn reply(answer: Result<Self::Answer, impl Display>) -> Result<Bytes, String> {
-        answer.map(|answer| answer.to_bytes()).map_err(|refused| refused.to_string())
+    fn reply(response: Result<Self::Response, impl Display>) -> Result<Bytes, String> {
+        response.map(|response| response.to_bytes()).map_err(|error| error.to_string())
     }
 }
 
@@ -103,62 +103,59 @@ pub(crate) trait Request {
 ///
 /// # Errors
 /// The node rejects the request or does not respond.
-pub(crate) async fn ask<R: Request>(
-    host: &Host,
-    node: NodeId,
-    question: &R::Question,
-) -> Result<R::Answer, ForwardError> {
-    read_answer::<R>(node, host.forward(node, R::KIND, question.to_bytes()).await?)
+pub(crate) async fn call<R: Rpc>(host: &Host, node: NodeId, request: &R::Request) -> Result<R::Response, ForwardError> {
+    decode_response::<R>(node, host.forward(node, R::KIND, request.to_bytes()).await?)
 }
 
 /// Calls one node for a large transfer that must not delay votes and heartbeats.
 ///
 /// # Errors
-/// As [`ask`].
-pub(crate) async fn ask_aside<R: Request>(
+/// As [`call`].
+pub(crate) async fn call_bulk<R: Rpc>(
     host: &Host,
     node: NodeId,
-    question: &R::Question,
-) -> Result<R::Answer, ForwardError> {
-    read_answer::<R>(node, host.forward_aside(node, R::KIND, question.to_bytes()).await?)
+    request: &R::Request,
+) -> Result<R::Response, ForwardError> {
+    decode_response::<R>(node, host.forward_aside(node, R::KIND, request.to_bytes()).await?)
 }
 
-fn read_answer<R: Request>(node: NodeId, answer: Bytes) -> Result<R::Answer, ForwardError> {
-    let malformed = || ForwardError::Unreachable { node, reason: "its answer is malformed".to_owned() };
-    R::Answer::from_bytes(answer).ok_or_else(malformed)
+fn decode_response<R: Rpc>(node: NodeId, response: Bytes) -> Result<R::Response, ForwardError> {
+    let malformed = || ForwardError::Unreachable { node, reason: "malformed response".to_owned() };
+    R::Response::from_bytes(response).ok_or_else(malformed)
 }
 
-/// Calls one node with the timeout `patience`.
+/// Calls one node with the timeout `duration`.
 ///
 /// # Errors
-/// As [`ask`].
-pub(crate) async fn ask_within<R: Request>(
-    patience: Duration,
+/// As [`call`].
+pub(crate) async fn call_with_timeout<R: Rpc>(
+    duration: Duration,
     host: &Host,
     node: NodeId,
-    question: &R::Question,
-) -> Result<R::Answer, ForwardError> {
-    let late = |_| Err(ForwardError::Unreachable { node, reason: "no answer in time".to_owned() });
-    timeout(patience, ask::<R>(host, node, question)).await.unwrap_or_else(late)
+    request: &R::Request,
+) -> Result<R::Response, ForwardError> {
+    let timed_out = |_| Err(ForwardError::Unreachable { node, reason: "the request timed out".to_owned() });
+    timeout(duration, call::<R>(host, node, request)).await.unwrap_or_else(timed_out)
 }
 
-/// Calls all reachable `nodes` concurrently and returns the responses that arrive within `patience`.
-pub(crate) async fn ask_all<R: Request>(
-    patience: Duration,
+/// Calls all reachable `nodes` concurrently and returns the responses that arrive within `duration`.
+pub(crate) async fn call_all<R: Rpc>(
+    duration: Duration,
     host: &Host,
     nodes: impl IntoIterator<Item = NodeId>,
-    question: &R::Question,
-) -> Vec<(NodeId, R::Answer)>
+    request: &R::Request,
+) -> Vec<(NodeId, R::Response)>
 where
-    R::Question: Sync,
+    R::Request: Sync,
 {
     let reachable = nodes.into_iter().filter(|node| host.peer_reachable(*node));
-    let asked = reachable.map(|node| async move { (node, ask_within::<R>(patience, host, node, question).await) });
-    join_all(asked).await.into_iter().filter_map(|(node, answer)| Some((node, answer.ok()?))).collect()
+    let calls =
+        reachable.map(|node| async move { (node, call_with_timeout::<R>(duration, host, node, request).await) });
+    join_all(calls).await.into_iter().filter_map(|(node, response)| Some((node, response.ok()?))).collect()
 }
 
-/// NOT_LEADER where a node refuses; UNKNOWN_OUTCOME where it cannot be reached.
-pub(crate) fn unanswered(failure: ForwardError) -> Error {
+/// Converts an RPC failure: NOT_LEADER if the node rejected the request, UNKNOWN_OUTCOME if it is unreachable.
+pub(crate) fn rpc_error(failure: ForwardError) -> Error {
     match failure {
         ForwardError::Refused(reason) => error(Why::NotLeader(None), reason),
         ForwardError::Unreachable { .. } => error(Why::UnknownOutcome, failure),
@@ -170,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_little_endian_and_have_their_count() {
+    fn numbers_are_little_endian_and_their_length_is_checked() {
         let bytes = Numbers([1, 0x0203]).to_bytes();
         assert_eq!(bytes.as_ref(), [1, 0, 0, 0, 0, 0, 0, 0, 3, 2, 0, 0, 0, 0, 0, 0]);
         assert_eq!(Numbers::from_bytes(bytes.clone()), Some(Numbers([1, 0x0203])));

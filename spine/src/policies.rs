@@ -17,22 +17,22 @@ use crate::{
 };
 
 /// Maximum number of concurrent batches evaluated only to report their verdicts.
-const WATCHING_COUNT_MAX: usize = 64;
+const SHADOW_COUNT_MAX: usize = 64;
 
 /// The error returned by a node that has no policy evaluator.
-const NO_JUDGE: &str = "the program that runs this node judges no policies";
+const NO_ENGINE: &str = "this node's binary has no policy engine";
 
 /// Calls the policy engine that the binary has supplied, and logs its verdicts.
 pub(crate) struct Policies {
     judge: Option<Arc<dyn Judge>>,
     pub verdicts: VerdictLog,
     /// Permits for batches that are evaluated only to report their verdicts.
-    watching: Arc<Semaphore>,
+    shadow_permits: Arc<Semaphore>,
 }
 
 impl Policies {
     pub(crate) fn new(judge: Option<Arc<dyn Judge>>) -> Self {
-        Self { judge, verdicts: VerdictLog::default(), watching: Arc::new(Semaphore::new(WATCHING_COUNT_MAX)) }
+        Self { judge, verdicts: VerdictLog::default(), shadow_permits: Arc::new(Semaphore::new(SHADOW_COUNT_MAX)) }
     }
 
     /// Checks that the engine can run `policy`.
@@ -40,10 +40,10 @@ impl Policies {
     /// # Errors
     /// POLICY_BLOCKED: the module is unusable, or there is no engine; OVERLOADED: the engine failed.
     pub(crate) async fn load(&self, policy: &Arc<PolicyState>) -> Result<(), Error> {
-        let judge = self.judge.as_ref().ok_or_else(|| error(Why::Blocked(Vec::new()), NO_JUDGE))?;
+        let judge = self.judge.as_ref().ok_or_else(|| error(Why::Blocked(Vec::new()), NO_ENGINE))?;
         judge.load(policy.clone()).await.map_err(|cause| match cause {
-            PolicyError::Module(why) => {
-                error(Why::Blocked(Vec::new()), format!("policy {:?} could judge nothing: {why}", policy.name))
+            PolicyError::Module(reason) => {
+                error(Why::Blocked(Vec::new()), format!("policy {:?} is unusable: {reason}", policy.name))
                     .about("module")
             }
             PolicyError::Engine(_) => {
@@ -56,7 +56,7 @@ impl Policies {
     pub(crate) async fn judge(&self, policy: Arc<PolicyState>, topic: Arc<wire::TopicConfig>, batch: Batch) -> Judged {
         match &self.judge {
             Some(judge) => judge.judge(policy, topic, batch).await,
-            None => Judged::unjudged(&policy, batch.header.record_count, NO_JUDGE),
+            None => Judged::unjudged(&policy, batch.header.record_count, NO_ENGINE),
         }
     }
 
@@ -68,16 +68,24 @@ impl Policies {
         partition: PartitionId,
         batch: Batch,
     ) {
-        let Ok(place) = self.watching.clone().try_acquire_owned() else {
-            tracing::debug!(topic = topic.name, policy = policy.name, "a batch is not watched");
+        let Ok(permit) = self.shadow_permits.clone().try_acquire_owned() else {
+            tracing::debug!(
+                topic = topic.name,
+                policy = policy.name,
+                "skipped the shadow evaluation of a batch: too many are in flight"
+            );
             return;
         };
         tokio::spawn(async move {
             let judged = self.judge(policy, topic.clone(), batch).await;
-            let located =
-                |said| wire::Verdicts { topic: topic.name.clone(), partition: partition.0, shadow: true, ..said };
-            self.verdicts.tell(&topic.tenant, judged.verdicts.into_iter().map(located).collect());
-            drop(place);
+            let located = |verdicts| wire::Verdicts {
+                topic: topic.name.clone(),
+                partition: partition.0,
+                shadow: true,
+                ..verdicts
+            };
+            self.verdicts.record_all(&topic.tenant, judged.verdicts.into_iter().map(located).collect());
+            drop(permit);
         });
     }
 }

@@ -43,20 +43,20 @@ use crate::{
 /// Replicas opened at the same time.
 const OPEN_COUNT_MAX: usize = 8;
 /// How long shutdown waits for queues to finish delivering in-flight jobs.
-const WITHHOLD_PATIENCE: Duration = Duration::from_secs(1);
+const WITHHOLD_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this time a replica that did not open is tried again.
 const OPEN_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The state of a replica assigned to this node.
 #[derive(Clone)]
 pub(crate) enum Local {
-    /// It works.
+    /// The replica is open.
     Open(Partition),
-    /// It cannot be opened, and why.
+    /// The replica cannot be opened.
     Failed {
         /// The replica.
         replica: ReplicaId,
-        /// One line.
+        /// A one-line reason.
         reason: String,
         /// Whether the replica is permanently untrusted. If not, a retry may succeed.
         quarantined: bool,
@@ -120,7 +120,12 @@ impl Replicas {
         metrics: Arc<PartitionMetrics>,
         capacity: Arc<Capacity>,
     ) -> Self {
-        let placed = store.placed().inspect_err(|error| tracing::warn!(%error, "no log is taken for a new one")).ok();
+        let placed = store
+            .placed()
+            .inspect_err(
+                |error| tracing::warn!(%error, "cannot read the placement watermark; missing logs are treated as lost"),
+            )
+            .ok();
         Self { node, host, store, metrics, capacity, local: RwLock::default(), placed: Mutex::new(placed) }
     }
 
@@ -128,10 +133,10 @@ impl Replicas {
     pub(crate) fn quarantined(&self) -> Vec<LostReplica> {
         let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
         // An open replica may have been quarantined since it was opened.
-        let given_up: HashSet<GroupId> = self.host.quarantined().into_iter().map(|(group, _)| group).collect();
+        let untrusted: HashSet<GroupId> = self.host.quarantined().into_iter().map(|(group, _)| group).collect();
         let lost = local.iter().filter(|(group, local)| match local {
             Local::Failed { quarantined, .. } => *quarantined,
-            Local::Open(_) => given_up.contains(group),
+            Local::Open(_) => untrusted.contains(group),
             Local::Halted { .. } | Local::OverLimit { .. } => false,
         });
         lost.map(|(group, local)| LostReplica { group: group.0, replica: local.replica().0 }).collect()
@@ -170,7 +175,7 @@ impl Replicas {
     /// Stops leasing jobs on this node. Returns once in-flight jobs have been delivered or returned to their queues.
     pub(crate) async fn withhold_jobs(&self) {
         let open = self.open();
-        let _ = timeout(WITHHOLD_PATIENCE, join_all(open.iter().map(Partition::withhold_jobs))).await;
+        let _ = timeout(WITHHOLD_TIMEOUT, join_all(open.iter().map(Partition::withhold_jobs))).await;
     }
 
     /// One line for each replica here that has damaged entries, or had some since its start.
@@ -186,8 +191,8 @@ impl Replicas {
                 return (count > 0).then(|| format!("{name}: {count} damaged ranges were repaired from other nodes"));
             };
             let tried = damage.failed_count;
-            let told = |problem: String| format!("; not repaired in {tried} tries: {problem}");
-            let problem = damage.problem.map(told).unwrap_or_default();
+            let describe = |problem: String| format!("; {tried} repair attempts failed: {problem}");
+            let problem = damage.problem.map(describe).unwrap_or_default();
             let count = damage.damaged.len();
             let (from, to) = (first.first_offset, first.next_offset);
             let place = &first.place;
@@ -199,14 +204,14 @@ impl Replicas {
     /// One line for each replica here that does not work, except those that are halted or over the limit.
     pub(crate) fn problems(&self) -> Vec<String> {
         let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
-        let given_up: HashMap<GroupId, String> = self.host.quarantined().into_iter().collect();
+        let untrusted: HashMap<GroupId, String> = self.host.quarantined().into_iter().collect();
         let mut problems: Vec<_> = local
             .iter()
             .filter_map(|(group, local)| match local {
                 Local::Failed { reason, .. } => Some(reason.clone()),
                 local => {
                     let partition = local.running()?;
-                    let reason = given_up.get(group).cloned().or_else(|| partition.group().stopped());
+                    let reason = untrusted.get(group).cloned().or_else(|| partition.group().stopped());
                     reason.map(|reason| has_stopped(partition, &reason))
                 }
             })
@@ -235,10 +240,10 @@ impl Replicas {
         })
     }
 
-    fn all_placed(&self, state: &MetadataState, is_so: impl Fn(Option<&Local>) -> bool) -> bool {
+    fn all_placed(&self, state: &MetadataState, predicate: impl Fn(Option<&Local>) -> bool) -> bool {
         let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
         let mut placements = state.topics().flat_map(|topic| &topic.partitions);
-        placements.all(|at| replica_on(at, self.node.0).is_none() || is_so(local.get(&GroupId(at.group))))
+        placements.all(|at| replica_on(at, self.node.0).is_none() || predicate(local.get(&GroupId(at.group))))
     }
 
     fn wanted(&self, state: &MetadataState) -> HashMap<GroupId, Wanted> {
@@ -291,7 +296,7 @@ impl Replicas {
         loop {
             let is_starting = metadata.is_starting();
             let current = published.borrow_and_update().clone();
-            // Until the cluster has seen this node, a lost disk could not be told from a new one.
+            // Until the cluster has seen this node, a lost disk could not be distinguished from a new one.
             let is_seen = |info: &wire::NodeInfo| info.node == self.node.0 && info.seen;
             let caught_up = !is_starting && current.state.nodes().iter().any(is_seen);
             self.reconcile(&current.state, caught_up, &services).await;
@@ -346,7 +351,7 @@ impl Replicas {
         if caught_up && *self.lock_placed() < Some(next_replica) && self.settled(state) {
             match self.store.set_placed(next_replica) {
                 Ok(()) => *self.lock_placed() = Some(next_replica),
-                Err(error) => tracing::warn!(%error, "replicas placed here are not written down"),
+                Err(error) => tracing::warn!(%error, "cannot persist the placement watermark"),
             }
         }
     }
@@ -409,13 +414,13 @@ impl Replicas {
                 partition.shutdown().await;
             }
             if let Err(error) = self.host.delete(group, replica).await {
-                tracing::warn!(group = group.0, %error, "data of a replica that is gone stays on the disk");
+                tracing::warn!(group = group.0, %error, "cannot delete the data of a removed replica");
             }
         }
         let on_disk = match self.store.logs() {
             Ok(logs) => logs,
             Err(error) => {
-                tracing::warn!(%error, "the data directory cannot be listed");
+                tracing::warn!(%error, "cannot list the data directory");
                 return;
             }
         };
@@ -424,7 +429,7 @@ impl Replicas {
                 continue;
             }
             if let Err(error) = self.store.delete_log(group, replica) {
-                tracing::warn!(group = group.0, %error, "data of a replica that is gone stays on the disk");
+                tracing::warn!(group = group.0, %error, "cannot delete the data of a removed replica");
             }
         }
     }

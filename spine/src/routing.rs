@@ -27,12 +27,12 @@ use crate::{
     metadata::{Meant, MetadataGroup, Topic},
     panics::contained,
     partition::Partition,
-    peer::{ask, unanswered},
+    peer::{call, rpc_error},
     replicas::Replicas,
 };
 
 /// Timeout for finding a leader.
-const LEADER_PATIENCE: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 const LEADER_RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -72,7 +72,7 @@ impl Router {
     }
 
     /// Like [`Self::topic_of`], but fails while this node catches up, because the topic may be out of date.
-    pub(crate) fn own_topic(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
+    pub(crate) fn current_topic(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
         self.require_started()?;
         self.metadata.published().state.topic(tenant, name).cloned().ok_or_else(|| not_found("topic", name))
     }
@@ -99,14 +99,19 @@ impl Router {
     ///
     /// # Errors
     /// Also TOPIC_RECREATED.
-    pub(crate) fn meant_partition(&self, session: &Session, name: &str, meant: Meant<'_>) -> Result<Partition, Error> {
+    pub(crate) fn expected_partition(
+        &self,
+        session: &Session,
+        name: &str,
+        expected: Meant<'_>,
+    ) -> Result<Partition, Error> {
         loop {
             let topic = self.topic(session, name)?;
-            if topic.is_meant(meant) {
-                return self.local_partition(&topic, meant.partition);
+            if topic.is_expected(expected) {
+                return self.local_partition(&topic, expected.partition);
             }
             // If the topic has changed in the meantime, the next iteration detects it.
-            self.metadata.published().state.check_meant(tenant_of(session, name), name, meant)?;
+            self.metadata.published().state.check_expected(tenant_of(session, name), name, expected)?;
         }
     }
 
@@ -180,46 +185,46 @@ impl Router {
     ///
     /// # Errors
     /// Any error from the leader; NOT_LEADER or UNKNOWN_OUTCOME on timeout.
-    pub(crate) async fn at_leader<R: LeaderRequest>(
+    pub(crate) async fn call_at_leader<R: LeaderRequest>(
         &self,
         placement: &wire::PartitionPlacement,
-        question: &R::Question,
+        request: &R::Request,
     ) -> Result<R::Outcome, Error> {
-        let deadline = Instant::now() + LEADER_PATIENCE;
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
             self.require_running(placement)?;
-            let answer = match self.leader(placement) {
+            let response = match self.leader(placement) {
                 None => Err(not_leader(None)),
-                Some(leader) if leader == self.node => self.carry_out::<R>(question).await,
-                Some(leader) => self.ask_leader::<R>(leader, question).await,
+                Some(leader) if leader == self.node => self.execute::<R>(request).await,
+                Some(leader) => self.call_leader::<R>(leader, request).await,
             };
-            match answer {
+            match response {
                 Err(last) if matches!(last.why, Why::NotLeader(_) | Why::UnknownOutcome) => {
                     if Instant::now() >= deadline {
                         let message = format!(
                             "no partition leader responded within {} s; the partition may have lost its quorum (see `arqon \
              cluster status`): {}",
-                            LEADER_PATIENCE.as_secs(),
+                            LEADER_TIMEOUT.as_secs(),
                             last.message
                         );
                         return Err(Error { message, ..last });
                     }
                     sleep(LEADER_RETRY_DELAY).await;
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     }
 
     /// Executes a request on the local replica of its partition.
-    pub(crate) async fn carry_out<R: LeaderRequest>(&self, question: &R::Question) -> Result<R::Outcome, Error> {
-        let partition = self.replicas.get(R::group(question)).ok_or_else(|| not_leader(None))?;
-        contained(R::carry_out(&partition, question)).await
+    pub(crate) async fn execute<R: LeaderRequest>(&self, request: &R::Request) -> Result<R::Outcome, Error> {
+        let partition = self.replicas.get(R::group(request)).ok_or_else(|| not_leader(None))?;
+        contained(R::execute(&partition, request)).await
     }
 
-    async fn ask_leader<R: LeaderRequest>(&self, leader: NodeId, question: &R::Question) -> Result<R::Outcome, Error> {
-        let answer = ask::<R>(&self.host, leader, question).await.map_err(unanswered)?;
-        Ok(R::from_answer(answer).ok_or_else(|| malformed(leader))??)
+    async fn call_leader<R: LeaderRequest>(&self, leader: NodeId, request: &R::Request) -> Result<R::Outcome, Error> {
+        let response = call::<R>(&self.host, leader, request).await.map_err(rpc_error)?;
+        Ok(R::from_response(response).ok_or_else(|| malformed(leader))??)
     }
 }
 

@@ -78,7 +78,8 @@ impl LoggedSubjects {
             tenant = session.tenant,
             subject = session.subject,
             missing = format!("publish:{results}"),
-            "a subject leases jobs without permission to publish their results; auth.strict_permissions would refuse it"
+            "a subject leases jobs without permission to publish their results; auth.strict_permissions would \
+             deny this"
         );
         if count == LOGGED_COUNT_MAX {
             tracing::warn!("{count} subjects rely on auth.strict_permissions being off; no more are logged");
@@ -117,7 +118,7 @@ impl WorkerAccess {
         Ok(())
     }
 
-    /// Answers the permission check of a worker that will publish results. Without strict mode it still refuses a token
+    /// Serves the permission check of a worker that will publish results. Without strict mode it still rejects a token
     /// that has no permission on the results topic: no such worker ever ran, so none relies on that rule.
     ///
     /// # Errors
@@ -138,7 +139,7 @@ impl WorkerAccess {
     /// # Errors
     /// AUTHORIZATION_DENIED.
     pub(super) fn authorize_describe(&self, session: &Session, request: &wire::DescribeTopic) -> Result<(), Error> {
-        let Err(refused) = authorize(session, request) else { return Ok(()) };
+        let Err(error) = authorize(session, request) else { return Ok(()) };
         let published = self.router.metadata.published();
         let mut configs = published.state.topics_of(&session.tenant).map(|topic| &*topic.config);
         let leases_its_jobs = |config: &wire::TopicConfig| {
@@ -146,7 +147,7 @@ impl WorkerAccess {
                 && config.class == TopicClass::Jobs.name()
                 && session.allows_some_group(Verb::Subscribe, &config.name)
         };
-        if !self.is_strict && configs.any(leases_its_jobs) { Ok(()) } else { Err(refused) }
+        if !self.is_strict && configs.any(leases_its_jobs) { Ok(()) } else { Err(error) }
     }
 
     /// Checks `request`, which settles or renews leases, and returns the current session. A worker whose new token lacks

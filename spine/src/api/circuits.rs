@@ -25,8 +25,8 @@ use crate::{
 };
 
 /// How long a circuit change waits for the leaders of its source topics to pick it up.
-const TAKE_OVER_PATIENCE: Duration = Duration::from_secs(5);
-const TAKE_OVER_PAUSE: Duration = Duration::from_millis(10);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
+const PROPAGATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(crate) struct CircuitApi {
     pub(super) router: Arc<Router>,
@@ -53,7 +53,7 @@ impl CircuitApi {
         let published = self.router.metadata.published();
         let known = published.state.circuit(&session.tenant, &name).ok();
         if !dry_run && !earlier.is_empty() {
-            return Err(invalid("earlier", "only a dry run takes other circuits as applied"));
+            return Err(invalid("earlier", "earlier circuits can only be given in a dry run"));
         }
         if rollback_to > 0 {
             let known = published.state.circuit(&session.tenant, &name)?;
@@ -61,7 +61,9 @@ impl CircuitApi {
             let missing = || {
                 let (first, last) =
                     (known.revisions.first().map_or(0, |first| first.revision), current(known).revision);
-                let problem = format!("circuit {name:?} has no revision {rollback_to}; there are {first} to {last}");
+                let problem = format!(
+                    "circuit {name:?} has no revision {rollback_to}; the stored revisions are {first} to {last}"
+                );
                 invalid("rollback_to", problem)
             };
             edges = revision.ok_or_else(missing)?.edges.clone();
@@ -77,7 +79,7 @@ impl CircuitApi {
                 authorize(session, &Need::Topic(Verb::Publish, &edge.to))?;
             }
         }
-        #[expect(clippy::disallowed_methods, reason = "no two requests may have the same id")]
+        #[expect(clippy::disallowed_methods, reason = "request ids must be unique")]
         let request_id = Bytes::copy_from_slice(uuid::Uuid::now_v7().as_bytes());
         let command = wire::ApplyCircuitCommand {
             tenant: session.tenant.clone(),
@@ -92,7 +94,7 @@ impl CircuitApi {
         };
         let before = known.map(to_circuit);
         let mut warnings = self.warnings(session, &command.edges);
-        warnings.extend(begun(known, &command.edges));
+        warnings.extend(already_started_warnings(known, &command.edges));
         let dropped = |edge| job_options::warning(&published.state, &session.tenant, edge);
         warnings.extend(command.edges.iter().filter_map(dropped));
         if dry_run {
@@ -110,7 +112,7 @@ impl CircuitApi {
         }
         self.router.metadata.submit(Command::ApplyCircuit(command)).await?;
         let circuit = self.circuit(session, &name).await?;
-        let late = self.taken_over(session, &name).await;
+        let late = self.wait_for_propagation(session, &name).await;
         let warnings = warnings.into_iter().chain(late).collect();
         Ok(wire::ApplyCircuitResponse { circuit: Some(circuit), before, warnings })
     }
@@ -194,7 +196,7 @@ impl CircuitApi {
         self.router.metadata.refresh().await;
         let circuit_id = self.router.metadata.published().state.circuit(&session.tenant, name)?.circuit_id;
         self.router.metadata.submit(command(circuit_id)).await?;
-        self.taken_over(session, name).await;
+        self.wait_for_propagation(session, name).await;
         Ok(wire::CircuitChangeResponse { circuit: self.circuit(session, name).await.ok() })
     }
 
@@ -218,8 +220,8 @@ impl CircuitApi {
 
     /// Waits until all source leaders have the circuit's current state, so that it applies to everything published
     /// afterwards. Returns a warning for each source that times out.
-    async fn taken_over(&self, session: &Session, name: &str) -> Vec<String> {
-        let deadline = Instant::now() + TAKE_OVER_PATIENCE;
+    async fn wait_for_propagation(&self, session: &Session, name: &str) -> Vec<String> {
+        let deadline = Instant::now() + PROPAGATION_TIMEOUT;
         loop {
             let published = self.router.metadata.published();
             let Ok(circuit) = published.state.circuit(&session.tenant, name) else { return Vec::new() };
@@ -228,27 +230,27 @@ impl CircuitApi {
             for spec in current(circuit).edges.iter().filter(|spec| derives(spec)) {
                 let wanted = circuit.edges.iter().find(|edge| edge.name == spec.name);
                 let (Some(wanted), Some(source)) = (wanted, sources.get(&*spec.from)) else { continue };
-                let told = source.leaders.iter().flat_map(|leader| &leader.edges);
-                let told: Vec<_> = told.filter(|edge| edge.edge_id == wanted.edge_id).collect();
+                let reported = source.leaders.iter().flat_map(|leader| &leader.edges);
+                let reported: Vec<_> = reported.filter(|edge| edge.edge_id == wanted.edge_id).collect();
                 let known =
-                    told.iter().filter(|edge| edge.revision >= wanted.revision && edge.resumes >= wanted.resumes);
+                    reported.iter().filter(|edge| edge.revision >= wanted.revision && edge.resumes >= wanted.resumes);
                 let missing = source.partition_count as usize - known.count();
                 if missing > 0 {
                     late.push(format!(
-                        "edge {:?}: {missing} of the {} partitions of {:?} have not heard of the change yet; their events are \
-                         derived as before until they do",
+                        "edge {:?}: {missing} of the {} partitions of {:?} have not applied the change yet, and \
+                         use the previous revision until they do",
                         spec.name, source.partition_count, spec.from
                     ));
                 }
-                if told.iter().any(|edge| edge.stopped) {
-                    stopped.push(format!("edge {:?} has stopped: `arqon circuit resume` lets it go on", spec.name));
+                if reported.iter().any(|edge| edge.stopped) {
+                    stopped.push(format!("edge {:?} has stopped; run `arqon circuit resume` to restart it", spec.name));
                 }
             }
             if late.is_empty() || Instant::now() >= deadline {
                 late.extend(stopped);
                 return late;
             }
-            sleep(TAKE_OVER_PAUSE).await;
+            sleep(PROPAGATION_POLL_INTERVAL).await;
         }
     }
 
@@ -261,12 +263,12 @@ impl CircuitApi {
     ) -> BTreeMap<&'a str, SourceStatus> {
         let edges = current(circuit).edges.iter().filter(|spec| derives(spec));
         let names: BTreeSet<&str> = edges.flat_map(topics).map(String::as_str).collect();
-        let asked = names.into_iter().map(|name| async move {
-            let topic = self.router.own_topic(&session.tenant, name).ok()?;
+        let calls = names.into_iter().map(|name| async move {
+            let topic = self.router.current_topic(&session.tenant, name).ok()?;
             let leaders = self.statuses.leader_statuses(&topic).await;
             Some((name, SourceStatus { partition_count: topic.partitions.len() as u32, leaders }))
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(calls).await.into_iter().flatten().collect()
     }
 
     /// Warnings about edges that are valid but may behave unexpectedly.
@@ -277,7 +279,7 @@ impl CircuitApi {
         let idle = edges.iter().filter(|edge| !is_served(edge));
         let line = |edge: &EdgeSpec| {
             format!(
-                "edge {:?}: no operator of type {:?} is alive; its jobs wait in {:?}",
+                "edge {:?}: no operator of type {:?} is running; its jobs wait in {:?}",
                 edge.name, edge.operator, edge.from
             )
         };
@@ -309,10 +311,13 @@ fn check_expressions(edge: &EdgeSpec) -> Result<(), Error> {
     for (field, source, wants) in expressions.into_iter().filter(|(_, source, _)| !source.is_empty()) {
         let path = format!("edges.{}.{field}", edge.name);
         if !derives(edge) {
-            return Err(invalid(&path, format!("edge {:?}: workers make its events, not an expression", edge.name)));
+            return Err(invalid(
+                &path,
+                format!("edge {:?} is run by an operator and cannot have expressions", edge.name),
+            ));
         }
         Expression::compile(source, wants)
-            .map_err(|refusal| invalid(&path, format!("edge {:?}, {field}: {refusal}", edge.name)))?;
+            .map_err(|rejection| invalid(&path, format!("edge {:?}, {field}: {rejection}", edge.name)))?;
     }
     Ok(())
 }
@@ -329,7 +334,7 @@ fn to_circuit(state: &CircuitState) -> wire::Circuit {
 }
 
 /// One warning for each edge that is set to start at the first event but has already started.
-fn begun(before: Option<&CircuitState>, edges: &[EdgeSpec]) -> Vec<String> {
+fn already_started_warnings(before: Option<&CircuitState>, edges: &[EdgeSpec]) -> Vec<String> {
     let is_late = |edge: &&EdgeSpec| {
         let is_same =
             |before: &&EdgeSpec| (&before.name, &before.from, &before.to) == (&edge.name, &edge.from, &edge.to);
@@ -338,7 +343,8 @@ fn begun(before: Option<&CircuitState>, edges: &[EdgeSpec]) -> Vec<String> {
     };
     let line = |edge: &EdgeSpec| {
         format!(
-            "edge {:?} has begun, and goes on from where it is: `start: earliest` is for new edges, as it would be under another name",
+            "edge {:?} has begun and continues from its current offset: `start: earliest` only applies to new \
+             edges; rename the edge to start over",
             edge.name
         )
     };
@@ -352,7 +358,7 @@ struct SourceStatus {
 }
 
 impl SourceStatus {
-    /// The partitions for which no leader answered.
+    /// The partitions whose leader did not respond.
     fn silent(&self) -> Vec<u32> {
         let is_silent = |partition: &u32| self.leaders.iter().all(|leader| leader.partition != *partition);
         (0..self.partition_count).filter(is_silent).collect()
@@ -369,8 +375,8 @@ fn edge_status(source: Option<&SourceStatus>, spec: &EdgeSpec, edge: &wire::Circ
     let mut status = wire::EdgeStatus { name: edge.name.clone(), paused: edge.paused, ..Default::default() };
     let Some(source) = source else { return status };
     for partition in 0..source.partition_count {
-        let told = source.leaders.iter().find(|leader| leader.partition == partition);
-        let Some(leader) = told else {
+        let reported = source.leaders.iter().find(|leader| leader.partition == partition);
+        let Some(leader) = reported else {
             status.silent.push(partition);
             continue;
         };
@@ -385,8 +391,8 @@ fn edge_status(source: Option<&SourceStatus>, spec: &EdgeSpec, edge: &wire::Circ
         status.failed += progress.failed;
         status.per_second += progress.per_second;
         status.stopped |= progress.stopped;
-        let place = |problem: &String| format!("{}/{partition}: {problem}", spec.from);
-        status.problems.extend(progress.problems.iter().map(place));
+        let located = |problem: &String| format!("{}/{partition}: {problem}", spec.from);
+        status.problems.extend(progress.problems.iter().map(located));
     }
     status
 }

@@ -13,7 +13,7 @@ use crate::{
     error::{Error, Why, error, invalid},
     metadata::{MetadataState, Topic},
     peer::{
-        Numbers, ask,
+        Numbers, call,
         requests::{TransferLeader, format_max},
         status::Report,
     },
@@ -21,9 +21,9 @@ use crate::{
 };
 
 /// How long a node removal waits for the node to stop being a voter.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(20);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a transfer of leadership may take.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(5);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) struct ClusterApi {
@@ -41,8 +41,8 @@ impl ClusterApi {
         authorize(session, &request)?;
         let mut reports = self.reports.collect().await;
         let published = self.router.metadata.published();
-        let answered: Vec<NodeId> = reports.iter().map(|(node, _)| *node).collect();
-        let is_reachable = |node: NodeId| answered.contains(&node) || self.router.host.peer_reachable(node);
+        let responded: Vec<NodeId> = reports.iter().map(|(node, _)| *node).collect();
+        let is_reachable = |node: NodeId| responded.contains(&node) || self.router.host.peer_reachable(node);
 
         let placements = published.state.topics().flat_map(|topic| &topic.partitions);
         let served = placements.filter(|at| has_quorum(at, is_reachable));
@@ -115,7 +115,7 @@ impl ClusterApi {
             ));
         }
         let response = self.change(Command::RemoveNode(wire::RemoveNodeCommand { node: node.0 })).await?;
-        if timeout(LEAVE_PATIENCE, self.left(node)).await.is_err() {
+        if timeout(LEAVE_TIMEOUT, self.wait_until_not_voter(node)).await.is_err() {
             let message = format!(
                 "node {node} was removed from the node list but is still a metadata voter, because no quorum has committed \
          the change; keep it running, and bring back the nodes that are down"
@@ -142,7 +142,7 @@ impl ClusterApi {
     ) -> Result<wire::ClusterChangeResponse, Error> {
         authorize(session, &request)?;
         let wire::MovePartitionRequest { tenant, topic, partition, from, to, cancel } = request;
-        let topic = self.router.own_topic(if tenant.is_empty() { &session.tenant } else { &tenant }, &topic)?;
+        let topic = self.router.current_topic(if tenant.is_empty() { &session.tenant } else { &tenant }, &topic)?;
         let group = placement(&topic, partition)?.group;
         let command = if cancel {
             Command::CancelMove(wire::CancelMoveCommand { group })
@@ -164,14 +164,14 @@ impl ClusterApi {
         authorize(session, &request)?;
         let (partition, to) = (request.partition, NodeId(request.to));
         let tenant = if request.tenant.is_empty() { &session.tenant } else { &request.tenant };
-        let topic = self.router.own_topic(tenant, &request.topic)?;
+        let topic = self.router.current_topic(tenant, &request.topic)?;
         let name = format!("{}/{partition}", topic.config.name);
         let placement = placement(&topic, partition)?;
         if self.router.nodes().iter().all(|info| info.node != to.0) {
-            return Err(invalid("to", format!("the cluster has no node {to}")));
+            return Err(invalid("to", format!("node {to} is not in the cluster")));
         }
         if !self.router.host.peer_reachable(to) {
-            return Err(invalid("to", format!("node {to} cannot be reached")));
+            return Err(invalid("to", format!("node {to} is unreachable")));
         }
         let command = wire::PreferLeaderCommand { group: placement.group, node: to.0, pinned: true };
         self.router.metadata.submit(Command::PreferLeader(command)).await?;
@@ -184,14 +184,14 @@ impl ClusterApi {
                 match leader {
                     Some((leader, _)) if leader == to => return,
                     // The transfer is rejected while the target lags, so it is retried.
-                    Some((leader, _)) => drop(ask::<TransferLeader>(&self.router.host, leader, &request).await),
+                    Some((leader, _)) => drop(call::<TransferLeader>(&self.router.host, leader, &request).await),
                     None => {}
                 }
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let late = || format!("node {to} has not taken {name} over yet; it will when it has caught up");
-        timeout(TRANSFER_PATIENCE, moved).await.map_err(|_| error(Why::NotLeader(None), late()))?;
+        let late = || format!("node {to} is not the leader of {name} yet; leadership moves once it has caught up");
+        timeout(TRANSFER_TIMEOUT, moved).await.map_err(|_| error(Why::NotLeader(None), late()))?;
         Ok(wire::ClusterChangeResponse {})
     }
 
@@ -209,19 +209,19 @@ impl ClusterApi {
         if self.router.metadata.published().state.format() >= FORMAT_NEWEST {
             return Ok(wire::ClusterChangeResponse {});
         }
-        let asked = self
+        let calls = self
             .router
             .others()
             .into_iter()
             .map(|node| async move { (node, format_max(&self.router.host, node).await) });
-        let held_up = join_all(asked).await.into_iter().filter_map(|(node, format)| match format {
+        let blockers = join_all(calls).await.into_iter().filter_map(|(node, format)| match format {
             Some(format) if format >= FORMAT_NEWEST => None,
-            Some(_) => Some(format!("node {node} runs an older program")),
-            None => Some(format!("node {node} does not answer")),
+            Some(_) => Some(format!("node {node} runs an older version")),
+            None => Some(format!("node {node} is not responding")),
         });
-        let held_up: Vec<_> = held_up.collect();
-        if !held_up.is_empty() {
-            let message = format!("the upgrade cannot be finished yet: {}", held_up.join(", "));
+        let blockers: Vec<_> = blockers.collect();
+        if !blockers.is_empty() {
+            let message = format!("the upgrade cannot be finished yet: {}", blockers.join(", "));
             return Err(error(Why::UpgradeUnfinished, message));
         }
         let raised = self.change(Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_NEWEST })).await;
@@ -244,7 +244,7 @@ impl ClusterApi {
 
     /// Waits until `node` is no longer a metadata voter. Only then is it safe to stop, because shrinking from two nodes
     /// to one needs both votes.
-    async fn left(&self, node: NodeId) {
+    async fn wait_until_not_voter(&self, node: NodeId) {
         while self.router.metadata.group().voters().values().any(|voter| *voter == node) {
             sleep(POLL_INTERVAL).await;
         }
@@ -272,14 +272,14 @@ fn move_statuses<'a>(
                 list.iter().filter(is_new).map(|at| at.node).collect()
             };
             // Replicas of an earlier target, which may have joined already, are removed as well.
-            let were_wanted = [at.replicas.as_slice(), &at.extra].concat();
-            let mut told = reports.iter().flat_map(|(_, report)| &report.moves);
-            let progress = told.find(|progress| progress.group == at.group).cloned().unwrap_or_default();
+            let previous = [at.replicas.as_slice(), &at.extra].concat();
+            let mut reported = reports.iter().flat_map(|(_, report)| &report.moves);
+            let progress = reported.find(|progress| progress.group == at.group).cloned().unwrap_or_default();
             statuses.push(wire::MoveStatus {
                 tenant: topic.config.tenant.clone(),
                 topic: topic.config.name.clone(),
                 partition: partition as u32,
-                from: nodes(&were_wanted, &at.target),
+                from: nodes(&previous, &at.target),
                 to: nodes(&at.target, &at.replicas),
                 phase: progress.phase,
                 behind: progress.behind,

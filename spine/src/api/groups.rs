@@ -15,7 +15,7 @@ use crate::{
     metadata::{Meant, Topic},
     routing::{
         PARTITION_COUNT_MAX, Router,
-        leader_requests::{ChangeConsumers, FindOffset, ForgetGroup, ListConsumers, SyncConsumer},
+        leader_requests::{ChangeConsumers, DeleteGroup, FindOffset, ListConsumers, SyncConsumer},
         placement,
         statuses::PartitionStatuses,
     },
@@ -40,17 +40,17 @@ impl GroupApi {
         let consumers = self.consumer_topic()?;
         let tenant = &session.tenant;
         // Check only the topic id: recovery counts are per partition, and offset commits carry them.
-        let meant = Meant { topic_id: &request.topic_id, partition: u32::MAX, recoveries: 0 };
-        self.router.metadata.published().state.check_meant(tenant, &request.topic, meant)?;
-        let topic = self.read_in_groups(tenant, &request.topic)?;
-        let home = Self::home(&consumers, tenant, &request.group);
+        let expected = Meant { topic_id: &request.topic_id, partition: u32::MAX, recoveries: 0 };
+        self.router.metadata.published().state.check_expected(tenant, &request.topic, expected)?;
+        let topic = self.consumable_topic(tenant, &request.topic)?;
+        let coordinator = Self::coordinator(&consumers, tenant, &request.group);
         let request = wire::SyncConsumerRequest {
-            group: home.group,
+            group: coordinator.group,
             key: Some(key(&topic, &request.group)),
             partition_count: topic.partitions.len() as u32,
             sync: Some(request),
         };
-        self.router.at_leader::<SyncConsumer>(home, &request).await
+        self.router.call_at_leader::<SyncConsumer>(coordinator, &request).await
     }
 
     /// The consumer groups of a topic, or the one of that name.
@@ -65,16 +65,21 @@ impl GroupApi {
         authorize(session, &request)?;
         let tenant = &*session.tenant;
         let consumers = self.consumer_topic()?;
-        let topic = self.read_in_groups(tenant, &request.topic)?;
-        let home = Some(Self::home(&consumers, tenant, &request.group)).filter(|_| !request.group.is_empty());
-        let homes = consumers.partitions.iter().filter(|at| home.is_none_or(|home| home.group == at.group)).cloned();
-        let homes: Vec<wire::PartitionPlacement> = homes.collect();
-        let asked = homes.into_iter().map(|home| {
+        let topic = self.consumable_topic(tenant, &request.topic)?;
+        let coordinator =
+            Some(Self::coordinator(&consumers, tenant, &request.group)).filter(|_| !request.group.is_empty());
+        let coordinators = consumers
+            .partitions
+            .iter()
+            .filter(|at| coordinator.is_none_or(|coordinator| coordinator.group == at.group))
+            .cloned();
+        let coordinators: Vec<wire::PartitionPlacement> = coordinators.collect();
+        let calls = coordinators.into_iter().map(|coordinator| {
             let (tenant, topic_id) = (tenant.to_owned(), topic.uuid());
-            let question = wire::ListConsumersRequest { group: home.group, tenant, topic_id };
-            async move { self.router.at_leader::<ListConsumers>(&home, &question).await }
+            let request = wire::ListConsumersRequest { group: coordinator.group, tenant, topic_id };
+            async move { self.router.call_at_leader::<ListConsumers>(&coordinator, &request).await }
         });
-        let known: Vec<_> = stream::iter(asked).buffered(PARTITION_COUNT_MAX).try_collect().await?;
+        let known: Vec<_> = stream::iter(calls).buffered(PARTITION_COUNT_MAX).try_collect().await?;
         let statuses = self.statuses.leader_statuses(&topic).await;
         let name = |state: &wire::ConsumerGroupState| state.key.as_ref().map_or(String::new(), |key| key.name.clone());
         let known = known.into_iter().flat_map(|known: wire::ConsumerGroups| known.groups);
@@ -105,13 +110,13 @@ impl GroupApi {
         authorize(session, &request)?;
         let tenant = &*session.tenant;
         let consumers = self.consumer_topic()?;
-        let topic = self.read_in_groups(tenant, &request.topic)?;
+        let topic = self.consumable_topic(tenant, &request.topic)?;
         check_tenant("group", &request.group).map_err(|cause| invalid("group", cause))?;
-        let to = request.to.ok_or_else(|| invalid("to", "say to where"))?;
+        let to = request.to.ok_or_else(|| invalid("to", "the position to reset to is missing"))?;
         let partitions = match (request.partition, to) {
             (Some(partition), _) => vec![partition],
             (None, To::Offset(_)) if topic.partitions.len() > 1 => {
-                return Err(invalid("partition", "an offset is one of a partition: say which"));
+                return Err(invalid("partition", "an offset applies to one partition; specify the partition"));
             }
             (None, _) => (0..topic.partitions.len() as u32).collect(),
         };
@@ -137,7 +142,7 @@ impl GroupApi {
     /// partitions that had it. See [`crate::partition::Partition::delete_group`].
     ///
     /// # Errors
-    /// As that method; TARGET_NOT_FOUND naming the topic or group; VALIDATION_ERROR. If a partition refuses, nothing is
+    /// As that method; TARGET_NOT_FOUND naming the topic or group; VALIDATION_ERROR. If a partition rejects it, nothing is
     /// deleted, unless a worker joins concurrently. Safe to retry.
     pub(crate) async fn delete(
         &self,
@@ -146,33 +151,33 @@ impl GroupApi {
     ) -> Result<wire::DeleteGroupResponse, Error> {
         authorize(session, &request)?;
         check_tenant("group", &request.group).map_err(|cause| invalid("group", cause))?;
-        let topic = self.router.own_topic(&session.tenant, &request.topic)?;
+        let topic = self.router.current_topic(&session.tenant, &request.topic)?;
         if topic.config.class != TopicClass::Jobs.name() {
             let partition_count = self.delete_consumer_group(&topic, &request.group, request.force).await?;
             return Ok(wire::DeleteGroupResponse { partition_count });
         }
-        let known_count = self.forget_all(&topic, &request, true).await?;
+        let known_count = self.delete_on_all_partitions(&topic, &request, true).await?;
         if known_count == 0 {
             return Err(not_found("group", &request.group).about("group"));
         }
-        self.forget_all(&topic, &request, false).await?;
+        self.delete_on_all_partitions(&topic, &request, false).await?;
         Ok(wire::DeleteGroupResponse { partition_count: known_count })
     }
 
-    /// How many partitions know the group.
-    async fn forget_all(
+    /// Deletes the group from all partitions, or only checks that it can be. Returns how many partitions have it.
+    async fn delete_on_all_partitions(
         &self,
         topic: &Topic,
         request: &wire::DeleteGroupRequest,
         only_check: bool,
     ) -> Result<u32, Error> {
-        let asked = (0..topic.partitions.len()).map(|partition| async move {
+        let calls = (0..topic.partitions.len()).map(|partition| async move {
             let placement = &topic.partitions[partition];
             let (name, force) = (request.group.clone(), request.force);
             let request = wire::ForgetGroupRequest { group: placement.group, name, force, only_check };
-            self.router.at_leader::<ForgetGroup>(placement, &request).await
+            self.router.call_at_leader::<DeleteGroup>(placement, &request).await
         });
-        let known: Vec<bool> = stream::iter(asked).buffered(PARTITION_COUNT_MAX).try_collect().await?;
+        let known: Vec<bool> = stream::iter(calls).buffered(PARTITION_COUNT_MAX).try_collect().await?;
         Ok(known.into_iter().filter(|known| *known).count() as u32)
     }
 
@@ -188,16 +193,19 @@ impl GroupApi {
     }
 
     /// The partition that coordinates a group. Groups with the same name share it, whichever topics they read.
-    fn home<'a>(consumers: &'a Topic, tenant: &str, group: &str) -> &'a wire::PartitionPlacement {
+    fn coordinator<'a>(consumers: &'a Topic, tenant: &str, group: &str) -> &'a wire::PartitionPlacement {
         let key = format!("{tenant}/{group}");
         &consumers.partitions[partition_of(key.as_bytes(), consumers.partitions.len() as u32) as usize]
     }
 
     /// A topic that consumer groups may read.
-    fn read_in_groups(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
-        let topic = self.router.own_topic(tenant, name)?;
+    fn consumable_topic(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
+        let topic = self.router.current_topic(tenant, name)?;
         if topic.config.class == TopicClass::Jobs.name() {
-            let message = format!("{name} is a queue: its groups are those of its workers, as in `arqon work {name}`");
+            let message = format!(
+                "{name} is a jobs topic and cannot be read by a consumer group; use a worker group, as in `arqon \
+             work {name}`"
+            );
             return Err(invalid("topic", message));
         }
         Ok(topic)
@@ -219,9 +227,10 @@ impl GroupApi {
         resets: Vec<wire::ConsumerCommit>,
         force: bool,
     ) -> Result<u32, Error> {
-        let home = Self::home(consumers, &topic.config.tenant, group);
-        let request = wire::ChangeConsumersRequest { group: home.group, key: Some(key(topic, group)), resets, force };
-        self.router.at_leader::<ChangeConsumers>(home, &request).await
+        let coordinator = Self::coordinator(consumers, &topic.config.tenant, group);
+        let request =
+            wire::ChangeConsumersRequest { group: coordinator.group, key: Some(key(topic, group)), resets, force };
+        self.router.call_at_leader::<ChangeConsumers>(coordinator, &request).await
     }
 
     async fn offset_at(&self, topic: &Topic, partition: u32, to: To) -> Result<u64, Error> {
@@ -232,19 +241,21 @@ impl GroupApi {
             list: Some(wire::ListOffsets { at: Some(at), ..Default::default() }),
         };
         let offset = match to {
-            To::Earliest(_) => return self.router.at_leader::<FindOffset>(placement, &find(At::Earliest(true))).await,
-            To::Latest(_) => return self.router.at_leader::<FindOffset>(placement, &find(At::Latest(true))).await,
+            To::Earliest(_) => {
+                return self.router.call_at_leader::<FindOffset>(placement, &find(At::Earliest(true))).await;
+            }
+            To::Latest(_) => return self.router.call_at_leader::<FindOffset>(placement, &find(At::Latest(true))).await,
             To::TimeMs(time_ms) => {
-                return self.router.at_leader::<FindOffset>(placement, &find(At::TimeMs(time_ms))).await;
+                return self.router.call_at_leader::<FindOffset>(placement, &find(At::TimeMs(time_ms))).await;
             }
             To::Offset(offset) => offset,
         };
-        let first = self.router.at_leader::<FindOffset>(placement, &find(At::Earliest(true))).await?;
-        let end = self.router.at_leader::<FindOffset>(placement, &find(At::Latest(true))).await?;
+        let first = self.router.call_at_leader::<FindOffset>(placement, &find(At::Earliest(true))).await?;
+        let end = self.router.call_at_leader::<FindOffset>(placement, &find(At::Latest(true))).await?;
         if (first..=end).contains(&offset) {
             return Ok(offset);
         }
-        let message = format!("{name} has offsets from {first} on, and ends at {end}");
+        let message = format!("the offset is out of range: {name} starts at offset {first} and ends at {end}");
         Err(error(Why::OutOfRange { log_start: first }, message))
     }
 }

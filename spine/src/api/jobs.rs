@@ -49,7 +49,7 @@ pub(crate) struct JobApi {
 }
 
 impl JobApi {
-    /// Answers a request for jobs that only checks the worker's permissions.
+    /// Serves a request for jobs that only checks the worker's permissions.
     pub(crate) fn check_worker(&self, session: &Session, request: &wire::Work) -> Result<(), Error> {
         self.access.check_worker(session, request)
     }
@@ -63,8 +63,9 @@ impl JobApi {
     ) -> Result<(Partition, Option<Operator>), Error> {
         self.access.authorize_worker(session, request)?;
         // Look up the partition first: a starting node does not know the operators yet either.
-        let meant = Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
-        let partition = self.router.meant_partition(session, &request.topic, meant).map_err(Error::for_poll)?;
+        let expected =
+            Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
+        let partition = self.router.expected_partition(session, &request.topic, expected).map_err(Error::for_poll)?;
         if request.operator_id.is_empty() {
             return Ok((partition, None));
         }
@@ -107,8 +108,9 @@ impl JobApi {
         request: wire::DescribeJob,
     ) -> Result<wire::JobDescription, Error> {
         authorize(session, &request)?;
-        let meant = Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
-        self.router.meant_partition(session, &request.topic, meant)?.describe_job(&request).await
+        let expected =
+            Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
+        self.router.expected_partition(session, &request.topic, expected)?.describe_job(&request).await
     }
 
     pub(crate) async fn cancel(
@@ -117,7 +119,8 @@ impl JobApi {
         request: wire::CancelJob,
     ) -> Result<wire::JobDescription, Error> {
         authorize(session, &request)?;
-        let meant = Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
-        self.router.meant_partition(session, &request.topic, meant)?.cancel_job(&request).await
+        let expected =
+            Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
+        self.router.expected_partition(session, &request.topic, expected)?.cancel_job(&request).await
     }
 }

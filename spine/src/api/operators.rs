@@ -46,9 +46,9 @@ impl OperatorApi {
         authorize(session, &request)?;
         self.router.metadata.refresh().await;
         let wire::PromoteOperatorRequest { promotion, undo } = request;
-        let mut promotion = promotion.ok_or_else(|| invalid("promotion", "it is missing"))?;
+        let mut promotion = promotion.ok_or_else(|| invalid("promotion", "the promotion is missing"))?;
         authorize(session, &Need::Topic(Verb::Admin, &promotion.topic))?;
-        self.router.own_topic(&session.tenant, &promotion.topic)?;
+        self.router.current_topic(&session.tenant, &promotion.topic)?;
         let published = self.router.metadata.published();
         let of_tenant =
             published.state.promotions().filter(|(tenant, _)| *tenant == session.tenant).map(|(_, known)| known);
@@ -60,8 +60,10 @@ impl OperatorApi {
             })
             .is_empty()
             {
-                let message =
-                    format!("no worker of {name}@{version} is alive: start one first, or nobody takes the jobs");
+                let message = format!(
+                    "no worker of {name}@{version} is running; start one before promoting it, or the jobs \
+                     will not be processed"
+                );
                 return Err(error(Why::Invalid, message));
             }
             promotion.matches_id = matches_id(&self.router, &self.operators, &session.tenant, name, version)?;
@@ -71,8 +73,8 @@ impl OperatorApi {
         }
         // Idempotent: a repeated request adds no second promotion, so one undo still reverts it.
         let is_same = |last: &&wire::Promotion| last.has_effect_of(&promotion);
-        if let Some(made) = last.as_ref().filter(is_same).filter(|_| !undo) {
-            return Ok(wire::PromoteOperatorResponse { promotion: Some(made.clone()) });
+        if let Some(existing) = last.as_ref().filter(is_same).filter(|_| !undo) {
+            return Ok(wire::PromoteOperatorResponse { promotion: Some(existing.clone()) });
         }
         let renewed = if undo { Vec::new() } else { published.state.promotions_to_renew(&session.tenant)? };
         let promotion = wire::Promotion { time_ms: self.health.now_ms(), ..promotion };
@@ -95,14 +97,14 @@ impl OperatorApi {
         let topic = request.topic;
         let published = self.router.metadata.published();
         let of_tenant = published.state.promotions().filter(|(tenant, _)| *tenant == session.tenant);
-        let meant = of_tenant.filter(|(_, promotion)| topic.is_empty() || promotion.topic == topic);
-        let visible = meant.filter(|(_, promotion)| Need::AnyOfTopic(&promotion.topic).is_met_by(session));
+        let matching = of_tenant.filter(|(_, promotion)| topic.is_empty() || promotion.topic == topic);
+        let visible = matching.filter(|(_, promotion)| Need::AnyOfTopic(&promotion.topic).is_met_by(session));
         Ok(wire::ListPromotionsResponse { promotions: visible.map(|(_, promotion)| promotion.clone()).collect() })
     }
 
     /// Whether heartbeats can be written. Otherwise live operators look expired.
     async fn receives_heartbeats(&self) -> bool {
-        let Ok(topic) = self.router.own_topic(SYSTEM_TENANT, OPERATOR_TOPIC) else { return false };
+        let Ok(topic) = self.router.current_topic(SYSTEM_TENANT, OPERATOR_TOPIC) else { return false };
         self.statuses.leader_statuses(&topic).await.len() == topic.partitions.len()
     }
 }
@@ -132,8 +134,8 @@ pub(super) fn matches_id(
 pub(super) fn live_operators(
     operators: &Operators,
     tenant: &str,
-    is_meant: impl Fn(&wire::OperatorRegistration) -> bool,
+    is_match: impl Fn(&wire::OperatorRegistration) -> bool,
 ) -> Vec<wire::OperatorStatus> {
     let all = operators.list(tenant).into_iter();
-    all.filter(|operator| operator.live && operator.registration.as_ref().is_some_and(&is_meant)).collect()
+    all.filter(|operator| operator.live && operator.registration.as_ref().is_some_and(&is_match)).collect()
 }

@@ -20,8 +20,8 @@ use crate::{
 };
 
 /// How long a policy change waits for every reachable node to apply it.
-const KNOWN_PATIENCE: Duration = Duration::from_secs(5);
-const KNOWN_RETRY_DELAY: Duration = Duration::from_millis(20);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
+const PROPAGATION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) struct PolicyApi {
     pub(super) router: Arc<Router>,
@@ -44,7 +44,8 @@ impl PolicyApi {
         authorize(session, &request)?;
         let given = request.policy.ok_or_else(|| invalid("policy", "the policy is missing"))?;
         self.router.metadata.published().state.require_format(FORMAT_POLICIES)?;
-        let too_large = || invalid("module", format!("it is over {} bytes", limits::POLICY_MODULE_SIZE_MAX));
+        let too_large =
+            || invalid("module", format!("the module exceeds the limit of {} bytes", limits::POLICY_MODULE_SIZE_MAX));
         let module = unpack_module(&given.module).ok_or_else(too_large)?;
         let policy = Arc::new(PolicyState {
             tenant: session.tenant.clone(),
@@ -143,8 +144,8 @@ impl PolicyApi {
         loop {
             let (policies, bindings) = seen.state.list_policies(None);
             let listed = wire::Policies { version: 0, policies, bindings };
-            let mark = digest(&SHA256, &listed.encode_to_vec());
-            let version = mark.as_ref().first_chunk().map_or(1, |mark| u64::from_le_bytes(*mark).max(1));
+            let hash = digest(&SHA256, &listed.encode_to_vec());
+            let version = hash.as_ref().first_chunk().map_or(1, |hash| u64::from_le_bytes(*hash).max(1));
             if version != request.known {
                 return Ok(wire::Policies { version, ..listed });
             }
@@ -169,7 +170,7 @@ impl PolicyApi {
         request: wire::ReportVerdicts,
     ) -> Result<wire::VerdictsTaken, Error> {
         authorize(session, &request)?;
-        self.policies.verdicts.tell(&request.tenant, request.verdicts);
+        self.policies.verdicts.record_all(&request.tenant, request.verdicts);
         Ok(wire::VerdictsTaken {})
     }
 
@@ -187,13 +188,13 @@ impl PolicyApi {
         self.router.metadata.refresh().await;
         // Acknowledge only once all reachable nodes have applied the change. An unreachable node soon loses leadership.
         let applied = self.router.metadata.group().readable().borrow().index.map_or(0, |index| index.0);
-        let deadline = Instant::now() + KNOWN_PATIENCE;
+        let deadline = Instant::now() + PROPAGATION_TIMEOUT;
         while Instant::now() < deadline {
             let reports = self.reports.collect().await;
             if reports.iter().all(|(_, report)| report.metadata_applied == 0 || report.metadata_applied >= applied) {
                 return Ok(());
             }
-            sleep(KNOWN_RETRY_DELAY).await;
+            sleep(PROPAGATION_POLL_INTERVAL).await;
         }
         Ok(())
     }

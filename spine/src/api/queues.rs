@@ -11,7 +11,7 @@ use crate::{
     metadata::{Topic, dead_topic},
     routing::{
         PARTITION_COUNT_MAX, Router,
-        leader_requests::{Letters, LettersOutcome, PauseQueue},
+        leader_requests::{DeadLetters, DeadLettersOutcome, PauseQueue},
         placement,
     },
 };
@@ -38,12 +38,12 @@ impl QueueApi {
         let topic = self.jobs_topic(&session.tenant, &request.topic)?;
         let pause = wire::QueuePause { group: request.group.clone(), paused: request.paused };
         let (topic, pause) = (&topic, &pause);
-        let asked = (0..topic.partitions.len()).map(|partition| async move {
+        let calls = (0..topic.partitions.len()).map(|partition| async move {
             let placement = &topic.partitions[partition];
             let request = wire::PauseRequest { group: placement.group, pause: Some(pause.clone()) };
-            self.router.at_leader::<PauseQueue>(placement, &request).await.map(drop)
+            self.router.call_at_leader::<PauseQueue>(placement, &request).await.map(drop)
         });
-        stream::iter(asked).buffered(PARTITION_COUNT_MAX).try_collect::<()>().await?;
+        stream::iter(calls).buffered(PARTITION_COUNT_MAX).try_collect::<()>().await?;
         Ok(wire::PauseQueueResponse {})
     }
 
@@ -59,15 +59,15 @@ impl QueueApi {
         authorize(session, &request)?;
         let (tenant, jobs) = (&session.tenant, &request.topic);
         self.jobs_topic(tenant, jobs)?;
-        let topic = self.router.own_topic(tenant, &dead_topic(jobs))?;
+        let topic = self.router.current_topic(tenant, &dead_topic(jobs))?;
         let topic = &topic;
-        let asked = (0..topic.partitions.len() as u32).map(|partition| async move {
-            self.ask_letters(topic, partition, wire::DeadLettersRequest::default()).await
+        let calls = (0..topic.partitions.len() as u32).map(|partition| async move {
+            self.call_dead_letters(topic, partition, wire::DeadLettersRequest::default()).await
         });
-        let told: Vec<_> = stream::iter(asked).buffered(PARTITION_COUNT_MAX).try_collect().await?;
-        let partitions = told.into_iter().filter_map(|outcome| match outcome {
-            LettersOutcome::Listed(letters) => Some(letters),
-            LettersOutcome::Handled(_) => None,
+        let outcomes: Vec<_> = stream::iter(calls).buffered(PARTITION_COUNT_MAX).try_collect().await?;
+        let partitions = outcomes.into_iter().filter_map(|outcome| match outcome {
+            DeadLettersOutcome::Listed(letters) => Some(letters),
+            DeadLettersOutcome::Handled(_) => None,
         });
         Ok(wire::ListDeadLettersResponse { topic: topic.config.name.clone(), partitions: partitions.collect() })
     }
@@ -86,32 +86,32 @@ impl QueueApi {
         let wire::HandleDeadLettersRequest { topic: jobs, partition, offsets, retry } = request;
         self.jobs_topic(tenant, &jobs)?;
         if offsets.is_empty() {
-            return Err(invalid("offsets", "name the dead letters"));
+            return Err(invalid("offsets", "no dead letters were specified; give at least one offset"));
         }
-        let topic = self.router.own_topic(tenant, &dead_topic(&jobs))?;
+        let topic = self.router.current_topic(tenant, &dead_topic(&jobs))?;
         let request = wire::DeadLettersRequest { group: 0, offsets, retry, jobs_topic: jobs };
-        match self.ask_letters(&topic, partition, request).await? {
-            LettersOutcome::Handled(handled) => Ok(handled),
-            LettersOutcome::Listed(_) => Ok(wire::HandleDeadLettersResponse::default()),
+        match self.call_dead_letters(&topic, partition, request).await? {
+            DeadLettersOutcome::Handled(handled) => Ok(handled),
+            DeadLettersOutcome::Listed(_) => Ok(wire::HandleDeadLettersResponse::default()),
         }
     }
 
     fn jobs_topic(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
-        let topic = self.router.own_topic(tenant, name)?;
+        let topic = self.router.current_topic(tenant, name)?;
         if topic.config.class != TopicClass::Jobs.name() {
-            return Err(invalid("topic", format!("topic {name:?} holds no jobs")));
+            return Err(invalid("topic", format!("topic {name:?} is not a jobs topic")));
         }
         Ok(topic)
     }
 
-    async fn ask_letters(
+    async fn call_dead_letters(
         &self,
         topic: &Topic,
         partition: u32,
         request: wire::DeadLettersRequest,
-    ) -> Result<LettersOutcome, Error> {
+    ) -> Result<DeadLettersOutcome, Error> {
         let placement = placement(topic, partition)?;
         let request = wire::DeadLettersRequest { group: placement.group, ..request };
-        self.router.at_leader::<Letters>(placement, &request).await
+        self.router.call_at_leader::<DeadLetters>(placement, &request).await
     }
 }

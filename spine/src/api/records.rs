@@ -38,10 +38,10 @@ impl RecordApi {
         authorize(session, &request)?;
         let partition = self.router.partition(session, &request.topic, request.partition);
         let is_result = !request.lease_tokens.is_empty();
-        let partition = partition.map_err(|refused| if is_result { refused.retryable() } else { refused })?;
+        let partition = partition.map_err(|error| if is_result { error.retryable() } else { error })?;
         let mut batch = Batch::split_from(&mut body).map_err(|cause| bad_batch(&cause))?;
         if !body.is_empty() {
-            return Err(invalid("batch", "a produce carries exactly one batch"));
+            return Err(invalid("batch", "a produce request must carry exactly one batch"));
         }
         if request.topic == OPERATOR_TOPIC {
             authorize(session, &Need::Topic(Verb::Publish, OPERATOR_TOPIC))?;
@@ -53,8 +53,9 @@ impl RecordApi {
     /// The partition that a fetch reads. The port reads it, possibly more than once, as its flow control allows.
     pub(crate) fn fetch_source(&self, session: &Session, request: &wire::Fetch) -> Result<Partition, Error> {
         authorize(session, request)?;
-        let meant = Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
-        let partition = self.router.meant_partition(session, &request.topic, meant);
+        let expected =
+            Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
+        let partition = self.router.expected_partition(session, &request.topic, expected);
         partition.map_err(|error| if request.wait_ms > 0 { error.for_poll() } else { error })
     }
 
@@ -64,7 +65,8 @@ impl RecordApi {
         request: wire::ListOffsets,
     ) -> Result<wire::OffsetsListed, Error> {
         authorize(session, &request)?;
-        let meant = Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
-        self.router.meant_partition(session, &request.topic, meant)?.list_offsets(request).await
+        let expected =
+            Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
+        self.router.expected_partition(session, &request.topic, expected)?.list_offsets(request).await
     }
 }

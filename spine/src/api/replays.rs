@@ -46,29 +46,30 @@ impl ReplayApi {
     ) -> Result<wire::Replay, Error> {
         authorize(session, &request)?;
         self.router.metadata.refresh().await;
-        let mut spec = request.spec.ok_or_else(|| invalid("spec", "the replay has no settings"))?;
-        let topic = self.router.own_topic(&session.tenant, &spec.source)?;
+        let mut spec = request.spec.ok_or_else(|| invalid("spec", "the replay spec is missing"))?;
+        let topic = self.router.current_topic(&session.tenant, &spec.source)?;
         self.router.metadata.published().state.require_format(FORMAT_JOBS)?;
         if topic.config.class != TopicClass::Jobs.name() {
-            return Err(invalid("source", format!("topic {:?} holds no jobs", spec.source)));
+            return Err(invalid("source", format!("topic {:?} is not a jobs topic", spec.source)));
         }
         if !spec.filter.is_empty() {
             Expression::compile(&spec.filter, Wants::Bool)
-                .map_err(|refusal| invalid("filter", format!("the filter, {refusal}")))?;
+                .map_err(|rejection| invalid("filter", format!("invalid filter, {rejection}")))?;
         }
         let results = replay_results(&spec.source);
         if self
             .router
-            .own_topic(&session.tenant, &results)
+            .current_topic(&session.tenant, &results)
             .is_ok_and(|left| left.partitions.len() < topic.partitions.len())
         {
             let message = format!(
-                "{results:?} is left of an earlier {:?}, and has too few partitions: `arqon topic delete {results}` first",
+                "{results:?} is left over from an earlier topic {:?} and has too few partitions; run `arqon topic \
+                 delete {results}` first",
                 spec.source
             );
             return Err(invalid("source", message));
         }
-        self.forget_outdated_replays(&session.tenant).await?;
+        self.delete_outdated_replays(&session.tenant).await?;
         spec.tenant.clone_from(&session.tenant);
         spec.matches_id =
             matches_id(&self.router, &self.operators, &session.tenant, &spec.operator_type, &spec.version)?;
@@ -86,7 +87,7 @@ impl ReplayApi {
             spec.name = self.free_name(&spec);
         }
         let name = spec.name.clone();
-        #[expect(clippy::disallowed_methods, reason = "no two requests may have the same id")]
+        #[expect(clippy::disallowed_methods, reason = "request ids must be unique")]
         let request_id = Bytes::copy_from_slice(uuid::Uuid::now_v7().as_bytes());
         let command = wire::StartReplayCommand { spec: Some(spec), time_ms: self.health.now_ms(), request_id };
         self.router.metadata.submit(Command::StartReplay(command)).await?;
@@ -146,7 +147,7 @@ impl ReplayApi {
             Err(_) if change == wire::ReplayChange::Delete as i32 => {
                 Ok(wire::Replay { state: Some((*before).clone()), ..Default::default() })
             }
-            answer => answer,
+            response => response,
         }
     }
 
@@ -161,7 +162,7 @@ impl ReplayApi {
         authorize(session, &Need::AnyOfTopic(&spec.source))?;
         let (mut progress, mut workers, mut worker_count) = (Vec::new(), BTreeSet::new(), None);
         if !has_ended(&state)
-            && let Ok(topic) = self.router.own_topic(&session.tenant, &spec.source)
+            && let Ok(topic) = self.router.current_topic(&session.tenant, &spec.source)
         {
             let group = format!("{REPLAY_GROUP}{}", replay_id(&state));
             for leader in self.statuses.leader_statuses_for(&topic, Some(spec.clone())).await {
@@ -201,7 +202,7 @@ impl ReplayApi {
         from: Option<&wire::ReplayPoint>,
     ) -> Result<Vec<u32>, Error> {
         let Some(from) = from.and_then(|from| from.at) else { return Ok(Vec::new()) };
-        let asked = ranges.iter().copied().map(|range| async move {
+        let calls = ranges.iter().copied().map(|range| async move {
             let log_start = self.point(topic, range.partition, None, At::Earliest(true)).await?;
             let is_trimmed = match from {
                 replay_point::At::Offset(offset) => offset < log_start,
@@ -209,12 +210,12 @@ impl ReplayApi {
             };
             Ok::<_, Error>(is_trimmed.then_some(range.partition))
         });
-        let asked: Vec<_> = asked.collect();
-        let found: Vec<_> = stream::iter(asked).buffered(PARTITION_COUNT_MAX).try_collect().await?;
+        let calls: Vec<_> = calls.collect();
+        let found: Vec<_> = stream::iter(calls).buffered(PARTITION_COUNT_MAX).try_collect().await?;
         Ok(found.into_iter().flatten().collect())
     }
 
-    async fn forget_outdated_replays(&self, tenant: &str) -> Result<(), Error> {
+    async fn delete_outdated_replays(&self, tenant: &str) -> Result<(), Error> {
         let (published, time_ms) = (self.router.metadata.published(), self.health.now_ms());
         let outdated: Vec<_> = published.state.outdated_replays(tenant, time_ms).cloned().collect();
         for replay in outdated {
@@ -223,7 +224,7 @@ impl ReplayApi {
             let command = wire::ChangeReplayCommand { tenant, name, number, change, time_ms };
             match self.router.metadata.submit(Command::ChangeReplay(command)).await {
                 // Already deleted by a concurrent request.
-                Err(refused) if refused.why == Why::NotFound => {}
+                Err(error) if error.why == Why::NotFound => {}
                 deleted => deleted?,
             }
         }
@@ -250,17 +251,15 @@ impl ReplayApi {
         from: Option<&wire::ReplayPoint>,
         to: Option<&wire::ReplayPoint>,
     ) -> Result<Vec<wire::ReplayRange>, Error> {
-        let asked = (0..topic.partitions.len() as u32).map(|partition| async move {
+        let calls = (0..topic.partitions.len() as u32).map(|partition| async move {
             let first = self.point(topic, partition, from, At::Earliest(true)).await?;
             let end = self.point(topic, partition, to, At::Latest(true)).await?;
             Ok::<_, Error>(wire::ReplayRange { partition, first, end: end.max(first) })
         });
-        let ranges: Vec<_> = stream::iter(asked).buffered(PARTITION_COUNT_MAX).try_collect().await?;
+        let ranges: Vec<_> = stream::iter(calls).buffered(PARTITION_COUNT_MAX).try_collect().await?;
         if ranges.iter().all(|range| range.first >= range.end) {
-            let message = format!(
-                "topic {:?} has no jobs between these points, or retention has removed them",
-                topic.config.name
-            );
+            let message =
+                format!("topic {:?} has no jobs in this range, or retention has removed them", topic.config.name);
             return Err(invalid("from", message));
         }
         Ok(ranges)
@@ -280,7 +279,11 @@ impl ReplayApi {
             let first = self.point(topic, range.partition, None, At::Earliest(true)).await?;
             let end = self.point(topic, range.partition, None, At::Latest(true)).await?;
             if range.first < range.end && (range.first < first || range.end > end) {
-                let message = format!("{name} has jobs {first} to {end}, not {} to {}", range.first, range.end);
+                let message = format!(
+                    "the range is no longer available: {name} has jobs {first} to {end}, but {} to {} were \
+                 requested",
+                    range.first, range.end
+                );
                 return Err(error(Why::OutOfRange { log_start: first }, message));
             }
         }
@@ -300,13 +303,13 @@ impl ReplayApi {
             list: Some(wire::ListOffsets { at: Some(at), ..Default::default() }),
         };
         match point.and_then(|point| point.at) {
-            None => self.router.at_leader::<FindOffset>(placement, &find(otherwise)).await,
+            None => self.router.call_at_leader::<FindOffset>(placement, &find(otherwise)).await,
             Some(replay_point::At::TimeMs(time_ms)) => {
-                self.router.at_leader::<FindOffset>(placement, &find(At::TimeMs(time_ms))).await
+                self.router.call_at_leader::<FindOffset>(placement, &find(At::TimeMs(time_ms))).await
             }
             Some(replay_point::At::Offset(offset)) => {
-                let first = self.router.at_leader::<FindOffset>(placement, &find(At::Earliest(true))).await?;
-                let end = self.router.at_leader::<FindOffset>(placement, &find(At::Latest(true))).await?;
+                let first = self.router.call_at_leader::<FindOffset>(placement, &find(At::Earliest(true))).await?;
+                let end = self.router.call_at_leader::<FindOffset>(placement, &find(At::Latest(true))).await?;
                 Ok(offset.clamp(first, end))
             }
         }

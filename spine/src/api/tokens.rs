@@ -10,11 +10,11 @@ use crate::{
     cluster::Health,
     error::{Error, Why, error},
     identity::Identity,
-    peer::{ask_all, requests::HasSeenToken},
+    peer::{call_all, requests::HasSeenToken},
     routing::Router,
 };
 
-/// How long other nodes have to say whether they have seen a token.
+/// Timeout for asking other nodes whether they have seen a token.
 const SEEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of revoking tokens.
@@ -53,7 +53,7 @@ impl TokenApi {
             id = revocation.id,
             subject = revocation.subject,
             by = revocation.revoked_by,
-            "tokens are revoked"
+            "tokens revoked"
         );
         Ok(Revoked { is_seen: self.has_seen_token(&revocation).await, revocation })
     }
@@ -112,8 +112,9 @@ impl TokenApi {
         if self.identity.has_seen(revocation) {
             return true;
         }
-        let answers = ask_all::<HasSeenToken>(SEEN_TIMEOUT, &self.router.host, self.router.others(), revocation).await;
-        answers.into_iter().any(|(_, has_seen)| has_seen)
+        let responses =
+            call_all::<HasSeenToken>(SEEN_TIMEOUT, &self.router.host, self.router.others(), revocation).await;
+        responses.into_iter().any(|(_, has_seen)| has_seen)
     }
 }
 
@@ -126,6 +127,6 @@ fn tenant_of(session: &Session, tenant: String) -> Result<String, Error> {
     if session.administers_cluster() || session.admin && tenant == session.tenant {
         return Ok(tenant);
     }
-    let message = "revoking tokens takes the role admin in their tenant, or the permission admin:cluster";
+    let message = "revoking tokens requires the admin role in their tenant, or the permission admin:cluster";
     Err(error(Why::Denied, message))
 }

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// How long a change of a topic waits for leaders.
-const LEADERS_PATIENCE: Duration = Duration::from_secs(10);
+const LEADERS_TIMEOUT: Duration = Duration::from_secs(10);
 const LEADERS_POLL_DELAY: Duration = Duration::from_millis(20);
 const LEADERS_POLL_DELAY_MAX: Duration = Duration::from_millis(200);
 
@@ -71,7 +71,7 @@ impl TopicApi {
         self.router.metadata.submit(wire::metadata_command::Command::DeleteTopic(command)).await?;
         let mut published = self.router.metadata.watch();
         let gone = published.wait_for(|now| now.state.topic(&tenant, &name).is_none_or(|topic| topic.id != topic_id));
-        timeout(LEADERS_PATIENCE, gone).await.map(drop).ok();
+        timeout(LEADERS_TIMEOUT, gone).await.map(drop).ok();
         Ok(wire::DeleteTopicResponse {})
     }
 
@@ -129,7 +129,7 @@ impl TopicApi {
         let name = request.topic;
         // The topic may just have been re-created through another node.
         self.router.metadata.refresh().await;
-        let topic = self.router.own_topic(&tenant, &name)?;
+        let topic = self.router.current_topic(&tenant, &name)?;
         let grows = request.partitions.is_some_and(|count| count as usize > topic.partitions.len());
         let must_be_empty = grows && topic.config.class == TopicClass::Jobs.name();
         let empty = must_be_empty && self.is_empty(&tenant, &topic).await?;
@@ -157,32 +157,32 @@ impl TopicApi {
                 self.wait_for_leaders(&tenant, &name).await;
             }
         };
-        timeout(LEADERS_PATIENCE, altered).await.ok();
-        self.router.own_topic(&tenant, &name).map(|topic| self.description(&topic))
+        timeout(LEADERS_TIMEOUT, altered).await.ok();
+        self.router.current_topic(&tenant, &name).map(|topic| self.description(&topic))
     }
 
     /// Drops old segments of one or all partitions; see `Partition::trim`. Results are in partition order.
     ///
     /// # Errors
     /// As `Partition::trim`; TARGET_NOT_FOUND; VALIDATION_ERROR naming the missing field.
-    /// If a partition refuses, nothing is dropped, unless its state changes concurrently.
+    /// If a partition rejects it, nothing is dropped, unless its state changes concurrently.
     pub(crate) async fn trim(
         &self,
         session: &Session,
         request: wire::TrimTopicRequest,
     ) -> Result<wire::TrimTopicResponse, Error> {
         authorize(session, &request)?;
-        let topic = self.router.own_topic(&session.tenant, &request.topic)?;
+        let topic = self.router.current_topic(&session.tenant, &request.topic)?;
         let before = match request.before {
             Some(trim_topic_request::Before::BeforeOffset(offset)) => trim_request::Before::Offset(offset),
             Some(trim_topic_request::Before::BeforeTimeMs(time_ms)) => trim_request::Before::TimeMs(time_ms),
-            None => return Err(invalid("before", "say before which offset or time")),
+            None => return Err(invalid("before", "an offset or a time is required")),
         };
         let partitions = match (request.partition, before) {
             (Some(partition), _) => vec![partition],
             (None, trim_request::Before::TimeMs(_)) => (0..topic.partitions.len() as u32).collect(),
             (None, trim_request::Before::Offset(_)) => {
-                return Err(invalid("partition", "an offset is one of a partition: say which"));
+                return Err(invalid("partition", "an offset applies to one partition; specify the partition"));
             }
         };
         self.trim_all(&topic, &partitions, before, true).await?;
@@ -237,7 +237,7 @@ impl TopicApi {
     /// A slow leader election is not an error.
     async fn create_topic(&self, config: wire::TopicConfig) -> Result<Arc<Topic>, Error> {
         let (tenant, name) = (config.tenant.clone(), config.name.clone());
-        #[expect(clippy::disallowed_methods, reason = "no two requests may have the same id")]
+        #[expect(clippy::disallowed_methods, reason = "request ids must be unique")]
         let request_id = Bytes::copy_from_slice(uuid::Uuid::now_v7().as_bytes());
         let command = wire::CreateTopicCommand { config: Some(config), request_id };
         self.router.metadata.submit(wire::metadata_command::Command::CreateTopic(command)).await?;
@@ -247,14 +247,16 @@ impl TopicApi {
             drop(known);
             self.wait_for_leaders(&tenant, &name).await;
         };
-        timeout(LEADERS_PATIENCE, created).await.ok();
-        self.router.topic_of(&tenant, &name).map_err(|refused| match refused.why {
+        timeout(LEADERS_TIMEOUT, created).await.ok();
+        self.router.topic_of(&tenant, &name).map_err(|cause| match cause.why {
             Why::NotFound => {
-                let message =
-                    format!("topic {name:?} was made; this node is behind and does not see it, or it is gone");
+                let message = format!(
+                    "topic {name:?} was created, but this node does not see it: the node is lagging, or the \
+                     topic was deleted"
+                );
                 error(Why::UnknownOutcome, message)
             }
-            _ => refused,
+            _ => cause,
         })
     }
 
@@ -265,7 +267,7 @@ impl TopicApi {
         }
         config.tenant.clone_from(&session.tenant);
         match self.create_topic(config).await {
-            Err(refused) if refused.why == Why::AlreadyExists => {
+            Err(cause) if cause.why == Why::AlreadyExists => {
                 self.router.metadata.refresh().await;
                 self.router.topic(session, &name)
             }
@@ -274,14 +276,17 @@ impl TopicApi {
     }
 
     /// # Errors
-    /// VALIDATION_ERROR: a replay that has not ended writes its results to the topic, and would wait for ever without it.
+    /// VALIDATION_ERROR: a replay that has not ended writes its results to the topic, and would wait forever without it.
     fn check_unused_by_replays(&self, tenant: &str, topic: &str) -> Result<(), Error> {
         let published = self.router.metadata.published();
         let running = published.state.replays_of(tenant).filter(|replay| !has_ended(replay));
         let Some(user) = running.map(|replay| replay_spec(replay)).find(|spec| spec.results == topic) else {
             return Ok(());
         };
-        Err(invalid("name", format!("topic {topic:?} is used by a replay; `arqon replay cancel {}` first", user.name)))
+        Err(invalid(
+            "name",
+            format!("topic {topic:?} is used by a replay; run `arqon replay cancel {}` first", user.name),
+        ))
     }
 
     /// Whether the jobs topic and its results and dead-letter topics are all empty. A record written right after the
@@ -289,13 +294,15 @@ impl TopicApi {
     async fn is_empty(&self, tenant: &str, jobs: &Topic) -> Result<bool, Error> {
         let dead = format!("{}.dead", jobs.config.name);
         for name in [&jobs.config.name, &jobs.config.results_topic, &dead] {
-            let Ok(topic) = self.router.own_topic(tenant, name) else { continue };
+            let Ok(topic) = self.router.current_topic(tenant, name) else { continue };
             let statuses = self.statuses.leader_statuses(&topic).await;
             if statuses.iter().any(|status| status.log_start < status.log_end) {
                 return Ok(false);
             }
             if statuses.len() < topic.partitions.len() {
-                let message = format!("not every partition of {name:?} has a leader that says whether it is empty");
+                let message = format!(
+                    "cannot confirm that {name:?} is empty: some partition leaders did not respond; retry later"
+                );
                 return Err(error(Why::Overloaded, message));
             }
         }
@@ -312,7 +319,7 @@ impl TopicApi {
         let trims = partitions.iter().copied().map(|partition| async move {
             let placement = placement(topic, partition)?;
             let request = wire::TrimRequest { group: placement.group, before: Some(before), only_check };
-            let log_start = self.router.at_leader::<Trim>(placement, &request).await?;
+            let log_start = self.router.call_at_leader::<Trim>(placement, &request).await?;
             Ok(wire::TrimmedPartition { partition, log_start })
         });
         stream::iter(trims).buffered(PARTITION_COUNT_MAX).try_collect().await
@@ -326,17 +333,17 @@ impl TopicApi {
             let published = self.router.metadata.published();
             let Some(topic) = published.state.topic(tenant, name) else { return };
             let dead = format!("{name}.dead");
-            let made = [name, &topic.config.results_topic, &dead].map(|name| published.state.topic(tenant, name));
-            let partitions = made.into_iter().flatten().flat_map(|topic| &topic.partitions);
+            let topics = [name, &topic.config.results_topic, &dead].map(|name| published.state.topic(tenant, name));
+            let partitions = topics.into_iter().flatten().flat_map(|topic| &topic.partitions);
             let reports = self.reports.collect().await;
             // A local replica must know its leader too, because this node describes the topic.
-            let is_heard = |at: &wire::PartitionPlacement| {
+            let knows_leader = |at: &wire::PartitionPlacement| {
                 !at.replicas.iter().any(|replica| replica.node == self.router.node.0)
                     || self.router.leader(at).is_some()
             };
             let led_groups: HashSet<u64> = reports.iter().flat_map(|(_, report)| report.led.iter().copied()).collect();
             let led = |at: &wire::PartitionPlacement| {
-                (led_groups.contains(&at.group) && is_heard(at)) || self.router.halted.is_stopped(at)
+                (led_groups.contains(&at.group) && knows_leader(at)) || self.router.halted.is_stopped(at)
             };
             let is_known = reports.iter().all(|(_, report)| report.next_group >= published.state.next_group());
             let ready = is_known && partitions.into_iter().all(led);

@@ -314,7 +314,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_silent_connection_makes_room_and_a_session_does_not() {
+    async fn idle_connections_are_displaced_but_sessions_are_not() {
         let gate = Gate::new("client", 3);
         let mut session = gate.enter().await.unwrap();
         assert!(session.authenticate("acme", false));

@@ -29,11 +29,11 @@ use wire::metadata_command::Command;
 use super::Health;
 use crate::{
     metadata::MetadataState,
-    peer::{ask_all, requests::GetStanding, status::Standing},
+    peer::{call_all, requests::GetReplicaStatus, status::ReplicaStatus},
     routing::Router,
 };
 
-const STANDING_PATIENCE: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of concurrent preferred leader changes.
 const CHANGE_COUNT_MAX: usize = 8;
@@ -54,26 +54,26 @@ pub(crate) struct Balancer {
 
 impl Balancer {
     /// Changes the preferred leaders of a few partitions if the nodes are unbalanced. Runs on the metadata leader.
-    pub(crate) async fn even_out_leaders(&self) {
+    pub(crate) async fn balance_leaders(&self) {
         // Skip polling the nodes if there is nothing to change anyway.
-        if even_out(&self.router.metadata.published().state, |_| true).is_empty() {
+        if plan_changes(&self.router.metadata.published().state, |_| true).is_empty() {
             return;
         }
-        let standings = self.standings().await;
+        let statuses = self.statuses().await;
         let published = self.router.metadata.published();
-        let (settled, away_count) = settled(&published.state, &standings);
-        let changes = even_out(&published.state, |group| settled.contains(&group));
-        for change in changes.into_iter().take(CHANGE_COUNT_MAX.saturating_sub(away_count)) {
+        let (settled, displaced_count) = settled(&published.state, &statuses);
+        let changes = plan_changes(&published.state, |group| settled.contains(&group));
+        for change in changes.into_iter().take(CHANGE_COUNT_MAX.saturating_sub(displaced_count)) {
             let Change { group, from, to } = change;
             // The administrator may have made a change in the meantime.
-            if !is_as_seen(&self.router.metadata.published().state, change) {
+            if !is_still_valid(&self.router.metadata.published().state, change) {
                 return;
             }
             let command = wire::PreferLeaderCommand { group, node: to, pinned: false };
             match self.router.metadata.submit_once(Command::PreferLeader(command)).await {
-                Ok(()) => tracing::info!(group, from, to, "leadership is evened out"),
-                Err(refused) => {
-                    tracing::debug!(group, refused = refused.message, "leadership not evened out");
+                Ok(()) => tracing::info!(group, from, to, "preferred leader changed to balance leadership"),
+                Err(error) => {
+                    tracing::debug!(group, error = error.message, "cannot change the preferred leader");
                     return;
                 }
             }
@@ -81,19 +81,22 @@ impl Balancer {
     }
 
     /// The replica status of every node that responds within a second.
-    async fn standings(&self) -> BTreeMap<u64, Standing> {
-        let answers = ask_all::<GetStanding>(STANDING_PATIENCE, &self.router.host, self.router.others(), &()).await;
-        let own = (self.router.node, self.standing());
-        answers.into_iter().chain([own]).map(|(node, standing)| (node.0, standing)).collect()
+    async fn statuses(&self) -> BTreeMap<u64, ReplicaStatus> {
+        let responses =
+            call_all::<GetReplicaStatus>(STATUS_TIMEOUT, &self.router.host, self.router.others(), &()).await;
+        let own = (self.router.node, self.replica_status());
+        responses.into_iter().chain([own]).map(|(node, replica_status)| (node.0, replica_status)).collect()
     }
 
     /// The status of this node's replicas.
-    pub(crate) fn standing(&self) -> Standing {
+    pub(crate) fn replica_status(&self) -> ReplicaStatus {
         let published = self.router.metadata.published();
-        let pulse = self.health.pulse();
-        let may_lead =
-            !pulse.is_off && !pulse.is_low && !pulse.is_slow && self.router.replicas.complete(&published.state);
-        let mut standing = Standing { may_lead, ..Standing::default() };
+        let report = self.health.report();
+        let may_lead = !report.is_skewed
+            && !report.is_disk_low
+            && !report.is_slow
+            && self.router.replicas.complete(&published.state);
+        let mut replica_status = ReplicaStatus { may_lead, ..ReplicaStatus::default() };
         let damage = self.router.host.damage_summary();
         let damaged: HashSet<GroupId> =
             damage.iter().filter(|damage| !damage.damaged.is_empty()).map(|damage| damage.group).collect();
@@ -103,18 +106,18 @@ impl Balancer {
             if damaged.contains(&group.id()) || group.stopped().is_some() {
                 continue;
             }
-            standing.sound.push(at.group);
+            replica_status.healthy.push(at.group);
             let mut others = at.replicas.iter().map(|at| NodeId(at.node)).filter(|node| *node != self.router.node);
             if group.is_ready() && others.all(|node| group.is_caught_up(node)) {
-                standing.whole.push(at.group);
+                replica_status.in_sync.push(at.group);
             }
         }
-        standing
+        replica_status
     }
 }
 
-/// Whether the change could still be chosen.
-fn is_as_seen(state: &MetadataState, change: Change) -> bool {
+/// Whether the change is still valid in `state`.
+fn is_still_valid(state: &MetadataState, change: Change) -> bool {
     let mut placements = state.topics().flat_map(|topic| &topic.partitions);
     let at = placements.find(|at| at.group == change.group);
     at.is_some_and(|at| !at.pinned && at.target.is_empty() && preferred(at) == Some(change.from))
@@ -127,29 +130,29 @@ fn preferred(at: &wire::PartitionPlacement) -> Option<u64> {
 
 /// Returns the partitions that are on their preferred leader and that any of their nodes could lead now, and the
 /// number of partitions that are led elsewhere but could be transferred back.
-fn settled(state: &MetadataState, standings: &BTreeMap<u64, Standing>) -> (HashSet<u64>, usize) {
-    let (mut sound_counts, mut leaders) = (HashMap::<u64, usize>::new(), HashMap::<u64, u64>::new());
-    for (node, standing) in standings.iter().filter(|(_, standing)| standing.may_lead) {
-        for group in &standing.sound {
-            *sound_counts.entry(*group).or_default() += 1;
+fn settled(state: &MetadataState, statuses: &BTreeMap<u64, ReplicaStatus>) -> (HashSet<u64>, usize) {
+    let (mut healthy_counts, mut leaders) = (HashMap::<u64, usize>::new(), HashMap::<u64, u64>::new());
+    for (node, replica_status) in statuses.iter().filter(|(_, replica_status)| replica_status.may_lead) {
+        for group in &replica_status.healthy {
+            *healthy_counts.entry(*group).or_default() += 1;
         }
-        leaders.extend(standing.whole.iter().map(|group| (*group, *node)));
+        leaders.extend(replica_status.in_sync.iter().map(|group| (*group, *node)));
     }
-    let (mut settled, mut away_count) = (HashSet::new(), 0);
+    let (mut settled, mut displaced_count) = (HashSet::new(), 0);
     for at in state.topics().flat_map(|topic| &topic.partitions) {
         let Some(leader) = leaders.get(&at.group) else { continue };
         if preferred(at) != Some(*leader) {
-            away_count += 1;
-        } else if sound_counts.get(&at.group) == Some(&at.replicas.len()) {
+            displaced_count += 1;
+        } else if healthy_counts.get(&at.group) == Some(&at.replicas.len()) {
             settled.insert(at.group);
         }
     }
-    (settled, away_count)
+    (settled, displaced_count)
 }
 
 /// Plans a few changes, in order, that improve the balance. Considers only unpinned groups for which `may_change` is
 /// true, and plans nothing while replicas are moving.
-fn even_out(state: &MetadataState, may_change: impl Fn(u64) -> bool) -> Vec<Change> {
+fn plan_changes(state: &MetadataState, may_change: impl Fn(u64) -> bool) -> Vec<Change> {
     if state.topics().flat_map(|topic| &topic.partitions).any(|at| !at.target.is_empty()) {
         return Vec::new();
     }
@@ -158,7 +161,7 @@ fn even_out(state: &MetadataState, may_change: impl Fn(u64) -> bool) -> Vec<Chan
     while changes.len() < CHANGE_COUNT_MAX
         && let Some(path) = preferences.path()
     {
-        changes.extend(path.into_iter().map(|step| preferences.take(step)));
+        changes.extend(path.into_iter().map(|step| preferences.apply(step)));
     }
     // The next round finds the rest of a truncated path, as a shorter path.
     changes.truncate(CHANGE_COUNT_MAX);
@@ -176,18 +179,18 @@ struct Preference<'a> {
 /// The preferred leaders of all partitions.
 struct Preferences<'a> {
     list: Vec<Preference<'a>>,
-    /// Partitions of which each node is preferred; nodes that only have other replicas count none.
+    /// Number of partitions that prefer each node; 0 for nodes that only hold other replicas.
     counts: BTreeMap<u64, usize>,
     /// The same per topic and node; a missing entry means 0.
     topic_counts: HashMap<(u64, u64), usize>,
 }
 
-/// A partition that one node gives to another.
+/// The transfer of one partition from one node to another.
 #[derive(Clone, Copy)]
 struct Step {
     from: u64,
     to: u64,
-    /// Which one, in the list.
+    /// Index into `Preferences::list`.
     index: usize,
 }
 
@@ -261,7 +264,7 @@ impl<'a> Preferences<'a> {
     }
 
     /// Applies a step. Its partition is not moved again in this round.
-    fn take(&mut self, step: Step) -> Change {
+    fn apply(&mut self, step: Step) -> Change {
         let Step { from, to, index } = step;
         let preference = &mut self.list[index];
         (preference.node, preference.may_change) = (to, false);
@@ -277,15 +280,15 @@ impl<'a> Preferences<'a> {
 /// Breadth-first search from `source`: returns the step that leads to each reachable node, nearest first.
 fn reach(steps: &BTreeMap<u64, BTreeMap<u64, usize>>, source: u64) -> Vec<Step> {
     let mut reached = Vec::<Step>::new();
-    let (mut next, mut looked_count) = (Some(source), 0);
+    let (mut next, mut visited_count) = (Some(source), 0);
     while let Some(from) = next {
         for (to, index) in steps.get(&from).into_iter().flatten() {
             if *to != source && reached.iter().all(|step| step.to != *to) {
                 reached.push(Step { from, to: *to, index: *index });
             }
         }
-        next = reached.get(looked_count).map(|step| step.to);
-        looked_count += 1;
+        next = reached.get(visited_count).map(|step| step.to);
+        visited_count += 1;
     }
     reached
 }
@@ -296,7 +299,7 @@ mod tests {
 
     use super::*;
 
-    /// Topics whose partitions have replicas on these nodes, and no others.
+    /// Builds a state from topics, given as the replica nodes of each partition.
     fn placed(topics: &[&[&[u64]]]) -> MetadataState {
         let (mut group, mut replica) = (0, 100);
         let mut state = wire::MetadataState::default();
@@ -335,53 +338,53 @@ mod tests {
         Preferences::of(state, |_| true).counts.into_values().collect()
     }
 
-    /// Carries out all rounds; says how many changes that were.
+    /// Runs rounds until the cluster is balanced, and returns the number of changes.
     fn finish(state: &mut MetadataState, may_change: impl Fn(u64) -> bool) -> usize {
         let mut change_count = 0;
         loop {
-            let changes = even_out(state, &may_change);
+            let changes = plan_changes(state, &may_change);
             if changes.is_empty() {
                 return change_count;
             }
             assert!(changes.len() <= CHANGE_COUNT_MAX);
             change_count += changes.len();
-            assert!(change_count < 1_000, "it comes to no end: {:?}", counts(state));
+            assert!(change_count < 1_000, "balancing does not converge: {:?}", counts(state));
             for change in changes {
-                assert!(is_as_seen(state, change) && may_change(change.group));
+                assert!(is_still_valid(state, change) && may_change(change.group));
                 prefer(state, change.group, change.to, false);
             }
         }
     }
 
     #[test]
-    fn what_is_even_stays_as_it_is() {
+    fn a_balanced_cluster_is_not_changed() {
         for state in [
             placed(&[]),
             placed(&[&[&[1]]]),
             placed(&[&[&[1, 2], &[2, 1]]]),
             placed(&[&[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2], &[1, 2, 3]]]),
-            // Nobody else could take one over.
+            // No other node has a replica to take over.
             placed(&[&[&[1], &[1], &[1], &[2, 3]]]),
         ] {
-            assert_eq!(even_out(&state, |_| true), []);
+            assert_eq!(plan_changes(&state, |_| true), []);
         }
     }
 
     #[test]
-    fn all_nodes_lead_their_share_after_few_changes() {
+    fn balancing_takes_the_minimum_number_of_changes() {
         let all = vec![&[1, 2, 3, 4][..]; 22];
         let mut state = placed(&[&all[..]]);
-        assert_eq!(finish(&mut state, |_| true), 16, "no more than must be");
+        assert_eq!(finish(&mut state, |_| true), 16, "the minimum number of changes");
         assert_eq!(counts(&state), [6, 6, 5, 5]);
-        assert_eq!(even_out(&state, |_| true), []);
+        assert_eq!(plan_changes(&state, |_| true), []);
     }
 
-    /// A node that leads much may have no partition in common with the one that leads little.
+    /// The busiest node may share no partition with the least busy one.
     #[test]
-    fn leadership_goes_by_way_of_a_third_node() {
+    fn leadership_is_balanced_through_an_intermediate_node() {
         let mut state = placed(&[&[&[1, 2], &[1, 2], &[1, 2], &[2, 3], &[2, 3], &[3, 2]]]);
         assert_eq!(counts(&state), [3, 2, 1]);
-        let changes = even_out(&state, |_| true);
+        let changes = plan_changes(&state, |_| true);
         let expected = [Change { group: 4, from: 2, to: 3 }, Change { group: 1, from: 1, to: 2 }];
         assert_eq!(changes, expected);
         finish(&mut state, |_| true);
@@ -389,15 +392,15 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_that_one_node_leads_alone_is_shared_first() {
+    fn the_least_balanced_topic_is_rebalanced_first() {
         let state = placed(&[&[&[1, 2], &[2, 1]], &[&[1, 2], &[1, 2]]]);
-        assert_eq!(even_out(&state, |_| true), [Change { group: 3, from: 1, to: 2 }]);
+        assert_eq!(plan_changes(&state, |_| true), [Change { group: 3, from: 1, to: 2 }]);
     }
 
     #[test]
-    fn what_may_not_change_stays_and_the_rest_goes_round_it() {
+    fn balancing_skips_pinned_and_ineligible_partitions() {
         let mut state = placed(&[&[&[1, 2], &[1, 2], &[1, 2], &[1, 2], &[1, 2]]]);
-        assert_eq!(even_out(&state, |_| false), []);
+        assert_eq!(plan_changes(&state, |_| false), []);
         prefer(&mut state, 1, 1, true);
         assert_eq!(finish(&mut state, |group| group <= 2), 1);
         assert_eq!(counts(&state), [4, 1]);
@@ -409,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_operator_chose_is_not_undone() {
+    fn pinned_leaders_are_kept_until_a_node_is_added() {
         let mut state = placed(&[&[&[1, 2, 3], &[1, 2, 3], &[2, 3, 1], &[2, 3, 1], &[3, 1, 2], &[3, 1, 2]]]);
         for group in 3..=6 {
             prefer(&mut state, group, 1, true);
@@ -417,7 +420,7 @@ mod tests {
         assert_eq!(counts(&state), [6, 0, 0]);
         assert_eq!(finish(&mut state, |_| true), 2);
         assert_eq!(counts(&state), [4, 1, 1]);
-        // Other nodes, another share.
+        // Adding a node clears the pins.
         let info = wire::NodeInfo {
             node: 4,
             client_address: "d:1".into(),
@@ -440,45 +443,48 @@ mod tests {
         let moving = &mut state.topics[0].partitions[2];
         moving.target = moving.replicas.clone();
         let state = MetadataState::decode(&state.encode_to_vec()).unwrap();
-        assert_eq!(even_out(&state, |_| true), []);
+        assert_eq!(plan_changes(&state, |_| true), []);
     }
 
     #[test]
-    fn only_partitions_that_all_their_nodes_could_lead_are_settled() {
+    fn a_partition_is_eligible_only_if_all_its_nodes_could_lead_it() {
         let state = placed(&[&[&[1, 2, 3], &[2, 3, 1], &[3, 4, 1]]]);
-        let standing =
-            |sound: &[u64], whole: &[u64]| Standing { may_lead: true, sound: sound.to_vec(), whole: whole.to_vec() };
+        let replica_status = |healthy: &[u64], in_sync: &[u64]| ReplicaStatus {
+            may_lead: true,
+            healthy: healthy.to_vec(),
+            in_sync: in_sync.to_vec(),
+        };
         let good = BTreeMap::from([
-            (1, standing(&[1, 2, 3], &[1])),
-            (2, standing(&[1, 2], &[2])),
-            (3, standing(&[1, 2, 3], &[3])),
-            (4, standing(&[3], &[])),
+            (1, replica_status(&[1, 2, 3], &[1])),
+            (2, replica_status(&[1, 2], &[2])),
+            (3, replica_status(&[1, 2, 3], &[3])),
+            (4, replica_status(&[3], &[])),
         ]);
-        let judge = |change: &dyn Fn(&mut BTreeMap<u64, Standing>)| {
-            let mut standings = good.clone();
-            change(&mut standings);
-            let (settled, away_count) = settled(&state, &standings);
+        let evaluate = |change: &dyn Fn(&mut BTreeMap<u64, ReplicaStatus>)| {
+            let mut statuses = good.clone();
+            change(&mut statuses);
+            let (settled, displaced_count) = settled(&state, &statuses);
             let mut settled: Vec<u64> = settled.into_iter().collect();
             settled.sort_unstable();
-            (settled, away_count)
+            (settled, displaced_count)
         };
-        let node = |standings: &mut BTreeMap<u64, Standing>, node: u64, standing: Standing| {
-            standings.insert(node, standing);
+        let node = |statuses: &mut BTreeMap<u64, ReplicaStatus>, node: u64, replica_status: ReplicaStatus| {
+            statuses.insert(node, replica_status);
         };
-        assert_eq!(judge(&|_| {}), (vec![1, 2, 3], 0));
-        // It does not answer, or its disk is slow.
-        assert_eq!(judge(&|standings| drop(standings.remove(&4))), (vec![1, 2], 0));
-        let slow = Standing { may_lead: false, ..standing(&[1, 2], &[2]) };
-        assert_eq!(judge(&|standings| node(standings, 2, slow.clone())), (vec![3], 0));
-        // The replica of a group there is damaged.
-        assert_eq!(judge(&|standings| node(standings, 3, standing(&[1, 3], &[3]))), (vec![1, 3], 0));
-        // A replica is behind, or the leader has just begun.
-        assert_eq!(judge(&|standings| node(standings, 1, standing(&[1, 2, 3], &[]))), (vec![2, 3], 0));
-        // Led elsewhere for the moment.
-        let elsewhere = |standings: &mut BTreeMap<u64, Standing>| {
-            node(standings, 1, standing(&[1, 2, 3], &[]));
-            node(standings, 2, standing(&[1, 2], &[1, 2]));
+        assert_eq!(evaluate(&|_| {}), (vec![1, 2, 3], 0));
+        // A node does not respond, or its disk is slow.
+        assert_eq!(evaluate(&|statuses| drop(statuses.remove(&4))), (vec![1, 2], 0));
+        let slow = ReplicaStatus { may_lead: false, ..replica_status(&[1, 2], &[2]) };
+        assert_eq!(evaluate(&|statuses| node(statuses, 2, slow.clone())), (vec![3], 0));
+        // A node's replica of one group is damaged.
+        assert_eq!(evaluate(&|statuses| node(statuses, 3, replica_status(&[1, 3], &[3]))), (vec![1, 3], 0));
+        // A replica lags, or the leader was only just elected.
+        assert_eq!(evaluate(&|statuses| node(statuses, 1, replica_status(&[1, 2, 3], &[]))), (vec![2, 3], 0));
+        // A partition is temporarily led by another node.
+        let elsewhere = |statuses: &mut BTreeMap<u64, ReplicaStatus>| {
+            node(statuses, 1, replica_status(&[1, 2, 3], &[]));
+            node(statuses, 2, replica_status(&[1, 2], &[1, 2]));
         };
-        assert_eq!(judge(&elsewhere), (vec![2, 3], 1));
+        assert_eq!(evaluate(&elsewhere), (vec![2, 3], 1));
     }
 }

@@ -23,28 +23,28 @@ use tokio::time::Instant;
 use super::TokenKeys;
 use crate::{
     clock::{Clock, ClockWatch, ERROR_MS_MAX},
-    peer::status::Pulse,
+    peer::status::HealthReport,
 };
 
 /// How long a node's health report stays valid.
-const NEWS_PATIENCE: Duration = Duration::from_secs(4);
+const REPORT_TTL: Duration = Duration::from_secs(4);
 
 /// The latest health report from another node.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct News {
+pub(super) struct PeerHealth {
     pub at: Instant,
     /// Its wall clock at that moment, in ms since 1970.
     pub wall_ms: u64,
-    pub is_low: bool,
-    pub is_off: bool,
+    pub is_disk_low: bool,
+    pub is_skewed: bool,
     pub is_slow: bool,
 }
 
-impl News {
+impl PeerHealth {
     /// How far its clock is now ahead of `wall_ms`, in ms, assuming that it has not jumped since the report.
     fn ahead_of(&self, wall_ms: u64) -> i64 {
-        let passed_ms = u64::try_from(self.at.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.wall_ms.saturating_add(passed_ms).wrapping_sub(wall_ms).cast_signed()
+        let elapsed_ms = u64::try_from(self.at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.wall_ms.saturating_add(elapsed_ms).wrapping_sub(wall_ms).cast_signed()
     }
 }
 
@@ -54,16 +54,16 @@ pub(crate) struct Health {
     clock: Clock,
     store: Store,
     watch: Mutex<ClockWatch>,
-    others: Mutex<HashMap<NodeId, News>>,
-    is_off: AtomicBool,
+    others: Mutex<HashMap<NodeId, PeerHealth>>,
+    is_skewed: AtomicBool,
     correction_ms: AtomicI64,
-    /// See [`Judgement::other_ms`](crate::clock::Judgement::other_ms).
+    /// See [`ClockAssessment::other_ms`](crate::clock::Judgement::other_ms).
     other_ms: AtomicI64,
-    /// The trusted time at the last clock check, minus the time then elapsed since `began`, in ms since 1970.
+    /// The trusted time at the last clock check, minus the time then elapsed since `started`, in ms since 1970.
     base_ms: AtomicU64,
-    began: Instant,
+    started: Instant,
     /// Whether any other node's disk is nearly full. Usually false, which saves checking each node.
-    is_any_low: AtomicBool,
+    is_any_disk_low: AtomicBool,
     pub(super) lateness_ms: AtomicU64,
     pub(crate) token_keys: TokenKeys,
     /// Whether the disk here is slow; see `slow_disk.rs`.
@@ -72,19 +72,19 @@ pub(crate) struct Health {
 
 impl Health {
     pub(crate) fn new(node: NodeId, clock: Clock, store: Store, token_keys: TokenKeys) -> Self {
-        let (wall_ms, began) = (clock.now_ms(), Instant::now());
+        let (wall_ms, started) = (clock.now_ms(), Instant::now());
         Self {
             node,
             clock,
             store,
             watch: ClockWatch::new(wall_ms, Duration::ZERO).into(),
             base_ms: wall_ms.into(),
-            began,
+            started,
             others: Mutex::default(),
-            is_off: AtomicBool::new(false),
+            is_skewed: AtomicBool::new(false),
             correction_ms: AtomicI64::new(0),
             other_ms: AtomicI64::new(0),
-            is_any_low: AtomicBool::new(false),
+            is_any_disk_low: AtomicBool::new(false),
             lateness_ms: AtomicU64::new(0),
             token_keys,
             is_slow: AtomicBool::new(false),
@@ -94,8 +94,9 @@ impl Health {
     /// Milliseconds since 1970, from the local clock or, if that is wrong, from the other nodes' clocks. A jump since
     /// the last clock check is ignored.
     pub(crate) fn now_ms(&self) -> u64 {
-        let (wall_ms, even_ms) = (self.clock.now_ms(), self.base_ms.load(Relaxed).saturating_add(self.passed_ms()));
-        if wall_ms.abs_diff(even_ms) > ERROR_MS_MAX.unsigned_abs() { even_ms } else { wall_ms }
+        let (wall_ms, monotonic_ms) =
+            (self.clock.now_ms(), self.base_ms.load(Relaxed).saturating_add(self.elapsed_ms()));
+        if wall_ms.abs_diff(monotonic_ms) > ERROR_MS_MAX.unsigned_abs() { monotonic_ms } else { wall_ms }
     }
 
     /// Lower and upper bounds on the current time, in the unit of [`Self::now_ms`]. They differ if another clock
@@ -107,8 +108,8 @@ impl Health {
     }
 
     /// Milliseconds of the monotonic clock since the node began.
-    fn passed_ms(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
+    fn elapsed_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Seconds since 1970, as [`Self::now_ms`].
@@ -117,8 +118,8 @@ impl Health {
     }
 
     /// Whether the local clock is wrong.
-    pub(crate) fn is_clock_off(&self) -> bool {
-        self.is_off.load(Relaxed)
+    pub(crate) fn is_clock_skewed(&self) -> bool {
+        self.is_skewed.load(Relaxed)
     }
 
     /// How far the local clock is ahead of the median, in ms.
@@ -138,18 +139,18 @@ impl Health {
 
     /// Whether `node` is eligible for leadership, according to its last report.
     pub(crate) fn may_lead(&self, node: NodeId) -> bool {
-        !self.lock_others().get(&node).is_some_and(|news| news.is_off || news.is_low || news.is_slow)
+        !self.lock_others().get(&node).is_some_and(|peer| peer.is_skewed || peer.is_disk_low || peer.is_slow)
     }
 
     /// Builds this node's health report.
-    pub(crate) fn pulse(&self) -> Pulse {
-        Pulse {
+    pub(crate) fn report(&self) -> HealthReport {
+        HealthReport {
             wall_ms: self.clock.now_ms(),
-            is_low: self.space().state != SpaceState::Enough,
-            is_off: self.is_clock_off(),
+            is_disk_low: self.space().state != SpaceState::Enough,
+            is_skewed: self.is_clock_skewed(),
             is_slow: self.is_slow.load(Relaxed) || self.token_keys.lacking() > 0,
             token_keys: self.token_keys.own(),
-            ..Pulse::default()
+            ..HealthReport::default()
         }
     }
 
@@ -159,19 +160,19 @@ impl Health {
         if space.state != SpaceState::Enough {
             return Some(self.space_problem(space));
         }
-        if !self.is_any_low.load(Relaxed) {
+        if !self.is_any_disk_low.load(Relaxed) {
             return None;
         }
         let others = self.lock_others();
-        let is_low = |node: &&NodeId| **node != self.node && others.get(node).is_some_and(|news| news.is_low);
-        let low: Vec<String> = nodes.iter().filter(is_low).map(ToString::to_string).collect();
+        let is_disk_low = |node: &&NodeId| **node != self.node && others.get(node).is_some_and(|peer| peer.is_disk_low);
+        let low: Vec<String> = nodes.iter().filter(is_disk_low).map(ToString::to_string).collect();
         let is_majority_left = nodes.len() - low.len() > nodes.len() / 2;
         (!is_majority_left).then(|| format!("the disks of nodes {} are nearly full", low.join(", ")))
     }
 
     fn space_problem(&self, space: Space) -> String {
         format!(
-            "node {} has {} bytes of disk left, and keeps {} in reserve",
+            "node {} has only {} bytes of free disk space (reserve: {} bytes)",
             self.node, space.free_size, space.reserve_size
         )
     }
@@ -181,13 +182,14 @@ impl Health {
         let mut problems = Vec::new();
         let space = self.space();
         if space.state != SpaceState::Enough {
-            problems.push(format!("{}: no new records are taken", self.space_problem(space)));
+            problems.push(format!("{}: new records are rejected; free disk space", self.space_problem(space)));
         }
-        if self.is_clock_off() {
+        if self.is_clock_skewed() {
             let skew_ms = self.skew_ms();
             let direction = if skew_ms > 0 { "ahead of" } else { "behind" };
             problems.push(format!(
-                "the clock of node {} is {} ms {direction} the others: it leads nothing that another node can lead",
+                "the clock of node {} is {} ms {direction} the others, so it gives up leadership where possible; \
+                 correct the clock",
                 self.node,
                 skew_ms.unsigned_abs()
             ));
@@ -196,35 +198,35 @@ impl Health {
         problems
     }
 
-    fn lock_others(&self) -> MutexGuard<'_, HashMap<NodeId, News>> {
+    fn lock_others(&self) -> MutexGuard<'_, HashMap<NodeId, PeerHealth>> {
         self.others.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records the other nodes' reports and checks the local clock against them.
-    pub(super) fn take(&self, news: Vec<(NodeId, News)>) {
-        let (wall_ms, passed_ms) = (self.clock.now_ms(), self.passed_ms());
+    pub(super) fn record(&self, reports: Vec<(NodeId, PeerHealth)>) {
+        let (wall_ms, elapsed_ms) = (self.clock.now_ms(), self.elapsed_ms());
         let ahead_ms = {
             let mut others = self.lock_others();
-            others.extend(news);
-            others.retain(|_, news| news.at.elapsed() < NEWS_PATIENCE);
-            self.is_any_low.store(others.values().any(|news| news.is_low), Relaxed);
-            others.values().map(|news| news.ahead_of(wall_ms)).collect()
+            others.extend(reports);
+            others.retain(|_, peer| peer.at.elapsed() < REPORT_TTL);
+            self.is_any_disk_low.store(others.values().any(|peer| peer.is_disk_low), Relaxed);
+            others.values().map(|peer| peer.ahead_of(wall_ms)).collect()
         };
-        let judgement = {
+        let assessment = {
             let mut watch = self.watch.lock().unwrap_or_else(PoisonError::into_inner);
-            watch.observe(wall_ms, Duration::from_millis(passed_ms), ahead_ms)
+            watch.observe(wall_ms, Duration::from_millis(elapsed_ms), ahead_ms)
         };
-        let correction_ms = if judgement.is_off { judgement.correction_ms } else { 0 };
-        let believed_ms = wall_ms.saturating_add_signed(correction_ms);
-        self.base_ms.store(believed_ms.saturating_sub(passed_ms), Relaxed);
-        self.correction_ms.store(judgement.correction_ms, Relaxed);
-        self.other_ms.store(judgement.other_ms, Relaxed);
-        let was_off = self.is_off.swap(judgement.is_off, Relaxed);
-        if was_off != judgement.is_off {
+        let correction_ms = if assessment.is_skewed { assessment.correction_ms } else { 0 };
+        let trusted_ms = wall_ms.saturating_add_signed(correction_ms);
+        self.base_ms.store(trusted_ms.saturating_sub(elapsed_ms), Relaxed);
+        self.correction_ms.store(assessment.correction_ms, Relaxed);
+        self.other_ms.store(assessment.other_ms, Relaxed);
+        let was_skewed = self.is_skewed.swap(assessment.is_skewed, Relaxed);
+        if was_skewed != assessment.is_skewed {
             let skew_ms = self.skew_ms();
-            match judgement.is_off {
-                true => tracing::error!(skew_ms, "the clock of this node is wrong: it gives up leadership"),
-                false => tracing::info!(skew_ms, "the clock of this node is right again"),
+            match assessment.is_skewed {
+                true => tracing::error!(skew_ms, "clock skew detected: this node gives up leadership"),
+                false => tracing::info!(skew_ms, "the clock of this node is correct again"),
             }
         }
     }
@@ -245,85 +247,88 @@ mod tests {
         Health::new(NodeId(1), Clock::default(), store, TokenKeys::new(&[1]))
     }
 
-    /// From a node whose clock differs by so much from that of the machine.
-    fn news(is_low: bool, skew_ms: i64) -> News {
+    /// A report from a node whose clock is `skew_ms` ahead of the system clock.
+    fn peer(is_disk_low: bool, skew_ms: i64) -> PeerHealth {
         let wall_ms = Clock::default().now_ms().saturating_add_signed(skew_ms);
-        News { at: Instant::now(), wall_ms, is_low, is_off: false, is_slow: false }
+        PeerHealth { at: Instant::now(), wall_ms, is_disk_low, is_skewed: false, is_slow: false }
     }
 
-    /// Both others have the clock of the machine.
-    fn right() -> Vec<(NodeId, News)> {
-        vec![(NodeId(2), news(false, 0)), (NodeId(3), news(false, 0))]
+    /// Reports from two nodes with correct clocks.
+    fn correct_peers() -> Vec<(NodeId, PeerHealth)> {
+        vec![(NodeId(2), peer(false, 0)), (NodeId(3), peer(false, 0))]
     }
 
-    /// Seconds between the time that the node believes and that of the machine.
+    /// Seconds between the node's trusted time and the system clock.
     fn error_seconds(health: &Health) -> u64 {
         health.now_ms().abs_diff(Clock::default().now_ms()) / 1_000
     }
 
     #[tokio::test]
-    async fn a_majority_of_disks_with_space_is_enough_for_new_records() {
+    async fn records_are_accepted_while_a_quorum_has_disk_space() {
         let health = health();
         let nodes = [NodeId(1), NodeId(2), NodeId(3)];
         assert_eq!(health.storage_refusal(&nodes), None);
-        health.take(vec![(NodeId(2), news(true, 0)), (NodeId(3), news(false, 0))]);
+        health.record(vec![(NodeId(2), peer(true, 0)), (NodeId(3), peer(false, 0))]);
         assert_eq!(health.storage_refusal(&nodes), None);
-        assert!(health.storage_refusal(&nodes[..2]).unwrap().contains("nodes 2 are"), "of two both are needed");
+        assert!(
+            health.storage_refusal(&nodes[..2]).unwrap().contains("nodes 2 are"),
+            "a quorum of two needs both disks"
+        );
         assert!(!health.may_lead(NodeId(2)) && health.may_lead(NodeId(3)));
-        health.take(vec![(NodeId(3), news(true, 0))]);
+        health.record(vec![(NodeId(3), peer(true, 0))]);
         assert!(health.storage_refusal(&nodes).unwrap().contains("nodes 2, 3 are nearly full"));
-        health.take(vec![(NodeId(2), news(false, 0))]);
+        health.record(vec![(NodeId(2), peer(false, 0))]);
         assert_eq!(health.storage_refusal(&nodes), None);
     }
 
     #[tokio::test]
-    async fn a_clock_that_the_others_contradict_is_replaced_by_their_median() {
+    async fn a_skewed_clock_is_replaced_by_the_median() {
         let health = health();
         health.clock.set_ahead_ms(-100_000);
-        health.take(right());
-        assert!(health.is_clock_off());
+        health.record(correct_peers());
+        assert!(health.is_clock_skewed());
         assert!(error_seconds(&health) < 4);
         assert!((-101_000..-99_000).contains(&health.skew_ms()), "{}", health.skew_ms());
         assert!(health.problems()[0].contains("ms behind the others"), "{:?}", health.problems());
         health.clock.set_ahead_ms(0);
-        health.take(right());
-        assert!(!health.is_clock_off() && health.problems().is_empty());
+        health.record(correct_peers());
+        assert!(!health.is_clock_skewed() && health.problems().is_empty());
     }
 
-    /// The story: the clock of a node is an hour ahead, it starts again, and only one other node is there.
+    /// A node restarts with its clock an hour ahead, and only one other node is up.
     #[tokio::test]
-    async fn of_two_clocks_that_contradict_each_other_either_may_be_right() {
+    async fn two_conflicting_clocks_give_a_range_of_times() {
         let health = health();
-        health.take(vec![(NodeId(2), news(false, -3_600_000))]);
+        health.record(vec![(NodeId(2), peer(false, -3_600_000))]);
         let (first_ms, last_ms) = health.times_ms();
-        assert!(!health.is_clock_off() && last_ms.abs_diff(health.now_ms()) < 4_000);
+        assert!(!health.is_clock_skewed() && last_ms.abs_diff(health.now_ms()) < 4_000);
         assert_eq!((last_ms - first_ms) / 10_000, 360);
-        health.take(right());
+        health.record(correct_peers());
         let (first_ms, last_ms) = health.times_ms();
         assert_eq!(first_ms, last_ms, "most clocks agree");
     }
 
-    /// A token must not outlive itself for the second that it takes to see a jump.
+    /// An expired token must not be accepted during the second that it takes to detect a jump.
     #[tokio::test]
-    async fn a_clock_that_jumps_between_two_looks_is_not_believed() {
+    async fn a_clock_jump_between_checks_is_ignored() {
         let health = health();
-        health.take(right());
+        health.record(correct_peers());
         for ahead_ms in [3_600_000, -3_600_000, 3_600_000] {
             health.clock.set_ahead_ms(ahead_ms);
-            assert!(error_seconds(&health) < 4, "not yet judged, {ahead_ms}");
-            health.take(right());
-            assert!(health.is_clock_off() && error_seconds(&health) < 4, "{ahead_ms}");
+            assert!(error_seconds(&health) < 4, "before the next check, {ahead_ms}");
+            health.record(correct_peers());
+            assert!(health.is_clock_skewed() && error_seconds(&health) < 4, "{ahead_ms}");
         }
-        // What the others said before the jump does not confirm it.
+        // Reports from before the jump do not confirm it.
         health.clock.set_ahead_ms(0);
-        health.take(right());
+        health.record(correct_peers());
         health.clock.set_ahead_ms(-3_600_000);
-        health.take(Vec::new());
-        assert!(health.is_clock_off() && error_seconds(&health) < 4);
-        // Who set all clocks to another time is believed.
-        let set = |node| (NodeId(node), news(false, -3_600_000));
-        health.take(vec![set(2), set(3)]);
-        assert!(!health.is_clock_off());
+        health.record(Vec::new());
+        assert!(health.is_clock_skewed() && error_seconds(&health) < 4);
+        // If all clocks are changed, the new time is trusted.
+        let set = |node| (NodeId(node), peer(false, -3_600_000));
+        health.record(vec![set(2), set(3)]);
+        assert!(!health.is_clock_skewed());
         assert_eq!(error_seconds(&health).abs_diff(3_600) / 4, 0);
     }
 }

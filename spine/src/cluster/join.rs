@@ -43,22 +43,22 @@ use tokio::{
 
 use crate::{
     error::StartError,
-    metadata::{MetadataGroup, Place},
+    metadata::{LocalReplica, MetadataGroup},
     peer::{
-        Body, Numbers, Request, ask_within,
-        requests::{Life, Lost, Rejoin, Who, WhoIs},
+        Body, Numbers, Rpc, call_with_timeout,
+        requests::{GetProcessId, LookUpNode, Lost, NodeLookup, Rejoin},
     },
 };
 
-const ASK_INTERVAL: Duration = Duration::from_millis(100);
-const ASK_PATIENCE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A rejoin waits for a commit.
-const REJOIN_PATIENCE: Duration = Duration::from_secs(12);
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long a node listens for an existing cluster before it bootstraps alone: two redial intervals, plus time for
 /// the handshake.
-const ALONE_PATIENCE: Duration = Duration::from_millis(2 * limits::REDIAL_MS_MAX + 200);
-/// How often a waiting node reports that it is waiting.
-const WAIT_NEWS_INTERVAL: Duration = Duration::from_secs(30);
+const BOOTSTRAP_DELAY: Duration = Duration::from_millis(2 * limits::REDIAL_MS_MAX + 200);
+/// How often a waiting node logs that it is waiting.
+const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Determines and opens this node's metadata replica. Waits for as long as it cannot be determined.
 ///
@@ -71,12 +71,12 @@ pub(crate) async fn open_metadata(
     node: NodeId,
     nodes: &[wire::NodeInfo],
     bootstrap: bool,
-    news: &watch::Sender<String>,
+    progress: &watch::Sender<String>,
 ) -> Result<MetadataGroup, StartError> {
-    #[expect(clippy::disallowed_methods, reason = "no two processes may take themselves for the same")]
-    let life = uuid::Uuid::now_v7().as_u64_pair().1;
-    let seeker = Seeker { host, node, nodes, life, news };
-    seeker.answer(false);
+    #[expect(clippy::disallowed_methods, reason = "process ids must be unique")]
+    let process_id = uuid::Uuid::now_v7().as_u64_pair().1;
+    let joiner = Joiner { host, node, nodes, process_id, progress };
+    joiner.serve_peers(false);
     let io = |source| OpenError::Io { group: GroupId::METADATA, replica: ReplicaId(node.0), source };
     let logs = store.logs().map_err(io)?;
     let mut here: Vec<_> = logs.iter().filter(|(group, _)| *group == GroupId::METADATA).map(|(_, id)| *id).collect();
@@ -84,50 +84,54 @@ pub(crate) async fn open_metadata(
     for older in here {
         store.delete_log(GroupId::METADATA, older).map_err(io)?;
     }
-    let place = match newest {
-        Some(replica) => Place { replica, forms: replica.0 == node.0 },
+    let local = match newest {
+        Some(replica) => LocalReplica { replica, may_bootstrap: replica.0 == node.0 },
         None => {
             // Without that file, it is unknown which logs this node should have.
             let all = !store.placed().is_ok_and(|bound| bound > ReplicaId(0));
-            let forms = all && logs.is_empty();
+            let may_bootstrap = all && logs.is_empty();
             let is_alone = nodes.iter().all(|info| info.node == node.0);
-            if is_alone && !forms {
+            if is_alone && !may_bootstrap {
                 return Err(StartError::MetadataMissing);
             }
             if is_alone && !bootstrap {
-                return Err(StartError::Alone);
+                return Err(StartError::NoPeers);
             }
-            seeker.answer(forms);
-            let place = if is_alone {
-                form_alone(host, node).await?
+            joiner.serve_peers(may_bootstrap);
+            let local = if is_alone {
+                bootstrap_alone(host, node).await?
             } else {
-                seeker.find_place(Loss { replica: None, all, forms }).await?
+                joiner.find_replica(Loss { replica: None, all, may_bootstrap }).await?
             };
-            if !place.forms && all {
+            if !local.may_bootstrap && all {
                 // Replicas with lower numbers that were placed here are lost, if they ever had a log.
-                store.set_placed(place.replica).map_err(io)?;
+                store.set_placed(local.replica).map_err(io)?;
             }
-            place
+            local
         }
     };
-    match MetadataGroup::open(host, node, nodes, place).await {
+    match MetadataGroup::open(host, node, nodes, local).await {
         Err(lost @ OpenError::Quarantined { .. }) if nodes.len() < 2 => Err(StartError::MetadataLost(lost)),
         Err(OpenError::Quarantined { replica, reason, .. }) => {
-            tracing::error!(replica = replica.0, reason, "the metadata here may not be trusted: copying it anew");
-            let place = seeker.find_place(Loss { replica: Some(replica), all: false, forms: false }).await?;
+            tracing::error!(
+                replica = replica.0,
+                reason,
+                "the local metadata replica is quarantined: copying it from the other nodes"
+            );
+            let local = joiner.find_replica(Loss { replica: Some(replica), all: false, may_bootstrap: false }).await?;
             host.delete(GroupId::METADATA, replica).await.map_err(io)?;
-            Ok(MetadataGroup::open(host, node, nodes, place).await?)
+            Ok(MetadataGroup::open(host, node, nodes, local).await?)
         }
         opened => Ok(opened?),
     }
 }
 
 /// Bootstraps a single-node cluster, unless another node connects first.
-async fn form_alone(host: &Host, node: NodeId) -> Result<Place, StartError> {
-    sleep(ALONE_PATIENCE).await;
+async fn bootstrap_alone(host: &Host, node: NodeId) -> Result<LocalReplica, StartError> {
+    sleep(BOOTSTRAP_DELAY).await;
     match host.dialled_by().into_iter().find(|caller| *caller != node) {
-        Some(caller) => Err(StartError::ClusterStands { node: caller.0 }),
-        None => Ok(Place { replica: ReplicaId(node.0), forms: true }),
+        Some(caller) => Err(StartError::ClusterExists { node: caller.0 }),
+        None => Ok(LocalReplica { replica: ReplicaId(node.0), may_bootstrap: true }),
     }
 }
 
@@ -139,93 +143,96 @@ struct Loss {
     /// Whether its partitions are lost too.
     all: bool,
     /// Whether the node may take part in bootstrapping a cluster, because it has no data at all.
-    forms: bool,
+    may_bootstrap: bool,
 }
 
-/// A node that does not know which replica it is.
-struct Seeker<'a> {
+/// Determines a starting node's metadata replica by asking its peers.
+struct Joiner<'a> {
     host: &'a Host,
     node: NodeId,
     nodes: &'a [wire::NodeInfo],
     /// Distinguishes this process from another one with the same node id.
-    life: u64,
+    process_id: u64,
     /// Publishes what the node is waiting for.
-    news: &'a watch::Sender<String>,
+    progress: &'a watch::Sender<String>,
 }
 
-impl Seeker<'_> {
-    /// Answers peer requests until the broker takes over. If `forms`, tells peers that this node would bootstrap.
-    fn answer(&self, forms: bool) {
-        let life = self.life;
+impl Joiner<'_> {
+    /// Serves peer requests until the broker takes over. If `may_bootstrap`, tells peers that this node would bootstrap.
+    fn serve_peers(&self, may_bootstrap: bool) {
+        let process_id = self.process_id;
         self.host.on_forward(Arc::new(move |_, kind, _| {
             Box::pin(async move {
                 match kind.as_str() {
-                    WhoIs::KIND if forms => Ok(Who { fresh: true, ..Who::default() }.to_bytes()),
-                    Life::KIND => Ok(Numbers([life]).to_bytes()),
+                    LookUpNode::KIND if may_bootstrap => {
+                        Ok(NodeLookup { fresh: true, ..NodeLookup::default() }.to_bytes())
+                    }
+                    GetProcessId::KIND => Ok(Numbers([process_id]).to_bytes()),
                     _ => Err("node is starting".to_owned()),
                 }
             })
         }));
     }
 
-    async fn find_place(&self, loss: Loss) -> Result<Place, StartError> {
+    async fn find_replica(&self, loss: Loss) -> Result<LocalReplica, StartError> {
         let Self { host, node, .. } = *self;
         let others: Vec<NodeId> =
             self.nodes.iter().map(|info| NodeId(info.node)).filter(|other| *other != node).collect();
-        let mut news_due = Instant::now() + ASK_PATIENCE;
+        let mut log_due = Instant::now() + CALL_TIMEOUT;
         loop {
-            let question = Numbers([node.0]);
-            let asked = others.iter().map(|other| ask_within::<WhoIs>(ASK_PATIENCE, host, *other, &question));
-            let answers = join_all(asked).await;
-            let answers: Vec<(NodeId, Who)> =
-                others.iter().copied().zip(answers).filter_map(|(at, who)| Some((at, who.ok()?))).collect();
-            let mut waits_for = format!("of {} other nodes, {} answer", others.len(), answers.len());
-            if let Some((at, who)) = answers.iter().find(|(_, who)| who.formed) {
-                let is_lost = who.seen || loss.replica.is_some();
-                if who.metadata_replica == 0 {
-                    waits_for = format!("node {node} is not in the cluster: run `arqon cluster add-node {node}`");
-                } else if !who.held_at.is_empty() {
-                    return Err(StartError::NumberTaken { node: node.0, address: who.held_at.clone() });
+            let request = Numbers([node.0]);
+            let calls =
+                others.iter().map(|other| call_with_timeout::<LookUpNode>(CALL_TIMEOUT, host, *other, &request));
+            let responses = join_all(calls).await;
+            let responses: Vec<(NodeId, NodeLookup)> =
+                others.iter().copied().zip(responses).filter_map(|(at, lookup)| Some((at, lookup.ok()?))).collect();
+            let mut waits_for = format!("of {} other nodes, {} responded", others.len(), responses.len());
+            if let Some((at, lookup)) = responses.iter().find(|(_, lookup)| lookup.formed) {
+                let is_lost = lookup.seen || loss.replica.is_some();
+                if lookup.metadata_replica == 0 {
+                    waits_for = format!("node {node} is not in the cluster; run `arqon cluster add-node {node}`");
+                } else if !lookup.running_at.is_empty() {
+                    return Err(StartError::NodeIdTaken { node: node.0, address: lookup.running_at.clone() });
                 } else if !is_lost {
-                    return Ok(Place { replica: ReplicaId(who.metadata_replica), forms: false });
+                    return Ok(LocalReplica { replica: ReplicaId(lookup.metadata_replica), may_bootstrap: false });
                 } else {
-                    match self.rejoin(*at, who.metadata_replica, loss.all).await {
+                    match self.rejoin(*at, lookup.metadata_replica, loss.all).await {
                         Ok(replica) => {
                             tracing::warn!(
                                 replica = replica.0,
-                                "data of this node is lost: it copies it from the others"
+                                "the data of this node is lost: copying it from the other nodes"
                             );
-                            return Ok(Place { replica, forms: false });
+                            return Ok(LocalReplica { replica, may_bootstrap: false });
                         }
                         Err(reason) => waits_for = reason,
                     }
                 }
             }
-            let fresh_count = answers.iter().filter(|(_, who)| who.fresh).count();
-            let stranger = host.dialled_by().into_iter().find(|caller| *caller != node && !others.contains(caller));
-            if let Some(stranger) = stranger
-                && loss.forms
+            let fresh_count = responses.iter().filter(|(_, lookup)| lookup.fresh).count();
+            let unlisted = host.dialled_by().into_iter().find(|caller| *caller != node && !others.contains(caller));
+            if let Some(unlisted) = unlisted
+                && loss.may_bootstrap
                 && fresh_count == others.len()
             {
                 waits_for = format!(
-                    "node {stranger}, which is not among the peers, called under this cluster's name and secret: no \
-                     cluster is formed beside it; name it in [[peers]] of all nodes, or stop it while the cluster is formed"
+                    "cannot bootstrap: node {unlisted} connected with this cluster's name and secret but is not a \
+                     configured peer; add it to [[peers]] on all nodes, or stop it during bootstrap"
                 );
-            } else if loss.forms && fresh_count == others.len() {
-                return Ok(Place { replica: ReplicaId(node.0), forms: true });
+            } else if loss.may_bootstrap && fresh_count == others.len() {
+                return Ok(LocalReplica { replica: ReplicaId(node.0), may_bootstrap: true });
             }
-            if Instant::now() >= news_due {
-                news_due = Instant::now() + WAIT_NEWS_INTERVAL;
+            if Instant::now() >= log_due {
+                log_due = Instant::now() + WAIT_LOG_INTERVAL;
                 tracing::warn!(node = node.0, reason = waits_for, "waiting for the cluster");
             }
-            self.news.send_replace(waits_for);
-            sleep(ASK_INTERVAL).await;
+            self.progress.send_replace(waits_for);
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn rejoin(&self, other: NodeId, metadata_replica: u64, all: bool) -> Result<ReplicaId, String> {
-        let lost = Lost { node: self.node.0, metadata_replica, all, life: self.life };
-        let answer = ask_within::<Rejoin>(REJOIN_PATIENCE, self.host, other, &lost).await;
-        answer.map(|Numbers([replica])| ReplicaId(replica)).map_err(|cause| cause.to_string())
+        let lost = Lost { node: self.node.0, metadata_replica, all, process_id: self.process_id };
+        let response = call_with_timeout::<Rejoin>(REJOIN_TIMEOUT, self.host, other, &lost).await;
+        response.map(|Numbers([replica])| ReplicaId(replica)).map_err(|cause| cause.to_string())
     }
 }

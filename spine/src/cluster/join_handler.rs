@@ -1,4 +1,4 @@
-//! Answers starting nodes that ask for their place in the cluster. `join.rs` is the other side.
+//! Serves the join requests of starting nodes. `join.rs` is the client side.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,13 +9,13 @@ use wire::metadata_command::Command;
 use crate::{
     metadata::{MetadataGroup, Published},
     peer::{
-        Numbers, ask, ask_within,
-        requests::{GetPulse, Life, Lost, Who, WhoIsByLeader},
+        Numbers, call, call_with_timeout,
+        requests::{GetHealth, GetProcessId, LookUpNodeOnLeader, Lost, NodeLookup},
     },
 };
 
 /// Timeout for a response from the node that currently uses a node id.
-const HOLDER_PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct JoinHandler {
     pub metadata: MetadataGroup,
@@ -25,49 +25,49 @@ impl JoinHandler {
     /// Returns what the cluster knows about `node`, or that no cluster exists. Asks the leader if necessary.
     ///
     /// # Errors
-    /// A one-line reason why the answer is unavailable right now.
-    pub(crate) async fn who_is(&self, question: Numbers<1>, may_ask: bool) -> Result<Who, String> {
-        let Numbers([node]) = question;
+    /// A one-line reason why the lookup is not possible right now.
+    pub(crate) async fn look_up_node(&self, request: Numbers<1>, may_forward: bool) -> Result<NodeLookup, String> {
+        let Numbers([node]) = request;
         let status = self.metadata.group().status();
-        let who = match status.leader {
+        let lookup = match status.leader {
             Some(_) if status.is_leader => {
                 self.metadata.group().confirm_leader().await.map_err(|cause| cause.to_string())?;
                 let published = self.metadata.published();
                 if published.state.nodes().is_empty() && self.metadata.is_fresh() {
-                    return Ok(Who { fresh: true, ..Who::default() });
+                    return Ok(NodeLookup { fresh: true, ..NodeLookup::default() });
                 }
                 let info = published.state.nodes().iter().find(|info| info.node == node);
-                let is_held = info.is_some_and(|info| info.seen) && self.is_held(node.into()).await;
-                Who {
+                let is_running = info.is_some_and(|info| info.seen) && self.is_running(node.into()).await;
+                NodeLookup {
                     fresh: false,
                     formed: !published.state.nodes().is_empty(),
                     metadata_replica: published.state.metadata_replica_of(node).unwrap_or_default(),
                     seen: info.is_some_and(|info| info.seen),
-                    held_at: if is_held { self.address(node) } else { String::new() },
+                    running_at: if is_running { self.address(node) } else { String::new() },
                 }
             }
-            Some(leader) if may_ask => {
-                let who = ask::<WhoIsByLeader>(self.metadata.host(), leader, &question).await;
-                let who = who.map_err(|cause| cause.to_string())?;
+            Some(leader) if may_forward => {
+                let lookup = call::<LookUpNodeOnLeader>(self.metadata.host(), leader, &request).await;
+                let lookup = lookup.map_err(|cause| cause.to_string())?;
                 // The leader answers for the cluster, but only this node knows whether it is fresh itself.
-                return if who.fresh && !self.metadata.is_fresh() {
-                    Err("a cluster stands".to_owned())
+                return if lookup.fresh && !self.metadata.is_fresh() {
+                    Err("a cluster already exists".to_owned())
                 } else {
-                    Ok(who)
+                    Ok(lookup)
                 };
             }
-            None if self.metadata.is_fresh() => Who { fresh: true, ..Who::default() },
-            _ => return Err("no leader of the metadata group is known".to_owned()),
+            None if self.metadata.is_fresh() => NodeLookup { fresh: true, ..NodeLookup::default() },
+            _ => return Err("the metadata group has no leader".to_owned()),
         };
-        Ok(who)
+        Ok(lookup)
     }
 
     /// Whether a running node responds under this id. A node that is still starting does not handle this request.
-    async fn is_held(&self, node: NodeId) -> bool {
-        ask_within::<GetPulse>(HOLDER_PATIENCE, self.metadata.host(), node, &()).await.is_ok()
+    async fn is_running(&self, node: NodeId) -> bool {
+        call_with_timeout::<GetHealth>(PROBE_TIMEOUT, self.metadata.host(), node, &()).await.is_ok()
     }
 
-    /// Where the cluster reaches a node.
+    /// The peer address that the cluster has for `node`.
     fn address(&self, node: u64) -> String {
         let published = self.metadata.published();
         let info = published.nodes.iter().find(|info| info.node == node);
@@ -75,17 +75,17 @@ impl JoinHandler {
     }
 
     /// Checks that the process requesting the replicas of `node` is the one that the cluster reaches under that id.
-    async fn check_life(&self, node: u64, life: u64) -> Result<(), String> {
-        let taken = || format!("node {node} is another one, which runs at {}", self.address(node));
-        if life == 0 {
-            return if self.is_held(node.into()).await { Err(taken()) } else { Ok(()) };
+    async fn check_process_id(&self, node: u64, process_id: u64) -> Result<(), String> {
+        let taken = || format!("node id {node} is already used by the node at {}", self.address(node));
+        if process_id == 0 {
+            return if self.is_running(node.into()).await { Err(taken()) } else { Ok(()) };
         }
-        match ask_within::<Life>(HOLDER_PATIENCE, self.metadata.host(), node.into(), &()).await {
-            Ok(answer) if answer == Numbers([life]) => Ok(()),
+        match call_with_timeout::<GetProcessId>(PROBE_TIMEOUT, self.metadata.host(), node.into(), &()).await {
+            Ok(response) if response == Numbers([process_id]) => Ok(()),
             Ok(_) | Err(ForwardError::Refused(_)) => Err(taken()),
             Err(ForwardError::Unreachable { .. }) => {
                 let address = self.address(node);
-                Err(format!("the others do not reach this node at {address}, where node {node} is for them"))
+                Err(format!("the cluster expects node {node} at {address}, but cannot reach this node there"))
             }
         }
     }
@@ -95,10 +95,10 @@ impl JoinHandler {
     /// # Errors
     /// A one-line reason why the request was rejected.
     pub(crate) async fn rejoin(&self, lost: Lost) -> Result<Numbers<1>, String> {
-        let Lost { node, metadata_replica, all, life } = lost;
-        self.check_life(node, life).await?;
+        let Lost { node, metadata_replica, all, process_id } = lost;
+        self.check_process_id(node, process_id).await?;
         let command = wire::RejoinNodeCommand { node, metadata_replica, all };
-        self.metadata.submit(Command::RejoinNode(command)).await.map_err(|refused| refused.message)?;
+        self.metadata.submit(Command::RejoinNode(command)).await.map_err(|error| error.message)?;
         let mut published = self.metadata.watch();
         let is_new = |published: &Arc<Published>| {
             published.state.metadata_replica_of(node).is_none_or(|replica| replica != metadata_replica)

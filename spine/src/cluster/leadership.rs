@@ -11,15 +11,15 @@ use tokio::{
 use super::{Health, Reports};
 use crate::{metadata::wanted_replicas, partition::Partition, peer::Numbers, routing::Router};
 
-/// How often nodes are asked who leads what, while some topic has no replica here.
+/// How often remote leaders are polled, while some partition has no local replica.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often leadership is returned to the preferred leaders, and for how many partitions at a time.
 const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
 const BALANCE_COUNT_MAX: usize = 32;
-/// A node gets no leadership back before it has been reachable for this long.
-const BALANCE_PATIENCE: Duration = Duration::from_secs(5);
+/// A node must have been reachable for this long before leadership returns to it.
+const REACHABLE_TIME_MIN: Duration = Duration::from_secs(5);
 
-/// Keeps up with the leaders of partitions that have no replica here, until stopped.
+/// Tracks the leaders of partitions that have no local replica, until stopped.
 pub(crate) async fn track_remote_leaders(reports: Arc<Reports>, mut stopping: watch::Receiver<bool>) {
     let router = &reports.router;
     loop {
@@ -27,7 +27,7 @@ pub(crate) async fn track_remote_leaders(reports: Arc<Reports>, mut stopping: wa
         let elsewhere = |at: &wire::PartitionPlacement| {
             (at.replicas.len() > 1 || !at.target.is_empty()) && !at.replicas.iter().any(|at| at.node == router.node.0)
         };
-        // A replica that is halted or closed does not hear of its leader either.
+        // A halted or closed replica does not know its leader either.
         if router.replicas.has_idle() || published.state.topics().any(|topic| topic.partitions.iter().any(elsewhere)) {
             let reports = reports.collect().await;
             let leaders =
@@ -58,44 +58,45 @@ pub(crate) async fn restore_preferred_leaders(
         for info in router.nodes().iter().filter(|info| router.host.peer_reachable(info.node.into())) {
             reachable_since.entry(info.node.into()).or_insert_with(Instant::now);
         }
-        for (partition, heir) in led_for_others(&router, &health, &reachable_since) {
-            if let Err(cause) = partition.group().transfer_leader(heir).await {
-                tracing::debug!(group = partition.group_id().0, %cause, "leadership not given back");
+        for (partition, successor) in led_for_others(&router, &health, &reachable_since) {
+            if let Err(cause) = partition.group().transfer_leader(successor).await {
+                tracing::debug!(group = partition.group_id().0, %cause, "cannot return leadership to the preferred leader");
             }
         }
     }
 }
 
-// Partitions led here whose first replica is on another node that could lead them now.
+// Partitions led here whose preferred leader is another node that could take over now.
 fn led_for_others(
     router: &Router,
     health: &Health,
     reachable_since: &HashMap<NodeId, Instant>,
 ) -> Vec<(Partition, NodeId)> {
     let published = router.metadata.published();
-    let is_settled = |node: NodeId| reachable_since.get(&node).is_some_and(|since| since.elapsed() >= BALANCE_PATIENCE);
+    let is_settled =
+        |node: NodeId| reachable_since.get(&node).is_some_and(|since| since.elapsed() >= REACHABLE_TIME_MIN);
     let placements = published.state.topics().flat_map(|topic| &topic.partitions);
     placements
         .filter_map(|placement| {
-            let heir = NodeId(wanted_replicas(placement).first()?.node);
-            if heir == router.node || !is_settled(heir) || !health.may_lead(heir) {
+            let successor = NodeId(wanted_replicas(placement).first()?.node);
+            if successor == router.node || !is_settled(successor) || !health.may_lead(successor) {
                 return None;
             }
-            if router.halted.is_halted_on(heir, GroupId(placement.group)) {
+            if router.halted.is_halted_on(successor, GroupId(placement.group)) {
                 return None;
             }
             let partition = router.replicas.get(GroupId(placement.group))?;
-            let may_move = partition.group().is_ready() && partition.group().is_caught_up(heir);
-            may_move.then_some((partition, heir))
+            let may_move = partition.group().is_ready() && partition.group().is_caught_up(successor);
+            may_move.then_some((partition, successor))
         })
         .take(BALANCE_COUNT_MAX)
         .collect()
 }
 
 /// Transfers leadership of a group led here to the node `to`, at the request of another node.
-pub(crate) async fn hand_to(router: &Router, Numbers([group, to]): Numbers<2>) -> Result<(), String> {
+pub(crate) async fn transfer_leadership(router: &Router, Numbers([group, to]): Numbers<2>) -> Result<(), String> {
     let to = NodeId(to);
-    let partition = router.replicas.get(GroupId(group)).ok_or("no replica here")?;
+    let partition = router.replicas.get(GroupId(group)).ok_or("this node has no replica of the partition")?;
     if !partition.group().is_caught_up(to) {
         return Err(format!("node {to} has not caught up"));
     }

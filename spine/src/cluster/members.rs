@@ -31,8 +31,8 @@ use crate::{
     routing::Router,
 };
 
-/// The phase of a change whose new replica has not answered.
-const WAITS: &str = "waits for the new replica";
+/// The phase of a change whose new replica has not responded.
+const PHASE_WAITING: &str = "waiting for the new replica";
 /// Polling intervals while a change is in progress and while idle.
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -81,7 +81,7 @@ impl Membership {
                     state = published.borrow_and_update().clone();
                     changes = self.changes(&state.state);
                 }
-                self.forget_moves(&state.state);
+                self.prune_moves(&state.state);
                 stream::iter(changes).for_each_concurrent(CHANGE_COUNT_MAX, |change| self.step(change)).await;
                 sleep(interval).await;
             };
@@ -123,7 +123,7 @@ impl Membership {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .values()
-            .filter(|progress| progress.phase == WAITS)
+            .filter(|progress| progress.phase == PHASE_WAITING)
             .map(|progress| progress.group)
             .collect();
         let mut copying_count = 0;
@@ -139,15 +139,16 @@ impl Membership {
             // Changes that wait for an unresponsive replica do not count towards the concurrency limit.
             let is_waiting = waiting.contains(&placement.group);
             if (is_waiting || copying_count < CHANGE_COUNT_MAX) && (is_moving || !group.has_members(&wanted)) {
-                let is_whole = is_reachable(&wanted, group);
-                let wanted = if is_whole { wanted } else { without_absent(&wanted, &group.voters(), &reachable) };
-                if !is_whole && wanted == group.voters() {
+                let is_all_reachable = is_reachable(&wanted, group);
+                let wanted =
+                    if is_all_reachable { wanted } else { without_unreachable(&wanted, &group.voters(), &reachable) };
+                if !is_all_reachable && wanted == group.voters() {
                     continue;
                 }
                 copying_count += usize::from(!is_waiting);
                 let target = placement.target.iter().map(|at| at.replica).collect();
                 let finish = wire::FinishMoveCommand { group: placement.group, target };
-                let finish = (is_moving && is_whole).then_some(finish);
+                let finish = (is_moving && is_all_reachable).then_some(finish);
                 let eligible = wanted.keys().copied().collect();
                 let wanted =
                     WantedMembers { replicas: wanted, eligible, reachable: reachable.clone(), one_by_one: false };
@@ -164,18 +165,18 @@ impl Membership {
             Ok(MembersStep::Done) => {
                 if let Some(finish) = finish {
                     let command = Command::FinishMove(finish);
-                    if let Err(refused) = self.router.metadata.submit(command).await {
-                        tracing::debug!(group = id.0, refused = refused.message, "move not finished");
+                    if let Err(error) = self.router.metadata.submit(command).await {
+                        tracing::debug!(group = id.0, error = error.message, "cannot finish the replica move");
                     } else {
-                        tracing::info!(group = id.0, "replicas have changed");
+                        tracing::info!(group = id.0, "replica move finished");
                     }
                 }
-                ("ends".to_owned(), 0)
+                ("finishing".to_owned(), 0)
             }
-            Ok(MembersStep::CatchingUp { behind: u64::MAX }) => (WAITS.to_owned(), 0),
-            Ok(MembersStep::CatchingUp { behind }) => ("copies the log".to_owned(), behind),
-            Ok(MembersStep::HandedOver) => ("hands leadership over".to_owned(), 0),
-            Ok(MembersStep::Changed) => ("changes the voters".to_owned(), 0),
+            Ok(MembersStep::CatchingUp { behind: u64::MAX }) => (PHASE_WAITING.to_owned(), 0),
+            Ok(MembersStep::CatchingUp { behind }) => ("copying the log".to_owned(), behind),
+            Ok(MembersStep::HandedOver) => ("transferring leadership".to_owned(), 0),
+            Ok(MembersStep::Changed) => ("changing the voters".to_owned(), 0),
             Err(cause) => (cause.to_string(), 0),
         };
         let progress = Progress { group: id.0, phase, behind };
@@ -183,7 +184,7 @@ impl Membership {
     }
 
     // Stops reporting moves that have finished, or whose partition is now led elsewhere.
-    fn forget_moves(&self, state: &MetadataState) {
+    fn prune_moves(&self, state: &MetadataState) {
         let mut moves = self.moves.lock().unwrap_or_else(PoisonError::into_inner);
         moves.retain(|group, _| {
             let is_moving = |at: &wire::PartitionPlacement| at.group == group.0 && !at.target.is_empty();
@@ -209,8 +210,8 @@ pub(crate) async fn run_upkeep(reports: Arc<Reports>, balancer: Arc<Balancer>, m
         let to_extend = published.state.to_extend();
         if let Some(group) = to_extend {
             let command = Command::ExtendPartition(wire::ExtendPartitionCommand { group });
-            if let Err(refused) = router.metadata.submit(command).await {
-                tracing::debug!(refused = refused.message, "partition not extended");
+            if let Err(error) = router.metadata.submit(command).await {
+                tracing::debug!(error = error.message, "cannot add a replica to an under-replicated partition");
             }
         }
         let reports = reports.collect().await;
@@ -218,28 +219,28 @@ pub(crate) async fn run_upkeep(reports: Arc<Reports>, balancer: Arc<Balancer>, m
         if let Some(lost) = lost {
             tracing::warn!(group = lost.group, replica = lost.replica, "replacing a quarantined replica");
             let command = wire::ReplaceReplicaCommand { group: lost.group, replica: lost.replica };
-            if let Err(refused) = router.metadata.submit(Command::ReplaceReplica(command)).await {
-                tracing::debug!(refused = refused.message, "replica not replaced");
+            if let Err(error) = router.metadata.submit(Command::ReplaceReplica(command)).await {
+                tracing::debug!(error = error.message, "cannot replace a quarantined replica");
             }
         }
         if to_extend.is_none() && lost.is_none() {
-            balancer.even_out_leaders().await;
+            balancer.balance_leaders().await;
         }
     }
 }
 
 /// The part of `wanted` that is achievable while the nodes of some new replicas are unreachable, so that those do not
 /// block the replacement of a lost replica. An existing voter stays unless another replica is on its node.
-fn without_absent(
+fn without_unreachable(
     wanted: &BTreeMap<ReplicaId, NodeId>,
     voters: &BTreeMap<ReplicaId, NodeId>,
     reachable: &BTreeSet<NodeId>,
 ) -> BTreeMap<ReplicaId, NodeId> {
-    let mut there = wanted.clone();
-    there.retain(|replica, node| voters.contains_key(replica) || reachable.contains(node));
-    let nodes: BTreeSet<NodeId> = there.values().copied().collect();
-    there.extend(voters.iter().filter(|(_, node)| !nodes.contains(node)));
-    there
+    let mut achievable = wanted.clone();
+    achievable.retain(|replica, node| voters.contains_key(replica) || reachable.contains(node));
+    let nodes: BTreeSet<NodeId> = achievable.values().copied().collect();
+    achievable.extend(voters.iter().filter(|(_, node)| !nodes.contains(node)));
+    achievable
 }
 
 /// One quarantined replica that can be replaced now: its group has a leader, which needs a majority of
@@ -277,18 +278,22 @@ mod tests {
     }
 
     #[test]
-    fn who_is_away_keeps_no_lost_replica_from_its_successor() {
+    fn an_unreachable_node_does_not_block_replacing_a_lost_replica() {
         let on = |list: &[(u64, u64)]| list.iter().map(|(id, node)| (ReplicaId(*id), NodeId(*node))).collect();
         let reachable = BTreeSet::from([1, 2, 3].map(NodeId));
         let voters = on(&[(11, 1), (12, 2), (13, 3)]);
-        let there = |wanted: &[(u64, u64)]| without_absent(&on(wanted), &voters, &reachable);
-        // Node 2 has lost its disk, and node 9 has never come.
-        assert_eq!(there(&[(11, 1), (22, 2), (13, 3), (29, 9)]), on(&[(11, 1), (22, 2), (13, 3)]));
-        assert_eq!(there(&[(11, 1), (12, 2), (29, 9)]), voters, "a copy stays until its successor is there");
+        let achievable = |wanted: &[(u64, u64)]| without_unreachable(&on(wanted), &voters, &reachable);
+        // Node 2 has lost its disk, and node 9 has never joined.
+        assert_eq!(achievable(&[(11, 1), (22, 2), (13, 3), (29, 9)]), on(&[(11, 1), (22, 2), (13, 3)]));
+        assert_eq!(
+            achievable(&[(11, 1), (12, 2), (29, 9)]),
+            voters,
+            "a replica stays until its replacement is reachable"
+        );
     }
 
     #[test]
-    fn a_quarantined_replica_is_replaced_once_and_only_beside_a_leader() {
+    fn a_quarantined_replica_is_replaced_once_and_only_if_its_group_has_a_leader() {
         let mut state = state();
         let partitions = state.topic("acme", "a").unwrap().partitions.clone();
         let lost = |at: &wire::PartitionPlacement| LostReplica { group: at.group, replica: at.replicas[0].replica };

@@ -12,7 +12,7 @@
 //!
 //! A partition halted by a panic does not count either: it would make every node unready at once.
 //!
-//! A node that cannot reach a quorum asks each peer and reports the answers: it may have been removed, or its
+//! A node that cannot reach a quorum asks each peer and reports the results: it may have been removed, or its
 //! certificate may be rejected. The administrator will look for the cause here, since the peers only see a node down.
 
 use std::{
@@ -37,8 +37,8 @@ use crate::{
     metadata::{MetadataState, replica_on},
     partition::Partition,
     peer::{
-        Numbers, ask_within,
-        requests::{Who, WhoIs},
+        Numbers, call_with_timeout,
+        requests::{LookUpNode, NodeLookup},
         status::Report,
     },
     routing::Router,
@@ -48,12 +48,12 @@ use crate::{
 const READY_INTERVAL: Duration = Duration::from_secs(1);
 const UNREADY_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeouts for a response from a quorum and from a single peer.
-const MAJORITY_PATIENCE: Duration = Duration::from_secs(3);
-const ASK_PATIENCE: Duration = Duration::from_secs(1);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Peers are asked after this long without a quorum, which is longer than an election takes.
-const SILENCE_MIN: Duration = Duration::from_secs(3);
+const DIAGNOSIS_DELAY: Duration = Duration::from_secs(3);
 /// How long a quorum's response stays valid, so that an election does not make the node unready.
-const NEWS_PATIENCE: Duration = Duration::from_secs(5);
+const REPORT_TTL: Duration = Duration::from_secs(5);
 
 /// Checks whether this node should serve clients.
 pub(crate) struct Readiness {
@@ -61,27 +61,27 @@ pub(crate) struct Readiness {
     capacity: Arc<Capacity>,
     pub(super) origin: Origin,
     stopping: watch::Receiver<bool>,
-    seen: Mutex<Seen>,
+    last_check: Mutex<LastCheck>,
 }
 
 /// The result of the last readiness check.
-struct Seen {
+struct LastCheck {
     /// When a quorum last responded (or when the node started), and whether one ever has.
-    answered_at: Instant,
-    has_answered: bool,
+    quorum_at: Instant,
+    has_had_quorum: bool,
     /// Why no quorum responds, according to the peers.
-    alone: Option<String>,
+    isolation: Option<String>,
     /// The index that each local replica must apply before the node first becomes ready: its leader's, when asked.
     goals: HashMap<GroupId, RaftIndex>,
     /// Whether the goals were reached. After that, ordinary follower lag does not affect readiness.
-    has_come: bool,
+    has_caught_up: bool,
     /// A one-line reason why the goals are not reached yet.
     lags: Option<String>,
 }
 
-impl Seen {
-    fn is_answered(&self) -> bool {
-        self.has_answered && self.answered_at.elapsed() < NEWS_PATIENCE
+impl LastCheck {
+    fn has_quorum(&self) -> bool {
+        self.has_had_quorum && self.quorum_at.elapsed() < REPORT_TTL
     }
 }
 
@@ -93,30 +93,30 @@ impl Readiness {
         origin: Origin,
         stopping: watch::Receiver<bool>,
     ) -> Self {
-        let seen = Seen {
-            answered_at: Instant::now(),
-            has_answered: false,
-            alone: None,
+        let last_check = LastCheck {
+            quorum_at: Instant::now(),
+            has_had_quorum: false,
+            isolation: None,
             goals: HashMap::new(),
-            has_come: false,
+            has_caught_up: false,
             lags: None,
         };
-        Self { router, capacity, origin, stopping, seen: seen.into() }
+        Self { router, capacity, origin, stopping, last_check: last_check.into() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, LastCheck> {
+        self.last_check.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The certificates of this node, if it has some.
+    /// This node's TLS certificates, if configured.
     pub(crate) fn certificates(&self) -> Option<&Certificates> {
         self.origin.certificates.as_deref()
     }
 
     /// Why no quorum responds, if none does.
-    fn alone(&self) -> Option<String> {
-        let seen = self.lock();
-        seen.alone.clone().filter(|_| !seen.is_answered())
+    fn isolation(&self) -> Option<String> {
+        let last_check = self.lock();
+        last_check.isolation.clone().filter(|_| !last_check.has_quorum())
     }
 
     /// Why this node is not ready, or `None`. While it is not, it should get no clients and no other node should be
@@ -126,7 +126,7 @@ impl Readiness {
         if *self.stopping.borrow() {
             return Some("the node is shutting down".to_owned());
         }
-        if let Some(reason) = self.router.host.supervisor().failure().or_else(|| self.capacity.refuses_clients()) {
+        if let Some(reason) = self.router.host.supervisor().failure().or_else(|| self.capacity.connection_problem()) {
             return Some(reason);
         }
         if let Some(reason) = status.stopped {
@@ -140,10 +140,10 @@ impl Readiness {
         }
         let published = self.router.metadata.published();
         if published.state.nodes().is_empty() || published.lease_keys.is_empty() {
-            return Some("the cluster is not formed yet".to_owned());
+            return Some("the cluster is not bootstrapped yet".to_owned());
         }
-        if !self.lock().is_answered() {
-            return Some("no majority of the nodes has answered yet".to_owned());
+        if !self.lock().has_quorum() {
+            return Some("waiting for a response from a quorum".to_owned());
         }
         if let Some(problem) = self.membership_problem() {
             return Some(problem);
@@ -153,93 +153,94 @@ impl Readiness {
         }
         if !self.router.replicas.complete(&published.state) {
             let shortage = self.capacity.shortage().filter(|_| self.router.replicas.is_over_limit());
-            return Some(shortage.unwrap_or_else(|| "replicas are being opened".to_owned()));
+            return Some(shortage.unwrap_or_else(|| "opening replicas".to_owned()));
         }
-        if let Some(filling) = self.filling(&published.state) {
-            return Some(filling);
+        if let Some(replacements_in_progress) = self.replacements_in_progress(&published.state) {
+            return Some(replacements_in_progress);
         }
-        let seen = self.lock();
-        (!seen.has_come).then(|| seen.lags.clone().unwrap_or_else(|| "replicas catch up".to_owned()))
+        let last_check = self.lock();
+        (!last_check.has_caught_up)
+            .then(|| last_check.lags.clone().unwrap_or_else(|| "replicas are catching up".to_owned()))
     }
 
     /// Why this node is cut off from the cluster: one line, including the remedy if known.
     pub(crate) fn cut_off(&self) -> Option<String> {
-        if let Some(reason) = self.alone() {
+        if let Some(reason) = self.isolation() {
             return Some(reason);
         }
         let published = self.router.metadata.published();
         let replica = published.state.metadata_replica_of(self.router.node.0).unwrap_or_default();
         let is_member = self.router.metadata.is_starting() || replica == self.router.metadata.group().replica().0;
-        (!is_member).then(|| strayed(self.router.node, replica))
+        (!is_member).then(|| removal_advice(self.router.node, replica))
     }
 
     /// Why this node is not a full member yet.
     fn membership_problem(&self) -> Option<String> {
         if self.router.metadata.is_starting() {
-            return Some("the node catches up with the metadata".to_owned());
+            return Some("the node is catching up with the metadata".to_owned());
         }
         let metadata = self.router.metadata.group();
-        let votes = is_only(metadata, self.router.node, metadata.replica().0);
-        (!votes).then(|| "the node does not vote on the metadata yet".to_owned())
+        let votes = is_sole_voter_on(metadata, self.router.node, metadata.replica().0);
+        (!votes).then(|| "the node is not a metadata voter yet".to_owned())
     }
 
     /// Checks readiness periodically, until stopped.
     pub(crate) async fn run(self: Arc<Self>, reports: Arc<Reports>) {
         let mut stopping = self.stopping.clone();
-        let look = async {
+        let check = async {
             loop {
-                self.look(&reports).await;
+                self.check(&reports).await;
                 let is_ready = self.not_ready().is_none();
                 sleep(if is_ready { READY_INTERVAL } else { UNREADY_INTERVAL }).await;
             }
         };
         tokio::select! {
-            () = look => {}
+            () = check => {}
             _ = stopping.wait_for(|stopping| *stopping) => {}
         }
     }
 
-    async fn look(&self, reports: &Reports) {
-        if timeout(MAJORITY_PATIENCE, self.router.metadata.refresh()).await == Ok(true) {
-            let was_alone = {
-                let mut seen = self.lock();
-                (seen.answered_at, seen.has_answered) = (Instant::now(), true);
-                seen.alone.take().is_some()
+    async fn check(&self, reports: &Reports) {
+        if timeout(QUORUM_TIMEOUT, self.router.metadata.refresh()).await == Ok(true) {
+            let was_isolated = {
+                let mut last_check = self.lock();
+                (last_check.quorum_at, last_check.has_had_quorum) = (Instant::now(), true);
+                last_check.isolation.take().is_some()
             };
-            if was_alone {
-                tracing::info!("a majority of the nodes answers again");
+            if was_isolated {
+                tracing::info!("a quorum is reachable again");
             }
-            if !self.lock().has_come {
-                self.look_at_replicas(reports).await;
+            if !self.lock().has_caught_up {
+                self.check_replicas(reports).await;
             }
-        } else if self.lock().answered_at.elapsed() >= SILENCE_MIN {
-            let alone = self.ask_why().await;
-            let is_new = alone.is_some() && self.lock().alone != alone;
-            if let (true, Some(reason)) = (is_new, &alone) {
+        } else if self.lock().quorum_at.elapsed() >= DIAGNOSIS_DELAY {
+            let isolation = self.diagnose_isolation().await;
+            let is_new = isolation.is_some() && self.lock().isolation != isolation;
+            if let (true, Some(reason)) = (is_new, &isolation) {
                 tracing::error!(reason, "this node is cut off from the cluster");
             }
-            self.lock().alone = alone;
+            self.lock().isolation = isolation;
         }
     }
 
-    /// Compares the replicas here with what their leaders had when they were first asked.
-    async fn look_at_replicas(&self, reports: &Reports) {
+    /// Compares the local replicas with the applied indexes that their leaders first reported.
+    async fn check_replicas(&self, reports: &Reports) {
         let published = self.router.metadata.published();
         if self.router.metadata.is_starting() || !self.router.replicas.complete(&published.state) {
             return;
         }
         let reports = reports.collect().await;
         let open = self.router.replicas.open();
-        let mut seen = self.lock();
-        let lags = open.iter().find_map(|partition| self.lag(partition, &reports, &mut seen.goals));
-        seen.has_come = lags.is_none() && self.filling(&published.state).is_none();
-        if seen.has_come {
-            seen.goals = HashMap::new();
+        let mut last_check = self.lock();
+        let lags = open.iter().find_map(|partition| self.lag(partition, &reports, &mut last_check.goals));
+        last_check.has_caught_up = lags.is_none() && self.replacements_in_progress(&published.state).is_none();
+        if last_check.has_caught_up {
+            last_check.goals = HashMap::new();
         }
-        seen.lags = lags;
+        last_check.lags = lags;
     }
 
-    /// What a replica here lacks, one line.
+    /// A one-line description of a local replica's lag, if it has not reached its goal.
     fn lag(
         &self,
         partition: &Partition,
@@ -251,22 +252,23 @@ impl Readiness {
             return None;
         }
         let name = || format!("{}/{}", partition.topic().name, partition.partition());
-        let told = || reports.iter().find_map(|(_, report)| report.applied_in(group.id()));
-        let Some(goal) = goals.get(&group.id()).copied().or_else(told) else {
+        let reported = || reports.iter().find_map(|(_, report)| report.applied_in(group.id()));
+        let Some(goal) = goals.get(&group.id()).copied().or_else(reported) else {
             // Without a quorum of its nodes the partition cannot elect a leader, whatever this node does.
             let voters = group.status().voters;
-            let there_count = voters.iter().filter(|node| can_vote(&self.router, **node, group)).count();
-            return (there_count > voters.len() / 2).then(|| format!("{} has no leader", name()));
+            let available_count = voters.iter().filter(|node| can_vote(&self.router, **node, group)).count();
+            return (available_count > voters.len() / 2).then(|| format!("{} has no leader", name()));
         };
         goals.insert(group.id(), goal);
         let applied = group.readable().borrow().index.map_or(0, |index| index.0);
         let behind = goal.0.saturating_sub(applied);
-        (behind > 0).then(|| format!("{} lacks {behind} entries that were there when this node came", name()))
+        (behind > 0)
+            .then(|| format!("{} is catching up: {behind} entries behind its leader's position at startup", name()))
     }
 
     /// A one-line description of the local replacement replicas that are not voters yet.
-    fn filling(&self, state: &MetadataState) -> Option<String> {
-        let is_filling = |at: &&wire::PartitionPlacement| {
+    fn replacements_in_progress(&self, state: &MetadataState) -> Option<String> {
+        let is_copying = |at: &&wire::PartitionPlacement| {
             let (settled, replica) =
                 (at.replicas.iter().find(|at| at.node == self.router.node.0), replica_on(at, self.router.node.0));
             let (Some(settled), Some(replica)) = (settled, replica) else { return false };
@@ -276,42 +278,50 @@ impl Readiness {
             }
             let partition = self.router.replicas.get(GroupId(at.group));
             settled.replica != replica
-                && !partition.is_some_and(|here| is_only(here.group(), self.router.node, replica))
+                && !partition.is_some_and(|here| is_sole_voter_on(here.group(), self.router.node, replica))
         };
-        let count = state.topics().flat_map(|topic| &topic.partitions).filter(is_filling).count();
+        let count = state.topics().flat_map(|topic| &topic.partitions).filter(is_copying).count();
         (count > 0).then(|| format!("{count} replicas are being copied from other nodes"))
     }
 
-    /// Asks each other node what it knows of this one. `None` while that is not known, as in an election.
-    async fn ask_why(&self) -> Option<String> {
+    /// Asks the peers why no quorum responds. `None` while that is unknown, as during an election.
+    async fn diagnose_isolation(&self) -> Option<String> {
         let nodes = self.router.nodes();
         let others: Vec<&wire::NodeInfo> = nodes.iter().filter(|info| info.node != self.router.node.0).collect();
-        let asked = others.iter().map(|info| async {
-            match ask_within::<WhoIs>(ASK_PATIENCE, &self.router.host, info.node.into(), &Numbers([self.router.node.0]))
-                .await
+        let calls = others.iter().map(|info| async {
+            match call_with_timeout::<LookUpNode>(
+                CALL_TIMEOUT,
+                &self.router.host,
+                info.node.into(),
+                &Numbers([self.router.node.0]),
+            )
+            .await
             {
-                Ok(who) => Ok(who),
-                // It answers, and waits for others itself.
-                Err(ForwardError::Refused(_)) => Ok(Who::default()),
+                Ok(lookup) => Ok(lookup),
+                // The peer is up, but is itself waiting for others.
+                Err(ForwardError::Refused(_)) => Ok(NodeLookup::default()),
                 Err(ForwardError::Unreachable { reason, .. }) => {
                     let reason = reason.trim_start_matches("node is unreachable: ");
                     Err(certificate_problem(reason).unwrap_or_else(|| reason.to_owned()))
                 }
             }
         });
-        let answers = join_all(asked).await;
+        let responses = join_all(calls).await;
         let own = self.router.metadata.group().replica().0;
-        let told = answers.iter().flatten().find(|who| who.formed);
-        if let Some(who) = told.filter(|who| who.metadata_replica != own) {
-            return Some(strayed(self.router.node, who.metadata_replica));
+        let reported = responses.iter().flatten().find(|lookup| lookup.formed);
+        if let Some(lookup) = reported.filter(|lookup| lookup.metadata_replica != own) {
+            return Some(removal_advice(self.router.node, lookup.metadata_replica));
         }
-        let away: Vec<_> =
-            others.iter().zip(&answers).filter_map(|(info, answer)| Some((info, answer.as_ref().err()?))).collect();
-        if nodes.len() - away.len() > nodes.len() / 2 {
+        let unreachable: Vec<_> = others
+            .iter()
+            .zip(&responses)
+            .filter_map(|(info, response)| Some((info, response.as_ref().err()?)))
+            .collect();
+        if nodes.len() - unreachable.len() > nodes.len() / 2 {
             return None;
         }
-        let mut reason = format!("no majority: of {} nodes {} answer", nodes.len(), nodes.len() - away.len());
-        for (info, problem) in away {
+        let mut reason = format!("no quorum: of {} nodes, {} responded", nodes.len(), nodes.len() - unreachable.len());
+        for (info, problem) in unreachable {
             // Writing to a String cannot fail.
             let _ = write!(reason, "; node {} at {}: {problem}", info.node, info.peer_address);
         }
@@ -324,29 +334,29 @@ pub(super) fn can_vote(router: &Router, node: NodeId, group: &Group) -> bool {
 }
 
 /// Instructions for a node whose data the cluster no longer uses. `replica` is its replacement, or 0 if there is none.
-fn strayed(node: NodeId, replica: u64) -> String {
-    let anew = "stop it, move its data directory away, and start it with an empty one";
+fn removal_advice(node: NodeId, replica: u64) -> String {
+    let remedy = "stop it, move its data directory away, and start it with an empty one";
     match replica {
         0 => format!(
-            "node {node} was removed from the cluster, which takes nothing from its data any more: to bring it back, {anew}; then \
-             run `arqon cluster add-node {node}`"
+            "node {node} was removed from the cluster and its data is no longer used; to add it back, {remedy}; \
+             then run `arqon cluster add-node {node}`"
         ),
-        _ => format!("the cluster has given node {node} up and counts on other replicas in its place: {anew}"),
+        _ => format!("the cluster has replaced the replicas of node {node} and no longer uses its data; {remedy}"),
     }
 }
 
 /// Explains a certificate-related connection failure to the administrator.
 fn certificate_problem(reason: &str) -> Option<String> {
     if reason.contains("invalid peer certificate") {
-        return Some(format!("its certificate is refused here, see tls.ca_file: {reason}"));
+        return Some(format!("this node rejects its certificate, see tls.ca_file: {reason}"));
     }
-    let is_refused = reason.contains("received fatal alert");
-    is_refused.then(|| format!("it refuses the certificate of this node, see tls.certificate_file: {reason}"))
+    let is_rejected = reason.contains("received fatal alert");
+    is_rejected.then(|| format!("it rejects this node's certificate, see tls.certificate_file: {reason}"))
 }
 
 /// Whether `replica` is the only voter on `node`. A lost replica counts as a voter until it is removed, although it
 /// can no longer vote.
-pub(super) fn is_only(group: &Group, node: NodeId, replica: u64) -> bool {
+pub(super) fn is_sole_voter_on(group: &Group, node: NodeId, replica: u64) -> bool {
     let voters = group.voters();
     let there = voters.iter().filter(|(_, at)| **at == node);
     there.map(|(replica, _)| replica.0).eq([replica])

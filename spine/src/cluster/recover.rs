@@ -37,18 +37,18 @@ fn is_lost(replica: &OfflineReplica, lost: &BTreeSet<u64>) -> bool {
 /// Why a recovery failed, in one line.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// An argument is wrong.
+    /// An argument is invalid.
     #[error("{flag}: {problem}")]
     Argument {
-        /// Which one.
+        /// The command-line flag.
         flag: &'static str,
         /// What is wrong with it.
         problem: String,
     },
-    /// The data directory cannot be used: a node runs on it, for example.
+    /// The data directory cannot be opened, for example because a node is running on it.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The disk failed. Groups recovered so far stay so; run it again.
+    /// A disk error. Groups recovered so far remain recovered; run the recovery again.
     #[error("{}: {source}", path.display())]
     Io {
         /// The data directory.
@@ -65,7 +65,7 @@ pub struct LostPartition {
     pub tenant: String,
     /// Its topic.
     pub topic: String,
-    /// Which partition.
+    /// The partition index.
     pub partition: u32,
     /// Its Raft group.
     pub group: GroupId,
@@ -79,7 +79,7 @@ pub struct LostPartition {
     pub is_empty: bool,
 }
 
-/// What a survivor has of a partition.
+/// The offsets that a survivor has of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
     /// First offset.
@@ -101,7 +101,7 @@ pub struct UnsafeRecovery {
     lost: BTreeSet<u64>,
     metadata: OfflineReplica,
     partitions: Vec<LostPartition>,
-    here: Vec<(LostPartition, OfflineReplica)>,
+    local: Vec<(LostPartition, OfflineReplica)>,
 }
 
 impl UnsafeRecovery {
@@ -111,7 +111,7 @@ impl UnsafeRecovery {
     /// # Errors
     /// [`RecoverError`]; nothing was changed.
     pub fn plan(config: &Config, lost: BTreeSet<u64>, keeper: Option<u64>) -> Result<Self, RecoverError> {
-        let refuse = |flag, problem: String| RecoverError::Argument { flag, problem };
+        let argument_error = |flag, problem: String| RecoverError::Argument { flag, problem };
         let (node, path) = (config.node_id(), config.data.clone());
         let keeper = NodeId(keeper.unwrap_or(node.0));
         let identity = Identity { cluster: config.cluster.clone(), node };
@@ -119,55 +119,61 @@ impl UnsafeRecovery {
         let logs = store.logs().map_err(|source| RecoverError::Io { path: path.clone(), source })?;
         let replica = logs.iter().rfind(|(group, _)| *group == GroupId::METADATA).map(|(_, replica)| *replica);
         let Some(replica) = replica else {
-            return Err(refuse("--config", "the data directory has no metadata".to_owned()));
+            return Err(argument_error("--config", "the data directory has no metadata".to_owned()));
         };
         let (reader, state) = MetadataReader::new();
         let metadata = OfflineReplica::open(&store, GroupId::METADATA, replica, Box::new(reader))?;
         // Without the entries after the damage, topics would be missing, and so would their logs.
         if let Some(damage) = metadata.damage() {
             let problem = format!(
-                "the metadata is damaged ({}: {}); go on from another survivor, or put a copy of the directory back",
+                "the metadata is damaged ({}: {}); recover from another survivor, or restore the data directory \
+                 from a backup",
                 damage.place, damage.reason
             );
-            return Err(refuse("--config", problem));
+            return Err(argument_error("--config", problem));
         }
         let state = state.borrow().clone();
         let known: BTreeSet<u64> = state.nodes().iter().map(|info| info.node).collect();
         if let Some(unknown) = lost.iter().find(|node| !known.contains(node)) {
-            return Err(refuse("--lost", format!("node {unknown} is not in the cluster, which has {known:?}")));
+            return Err(argument_error(
+                "--lost",
+                format!("node {unknown} is not in the cluster, whose nodes are {known:?}"),
+            ));
         }
         if lost.contains(&node.0) {
-            return Err(refuse("--lost", format!("node {node} is this one")));
+            return Err(argument_error("--lost", format!("node {node} is this node and cannot be listed as lost")));
         }
         if lost.contains(&keeper.0) || !known.contains(&keeper.0) {
-            return Err(refuse("--keep", format!("node {keeper} is not a survivor")));
+            return Err(argument_error("--keep", format!("node {keeper} is not a survivor")));
         }
         if !is_lost(&metadata, &lost) {
-            let problem = "most nodes are left: start them; `arqon cluster decommission` replaces the others";
-            return Err(refuse("--lost", problem.to_owned()));
+            let problem = "a quorum has survived; start the remaining nodes, and replace the lost ones with `arqon cluster \
+             decommission`";
+            return Err(argument_error("--lost", problem.to_owned()));
         }
-        let mut recovery = Self { path, store, node, keeper, lost, metadata, partitions: Vec::new(), here: Vec::new() };
-        recovery.look_at_partitions(&state)?;
+        let mut recovery =
+            Self { path, store, node, keeper, lost, metadata, partitions: Vec::new(), local: Vec::new() };
+        recovery.plan_partitions(&state)?;
         Ok(recovery)
     }
 
-    fn look_at_partitions(&mut self, state: &MetadataState) -> Result<(), RecoverError> {
+    fn plan_partitions(&mut self, state: &MetadataState) -> Result<(), RecoverError> {
         for topic in state.topics() {
             for (index, placement) in topic.partitions.iter().enumerate() {
-                let is_left = |at: &&wire::ReplicaNode| !self.lost.contains(&at.node);
-                let is_majority = |list: &[wire::ReplicaNode]| list.iter().filter(is_left).count() > list.len() / 2;
-                let here = self.open_here(placement)?;
+                let survives = |at: &&wire::ReplicaNode| !self.lost.contains(&at.node);
+                let is_majority = |list: &[wire::ReplicaNode]| list.iter().filter(survives).count() > list.len() / 2;
+                let local = self.open_local(placement)?;
                 // The local log is authoritative for the voters; without one, fall back to the metadata.
-                let has_majority = match &here {
+                let has_quorum = match &local {
                     Some(replica) => !is_lost(replica, &self.lost),
                     None => is_majority(&placement.replicas) && is_majority(wanted_replicas(placement)),
                 };
-                if has_majority {
+                if has_quorum {
                     continue;
                 }
                 let known = placement.replicas.iter().chain(&placement.target).chain(&placement.extra);
-                let mut left: BTreeSet<u64> = known.filter(is_left).map(|at| at.node).collect();
-                if here.is_none() {
+                let mut left: BTreeSet<u64> = known.filter(survives).map(|at| at.node).collect();
+                if local.is_none() {
                     left.remove(&self.node.0);
                 }
                 let keeper = if left.contains(&self.keeper.0) { Some(self.keeper.0) } else { left.first().copied() };
@@ -182,13 +188,13 @@ impl UnsafeRecovery {
                     is_empty: keeper.is_none(),
                 };
                 if keeper == Some(self.node.0)
-                    && let Some(replica) = here
+                    && let Some(replica) = local
                 {
                     let others: Vec<u64> = left.into_iter().filter(|node| *node != self.node.0).collect();
                     if let (Some(damage), [other, ..]) = (replica.damage(), others.as_slice()) {
                         let problem = format!(
-                            "{}/{index} is damaged here from offset {} on, and node {other} has a replica, too: start all \
-                             nodes that are left, which repairs it, and then try again; or keep that one",
+                            "{}/{index} is damaged on this node from offset {}, and node {other} has another \
+                             replica; start all surviving nodes to repair it and try again, or keep that node",
                             topic.config.name, damage.first_offset
                         );
                         return Err(RecoverError::Argument { flag: "--keep", problem });
@@ -197,7 +203,7 @@ impl UnsafeRecovery {
                     let (start, end) = replica.offsets();
                     let certain = replica.committed_offset().map_err(|source| self.failed(source))?;
                     lost.kept = Some(Kept { start, certain, end, log_end: replica.log_end() });
-                    self.here.push((lost.clone(), replica));
+                    self.local.push((lost.clone(), replica));
                 }
                 self.partitions.push(lost);
             }
@@ -205,8 +211,8 @@ impl UnsafeRecovery {
         Ok(())
     }
 
-    /// The replica of a partition on this node; none when its log is gone or may not be trusted.
-    fn open_here(&self, placement: &wire::PartitionPlacement) -> Result<Option<OfflineReplica>, RecoverError> {
+    /// Opens the local replica of a partition; `None` if its log is missing or quarantined.
+    fn open_local(&self, placement: &wire::PartitionPlacement) -> Result<Option<OfflineReplica>, RecoverError> {
         let group = GroupId(placement.group);
         let Some(replica) = replica_on(placement, self.node.0).map(ReplicaId) else { return Ok(None) };
         if !self.store.has_log(group, replica).map_err(|source| self.failed(source))? {
@@ -216,7 +222,7 @@ impl UnsafeRecovery {
             Ok(replica) if replica.voters().is_empty() => Ok(None),
             Ok(replica) => Ok(Some(replica)),
             Err(OpenError::Quarantined { reason, .. }) => {
-                tracing::warn!(group = group.0, reason, "a replica here may not be trusted and does not count");
+                tracing::warn!(group = group.0, reason, "ignoring a quarantined replica");
                 Ok(None)
             }
             Err(error) => Err(error.into()),
@@ -227,7 +233,7 @@ impl UnsafeRecovery {
         RecoverError::Io { path: self.path.clone(), source }
     }
 
-    /// The partitions that have lost their majority.
+    /// The partitions that have lost their quorum.
     #[must_use]
     pub fn partitions(&self) -> &[LostPartition] {
         &self.partitions
@@ -247,7 +253,7 @@ impl UnsafeRecovery {
         Box::pin(async move {
             let path = self.path.clone();
             let failed = |source| RecoverError::Io { path: path.clone(), source };
-            for (_, replica) in &self.here {
+            for (_, replica) in &self.local {
                 replica.become_only_member(self.node, Vec::new()).await.map_err(failed)?;
             }
             if self.is_keeper() {
@@ -272,7 +278,7 @@ impl UnsafeRecovery {
                 drop(self.metadata);
                 self.store.delete_log(GroupId::METADATA, replica).map_err(failed)?;
             }
-            drop(self.here);
+            drop(self.local);
             self.store.close().await;
             Ok(())
         })

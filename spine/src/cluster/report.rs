@@ -10,22 +10,22 @@ use arqon_raft::Group;
 
 use super::{
     Health, Membership, Readiness,
-    ready::{can_vote, is_only},
+    ready::{can_vote, is_sole_voter_on},
 };
 use crate::{
     capacity::Capacity,
     metadata::{metadata_replica, replica_on},
     partition::Partition,
     peer::{
-        ask_all,
+        call_all,
         requests::GetReport,
         status::{Lagging, Report},
     },
     routing::{Router, halted::halted_partitions},
 };
 
-/// How long another node may take to report on itself.
-const REPORT_PATIENCE: Duration = Duration::from_secs(1);
+/// Timeout for another node's status report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Builds this node's report and collects those of the others.
 pub(crate) struct Reports {
@@ -43,12 +43,12 @@ impl Reports {
         let mut problems =
             [self.router.replicas.problems(), self.router.replicas.damage(), self.health.problems()].concat();
         problems.extend(halted_partitions(&self.router).iter().map(ToString::to_string));
-        problems.extend(self.capacity.shortage().into_iter().chain(self.capacity.refuses_clients()));
+        problems.extend(self.capacity.shortage().into_iter().chain(self.capacity.connection_problem()));
         if let Some(reason) = self.router.metadata.group().status().stopped {
             problems.push(format!("the metadata group has stopped: {reason}"));
         }
         if self.health.is_slow.load(Ordering::Relaxed) {
-            problems.push("the disk takes over 500 ms for a flush; other nodes lead".to_owned());
+            problems.push("slow disk: flushes take over 500 ms, so this node gives up leadership".to_owned());
         }
         let now = self.health.now_seconds();
         problems.extend(self.readiness.certificates().into_iter().flat_map(|certificates| certificates.problems(now)));
@@ -84,9 +84,9 @@ impl Reports {
         }
     }
 
-    /// The reports of this node and of all others that answer within a second.
+    /// The reports of this node and of all others that respond within a second.
     pub(crate) async fn collect(&self) -> Vec<(NodeId, Report)> {
-        let mut reports = ask_all::<GetReport>(REPORT_PATIENCE, &self.router.host, self.router.others(), &()).await;
+        let mut reports = call_all::<GetReport>(REPORT_TIMEOUT, &self.router.host, self.router.others(), &()).await;
         reports.push((self.router.node, self.own()));
         reports.sort_by_key(|(node, _)| node.0);
         reports
@@ -99,12 +99,14 @@ impl Reports {
             if !group.is_ready() {
                 return None;
             }
-            let is_there = |node: NodeId, replica: u64| {
-                can_vote(&self.router, node, group) && group.is_caught_up(node) && is_only(group, node, replica)
+            let is_in_sync = |node: NodeId, replica: u64| {
+                can_vote(&self.router, node, group)
+                    && group.is_caught_up(node)
+                    && is_sole_voter_on(group, node, replica)
             };
             let others = wanted.into_iter().filter(|(node, _)| *node != self.router.node.0);
             let nodes =
-                others.filter(|(node, replica)| !is_there(NodeId(*node), *replica)).map(|(node, _)| node).collect();
+                others.filter(|(node, replica)| !is_in_sync(NodeId(*node), *replica)).map(|(node, _)| node).collect();
             Some(Lagging { group: group.id().0, nodes }).filter(|lagging| !lagging.nodes.is_empty())
         };
         let members = published.state.nodes().iter().map(|info| (info.node, metadata_replica(info))).collect();

@@ -16,7 +16,7 @@ use super::HealthMonitor;
 
 const SLOW_MIN: Duration = Duration::from_millis(500);
 const SLOW_SECOND_COUNT: u32 = 10;
-const WELL_SECOND_COUNT: u32 = 30;
+const HEALTHY_SECOND_COUNT: u32 = 30;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Cumulative flush counters, and whether entries are waiting now.
@@ -41,14 +41,14 @@ impl Flushes {
 
 /// Classifies the disk from one sample per second.
 #[derive(Debug, Default)]
-struct Judge {
+struct Detector {
     before: Flushes,
     slow_seconds: u32,
-    well_seconds: u32,
+    healthy_seconds: u32,
     is_slow: bool,
 }
 
-impl Judge {
+impl Detector {
     /// Whether the disk counts as slow after a second that ended with `now`.
     fn next(&mut self, now: Flushes) -> bool {
         let count = now.count.saturating_sub(self.before.count);
@@ -57,16 +57,16 @@ impl Judge {
         let is_stuck = count == 0 && now.is_waiting && self.before.is_waiting;
         self.before = now;
         if is_stuck || slow_count * 100 > count {
-            (self.slow_seconds, self.well_seconds) = (self.slow_seconds + 1, 0);
+            (self.slow_seconds, self.healthy_seconds) = (self.slow_seconds + 1, 0);
         } else {
-            self.well_seconds += 1;
-            if count > 0 || self.well_seconds >= WELL_SECOND_COUNT {
+            self.healthy_seconds += 1;
+            if count > 0 || self.healthy_seconds >= HEALTHY_SECOND_COUNT {
                 self.slow_seconds = 0;
             }
         }
         if self.slow_seconds >= SLOW_SECOND_COUNT {
             self.is_slow = true;
-        } else if self.well_seconds >= WELL_SECOND_COUNT {
+        } else if self.healthy_seconds >= HEALTHY_SECOND_COUNT {
             self.is_slow = false;
         }
         self.is_slow
@@ -76,18 +76,18 @@ impl Judge {
 /// Watches the disk and gives leadership away while it is slow, until stopped.
 pub(crate) async fn watch_disk(monitor: Arc<HealthMonitor>, store: Store, mut stopping: watch::Receiver<bool>) {
     let metrics = store.metrics();
-    let mut judge = Judge { before: Flushes::of(&metrics), ..Judge::default() };
+    let mut detector = Detector { before: Flushes::of(&metrics), ..Detector::default() };
     loop {
         tokio::select! {
             () = sleep(INTERVAL) => {}
             _ = stopping.wait_for(|stopping| *stopping) => return,
         }
-        let is_slow = judge.next(Flushes::of(&metrics));
+        let is_slow = detector.next(Flushes::of(&metrics));
         if monitor.health.is_slow.swap(is_slow, Ordering::Relaxed) != is_slow {
-            tracing::warn!(is_slow, "the disk of this node takes over 500 ms for a flush: others lead meanwhile");
+            tracing::warn!(is_slow, "disk speed changed: this node gives up leadership while flushes take over 500 ms");
         }
         if is_slow {
-            monitor.hand_over().await;
+            monitor.step_down().await;
         }
     }
 }
@@ -96,44 +96,47 @@ pub(crate) async fn watch_disk(monitor: Arc<HealthMonitor>, store: Store, mut st
 mod tests {
     use super::*;
 
-    fn seconds(judge: &mut Judge, total: u32, count: u64, slow_count: u64, is_waiting: bool) -> bool {
-        let mut is_slow = judge.is_slow;
+    fn seconds(detector: &mut Detector, total: u32, count: u64, slow_count: u64, is_waiting: bool) -> bool {
+        let mut is_slow = detector.is_slow;
         for _ in 0..total {
-            let Flushes { count: before, slow_count: slow_before, .. } = judge.before;
+            let Flushes { count: before, slow_count: slow_before, .. } = detector.before;
             let now = Flushes { count: before + count, slow_count: slow_before + slow_count, is_waiting };
-            is_slow = judge.next(now);
+            is_slow = detector.next(now);
         }
         is_slow
     }
 
     #[test]
-    fn ten_slow_seconds_make_a_node_slow_and_thirty_good_ones_well() {
-        let mut judge = Judge::default();
-        assert!(!seconds(&mut judge, 9, 20, 1, true));
-        assert!(!seconds(&mut judge, 1, 200, 2, true), "one in a hundred is the percentile itself");
-        assert!(!seconds(&mut judge, 9, 20, 1, true), "they count in a row only");
-        assert!(seconds(&mut judge, 1, 20, 1, true));
-        assert!(seconds(&mut judge, 29, 20, 0, true));
-        assert!(!seconds(&mut judge, 1, 20, 0, true));
+    fn a_disk_is_slow_after_ten_slow_seconds_and_recovers_after_thirty() {
+        let mut detector = Detector::default();
+        assert!(!seconds(&mut detector, 9, 20, 1, true));
+        assert!(!seconds(&mut detector, 1, 200, 2, true), "one slow flush in a hundred is within p99");
+        assert!(!seconds(&mut detector, 9, 20, 1, true), "only consecutive slow seconds count");
+        assert!(seconds(&mut detector, 1, 20, 1, true));
+        assert!(seconds(&mut detector, 29, 20, 0, true));
+        assert!(!seconds(&mut detector, 1, 20, 0, true));
     }
 
     #[test]
-    fn a_disk_that_flushes_nothing_while_entries_wait_is_slow_and_an_idle_one_is_not() {
-        let mut judge = Judge::default();
-        assert!(!seconds(&mut judge, 100, 0, 0, false));
-        assert!(!seconds(&mut judge, 10, 0, 0, true), "what waits may have come just now");
-        assert!(seconds(&mut judge, 1, 0, 0, true));
+    fn a_stuck_disk_is_slow_but_an_idle_disk_is_not() {
+        let mut detector = Detector::default();
+        assert!(!seconds(&mut detector, 100, 0, 0, false));
+        assert!(!seconds(&mut detector, 10, 0, 0, true), "the waiting entries may have just arrived");
+        assert!(seconds(&mut detector, 1, 0, 0, true));
     }
 
     #[test]
-    fn few_but_slow_flushes_make_a_node_slow_and_rest_makes_it_well() {
-        let mut judge = Judge::default();
+    fn rare_slow_flushes_are_detected_and_a_long_idle_period_resets_them() {
+        let mut detector = Detector::default();
         for write in 1..=SLOW_SECOND_COUNT {
-            assert_eq!(seconds(&mut judge, 1, 1, 1, false), write == SLOW_SECOND_COUNT, "write {write}");
-            assert_eq!(seconds(&mut judge, 2, 0, 0, false), write == SLOW_SECOND_COUNT);
+            assert_eq!(seconds(&mut detector, 1, 1, 1, false), write == SLOW_SECOND_COUNT, "write {write}");
+            assert_eq!(seconds(&mut detector, 2, 0, 0, false), write == SLOW_SECOND_COUNT);
         }
-        assert!(seconds(&mut judge, WELL_SECOND_COUNT - 3, 0, 0, false));
-        assert!(!seconds(&mut judge, 1, 0, 0, false));
-        assert!(!seconds(&mut judge, SLOW_SECOND_COUNT - 1, 1, 1, false), "what was slow before the rest is forgotten");
+        assert!(seconds(&mut detector, HEALTHY_SECOND_COUNT - 3, 0, 0, false));
+        assert!(!seconds(&mut detector, 1, 0, 0, false));
+        assert!(
+            !seconds(&mut detector, SLOW_SECOND_COUNT - 1, 1, 1, false),
+            "slow seconds before the idle period no longer count"
+        );
     }
 }

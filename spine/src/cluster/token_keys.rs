@@ -16,9 +16,9 @@ use arqon_proto::NodeId;
 use tokio::time::Instant;
 
 /// How long a node's report stays valid.
-const NEWS_PATIENCE: Duration = Duration::from_secs(10);
+const REPORT_TTL: Duration = Duration::from_secs(10);
 
-/// The keys for tokens that this node has, and those of the others.
+/// Compares this node's token keys with those of the other nodes.
 pub(crate) struct TokenKeys {
     /// As [`arqon_proto::Verifier::marks`].
     own: Vec<u64>,
@@ -42,11 +42,11 @@ impl TokenKeys {
     }
 
     /// Records the other nodes' reports. Older versions report no keys.
-    pub(crate) fn take(&self, news: Vec<(NodeId, Vec<u64>)>) {
+    pub(crate) fn record(&self, reports: Vec<(NodeId, Vec<u64>)>) {
         let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        others.extend(news.into_iter().filter(|(_, keys)| !keys.is_empty()).map(|(node, keys)| (node, (now, keys))));
-        others.retain(|_, (at, _)| at.elapsed() < NEWS_PATIENCE);
+        others.extend(reports.into_iter().filter(|(_, keys)| !keys.is_empty()).map(|(node, keys)| (node, (now, keys))));
+        others.retain(|_, (at, _)| at.elapsed() < REPORT_TTL);
         let node_count = others.len() + 1;
         let mut counts = HashMap::<u64, usize>::new();
         for key in others.values().flat_map(|(_, keys)| keys).filter(|key| !self.own.contains(key)) {
@@ -56,14 +56,15 @@ impl TokenKeys {
         let before = self.lacking.swap(lacking, Relaxed);
         match (before, lacking) {
             (0, 1..) => tracing::warn!("{}", Self::PROBLEM),
-            (1.., 0) => tracing::info!("this node takes all tokens again that most nodes take"),
+            (1.., 0) => tracing::info!("this node again accepts the same tokens as most nodes"),
             _ => {}
         }
     }
 
-    const PROBLEM: &str = "this node refuses tokens that most nodes take, and leads nothing that another node can lead: see auth.keys, auth.issuers and auth.audience";
+    const PROBLEM: &str = "this node rejects tokens that most nodes accept, so it gives up leadership where possible; check \
+     auth.keys, auth.issuers and auth.audience";
 
-    /// What is wrong, one line.
+    /// A one-line description of the problem, if there is one.
     pub(crate) fn problem(&self) -> Option<String> {
         (self.lacking() > 0).then(|| Self::PROBLEM.to_owned())
     }
@@ -74,19 +75,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_key_that_most_nodes_have_is_missed_and_a_new_one_of_some_is_not() {
+    async fn a_missing_key_is_reported_only_if_most_nodes_have_it() {
         let keys = TokenKeys::new(&[1]);
-        keys.take(vec![(NodeId(2), vec![1, 2]), (NodeId(3), vec![1])]);
-        assert_eq!(keys.problem(), None, "a change that has begun elsewhere");
-        keys.take(vec![(NodeId(3), vec![2])]);
+        keys.record(vec![(NodeId(2), vec![1, 2]), (NodeId(3), vec![1])]);
+        assert_eq!(keys.problem(), None, "a key rotation that has started on another node");
+        keys.record(vec![(NodeId(3), vec![2])]);
         assert!(keys.problem().unwrap().contains("auth.keys"));
-        // An older program tells nothing, and what it said before it was replaced still counts.
-        keys.take(vec![(NodeId(3), vec![])]);
+        // An older version reports no keys, so the node's previous report still counts.
+        keys.record(vec![(NodeId(3), vec![])]);
         assert_eq!(keys.lacking(), 1);
-        keys.take(vec![(NodeId(2), vec![1]), (NodeId(3), vec![1])]);
+        keys.record(vec![(NodeId(2), vec![1]), (NodeId(3), vec![1])]);
         assert_eq!(keys.lacking(), 0);
         let pair = TokenKeys::new(&[1]);
-        pair.take(vec![(NodeId(2), vec![2])]);
-        assert_eq!(pair.lacking(), 0, "of two nodes either may be right");
+        pair.record(vec![(NodeId(2), vec![2])]);
+        assert_eq!(pair.lacking(), 0, "with two nodes, either may be right");
     }
 }

@@ -21,11 +21,11 @@ pub(crate) struct Certificates {
     tls: Tls,
     /// This node's peer address; `None` in a single-node cluster.
     peer_address: Option<String>,
-    held: Mutex<Held>,
+    state: Mutex<State>,
 }
 
-struct Held {
-    used: Used,
+struct State {
+    loaded: Loaded,
     /// Number of reloads.
     changes: u64,
     /// Why the current files were rejected, and whether that has been logged.
@@ -34,12 +34,12 @@ struct Held {
     warned: Option<String>,
 }
 
-struct Used {
+struct Loaded {
     files: Files,
     ports: Ports,
     validity: Option<TlsValidity>,
-    /// Why other nodes may refuse the certificate.
-    doubt: Option<String>,
+    /// Why other nodes may reject the certificate.
+    peer_rejection: Option<String>,
 }
 
 impl Certificates {
@@ -51,123 +51,120 @@ impl Certificates {
         let Some(tls) = config.tls.clone() else { return Ok(None) };
         let own = config.peers.iter().find(|peer| peer.node == config.node).filter(|_| config.peers.len() > 1);
         let peer_address = own.map(|own| own.peer.clone());
-        let used = Used::take(&tls, tls.read()?, peer_address.as_deref())?;
-        let held = Held { used, changes: 0, problem: None, warned: None };
-        Ok(Some(Self { tls, peer_address, held: held.into() }))
+        let loaded = Loaded::load(&tls, tls.read()?, peer_address.as_deref())?;
+        let state = State { loaded, changes: 0, problem: None, warned: None };
+        Ok(Some(Self { tls, peer_address, state: state.into() }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Logs startup warnings about the key file and certificate.
     pub(crate) fn warn(&self) {
         warn_if_public(&self.tls.key_file);
-        if let Some(doubt) = &self.lock().used.doubt {
-            tracing::warn!(doubt, "other nodes may refuse the certificate of this node");
+        if let Some(peer_rejection) = &self.lock().loaded.peer_rejection {
+            tracing::warn!(peer_rejection, "other nodes may reject this node's certificate");
         }
     }
 
     /// For connections to the client port.
     pub(crate) fn client(&self) -> TlsAcceptor {
-        self.lock().used.ports.client.clone()
+        self.lock().loaded.ports.client.clone()
     }
 
     /// For connections to the control port.
     pub(crate) fn control(&self) -> TlsAcceptor {
-        self.lock().used.ports.control.clone()
+        self.lock().loaded.ports.control.clone()
     }
 
     /// For connections from and to other nodes.
     pub(crate) fn peer(&self) -> PeerTls {
-        self.lock().used.ports.peer.clone()
+        self.lock().loaded.ports.peer.clone()
     }
 
     /// Expiry time of the current certificate, in Unix seconds.
-    pub(crate) fn ends(&self) -> Option<u64> {
-        self.lock().used.validity.map(|validity| validity.ends)
+    pub(crate) fn expires_at(&self) -> Option<u64> {
+        self.lock().loaded.validity.map(|validity| validity.ends)
     }
 
     /// Reloads the files if they are valid, and returns the peer port's TLS configuration if it changed. A problem is
     /// logged only if it persists until the next check, because certificate and key are replaced one after the other.
-    pub(crate) fn look(&self) -> Option<PeerTls> {
+    pub(crate) fn reload(&self) -> Option<PeerTls> {
         let read = self.tls.read();
-        let mut held = self.lock();
-        if read.as_ref().is_ok_and(|files| *files == held.used.files) {
-            held.problem = None;
+        let mut state = self.lock();
+        if read.as_ref().is_ok_and(|files| *files == state.loaded.files) {
+            state.problem = None;
             return None;
         }
-        match read.and_then(|files| Used::take(&self.tls, files, self.peer_address.as_deref())) {
-            Ok(next) if next.doubt.is_none() || held.used.doubt.is_some() => {
-                held.changes += 1;
+        match read.and_then(|files| Loaded::load(&self.tls, files, self.peer_address.as_deref())) {
+            Ok(next) if next.peer_rejection.is_none() || state.loaded.peer_rejection.is_some() => {
+                state.changes += 1;
                 // The counter makes each line unique: identical log lines are suppressed and only counted for a minute.
                 tracing::info!(
                     file = %self.tls.certificate_file.display(),
-                    change = held.changes,
-                    "certificate, key and CA were read anew"
+                    change = state.changes,
+                    "reloaded the TLS certificate, key and CA"
                 );
-                (held.used, held.problem) = (next, None);
-                return Some(held.used.ports.peer.clone());
+                (state.loaded, state.problem) = (next, None);
+                return Some(state.loaded.ports.peer.clone());
             }
-            Ok(next) => held.meet(next.doubt.unwrap_or_default()),
-            Err(error) => held.meet(error.to_string()),
+            Ok(next) => state.record_problem(next.peer_rejection.unwrap_or_default()),
+            Err(error) => state.record_problem(error.to_string()),
         }
         None
     }
 
     /// One line for each current or imminent certificate problem at `now` (Unix seconds).
     pub(crate) fn problems(&self, now: u64) -> Vec<String> {
-        let held = self.lock();
-        let warning = held.used.validity.and_then(|validity| validity.warning(now));
-        let warning = warning.map(|warning| self.tls.refuse("certificate", warning).to_string());
-        let unused = held.problem.iter().map(|(problem, _)| format!("{problem}; the files of before are in use"));
+        let state = self.lock();
+        let warning = state.loaded.validity.and_then(|validity| validity.warning(now));
+        let warning = warning.map(|warning| self.tls.reject("certificate", warning).to_string());
+        let unused = state.problem.iter().map(|(problem, _)| format!("{problem}; the previous files remain in use"));
         warning.into_iter().chain(unused).collect()
     }
 
     /// Logs the certificate expiry warning whenever it changes.
-    pub(crate) fn warn_of_end(&self, now: u64) {
-        let mut held = self.lock();
-        let warning = held.used.validity.and_then(|validity| validity.warning(now));
-        if let Some(warning) = warning.as_ref().filter(|_| held.warned != warning) {
+    pub(crate) fn warn_of_expiry(&self, now: u64) {
+        let mut state = self.lock();
+        let warning = state.loaded.validity.and_then(|validity| validity.warning(now));
+        if let Some(warning) = warning.as_ref().filter(|_| state.warned != warning) {
             tracing::warn!(file = %self.tls.certificate_file.display(), "the certificate of this node must be renewed: {warning}");
         }
-        held.warned = warning;
+        state.warned = warning;
     }
 
     /// Why peers would reject a node started at `now` with these certificates, although they accept `running`.
-    pub(crate) fn refusal(&self, now: u64, running: Option<&Self>) -> Option<String> {
-        let used = &self.lock().used;
-        let ended = used.validity.and_then(|validity| validity.refusal(now));
-        let ended = ended.map(|reason| self.tls.refuse("certificate", reason).to_string());
-        let is_worse = || running.is_none_or(|running| running.lock().used.doubt.is_none());
-        ended.or_else(|| used.doubt.clone().filter(|_| is_worse()))
+    pub(crate) fn rejection(&self, now: u64, running: Option<&Self>) -> Option<String> {
+        let loaded = &self.lock().loaded;
+        let expired = loaded.validity.and_then(|validity| validity.refusal(now));
+        let expired = expired.map(|reason| self.tls.reject("certificate", reason).to_string());
+        let is_worse = || running.is_none_or(|running| running.lock().loaded.peer_rejection.is_none());
+        expired.or_else(|| loaded.peer_rejection.clone().filter(|_| is_worse()))
     }
 }
 
-impl Held {
-    fn meet(&mut self, problem: String) {
+impl State {
+    fn record_problem(&mut self, problem: String) {
         let is_old = self.problem.as_ref().is_some_and(|(known, _)| *known == problem);
-        let is_told = is_old && self.problem.as_ref().is_some_and(|(_, is_told)| *is_told);
-        if is_old && !is_told {
-            tracing::warn!(
-                problem,
-                "the files of the certificate have changed and cannot be used: those of before stay in use"
-            );
+        let is_logged = is_old && self.problem.as_ref().is_some_and(|(_, is_logged)| *is_logged);
+        if is_old && !is_logged {
+            tracing::warn!(problem, "the changed TLS files are unusable; the previous ones remain in use");
         }
         self.problem = Some((problem, is_old));
     }
 }
 
-impl Used {
-    fn take(tls: &Tls, files: Files, peer_address: Option<&str>) -> Result<Self, ConfigError> {
+impl Loaded {
+    fn load(tls: &Tls, files: Files, peer_address: Option<&str>) -> Result<Self, ConfigError> {
         let ports = tls.ports(&files)?;
         let validity = TlsValidity::of(&files.certificate);
-        let ended = validity.and_then(|validity| validity.refusal(clock::now_ms() / 1_000));
-        let doubt = match (ended, peer_address) {
-            (Some(reason), _) => Some(tls.refuse("certificate", reason).to_string()),
-            (None, Some(address)) => tls.doubt(&files, address)?,
+        let expired = validity.and_then(|validity| validity.refusal(clock::now_ms() / 1_000));
+        let peer_rejection = match (expired, peer_address) {
+            (Some(reason), _) => Some(tls.reject("certificate", reason).to_string()),
+            (None, Some(address)) => tls.peer_rejection(&files, address)?,
             (None, None) => None,
         };
-        Ok(Self { validity, files, ports, doubt })
+        Ok(Self { validity, files, ports, peer_rejection })
     }
 }

@@ -37,9 +37,9 @@ impl Origin {
     pub(crate) fn problem(&self, now: u64) -> Option<String> {
         let config = self.config.file.as_deref().map_or_else(|| Ok(self.config.clone()), Config::load);
         let problem = match config.and_then(|config| Keys::read(&config)) {
-            Ok(keys) => keys.certificates.and_then(|next| next.refusal(now, self.certificates.as_deref())),
+            Ok(keys) => keys.certificates.and_then(|next| next.rejection(now, self.certificates.as_deref())),
             Err(error) => Some(error.to_string()),
         };
-        problem.map(|problem| format!("this node would not come back: {problem}"))
+        problem.map(|problem| format!("this node would fail to restart: {problem}"))
     }
 }

@@ -33,20 +33,20 @@ use crate::clock;
 /// ALPN protocol of the control port: HTTP/2.
 const CONTROL_PROTOCOL: &[u8] = b"h2";
 
-/// Where the certificates are, all in PEM.
+/// Paths of the TLS files, all in PEM format. They are reloaded without a restart when they change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tls {
-    /// The node's certificate chain, leaf first. The leaf must cover the host of every advertised address and be
-    /// valid for both server and client authentication.
+    /// Path of the node's certificate chain, leaf first. The leaf must cover the host of every advertised address and
+    /// be valid for both server and client authentication. Required.
     pub certificate_file: PathBuf,
-    /// Its private key.
+    /// Path of the certificate's private key. Required.
     pub key_file: PathBuf,
-    /// The CA that signed the certificates of all nodes of the cluster.
+    /// Path of the CA certificates that the certificates of all nodes are verified against. Required.
     pub ca_file: PathBuf,
 }
 
-/// What is in the files.
+/// The contents of the files.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Files {
     pub(crate) certificate: Vec<u8>,
@@ -64,7 +64,7 @@ pub(crate) struct Ports {
 
 impl Tls {
     /// Resolves relative paths against `folder`.
-    pub(crate) fn below(self, folder: &Path) -> Self {
+    pub(crate) fn relative_to(self, folder: &Path) -> Self {
         Self {
             certificate_file: folder.join(self.certificate_file),
             key_file: folder.join(self.key_file),
@@ -77,7 +77,7 @@ impl Tls {
     /// # Errors
     /// Names the config key whose file is unreadable.
     pub(crate) fn read(&self) -> Result<Files, ConfigError> {
-        let read = |field, path: &PathBuf| std::fs::read(path).map_err(|error| self.refuse(field, error));
+        let read = |field, path: &PathBuf| std::fs::read(path).map_err(|error| self.reject(field, error));
         Ok(Files {
             certificate: read("certificate", &self.certificate_file)?,
             key: read("key", &self.key_file)?,
@@ -91,11 +91,11 @@ impl Tls {
     /// Names the config key whose file is invalid.
     pub(crate) fn ports(&self, files: &Files) -> Result<Ports, ConfigError> {
         let identity = TlsIdentity { certificate: &files.certificate, key: &files.key };
-        let refuse = |error: TlsError| self.refuse(error.field, error.reason);
-        let client = tls_server(identity, None).map_err(refuse)?;
+        let reject = |error: TlsError| self.reject(error.field, error.reason);
+        let client = tls_server(identity, None).map_err(reject)?;
         let peer = PeerTls {
-            server: tls_server(identity, Some(&files.ca)).map_err(refuse)?,
-            client: tls_client(&files.ca, Some(identity)).map_err(refuse)?,
+            server: tls_server(identity, Some(&files.ca)).map_err(reject)?,
+            client: tls_client(&files.ca, Some(identity)).map_err(reject)?,
         };
         let mut control = ServerConfig::clone(&client);
         control.alpn_protocols = vec![CONTROL_PROTOCOL.to_vec()];
@@ -107,37 +107,38 @@ impl Tls {
     ///
     /// # Errors
     /// The certificate is not valid for both client and server authentication; a node acts as both.
-    pub(crate) fn doubt(&self, files: &Files, peer_address: &str) -> Result<Option<String>, ConfigError> {
-        // What cannot be read has been refused by `ports`.
+    pub(crate) fn peer_rejection(&self, files: &Files, peer_address: &str) -> Result<Option<String>, ConfigError> {
+        // `ports` has already rejected files that cannot be parsed.
         let read = |pem| CertificateDer::pem_slice_iter(pem).flatten().collect::<Vec<_>>();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(read(&files.ca));
         let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
         let chain = read(&files.certificate);
-        let Some((own, between)) = chain.split_first() else { return Ok(None) };
+        let Some((own, intermediates)) = chain.split_first() else { return Ok(None) };
         let now = UnixTime::since_unix_epoch(Duration::from_millis(clock::now_ms()));
         let host = peer_address.rsplit_once(':').map_or(peer_address, |(host, _)| host).trim_matches(['[', ']']);
         let as_client = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
-        let as_client = as_client.map(|verifier| verifier.verify_client_cert(own, between, now).map(drop));
+        let as_client = as_client.map(|verifier| verifier.verify_client_cert(own, intermediates, now).map(drop));
         let as_server = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
         let as_server = as_server.ok().zip(ServerName::try_from(host).ok());
-        let as_server =
-            as_server.map(|(verifier, name)| verifier.verify_server_cert(own, between, &name, &[], now).map(drop));
-        for (side, seen) in [("client", as_client.ok()), ("server", as_server)] {
-            match seen {
+        let as_server = as_server
+            .map(|(verifier, name)| verifier.verify_server_cert(own, intermediates, &name, &[], now).map(drop));
+        for (side, verified) in [("client", as_client.ok()), ("server", as_server)] {
+            match verified {
                 Some(Err(Error::InvalidCertificate(
                     CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
                 ))) => {
                     let problem = format!(
-                        "it is not for {side}s, and a node is client and server to the others: have it signed with both \
-                         extended key usages, clientAuth and serverAuth"
+                        "the certificate is not valid for {side}s, but a node is both client and server to its \
+                         peers; issue it with both extended key usages, clientAuth and serverAuth"
                     );
-                    return Err(self.refuse("certificate", problem));
+                    return Err(self.reject("certificate", problem));
                 }
                 Some(Err(error)) => {
-                    let problem = format!("other nodes with the CA in {} refuse it", self.ca_file.display());
-                    let refused = self.refuse("certificate", format!("{problem} as a {side}'s at {host}: {error}"));
-                    return Ok(Some(refused.to_string()));
+                    let problem = format!("nodes that trust the CA in {} will reject it", self.ca_file.display());
+                    let error =
+                        self.reject("certificate", format!("{problem} as a {side} certificate for {host}: {error}"));
+                    return Ok(Some(error.to_string()));
                 }
                 Some(Ok(())) | None => {}
             }
@@ -145,7 +146,7 @@ impl Tls {
         Ok(None)
     }
 
-    pub(crate) fn refuse(&self, field: &str, problem: impl ToString) -> ConfigError {
+    pub(crate) fn reject(&self, field: &str, problem: impl ToString) -> ConfigError {
         let path = match field {
             "key" => &self.key_file,
             "ca" => &self.ca_file,
@@ -162,8 +163,8 @@ mod tests {
 
     use super::*;
 
-    /// What a node with a certificate for these uses is told when it starts.
-    fn refusal(uses: &[ExtendedKeyUsagePurpose]) -> Option<String> {
+    /// The startup error, if any, for a certificate with these extended key usages.
+    fn rejection(uses: &[ExtendedKeyUsagePurpose]) -> Option<String> {
         let folder = tempfile::tempdir().unwrap();
         let write = |name: &str, text: String| {
             let path = folder.path().join(name);
@@ -179,19 +180,19 @@ mod tests {
         let certificate = own.signed_by(&key, &Issuer::new(ca, ca_key)).unwrap().pem();
         let certificate_file = write("node.pem", certificate);
         let tls = Tls { certificate_file, key_file: write("node.key.pem", key.serialize_pem()), ca_file };
-        tls.doubt(&tls.read().unwrap(), "a.example:7701").err().map(|error| error.to_string())
+        tls.peer_rejection(&tls.read().unwrap(), "a.example:7701").err().map(|error| error.to_string())
     }
 
     #[test]
-    fn a_certificate_that_is_good_for_one_side_only_is_refused_by_name() {
+    fn a_client_only_or_server_only_certificate_is_rejected() {
         use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
-        assert_eq!(refusal(&[]), None);
-        assert_eq!(refusal(&[ClientAuth, ServerAuth]), None);
+        assert_eq!(rejection(&[]), None);
+        assert_eq!(rejection(&[ClientAuth, ServerAuth]), None);
         for (uses, side) in [([ServerAuth], "clients"), ([ClientAuth], "servers")] {
-            let told = refusal(&uses).unwrap();
+            let message = rejection(&uses).unwrap();
             assert!(
-                told.starts_with("tls.certificate_file: ") && told.contains(&format!("it is not for {side}")),
-                "{told}"
+                message.starts_with("tls.certificate_file: ") && message.contains(&format!("is not valid for {side}")),
+                "{message}"
             );
         }
     }

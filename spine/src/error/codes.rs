@@ -33,17 +33,17 @@ impl From<Error> for wire::Error {
             Why::NotLeader(address) => Self { leader_address: address.unwrap_or_default(), ..of(ErrorCode::NotLeader) },
             Why::Duplicate(duplicates) => Self { duplicates, ..of(ErrorCode::Duplicate) },
             Why::OutOfRange { log_start } => Self { log_start, ..of(ErrorCode::OffsetOutOfRange) },
-            Why::Foreign(Foreign(told)) => *told,
+            Why::Foreign(Foreign(wire_error)) => *wire_error,
         };
         Self { message, field, retry_after_ms, ..coded }
     }
 }
 
 impl From<wire::Error> for Error {
-    fn from(mut told: wire::Error) -> Self {
-        let (message, field) = (std::mem::take(&mut told.message), std::mem::take(&mut told.field));
-        let retry_after_ms = told.retry_after_ms;
-        let why = match told.code() {
+    fn from(mut wire_error: wire::Error) -> Self {
+        let (message, field) = (std::mem::take(&mut wire_error.message), std::mem::take(&mut wire_error.field));
+        let retry_after_ms = wire_error.retry_after_ms;
+        let why = match wire_error.code() {
             ErrorCode::ValidationError => Why::Invalid,
             ErrorCode::AuthorizationDenied => Why::Denied,
             ErrorCode::TargetNotFound => Why::NotFound,
@@ -61,11 +61,13 @@ impl From<wire::Error> for Error {
             ErrorCode::LeaseLost => Why::LeaseLost,
             ErrorCode::UpgradeUnfinished => Why::UpgradeUnfinished,
             ErrorCode::Damaged => Why::Damaged,
-            ErrorCode::PolicyBlocked => Why::Blocked(told.blocked),
-            ErrorCode::NotLeader => Why::NotLeader(Some(told.leader_address).filter(|address| !address.is_empty())),
-            ErrorCode::Duplicate => Why::Duplicate(told.duplicates),
-            ErrorCode::OffsetOutOfRange => Why::OutOfRange { log_start: told.log_start },
-            _ => Why::Foreign(Foreign(Box::new(told))),
+            ErrorCode::PolicyBlocked => Why::Blocked(wire_error.blocked),
+            ErrorCode::NotLeader => {
+                Why::NotLeader(Some(wire_error.leader_address).filter(|address| !address.is_empty()))
+            }
+            ErrorCode::Duplicate => Why::Duplicate(wire_error.duplicates),
+            ErrorCode::OffsetOutOfRange => Why::OutOfRange { log_start: wire_error.log_start },
+            _ => Why::Foreign(Foreign(Box::new(wire_error))),
         };
         Self { why, message, field, retry_after_ms }
     }
@@ -76,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_another_node_refuses_reaches_the_client_as_it_was_said() {
+    fn errors_from_other_nodes_reach_the_client_unchanged() {
         let of = |code| wire::Error {
             code,
             message: "m".into(),
@@ -91,9 +93,9 @@ mod tests {
             wire::Error { log_start: 9, ..of(ErrorCode::OffsetOutOfRange.into()) },
             wire::Error { log_start: 9, exact: 100, ..of(99) },
         ];
-        // Those of later releases too.
-        for told in (0..64).map(of).chain(with_more) {
-            assert_eq!(wire::Error::from(Error::from(told.clone())), told);
+        // Includes codes that only later releases know.
+        for wire_error in (0..64).map(of).chain(with_more) {
+            assert_eq!(wire::Error::from(Error::from(wire_error.clone())), wire_error);
         }
     }
 }

@@ -17,7 +17,7 @@ pub enum StartError {
         key: &'static str,
         /// The address.
         address: SocketAddr,
-        /// Why.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The data directory cannot be used.
@@ -28,32 +28,38 @@ pub enum StartError {
     Metadata(#[from] arqon_raft::OpenError),
     /// The metadata replica is quarantined, and no peer is configured to copy it from.
     #[error(
-        "data: {0}; name the other nodes of its cluster as [[peers]] and it is copied from them; a cluster of this node alone has no other copy but a backup of the data directory"
+        "data: {0}; list the cluster's other nodes as [[peers]] to copy the metadata from them, or restore the \
+         data directory of a single-node cluster from a backup"
     )]
     MetadataLost(#[source] arqon_raft::OpenError),
     /// Partition logs exist but the metadata log is missing, and no peer is configured to copy it from.
     #[error(
-        "data: the log of the metadata is missing beside other data; name the other nodes of its cluster as [[peers]] and it is copied from them; a cluster of this node alone has no other copy but a backup of the data directory"
+        "data: the metadata log is missing although other data exists; list the cluster's other nodes as \
+         [[peers]] to copy the metadata from them, or restore the data directory of a single-node cluster from a \
+         backup"
     )]
     MetadataMissing,
     /// The data directory is empty, `bootstrap` is not set, and no peer is configured.
     #[error(
-        "bootstrap: the data directory is empty and the configuration names no other node: name those of its cluster as [[peers]], or set bootstrap = true to form a new cluster of this node alone"
+        "bootstrap: the data directory is empty and no peers are configured; list the cluster's nodes as \
+         [[peers]], or set bootstrap = true to create a single-node cluster"
     )]
-    Alone,
+    NoPeers,
     /// This node was set to bootstrap, but another node already belongs to a cluster of the same name.
     #[error(
-        "bootstrap: node {node} has called under the name and secret of this cluster, so one stands or is being formed: name its nodes as [[peers]] and leave bootstrap out"
+        "bootstrap: cannot bootstrap, because node {node} already belongs to a cluster with this name and secret; \
+         list that cluster's nodes as [[peers]] and remove bootstrap"
     )]
-    ClusterStands {
+    ClusterExists {
         /// The node that connected.
         node: u64,
     },
     /// Another running node has this node's id.
     #[error(
-        "node: node {node} is another one, which runs at {address}: give this one a number of its own and add it with `arqon cluster add-node`"
+        "node: id {node} is already used by the node at {address}; give this node an unused id and add it with \
+         `arqon cluster add-node`"
     )]
-    NumberTaken {
+    NodeIdTaken {
         /// The node id.
         node: u64,
         /// The other node's address.

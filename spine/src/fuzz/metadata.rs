@@ -43,7 +43,7 @@ fn hint(state: &MetadataState, random: &mut Random, message: &str, field: &str) 
         (_, "secret") => Value::Bytes(vec![1; LEASE_KEY_SIZE]),
         (_, "key_id") => Value::Number(u64::from(state.next_lease_key_id()) - random.below(2)),
         (_, "format") => Value::Number(random.below(u64::from(FORMAT_NEWEST) + 1)),
-        // The nodes that form a cluster have their numbers from TOML, whose integers are signed.
+        // The initial nodes get their ids from TOML, whose integers are signed.
         ("NodeInfo", "node") if random.one_in(25) => Value::Number(random.pick(&[0, 1_001, i64::MAX as u64])),
         ("NodeInfo", "node") => return None,
         (_, "group") => Value::Number(random.below(state.next_group() + 1)),

@@ -157,7 +157,7 @@ impl Case {
         let Ok(admission) = admitted else { return };
         assert_eq!(admission.base_offset.0, self.next_offset);
         if self.random.one_in(10) {
-            // Raft refused the proposal.
+            // Raft rejected the proposal.
             return self.leader.lock().in_flight.withdraw(&header, stamps.as_ref(), admission);
         }
         let stamps = stamps.map(|stamps| stamps.encode_to_vec().into()).unwrap_or_default();

@@ -15,17 +15,17 @@ use crate::{
     cluster::Health,
     extensions::Providers,
     metadata::MetadataGroup,
-    peer::{Opaque, ask, requests::AskProvider},
+    peer::{Opaque, call, requests::RefetchKeys},
 };
 
 /// Key refresh interval.
-const PAUSE: Duration = Duration::from_secs(600);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
 /// Retry interval after a failed fetch. Anyone can present a token with an unknown key, so such fetches that find no
 /// new key are rate-limited to one per interval, with a burst of two.
-const PAUSE_MIN: Duration = Duration::from_secs(60);
-const ANSWER_PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Minimum interval between unknown-key notifications to the leader.
-const TELL_PAUSE: Duration = Duration::from_secs(1);
+const NOTIFY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Fetches keys while this node leads the metadata, and otherwise reports unknown keys to the leader.
 pub(crate) struct KeyFetcher {
@@ -45,7 +45,7 @@ impl KeyFetcher {
     }
 
     async fn follow_provider(&self, issuer: &Arc<Issuer>, providers: &dyn Providers) {
-        let Some(unknown) = self.identity.asked.get(&issuer.issuer) else { return };
+        let Some(unknown) = self.identity.refetch_signals.get(&issuer.issuer) else { return };
         let mut leadership = self.metadata.group().watch();
         // A token bucket: when each of the next two requests for an unknown key may be made.
         let (mut retry_at, mut unknown_at) = (Instant::now(), [Instant::now(); 2]);
@@ -56,10 +56,10 @@ impl KeyFetcher {
             if !status.ready {
                 if let Some(leader) = status.leader.filter(|leader| is_wanted && *leader != self.node) {
                     is_wanted = false;
-                    let question = Opaque(issuer.issuer.clone().into());
+                    let request = Opaque(issuer.issuer.clone().into());
                     // If this fails, the next token with that key asks again.
-                    let _ = ask::<AskProvider>(self.metadata.host(), leader, &question).await;
-                    sleep(TELL_PAUSE).await;
+                    let _ = call::<RefetchKeys>(self.metadata.host(), leader, &request).await;
+                    sleep(NOTIFY_INTERVAL).await;
                 }
                 tokio::select! {
                     () = unknown.notified() => is_wanted = true,
@@ -87,14 +87,14 @@ impl KeyFetcher {
                 // Tokens that arrived during the request were most likely signed with the new key.
                 let _ = unknown.notified().now_or_never();
             } else if is_wanted {
-                unknown_at = [unknown_at[1], unknown_at[1].max(Instant::now()) + PAUSE_MIN];
+                unknown_at = [unknown_at[1], unknown_at[1].max(Instant::now()) + RETRY_INTERVAL];
             }
             is_wanted = false;
             match refreshed {
-                Ok(_) => tracing::debug!(issuer = issuer.issuer, "an identity provider has told its keys"),
+                Ok(_) => tracing::debug!(issuer = issuer.issuer, "fetched the keys of an identity provider"),
                 Err(problem) => {
-                    tracing::warn!(issuer = issuer.issuer, problem, "no keys of an identity provider");
-                    retry_at = Instant::now() + PAUSE_MIN;
+                    tracing::warn!(issuer = issuer.issuer, problem, "cannot fetch the keys of an identity provider");
+                    retry_at = Instant::now() + RETRY_INTERVAL;
                 }
             }
         }
@@ -105,7 +105,10 @@ impl KeyFetcher {
         let mut published = self.metadata.watch();
         let _ = published.wait_for(|now| now.state.format() >= FORMAT_POLICIES || !now.lease_keys.is_empty()).await;
         if self.metadata.published().state.format() < FORMAT_POLICIES {
-            tracing::warn!(issuer = issuer.issuer, "its tokens are refused until `arqon cluster finish-upgrade`");
+            tracing::warn!(
+                issuer = issuer.issuer,
+                "tokens of this issuer are rejected until `arqon cluster finish-upgrade` is run"
+            );
             let _ = published.wait_for(|now| now.state.format() >= FORMAT_POLICIES).await;
         }
     }
@@ -115,22 +118,22 @@ impl KeyFetcher {
         let published = self.metadata.published();
         let known = published.state.issuer_keys().iter().find(|keys| keys.issuer == issuer.issuer);
         let age = known.map_or(u64::MAX, |keys| self.health.now_ms().saturating_sub(keys.heard_ms));
-        Instant::now() + PAUSE.saturating_sub(Duration::from_millis(age))
+        Instant::now() + REFRESH_INTERVAL.saturating_sub(Duration::from_millis(age))
     }
 
     /// Fetches and stores the keys; returns whether they have changed.
     async fn refresh_keys(&self, issuer: &Arc<Issuer>, providers: &dyn Providers) -> Result<bool, String> {
-        let answer = timeout(ANSWER_PATIENCE, providers.keys(issuer.clone())).await;
-        let answer = answer.map_err(|_| "it does not answer".to_owned())??;
-        if answer.len() > ISSUER_ANSWER_SIZE_MAX {
-            return Err(format!("its answer is longer than {ISSUER_ANSWER_SIZE_MAX} bytes"));
+        let response = timeout(RESPONSE_TIMEOUT, providers.keys(issuer.clone())).await;
+        let response = response.map_err(|_| "the request timed out".to_owned())??;
+        if response.len() > ISSUER_ANSWER_SIZE_MAX {
+            return Err(format!("the response exceeds the limit of {ISSUER_ANSWER_SIZE_MAX} bytes"));
         }
-        let keys = usable_keys(&answer)?.into();
-        let told = wire::IssuerKeys { issuer: issuer.issuer.clone(), keys, heard_ms: self.health.now_ms() };
+        let keys = usable_keys(&response)?.into();
+        let fetched = wire::IssuerKeys { issuer: issuer.issuer.clone(), keys, heard_ms: self.health.now_ms() };
         let published = self.metadata.published();
-        let known = published.state.issuer_keys().iter().find(|known| known.issuer == told.issuer);
-        let is_new = known.is_none_or(|known| known.keys != told.keys);
-        let command = Command::SetIssuerKeys(wire::SetIssuerKeysCommand { keys: Some(told) });
-        self.metadata.submit_once(command).await.map(|()| is_new).map_err(|refused| refused.message)
+        let known = published.state.issuer_keys().iter().find(|known| known.issuer == fetched.issuer);
+        let is_new = known.is_none_or(|known| known.keys != fetched.keys);
+        let command = Command::SetIssuerKeys(wire::SetIssuerKeysCommand { keys: Some(fetched) });
+        self.metadata.submit_once(command).await.map(|()| is_new).map_err(|error| error.message)
     }
 }

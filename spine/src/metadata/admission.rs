@@ -1,7 +1,7 @@
 //! What the metadata leader checks before it proposes a command.
 //!
 //! It applies the command to a copy of the state. A command that panics there never enters the log, where it would stop
-//! the metadata on every node. A command that would give a node more replicas than it can hold is refused. Capacities
+//! the metadata on every node. A command that would give a node more replicas than it can hold is rejected. Capacities
 //! are not part of the replicated state, so none of this changes how entries are applied.
 
 use std::{
@@ -19,11 +19,11 @@ use crate::{
     capacity::ReplicaLimit,
     error::{Error, Why, error, invalid},
     panics::contained_now,
-    peer::{ask_all, requests::GetPulse, status::Pulse},
+    peer::{call_all, requests::GetHealth, status::HealthReport},
 };
 
 /// How long a node whose capacity is unknown may take to report it.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct Admission {
@@ -33,7 +33,7 @@ pub(crate) struct Admission {
     pub(super) placing: tokio::sync::Mutex<()>,
 }
 
-/// Whether `command` may add replicas and can be refused for that. Replacing a lost node or replica is never refused.
+/// Whether `command` may add replicas and can be rejected for that. Replacing a lost node or replica is never rejected.
 pub(super) fn adds_replicas(command: &wire::MetadataCommand) -> bool {
     matches!(
         command.command,
@@ -56,17 +56,17 @@ impl Admission {
     }
 
     /// Records the capacity that `node` has reported.
-    pub(crate) fn note(&self, node: NodeId, pulse: &Pulse) {
-        let limit = pulse.replica_count_max.map(|count| ReplicaLimit { count, cause: pulse.replica_limit.clone() });
+    pub(crate) fn note(&self, node: NodeId, report: &HealthReport) {
+        let limit = report.replica_count_max.map(|count| ReplicaLimit { count, cause: report.replica_limit.clone() });
         self.lock().insert(node, limit);
     }
 
     /// Gets the current capacity of this node, and that of every node that has not reported yet.
     pub(super) async fn refresh(&self, host: &Host, own: NodeId, state: &MetadataState) {
         let nodes = state.nodes().iter().map(|info| NodeId(info.node));
-        let asked: Vec<_> = nodes.filter(|node| *node == own || !self.lock().contains_key(node)).collect();
-        for (node, pulse) in ask_all::<GetPulse>(ASK_TIMEOUT, host, asked, &()).await {
-            self.note(node, &pulse);
+        let to_poll: Vec<_> = nodes.filter(|node| *node == own || !self.lock().contains_key(node)).collect();
+        for (node, report) in call_all::<GetHealth>(CALL_TIMEOUT, host, to_poll, &()).await {
+            self.note(node, &report);
         }
     }
 
@@ -131,24 +131,26 @@ mod tests {
         let nodes = (1..=3).map(|node| wire::NodeInfo { node, ..Default::default() }).collect();
         state.apply(command(Command::FormCluster(wire::FormClusterCommand { nodes }))).unwrap();
         for (node, replica_count_max) in [(1, None), (2, Some(100)), (3, Some(smallest))] {
-            admission
-                .note(NodeId(node), &Pulse { replica_count_max, replica_limit: "a limit".into(), ..Pulse::default() });
+            admission.note(
+                NodeId(node),
+                &HealthReport { replica_count_max, replica_limit: "a limit".into(), ..HealthReport::default() },
+            );
         }
         (state, admission)
     }
 
     #[test]
-    fn the_smallest_node_decides_and_companion_topics_count() {
+    fn admission_uses_the_smallest_node_and_counts_companion_topics() {
         let (state, admission) = cluster(7);
         admission.check(&state, create("a.jobs", 2, 3)).unwrap();
         admission.check(&state, create("spread", 18, 1)).unwrap();
-        let refused = admission.check(&state, create("a.jobs", 3, 3)).unwrap_err();
+        let error = admission.check(&state, create("a.jobs", 3, 3)).unwrap_err();
         let expected = "node 3 has 1 partition replicas and this would add 9, but it can hold 7 under a limit;";
-        assert!(refused.message.starts_with(expected), "{}", refused.message);
+        assert!(error.message.starts_with(expected), "{}", error.message);
     }
 
     #[test]
-    fn a_full_node_takes_no_move_and_does_not_block_changes_elsewhere() {
+    fn a_full_node_rejects_moves_but_does_not_block_other_changes() {
         let (mut state, admission) = cluster(0);
         // Placement puts the next partition on node 3, and the one after it on node 1.
         let on_full = state.apply(create("a", 1, 1)).unwrap().unwrap().partitions[0].clone();

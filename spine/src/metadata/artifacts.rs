@@ -29,16 +29,19 @@ impl MetadataState {
     pub(super) fn complete_artifacts(&self, config: &mut wire::TopicConfig) -> Result<(), Error> {
         self.require_format(FORMAT_ARTIFACTS)?;
         let (tenant, jobs) = (&config.tenant, &config.artifacts_of);
-        let refuse = |problem: String| Err(invalid("artifacts_of", problem));
+        let reject = |problem: String| Err(invalid("artifacts_of", problem));
         if config.class != TopicClass::Events.name() {
-            return refuse(format!("topic {:?} is of class {}, and artifacts are events", config.name, config.class));
+            return reject(format!(
+                "topic {:?} has class {}, but an artifacts topic must have class events",
+                config.name, config.class
+            ));
         }
         let topic = self.topic(tenant, jobs).ok_or_else(|| not_found("topic", jobs))?;
         if topic.config.class != TopicClass::Jobs.name() {
-            return refuse(format!("topic {jobs:?} holds no jobs"));
+            return reject(format!("topic {jobs:?} is not a jobs topic"));
         }
         if let Some(known) = self.artifacts_topic(tenant, jobs) {
-            return refuse(format!("the artifacts of {jobs:?} are in {:?} already", known.config.name));
+            return reject(format!("the artifacts of {jobs:?} are already stored in {:?}", known.config.name));
         }
         if config.partitions == 0 {
             config.partitions = topic.config.partitions;
@@ -76,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_of_artifacts_belongs_to_one_jobs_topic_and_is_made_like_it() {
+    fn an_artifacts_topic_belongs_to_one_jobs_topic_and_inherits_its_settings() {
         let mut state = MetadataState::default();
         let nodes = (1..=2).map(|node| wire::NodeInfo { node, ..Default::default() }).collect();
         run(&mut state, Command::FormCluster(wire::FormClusterCommand { nodes })).unwrap();
@@ -84,19 +87,19 @@ mod tests {
         let early = create(&mut state, "a.artifacts", "a.jobs").unwrap_err();
         assert_eq!(early.why, Why::UpgradeUnfinished);
         run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_ARTIFACTS })).unwrap();
-        // One that somebody has made under the name is his own.
+        // A user's topic that happens to have the default name is not an artifacts topic.
         create(&mut state, "a.artifacts", "").unwrap();
         assert!(state.artifacts_topic("acme", "a.jobs").is_none());
-        let made = create(&mut state, "a.jobs.artifacts", "a.jobs").unwrap().unwrap();
-        assert_eq!((made.config.partitions, made.config.replication, &*made.config.class), (3, 2, "events"));
-        assert_eq!(made.config.retention_ms, limits::ARTIFACT_KEPT_MS_MIN);
-        assert_eq!(state.artifacts_topic("acme", "a.jobs"), Some(&made));
+        let created = create(&mut state, "a.jobs.artifacts", "a.jobs").unwrap().unwrap();
+        assert_eq!((created.config.partitions, created.config.replication, &*created.config.class), (3, 2, "events"));
+        assert_eq!(created.config.retention_ms, limits::ARTIFACT_KEPT_MS_MIN);
+        assert_eq!(state.artifacts_topic("acme", "a.jobs"), Some(&created));
         let named: Vec<_> = state.topics_with_artifacts("acme", "a.jobs").unwrap();
         assert!(named.iter().map(|topic| &*topic.config.name).eq(["a.jobs", "a.results", "a.jobs.dead"]));
         let before = state.clone();
         for (name, of) in [("b", "a.jobs"), ("b", "a.results"), ("b", "nothing"), ("b.results", "a.jobs")] {
-            let refused = create(&mut state, name, of).expect_err(of);
-            assert!(matches!(refused.why, Why::Invalid | Why::NotFound), "{refused:?}");
+            let error = create(&mut state, name, of).expect_err(of);
+            assert!(matches!(error.why, Why::Invalid | Why::NotFound), "{error:?}");
         }
         assert_eq!(state, before);
         assert_eq!(MetadataState::decode(&state.encode()).unwrap(), state);

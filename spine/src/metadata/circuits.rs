@@ -79,7 +79,7 @@ impl Circuits {
 
 /// The current revision.
 pub(crate) fn current(circuit: &CircuitState) -> &CircuitRevision {
-    circuit.revisions.last().expect("a circuit is made with a revision")
+    circuit.revisions.last().expect("a circuit always has a revision")
 }
 
 /// The topic that receives the events on which an expression of the circuit fails.
@@ -125,7 +125,7 @@ impl MetadataState {
     /// OVERLOADED: this node has not heard of it yet.
     pub(crate) fn is_edge_open(&self, edge: u64) -> Result<bool, Error> {
         if edge >= self.circuits.next_edge {
-            let message = "this node has not heard of that circuit yet";
+            let message = "this node does not know the circuit yet; retry shortly";
             return Err(error(Why::Overloaded, message).retry_after(RETRY_AFTER_MS));
         }
         Ok(self.circuits.open_edges.contains(&edge))
@@ -151,7 +151,7 @@ impl MetadataState {
         let mut state = self.clone();
         for before in earlier {
             // Clear the field name, which would be taken to refer to the wrong circuit.
-            state.apply_circuit(before).map_err(|refused| refused.about(""))?;
+            state.apply_circuit(before).map_err(|error| error.about(""))?;
         }
         state.apply_circuit(command.clone())
     }
@@ -176,8 +176,8 @@ impl MetadataState {
         }
         if expected_revision.is_some_and(|expected| expected != known_revision) {
             let message = match known_revision {
-                0 => format!("circuit {name:?} is gone, or was never there"),
-                _ => format!("circuit {name:?} has revision {known_revision} by now"),
+                0 => format!("circuit {name:?} does not exist"),
+                _ => format!("circuit {name:?} is now at revision {known_revision}, not the expected one"),
             };
             return Err(error(Why::AlreadyExists, message).about("expected_revision"));
         }
@@ -185,7 +185,10 @@ impl MetadataState {
         let failed = failed_topic(&name);
         match self.topic(&tenant, &failed) {
             Some(topic) if topic.config.class != TopicClass::Events.name() => {
-                let problem = format!("topic {failed:?}, for events that fail, is of class {}", topic.config.class);
+                let problem = format!(
+                    "topic {failed:?} would receive the circuit's failed events, but has class {} instead of events",
+                    topic.config.class
+                );
                 return Err(invalid("name", problem));
             }
             Some(_) => {}
@@ -235,7 +238,7 @@ impl MetadataState {
 
     fn check_edges(&self, tenant: &str, circuit: &str, edges: &[EdgeSpec]) -> Result<(), Error> {
         if edges.is_empty() {
-            return Err(invalid("edges", "a circuit has at least one edge"));
+            return Err(invalid("edges", "a circuit needs at least one edge"));
         }
         let others = self.circuits().filter(|other| (&*other.tenant, &*other.name) != (tenant, circuit));
         let total = edges.len() + others.map(|other| other.edges.len()).sum::<usize>();
@@ -252,7 +255,7 @@ impl MetadataState {
         for edge in edges {
             check_tenant("name", &edge.name).map_err(|problem| about(edge, "name", problem))?;
             if !names.insert(&edge.name) {
-                return Err(about(edge, "name", "another edge of the circuit has this name"));
+                return Err(about(edge, "name", "another edge of the circuit has the same name"));
             }
             self.check_edge(tenant, edge)?;
         }
@@ -262,8 +265,8 @@ impl MetadataState {
     fn check_edge(&self, tenant: &str, edge: &EdgeSpec) -> Result<(), Error> {
         let topic = |field: &str, name: &str| {
             let missing = || match name {
-                "" => format!("{field:?} names no topic"),
-                name => format!("topic {name:?} does not exist; `arqon topic create {name}` makes it"),
+                "" => format!("{field:?} must name a topic"),
+                name => format!("topic {name:?} does not exist; create it with `arqon topic create {name}`"),
             };
             self.topic(tenant, name).ok_or_else(|| about(edge, field, missing()))
         };
@@ -271,14 +274,15 @@ impl MetadataState {
         if !derives(edge) {
             let is_served = from.config.class == TopicClass::Jobs.name() && from.config.results_topic == edge.to;
             let problem = format!(
-                "an operator takes jobs from a jobs topic and answers to its results topic; {:?} is none for {:?}",
+                "an operator edge must lead from a jobs topic to its results topic, but {:?} is not the results \
+                 topic of {:?}",
                 edge.to, edge.from
             );
             return if is_served { Ok(()) } else { Err(about(edge, "to", problem)) };
         }
         check_schema(&edge.schema).map_err(|problem| about(edge, "schema", problem))?;
         if edge.schema.len() > arqon_proto::limits::NAME_SIZE_MAX {
-            // Older nodes refuse it.
+            // Older nodes reject it.
             self.require_format(FORMAT_OUTCOMES)?;
         }
         if ![TopicClass::Events, TopicClass::Streams, TopicClass::Jobs]
@@ -286,7 +290,8 @@ impl MetadataState {
             .any(|class| class.name() == to.config.class)
         {
             let problem = format!(
-                "topic {:?} is of class {}: it takes only what a worker answers to a job; derive into events, streams or jobs",
+                "topic {:?} has class {} and only accepts the outcomes of jobs; the target must be an events, \
+                 streams or jobs topic",
                 edge.to, to.config.class
             );
             return Err(about(edge, "to", problem));
@@ -298,16 +303,19 @@ impl MetadataState {
             "good" | "failed" | "all" => Err(about(
                 edge,
                 "results",
-                format!("topic {:?} is of class {} and has none", edge.from, from.config.class),
+                format!(
+                    "`results` only applies to a results topic, but {:?} has class {}",
+                    edge.from, from.config.class
+                ),
             )),
-            other => Err(about(edge, "results", format!("{other:?} is none of good, failed, all"))),
+            other => Err(about(edge, "results", format!("{other:?} is not valid; use good, failed or all"))),
         }
     }
 
     /// Checks for cycles across all circuits of the tenant. A jobs topic leads to its results and dead-letter topics.
     fn check_cycles(&self, tenant: &str, circuit: &str, edges: &[EdgeSpec]) -> Result<(), Error> {
-        let mut ways = BTreeMap::<String, BTreeSet<String>>::new();
-        let mut add = |from: &str, to: &str| ways.entry(from.to_owned()).or_default().extend([to.to_owned()]);
+        let mut graph = BTreeMap::<String, BTreeSet<String>>::new();
+        let mut add = |from: &str, to: &str| graph.entry(from.to_owned()).or_default().extend([to.to_owned()]);
         for topic in self.topics_of(tenant).filter(|topic| topic.config.class == TopicClass::Jobs.name()) {
             let Topic { config, .. } = &**topic;
             add(&config.name, &config.results_topic);
@@ -322,9 +330,13 @@ impl MetadataState {
         }
         for edge in edges.iter().filter(|edge| derives(edge)) {
             for start in [edge.to.clone(), failed_topic(circuit)] {
-                if let Some(path) = path(&ways, &start, &edge.from) {
+                if let Some(path) = path(&graph, &start, &edge.from) {
                     let path = path.join(" -> ");
-                    return Err(about(edge, "to", format!("events would go round for ever: {} -> {path}", edge.from)));
+                    return Err(about(
+                        edge,
+                        "to",
+                        format!("the circuit would contain a cycle: {} -> {path}", edge.from),
+                    ));
                 }
             }
         }
@@ -333,14 +345,14 @@ impl MetadataState {
 
     pub(super) fn delete_circuit(&mut self, command: &wire::DeleteCircuitCommand) -> Result<(), Error> {
         let wire::DeleteCircuitCommand { tenant, name, circuit_id } = command;
-        self.meant_circuit(tenant, name, *circuit_id)?;
+        self.expected_circuit(tenant, name, *circuit_id)?;
         let Some(of_tenant) = self.circuits.by_tenant.get_mut(tenant) else { return Ok(()) };
-        let gone = of_tenant.remove(name);
+        let removed = of_tenant.remove(name);
         if of_tenant.is_empty() {
             self.circuits.by_tenant.remove(tenant);
         }
-        if let Some(gone) = gone {
-            self.circuits.close(&gone);
+        if let Some(removed) = removed {
+            self.circuits.close(&removed);
         }
         Ok(())
     }
@@ -365,12 +377,16 @@ impl MetadataState {
         edge: &str,
         change: impl Fn(&mut CircuitEdge),
     ) -> Result<(), Error> {
-        let mut circuit = self.meant_circuit(tenant, name, id)?.clone();
+        let mut circuit = self.expected_circuit(tenant, name, id)?.clone();
         let mut edges = circuit.edges.iter_mut().filter(|known| edge.is_empty() || known.name == edge).peekable();
         if edges.peek().is_none() {
             let is_declared = current(&circuit).edges.iter().any(|spec| spec.name == edge);
-            let workers =
-                || invalid("edge", format!("edge {edge:?} is the work of operators, which are not held from here"));
+            let workers = || {
+                invalid(
+                    "edge",
+                    format!("edge {edge:?} is run by operators and cannot be paused or resumed as part of the circuit"),
+                )
+            };
             return Err(if is_declared { workers() } else { not_found("edge", edge).about("edge") });
         }
         edges.for_each(change);
@@ -378,10 +394,10 @@ impl MetadataState {
         Ok(())
     }
 
-    fn meant_circuit(&self, tenant: &str, name: &str, id: u64) -> Result<&CircuitState, Error> {
+    fn expected_circuit(&self, tenant: &str, name: &str, id: u64) -> Result<&CircuitState, Error> {
         let circuit = self.circuit(tenant, name)?;
         if circuit.circuit_id != id {
-            let message = format!("circuit {name:?} was deleted and made again meanwhile");
+            let message = format!("circuit {name:?} was deleted and re-created in the meantime");
             return Err(error(Why::NotFound, message).about(name));
         }
         Ok(circuit)
@@ -389,7 +405,7 @@ impl MetadataState {
 }
 
 /// A path from `start` to `end`, including both.
-fn path(ways: &BTreeMap<String, BTreeSet<String>>, start: &str, end: &str) -> Option<Vec<String>> {
+fn path(graph: &BTreeMap<String, BTreeSet<String>>, start: &str, end: &str) -> Option<Vec<String>> {
     let mut before = BTreeMap::from([(start, None)]);
     let mut next = vec![start];
     while let Some(at) = next.pop() {
@@ -398,7 +414,7 @@ fn path(ways: &BTreeMap<String, BTreeSet<String>>, start: &str, end: &str) -> Op
             path.reverse();
             return Some(path);
         }
-        for to in ways.get(at).into_iter().flatten() {
+        for to in graph.get(at).into_iter().flatten() {
             if !before.contains_key(to.as_str()) {
                 before.insert(to, Some(at));
                 next.push(to);
@@ -447,15 +463,15 @@ mod tests {
         run(state, Command::ApplyCircuit(command))
     }
 
-    fn refusal(state: &mut MetadataState, name: &str, edges: Vec<EdgeSpec>) -> (String, String) {
+    fn rejection(state: &mut MetadataState, name: &str, edges: Vec<EdgeSpec>) -> (String, String) {
         let before = state.clone();
-        let refused = apply(state, name, edges).unwrap_err();
-        assert_eq!(*state, before, "a refused circuit changes nothing");
-        (refused.field, refused.message)
+        let error = apply(state, name, edges).unwrap_err();
+        assert_eq!(*state, before, "a rejected circuit changes nothing");
+        (error.field, error.message)
     }
 
     #[test]
-    fn an_edge_keeps_its_id_as_long_as_name_and_topics_stay() {
+    fn an_edge_keeps_its_id_while_its_name_and_topics_are_unchanged() {
         let mut state = state(&["a", "b", "c"]);
         let ids = |state: &MetadataState| -> Vec<(u64, u64)> {
             let circuit = state.circuit("acme", "x").unwrap();
@@ -467,7 +483,7 @@ mod tests {
         apply(&mut state, "x", vec![edge("one", "a", "b"), changed]).unwrap();
         assert_eq!(ids(&state), [(1, 1), (2, 2)]);
         apply(&mut state, "x", vec![edge("one", "a", "c")]).unwrap();
-        assert_eq!(ids(&state), [(3, 3)], "it leads elsewhere");
+        assert_eq!(ids(&state), [(3, 3)], "the edge has a new target");
         assert_eq!([1, 2, 3].map(|id| state.is_edge_open(id).unwrap()), [false, false, true]);
         state.is_edge_open(4).unwrap_err();
         assert_eq!(MetadataState::decode(&state.encode()).unwrap(), state);
@@ -475,39 +491,43 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_by_edge_and_field() {
+    fn invalid_circuits_are_rejected_naming_the_edge_and_field() {
         let mut state = state(&["a", "b", "w.jobs"]);
-        let (field, message) = refusal(&mut state, "x", vec![edge("one", "a", "nowhere")]);
+        let (field, message) = rejection(&mut state, "x", vec![edge("one", "a", "nowhere")]);
         assert_eq!(field, "edges.one.to");
         assert!(message.contains("arqon topic create nowhere"), "{message}");
         assert_eq!(
-            refusal(&mut state, "x", vec![edge("one", "a", "b"), edge("one", "b", "w.jobs")]).0,
+            rejection(&mut state, "x", vec![edge("one", "a", "b"), edge("one", "b", "w.jobs")]).0,
             "edges.one.name"
         );
-        assert!(refusal(&mut state, "x", vec![edge("one", "a", "w.results")]).1.contains("only what a worker answers"));
+        assert!(
+            rejection(&mut state, "x", vec![edge("one", "a", "w.results")])
+                .1
+                .contains("only accepts the outcomes of jobs")
+        );
         let results = EdgeSpec { results: "all".into(), ..edge("one", "a", "b") };
-        assert_eq!(refusal(&mut state, "x", vec![results]).0, "edges.one.results");
-        assert_eq!(refusal(&mut state, "x", Vec::new()).0, "edges");
+        assert_eq!(rejection(&mut state, "x", vec![results]).0, "edges.one.results");
+        assert_eq!(rejection(&mut state, "x", Vec::new()).0, "edges");
         let operator = |to: &str| EdgeSpec { operator: "nvm".into(), ..edge("one", "w.jobs", to) };
-        assert_eq!(refusal(&mut state, "x", vec![operator("b")]).0, "edges.one.to");
+        assert_eq!(rejection(&mut state, "x", vec![operator("b")]).0, "edges.one.to");
         apply(&mut state, "x", vec![operator("w.results")]).unwrap();
     }
 
     #[test]
-    fn events_never_go_round() {
+    fn cycles_are_rejected() {
         let mut state = state(&["a", "b", "w.jobs"]);
-        let (field, message) = refusal(&mut state, "x", vec![edge("one", "a", "a")]);
+        let (field, message) = rejection(&mut state, "x", vec![edge("one", "a", "a")]);
         assert_eq!((field.as_str(), message.contains("a -> a")), ("edges.one.to", true), "{message}");
         apply(&mut state, "x", vec![edge("in", "a", "w.jobs")]).unwrap();
         apply(&mut state, "y", vec![edge("out", "w.results", "b")]).unwrap();
-        let (_, message) = refusal(&mut state, "z", vec![edge("back", "b", "a")]);
+        let (_, message) = rejection(&mut state, "z", vec![edge("back", "b", "a")]);
         assert!(message.contains("b -> a -> w.jobs -> w.results -> b"), "{message}");
-        // Nor those that fail.
-        assert!(refusal(&mut state, "z", vec![edge("again", "x.failed", "a")]).1.contains("round"));
+        // The topic for failed events can be part of a cycle too.
+        assert!(rejection(&mut state, "z", vec![edge("again", "x.failed", "a")]).1.contains("cycle"));
     }
 
     #[test]
-    fn topics_of_a_circuit_stay_until_it_is_deleted() {
+    fn topics_used_by_a_circuit_cannot_be_deleted() {
         let mut state = state(&["a", "b"]);
         apply(&mut state, "x", vec![edge("one", "a", "b")]).unwrap();
         let delete = |state: &mut MetadataState, name: &str| {

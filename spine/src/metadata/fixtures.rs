@@ -9,8 +9,8 @@ use super::MetadataState;
 use crate::state::fixtures::fixture;
 
 const TIME_MS: u64 = 1_700_000_000_000;
-/// Numbers that an unsafe recovery passes over.
-const PASSED_OVER: u64 = 1 << 32;
+/// Number of ids that an unsafe recovery skips.
+const SKIPPED_ID_COUNT: u64 = 1 << 32;
 
 fn info(node: u64) -> wire::NodeInfo {
     let address = |port: u64| format!("node-{node}:{port}");
@@ -33,8 +33,8 @@ fn topic(config: wire::TopicConfig, request_id: &'static [u8]) -> Command {
     Command::CreateTopic(wire::CreateTopicCommand { config: Some(config), request_id: Bytes::from_static(request_id) })
 }
 
-/// One of everything that a cluster remembers. Its groups: 1 the operators' topic, 2 and 3 the results, 4 and 5 the
-/// dead letters, 6 and 7 the jobs, 8 the stream.
+/// A state with one of everything that a cluster stores. Its groups: 1 the operator topic, 2 and 3 the results, 4 and 5
+/// the dead letters, 6 and 7 the jobs, 8 the stream.
 fn state() -> MetadataState {
     let mut state = MetadataState::default();
     let run = |state: &mut MetadataState, command: Command| {
@@ -77,10 +77,10 @@ fn state() -> MetadataState {
 }
 
 #[test]
-fn the_metadata_is_written_and_read_as_ever() {
-    let made = state().encode();
-    let bytes = fixture("metadata-state-v1.bin", &made);
-    assert_eq!(bytes, made);
+fn format_1_matches_its_fixture() {
+    let encoded = state().encode();
+    let bytes = fixture("metadata-state-v1.bin", &encoded);
+    assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!(state.encode(), bytes);
 
@@ -128,12 +128,12 @@ fn the_metadata_is_written_and_read_as_ever() {
 
     let [recovery] = state.unsafe_recoveries() else { panic!("{:?}", state.unsafe_recoveries()) };
     assert_eq!((&recovery.lost[..], recovery.time_ms, recovery.groups[0].kept_offset), (&[3][..], TIME_MS, 17));
-    assert_eq!(state.next_group(), 9 + PASSED_OVER);
-    assert!(state.next_replica() > PASSED_OVER);
+    assert_eq!(state.next_group(), 9 + SKIPPED_ID_COUNT);
+    assert!(state.next_replica() > SKIPPED_ID_COUNT);
 }
 
 #[test]
-fn the_metadata_of_format_2_are_written_and_read_as_ever() {
+fn format_2_matches_its_fixture() {
     let mut state = state();
     let mut run = |command: Command| {
         state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
@@ -143,9 +143,9 @@ fn the_metadata_of_format_2_are_written_and_read_as_ever() {
     run(topic(jobs, b"request of 16 by"));
     let kept = wire::UnsafeGroup { group: 8, kept_offset: 18, node: 1, ..Default::default() };
     run(Command::UnsafeRecovery(wire::UnsafeRecoveryCommand { lost: vec![2], time_ms: TIME_MS, groups: vec![kept] }));
-    let made = state.encode();
-    let bytes = fixture("metadata-state-v2.bin", &made);
-    assert_eq!(bytes, made);
+    let encoded = state.encode();
+    let bytes = fixture("metadata-state-v2.bin", &encoded);
+    assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!(state.encode(), bytes);
     assert_eq!(state.format(), 2);
@@ -156,7 +156,7 @@ fn the_metadata_of_format_2_are_written_and_read_as_ever() {
 }
 
 #[test]
-fn the_metadata_of_format_3_are_written_and_read_as_ever() {
+fn format_3_matches_its_fixture() {
     let mut state = state();
     let mut run = |command: Command| {
         state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
@@ -195,9 +195,9 @@ fn the_metadata_of_format_3_are_written_and_read_as_ever() {
     run(Command::ResumeCircuit(wire::ResumeCircuitCommand { tenant, name, circuit_id, edge, from }));
     let (tenant, name, circuit_id, edge) = change("acme", "music");
     run(Command::PauseCircuit(wire::PauseCircuitCommand { tenant, name, circuit_id, edge, paused: true }));
-    let made = state.encode();
-    let bytes = fixture("metadata-state-v3.bin", &made);
-    assert_eq!(bytes, made);
+    let encoded = state.encode();
+    let bytes = fixture("metadata-state-v3.bin", &encoded);
+    assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 3));
     let circuit = state.circuit("acme", "music").unwrap();
@@ -210,7 +210,7 @@ fn the_metadata_of_format_3_are_written_and_read_as_ever() {
 }
 
 #[test]
-fn the_metadata_of_format_4_are_written_and_read_as_ever() {
+fn format_4_matches_its_fixture() {
     let mut state = state();
     let mut run = |command: Command| {
         state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
@@ -254,9 +254,9 @@ fn the_metadata_of_format_4_are_written_and_read_as_ever() {
         ..Default::default()
     };
     run(Command::Promote(wire::PromoteCommand { tenant: "acme".into(), promotion: Some(promotion), undo: false }));
-    let made = state.encode();
-    let bytes = fixture("metadata-state-v4.bin", &made);
-    assert_eq!(bytes, made);
+    let encoded = state.encode();
+    let bytes = fixture("metadata-state-v4.bin", &encoded);
+    assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 4));
     let replay = state.replay("acme", "better").unwrap();
@@ -267,7 +267,7 @@ fn the_metadata_of_format_4_are_written_and_read_as_ever() {
 }
 
 #[test]
-fn the_metadata_of_format_5_are_written_and_read_as_ever() {
+fn format_5_matches_its_fixture() {
     let mut state = state();
     let mut run = |command: Command| {
         state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
@@ -276,9 +276,9 @@ fn the_metadata_of_format_5_are_written_and_read_as_ever() {
     let artifacts =
         wire::TopicConfig { name: "a.artifacts".into(), artifacts_of: "a.jobs".into(), ..Default::default() };
     run(topic(artifacts, b"request 5"));
-    let made = state.encode();
-    let bytes = fixture("metadata-state-v5.bin", &made);
-    assert_eq!(bytes, made);
+    let encoded = state.encode();
+    let bytes = fixture("metadata-state-v5.bin", &encoded);
+    assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 5));
     let kept = state.artifacts_topic("acme", "a.jobs").unwrap();
@@ -286,7 +286,7 @@ fn the_metadata_of_format_5_are_written_and_read_as_ever() {
 }
 
 #[test]
-fn the_metadata_of_format_6_are_written_and_read_as_ever() {
+fn format_6_matches_its_fixture() {
     let mut state = state();
     let mut run = |command: Command| {
         state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
@@ -322,9 +322,9 @@ fn the_metadata_of_format_6_are_written_and_read_as_ever() {
         ..Default::default()
     };
     run(Command::RevokeTokens(wire::RevokeTokensCommand { revocation: Some(revocation.clone()) }));
-    let made = state.encode();
-    let bytes = fixture("metadata-state-v6.bin", &made);
-    assert_eq!(bytes, made);
+    let encoded = state.encode();
+    let bytes = fixture("metadata-state-v6.bin", &encoded);
+    assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 6));
     let of = |topic| state.policies_for("acme", topic).unwrap_or_default();
@@ -335,7 +335,7 @@ fn the_metadata_of_format_6_are_written_and_read_as_ever() {
 }
 
 #[test]
-fn the_metadata_of_format_7_are_written_and_read_as_ever() {
+fn format_7_matches_its_fixture() {
     let mut state = state();
     let mut run = |command: Command| {
         state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
@@ -374,9 +374,9 @@ fn the_metadata_of_format_7_are_written_and_read_as_ever() {
     };
     let command = wire::PromoteCommand { tenant: "acme".into(), promotion: Some(promotion.clone()), undo: false };
     run(Command::Promote(command));
-    let made = state.encode();
-    let bytes = fixture("metadata-state-v7.bin", &made);
-    assert_eq!(bytes, made);
+    let encoded = state.encode();
+    let bytes = fixture("metadata-state-v7.bin", &encoded);
+    assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 7));
     assert_eq!(state.circuit("acme", "music").unwrap().revisions[0].edges[0].job, job);

@@ -25,17 +25,17 @@ use crate::{
     clock,
     error::{Error, Why, error},
     peer::{
-        Numbers, Opaque, ask,
+        Numbers, Opaque, call,
         requests::{GetCommitted, SubmitCommand, format_max},
-        unanswered,
+        rpc_error,
     },
 };
 
 /// How long a command may take, elections included.
-const SUBMIT_PATIENCE: Duration = Duration::from_secs(10);
-const REFRESH_PATIENCE: Duration = Duration::from_secs(5);
+const SUBMIT_TIMEOUT: Duration = Duration::from_secs(10);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new cluster waits for all its nodes to report their format.
-const FORM_PATIENCE: Duration = Duration::from_secs(10);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A leader rotates the lease key after leading for this long.
 const LEASE_KEY_LIFETIME: Duration = Duration::from_secs(24 * 3600);
@@ -46,7 +46,7 @@ const TRIM_RETRY_DELAY: Duration = Duration::from_secs(10);
 const FRESH_READ_SIZE: usize = 64 << 10;
 
 const OUTCOME_OK: u8 = 0;
-const OUTCOME_REFUSED: u8 = 1;
+const OUTCOME_REJECTED: u8 = 1;
 
 /// The applied state, and what is derived from it once for all readers.
 #[derive(Default)]
@@ -97,7 +97,7 @@ impl StateMachine for Machine {
         }
         let outcome = match wire::MetadataCommand::decode(batch.records.clone()) {
             Ok(command) => self.state.apply(known(command)?),
-            // Every replica sees the same bytes and refuses them alike.
+            // Deterministic: every replica sees the same bytes and rejects them.
             Err(_) => Err(error(Why::Invalid, "the command is not valid protobuf")),
         };
         if outcome.is_ok() {
@@ -142,7 +142,7 @@ impl StateMachine for MetadataReader {
         if batch.header.kind == BatchKind::Control
             && let Ok(command) = wire::MetadataCommand::decode(batch.records.clone())
         {
-            // What is refused changes nothing.
+            // A rejected command changes nothing.
             let command = known(command)?;
             self.0.send_modify(|state| drop(state.apply(command)));
         }
@@ -171,7 +171,7 @@ impl StateMachine for MetadataReader {
 fn known(command: wire::MetadataCommand) -> Result<wire::MetadataCommand, DecodeError> {
     match &command.command {
         Some(Command::RaiseFormat(raise)) if raise.format > FORMAT_NEWEST => {
-            Err(DecodeError::Unknown { what: "format of the cluster" })
+            Err(DecodeError::Unknown { what: "cluster format" })
         }
         Some(_) => Ok(command),
         None => Err(DecodeError::Unknown { what: "metadata command" }),
@@ -182,32 +182,30 @@ fn encode_outcome(outcome: Result<(), Error>) -> Bytes {
     let mut out = BytesMut::new();
     match outcome {
         Ok(()) => out.put_u8(OUTCOME_OK),
-        Err(refused) => {
-            out.put_u8(OUTCOME_REFUSED);
-            out.extend_from_slice(&wire::Error::from(refused).encode_to_vec());
+        Err(error) => {
+            out.put_u8(OUTCOME_REJECTED);
+            out.extend_from_slice(&wire::Error::from(error).encode_to_vec());
         }
     }
     out.freeze()
 }
 
 fn decode_outcome(outcome: &[u8]) -> Result<(), Error> {
-    let malformed = || error(Why::Internal, "the metadata leader's answer is malformed");
+    let malformed = || error(Why::Internal, "the metadata leader sent a malformed response");
     match outcome.split_first() {
         Some((&OUTCOME_OK, _)) => Ok(()),
-        Some((&OUTCOME_REFUSED, refused)) => {
-            Err(wire::Error::decode(refused).map_or_else(|_| malformed(), Error::from))
-        }
+        Some((&OUTCOME_REJECTED, error)) => Err(wire::Error::decode(error).map_or_else(|_| malformed(), Error::from)),
         _ => Err(malformed()),
     }
 }
 
-/// Which replica of the metadata group a node opens.
+/// The metadata replica that a node opens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct LocalReplica {
     /// Its Raft id.
     pub replica: ReplicaId,
     /// Whether the node may take part in bootstrapping the cluster.
-    pub forms: bool,
+    pub may_bootstrap: bool,
 }
 
 /// Handle of the local replica.
@@ -220,36 +218,37 @@ pub(crate) struct MetadataGroup {
     /// Keeps the last state available to its watchers after the group has stopped.
     _publisher: watch::Sender<Arc<Published>>,
     admission: Arc<Admission>,
-    forms: bool,
+    may_bootstrap: bool,
     /// Whether this node has applied everything that was committed when it started.
     caught_up: Arc<watch::Sender<bool>>,
 }
 
 impl MetadataGroup {
-    /// Opens the local replica. If `forms`, the configured nodes are the first voters of a new cluster.
+    /// Opens the local replica. If `may_bootstrap`, the configured nodes are the first voters of a new cluster.
     pub(crate) async fn open(
         host: &Host,
         node: NodeId,
         nodes: &[wire::NodeInfo],
-        Place { replica, forms }: Place,
+        LocalReplica { replica, may_bootstrap }: LocalReplica,
     ) -> Result<Self, OpenError> {
         let first = Published { nodes: nodes.into(), ..Published::default() };
         let (sender, published) = watch::channel(Arc::new(first));
         let machine = Machine { state: MetadataState::default(), configured: nodes.into(), published: sender.clone() };
-        let initial = nodes.iter().filter(|_| forms).map(|info| (ReplicaId(info.node), NodeId(info.node))).collect();
+        let initial =
+            nodes.iter().filter(|_| may_bootstrap).map(|info| (ReplicaId(info.node), NodeId(info.node))).collect();
         let spec = GroupSpec {
             group: GroupId::METADATA,
             replica,
             first: nodes.iter().map(|info| info.node).min() == Some(node.0),
             initial,
-            // Whether it may start with an empty log was decided when its `Place` was chosen.
+            // Whether it may start with an empty log was decided when its `LocalReplica` was chosen.
             may_create: true,
             followers_act: true,
             owner: SYSTEM_TENANT.to_owned(),
         };
         let group = host.open(spec, Box::new(machine)).await?;
         let (admission, caught_up) = (Arc::default(), Arc::default());
-        Ok(Self { node, forms, host: host.clone(), group, published, _publisher: sender, admission, caught_up })
+        Ok(Self { node, may_bootstrap, host: host.clone(), group, published, _publisher: sender, admission, caught_up })
     }
 
     /// The Raft group.
@@ -259,7 +258,7 @@ impl MetadataGroup {
 
     /// Whether this replica may bootstrap a cluster and its log contains no metadata command yet.
     pub(crate) fn is_fresh(&self) -> bool {
-        if !self.forms || !self.published.borrow().state.nodes().is_empty() {
+        if !self.may_bootstrap || !self.published.borrow().state.nodes().is_empty() {
             return false;
         }
         // Each start of a node that waits for others leaves an entry or two of its elections.
@@ -321,26 +320,29 @@ impl MetadataGroup {
     /// The state machine's rejection; OVERLOADED if no leader was found in time; UNKNOWN_OUTCOME if the leader did
     /// not respond.
     pub(crate) async fn submit(&self, command: Command) -> Result<(), Error> {
-        let done_before = refused_when_done(&command);
+        let done_before = error_if_repeated(&command);
         // `Promote` is not idempotent: each execution adds or undoes one more promotion.
         let is_repeatable = !matches!(command, Command::Promote(_));
         let bytes = Bytes::from(wire::MetadataCommand { command: Some(command) }.encode_to_vec());
-        let deadline = Instant::now() + SUBMIT_PATIENCE;
+        let deadline = Instant::now() + SUBMIT_TIMEOUT;
         let mut may_be_done = false;
         loop {
-            let answer = self.attempt(bytes.clone()).await;
-            match answer {
+            let response = self.attempt(bytes.clone()).await;
+            match response {
                 Err(Error { why: Why::NotLeader(_), .. }) => {}
-                Err(refused) if refused.why == Why::UnknownOutcome && is_repeatable => may_be_done = true,
+                Err(error) if error.why == Why::UnknownOutcome && is_repeatable => may_be_done = true,
                 // An earlier attempt succeeded, but its response was lost.
-                Err(refused) if may_be_done && done_before.as_ref() == Some(&refused.why) => return Ok(()),
-                answer => return answer,
+                Err(error) if may_be_done && done_before.as_ref() == Some(&error.why) => return Ok(()),
+                response => return response,
             }
             if Instant::now() >= deadline {
                 return Err(if may_be_done {
-                    error(Why::UnknownOutcome, "the metadata leader did not answer: the change may or may not be made")
+                    error(
+                        Why::UnknownOutcome,
+                        "the metadata leader did not respond; the change may or may not have been applied",
+                    )
                 } else {
-                    error(Why::Overloaded, "the cluster has no metadata leader now")
+                    error(Why::Overloaded, "the cluster has no metadata leader; retry later")
                 });
             }
             sleep(RETRY_DELAY).await;
@@ -363,7 +365,7 @@ impl MetadataGroup {
         let leader = status.leader.filter(|leader| *leader != self.node);
         match leader {
             Some(leader) if !status.is_leader => {
-                let outcome = ask::<SubmitCommand>(&self.host, leader, &Opaque(command)).await.map_err(unanswered)?;
+                let outcome = call::<SubmitCommand>(&self.host, leader, &Opaque(command)).await.map_err(rpc_error)?;
                 decode_outcome(&outcome.0)
             }
             _ => self.propose(command).await,
@@ -371,7 +373,7 @@ impl MetadataGroup {
     }
 
     /// Executes a command forwarded by another node, if this node is the leader.
-    pub(crate) async fn carry_out(&self, command: Opaque) -> Opaque {
+    pub(crate) async fn execute(&self, command: Opaque) -> Opaque {
         Opaque(encode_outcome(self.propose(command.0).await))
     }
 
@@ -386,7 +388,7 @@ impl MetadataGroup {
         // A newer node may have forwarded it. A command that this leader does not know must not enter the log.
         let Some(decoded) = wire::MetadataCommand::decode(command.clone()).ok().and_then(|command| known(command).ok())
         else {
-            let message = "the command is newer than the program of the metadata leader's node";
+            let message = "the metadata leader runs an older version that does not support this command";
             return Err(error(Why::Invalid, message));
         };
         let _placing = if adds_replicas(&decoded) {
@@ -409,7 +411,7 @@ impl MetadataGroup {
     ///
     /// # Errors
     /// The reason why this node cannot answer.
-    pub(crate) async fn answer_committed(&self) -> Result<Numbers<1>, ProposeError> {
+    pub(crate) async fn serve_commit_index(&self) -> Result<Numbers<1>, ProposeError> {
         self.committed().await.map(|index| Numbers([index.0]))
     }
 
@@ -420,27 +422,27 @@ impl MetadataGroup {
     }
 
     // The leader's commit index, if a leader is reachable.
-    async fn ask_committed(&self) -> Option<RaftIndex> {
+    async fn fetch_commit_index(&self) -> Option<RaftIndex> {
         let status = self.group.status();
         if status.is_leader {
             return self.committed().await.ok();
         }
-        let Numbers([index]) = ask::<GetCommitted>(&self.host, status.leader?, &()).await.ok()?;
+        let Numbers([index]) = call::<GetCommitted>(&self.host, status.leader?, &()).await.ok()?;
         Some(RaftIndex(index))
     }
 
     /// Waits until this node has applied everything committed so far. Returns false if the commit index is unavailable.
     pub(crate) async fn refresh(&self) -> bool {
-        let Some(committed) = self.ask_committed().await else { return false };
+        let Some(committed) = self.fetch_commit_index().await else { return false };
         let mut readable = self.group.readable();
         let applied = readable.wait_for(|readable| readable.index >= Some(committed));
-        timeout(REFRESH_PATIENCE, applied).await.is_ok_and(|applied| applied.is_ok())
+        timeout(REFRESH_TIMEOUT, applied).await.is_ok_and(|applied| applied.is_ok())
     }
 
     // Returns when everything is applied here that was committed at some time after the start.
     async fn catch_up(&self) {
         let committed = loop {
-            match self.ask_committed().await {
+            match self.fetch_commit_index().await {
                 Some(committed) => break committed,
                 None => sleep(RETRY_DELAY).await,
             }
@@ -452,7 +454,7 @@ impl MetadataGroup {
     }
 
     /// Marks this replica as `seen` in the metadata, so that a later loss of its data is detected.
-    async fn be_seen(&self) {
+    async fn mark_seen(&self) {
         let mut published = self.watch();
         loop {
             let (node, metadata_replica) = (self.node.0, self.group.replica().0);
@@ -476,7 +478,7 @@ impl MetadataGroup {
     /// Trims the older half of the local log whenever it has more than `entries_max` applied entries, until the group
     /// stops. Each replica does this independently: the state includes the trimmed entries, and a follower that lacks
     /// some gets the snapshot at the leader's log start.
-    async fn keep_short(&self, entries_max: u64) {
+    async fn trim_log(&self, entries_max: u64) {
         let log = self.group.log();
         let mut readable = self.group.readable();
         // A checkpoint at the middle of the log. It is small, and rebuilding it later would mean reading the log.
@@ -498,7 +500,7 @@ impl MetadataGroup {
                 Ok(())
             };
             if let Err(error) = done {
-                tracing::warn!(%error, "the metadata's log is not trimmed");
+                tracing::warn!(%error, "cannot trim the metadata log");
                 sleep(TRIM_RETRY_DELAY).await;
             }
             if readable.changed().await.is_err() {
@@ -512,12 +514,12 @@ impl MetadataGroup {
     pub(crate) async fn run_duties(self, nodes: Vec<wire::NodeInfo>, entries_max: u64) {
         let caught_up = async {
             self.catch_up().await;
-            self.be_seen().await;
+            self.mark_seen().await;
             std::future::pending().await
         };
         tokio::select! {
             () = self.follow_leadership(&nodes) => {}
-            () = self.keep_short(entries_max) => {}
+            () = self.trim_log(entries_max) => {}
             () = caught_up => {}
         }
     }
@@ -537,16 +539,16 @@ impl MetadataGroup {
 
     /// Whether the cluster has stored nothing yet and all nodes support the newest format. It can then start with that
     /// format, without an upgrade step.
-    async fn may_begin_with_newest(&self, state: &MetadataState) -> bool {
+    async fn may_start_with_newest_format(&self, state: &MetadataState) -> bool {
         if state.format() >= FORMAT_NEWEST || state.had_topics() {
             return false;
         }
-        let give_up = Instant::now() + FORM_PATIENCE;
+        let deadline = Instant::now() + BOOTSTRAP_TIMEOUT;
         for info in state.nodes().iter().filter(|info| info.node != self.node.0) {
             // Each has opened its replica and may not take requests yet.
             let format = loop {
                 match format_max(&self.host, NodeId(info.node)).await {
-                    None if Instant::now() < give_up => sleep(RETRY_DELAY).await,
+                    None if Instant::now() < deadline => sleep(RETRY_DELAY).await,
                     format => break format,
                 }
             };
@@ -569,13 +571,13 @@ impl MetadataGroup {
                     continue;
                 }
                 Command::FormCluster(wire::FormClusterCommand { nodes: nodes.to_vec() })
-            } else if published.lease_keys.is_empty() && self.may_begin_with_newest(&published.state).await {
+            } else if published.lease_keys.is_empty() && self.may_start_with_newest_format(&published.state).await {
                 Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_NEWEST })
             } else if published.lease_keys.is_empty() || Instant::now() >= key_due {
                 match new_lease_key(&published.state) {
                     Ok(command) => command,
                     Err(reason) => {
-                        tracing::error!(reason, "no new lease key");
+                        tracing::error!(reason, "cannot generate a lease key");
                         sleep(Duration::from_secs(1)).await;
                         return;
                     }
@@ -588,11 +590,15 @@ impl MetadataGroup {
             match self.submit(command).await {
                 Ok(()) if is_key => key_due = Instant::now() + LEASE_KEY_LIFETIME,
                 Ok(()) => {
-                    tracing::info!(nodes = nodes.len(), format = self.published().state.format(), "cluster formed")
+                    tracing::info!(
+                        nodes = nodes.len(),
+                        format = self.published().state.format(),
+                        "cluster bootstrapped"
+                    )
                 }
                 // Another leader was faster; its change is applied here soon.
-                Err(refused) => {
-                    tracing::debug!(refused = refused.message, "metadata duty not done");
+                Err(error) => {
+                    tracing::debug!(error = error.message, "a command of the metadata leader failed");
                     let mut published = self.watch();
                     timeout(Duration::from_secs(1), published.changed()).await.ok();
                     return;
@@ -603,7 +609,7 @@ impl MetadataGroup {
 }
 
 /// The error that a command gets if it has already been executed.
-fn refused_when_done(command: &Command) -> Option<Why> {
+fn error_if_repeated(command: &Command) -> Option<Why> {
     match command {
         Command::DeleteTopic(_) | Command::RemoveNode(_) | Command::RestoreTokens(_) => Some(Why::NotFound),
         Command::MovePartition(_) => Some(Why::AlreadyExists),
@@ -612,10 +618,13 @@ fn refused_when_done(command: &Command) -> Option<Why> {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "nobody may guess a key; all replicas have the one of the entry")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "keys must be unpredictable; all replicas get the same key from the log entry"
+)]
 fn new_lease_key(state: &MetadataState) -> Result<Command, &'static str> {
     let mut secret = [0; LEASE_KEY_SIZE];
-    SystemRandom::new().fill(&mut secret).map_err(|_| "the system gives no randomness")?;
+    SystemRandom::new().fill(&mut secret).map_err(|_| "the system's random number generator failed")?;
     let secret = Bytes::copy_from_slice(&secret);
     Ok(Command::AddLeaseKey(wire::AddLeaseKeyCommand { key_id: state.next_lease_key_id(), secret }))
 }

@@ -39,20 +39,20 @@ impl MetadataState {
 
     pub(super) fn set_issuer_keys(&mut self, command: wire::SetIssuerKeysCommand) -> Result<(), Error> {
         self.require_format(FORMAT_POLICIES)?;
-        let told = command.keys.unwrap_or_default();
-        if told.issuer.is_empty() || told.keys.is_empty() || told.keys.len() > limits::ISSUER_ANSWER_SIZE_MAX {
-            return Err(invalid("keys", "they are not those of an identity provider"));
+        let fetched = command.keys.unwrap_or_default();
+        if fetched.issuer.is_empty() || fetched.keys.is_empty() || fetched.keys.len() > limits::ISSUER_ANSWER_SIZE_MAX {
+            return Err(invalid("keys", "the issuer or its key set is empty, or the key set is too large"));
         }
         let mut all = Vec::clone(&self.identity.keys);
         // Drop the keys of issuers that are no longer being fetched.
-        all.retain(|keys| keys.heard_ms.saturating_add(2 * limits::ISSUER_KEYS_MS_MAX) > told.heard_ms);
-        match all.binary_search_by(|keys| keys.issuer.cmp(&told.issuer)) {
-            Ok(index) if all[index].heard_ms > told.heard_ms => {}
-            Ok(index) => all[index] = told,
+        all.retain(|keys| keys.heard_ms.saturating_add(2 * limits::ISSUER_KEYS_MS_MAX) > fetched.heard_ms);
+        match all.binary_search_by(|keys| keys.issuer.cmp(&fetched.issuer)) {
+            Ok(index) if all[index].heard_ms > fetched.heard_ms => {}
+            Ok(index) => all[index] = fetched,
             Err(_) if all.len() >= limits::ISSUER_COUNT_MAX => {
-                return Err(invalid("keys", format!("there are {} identity providers already", all.len())));
+                return Err(invalid("keys", format!("the limit of {} identity providers is reached", all.len())));
             }
-            Err(index) => all.insert(index, told),
+            Err(index) => all.insert(index, fetched),
         }
         self.identity.keys = Arc::new(all);
         Ok(())
@@ -63,7 +63,7 @@ impl MetadataState {
         let mut added = command.revocation.unwrap_or_default();
         check_tenant("tenant", &added.tenant)?;
         if added.id.is_empty() == added.subject.is_empty() {
-            return Err(invalid("id", "name either the id of a token or a subject"));
+            return Err(invalid("id", "specify either a token id or a subject"));
         }
         if added.id.len().max(added.subject.len()) > limits::REVOCATION_NAME_SIZE_MAX {
             let field = if added.id.is_empty() { "subject" } else { "id" };
@@ -80,7 +80,8 @@ impl MetadataState {
         let of_tenant = all.iter().filter(|known| known.tenant == added.tenant).count();
         if all.len() >= limits::REVOCATION_COUNT_MAX || of_tenant >= limits::REVOCATION_COUNT_OF_TENANT {
             let message = format!(
-                "the list of revoked tokens is full: {of_tenant} of tenant {:?}, {} of all. Revoke by subject, or restore some",
+                "the revocation list is full: {of_tenant} entries for tenant {:?}, {} in total; revoke by \
+                 subject, or restore some tokens",
                 added.tenant,
                 all.len()
             );
@@ -130,7 +131,7 @@ mod tests {
         state
     }
 
-    fn tell(state: &mut MetadataState, issuer: &str, keys: &'static str, heard_ms: u64) -> Result<(), Error> {
+    fn set_keys(state: &mut MetadataState, issuer: &str, keys: &'static str, heard_ms: u64) -> Result<(), Error> {
         let keys = wire::IssuerKeys { issuer: issuer.into(), keys: keys.into(), heard_ms };
         run(state, Command::SetIssuerKeys(wire::SetIssuerKeysCommand { keys: Some(keys) }))
     }
@@ -149,22 +150,26 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_keys_of_a_provider_count_and_no_empty_set_replaces_them() {
-        assert_eq!(tell(&mut state(), "a", "{}", 1).unwrap_err().why, Why::UpgradeUnfinished);
+    fn the_newest_issuer_keys_win_and_an_empty_set_is_rejected() {
+        assert_eq!(set_keys(&mut state(), "a", "{}", 1).unwrap_err().why, Why::UpgradeUnfinished);
         let mut state = newest();
-        tell(&mut state, "b", "1", DAY_MS).unwrap();
-        tell(&mut state, "a", "2", DAY_MS).unwrap();
-        tell(&mut state, "b", "3", DAY_MS + 5).unwrap();
-        tell(&mut state, "b", "late", DAY_MS).unwrap();
-        tell(&mut state, "b", "", DAY_MS + 9).unwrap_err();
+        set_keys(&mut state, "b", "1", DAY_MS).unwrap();
+        set_keys(&mut state, "a", "2", DAY_MS).unwrap();
+        set_keys(&mut state, "b", "3", DAY_MS + 5).unwrap();
+        set_keys(&mut state, "b", "late", DAY_MS).unwrap();
+        set_keys(&mut state, "b", "", DAY_MS + 9).unwrap_err();
         let keys = |state: &MetadataState| {
             let keys = state.issuer_keys().iter().map(|known| (known.issuer.clone(), known.keys.clone()));
             keys.collect::<Vec<_>>()
         };
         assert_eq!(keys(&state), [("a".into(), "2".into()), ("b".into(), "3".into())]);
         assert_eq!(MetadataState::decode(&state.encode()).unwrap(), state);
-        tell(&mut state, "b", "4", 3 * DAY_MS + 1).unwrap();
-        assert_eq!(keys(&state), [("b".into(), "4".into())], "nobody asks for the other one");
+        set_keys(&mut state, "b", "4", 3 * DAY_MS + 1).unwrap();
+        assert_eq!(
+            keys(&state),
+            [("b".into(), "4".into())],
+            "the keys of an issuer that is no longer fetched are dropped"
+        );
     }
 
     #[test]
@@ -192,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_list_takes_no_more_until_something_ends() {
+    fn a_full_revocation_list_rejects_entries_until_some_expire() {
         let mut state = newest();
         for id in 0..limits::REVOCATION_COUNT_OF_TENANT {
             revoke(&mut state, &id.to_string(), "", 100, 1).unwrap();

@@ -72,7 +72,7 @@ impl MetadataState {
         self.nodes().iter().find(|info| info.node == node).map(metadata_replica)
     }
 
-    /// Every replica below this number has existed.
+    /// The next replica id; all lower ids have been allocated.
     #[must_use]
     pub fn next_replica(&self) -> u64 {
         self.next_replica
@@ -88,7 +88,7 @@ impl MetadataState {
         let topic = topics.into_iter().find(|topic| topic.partitions.iter().any(|at| at.group == group));
         let topic = topic.ok_or_else(|| not_found("partition", &format!("of group {group}")))?;
         let mut partitions = Arc::make_mut(topic).partitions.iter_mut();
-        Ok(partitions.find(|at| at.group == group).expect("the topic was chosen by this group"))
+        Ok(partitions.find(|at| at.group == group).expect("the topic was selected because it has this group"))
     }
 
     fn placements(&mut self) -> impl Iterator<Item = &mut wire::PartitionPlacement> {
@@ -97,9 +97,9 @@ impl MetadataState {
     }
 
     pub(super) fn add_node(&mut self, info: Option<wire::NodeInfo>) -> Result<(), Error> {
-        let info = info.ok_or_else(|| invalid("node", "the node is not described"))?;
+        let info = info.ok_or_else(|| invalid("node", "the node's id and addresses are missing"))?;
         if info.node == 0 {
-            return Err(invalid("node", "nodes are numbered from 1"));
+            return Err(invalid("node", "node ids start at 1"));
         }
         let addresses = [
             ("client_address", &info.client_address),
@@ -110,7 +110,7 @@ impl MetadataState {
             return Err(invalid(field, format!("{field}: {address:?} is not HOST:PORT")));
         }
         if self.nodes.is_empty() {
-            return Err(error(Why::Overloaded, "the cluster is not formed yet"));
+            return Err(error(Why::Overloaded, "the cluster is not bootstrapped yet"));
         }
         if let Some(known) = self.nodes.iter().find(|known| known.node == info.node) {
             let own = [&known.client_address, &known.peer_address, &known.control_address];
@@ -118,22 +118,22 @@ impl MetadataState {
             if own.into_iter().eq(addresses.into_iter().map(|(_, address)| address)) {
                 return Ok(());
             }
-            let message = format!("node {} is in the cluster already, with other addresses", info.node);
+            let message = format!("node {} is already in the cluster, with different addresses", info.node);
             return Err(error(Why::AlreadyExists, message).about("node"));
         }
         if self.nodes.len() >= NODE_COUNT_MAX {
-            return Err(invalid("node", format!("a cluster has at most {NODE_COUNT_MAX} nodes")));
+            return Err(invalid("node", format!("the cluster has reached the limit of {NODE_COUNT_MAX} nodes")));
         }
         self.unpin();
-        let metadata_replica = self.take_metadata_replica(info.node);
+        let metadata_replica = self.allocate_metadata_replica(info.node);
         let at = wire::ReplicaNode {
-            replica: self.take_replica(),
+            replica: self.allocate_replica(),
             node: info.node,
             peer_address: info.peer_address.clone(),
         };
         self.nodes.push(wire::NodeInfo { metadata_replica, leaving: false, seen: false, ..info });
         self.nodes.sort_by_key(|info| info.node);
-        for placement in self.everywhere() {
+        for placement in self.fully_replicated() {
             let mut target = wanted_replicas(placement).to_vec();
             target.push(at.clone());
             retarget(placement, target, None);
@@ -142,7 +142,7 @@ impl MetadataState {
     }
 
     /// Partitions of which every node has a replica.
-    fn everywhere(&mut self) -> impl Iterator<Item = &mut wire::PartitionPlacement> {
+    fn fully_replicated(&mut self) -> impl Iterator<Item = &mut wire::PartitionPlacement> {
         let topic = self.topics.get_mut(SYSTEM_TENANT).and_then(|topics| topics.get_mut(OPERATOR_TOPIC));
         topic.into_iter().flat_map(|topic| &mut Arc::make_mut(topic).partitions)
     }
@@ -152,16 +152,16 @@ impl MetadataState {
         self.placements().for_each(|placement| placement.pinned = false);
     }
 
-    fn take_replica(&mut self) -> u64 {
+    fn allocate_replica(&mut self) -> u64 {
         self.next_replica += 1;
         self.next_replica - 1
     }
 
     /// Allocates an id for the node's metadata replica. It must differ from the node id, because equal ids mark the
     /// replicas that bootstrap a cluster.
-    fn take_metadata_replica(&mut self, node: u64) -> u64 {
-        match self.take_replica() {
-            replica if replica == node => self.take_replica(),
+    fn allocate_metadata_replica(&mut self, node: u64) -> u64 {
+        match self.allocate_replica() {
+            replica if replica == node => self.allocate_replica(),
             replica => replica,
         }
     }
@@ -174,7 +174,7 @@ impl MetadataState {
             return Err(invalid("node", format!("node {node} has {count} replicas; decommission it first")));
         }
         if self.nodes.len() == 1 {
-            return Err(invalid("node", format!("node {node} is the only one")));
+            return Err(invalid("node", format!("node {node} is the only node and cannot be removed")));
         }
         self.nodes.retain(|info| info.node != node);
         Ok(())
@@ -188,10 +188,10 @@ impl MetadataState {
             for placement in self.placements() {
                 let has = |list: &[wire::ReplicaNode]| list.iter().any(|at| at.node == node);
                 if has(&placement.replicas) && !placement.target.is_empty() && !has(&placement.target) {
-                    take_back(placement);
+                    revert_move(placement);
                 }
             }
-            self.extend_everywhere(node);
+            self.extend_fully_replicated(node);
             return Ok(());
         }
         let staying: Vec<u64> =
@@ -199,12 +199,13 @@ impl MetadataState {
         let settled = |topic: &&Arc<Topic>| topic.config.tenant != SYSTEM_TENANT;
         let too_many = |topic: &&Arc<Topic>| {
             let is_there = |at: &wire::PartitionPlacement| wanted_replicas(at).iter().any(|at| at.node == node);
-            let copies = topic.partitions.iter().filter(|at| is_there(at)).map(|at| wanted_replicas(at).len()).max();
-            copies.is_some_and(|copies| copies > staying.len())
+            let replica_count =
+                topic.partitions.iter().filter(|at| is_there(at)).map(|at| wanted_replicas(at).len()).max();
+            replica_count.is_some_and(|replica_count| replica_count > staying.len())
         };
         if let Some(topic) = self.topics().filter(settled).find(too_many) {
             let message = format!(
-                "topic {:?} has {} copies and {} nodes would be left; add a node first",
+                "topic {:?} has {} replicas, but only {} nodes would remain; add a node first",
                 topic.config.name,
                 topic.config.replication,
                 staying.len()
@@ -212,11 +213,14 @@ impl MetadataState {
             return Err(invalid("node", message));
         }
         if staying.is_empty() {
-            return Err(invalid("node", format!("node {node} is the only one that is not leaving")));
+            return Err(invalid(
+                "node",
+                format!("node {node} is the last node that is not being decommissioned; add a node first"),
+            ));
         }
         self.unpin();
         self.set_leaving(node, true);
-        for placement in self.everywhere() {
+        for placement in self.fully_replicated() {
             let target: Vec<_> = wanted_replicas(placement).iter().filter(|at| at.node != node).cloned().collect();
             retarget(placement, target, None);
         }
@@ -225,9 +229,9 @@ impl MetadataState {
     }
 
     /// Adds any missing replica on `node` for the partitions that are replicated to every node.
-    fn extend_everywhere(&mut self, node: u64) {
+    fn extend_fully_replicated(&mut self, node: u64) {
         let mut next_replica = self.next_replica;
-        for placement in self.everywhere() {
+        for placement in self.fully_replicated() {
             let mut target = wanted_replicas(placement).to_vec();
             if target.iter().all(|at| at.node != node) {
                 target.push(replica_for(placement, node, "", &mut next_replica));
@@ -269,10 +273,11 @@ impl MetadataState {
     pub(super) fn rejoin_node(&mut self, command: &wire::RejoinNodeCommand) -> Result<(), Error> {
         let known = metadata_replica(self.node("node", command.node)?);
         if known != command.metadata_replica {
-            let message = format!("node {} has replica {known} of the metadata by now", command.node);
+            let message =
+                format!("the metadata replica of node {} has already been replaced by replica {known}", command.node);
             return Err(error(Why::AlreadyExists, message));
         }
-        let replica = self.take_metadata_replica(command.node);
+        let replica = self.allocate_metadata_replica(command.node);
         self.nodes
             .iter_mut()
             .filter(|info| info.node == command.node)
@@ -305,19 +310,19 @@ impl MetadataState {
     pub(super) fn move_partition(&mut self, command: &wire::MovePartitionCommand) -> Result<(), Error> {
         let to = self.node("to", command.to)?.clone();
         if to.leaving {
-            return Err(invalid("to", format!("node {} is leaving the cluster", command.to)));
+            return Err(invalid("to", format!("node {} is being decommissioned", command.to)));
         }
         let replica = self.next_replica;
         let placement = self.placement(command.group)?;
         if !placement.target.is_empty() {
-            let message = "the partition is being moved already; wait, or cancel that";
+            let message = "the partition is already being moved; wait for the move or cancel it";
             return Err(error(Why::AlreadyExists, message));
         }
         let Some(at) = placement.replicas.iter().position(|at| at.node == command.from) else {
             return Err(invalid("from", format!("the partition has no replica on node {}", command.from)));
         };
         if known_on(placement, command.to).is_some() {
-            return Err(invalid("to", format!("the partition has a replica on node {} already", command.to)));
+            return Err(invalid("to", format!("the partition already has a replica on node {}", command.to)));
         }
         placement.target = placement.replicas.clone();
         placement.target[at] = wire::ReplicaNode { replica, node: to.node, peer_address: to.peer_address };
@@ -330,7 +335,7 @@ impl MetadataState {
         if placement.target.is_empty() {
             return Err(invalid("cancel", "the partition is not being moved"));
         }
-        take_back(placement);
+        revert_move(placement);
         Ok(())
     }
 
@@ -352,7 +357,7 @@ impl MetadataState {
         if placement.target.is_empty()
             || !placement.target.iter().map(|at| at.replica).eq(command.target.iter().copied())
         {
-            return Err(error(Why::AlreadyExists, "the partition has another target by now"));
+            return Err(error(Why::AlreadyExists, "the partition's target replicas have changed in the meantime"));
         }
         let before = std::mem::replace(&mut placement.replicas, std::mem::take(&mut placement.target));
         let first = |list: &[wire::ReplicaNode]| list.first().map(|at| at.node);
@@ -369,12 +374,15 @@ impl MetadataState {
         let (nodes, replica) = (self.nodes.clone(), self.next_replica);
         let placement = self.placement(group)?;
         if !placement.target.is_empty() || placement.replicas.len() >= wanted {
-            return Err(error(Why::AlreadyExists, "the partition has its copies, or is getting them"));
+            return Err(error(
+                Why::AlreadyExists,
+                "the partition is fully replicated, or its replicas are already changing",
+            ));
         }
         let is_free = |node: &u64| placement.replicas.iter().all(|at| at.node != *node);
         let least = load.iter().filter(|(_, node)| is_free(node)).min();
         let Some(info) = least.and_then(|(_, node)| nodes.iter().find(|info| info.node == *node)) else {
-            return Err(invalid("group", "no node is left for another copy"));
+            return Err(invalid("group", "no node is available for another replica"));
         };
         let peer_address = info.peer_address.clone();
         placement.target = placement.replicas.clone();
@@ -396,7 +404,7 @@ impl MetadataState {
         })
     }
 
-    /// Replicas on each node that is not leaving.
+    /// Replica count and id of each node that is not leaving.
     fn load(&self) -> Vec<(u64, u64)> {
         let staying = self.nodes.iter().filter(|info| !info.leaving);
         let all = || self.topics().flat_map(|topic| &topic.partitions).flat_map(wanted_replicas);
@@ -441,7 +449,7 @@ impl MetadataState {
         Ok(())
     }
 
-    /// The recoveries from a lost majority, oldest first.
+    /// The unsafe recoveries so far, oldest first.
     #[must_use]
     pub fn unsafe_recoveries(&self) -> &[wire::UnsafeRecoveryCommand] {
         &self.unsafe_recoveries
@@ -450,7 +458,7 @@ impl MetadataState {
     pub(super) fn prefer_leader(&mut self, command: &wire::PreferLeaderCommand) -> Result<(), Error> {
         let placement = self.placement(command.group)?;
         if !placement.target.is_empty() {
-            return Err(error(Why::AlreadyExists, "the partition is being moved; wait, or cancel that"));
+            return Err(error(Why::AlreadyExists, "the partition is being moved; wait for the move or cancel it"));
         }
         let Some(at) = placement.replicas.iter().position(|at| at.node == command.node) else {
             return Err(invalid("to", format!("the partition has no replica on node {}", command.node)));
@@ -462,7 +470,7 @@ impl MetadataState {
 }
 
 /// Cancels a move by targeting the previous replicas again. The replacement of a lost replica is kept.
-fn take_back(placement: &mut wire::PartitionPlacement) {
+fn revert_move(placement: &mut wire::PartitionPlacement) {
     let in_place = |at: &wire::ReplicaNode| {
         let mut successors = placement.target.iter().chain(&placement.extra);
         let successor = successors.find(|new| new.node == at.node);
@@ -479,7 +487,7 @@ fn replica_for(
     peer_address: &str,
     next_replica: &mut u64,
 ) -> wire::ReplicaNode {
-    // If it is lost its node quarantines it, and it is replaced.
+    // If that replica is lost, its node quarantines it and it is replaced.
     if let Some(at) = known_on(placement, node) {
         return at.clone();
     }
@@ -536,7 +544,7 @@ mod tests {
         run(state, Command::DrainNode(wire::DrainNodeCommand { node, cancel }))
     }
 
-    /// What the leaders of all partitions do in time.
+    /// Finishes all moves, as the partition leaders eventually do.
     fn finish(state: &mut MetadataState) {
         let moving: Vec<_> = state.topics().flat_map(|topic| &topic.partitions).cloned().collect();
         for at in moving.into_iter().filter(|at| !at.target.is_empty()) {
@@ -554,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn an_added_node_gets_its_metadata_replica_and_the_operators_topic_and_may_be_added_twice() {
+    fn adding_a_node_is_idempotent_and_assigns_its_system_replicas() {
         let mut state = formed(3, 1);
         let next = state.next_replica();
         add(&mut state, 7);
@@ -566,27 +574,27 @@ mod tests {
         let operators = &state.topic(SYSTEM_TENANT, OPERATOR_TOPIC).unwrap().partitions[0];
         assert_eq!(nodes_of(&operators.target).len(), 4);
         let other = wire::NodeInfo { peer_address: "elsewhere:1".into(), ..info(7) };
-        let refused = run(&mut state, Command::AddNode(wire::AddNodeCommand { info: Some(other) })).unwrap_err();
-        assert_eq!((refused.why, refused.field.as_str()), (Why::AlreadyExists, "node"));
+        let error = run(&mut state, Command::AddNode(wire::AddNodeCommand { info: Some(other) })).unwrap_err();
+        assert_eq!((error.why, error.field.as_str()), (Why::AlreadyExists, "node"));
         let bad = wire::NodeInfo { peer_address: "7701".into(), ..info(8) };
-        let refused = run(&mut state, Command::AddNode(wire::AddNodeCommand { info: Some(bad) })).unwrap_err();
-        assert_eq!(refused.field, "peer_address");
+        let error = run(&mut state, Command::AddNode(wire::AddNodeCommand { info: Some(bad) })).unwrap_err();
+        assert_eq!(error.field, "peer_address");
     }
 
-    /// By its number a replica is taken for one of those that form a cluster.
+    /// A replica whose id equals its node's id would be mistaken for one that bootstraps a cluster.
     #[test]
-    fn the_metadata_replica_of_an_added_node_never_has_the_number_of_the_node() {
+    fn the_metadata_replica_id_of_an_added_node_differs_from_its_node_id() {
         let mut state = formed(3, 1);
         let node = state.next_replica();
         add(&mut state, node);
         let added = state.metadata_replica_of(node).unwrap();
         assert_ne!(added, node);
-        // The same where it comes back.
+        // The same applies when a node rejoins.
         let node = state.next_replica() + 2;
         add(&mut state, node);
         let before = state.metadata_replica_of(node).unwrap();
         while state.next_replica() < node {
-            state.take_replica();
+            state.allocate_replica();
         }
         let rejoin = wire::RejoinNodeCommand { node, metadata_replica: before, all: false };
         run(&mut state, Command::RejoinNode(rejoin)).unwrap();
@@ -594,16 +602,16 @@ mod tests {
     }
 
     #[test]
-    fn a_drained_node_ends_with_nothing_and_the_others_share_it() {
+    fn draining_a_node_spreads_its_replicas_over_the_others() {
         let mut state = formed(3, 12);
-        let refused = drain(&mut state, 2, false).unwrap_err();
-        assert!(refused.message.contains("\"a\" has 3 copies and 2 nodes"), "{}", refused.message);
+        let error = drain(&mut state, 2, false).unwrap_err();
+        assert!(error.message.contains("\"a\" has 3 replicas, but only 2 nodes"), "{}", error.message);
         add(&mut state, 4);
         add(&mut state, 5);
         finish(&mut state);
         drain(&mut state, 2, false).unwrap();
-        let refused = run(&mut state, Command::RemoveNode(wire::RemoveNodeCommand { node: 2 })).unwrap_err();
-        assert!(refused.message.contains("decommission it first"), "{}", refused.message);
+        let error = run(&mut state, Command::RemoveNode(wire::RemoveNodeCommand { node: 2 })).unwrap_err();
+        assert!(error.message.contains("decommission it first"), "{}", error.message);
         finish(&mut state);
         let mut count = [0_i32; 6];
         let mut replicas = std::collections::HashSet::new();
@@ -623,7 +631,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_drain_leaves_everything_where_it_was() {
+    fn cancelling_a_drain_restores_the_placement() {
         let mut state = formed(3, 6);
         add(&mut state, 4);
         finish(&mut state);
@@ -631,7 +639,7 @@ mod tests {
         drain(&mut state, 1, false).unwrap();
         let moving = placements(&state);
         drain(&mut state, 1, true).unwrap();
-        // What was on its way may vote by now: it is kept until the leader says that it does not.
+        // A new replica may already be a voter, so it is kept until the leader has removed it.
         for (new, old) in placements(&state).iter().zip(&moving).filter(|(_, old)| !old.target.is_empty()) {
             let came = old.target.iter().filter(|at| old.replicas.iter().all(|known| known.replica != at.replica));
             assert_eq!(new.extra, came.cloned().collect::<Vec<_>>());
@@ -640,12 +648,12 @@ mod tests {
         let now = placements(&state);
         assert!(now.iter().zip(&before).all(|(now, before)| now.replicas == before.replicas && now.extra.is_empty()));
         let operators = &state.topic(SYSTEM_TENANT, OPERATOR_TOPIC).unwrap().partitions[0];
-        assert_eq!(operators.replicas.len(), 4, "every node reads it");
+        assert_eq!(operators.replicas.len(), 4, "every node has a replica of the operator topic");
         assert!(state.nodes().iter().all(|info| !info.leaving));
     }
 
     #[test]
-    fn a_move_needs_a_node_without_a_replica_and_ends_once() {
+    fn a_move_needs_a_free_node_and_cannot_finish_after_being_cancelled() {
         let mut state = formed(3, 1);
         add(&mut state, 4);
         finish(&mut state);
@@ -663,21 +671,25 @@ mod tests {
         run(&mut state, Command::CancelMove(wire::CancelMoveCommand { group })).unwrap();
         let late = wire::FinishMoveCommand { group, target: at.target.iter().map(|at| at.replica).collect() };
         assert!(run(&mut state, Command::FinishMove(late)).is_err());
-        assert_eq!(replica_on(&placements(&state)[0], 4), replica_on(&at, 4), "its data stays until it is no member");
+        assert_eq!(
+            replica_on(&placements(&state)[0], 4),
+            replica_on(&at, 4),
+            "the data stays until the replica has left the group"
+        );
         finish(&mut state);
         assert_eq!(placements(&state)[0].replicas, at.replicas);
         assert_eq!(replica_on(&placements(&state)[0], 4), None);
     }
 
     #[test]
-    fn lost_replicas_come_back_under_new_ids_on_the_same_node() {
+    fn lost_replicas_are_replaced_under_new_ids_on_the_same_node() {
         let mut state = formed(3, 4);
         let before = placements(&state);
         let rejoin =
             |metadata_replica, all| Command::RejoinNode(wire::RejoinNodeCommand { node: 2, metadata_replica, all });
         run(&mut state, rejoin(2, true)).unwrap();
         let fresh = state.metadata_replica_of(2).unwrap();
-        assert!(run(&mut state, rejoin(2, true)).is_err(), "a request that comes twice does nothing more");
+        assert!(run(&mut state, rejoin(2, true)).is_err(), "a repeated request has no further effect");
         for (old, new) in before.iter().zip(placements(&state)) {
             assert_eq!(nodes_of(&old.replicas), nodes_of(&new.target));
             assert_ne!(replica_on(old, 2), replica_on(&new, 2));
@@ -691,7 +703,7 @@ mod tests {
         assert!(run(&mut state, replace).is_err());
         let successor = replica_on(&placements(&state)[0], 2).unwrap();
         assert!(successor > lost);
-        // Neither a cancel nor a decommission brings a lost one back.
+        // Neither a cancellation nor a decommission brings a lost replica back.
         run(&mut state, Command::CancelMove(wire::CancelMoveCommand { group })).unwrap();
         assert_eq!(replica_on(&placements(&state)[0], 2), Some(successor));
         add(&mut state, 4);
@@ -703,9 +715,9 @@ mod tests {
         assert_eq!(back, state);
     }
 
-    /// What a node has may vote until the leader says otherwise: no command may put another in its place.
+    /// An existing replica may be a voter until the leader removes it, so no command may replace it on its node.
     #[test]
-    fn a_replica_that_may_vote_keeps_its_place_whatever_is_wanted_next() {
+    fn a_possible_voter_is_reused_when_the_target_changes() {
         let mut state = formed(3, 1);
         add(&mut state, 4);
         finish(&mut state);
@@ -713,7 +725,7 @@ mod tests {
         let healthy = replica_on(&placements(&state)[0], 3);
         run(&mut state, Command::MovePartition(wire::MovePartitionCommand { group, from: 3, to: 4 })).unwrap();
         drain(&mut state, 4, false).unwrap();
-        assert_eq!(replica_on(&placements(&state)[0], 3), healthy, "the decommission goes back to what is there");
+        assert_eq!(replica_on(&placements(&state)[0], 3), healthy, "the decommission reuses the existing replica");
 
         let mut state = formed(3, 1);
         add(&mut state, 4);
@@ -724,7 +736,7 @@ mod tests {
         drain(&mut state, 3, false).unwrap();
         assert_eq!(replica_on(&placements(&state)[0], 3), successor);
         drain(&mut state, 3, true).unwrap();
-        assert_eq!(replica_on(&placements(&state)[0], 3), successor, "the lost one does not come back");
+        assert_eq!(replica_on(&placements(&state)[0], 3), successor, "the lost replica does not come back");
     }
 
     #[test]
@@ -743,7 +755,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_operator_chose_is_pinned_until_its_replica_or_any_node_goes_or_a_node_comes() {
+    fn a_pin_lasts_until_its_replica_moves_or_the_membership_changes() {
         let mut state = formed(3, 1);
         add(&mut state, 4);
         finish(&mut state);
@@ -759,15 +771,15 @@ mod tests {
         let is_pinned = |state: &MetadataState| placements(state)[0].pinned;
         pin(&mut state, 2);
         go(&mut state, 1, 4);
-        assert!(is_pinned(&state), "another replica went");
-        // It comes back on the same node.
+        assert!(is_pinned(&state), "moving another replica keeps the pin");
+        // The pinned replica is replaced on the same node.
         let replica = replica_on(&placements(&state)[0], 2).unwrap();
         run(&mut state, Command::ReplaceReplica(wire::ReplaceReplicaCommand { group, replica })).unwrap();
         finish(&mut state);
         assert!(is_pinned(&state));
         assert!(is_pinned(&MetadataState::decode(&state.encode()).unwrap()));
         go(&mut state, 2, 1);
-        assert!(!is_pinned(&state), "leadership belongs to node 1 now, which nobody chose");
+        assert!(!is_pinned(&state), "node 1 is now the preferred leader, which the administrator did not choose");
 
         pin(&mut state, 3);
         let unpinned = wire::PreferLeaderCommand { group, node: 3, pinned: false };

@@ -125,19 +125,28 @@ impl MetadataState {
 
     pub(super) fn add_policy(&mut self, command: wire::AddPolicyCommand) -> Result<(), Error> {
         self.require_format(FORMAT_POLICIES)?;
-        let policy = command.policy.ok_or_else(|| invalid("policy", "it is missing"))?;
+        let policy = command.policy.ok_or_else(|| invalid("policy", "the binding is missing"))?;
         check_policy(&policy)?;
         let known = self.policy(&policy.tenant, &policy.name).map_or(0, |known| known.module.len());
         if self.policies.size() - known + policy.module.len() > limits::POLICY_SIZE_TOTAL {
-            let message =
-                format!("the modules of all policies would have more than {} bytes", limits::POLICY_SIZE_TOTAL);
+            let message = format!(
+                "the total size of all policy modules would exceed the limit of {} bytes; remove unused \
+                 policies",
+                limits::POLICY_SIZE_TOTAL
+            );
             return Err(invalid("module", message));
         }
         let tenant = policy.tenant.clone();
         self.policies.change(&tenant, |of_tenant| {
             let is_new = !of_tenant.policies.contains_key(&policy.name);
             if is_new && of_tenant.policies.len() >= limits::POLICY_COUNT_MAX {
-                return Err(invalid("name", format!("there are {} policies already", limits::POLICY_COUNT_MAX)));
+                return Err(invalid(
+                    "name",
+                    format!(
+                        "the tenant has reached the limit of {} policies; remove unused ones",
+                        limits::POLICY_COUNT_MAX
+                    ),
+                ));
             }
             of_tenant.policies.insert(policy.name.clone(), Arc::new(policy));
             Ok(())
@@ -150,7 +159,7 @@ impl MetadataState {
         self.policies.change(tenant, |of_tenant| {
             if let Some(binding) = of_tenant.bindings().find(|binding| binding.policy == *name) {
                 let pattern = &binding.pattern;
-                return Err(invalid("name", format!("policy {name:?} judges {pattern:?}: unbind it first")));
+                return Err(invalid("name", format!("policy {name:?} is attached to {pattern:?}; unbind it first")));
             }
             of_tenant.policies.remove(name);
             Ok(())
@@ -159,14 +168,17 @@ impl MetadataState {
 
     pub(super) fn bind_policy(&mut self, command: wire::BindPolicyCommand) -> Result<(), Error> {
         self.require_format(FORMAT_POLICIES)?;
-        let binding = command.binding.ok_or_else(|| invalid("binding", "it is missing"))?;
+        let binding = command.binding.ok_or_else(|| invalid("binding", "the binding is missing"))?;
         check_pattern(&binding.pattern)?;
         self.policy(&binding.tenant, &binding.policy)?;
         let tenant = binding.tenant.clone();
         self.policies.change(&tenant, |of_tenant| {
             let is_new = !of_tenant.bindings_mut(binding.shadow).contains_key(&binding.pattern);
             if is_new && of_tenant.bindings().count() >= limits::POLICY_BINDING_COUNT_MAX {
-                let message = format!("there are {} bindings already", limits::POLICY_BINDING_COUNT_MAX);
+                let message = format!(
+                    "the tenant has reached the limit of {} bindings; unbind unused ones",
+                    limits::POLICY_BINDING_COUNT_MAX
+                );
                 return Err(invalid("pattern", message));
             }
             of_tenant.bindings_mut(binding.shadow).insert(binding.pattern.clone(), binding);
@@ -194,7 +206,7 @@ impl MetadataState {
             Some(_) => Ok(()),
             None => {
                 let missing = not_found("binding", pattern);
-                let message = format!("{}; `arqon overseer list` has the patterns as they were bound", missing.message);
+                let message = format!("{}; `arqon overseer list` shows the bound patterns", missing.message);
                 Err(error(Why::NotFound, message).about(pattern))
             }
         })
@@ -215,10 +227,10 @@ fn check_policy(policy: &PolicyState) -> Result<(), Error> {
     check_tenant("tenant", &policy.tenant)?;
     check_tenant("name", &policy.name)?;
     if policy.tenant == SYSTEM_TENANT {
-        return Err(invalid("tenant", "the bus itself has no policies"));
+        return Err(invalid("tenant", "the system tenant cannot have policies"));
     }
     if policy.module.is_empty() {
-        return Err(invalid("module", "it is empty"));
+        return Err(invalid("module", "the module is empty"));
     }
     if policy.module.len() > limits::POLICY_SIZE_MAX {
         return Err(invalid(
@@ -243,19 +255,19 @@ fn check_pattern(pattern: &str) -> Result<(), Error> {
     let start = pattern.strip_suffix('*').unwrap_or(pattern);
     // Extend a prefix to a full name so that it can be validated.
     let example = if start.len() < pattern.len() { format!("{start}x") } else { pattern.to_owned() };
-    let refused = |problem: &str| {
-        let example = "a topic's name, or the beginning of names and a *, as in nvm.*";
-        Err(invalid("pattern", format!("{pattern:?} is no pattern: {problem}; it is {example}")))
+    let reject = |problem: &str| {
+        let example = "a topic name, or a prefix followed by *, as in nvm.*";
+        Err(invalid("pattern", format!("{pattern:?} is not a valid pattern: {problem}; use {example}")))
     };
     if start.contains('*') {
-        return refused("a * stands only at the end");
+        return reject("* is only allowed at the end");
     }
     if TopicClass::of(&example) == TopicClass::System {
-        return refused("topics of the bus are not judged");
+        return reject("policies cannot be attached to system topics");
     }
     match check_topic(&example) {
         Ok(()) => Ok(()),
-        Err(problem) => refused(problem.rule),
+        Err(problem) => reject(problem.rule),
     }
 }
 
@@ -307,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pattern_that_says_most_of_a_name_holds_for_it() {
+    fn the_most_specific_pattern_applies() {
         let mut state = formed();
         for name in ["all", "nvm", "one"] {
             add(&mut state, name, b"module").unwrap();
@@ -327,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_stays_while_it_judges_and_what_cannot_be_is_refused() {
+    fn a_bound_policy_cannot_be_removed_and_invalid_commands_are_rejected() {
         let mut state = formed();
         add(&mut state, "a", b"module").unwrap();
         bind(&mut state, "x", "a", false).unwrap();

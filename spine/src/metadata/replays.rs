@@ -42,8 +42,8 @@ impl Replays {
 
     /// Drops the state of a deleted topic: a new topic with the same name has different jobs and workers.
     pub(super) fn forget_topic(&mut self, tenant: &str, topic: &str) {
-        let is_of_topic = |state: &ReplayState| spec(state).tenant == tenant && spec(state).source == topic;
-        self.by_name.retain(|_, state| !is_of_topic(state));
+        let belongs_to_topic = |state: &ReplayState| spec(state).tenant == tenant && spec(state).source == topic;
+        self.by_name.retain(|_, state| !belongs_to_topic(state));
         let names = |known: &PromoteCommand| known.promotion.as_ref().is_some_and(|promotion| promotion.topic == topic);
         self.promotions.retain(|known| known.tenant != tenant || !names(known));
     }
@@ -95,7 +95,7 @@ impl MetadataState {
         self.replays.by_name.values().filter(|replay| !has_ended(replay))
     }
 
-    /// Every replay below this number has existed.
+    /// The next replay number; all lower numbers have been allocated.
     pub(crate) fn next_replay(&self) -> u64 {
         self.replays.next.max(1)
     }
@@ -136,7 +136,12 @@ impl MetadataState {
             return Ok(Vec::new());
         }
         let is_only = |one: &Promotion| all.iter().filter(|other| is_of_one_operator(one, other)).count() == 1;
-        let message = || format!("{PROMOTION_COUNT_MAX} operators have promotions; `arqon replay list` shows them");
+        let message = || {
+            format!(
+                "the limit of {PROMOTION_COUNT_MAX} operators with promotions is reached; `arqon replay list` shows \
+         them"
+            )
+        };
         let count = all.iter().position(|one| !is_only(one)).ok_or_else(|| invalid("promotion", message()))?;
         Ok(all[..count].iter().map(|one| (*one).clone()).collect())
     }
@@ -144,32 +149,44 @@ impl MetadataState {
     pub(super) fn start_replay(&mut self, command: wire::StartReplayCommand) -> Result<(), Error> {
         self.require_format(FORMAT_JOBS)?;
         let wire::StartReplayCommand { spec, time_ms, request_id } = command;
-        let mut spec = spec.ok_or_else(|| invalid("spec", "the replay has no settings"))?;
+        let mut spec = spec.ok_or_else(|| invalid("spec", "the replay spec is missing"))?;
         if let Ok(known) = self.replay(&spec.tenant, &spec.name) {
             if !request_id.is_empty() && known.request_id == request_id {
                 return Ok(());
             }
-            let message = format!("replay {:?} exists already", spec.name);
+            let message = format!("replay {:?} already exists", spec.name);
             return Err(error(Why::AlreadyExists, message).about("name"));
         }
         check_tenant("name", &spec.name).map_err(|cause| invalid("name", cause))?;
         check_tenant("operator", &spec.operator_type).map_err(|cause| invalid("operator", cause))?;
         if spec.version.is_empty() || spec.version.len() > VERSION_SIZE_MAX {
-            return Err(invalid("operator", "it names no version, as in genesis@2"));
+            return Err(invalid(
+                "operator",
+                "the operator version is missing or too long; specify one, as in genesis@2",
+            ));
         }
         let source = self.topic(&spec.tenant, &spec.source).ok_or_else(|| not_found("topic", &spec.source))?.clone();
         if source.config.class != TopicClass::Jobs.name() {
-            return Err(invalid("source", format!("topic {:?} holds no jobs", spec.source)));
+            return Err(invalid("source", format!("topic {:?} is not a jobs topic", spec.source)));
         }
         let is_running = |other: &&Arc<ReplayState>| {
             !has_ended(other)
                 && (&*self::spec(other).tenant, &*self::spec(other).source) == (&*spec.tenant, &*spec.source)
         };
         if self.running_replays().filter(is_running).count() >= RUNNING_COUNT_MAX {
-            return Err(invalid("source", format!("{RUNNING_COUNT_MAX} replays of {:?} run already", spec.source)));
+            return Err(invalid(
+                "source",
+                format!(
+                    "the limit of {RUNNING_COUNT_MAX} running replays of {:?} is reached; wait for one to finish, or \
+             cancel one",
+                    spec.source
+                ),
+            ));
         }
         if self.replays_of(&spec.tenant).count() >= REPLAY_COUNT_MAX {
-            let message = format!("there are {REPLAY_COUNT_MAX} replays; `arqon replay delete` removes old ones");
+            let message = format!(
+                "the limit of {REPLAY_COUNT_MAX} replays is reached; remove old ones with `arqon replay delete`"
+            );
             return Err(invalid("name", message));
         }
         spec.results = replay_results(&spec.source);
@@ -217,26 +234,28 @@ impl MetadataState {
     }
 
     /// The replay with this name, if it has the expected number.
-    fn meant_replay(&self, tenant: &str, name: &str, number: u64) -> Result<ReplayState, Error> {
+    fn expected_replay(&self, tenant: &str, name: &str, number: u64) -> Result<ReplayState, Error> {
         let replay = self.replay(tenant, name)?;
         if replay.number != number {
-            let message = format!("replay {name:?} was deleted and made again meanwhile");
+            let message = format!("replay {name:?} was deleted and re-created in the meantime");
             return Err(error(Why::NotFound, message).about("name"));
         }
         Ok((**replay).clone())
     }
 
     pub(super) fn change_replay(&mut self, command: &wire::ChangeReplayCommand) -> Result<(), Error> {
-        let mut replay = self.meant_replay(&command.tenant, &command.name, command.number)?;
+        let mut replay = self.expected_replay(&command.tenant, &command.name, command.number)?;
         let name = (command.tenant.clone(), command.name.clone());
         let ended = has_ended(&replay);
         match command.change() {
-            ReplayChange::None => return Err(invalid("change", "it is none that this program knows")),
+            ReplayChange::None => {
+                return Err(invalid("change", "the change is missing, or this version does not support it"));
+            }
             ReplayChange::Delete if ended => {
                 self.replays.by_name.remove(&name);
                 return Ok(());
             }
-            ReplayChange::Delete => return Err(invalid("name", "the replay runs: cancel it first")),
+            ReplayChange::Delete => return Err(invalid("name", "the replay is still running; cancel it first")),
             ReplayChange::Cancel if ended => return Ok(()),
             _ if ended => return Err(invalid("name", "the replay has ended")),
             ReplayChange::Pause => replay.phase = ReplayPhase::Paused.into(),
@@ -251,8 +270,8 @@ impl MetadataState {
     }
 
     pub(super) fn finish_replay_part(&mut self, command: FinishReplayPartCommand) -> Result<(), Error> {
-        let mut replay = self.meant_replay(&command.tenant, &command.name, command.number)?;
-        let part = command.part.ok_or_else(|| invalid("part", "it is missing"))?;
+        let mut replay = self.expected_replay(&command.tenant, &command.name, command.number)?;
+        let part = command.part.ok_or_else(|| invalid("part", "the partition's progress is missing"))?;
         match replay.parts.iter_mut().find(|known| known.partition == part.partition) {
             // A late report does not undo completion.
             Some(known) if known.done => {}
@@ -260,8 +279,8 @@ impl MetadataState {
             None => replay.parts.push(part),
         }
         replay.parts.sort_unstable_by_key(|part| part.partition);
-        let is_through = replay.parts.iter().filter(|part| part.done).count() >= spec(&replay).ranges.len();
-        if is_through && !has_ended(&replay) {
+        let is_finished = replay.parts.iter().filter(|part| part.done).count() >= spec(&replay).ranges.len();
+        if is_finished && !has_ended(&replay) {
             replay.phase = ReplayPhase::Done.into();
             replay.ended_ms = command.time_ms;
         }
@@ -271,7 +290,8 @@ impl MetadataState {
 
     pub(super) fn promote(&mut self, command: PromoteCommand) -> Result<(), Error> {
         self.require_format(FORMAT_JOBS)?;
-        let promotion = command.promotion.as_ref().ok_or_else(|| invalid("promotion", "it is missing"))?;
+        let promotion =
+            command.promotion.as_ref().ok_or_else(|| invalid("promotion", "the partition's progress is missing"))?;
         let is_alike = |known: &PromoteCommand| {
             let other = known.promotion.as_ref().filter(|_| known.tenant == command.tenant);
             other.is_some_and(|other| is_of_one_operator(promotion, other))
@@ -287,7 +307,7 @@ impl MetadataState {
             return Err(not_found("topic", &promotion.topic));
         }
         if promotion.retires.contains(&promotion.version) {
-            return Err(invalid("retires", "a version cannot take over from itself"));
+            return Err(invalid("retires", "a version cannot replace itself"));
         }
         if self.replays.promotions.iter().filter(|known| known.tenant == command.tenant).count() >= PROMOTION_COUNT_MAX
         {
@@ -348,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_ends_when_its_last_partition_is_through() {
+    fn a_replay_ends_when_its_last_partition_finishes() {
         let mut state = state();
         start(&mut state, "x", |_| {}).unwrap();
         start(&mut state, "x", |_| {}).unwrap();
@@ -356,25 +376,25 @@ mod tests {
         assert_eq!((replay.number, replay.phase(), replay.parts.len()), (1, ReplayPhase::Running, 1));
         assert_eq!(state.topic("acme", "genesis.replays.results").unwrap().partitions.len(), 2);
         let part = |done| ReplayPart { partition: 0, done, jobs: 6, ..Default::default() };
-        let tell = |state: &mut MetadataState, part| {
+        let report = |state: &mut MetadataState, part| {
             let (tenant, name) = ("acme".into(), "x".into());
             let command = FinishReplayPartCommand { tenant, name, number: 1, part: Some(part), time_ms: 8 };
             run(state, Command::FinishReplayPart(command)).unwrap();
         };
-        tell(&mut state, part(false));
+        report(&mut state, part(false));
         assert_eq!(state.running_replays().count(), 1);
-        tell(&mut state, part(true));
-        tell(&mut state, part(false));
+        report(&mut state, part(true));
+        report(&mut state, part(false));
         let replay = state.replay("acme", "x").unwrap();
         assert_eq!((replay.phase(), replay.ended_ms), (ReplayPhase::Done, 8));
         assert_eq!(MetadataState::decode(&state.encode()).unwrap(), state);
         change(&mut state, "x", ReplayChange::Delete).unwrap();
         start(&mut state, "x", |_| {}).unwrap();
-        assert_eq!(state.replay("acme", "x").unwrap().number, 2, "a number is used once");
+        assert_eq!(state.replay("acme", "x").unwrap().number, 2, "replay numbers are never reused");
     }
 
     #[test]
-    fn a_running_replay_pauses_goes_on_and_is_cancelled_before_it_is_deleted() {
+    fn a_running_replay_can_be_paused_and_must_be_cancelled_before_deletion() {
         let mut state = state();
         start(&mut state, "x", |_| {}).unwrap();
         change(&mut state, "x", ReplayChange::Pause).unwrap();
@@ -389,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_replayed_is_refused_by_name() {
+    fn invalid_replays_are_rejected_naming_the_field() {
         let mut state = state();
         let before = state.clone();
         let cases = [
@@ -405,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn replays_whose_results_are_gone_make_room_for_new_ones() {
+    fn replays_with_expired_results_are_evicted_at_the_limit() {
         let mut state = state();
         for number in 0..REPLAY_COUNT_MAX {
             assert!(state.outdated_replays("acme", 11).next().is_none() || number + 1 == REPLAY_COUNT_MAX);
@@ -414,13 +434,13 @@ mod tests {
                 change(&mut state, &format!("x{number}"), ReplayChange::Cancel).unwrap();
             }
         }
-        // They have ended at 9, and results are kept for 1.
+        // The replays ended at 9 ms, and their results are retained for 1 ms.
         let counts = [10, 11].map(|now_ms| state.outdated_replays("acme", now_ms).count());
         assert_eq!(counts, [0, REPLAY_COUNT_MAX - 1]);
     }
 
     #[test]
-    fn an_operator_that_is_promoted_every_night_takes_no_promotion_of_another_away() {
+    fn frequent_promotions_do_not_evict_another_operators_only_promotion() {
         let mut state = state();
         for (night, kind) in ["rare"].into_iter().chain(["nightly"; 2 * PROMOTION_COUNT_MAX]).enumerate() {
             let (topic, operator_type, version) = ("genesis.jobs".into(), kind.into(), night.to_string());

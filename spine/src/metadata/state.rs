@@ -4,12 +4,12 @@
 //! been deleted, and its data can be removed.
 
 mod alter;
+mod expected;
 mod format;
-mod meant;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-pub use meant::Meant;
+pub use expected::Meant;
 
 use arqon_proto::{
     DecodeError, FORMAT_IDENTITY, LEASE_KEY_SIZE, LeaseKey, OPERATOR_TOPIC, SYSTEM_TENANT, TopicClass, check_tenant,
@@ -24,7 +24,7 @@ use crate::error::{Error, Why, error, invalid, not_found};
 
 /// Limit on the total number of partitions across all topics.
 const PARTITION_TOTAL_MAX: usize = 20_000;
-/// Lease keys that are kept: tokens signed with older ones are refused.
+/// Lease keys that are kept: tokens signed with older ones are rejected.
 const LEASE_KEY_COUNT: usize = 3;
 /// Default replication factor, if the cluster has that many nodes.
 const REPLICATION_DEFAULT: usize = 3;
@@ -127,7 +127,7 @@ impl MetadataState {
         self.topics.get(tenant).into_iter().flat_map(BTreeMap::values)
     }
 
-    /// Every group below this number has existed.
+    /// The next group id; all lower ids have been allocated.
     #[must_use]
     pub fn next_group(&self) -> u64 {
         self.next_group
@@ -141,7 +141,7 @@ impl MetadataState {
         self.lease_keys.iter().filter_map(key).collect()
     }
 
-    /// Number that the next lease key takes.
+    /// The id of the next lease key.
     #[must_use]
     pub fn next_lease_key_id(&self) -> u32 {
         self.lease_keys.last().map_or(1, |key| key.key_id + 1)
@@ -186,18 +186,21 @@ impl MetadataState {
             Some(Command::SetIssuerKeys(command)) => self.set_issuer_keys(command).map(|()| None),
             Some(Command::RevokeTokens(command)) => self.revoke_tokens(command).map(|()| None),
             Some(Command::RestoreTokens(command)) => self.restore_tokens(&command).map(|()| None),
-            None => Err(invalid("command", "the command is empty or newer than this program")),
+            None => Err(invalid("command", "the command is empty, or this version does not support it")),
         }
     }
 
     fn form_cluster(&mut self, mut nodes: Vec<wire::NodeInfo>) -> Result<(), Error> {
         if !self.nodes.is_empty() {
-            return Err(error(Why::AlreadyExists, "the cluster is formed already"));
+            return Err(error(Why::AlreadyExists, "the cluster is already bootstrapped"));
         }
         nodes.sort_by_key(|info| info.node);
         let unique = nodes.windows(2).all(|pair| pair[0].node != pair[1].node);
         if nodes.is_empty() || nodes[0].node == 0 || !unique {
-            return Err(invalid("nodes", "a cluster needs nodes with different numbers from 1"));
+            return Err(invalid(
+                "nodes",
+                "a cluster needs at least one node, and node ids must be unique and start at 1",
+            ));
         }
         // The initial metadata replicas use their node ids as replica ids.
         self.next_replica = nodes.last().map_or(1, |info| info.node + 1);
@@ -221,10 +224,13 @@ impl MetadataState {
 
     fn add_lease_key(&mut self, command: wire::AddLeaseKeyCommand) -> Result<(), Error> {
         if command.secret.len() != LEASE_KEY_SIZE {
-            return Err(invalid("secret", format!("a lease key has {LEASE_KEY_SIZE} bytes")));
+            return Err(invalid("secret", format!("a lease key must have {LEASE_KEY_SIZE} bytes")));
         }
         if command.key_id != self.next_lease_key_id() {
-            return Err(error(Why::AlreadyExists, "another lease key took this number"));
+            return Err(error(
+                Why::AlreadyExists,
+                "the lease key id is not the next one; another key may have taken it",
+            ));
         }
         self.lease_keys.push(wire::LeaseKeyState { key_id: command.key_id, secret: command.secret });
         let surplus = self.lease_keys.len().saturating_sub(LEASE_KEY_COUNT);
@@ -233,12 +239,12 @@ impl MetadataState {
     }
 
     fn create_topic(&mut self, command: wire::CreateTopicCommand) -> Result<Arc<Topic>, Error> {
-        let config = command.config.ok_or_else(|| invalid("config", "the topic has no settings"))?;
+        let config = command.config.ok_or_else(|| invalid("config", "the topic configuration is missing"))?;
         if let Some(known) = self.topic(&config.tenant, &config.name) {
             if !command.request_id.is_empty() && known.request_id == command.request_id {
                 return Ok(known.clone());
             }
-            let message = format!("topic {:?} exists already", config.name);
+            let message = format!("topic {:?} already exists", config.name);
             return Err(error(Why::AlreadyExists, message).about(config.name));
         }
         let config = self.complete(config)?;
@@ -249,7 +255,10 @@ impl MetadataState {
         let existing: usize = self.topics().map(|topic| topic.partitions.len()).sum();
         let added: usize = wanted.iter().map(|config| config.partitions as usize).sum();
         if existing + added > PARTITION_TOTAL_MAX {
-            return Err(invalid("partitions", format!("the cluster would have more than {PARTITION_TOTAL_MAX}")));
+            return Err(invalid(
+                "partitions",
+                format!("the cluster would exceed the limit of {PARTITION_TOTAL_MAX} partitions"),
+            ));
         }
         for companion in wanted.drain(1..) {
             self.place(companion, &command.request_id);
@@ -260,7 +269,7 @@ impl MetadataState {
     // Fills in defaults and rejects invalid settings.
     pub(super) fn complete(&self, mut config: wire::TopicConfig) -> Result<wire::TopicConfig, Error> {
         if self.nodes.is_empty() {
-            return Err(error(Why::Overloaded, "the cluster is not formed yet"));
+            return Err(error(Why::Overloaded, "the cluster is not bootstrapped yet"));
         }
         check_tenant("tenant", &config.tenant)?;
         check_topic(&config.name)?;
@@ -290,16 +299,16 @@ impl MetadataState {
         if config.replication as usize > node_count {
             return Err(invalid(
                 "replication",
-                format!("{} replicas need as many nodes, there are {node_count}", config.replication),
+                format!("replication factor {} exceeds the number of nodes, which is {node_count}", config.replication),
             ));
         }
         if config.retention_ms == 0 && config.retention_bytes == 0 {
-            return Err(invalid("retention", "a topic needs a retention by time or size"));
+            return Err(invalid("retention", "a topic needs a retention limit, by time or by size"));
         }
         if class != TopicClass::Jobs {
             if !config.results_topic.is_empty() || config.attempts_max != 0 {
                 let field = if config.results_topic.is_empty() { "attempts_max" } else { "results_topic" };
-                return Err(invalid(field, "only a jobs topic has one"));
+                return Err(invalid(field, "this setting only applies to jobs topics"));
             }
             return Ok(config);
         }
@@ -328,17 +337,23 @@ impl MetadataState {
                     ..jobs.clone()
                 });
                 if TopicClass::of(&missing[missing.len() - 1].name) != class {
-                    return Err(invalid("results_topic", "its name must end in .results or .features"));
+                    return Err(invalid(
+                        "results_topic",
+                        "the name of a results topic must end in .results or .features",
+                    ));
                 }
                 continue;
             };
             if known.config.class != class.name() {
-                return Err(invalid("results_topic", format!("topic {name:?} is of class {}", known.config.class)));
+                return Err(invalid(
+                    "results_topic",
+                    format!("topic {name:?} already exists with class {}", known.config.class),
+                ));
             }
             // Results of partition p go to partition p.
             if class == TopicClass::Results && known.config.partitions != jobs.partitions {
                 let problem = format!(
-                    "topic {name:?} has {} partitions; a jobs topic has as many as its results topic",
+                    "topic {name:?} has {} partitions; a jobs topic must have as many as its results topic",
                     known.config.partitions
                 );
                 return Err(invalid("partitions", problem));
@@ -350,13 +365,13 @@ impl MetadataState {
     fn delete_topic(&mut self, command: &wire::DeleteTopicCommand) -> Result<(), Error> {
         let (tenant, name) = (&command.tenant, &command.name);
         if tenant == SYSTEM_TENANT {
-            return Err(invalid("name", format!("topic {name:?} belongs to the bus")));
+            return Err(invalid("name", format!("topic {name:?} is a system topic and cannot be deleted")));
         }
         match command.topic_id {
             0 if self.topic(tenant, name).is_none() => return Err(not_found("topic", name)),
             0 => {}
             // A delayed duplicate of a retried deletion must not delete a new topic with the same name.
-            id => drop(self.meant_topic(tenant, name, id)?),
+            id => drop(self.expected_topic(tenant, name, id)?),
         }
         let user = self.topics_of(tenant).find(|topic| {
             let config = &topic.config;
@@ -366,13 +381,14 @@ impl MetadataState {
         if let Some(user) = user {
             return Err(invalid(
                 "name",
-                format!("topic {name:?} is used by {:?}; delete that first", user.config.name),
+                format!("topic {name:?} is used by {:?}; delete that topic first", user.config.name),
             ));
         }
         if let Some(circuit) = self.circuit_with(tenant, name) {
             let circuit = &circuit.name;
             let problem = format!(
-                "topic {name:?} belongs to the circuit {circuit:?}; `arqon circuit delete {circuit}` first, or apply it without the topic"
+                "topic {name:?} is used by circuit {circuit:?}; run `arqon circuit delete {circuit}` first, or \
+                 apply the circuit without this topic"
             );
             return Err(invalid("name", problem));
         }
@@ -494,13 +510,12 @@ fn topic_class(config: &wire::TopicConfig) -> Result<TopicClass, Error> {
     }
     if by_name != TopicClass::Events {
         let problem =
-            format!("topic {:?} is of class {} by its name, not {:?}", config.name, by_name.name(), config.class);
+            format!("the name of topic {:?} implies class {}, not {:?}", config.name, by_name.name(), config.class);
         return Err(invalid("class", problem));
     }
-    [TopicClass::Jobs, TopicClass::Streams]
-        .into_iter()
-        .find(|class| class.name() == config.class)
-        .ok_or_else(|| invalid("class", format!("{:?} is none of events, jobs, streams", config.class)))
+    [TopicClass::Jobs, TopicClass::Streams].into_iter().find(|class| class.name() == config.class).ok_or_else(|| {
+        invalid("class", format!("{:?} is not a valid class; use events, jobs or streams", config.class))
+    })
 }
 
 #[cfg(test)]
@@ -539,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_forms_once_and_has_the_operators_topic_on_every_node() {
+    fn a_cluster_bootstraps_once_with_the_operator_topic_on_every_node() {
         let mut state = formed(3);
         let before = state.clone();
         let again = run(&mut state, Command::FormCluster(wire::FormClusterCommand { nodes: vec![] })).unwrap_err();
@@ -550,7 +565,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jobs_topic_brings_its_results_and_dead_letters_in_one_command() {
+    fn creating_a_jobs_topic_creates_its_results_and_dead_letter_topics() {
         let mut state = formed(3);
         let jobs = create(&mut state, config("nvm.jobs"), b"1").unwrap();
         assert_eq!(jobs.config.results_topic, "nvm.results");
@@ -564,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retried_create_answers_as_the_first_and_another_is_refused() {
+    fn topic_creation_is_idempotent_per_request_id() {
         let mut state = formed(1);
         let first = create(&mut state, config("a.jobs"), b"1").unwrap();
         let before = state.clone();
@@ -575,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn leaders_and_replicas_are_spread_and_no_replica_id_comes_twice() {
+    fn placement_is_balanced_and_replica_ids_are_unique() {
         let mut state = formed(3);
         for name in ["a.jobs", "b", "c"] {
             create(&mut state, config(name), b"").unwrap();
@@ -594,7 +609,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_naming_the_field_and_changes_nothing() {
+    fn invalid_settings_are_rejected_naming_the_field_and_change_nothing() {
         let mut state = formed(3);
         create(&mut state, config("six.results"), b"").unwrap();
         let before = state.clone();
@@ -627,7 +642,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_topic_is_gone_and_its_numbers_are_not_used_again() {
+    fn the_group_ids_of_a_deleted_topic_are_not_reused() {
         let mut state = formed(1);
         let first = create(&mut state, config("a"), b"").unwrap();
         delete(&mut state, "a").unwrap();
@@ -643,10 +658,10 @@ mod tests {
         delete(&mut state, "b.results").unwrap();
     }
 
-    /// The story: a deletion is held up on its way to the leader, tried again and acknowledged. The topic is made anew,
-    /// and then the first one arrives.
+    /// A deletion is delayed on its way to the leader, retried and acknowledged. The topic is re-created, and then the
+    /// first attempt arrives.
     #[test]
-    fn a_late_deletion_spares_the_next_topic_of_the_name() {
+    fn a_delayed_deletion_does_not_delete_a_recreated_topic() {
         let mut state = formed(1);
         let old = create(&mut state, config("a"), b"").unwrap();
         let late = || {
@@ -660,7 +675,7 @@ mod tests {
     }
 
     #[test]
-    fn lease_keys_rotate_and_the_last_three_stay() {
+    fn lease_key_rotation_keeps_the_last_three() {
         let mut state = formed(1);
         for id in 1..=5u32 {
             let secret = Bytes::from(vec![id as u8; LEASE_KEY_SIZE]);

@@ -35,7 +35,7 @@ use crate::{
 /// How often the certificate files are checked.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a node has opened by the time it knows its place in the cluster.
+/// What a node has opened by the time it has joined the cluster.
 pub(super) struct Resources {
     pub config: Config,
     /// The nodes listed in the configuration, ordered by id.
@@ -235,10 +235,10 @@ async fn watch_certificates(
     let Some(certificates) = certificates else { return };
 
     loop {
-        if let Some(peer) = certificates.look() {
+        if let Some(peer) = certificates.reload() {
             host.set_tls(peer);
         }
-        certificates.warn_of_end(health.now_seconds());
+        certificates.warn_of_expiry(health.now_seconds());
         tokio::select! {
             () = sleep(CERTIFICATE_INTERVAL) => {}
             _ = stopping.wait_for(|stopping| *stopping) => return,

@@ -50,13 +50,13 @@ impl OperatorTracker {
                 ..Default::default()
             };
             let (fetched, batches) = match contained(partition.fetch(request)).await {
-                Ok(answer) => answer,
+                Ok(response) => response,
                 Err(Error { why: Why::OutOfRange { log_start }, .. }) if log_start > next => {
                     next = log_start;
                     continue;
                 }
-                Err(refused) => {
-                    tracing::debug!(refused = refused.message, "operators' topic not read");
+                Err(error) => {
+                    tracing::debug!(error = error.message, "cannot read the operator topic");
                     sleep(FOLLOW_RETRY_DELAY).await;
                     continue;
                 }
@@ -65,7 +65,7 @@ impl OperatorTracker {
             for batch in &batches {
                 let is_past = batch.header.base_offset.0 < past_end;
                 let left = self.operators.follow(batch, seen(batch.header.time_ms, self.health.now_ms(), is_past));
-                self.take_leases_back(left).await;
+                self.revoke_leases(left).await;
                 next = next.max(batch.header.next_offset().0);
             }
         }
@@ -88,7 +88,7 @@ impl OperatorTracker {
             let now = Instant::now();
             let pause = now.saturating_duration_since(last);
             if pause > PAUSE_MIN {
-                self.operators.forgive(pause);
+                self.operators.extend_deadlines(pause);
             }
             last = now;
             let expired = self.operators.expire(now);
@@ -100,7 +100,7 @@ impl OperatorTracker {
                     "operator expired"
                 );
             }
-            self.take_leases_back(expired).await;
+            self.revoke_leases(expired).await;
         }
     }
 
@@ -110,7 +110,7 @@ impl OperatorTracker {
         self.router.replicas.get(topic.partitions.first()?.group.into())
     }
 
-    async fn take_leases_back(&self, operators: Vec<Gone>) {
+    async fn revoke_leases(&self, operators: Vec<Gone>) {
         for gone in operators {
             for partition in self.router.replicas.open() {
                 if partition.topic().tenant == gone.key.tenant {

@@ -98,9 +98,9 @@ impl Services for NodeServices {
     fn is_topic_gone(&self, tenant: &str, topic: &str, topic_id: &[u8]) -> bool {
         let Some(router) = self.router.upgrade() else { return false };
         // Check only the topic id, not a partition.
-        let meant = Meant { topic_id, partition: u32::MAX, recoveries: 0 };
-        let checked = router.metadata.published().state.check_meant(tenant, topic, meant);
-        checked.is_err_and(|refused| refused.why == Why::TopicRecreated)
+        let expected = Meant { topic_id, partition: u32::MAX, recoveries: 0 };
+        let checked = router.metadata.published().state.check_expected(tenant, topic, expected);
+        checked.is_err_and(|error| error.why == Why::TopicRecreated)
     }
 
     fn tell_replay(
@@ -161,10 +161,10 @@ impl Services for NodeServices {
     }
 
     fn tell_verdicts(&self, tenant: &str, verdicts: Vec<wire::Verdicts>) {
-        self.policies.verdicts.tell(tenant, verdicts);
+        self.policies.verdicts.record_all(tenant, verdicts);
     }
 
     fn clock_is_sound(&self) -> bool {
-        !self.health.is_clock_off()
+        !self.health.is_clock_skewed()
     }
 }

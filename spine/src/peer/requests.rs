@@ -9,8 +9,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
 use super::{
-    Body, Numbers, Opaque, Request, ask_within,
-    status::{Pulse, Report, Standing},
+    Body, Numbers, Opaque, Rpc, call_with_timeout,
+    status::{HealthReport, ReplicaStatus, Report},
 };
 
 macro_rules! requests {
@@ -18,10 +18,10 @@ macro_rules! requests {
         $(#[$doc])*
         pub(crate) enum $name {}
 
-        impl Request for $name {
+        impl Rpc for $name {
             const KIND: &'static str = $kind;
-            type Question = $request;
-            type Answer = $response;
+            type Request = $request;
+            type Response = $response;
         }
     )*};
 }
@@ -32,25 +32,25 @@ requests! {
     /// Asks the metadata leader for the log index that a starting node must apply.
     GetCommitted = "metadata-committed": () => Numbers<1>;
     /// Asks what the cluster knows about a node id.
-    WhoIs = "who": Numbers<1> => Who;
-    /// Like [`WhoIs`], but forwarded on behalf of that node; only the leader answers.
-    WhoIsByLeader = "who-leader": Numbers<1> => Who;
+    LookUpNode = "who": Numbers<1> => NodeLookup;
+    /// Like [`LookUpNode`], but forwarded on behalf of that node; only the leader answers.
+    LookUpNodeOnLeader = "who-leader": Numbers<1> => NodeLookup;
     /// Replaces a node's lost replicas and returns the id of its new metadata replica.
     Rejoin = "rejoin": Lost => Numbers<1>;
     /// Returns the id that identifies the process of a starting node.
-    Life = "life": () => Numbers<1>;
+    GetProcessId = "life": () => Numbers<1>;
     /// Asks the leader of a group (the first number) to transfer leadership to a node (the second).
     TransferLeader = "transfer-leader": Numbers<2> => ();
     /// Health check.
-    GetPulse = "health": () => Pulse;
+    GetHealth = "health": () => HealthReport;
     /// Asks for a node's status report.
     GetReport = "report": () => Report;
     /// Asks for the status of a node's replicas.
-    GetStanding = "standing": () => Standing;
+    GetReplicaStatus = "standing": () => ReplicaStatus;
     /// Returns the status of those requested partitions that the node leads.
     GetStatus = "status": wire::StatusRequest => wire::StatusAnswer;
     /// Tells the metadata leader that a client presented an unknown key for this issuer.
-    AskProvider = "ask-provider": Opaque => ();
+    RefetchKeys = "ask-provider": Opaque => ();
     /// Asks whether a node has accepted a token that a revocation names.
     HasSeenToken = "has-seen-token": wire::Revocation => bool;
     /// Forwards a produce request (tenant, request, batch) to a partition leader and returns its client response.
@@ -59,24 +59,24 @@ requests! {
     Derive = "derive": Outputs => wire::DeriveAnswer;
 }
 
-const REPORT_PATIENCE: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The newest format that a node supports, or `None` if it does not respond.
 pub(crate) async fn format_max(host: &Host, node: NodeId) -> Option<u32> {
-    let report = ask_within::<GetReport>(REPORT_PATIENCE, host, node, &()).await.ok()?;
+    let report = call_with_timeout::<GetReport>(REPORT_TIMEOUT, host, node, &()).await.ok()?;
     Some(report.format_max.max(1))
 }
 
 /// What the responding node knows about the requesting node.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Who {
-    /// The answering node has no metadata either and would form a cluster.
+pub(crate) struct NodeLookup {
+    /// The responding node has no metadata either and would bootstrap a cluster.
     #[prost(bool, tag = "1")]
     pub fresh: bool,
     /// A cluster exists, and the remaining fields come from its leader.
     #[prost(bool, tag = "2")]
     pub formed: bool,
-    /// The asking node's replica of the metadata group; 0: it is no member.
+    /// The id of the requesting node's metadata replica; 0 if it is not a member.
     #[prost(uint64, tag = "3")]
     pub metadata_replica: u64,
     /// That replica has caught up once.
@@ -84,13 +84,13 @@ pub(crate) struct Who {
     pub seen: bool,
     /// The address of a running node that responds under this id; empty if there is none.
     #[prost(string, tag = "5")]
-    pub held_at: String,
+    pub running_at: String,
 }
 
 /// What a node has lost.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Lost {
-    /// The node that asks.
+    /// The requesting node.
     #[prost(uint64, tag = "1")]
     pub node: u64,
     /// The id of its previous metadata replica.
@@ -101,7 +101,7 @@ pub(crate) struct Lost {
     pub all: bool,
     /// Identifies the requesting process; 0 from versions that do not send it.
     #[prost(uint64, tag = "4")]
-    pub life: u64,
+    pub process_id: u64,
 }
 
 /// A batch produced by an edge, with its destination.

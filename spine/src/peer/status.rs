@@ -5,20 +5,20 @@ use prost::Message;
 
 /// A node's response to a health check.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Pulse {
+pub(crate) struct HealthReport {
     /// Its wall clock, in ms since 1970.
     #[prost(uint64, tag = "1")]
     pub wall_ms: u64,
-    /// Its disk should take no new data.
+    /// Its disk is nearly full.
     #[prost(bool, tag = "2")]
-    pub is_low: bool,
+    pub is_disk_low: bool,
     /// It knows that its clock is wrong.
     #[prost(bool, tag = "3")]
-    pub is_off: bool,
+    pub is_skewed: bool,
     /// Its disk is slow, or it rejects tokens that other nodes accept.
     #[prost(bool, tag = "4")]
     pub is_slow: bool,
-    /// Its keys for tokens.
+    /// Fingerprints of its token keys.
     #[prost(fixed64, repeated, tag = "5")]
     pub token_keys: Vec<u64>,
     /// Groups whose replica a panic has stopped there.
@@ -35,13 +35,13 @@ pub(crate) struct Pulse {
 /// A node's status report.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Report {
-    /// Groups that it leads and takes writes for.
+    /// Groups that it leads and accepts writes for.
     #[prost(uint64, repeated, tag = "1")]
     pub led: Vec<u64>,
     /// The applied index of each group in `led`; empty from versions that do not report it.
     #[prost(uint64, repeated, tag = "20")]
     pub applied: Vec<u64>,
-    /// Replicas of the groups that it leads, the metadata's too, that lack entries or do not answer.
+    /// Lagging or unresponsive replicas of the groups that it leads, including the metadata group.
     #[prost(message, repeated, tag = "21")]
     pub lagging: Vec<Lagging>,
     /// The next group id in its metadata, which shows how current that is.
@@ -50,19 +50,19 @@ pub(crate) struct Report {
     /// Whether all its replicas are open.
     #[prost(bool, tag = "3")]
     pub complete: bool,
-    /// Replicas on it.
+    /// Number of open replicas.
     #[prost(uint32, tag = "4")]
     pub replica_count: u32,
     /// One line for each replica that does not work.
     #[prost(string, repeated, tag = "5")]
     pub problems: Vec<String>,
-    /// Replicas that may not be trusted any more.
+    /// Its quarantined replicas.
     #[prost(message, repeated, tag = "6")]
     pub quarantined: Vec<LostReplica>,
     /// The progress of the replica changes that it leads.
     #[prost(message, repeated, tag = "7")]
     pub moves: Vec<Progress>,
-    /// Its disk is slow, and other nodes should lead. Only for versions before 08e395c950e7; later ones use `Pulse`.
+    /// Its disk is slow, and other nodes should lead. Only for versions before 08e395c950e7; later ones use `HealthReport`.
     #[prost(bool, tag = "8")]
     pub slow: bool,
     /// The version of its binary.
@@ -71,7 +71,7 @@ pub(crate) struct Report {
     /// The highest peer protocol version that it supports; 0 if not reported.
     #[prost(uint32, tag = "10")]
     pub peer_version_max: u32,
-    /// The newest format that it knows; 0: the first.
+    /// The newest format that it supports; 0 means the first.
     #[prost(uint32, tag = "11")]
     pub format_max: u32,
     /// A one-line reason why it is not ready; empty if it is ready or does not report this.
@@ -105,13 +105,13 @@ pub(crate) struct Lagging {
     pub nodes: Vec<u64>,
 }
 
-/// A replica that may not be trusted any more.
+/// A quarantined replica.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct LostReplica {
     /// Its group.
     #[prost(uint64, tag = "1")]
     pub group: u64,
-    /// Its number.
+    /// Its replica id.
     #[prost(uint64, tag = "2")]
     pub replica: u64,
 }
@@ -122,7 +122,7 @@ pub(crate) struct Progress {
     /// The group.
     #[prost(uint64, tag = "1")]
     pub group: u64,
-    /// One line.
+    /// A one-line description of the current step.
     #[prost(string, tag = "2")]
     pub phase: String,
     /// The lag, in entries, of the new replica that is farthest behind.
@@ -132,14 +132,14 @@ pub(crate) struct Progress {
 
 /// The status of a node's replicas.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Standing {
+pub(crate) struct ReplicaStatus {
     /// Its clock is right, its disk neither slow nor nearly full, and all its replicas are open.
     #[prost(bool, tag = "1")]
     pub may_lead: bool,
     /// Groups whose replica here works and has no damage.
     #[prost(uint64, repeated, tag = "2")]
-    pub sound: Vec<u64>,
+    pub healthy: Vec<u64>,
     /// Of these, the ones that it leads and whose other replicas have caught up.
     #[prost(uint64, repeated, tag = "3")]
-    pub whole: Vec<u64>,
+    pub in_sync: Vec<u64>,
 }

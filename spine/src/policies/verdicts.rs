@@ -22,7 +22,7 @@ use crate::{
 const SCHEMA: &str = "arqonbus.verdict.v1";
 
 /// Verdicts within this interval are written together.
-const PAUSE: Duration = Duration::from_millis(250);
+const FLUSH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Verdicts that are not written yet, by tenant.
 #[derive(Default)]
@@ -33,13 +33,13 @@ pub(crate) struct VerdictLog {
 
 impl VerdictLog {
     /// Queues the verdicts for one batch.
-    pub(crate) fn tell(&self, tenant: &str, verdicts: Vec<Verdicts>) {
+    pub(crate) fn record_all(&self, tenant: &str, verdicts: Vec<Verdicts>) {
         if verdicts.is_empty() {
             return;
         }
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let of_tenant = waiting.entry(tenant.to_owned()).or_default();
-        verdicts.into_iter().for_each(|said| of_tenant.add(said));
+        verdicts.into_iter().for_each(|entry| of_tenant.add(entry));
         drop(waiting);
         self.wakes.notify_one();
     }
@@ -52,10 +52,10 @@ impl VerdictLog {
     pub(crate) async fn run(&self, router: &Router) {
         loop {
             self.wakes.notified().await;
-            sleep(PAUSE).await;
+            sleep(FLUSH_INTERVAL).await;
             for (tenant, verdicts) in self.take() {
-                if let Err(refused) = write_verdicts(router, &tenant, verdicts).await {
-                    tracing::warn!(tenant, cause = refused.message, "verdicts of policies are not written");
+                if let Err(error) = write_verdicts(router, &tenant, verdicts).await {
+                    tracing::warn!(tenant, cause = error.message, "cannot write policy verdicts");
                 }
             }
         }
@@ -79,34 +79,34 @@ async fn write_to(router: &Router, tenant: &str, builder: BatchBuilder) -> Resul
     produce_anywhere(router, tenant.to_owned(), request, builder.build(Compression::Lz4, None)).await.map(drop)
 }
 
-fn record_of(said: &Verdicts) -> Record {
-    let hash: String = said.hash.iter().map(|byte| format!("{byte:02x}")).collect();
+fn record_of(verdicts: &Verdicts) -> Record {
+    let hash: String = verdicts.hash.iter().map(|byte| format!("{byte:02x}")).collect();
     let mut document = json!({
-        "verdict": said.verdict().as_str_name().trim_start_matches("VERDICT_"),
-        "topic": said.topic,
-        "partition": said.partition,
-        "policy": said.policy,
+        "verdict": verdicts.verdict().as_str_name().trim_start_matches("VERDICT_"),
+        "topic": verdicts.topic,
+        "partition": verdicts.partition,
+        "policy": verdicts.policy,
         "hash": hash,
-        "events": said.count,
-        "batches": said.batch_count,
-        "fuel": said.fuel,
+        "events": verdicts.count,
+        "batches": verdicts.batch_count,
+        "fuel": verdicts.fuel,
     });
-    if !said.reasons.is_empty() {
-        document["reasons"] = json!(said.reasons);
+    if !verdicts.reasons.is_empty() {
+        document["reasons"] = json!(verdicts.reasons);
     }
-    if said.shadow {
+    if verdicts.shadow {
         document["shadow"] = json!(true);
     }
-    if let Some(offset) = said.first_offset {
+    if let Some(offset) = verdicts.first_offset {
         document["offset"] = json!(offset);
     }
-    #[expect(clippy::disallowed_methods, reason = "an id that no other event has")]
+    #[expect(clippy::disallowed_methods, reason = "event ids must be unique")]
     let id = uuid::Uuid::now_v7().into_bytes();
     Record {
         id,
         event_type: EventType::Event as u8,
         schema: SCHEMA.to_owned(),
-        key: said.topic.clone().into(),
+        key: verdicts.topic.clone().into(),
         payload: document.to_string().into(),
         ..Record::default()
     }
@@ -119,12 +119,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_that_is_written_is_told_with_its_place() {
-        let said =
+    fn the_verdict_of_a_written_batch_includes_its_offset() {
+        let verdicts =
             Verdicts { verdict: Verdict::Allow.into(), first_offset: Some(7), batch_count: 1, ..Default::default() };
-        let told = |said: &Verdicts| serde_json::from_slice::<serde_json::Value>(&record_of(said).payload).unwrap();
-        assert_eq!((&told(&said)["verdict"], &told(&said)["offset"]), (&json!("ALLOW"), &json!(7)));
-        let blocked = told(&Verdicts { verdict: Verdict::Block.into(), first_offset: None, ..said });
+        let json_of =
+            |verdicts: &Verdicts| serde_json::from_slice::<serde_json::Value>(&record_of(verdicts).payload).unwrap();
+        assert_eq!((&json_of(&verdicts)["verdict"], &json_of(&verdicts)["offset"]), (&json!("ALLOW"), &json!(7)));
+        let blocked = json_of(&Verdicts { verdict: Verdict::Block.into(), first_offset: None, ..verdicts });
         assert_eq!((&blocked["verdict"], blocked.get("offset")), (&json!("BLOCK"), None));
     }
 }

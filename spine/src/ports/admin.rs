@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use crate::{
     capacity::gate::GatedListener,
-    cluster::{Reports, must_stay},
+    cluster::{Reports, stop_blocker},
     routing::{Router, halted::halted_partitions},
 };
 
@@ -29,16 +29,16 @@ struct Admin {
 }
 
 /// State behind the admin port: startup progress at first, then the running node.
-pub(crate) struct Front {
-    news: watch::Receiver<String>,
+pub(crate) struct AdminState {
+    progress: watch::Receiver<String>,
     admin: OnceLock<Admin>,
 }
 
-impl Front {
+impl AdminState {
     /// Creates the state for a starting node. The sender takes a one-line description of what startup is waiting for.
     pub(crate) fn new() -> (Arc<Self>, watch::Sender<String>) {
-        let (sender, news) = watch::channel("the node is starting".to_owned());
-        (Arc::new(Self { news, admin: OnceLock::new() }), sender)
+        let (sender, progress) = watch::channel("the node is starting".to_owned());
+        (Arc::new(Self { progress, admin: OnceLock::new() }), sender)
     }
 
     /// Switches from reporting startup progress to reporting on the running node.
@@ -46,19 +46,19 @@ impl Front {
         self.admin.get_or_init(|| Admin { registry: metrics::registry(sources), reports });
     }
 
-    fn waits(&self) -> Response {
-        (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", *self.news.borrow())).into_response()
+    fn starting_response(&self) -> Response {
+        (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", *self.progress.borrow())).into_response()
     }
 }
 
 /// Serves until the node stops.
-pub(crate) async fn serve(front: Arc<Front>, listener: GatedListener, mut stopping: watch::Receiver<bool>) {
+pub(crate) async fn serve(admin_state: Arc<AdminState>, listener: GatedListener, mut stopping: watch::Receiver<bool>) {
     let router = axum::Router::new()
         .route("/healthz", get(healthy))
         .route("/readyz", get(ready))
         .route("/may-stop", get(may_stop))
         .route("/metrics", get(show_metrics))
-        .with_state(front);
+        .with_state(admin_state);
     let stopped = async move {
         stopping.wait_for(|stopping| *stopping).await.ok();
     };
@@ -73,28 +73,28 @@ fn with_halted(status: &str, router: &Router) -> String {
     std::iter::once(format!("{status}\n")).chain(halted).collect()
 }
 
-async fn healthy(State(front): State<Arc<Front>>) -> String {
-    front.admin.get().map_or_else(|| "ok\n".to_owned(), |admin| with_halted("ok", &admin.reports.router))
+async fn healthy(State(admin_state): State<Arc<AdminState>>) -> String {
+    admin_state.admin.get().map_or_else(|| "ok\n".to_owned(), |admin| with_halted("ok", &admin.reports.router))
 }
 
-async fn ready(State(front): State<Arc<Front>>) -> Response {
-    let Some(admin) = front.admin.get() else { return front.waits() };
+async fn ready(State(admin_state): State<Arc<AdminState>>) -> Response {
+    let Some(admin) = admin_state.admin.get() else { return admin_state.starting_response() };
     match admin.reports.readiness.not_ready() {
         None => (StatusCode::OK, with_halted("ready", &admin.reports.router)).into_response(),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
     }
 }
 
-async fn may_stop(State(front): State<Arc<Front>>) -> Response {
-    let Some(admin) = front.admin.get() else { return front.waits() };
-    match must_stay(&admin.reports).await {
+async fn may_stop(State(admin_state): State<Arc<AdminState>>) -> Response {
+    let Some(admin) = admin_state.admin.get() else { return admin_state.starting_response() };
+    match stop_blocker(&admin.reports).await {
         None => (StatusCode::OK, "this node may be stopped\n".to_owned()).into_response(),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
     }
 }
 
-async fn show_metrics(State(front): State<Arc<Front>>) -> Response {
-    let Some(admin) = front.admin.get() else { return front.waits() };
+async fn show_metrics(State(admin_state): State<Arc<AdminState>>) -> Response {
+    let Some(admin) = admin_state.admin.get() else { return admin_state.starting_response() };
     let mut out = String::new();
     match text::encode(&mut out, &admin.registry) {
         Ok(()) => ([(CONTENT_TYPE, OPEN_METRICS)], out).into_response(),

@@ -19,9 +19,9 @@ mod attached;
 mod budget;
 mod dispatch;
 pub(crate) mod metrics;
-mod places;
 mod reader;
 mod requests;
+mod slots;
 mod writer;
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
@@ -40,9 +40,9 @@ use self::{
     attached::{Attached, Connection, Frames},
     budget::Budget,
     metrics::Metrics,
-    places::{Place, Places},
     reader::{FrameReader, ReadError, Reader},
     requests::{Requests, overloaded},
+    slots::{Slot, Slots},
     writer::{Outgoing, Writer},
 };
 use crate::{
@@ -57,12 +57,12 @@ use crate::{
 /// Maximum size of the first frame, in bytes. It holds little more than a token.
 const HELLO_SIZE_MAX: usize = TOKEN_SIZE_MAX + (4 << 10);
 /// Capacity of the writer's response queue.
-const ANSWER_COUNT_MAX: usize = 1_024;
+const RESPONSE_COUNT_MAX: usize = 1_024;
 /// An idle client is pinged after this time, and disconnected after twice this time.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a closing session may take to send its pending responses.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(5);
-const HANDSHAKE_PATIENCE: Duration = Duration::from_millis(limits::HANDSHAKE_MS_MAX);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(limits::HANDSHAKE_MS_MAX);
 /// Caps the session length, because a token that never expires would overflow the clock.
 const SESSION_LENGTH_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
@@ -81,7 +81,7 @@ pub(crate) struct ClientPort {
 /// Accepts clients until the node stops, then waits for their sessions to drain.
 pub(crate) async fn serve(port: Arc<ClientPort>, listener: TcpListener, certificates: Option<Arc<Certificates>>) {
     let budget = Arc::new(Budget::new());
-    let places = Arc::new(Places::new());
+    let slots = Arc::new(Slots::new());
     let mut stopping = port.stopping.clone();
     let gate = &port.capacity.clients;
     let mut sessions = JoinSet::new();
@@ -91,16 +91,16 @@ pub(crate) async fn serve(port: Arc<ClientPort>, listener: TcpListener, certific
             Some(_) = sessions.join_next() => continue,
             _ = stopping.wait_for(|stopping| *stopping) => break,
         };
-        let Some(admission) = gate.enter().await.and_then(|permit| Some((permit, places.enter()?))) else {
+        let Some(admission) = gate.enter().await.and_then(|permit| Some((permit, slots.enter()?))) else {
             port.metrics.refused_connections.inc();
             // Close without an error frame: sending one would use the resources that have run out.
             continue;
         };
-        let (port, budget, places) = (port.clone(), budget.clone(), places.clone());
+        let (port, budget, slots) = (port.clone(), budget.clone(), slots.clone());
         let tls = certificates.as_ref().map(|certificates| certificates.client());
         sessions.spawn(async move {
             port.metrics.connections.inc();
-            let end = run(&port, &budget, &places, admission, stream, from.ip(), tls.as_ref()).await;
+            let end = run(&port, &budget, &slots, admission, stream, from.ip(), tls.as_ref()).await;
             port.metrics.connections.dec();
             tracing::debug!(%from, end, "client session ended");
         });
@@ -113,82 +113,82 @@ pub(crate) async fn serve(port: Arc<ClientPort>, listener: TcpListener, certific
 async fn run(
     port: &Arc<ClientPort>,
     budget: &Arc<Budget>,
-    places: &Places,
-    (mut permit, place): (Permit, Place),
+    slots: &Slots,
+    (mut permit, slot): (Permit, Slot),
     stream: TcpStream,
     client: IpAddr,
     tls: Option<&TlsAcceptor>,
 ) -> &'static str {
-    let deadline = Instant::now() + HANDSHAKE_PATIENCE;
-    let (read_half, mut write_half) = match in_time(deadline, &permit, halves(stream, tls)).await {
+    let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+    let (read_half, mut write_half) = match handshake_step(deadline, &permit, halves(stream, tls)).await {
         Some(Ok(halves)) => halves,
         Some(Err(error)) => {
             port.metrics.refused_handshakes.inc();
             match error.kind() {
-                io::ErrorKind::InvalidData => tracing::warn!(%client, %error, "no TLS with a client"),
+                io::ErrorKind::InvalidData => tracing::warn!(%client, %error, "TLS handshake with a client failed"),
                 // Probably just a port probe.
-                _ => tracing::debug!(%client, %error, "no TLS with a client"),
+                _ => tracing::debug!(%client, %error, "TLS handshake with a client failed"),
             }
             return "no TLS handshake";
         }
-        None => return "no handshake in time",
+        None => return "handshake timed out",
     };
     let mut reader = FrameReader::new(read_half, budget.clone());
-    let greeted = in_time(deadline, &permit, handshake(port, &mut reader)).await;
-    let (session, hello, version) = match greeted {
-        Some(Ok(greeted)) => greeted,
-        Some(Err(refused)) => {
+    let authenticated = handshake_step(deadline, &permit, handshake(port, &mut reader)).await;
+    let (session, hello, version) = match authenticated {
+        Some(Ok(authenticated)) => authenticated,
+        Some(Err(error)) => {
             port.metrics.refused_handshakes.inc();
-            tracing::warn!(%client, reason = refused.message, "a client is refused");
-            let farewell = timeout(HANDSHAKE_PATIENCE, writer::write_error(&mut write_half, 0, refused)).await;
-            return if farewell.is_ok() { "refused" } else { "refused, and it does not read" };
+            tracing::warn!(%client, reason = error.message, "client rejected");
+            let last_error = timeout(HANDSHAKE_TIMEOUT, writer::write_error(&mut write_half, 0, error)).await;
+            return if last_error.is_ok() { "rejected" } else { "rejected, and the client is not reading" };
         }
-        None => return "no handshake in time",
+        None => return "handshake timed out",
     };
     let is_shield = session.is_shield();
     let is_admitted = permit.authenticate(&session.tenant, !is_shield && port.capacity.is_short_of_files());
-    let Some(_place) = places.settle(place, is_shield).filter(|_| is_admitted) else {
+    let Some(_slot) = slots.reassign(slot, is_shield).filter(|_| is_admitted) else {
         port.metrics.refused_connections.inc();
-        let refused = match is_admitted {
-            true => overloaded("this node has as many connections as it takes"),
+        let error = match is_admitted {
+            true => overloaded("this node has reached its connection limit"),
             false => overloaded(format!(
                 "this node is close to its limit of {} connections and keeps the rest for other tenants; close some \
                  connections, or have its open-file limit raised",
                 port.capacity.clients.count_max()
             )),
         };
-        timeout(HANDSHAKE_PATIENCE, writer::write_error(&mut write_half, 0, refused.into())).await.ok();
-        return "over the limit";
+        timeout(HANDSHAKE_TIMEOUT, writer::write_error(&mut write_half, 0, error.into())).await.ok();
+        return "connection limit reached";
     };
-    let (answers, queue) = mpsc::channel(ANSWER_COUNT_MAX);
+    let (responses, queue) = mpsc::channel(RESPONSE_COUNT_MAX);
     let writer = tokio::spawn(writer::run(write_half, queue, port.metrics.clone(), budget.clone()));
     let welcome = welcome(port, &session, version);
-    let requests = Requests::new(port.clone(), budget.clone(), session, hello.credit_bytes, answers.clone(), 0);
+    let requests = Requests::new(port.clone(), budget.clone(), session, hello.credit_bytes, responses.clone(), 0);
     let attached = is_shield.then(|| {
         reader.share();
-        let (port, budget, answers) = (port.clone(), budget.clone(), answers.clone());
-        Attached::new(Connection { port, budget, answers, version, shield: client })
+        let (port, budget, responses) = (port.clone(), budget.clone(), responses.clone());
+        Attached::new(Connection { port, budget, responses, version, shield: client })
     });
     let mut frames = Frames::Connection(reader, attached);
-    let mut end = "the client is gone";
-    if send(&answers, 0, 0, Body::Welcome(welcome.clone())).await {
-        let (farewell, reason) = receive(port, &requests, &mut frames, &welcome).await;
+    let mut end = "the client disconnected";
+    if send(&responses, 0, 0, Body::Welcome(welcome.clone())).await {
+        let (last_error, reason) = receive(port, &requests, &mut frames, &welcome).await;
         end = reason;
-        if let Some(refused) = farewell {
-            send(&answers, 0, 0, Body::Error(refused)).await;
+        if let Some(error) = last_error {
+            send(&responses, 0, 0, Body::Error(error)).await;
         }
     }
     // The writer exits after sending the last pending response.
-    drop((requests, frames, answers));
+    drop((requests, frames, responses));
     let abort = writer.abort_handle();
-    if timeout(DRAIN_PATIENCE, writer).await.is_err() {
+    if timeout(DRAIN_TIMEOUT, writer).await.is_err() {
         abort.abort();
     }
     end
 }
 
 /// One step of a handshake, unless `deadline` passes or a newer connection needs the permit first.
-async fn in_time<T>(deadline: Instant, permit: &Permit, step: impl Future<Output = T>) -> Option<T> {
+async fn handshake_step<T>(deadline: Instant, permit: &Permit, step: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         biased;
         done = timeout_at(deadline, step) => done.ok(),
@@ -206,16 +206,16 @@ async fn halves(stream: TcpStream, tls: Option<&TlsAcceptor>) -> io::Result<(Rea
     Ok((Box::new(reader), Box::new(writer)))
 }
 
-async fn send(answers: &mpsc::Sender<Outgoing>, client: u64, request_id: u64, body: Body) -> bool {
+async fn send(responses: &mpsc::Sender<Outgoing>, client: u64, request_id: u64, body: Body) -> bool {
     let frame = wire::Frame { request_id, body: Some(body) };
     match encode_frame_of(client, &frame, 0) {
-        Ok(head) => timeout(DRAIN_PATIENCE, answers.send(Outgoing::head(head))).await.is_ok_and(|sent| sent.is_ok()),
+        Ok(head) => timeout(DRAIN_TIMEOUT, responses.send(Outgoing::head(head))).await.is_ok_and(|sent| sent.is_ok()),
         Err(_) => false,
     }
 }
 
 async fn handshake(port: &ClientPort, reader: &mut FrameReader) -> Result<(Session, wire::Hello, u32), wire::Error> {
-    let received = reader.next(HELLO_SIZE_MAX, HANDSHAKE_PATIENCE).await.map_err(ReadError::into_wire)?;
+    let received = reader.next(HELLO_SIZE_MAX, HANDSHAKE_TIMEOUT).await.map_err(ReadError::into_wire)?;
     let Some(Body::Hello(hello)) = received.frame.body else {
         return Err(wire::Error {
             message: "the first frame must be Hello".to_owned(),
@@ -229,7 +229,7 @@ async fn handshake(port: &ClientPort, reader: &mut FrameReader) -> Result<(Sessi
 }
 
 fn welcome(port: &ClientPort, session: &Session, version: u32) -> wire::Welcome {
-    let lasts = Duration::from_secs(session.expires_at.saturating_sub(port.health.now_seconds()));
+    let lifetime = Duration::from_secs(session.expires_at.saturating_sub(port.health.now_seconds()));
     wire::Welcome {
         version,
         cluster: port.cluster.clone(),
@@ -238,12 +238,12 @@ fn welcome(port: &ClientPort, session: &Session, version: u32) -> wire::Welcome 
         frame_size_max: limits::FRAME_SIZE_MAX as u64,
         payload_size_max: limits::PAYLOAD_SIZE_MAX as u64,
         // 0 would mean "not reported".
-        token_ms: (lasts.min(SESSION_LENGTH_MAX).as_millis() as u64).max(1),
+        token_ms: (lifetime.min(SESSION_LENGTH_MAX).as_millis() as u64).max(1),
     }
 }
 
 /// When the session ends unless it gets another token.
-fn end_of(welcome: &wire::Welcome) -> Instant {
+fn expiry_of(welcome: &wire::Welcome) -> Instant {
     Instant::now() + Duration::from_millis(welcome.token_ms)
 }
 
@@ -274,58 +274,58 @@ async fn receive(
     welcome: &wire::Welcome,
 ) -> (Option<wire::Error>, &'static str) {
     let mut stopping = port.stopping.clone();
-    let expiry = sleep_until(end_of(welcome));
+    let expiry = sleep_until(expiry_of(welcome));
     tokio::pin!(expiry);
     let revoked = port.identity.revoked(|| requests.session());
     tokio::pin!(revoked);
-    let mut asked = false;
+    let mut is_pinged = false;
     loop {
         let received = tokio::select! {
             received = frames.next() => received,
             () = &mut expiry => {
                 return (Some(TokenError::Expired.into()), "the token has expired");
             }
-            refused = &mut revoked => return (Some(refused.into()), "the token was revoked"),
+            error = &mut revoked => return (Some(error.into()), "the token was revoked"),
             _ = stopping.wait_for(|stopping| *stopping) => return (None, "the node is shutting down"),
         };
         let received = match received {
             Ok(received) => received,
-            Err(ReadError::Closed) => return (None, "the client closed it"),
-            Err(ReadError::Silent) if asked => return (None, "the client is silent"),
-            Err(ReadError::Silent) => {
-                asked = true;
+            Err(ReadError::Closed) => return (None, "the client closed the connection"),
+            Err(ReadError::Idle) if is_pinged => return (None, "idle timeout"),
+            Err(ReadError::Idle) => {
+                is_pinged = true;
                 if !requests.send(0, Body::Ping(wire::Ping {})).await {
-                    return (None, "the client is gone");
+                    return (None, "the client disconnected");
                 }
                 continue;
             }
             Err(ReadError::Stalled) => {
-                return (Some(ReadError::Stalled.into_wire()), "the client does not go on with its frame");
+                return (Some(ReadError::Stalled.into_wire()), "the client stalled in the middle of a frame");
             }
-            Err(refused) => return (Some(refused.into_wire()), "malformed frame"),
+            Err(error) => return (Some(error.into_wire()), "malformed frame"),
         };
-        asked = false;
+        is_pinged = false;
         let request_id = received.frame.request_id;
         if received.frame.body.is_none() {
-            let refused = invalid("body", "the request is empty or newer than this server").into();
-            if !requests.send(request_id, Body::Error(refused)).await {
-                return (None, "the client is gone");
+            let error = invalid("body", "the request is empty, or this server version does not support it").into();
+            if !requests.send(request_id, Body::Error(error)).await {
+                return (None, "the client disconnected");
             }
             continue;
         };
         if let Some(Body::Hello(hello)) = &received.frame.body {
             let renewed = Box::pin(renew(port, requests, &hello.token, welcome.version)).await;
             if let Ok(welcome) = &renewed {
-                expiry.as_mut().reset(end_of(welcome));
+                expiry.as_mut().reset(expiry_of(welcome));
             }
-            let answer = renewed.map_or_else(Body::Error, Body::Welcome);
-            if !requests.send(request_id, answer).await {
-                return (None, "the client is gone");
+            let response = renewed.map_or_else(Body::Error, Body::Welcome);
+            if !requests.send(request_id, response).await {
+                return (None, "the client disconnected");
             }
             continue;
         }
-        if !requests.take(received).await {
-            return (None, "the client is gone");
+        if !requests.accept(received).await {
+            return (None, "the client disconnected");
         }
     }
 }

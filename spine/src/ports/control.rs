@@ -22,13 +22,13 @@ use crate::{
 };
 
 /// Request timeout.
-const REQUEST_PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum concurrent requests per connection.
 const REQUEST_COUNT_MAX: u32 = 64;
 const REQUEST_SIZE_MAX: usize = 1 << 20;
 /// Connections that may be in their TLS handshake at a time.
 const HANDSHAKE_COUNT_MAX: usize = 64;
-const HANDSHAKE_PATIENCE: Duration = Duration::from_millis(limits::HANDSHAKE_MS_MAX);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(limits::HANDSHAKE_MS_MAX);
 
 /// Serves until the node stops, with TLS where there are `certificates`.
 pub(crate) async fn serve(
@@ -47,12 +47,12 @@ pub(crate) async fn serve(
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(wire::DESCRIPTORS)
         .build_v1()
-        .inspect_err(|error| tracing::error!(%error, "no reflection on the control port"))
+        .inspect_err(|error| tracing::error!(%error, "cannot enable gRPC reflection on the control port"))
         .ok();
     let router = Server::builder()
-        .timeout(REQUEST_PATIENCE)
+        .timeout(REQUEST_TIMEOUT)
         .max_concurrent_streams(REQUEST_COUNT_MAX)
-        .http2_keepalive_interval(Some(REQUEST_PATIENCE))
+        .http2_keepalive_interval(Some(REQUEST_TIMEOUT))
         .add_service(control)
         .add_optional_service(reflection);
     let served = match certificates {
@@ -69,16 +69,19 @@ fn secured(
     incoming: impl Stream<Item = io::Result<GatedStream>>,
     certificates: Arc<Certificates>,
 ) -> impl Stream<Item = io::Result<TlsStream<GatedStream>>> {
-    let shake = move |accepted: io::Result<GatedStream>| {
+    let handshake = move |accepted: io::Result<GatedStream>| {
         let acceptor = certificates.control();
         async move {
             let stream = match accepted {
                 Ok(stream) => stream,
                 Err(error) => return Some(Err(error)),
             };
-            let shaken = timeout(HANDSHAKE_PATIENCE, acceptor.accept(stream)).await.ok()?;
-            shaken.inspect_err(|error| tracing::debug!(%error, "no TLS with a client of the control port")).ok().map(Ok)
+            let accepted_tls = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await.ok()?;
+            accepted_tls
+                .inspect_err(|error| tracing::debug!(%error, "TLS handshake failed on the control port"))
+                .ok()
+                .map(Ok)
         }
     };
-    incoming.map(shake).buffer_unordered(HANDSHAKE_COUNT_MAX).filter_map(ready)
+    incoming.map(handshake).buffer_unordered(HANDSHAKE_COUNT_MAX).filter_map(ready)
 }

@@ -5,21 +5,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::{
-    cluster::{Balancer, HealthMonitor, JoinHandler, Reports, hand_to},
+    cluster::{Balancer, HealthMonitor, JoinHandler, Reports, transfer_leadership},
     identity::Identity,
     peer::{
-        Body, Request,
+        Body, Rpc,
         requests::{
-            AskProvider, Derive, GetCommitted, GetPulse, GetReport, GetStanding, GetStatus, HasSeenToken, Rejoin,
-            RoutedProduce, SubmitCommand, TransferLeader, WhoIs, WhoIsByLeader,
+            Derive, GetCommitted, GetHealth, GetReplicaStatus, GetReport, GetStatus, HasSeenToken, LookUpNode,
+            LookUpNodeOnLeader, RefetchKeys, Rejoin, RoutedProduce, SubmitCommand, TransferLeader,
         },
     },
     routing::{
         Router,
         forward::{derive_here, produce_here},
         leader_requests::{
-            ChangeConsumers, FindOffset, ForgetGroup, LeaderRequest, Letters, ListConsumers, PauseQueue, SyncConsumer,
-            Trim,
+            ChangeConsumers, DeadLetters, DeleteGroup, FindOffset, LeaderRequest, ListConsumers, PauseQueue,
+            SyncConsumer, Trim,
         },
         statuses::PartitionStatuses,
     },
@@ -43,7 +43,7 @@ impl PeerPort {
             let weak = weak.clone();
             Box::pin(async move {
                 match weak.upgrade() {
-                    Some(port) => port.answer(&kind, body).await,
+                    Some(port) => port.handle(&kind, body).await,
                     None => Err("the node is shutting down".to_owned()),
                 }
             })
@@ -54,47 +54,51 @@ impl PeerPort {
     ///
     /// # Errors
     /// A one-line reason for rejecting the request.
-    async fn answer(&self, kind: &str, question: Bytes) -> Result<Bytes, String> {
+    async fn handle(&self, kind: &str, request: Bytes) -> Result<Bytes, String> {
         match kind {
-            SubmitCommand::KIND => SubmitCommand::reply(Ok::<_, String>(
-                self.router.metadata.carry_out(SubmitCommand::read(question)?).await,
-            )),
-            GetCommitted::KIND => GetCommitted::reply(self.router.metadata.answer_committed().await),
-            WhoIs::KIND => WhoIs::reply(self.joins.who_is(WhoIs::read(question)?, true).await),
-            WhoIsByLeader::KIND => WhoIsByLeader::reply(self.joins.who_is(WhoIs::read(question)?, false).await),
-            Rejoin::KIND => Rejoin::reply(self.joins.rejoin(Rejoin::read(question)?).await),
-            TransferLeader::KIND => TransferLeader::reply(hand_to(&self.router, TransferLeader::read(question)?).await),
-            GetReport::KIND => GetReport::reply(Ok::<_, String>(self.reports.own())),
-            GetStanding::KIND => GetStanding::reply(Ok::<_, String>(self.balancer.standing())),
-            HasSeenToken::KIND => {
-                HasSeenToken::reply(Ok::<_, String>(self.identity.has_seen(&HasSeenToken::read(question)?)))
+            SubmitCommand::KIND => {
+                SubmitCommand::reply(Ok::<_, String>(self.router.metadata.execute(SubmitCommand::read(request)?).await))
             }
-            GetPulse::KIND => GetPulse::reply(Ok::<_, String>(self.monitor.pulse())),
+            GetCommitted::KIND => GetCommitted::reply(self.router.metadata.serve_commit_index().await),
+            LookUpNode::KIND => LookUpNode::reply(self.joins.look_up_node(LookUpNode::read(request)?, true).await),
+            LookUpNodeOnLeader::KIND => {
+                LookUpNodeOnLeader::reply(self.joins.look_up_node(LookUpNode::read(request)?, false).await)
+            }
+            Rejoin::KIND => Rejoin::reply(self.joins.rejoin(Rejoin::read(request)?).await),
+            TransferLeader::KIND => {
+                TransferLeader::reply(transfer_leadership(&self.router, TransferLeader::read(request)?).await)
+            }
+            GetReport::KIND => GetReport::reply(Ok::<_, String>(self.reports.own())),
+            GetReplicaStatus::KIND => GetReplicaStatus::reply(Ok::<_, String>(self.balancer.replica_status())),
+            HasSeenToken::KIND => {
+                HasSeenToken::reply(Ok::<_, String>(self.identity.has_seen(&HasSeenToken::read(request)?)))
+            }
+            GetHealth::KIND => GetHealth::reply(Ok::<_, String>(self.monitor.report())),
             GetStatus::KIND => {
-                GetStatus::reply(Ok::<_, String>(self.statuses.led_statuses(&GetStatus::read(question)?)))
+                GetStatus::reply(Ok::<_, String>(self.statuses.led_statuses(&GetStatus::read(request)?)))
             }
             RoutedProduce::KIND => {
-                RoutedProduce::reply(produce_here(&self.router, RoutedProduce::read(question)?).await)
+                RoutedProduce::reply(produce_here(&self.router, RoutedProduce::read(request)?).await)
             }
-            AskProvider::KIND => {
-                self.identity.ask_again(&String::from_utf8_lossy(&AskProvider::read(question)?.0));
-                AskProvider::reply(Ok::<_, String>(()))
+            RefetchKeys::KIND => {
+                self.identity.request_refetch(&String::from_utf8_lossy(&RefetchKeys::read(request)?.0));
+                RefetchKeys::reply(Ok::<_, String>(()))
             }
-            Derive::KIND => Derive::reply(Ok::<_, String>(derive_here(&self.router, Derive::read(question)?).await)),
-            Trim::KIND => self.answer_as_leader::<Trim>(question).await,
-            ForgetGroup::KIND => self.answer_as_leader::<ForgetGroup>(question).await,
-            PauseQueue::KIND => self.answer_as_leader::<PauseQueue>(question).await,
-            Letters::KIND => self.answer_as_leader::<Letters>(question).await,
-            SyncConsumer::KIND => self.answer_as_leader::<SyncConsumer>(question).await,
-            ChangeConsumers::KIND => self.answer_as_leader::<ChangeConsumers>(question).await,
-            ListConsumers::KIND => self.answer_as_leader::<ListConsumers>(question).await,
-            FindOffset::KIND => self.answer_as_leader::<FindOffset>(question).await,
-            other => Err(format!("this node does not know requests of the kind {other:?}")),
+            Derive::KIND => Derive::reply(Ok::<_, String>(derive_here(&self.router, Derive::read(request)?).await)),
+            Trim::KIND => self.handle_as_leader::<Trim>(request).await,
+            DeleteGroup::KIND => self.handle_as_leader::<DeleteGroup>(request).await,
+            PauseQueue::KIND => self.handle_as_leader::<PauseQueue>(request).await,
+            DeadLetters::KIND => self.handle_as_leader::<DeadLetters>(request).await,
+            SyncConsumer::KIND => self.handle_as_leader::<SyncConsumer>(request).await,
+            ChangeConsumers::KIND => self.handle_as_leader::<ChangeConsumers>(request).await,
+            ListConsumers::KIND => self.handle_as_leader::<ListConsumers>(request).await,
+            FindOffset::KIND => self.handle_as_leader::<FindOffset>(request).await,
+            other => Err(format!("this node does not support peer requests of kind {other:?}")),
         }
     }
 
-    async fn answer_as_leader<R: LeaderRequest>(&self, question: Bytes) -> Result<Bytes, String> {
-        let question = R::read(question)?;
-        Ok(R::to_answer(self.router.carry_out::<R>(&question).await.map_err(Into::into)).to_bytes())
+    async fn handle_as_leader<R: LeaderRequest>(&self, request: Bytes) -> Result<Bytes, String> {
+        let request = R::read(request)?;
+        Ok(R::to_response(self.router.execute::<R>(&request).await.map_err(Into::into)).to_bytes())
     }
 }

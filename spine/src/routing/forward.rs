@@ -14,15 +14,15 @@ use crate::{
     panics::contained,
     partition::Derived,
     peer::{
-        Opaque, ask, ask_aside,
+        Opaque, call, call_bulk,
         requests::{Derive, Outputs, RoutedProduce},
-        unanswered,
+        rpc_error,
     },
     state::{Before, Misplaced},
 };
 
 /// Timeout for finding a leader.
-const LEADER_PATIENCE: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 const LEADER_RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -37,25 +37,25 @@ pub(crate) async fn derive(
 ) -> Result<Derived, Error> {
     let topic = router.topic_of(tenant, &target.topic)?;
     if topic.uuid() != target.topic_id {
-        return Err(error(Why::TopicRecreated, format!("topic {:?} is another one now", target.topic)));
+        return Err(error(Why::TopicRecreated, format!("topic {:?} was deleted and re-created", target.topic)));
     }
     let placement = placement(&topic, partition)?;
     router.require_running(placement).map_err(Error::retryable)?;
     let leader = router.leader(placement).ok_or_else(|| not_leader(None))?;
     let request = wire::DeriveRequest { group: placement.group, previous: before.previous, first: before.is_first };
     let outputs = Outputs { request, batch };
-    let answer = if leader == router.node {
+    let response = if leader == router.node {
         derive_here(router, outputs).await
     } else {
-        ask_aside::<Derive>(&router.host, leader, &outputs).await.map_err(unanswered)?
+        call_bulk::<Derive>(&router.host, leader, &outputs).await.map_err(rpc_error)?
     };
-    Ok(match answer.answer.ok_or_else(|| malformed(leader))? {
+    Ok(match response.answer.ok_or_else(|| malformed(leader))? {
         Answer::Written(offset) => Derived::Written(Offset(offset)),
         Answer::Known(next) => Derived::Not(Misplaced::Known(next)),
         Answer::Lost(next) => Derived::Not(Misplaced::Lost(next)),
         Answer::Differs(next) => Derived::Not(Misplaced::Differs(next)),
         Answer::Closed(_) => Derived::Not(Misplaced::Closed),
-        Answer::Error(refused) => return Err(refused.into()),
+        Answer::Error(error) => return Err(error.into()),
     })
 }
 
@@ -72,7 +72,7 @@ pub(crate) async fn derive_here(router: &Router, Outputs { request, batch }: Out
         Ok(Derived::Not(Misplaced::Lost(next))) => Answer::Lost(next),
         Ok(Derived::Not(Misplaced::Differs(next))) => Answer::Differs(next),
         Ok(Derived::Not(Misplaced::Closed)) => Answer::Closed(true),
-        Err(refused) => Answer::Error(refused.into()),
+        Err(error) => Answer::Error(error.into()),
     };
     wire::DeriveAnswer { answer: Some(answer) }
 }
@@ -81,8 +81,8 @@ pub(crate) async fn derive_here(router: &Router, Outputs { request, batch }: Out
 ///
 /// # Errors
 /// The request is malformed.
-pub(crate) async fn produce_here(router: &Router, question: Opaque) -> Result<Opaque, DecodeError> {
-    let (tenant, request, batch) = decode_produce(question.0)?;
+pub(crate) async fn produce_here(router: &Router, request: Opaque) -> Result<Opaque, DecodeError> {
+    let (tenant, request, batch) = decode_produce(request.0)?;
     let produced = async {
         let topic = router.topic_of(&tenant, &request.topic)?;
         let partition = router.local_partition(&topic, request.partition)?;
@@ -90,7 +90,7 @@ pub(crate) async fn produce_here(router: &Router, question: Opaque) -> Result<Op
     };
     let body = match contained(produced).await.map_err(Error::retryable) {
         Ok(produced) => Body::Produced(produced),
-        Err(refused) => Body::Error(refused.into()),
+        Err(error) => Body::Error(error.into()),
     };
     encode_frame(&wire::Frame { request_id: 0, body: Some(body) }, 0).map(Opaque)
 }
@@ -103,13 +103,13 @@ pub(crate) async fn produce_anywhere(
     batch: Batch,
 ) -> Result<wire::Produced, Error> {
     let topic = router.topic_of(&tenant, &request.topic)?;
-    let deadline = Instant::now() + LEADER_PATIENCE;
+    let deadline = Instant::now() + LEADER_TIMEOUT;
     loop {
-        let answer = contained(produce_once(router, &tenant, &topic, &request, &batch)).await;
+        let response = contained(produce_once(router, &tenant, &topic, &request, &batch)).await;
         let is_late = Instant::now() >= deadline;
-        match answer {
+        match response {
             Err(Error { why: Why::NotLeader(_), .. }) if !is_late => sleep(LEADER_RETRY_DELAY).await,
-            answer => return answer.map_err(Error::retryable),
+            response => return response.map_err(Error::retryable),
         }
     }
 }
@@ -129,11 +129,11 @@ async fn produce_once(
     if leader == router.node {
         return router.local_partition(topic, request.partition)?.produce(request.clone(), batch.clone()).await;
     }
-    let question = Opaque(encode_produce(tenant, request, batch)?);
-    let answer = ask::<RoutedProduce>(&router.host, leader, &question).await.map_err(unanswered)?;
-    match decode_frame::<wire::Frame>(answer.0).map_err(|_| malformed(leader))?.0.body {
+    let request = Opaque(encode_produce(tenant, request, batch)?);
+    let response = call::<RoutedProduce>(&router.host, leader, &request).await.map_err(rpc_error)?;
+    match decode_frame::<wire::Frame>(response.0).map_err(|_| malformed(leader))?.0.body {
         Some(Body::Produced(produced)) => Ok(produced),
-        Some(Body::Error(refused)) => Err(refused.into()),
+        Some(Body::Error(error)) => Err(error.into()),
         _ => Err(malformed(leader)),
     }
 }

@@ -1,33 +1,31 @@
-//! The requests that a partition leader serves, whichever node it is on. `Router::at_leader` sends them.
+//! The requests that a partition leader serves, whichever node it is on. `Router::call_at_leader` sends them.
 
 use arqon_proto::{GroupId, Offset, wire};
 use futures_util::future::BoxFuture;
-use wire::{dead_letters_answer::Answer as LettersAnswer, trim_request};
+use wire::{dead_letters_answer::Answer as DeadLettersAnswer, trim_request};
 
 use crate::{
     error::{Error, invalid},
     partition::{Partition, TrimBefore},
-    peer::Request,
+    peer::Rpc,
 };
 
 /// An RPC served by a partition leader. It may be delivered twice, so it must be idempotent.
-pub(crate) trait LeaderRequest: Request<Question: Sync> {
+pub(crate) trait LeaderRequest: Rpc<Request: Sync> {
     /// The result on success.
     type Outcome: Send;
 
     /// The partition.
-    fn group(question: &Self::Question) -> GroupId;
+    fn group(request: &Self::Request) -> GroupId;
 
     /// Executes the request on the local replica.
-    fn carry_out<'a>(
-        partition: &'a Partition,
-        question: &'a Self::Question,
-    ) -> BoxFuture<'a, Result<Self::Outcome, Error>>;
+    fn execute<'a>(partition: &'a Partition, request: &'a Self::Request)
+    -> BoxFuture<'a, Result<Self::Outcome, Error>>;
 
-    fn to_answer(outcome: Result<Self::Outcome, wire::Error>) -> Self::Answer;
+    fn to_response(outcome: Result<Self::Outcome, wire::Error>) -> Self::Response;
 
     /// Returns `None` if the response has neither an outcome nor an error.
-    fn from_answer(answer: Self::Answer) -> Option<Result<Self::Outcome, wire::Error>>;
+    fn from_response(response: Self::Response) -> Option<Result<Self::Outcome, wire::Error>>;
 }
 
 /// Defines requests whose response is either one variant that holds the outcome, or an error.
@@ -40,33 +38,33 @@ macro_rules! leader_requests {
         $(#[$doc])*
         pub(crate) enum $name {}
 
-        impl Request for $name {
+        impl Rpc for $name {
             const KIND: &'static str = $kind;
-            type Question = wire::$request;
-            type Answer = wire::$response;
+            type Request = wire::$request;
+            type Response = wire::$response;
         }
 
         impl LeaderRequest for $name {
             type Outcome = $outcome;
 
-            fn group(question: &Self::Question) -> GroupId {
-                GroupId(question.group)
+            fn group(request: &Self::Request) -> GroupId {
+                GroupId(request.group)
             }
 
-            fn carry_out<'a>(
+            fn execute<'a>(
                 partition: &'a Partition,
-                question: &'a Self::Question,
+                request: &'a Self::Request,
             ) -> BoxFuture<'a, Result<Self::Outcome, Error>> {
-                Box::pin($handler(partition, question))
+                Box::pin($handler(partition, request))
             }
 
-            fn to_answer(outcome: Result<Self::Outcome, wire::Error>) -> Self::Answer {
+            fn to_response(outcome: Result<Self::Outcome, wire::Error>) -> Self::Response {
                 let answer = outcome.map_or_else(wire::$module::Answer::Error, wire::$module::Answer::$variant);
                 wire::$response { answer: Some(answer) }
             }
 
-            fn from_answer(answer: Self::Answer) -> Option<Result<Self::Outcome, wire::Error>> {
-                answer.answer.map(|answer| match answer {
+            fn from_response(response: Self::Response) -> Option<Result<Self::Outcome, wire::Error>> {
+                response.answer.map(|answer| match answer {
                     wire::$module::Answer::$variant(outcome) => Ok(outcome),
                     wire::$module::Answer::Error(error) => Err(error),
                 })
@@ -79,7 +77,7 @@ leader_requests! {
     /// Drops old segments and returns the new log start.
     Trim = "trim": TrimRequest => TrimAnswer, trim_answer::LogStart(u64) = trim;
     /// Deletes a worker group and returns whether the partition had it.
-    ForgetGroup = "delete-group": ForgetGroupRequest => ForgetGroupAnswer, forget_group_answer::Known(bool)
+    DeleteGroup = "delete-group": ForgetGroupRequest => ForgetGroupAnswer, forget_group_answer::Known(bool)
         = delete_group;
     /// Pauses or resumes a queue. The outcome is always true.
     PauseQueue = "queue-pause": PauseRequest => PauseAnswer, pause_answer::Done(bool) = pause;
@@ -115,54 +113,54 @@ async fn pause(partition: &Partition, request: &wire::PauseRequest) -> Result<bo
 }
 
 /// RPC to the leader of a dead-letter partition.
-pub(crate) enum Letters {}
+pub(crate) enum DeadLetters {}
 
 /// The result of listing or handling dead letters.
-pub(crate) enum LettersOutcome {
+pub(crate) enum DeadLettersOutcome {
     Listed(wire::DeadLetters),
     Handled(wire::HandleDeadLettersResponse),
 }
 
-impl Request for Letters {
+impl Rpc for DeadLetters {
     const KIND: &'static str = "dead-letters";
-    type Question = wire::DeadLettersRequest;
-    type Answer = wire::DeadLettersAnswer;
+    type Request = wire::DeadLettersRequest;
+    type Response = wire::DeadLettersAnswer;
 }
 
-impl LeaderRequest for Letters {
-    type Outcome = LettersOutcome;
+impl LeaderRequest for DeadLetters {
+    type Outcome = DeadLettersOutcome;
 
-    fn group(question: &Self::Question) -> GroupId {
-        GroupId(question.group)
+    fn group(request: &Self::Request) -> GroupId {
+        GroupId(request.group)
     }
 
-    fn carry_out<'a>(
+    fn execute<'a>(
         partition: &'a Partition,
-        question: &'a Self::Question,
-    ) -> BoxFuture<'a, Result<LettersOutcome, Error>> {
+        request: &'a Self::Request,
+    ) -> BoxFuture<'a, Result<DeadLettersOutcome, Error>> {
         Box::pin(async move {
-            if question.offsets.is_empty() {
-                return partition.dead_letters().map(LettersOutcome::Listed);
+            if request.offsets.is_empty() {
+                return partition.dead_letters().map(DeadLettersOutcome::Listed);
             }
-            let jobs_topic = question.retry.then_some(&*question.jobs_topic);
-            partition.handle_letters(&question.offsets, jobs_topic).await.map(LettersOutcome::Handled)
+            let jobs_topic = request.retry.then_some(&*request.jobs_topic);
+            partition.handle_letters(&request.offsets, jobs_topic).await.map(DeadLettersOutcome::Handled)
         })
     }
 
-    fn to_answer(outcome: Result<LettersOutcome, wire::Error>) -> wire::DeadLettersAnswer {
+    fn to_response(outcome: Result<DeadLettersOutcome, wire::Error>) -> wire::DeadLettersAnswer {
         let answer = match outcome {
-            Ok(LettersOutcome::Listed(letters)) => LettersAnswer::Letters(letters),
-            Ok(LettersOutcome::Handled(handled)) => LettersAnswer::Handled(handled),
-            Err(refused) => LettersAnswer::Error(refused),
+            Ok(DeadLettersOutcome::Listed(letters)) => DeadLettersAnswer::Letters(letters),
+            Ok(DeadLettersOutcome::Handled(handled)) => DeadLettersAnswer::Handled(handled),
+            Err(error) => DeadLettersAnswer::Error(error),
         };
         wire::DeadLettersAnswer { answer: Some(answer) }
     }
 
-    fn from_answer(answer: wire::DeadLettersAnswer) -> Option<Result<LettersOutcome, wire::Error>> {
-        answer.answer.map(|answer| match answer {
-            LettersAnswer::Letters(letters) => Ok(LettersOutcome::Listed(letters)),
-            LettersAnswer::Handled(handled) => Ok(LettersOutcome::Handled(handled)),
-            LettersAnswer::Error(refused) => Err(refused),
+    fn from_response(response: wire::DeadLettersAnswer) -> Option<Result<DeadLettersOutcome, wire::Error>> {
+        response.answer.map(|answer| match answer {
+            DeadLettersAnswer::Letters(letters) => Ok(DeadLettersOutcome::Listed(letters)),
+            DeadLettersAnswer::Handled(handled) => Ok(DeadLettersOutcome::Handled(handled)),
+            DeadLettersAnswer::Error(error) => Err(error),
         })
     }
 }

@@ -10,13 +10,13 @@ use crate::{
     metadata::Topic,
     operators::Operators,
     partition::Partition,
-    peer::{ask_all, requests::GetStatus},
+    peer::{call_all, requests::GetStatus},
 };
 
 /// Timeout for a node's partition status response.
-const STATUS_PATIENCE: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Asks other nodes for the status of the partitions that they lead, and answers for those led here.
+/// Asks other nodes for the status of the partitions that they lead, and reports those led here.
 #[derive(Clone)]
 pub(crate) struct PartitionStatuses {
     pub router: Arc<Router>,
@@ -42,13 +42,13 @@ impl PartitionStatuses {
         let mut statuses = self.led_statuses(&request).partitions;
         let holds = |node: &NodeId| topic.partitions.iter().any(|at| at.replicas.iter().any(|at| at.node == node.0));
         let others = self.router.others().into_iter().filter(holds);
-        let answers = ask_all::<GetStatus>(STATUS_PATIENCE, &self.router.host, others, &request).await;
-        let answered: Vec<u64> = answers.iter().map(|(node, _)| node.0).chain([self.router.node.0]).collect();
+        let responses = call_all::<GetStatus>(STATUS_TIMEOUT, &self.router.host, others, &request).await;
+        let responded: Vec<u64> = responses.iter().map(|(node, _)| node.0).chain([self.router.node.0]).collect();
 
-        statuses.extend(answers.into_iter().flat_map(|(_, answer)| answer.partitions));
+        statuses.extend(responses.into_iter().flat_map(|(_, response)| response.partitions));
         statuses.retain(|status| {
             let placement = topic.partitions.get(status.partition as usize);
-            placement.is_some_and(|placement| has_quorum(placement, |node| answered.contains(&node.0)))
+            placement.is_some_and(|placement| has_quorum(placement, |node| responded.contains(&node.0)))
         });
         // During a leader change two nodes may respond; the higher term wins.
         statuses.sort_by_key(|status| (status.partition, std::cmp::Reverse(status.term)));
@@ -67,7 +67,7 @@ impl PartitionStatuses {
         for topic in topics {
             let statuses = self.leader_statuses(&topic).await;
             if statuses.len() < topic.partitions.len() {
-                let message = format!("not every partition of {:?} has a leader that answers", topic.config.name);
+                let message = format!("some partition leaders of {:?} did not respond", topic.config.name);
                 return Err(error(Why::Overloaded, message));
             }
             let named = statuses.iter().map(|status| status.artifacts_ms).filter(|time_ms| *time_ms > 0);

@@ -1,5 +1,5 @@
-//! Artifacts: put, named by jobs and results, and got again, whatever happens meanwhile.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! Artifacts: uploading, referencing from jobs and results, and downloading, across failures.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -22,7 +22,7 @@ async fn client(cluster: &Cluster) -> Client {
     Client::connect(Options::new(servers, cluster.admin())).await.unwrap()
 }
 
-/// Bytes that are different everywhere.
+/// Pseudo-random bytes.
 fn content(size: usize) -> Vec<u8> {
     let mut state = 1u64;
     let mut next = || {
@@ -41,9 +41,10 @@ async fn get(client: &Client, artifact: &Artifact) -> Result<Vec<u8>, arqon_sdk:
     Ok(out)
 }
 
-/// The story: a leader dies while an artifact is put, all nodes restart while its job waits, and the worker answers with another one.
+/// A leader stops during an upload, all nodes restart while the job is queued, and the worker returns another artifact
+/// as its result.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_gets_what_was_put_for_its_job_whoever_dies_meanwhile() {
+async fn artifacts_survive_a_leader_change_and_a_full_restart() {
     let mut cluster = Cluster::start(3).await;
     let author = client(&cluster).await;
     author.create_topic(JOBS, TopicOptions::default()).await.unwrap();
@@ -79,23 +80,23 @@ async fn a_worker_gets_what_was_put_for_its_job_whoever_dies_meanwhile() {
     assert!(get(&service, &named[1]).await.unwrap().is_empty());
     let mut writer = service.artifact_writer(&job.event.topic).await.unwrap();
     writer.write(b"a long answer").await.unwrap();
-    let answer = writer.finish().await.unwrap();
-    job.complete("a.results", NewEvent::new("see there").artifact(&answer)).await.unwrap();
+    let response = writer.finish().await.unwrap();
+    job.complete("a.results", NewEvent::new("see there").artifact(&response)).await.unwrap();
     let result = service.fetch_raw(crate::support::fetch_from("a.results", 0)).await.unwrap();
     assert_eq!(result.batches.len(), 1);
-    assert_eq!(get(&author, &answer).await.unwrap(), b"a long answer");
+    assert_eq!(get(&author, &response).await.unwrap(), b"a long answer");
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_is_put_once_and_what_is_wrong_with_an_artifact_is_told() {
+async fn uploads_are_deduplicated_and_bad_artifact_references_are_reported() {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster).await;
     let folder = tempfile::tempdir().unwrap();
     let (source, target) = (folder.path().join("source"), folder.path().join("target"));
     let content = content(3 << 20);
     std::fs::write(&source, &content).unwrap();
-    // Somebody has a topic of that name for something else: it stays as it is.
+    // An unrelated topic already has the default name, and is left alone.
     client.create_topic("a.artifacts", TopicOptions::default()).await.unwrap();
     client.create_topic(JOBS, TopicOptions { partitions: 2, ..Default::default() }).await.unwrap();
     let sent = AtomicU64::new(0);
@@ -103,15 +104,15 @@ async fn a_file_is_put_once_and_what_is_wrong_with_an_artifact_is_told() {
     let first = client.put_artifact(JOBS, &source, &count).await.unwrap();
     assert_eq!((&*first.topic, sent.swap(0, Ordering::Relaxed)), ("a.jobs.artifacts", 3 << 20));
     assert_eq!(client.put_artifact(JOBS, &source, &count).await.unwrap(), first);
-    assert_eq!(sent.load(Ordering::Relaxed), 0, "it is there already");
-    // Whoever does not know the digest beforehand gets the same name in the end.
+    assert_eq!(sent.load(Ordering::Relaxed), 0, "the file is not uploaded again");
+    // A streaming upload, whose digest is not known in advance, yields the same artifact.
     let mut writer = client.artifact_writer(JOBS).await.unwrap();
     writer.write(&content).await.unwrap();
     assert_eq!(writer.finish().await.unwrap(), first);
 
     client.get_artifact(&first, &target, &|_, _| {}).await.unwrap();
     assert!(std::fs::read(&target).unwrap() == content);
-    // An interrupted one leaves no name, and the file is as it was before.
+    // An interrupted upload yields no artifact, and a failed download leaves the target file unchanged.
     let mut writer = client.artifact_writer(JOBS).await.unwrap();
     writer.write(&vec![7; 2 << 20]).await.unwrap();
     drop(writer);
@@ -123,24 +124,24 @@ async fn a_file_is_put_once_and_what_is_wrong_with_an_artifact_is_told() {
         (Artifact { offset: first.offset + 100, ..first.clone() }, ErrorCode::TargetNotFound),
         (Artifact { topic: "b.artifacts".into(), ..first.clone() }, ErrorCode::TargetNotFound),
     ] {
-        let refused = client.get_artifact(&wrong, &target, &|_, _| {}).await.unwrap_err();
-        assert_eq!(refused.code(), Some(code), "{refused}");
+        let error = client.get_artifact(&wrong, &target, &|_, _| {}).await.unwrap_err();
+        assert_eq!(error.code(), Some(code), "{error}");
     }
     assert!(std::fs::read(&target).unwrap() == content);
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
-    let refused = client.put_artifact(JOBS, &folder.path().join("none"), &count).await.unwrap_err().to_string();
-    assert!(refused.contains("none"), "{refused}");
-    let refused = client.artifact_writer("a.artifacts").await.unwrap_err().to_string();
-    assert!(refused.contains("topic of jobs"), "{refused}");
+    let error = client.put_artifact(JOBS, &folder.path().join("none"), &count).await.unwrap_err().to_string();
+    assert!(error.contains("none"), "{error}");
+    let error = client.artifact_writer("a.artifacts").await.unwrap_err().to_string();
+    assert!(error.contains("need a jobs topic"), "{error}");
     cluster.shutdown().await;
 }
 
-/// The story: a job waits for ten days. What was put for it stays, and what nobody names goes.
+/// A job is queued for ten days. Its artifact is retained, and an unreferenced one is dropped.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_artifact_is_kept_for_as_long_as_its_job() {
     let mut cluster = Cluster::start(1).await;
     let early = client(&cluster).await;
-    // Some segments, of which the last one stays in any case.
+    // Several segments, because the last one is never dropped.
     let content = content(8 << 20);
     let mut artifacts = Vec::new();
     for topic in [JOBS, "b.jobs"] {
@@ -155,20 +156,22 @@ async fn an_artifact_is_kept_for_as_long_as_its_job() {
     let (config, clock) = (cluster.configs[0].clone(), cluster.clocks[0].clone());
     clock.set_ahead_ms(10 * DAY.as_millis() as i64);
     let listeners = Listeners::bind(&cluster.addresses[0]).unwrap();
-    cluster.nodes[0] = Some(Node::start_by(config, listeners, clock).await.unwrap());
+    cluster.nodes[0] = Some(Node::start_with_clock(config, listeners, clock).await.unwrap());
     cluster.wait_ready().await;
 
     let claims = cluster.claims("acme", &["*:*"]);
     let claims = Claims { exp: claims.exp + 10 * DAY.as_secs(), role: "admin".into(), ..claims };
     let options = Options::new([cluster.addresses[0].client.to_string()], cluster.signer.mint(&claims).unwrap());
     let late = Client::connect(options).await.unwrap();
-    until("what nobody names goes", async || late.list_offsets("b.artifacts", 0, From::Earliest).await.unwrap() > 0)
-        .await;
+    until("the unreferenced artifact is dropped", async || {
+        late.list_offsets("b.artifacts", 0, From::Earliest).await.unwrap() > 0
+    })
+    .await;
     assert_eq!(get(&late, &artifacts[1]).await.unwrap_err().code(), Some(ErrorCode::TargetNotFound));
     assert!(get(&late, &artifacts[0]).await.unwrap() == content);
     let jobs = late.producer(JOBS, ProducerOptions::default()).await.unwrap();
-    let refused = jobs.publish(NewEvent::new("y").artifact(&artifacts[0])).await.unwrap_err();
-    assert_eq!(refused.code(), Some(ErrorCode::ValidationError));
-    assert!(refused.to_string().contains("put it again"), "{refused}");
+    let error = jobs.publish(NewEvent::new("y").artifact(&artifacts[0])).await.unwrap_err();
+    assert_eq!(error.code(), Some(ErrorCode::ValidationError));
+    assert!(error.to_string().contains("upload it again"), "{error}");
     cluster.shutdown().await;
 }

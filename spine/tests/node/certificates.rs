@@ -1,5 +1,5 @@
-//! Certificates are renewed while nodes run, and nodes that could not come back are not stopped.
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
+//! Certificates are renewed without a restart, and a node that would fail to restart is not safe to stop.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use arqon_proto::TokenKeyPair;
 use arqon_sdk::{Client, NewEvent, Options, ProducerOptions};
@@ -13,15 +13,15 @@ fn write(files: &Tls, certificates: &Certificates) {
     }
 }
 
-/// Whether node `index` shows a certificate of `ca`.
-async fn shows(cluster: &Cluster, index: usize, ca: &str) -> bool {
+/// Whether node `index` presents a certificate signed by `ca`.
+async fn presents(cluster: &Cluster, index: usize, ca: &str) -> bool {
     let mut options = Options::new([cluster.addresses[index].client.to_string()], cluster.admin());
     options.ca = Some(ca.as_bytes().to_vec());
     Client::connect(options).await.is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn renewed_files_are_used_without_a_restart_and_bad_ones_are_not() {
+async fn renewed_certificates_are_reloaded_and_invalid_ones_are_ignored() {
     let old = Certificates::generate();
     let (new, ended) = (old.replacement(), old.ended());
     let mut cluster = Cluster::start_with(3, Some(&old)).await;
@@ -29,34 +29,35 @@ async fn renewed_files_are_used_without_a_restart_and_bad_ones_are_not() {
     std::fs::write(&files.ca_file, format!("{}{}{}", old.ca, new.ca, ended.ca)).unwrap();
     write(&files, &new);
     for index in 0..3 {
-        until("the node shows the new certificate", async || shows(&cluster, index, &new.ca).await).await;
+        until("the node presents the new certificate", async || presents(&cluster, index, &new.ca).await).await;
     }
     cluster.ca = Some(new.ca.clone().into_bytes());
     cluster.create(0, "events", 3).await.unwrap();
     cluster.stop(1).await;
     cluster.restart(1).await;
-    until("the others let it in", async || cluster.get(1, "/readyz").await.0 == 200).await;
-    until("it may stop", async || cluster.get(0, "/may-stop").await.0 == 200).await;
+    until("the restarted node is ready", async || cluster.get(1, "/readyz").await.0 == 200).await;
+    until("the node is safe to stop", async || cluster.get(0, "/may-stop").await.0 == 200).await;
     assert!(cluster.metric(0, "arqon_certificate_expiry_timestamp_seconds").await > 60_000_000_000);
 
     write(&files, &ended);
     let (status, text) = cluster.get(0, "/may-stop").await;
-    assert!(status == 503 && text.contains("would not come back: tls.certificate_file: "), "{text}");
+    assert!(status == 503 && text.contains("would fail to restart: tls.certificate_file: "), "{text}");
     assert!(text.contains("it has expired"), "{text}");
-    let is_told = async || cluster.status(0).await.nodes[2].problems.iter().any(|text| text.contains("it has expired"));
-    until("the cluster's status says so", is_told).await;
-    assert!(shows(&cluster, 2, &new.ca).await, "what was good stays in use");
+    let is_reported =
+        async || cluster.status(0).await.nodes[2].problems.iter().any(|text| text.contains("it has expired"));
+    until("the cluster status reports the expired certificate", is_reported).await;
+    assert!(presents(&cluster, 2, &new.ca).await, "the valid certificate stays in use");
     std::fs::remove_file(&files.key_file).unwrap();
     let (status, text) = cluster.get(0, "/may-stop").await;
     assert!(status == 503 && text.contains("tls.key_file"), "{text}");
     write(&files, &new);
-    until("it may stop again", async || cluster.get(0, "/may-stop").await.0 == 200).await;
+    until("the node is safe to stop again", async || cluster.get(0, "/may-stop").await.0 == 200).await;
     cluster.shutdown().await;
 }
 
-/// The story: node 2 was given the public key of another cluster.
+/// Node 2 is configured with the public key of another cluster.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_refuses_the_tokens_of_the_others_says_so_and_leads_nothing() {
+async fn a_node_with_the_wrong_token_key_reports_it_and_gives_up_leadership() {
     let folder = tempfile::tempdir().unwrap();
     let other = folder.path().join("other.pub.pem");
     std::fs::write(&other, TokenKeyPair::generate().unwrap().public_key_pem).unwrap();
@@ -67,9 +68,9 @@ async fn a_node_that_refuses_the_tokens_of_the_others_says_so_and_leads_nothing(
     })
     .await;
     cluster.create(0, "events", 6).await.unwrap();
-    until("it is known", async || cluster.metric(1, "arqon_token_keys_lacking").await == 1).await;
+    until("the node detects the missing key", async || cluster.metric(1, "arqon_token_keys_lacking").await == 1).await;
     let problems = cluster.status(0).await.nodes.swap_remove(1).problems;
-    assert!(problems.iter().any(|text| text.contains("refuses tokens that most nodes take")), "{problems:?}");
+    assert!(problems.iter().any(|text| text.contains("rejects tokens that most nodes accept")), "{problems:?}");
     assert_eq!(cluster.metric(0, "arqon_token_keys_lacking").await, 0);
 
     let servers = [1, 0, 2].map(|index: usize| cluster.addresses[index].client.to_string());

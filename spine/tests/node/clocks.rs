@@ -1,35 +1,34 @@
-//! Clocks that are wrong.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! Clock skew.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::support::{Cluster, authorized, batch, now_seconds, until};
 use arqon_proto::{Claims, wire};
 
-async fn status(cluster: &Cluster, ask: usize) -> wire::ClusterStatusResponse {
+async fn status(cluster: &Cluster, via: usize) -> wire::ClusterStatusResponse {
     let request = authorized(wire::ClusterStatusRequest {}, &cluster.admin());
-    cluster.control(ask).await.cluster_status(request).await.unwrap().into_inner()
+    cluster.control(via).await.cluster_status(request).await.unwrap().into_inner()
 }
 
-/// The story: the clock of a leader jumps a minute ahead. Its partitions go to others at once and
-/// what is written gets no time of the future; the node still judges tokens rightly. When the
-/// clock is set right the node leads again.
+/// A leader's clock jumps a minute ahead. Its partitions move to other nodes, new records get no future timestamps, and
+/// the node still checks token expiry correctly. It leads again once the clock is corrected.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_clock_is_wrong_leads_nothing_until_it_is_right() {
+async fn a_node_with_a_skewed_clock_gives_up_leadership_until_it_is_corrected() {
     let cluster = Cluster::start(3).await;
     cluster.create(0, "events", 3).await.unwrap();
     let wrong = cluster.leader_of(0, "events", 0).await;
-    let ask = (wrong + 1) % 3;
+    let via = (wrong + 1) % 3;
     cluster.clocks[wrong].set_ahead_ms(60_000);
-    until("it leads nothing and says why", async || {
-        let status = status(&cluster, ask).await;
+    until("the node gives up leadership and reports the skew", async || {
+        let status = status(&cluster, via).await;
         let node = &status.nodes[wrong];
-        let is_told = node.problems.iter().any(|problem| problem.contains("ms ahead of the others"));
+        let is_reported = node.problems.iter().any(|problem| problem.contains("ms ahead of the others"));
         let metadata_moved = status.metadata_leader != 0 && status.metadata_leader != wrong as u64 + 1;
-        is_told && node.leader_count == 0 && status.leaderless_count == 0 && metadata_moved
+        is_reported && node.leader_count == 0 && status.leaderless_count == 0 && metadata_moved
     })
     .await;
-    let sound = status(&cluster, ask).await;
+    let sound = status(&cluster, via).await;
     assert!((0..3).all(|node| node == wrong || sound.nodes[node].problems.is_empty()), "{sound:?}");
-    let leader = cluster.leader_of(ask, "events", 0).await;
+    let leader = cluster.leader_of(via, "events", 0).await;
     assert_ne!(leader, wrong);
     let mut client = cluster.connect(leader, &cluster.admin()).await;
     let produced = client.produce("events", 0, batch(&["x"])).await.unwrap();
@@ -41,8 +40,8 @@ async fn a_node_whose_clock_is_wrong_leads_nothing_until_it_is_right() {
     assert!(metrics.lines().any(|line| line == "arqon_clock_off 1"), "{metrics}");
 
     cluster.clocks[wrong].set_ahead_ms(0);
-    until("it leads again", async || {
-        let status = status(&cluster, ask).await;
+    until("the node leads again", async || {
+        let status = status(&cluster, via).await;
         status.nodes[wrong].problems.is_empty() && status.nodes[wrong].leader_count > 0
     })
     .await;

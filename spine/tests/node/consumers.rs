@@ -1,5 +1,5 @@
-//! Consumer groups: the library's consumers over whole nodes.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! Consumer groups, tested with the SDK's consumers against real nodes.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +32,7 @@ async fn publish(client: &Client, range: std::ops::Range<u32>) {
     for number in range {
         let event = NewEvent::new(number.to_string()).key(number.to_string());
         let delivery = producer.send(event).await.unwrap();
-        // Several batches, and not one a second on a machine that has much to do.
+        // Produces several batches without waiting for each record, which would be slow on a busy machine.
         if number % 10 == 9 {
             delivery.await.unwrap();
         }
@@ -40,14 +40,14 @@ async fn publish(client: &Client, range: std::ops::Range<u32>) {
     producer.flush().await.unwrap();
 }
 
-/// Payloads that were seen, and how often.
+/// How often each payload was received.
 type Seen = Arc<Mutex<BTreeMap<u32, usize>>>;
 
 fn number(payload: &[u8]) -> u32 {
     std::str::from_utf8(payload).unwrap().parse().unwrap()
 }
 
-/// Reads until it is dropped, or told to end.
+/// Consumes until it is dropped or `end` fires.
 async fn read(client: Client, seen: Seen, mut end: tokio::sync::oneshot::Receiver<()>) -> GroupConsumer {
     let mut consumer = client.group_consumer(TOPIC, GROUP, options()).await.unwrap();
     loop {
@@ -77,21 +77,21 @@ impl Reader {
     }
 }
 
-async fn group(cluster: &Cluster, ask: usize) -> Option<wire::ConsumerGroupStatus> {
+async fn group(cluster: &Cluster, via: usize) -> Option<wire::ConsumerGroupStatus> {
     let request = wire::ListConsumerGroupsRequest { topic: TOPIC.into(), group: GROUP.into() };
-    let answer = cluster.control(ask).await.list_consumer_groups(authorized(request, &cluster.admin())).await;
-    answer.ok()?.into_inner().groups.pop()
+    let response = cluster.control(via).await.list_consumer_groups(authorized(request, &cluster.admin())).await;
+    response.ok()?.into_inner().groups.pop()
 }
 
 fn offset(partition: &wire::ConsumerPartitionStatus) -> Option<u64> {
     partition.committed.as_ref().map(|position| position.offset)
 }
 
-/// Follows the group until it has committed all `count` events; no position ever goes back.
-async fn follow(cluster: &Cluster, ask: usize, count: u64) {
+/// Waits until the group has committed all `count` events, and checks that no offset goes backwards.
+async fn follow(cluster: &Cluster, via: usize, count: u64) {
     let mut highest = BTreeMap::new();
     until("the group has committed everything", async || {
-        let Some(status) = group(cluster, ask).await else { return false };
+        let Some(status) = group(cluster, via).await else { return false };
         for partition in &status.partitions {
             let known = highest.entry(partition.partition).or_insert(0);
             let now = offset(partition).unwrap_or(0);
@@ -109,7 +109,7 @@ fn assert_all(seen: &Seen, count: u32) {
     assert!(missing.is_empty(), "lost: {missing:?}");
 }
 
-/// The story: of three services that share a topic one is killed, another one is started, and all of it is worked off.
+/// One of three consumers is killed and another one joins. Every event is consumed.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_event_is_lost_when_a_consumer_is_killed_and_another_one_joins() {
     let cluster = Cluster::start(3).await;
@@ -118,11 +118,11 @@ async fn no_event_is_lost_when_a_consumer_is_killed_and_another_one_joins() {
     let publisher = client(&cluster).await;
     publish(&publisher, 0..200).await;
     let (first, second) = (start(&cluster, &seen).await, start(&cluster, &seen).await);
-    // Its threads end with it, in the middle of whatever it does: nobody says that it leaves.
+    // Shutting down its runtime kills the consumer abruptly, without leaving the group.
     let killed = Runtime::new().unwrap();
     let (_end, ended) = tokio::sync::oneshot::channel();
     killed.spawn(read(client(&cluster).await, seen.clone(), ended));
-    until("three share the partitions", async || {
+    until("three consumers share the partitions", async || {
         let owners = group(&cluster, 1).await.map(|status| {
             let settled = status.partitions.into_iter().filter(|partition| !partition.moves);
             settled.map(|partition| partition.owner).filter(|owner| !owner.is_empty()).collect::<Vec<_>>()
@@ -140,12 +140,12 @@ async fn no_event_is_lost_when_a_consumer_is_killed_and_another_one_joins() {
         reader.close().await;
     }
     let status = group(&cluster, 0).await.unwrap();
-    assert!(status.members.is_empty(), "all have left, and one was given up: {status:?}");
+    assert!(status.members.is_empty(), "all members have left or timed out: {status:?}");
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn consumers_go_on_through_a_restart_of_every_node() {
+async fn consumers_survive_a_rolling_restart() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 3).await.unwrap();
     let seen = Seen::default();
@@ -167,7 +167,7 @@ async fn consumers_go_on_through_a_restart_of_every_node() {
     cluster.shutdown().await;
 }
 
-/// The next event, whatever changes before.
+/// The next event, skipping assignment changes.
 async fn event(consumer: &mut GroupConsumer) -> u32 {
     loop {
         if let Next::Event(event) = consumer.next().await.unwrap() {
@@ -179,12 +179,12 @@ async fn event(consumer: &mut GroupConsumer) -> u32 {
 async fn reset(cluster: &Cluster, to: To) -> Result<Vec<Option<u64>>, tonic::Status> {
     let request =
         wire::ResetConsumerGroupRequest { topic: TOPIC.into(), group: GROUP.into(), partition: None, to: Some(to) };
-    let answer = cluster.control(0).await.reset_consumer_group(authorized(request, &cluster.admin())).await?;
-    Ok(answer.into_inner().partitions.iter().map(offset).collect())
+    let response = cluster.control(0).await.reset_consumer_group(authorized(request, &cluster.admin())).await?;
+    Ok(response.into_inner().partitions.iter().map(offset).collect())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_goes_on_where_it_was_or_where_somebody_has_put_it() {
+async fn a_group_resumes_from_its_committed_or_reset_offsets() {
     let cluster = Cluster::start(1).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
     let client = client(&cluster).await;
@@ -197,8 +197,8 @@ async fn a_group_goes_on_where_it_was_or_where_somebody_has_put_it() {
     assert_eq!(event(&mut consumer).await, 1);
     consumer.commit().await.unwrap();
     assert_eq!(event(&mut consumer).await, 2);
-    let refused = reset(&cluster, To::Earliest(true)).await.unwrap_err();
-    assert!(refused.message().contains("in use by 1 members") && refused.message().contains("stop"), "{refused:?}");
+    let error = reset(&cluster, To::Earliest(true)).await.unwrap_err();
+    assert!(error.message().contains("in use by 1 members") && error.message().contains("stop"), "{error:?}");
     let delete = || {
         let request = wire::DeleteGroupRequest { topic: TOPIC.into(), group: GROUP.into(), force: false };
         authorized(request, &cluster.admin())
@@ -207,7 +207,7 @@ async fn a_group_goes_on_where_it_was_or_where_somebody_has_put_it() {
     consumer.close().await.unwrap();
 
     let mut consumer = client.group_consumer(TOPIC, GROUP, manual()).await.unwrap();
-    assert_eq!(event(&mut consumer).await, 2, "what was not committed comes again");
+    assert_eq!(event(&mut consumer).await, 2, "uncommitted events are redelivered");
     consumer.seek(0, 7).unwrap();
     assert_eq!(event(&mut consumer).await, 7);
     consumer.commit().await.unwrap();
@@ -224,7 +224,7 @@ async fn a_group_goes_on_where_it_was_or_where_somebody_has_put_it() {
     cluster.control(0).await.delete_group(delete()).await.unwrap();
     assert!(group(&cluster, 0).await.is_none());
     assert_eq!(reset(&cluster, To::Latest(true)).await.unwrap_err().code(), tonic::Code::NotFound);
-    // "Latest" is decided once: what comes while nobody reads is read later.
+    // "Latest" is resolved only once: events published while the group has no members are consumed later.
     let latest = || GroupOptions { from: From::Latest, ..manual() };
     let mut consumer = client.group_consumer(TOPIC, GROUP, latest()).await.unwrap();
     assert_eq!(consumer.next().await.unwrap(), Next::Assigned(vec![0]));
@@ -241,22 +241,22 @@ async fn a_group_goes_on_where_it_was_or_where_somebody_has_put_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_is_refused_with_the_reason() {
+async fn invalid_group_requests_are_rejected_with_a_reason() {
     let cluster = Cluster::start(1).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
     cluster.create(0, "a.jobs", 1).await.unwrap();
     let client = client(&cluster).await;
-    let refusal = async |topic: &str, group: &str| {
+    let error_of = async |topic: &str, group: &str| {
         let mut consumer = client.group_consumer(topic, group, options()).await?;
         consumer.next().await
     };
-    let queue = refusal("a.jobs", GROUP).await.unwrap_err();
+    let queue = error_of("a.jobs", GROUP).await.unwrap_err();
     assert!(queue.to_string().contains("arqon work"), "{queue}");
-    assert_eq!(refusal("other", GROUP).await.unwrap_err().code(), Some(ErrorCode::TargetNotFound));
-    assert!(refusal(TOPIC, "a b").await.unwrap_err().to_string().contains("group"));
+    assert_eq!(error_of("other", GROUP).await.unwrap_err().code(), Some(ErrorCode::TargetNotFound));
+    assert!(error_of(TOPIC, "a b").await.unwrap_err().to_string().contains("group"));
     let token = cluster.token("acme", &["publish:orders.events"]);
     let stranger = Client::connect(Options::new([cluster.addresses[0].client.to_string()], token)).await.unwrap();
-    let refused = stranger.group_consumer(TOPIC, GROUP, options()).await.unwrap().next().await.unwrap_err();
-    assert_eq!(refused.code(), Some(ErrorCode::AuthorizationDenied));
+    let error = stranger.group_consumer(TOPIC, GROUP, options()).await.unwrap().next().await.unwrap_err();
+    assert_eq!(error.code(), Some(ErrorCode::AuthorizationDenied));
     cluster.shutdown().await;
 }

@@ -1,5 +1,5 @@
-//! Replicas that are damaged or may not be trusted, as an operator is told of them.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! Damaged and quarantined replicas, and how they are reported to the administrator.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -9,10 +9,10 @@ use crate::support::{Cluster, authorized, batch, fetch_from, until};
 
 const TOPIC: &str = "events";
 const COUNT: usize = 10;
-/// With this a batch begins in a segment.
+/// Marks the start of a batch in a segment.
 const BATCH_MAGIC: &[u8] = b"ARQB";
 
-/// The log of the topic's replica on a node: group 0 is the metadata, up to 5 the topics of the bus.
+/// The log of the topic's replica on a node. Group 0 is the metadata, and 1 to 5 are system topics.
 fn topic_log(cluster: &Cluster, node: usize) -> PathBuf {
     let mut logs = std::fs::read_dir(cluster.data(node).join("logs")).unwrap().map(|at| at.unwrap().path());
     logs.find(|log| log.file_name().unwrap().to_str().unwrap().starts_with("6-")).expect("the topic's replica")
@@ -32,17 +32,17 @@ fn damage(cluster: &Cluster, node: usize, payload: &str) {
     panic!("{payload} is in no segment");
 }
 
-/// What a node says is wrong with it, as `ask` tells; `None` when it does not answer.
-async fn problems(cluster: &Cluster, ask: usize, node: usize) -> Option<Vec<String>> {
-    let nodes = cluster.status(ask).await.nodes;
-    let told = nodes.into_iter().find(|told| told.info.as_ref().unwrap().node == node as u64 + 1)?;
-    (!told.program.is_empty()).then_some(told.problems)
+/// The problems of `node` in the cluster status from node `via`; `None` if `node` does not respond.
+async fn problems(cluster: &Cluster, via: usize, node: usize) -> Option<Vec<String>> {
+    let nodes = cluster.status(via).await.nodes;
+    let reported = nodes.into_iter().find(|reported| reported.info.as_ref().unwrap().node == node as u64 + 1)?;
+    (!reported.program.is_empty()).then_some(reported.problems)
 }
 
-async fn wait_for_problem(cluster: &Cluster, ask: usize, node: usize, part: &str) -> String {
+async fn wait_for_problem(cluster: &Cluster, via: usize, node: usize, part: &str) -> String {
     let mut found = None;
     until(part, async || {
-        let lines = problems(cluster, ask, node).await.unwrap_or_default();
+        let lines = problems(cluster, via, node).await.unwrap_or_default();
         found = lines.into_iter().find(|line| line.contains(part));
         found.is_some()
     })
@@ -50,7 +50,7 @@ async fn wait_for_problem(cluster: &Cluster, ask: usize, node: usize, part: &str
     found.unwrap()
 }
 
-/// A cluster with some events, of which every node has a copy.
+/// A cluster with some events, replicated to every node.
 async fn start(node_count: u32) -> Cluster {
     let cluster = Cluster::start(u64::from(node_count)).await;
     let config = wire::TopicConfig {
@@ -74,7 +74,7 @@ fn payload(number: usize) -> String {
     format!("event number {number}")
 }
 
-/// Until the replica on a node gives every event.
+/// Waits until the replica on `node` serves every event.
 async fn wait_for_copy(cluster: &Cluster, node: usize) {
     let expected: Vec<String> = (0..COUNT).map(payload).collect();
     until("the replica has all events", async || {
@@ -85,10 +85,10 @@ async fn wait_for_copy(cluster: &Cluster, node: usize) {
     .await;
 }
 
-/// The story: a bit of a committed entry flips on the disk of a node that is down. Nobody can help it when it comes back
-/// alone, and it says so; with the others it is as if nothing had been, and it says that, too.
+/// A bit of a committed entry flips while its node is down. Restarted alone, the node reports the damage. Once the
+/// others are back, it repairs the entry and reports the repair.
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_is_told_until_it_is_repaired_and_counted_afterwards() {
+async fn damage_is_reported_until_it_is_repaired_and_repairs_are_counted() {
     let mut cluster = start(3).await;
     for node in 0..3 {
         cluster.stop(node).await;
@@ -97,12 +97,12 @@ async fn damage_is_told_until_it_is_repaired_and_counted_afterwards() {
     cluster.restart(2).await;
     let line = wait_for_problem(&cluster, 2, 2, "1 damaged ranges, the first at offsets 3 to 4 in").await;
     assert!(line.contains(".seg"), "{line}");
-    until("it is counted", async || cluster.metric(2, "arqon_log_damage").await == 1).await;
+    until("the metric counts the damage", async || cluster.metric(2, "arqon_log_damage").await == 1).await;
     assert_eq!(cluster.metric(2, "arqon_log_damage_repaired_total").await, 0);
     for node in 0..2 {
         cluster.restart(node).await;
     }
-    // Any node tells it.
+    // Other nodes report it too.
     wait_for_problem(&cluster, 0, 2, "1 damaged ranges were repaired from other nodes").await;
     assert_eq!(cluster.metric(2, "arqon_log_damage").await, 0);
     assert!(cluster.metric(2, "arqon_log_damage_found_total").await >= 1);
@@ -112,10 +112,10 @@ async fn damage_is_told_until_it_is_repaired_and_counted_afterwards() {
     cluster.shutdown().await;
 }
 
-/// The story: the vote of a replica is lost while its node is down. Alone it cannot get a successor, and says what is
-/// wrong as long as that lasts.
+/// A replica's vote is corrupted while its node is down. Without a quorum the replica cannot be replaced, and the node
+/// reports it until it is.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quarantined_replica_is_told_until_another_takes_its_place() {
+async fn a_quarantined_replica_is_reported_until_it_is_replaced() {
     let mut cluster = start(3).await;
     for node in 0..3 {
         cluster.stop(node).await;
@@ -128,7 +128,7 @@ async fn a_quarantined_replica_is_told_until_another_takes_its_place() {
     for node in 0..2 {
         cluster.restart(node).await;
     }
-    until("nothing is wrong any more", async || {
+    until("the replica is replaced", async || {
         problems(&cluster, 0, 2).await.is_some_and(|lines| lines.is_empty()) && cluster.status(0).await.moves.is_empty()
     })
     .await;
@@ -138,10 +138,10 @@ async fn a_quarantined_replica_is_told_until_another_takes_its_place() {
     cluster.shutdown().await;
 }
 
-/// The story: two nodes of three are lost for good, and on the one that is left a bit has flipped. Nobody has that event any
-/// more; those before it are kept, and the partition takes new ones.
+/// Two of three nodes are permanently lost, and the survivor has a flipped bit. The damaged event is lost, the events
+/// before it are kept, and the partition accepts new ones.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_survivor_goes_on_before_its_damage() {
+async fn unsafe_recovery_truncates_the_only_survivor_at_its_damage() {
     let mut cluster = start(3).await;
     wait_for_copy(&cluster, 0).await;
     for node in 0..3 {
@@ -154,7 +154,7 @@ async fn the_last_survivor_goes_on_before_its_damage() {
     let kept = lost.kept.unwrap();
     assert_eq!((kept.certain.0, kept.end.0, kept.log_end.0), (3, 3, COUNT as u64));
     drop(recovery);
-    // Looking changes nothing.
+    // Planning changes nothing.
     let recovery = plan().unwrap();
     assert_eq!(recovery.partitions().iter().find(|lost| lost.topic == TOPIC).unwrap().kept, Some(kept));
     recovery.carry_out().await.unwrap();
@@ -162,7 +162,7 @@ async fn the_last_survivor_goes_on_before_its_damage() {
     cluster.restart(0).await;
     let mut client = cluster.connect(0, &cluster.admin()).await;
     let mut after = None;
-    until("the partition takes events", async || {
+    until("the partition accepts events", async || {
         after = client.produce(TOPIC, 0, batch(&["after"])).await.ok();
         after.is_some()
     })
@@ -173,17 +173,17 @@ async fn the_last_survivor_goes_on_before_its_damage() {
     cluster.stop(0).await;
     cluster.restart(0).await;
     let mut client = cluster.connect(0, &cluster.admin()).await;
-    until("it has them after another start", async || {
+    until("the events survive another restart", async || {
         client.fetch(fetch_from(TOPIC, 0)).await.is_ok_and(|found| found == all)
     })
     .await;
     cluster.shutdown().await;
 }
 
-/// The story: two of four nodes are lost for good, and of the two that are left one has a flipped bit. The other one has the
-/// event, so nothing is given up.
+/// Two of four nodes are permanently lost, and one survivor has a flipped bit. The other survivor has the event, so
+/// recovery must not drop it.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_survivor_gives_up_what_another_one_has() {
+async fn unsafe_recovery_does_not_drop_events_that_another_survivor_has() {
     let mut cluster = start(4).await;
     for node in 0..2 {
         wait_for_copy(&cluster, node).await;
@@ -194,9 +194,9 @@ async fn no_survivor_gives_up_what_another_one_has() {
     damage(&cluster, 0, &payload(3));
     let plan =
         |node: usize, keep| arqon_spine::UnsafeRecovery::plan(&cluster.configs[node], BTreeSet::from([3, 4]), keep);
-    let refused = plan(0, None).err().unwrap().to_string();
-    assert!(refused.starts_with("--keep: events/0 is damaged") && refused.contains("node 2 has"), "{refused}");
-    // With the other one as the keeper, nothing of it is in the way.
+    let error = plan(0, None).err().unwrap().to_string();
+    assert!(error.starts_with("--keep: events/0 is damaged") && error.contains("node 2 has"), "{error}");
+    // With the other survivor as the keeper, the damage does not matter.
     for node in [0, 1] {
         let recovery = plan(node, Some(2)).unwrap();
         let lost = recovery.partitions().iter().find(|lost| lost.topic == TOPIC).unwrap();

@@ -1,9 +1,9 @@
-//! The data directory of a node as an earlier version of this program left it must open for ever: its votes and
-//! metadata, its records and queues, and the checkpoint at the start of a log that was trimmed.
+//! A data directory written by an earlier version must always open: its votes and metadata, its records and queues, and
+//! the checkpoint at the start of a trimmed log.
 //!
-//! A new format gets a directory of its own beside `node-v1`; `ARQON_WRITE_FIXTURES=1` writes one
-//! that does not exist yet and never changes one that does.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! A new format gets its own directory next to `node-v1`. `ARQON_WRITE_FIXTURES=1` writes a missing directory and never
+//! changes an existing one.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::{
     fs,
@@ -28,7 +28,7 @@ const PRODUCER: [u8; 16] = [9; 16];
 const COUNT: u64 = 44;
 const ACKED: u64 = 29;
 const LEASED: u64 = 34;
-/// Jobs settled when those were written among which the log starts.
+/// Number of jobs that were settled when the jobs at the log start were written.
 const ACKED_FIRST: u64 = 4;
 const TRIM_BEFORE: u64 = 24;
 
@@ -36,7 +36,7 @@ fn identity() -> Identity {
     Identity { cluster: "test".into(), node: NodeId(1) }
 }
 
-/// What a job says: a kilobyte, each its own.
+/// A job's payload: one kilobyte, different for each job.
 fn job(number: u64) -> String {
     let mut word = number;
     let words = (0..64).map(|_| {
@@ -72,7 +72,7 @@ async fn take(client: &mut Client, count: u64) -> Vec<wire::Lease> {
     leases
 }
 
-/// Settles jobs; says which of them were not leased.
+/// Acks jobs and returns those whose lease was lost.
 async fn ack(client: &mut Client, jobs: Range<u64>) -> Vec<wire::LeaseRef> {
     let leases = jobs.map(|offset| wire::LeaseRef { offset, attempt: 1 }).collect();
     let ack = wire::Ack { topic: JOBS.into(), group: GROUP.into(), leases, ..Default::default() };
@@ -82,7 +82,7 @@ async fn ack(client: &mut Client, jobs: Range<u64>) -> Vec<wire::LeaseRef> {
     }
 }
 
-/// Copies a data directory, but for its lock and the files that wait to be used again.
+/// Copies a data directory, except its lock and its pool of recycled files.
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
@@ -99,13 +99,13 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The program that wrote the directory.
+/// Writes the fixture.
 async fn write(folder: &Path) {
     let mut cluster = Cluster::start(1).await;
     cluster.stop(0).await;
     fs::remove_dir_all(cluster.data(0)).unwrap();
     let config = cluster.configs[0].clone();
-    // Small files, of which some are purged.
+    // Small segments, so that some are purged.
     let options = Options {
         segment_size_first: 16 << 10,
         segment_size_max: 32 << 10,
@@ -117,7 +117,7 @@ async fn write(folder: &Path) {
     cluster.nodes[0] = Some(Node::start_over(config, listeners, Clock::default(), store).await.unwrap());
     cluster.wait_ready().await;
     for name in [EVENTS, JOBS] {
-        // By time, what is retained would depend on when the directory is opened.
+        // No time-based retention, which would depend on when the fixture is opened.
         let config =
             wire::TopicConfig { name: name.into(), partitions: 1, retention_bytes: 1 << 30, ..Default::default() };
         let request = wire::CreateTopicRequest { config: Some(config) };
@@ -153,7 +153,7 @@ async fn write(folder: &Path) {
     copy(&cluster.data(0), folder);
 }
 
-/// What stands in the votes and the checkpoint.
+/// Checks the stored votes and the checkpoint.
 async fn check_logs(dir: &Path) {
     let store = Store::open(dir, identity(), Options::default()).unwrap();
     let logs = store.logs().unwrap();
@@ -180,7 +180,7 @@ async fn check_logs(dir: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_directory_of_a_node_of_version_1_opens_for_ever() {
+async fn a_version_1_data_directory_still_opens() {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures/node-v1");
     if !folder.exists() && std::env::var_os("ARQON_WRITE_FIXTURES").is_some() {
         write(&folder).await;
@@ -212,8 +212,8 @@ async fn the_directory_of_a_node_of_version_1_opens_for_ever() {
     let mut status = None;
     until("the jobs have a leader", async || {
         let request = authorized(wire::DescribeTopic { topic: JOBS.into() }, &cluster.admin());
-        let answer = cluster.control(0).await.describe_topic(request).await.unwrap().into_inner();
-        status = answer.leaders.into_iter().next();
+        let response = cluster.control(0).await.describe_topic(request).await.unwrap().into_inner();
+        status = response.leaders.into_iter().next();
         status.is_some()
     })
     .await;
@@ -231,7 +231,7 @@ async fn the_directory_of_a_node_of_version_1_opens_for_ever() {
     assert_eq!(jobs, (start..COUNT).map(job).collect::<Vec<_>>());
     let gone = client.fetch(fetch_from(JOBS, start - 1)).await.unwrap_err();
     assert_eq!((gone.code(), gone.log_start), (ErrorCode::OffsetOutOfRange, start));
-    // What was not handed out comes next; what was is leased still.
+    // Jobs that were never leased come next, and the leased ones are still leased.
     let next: Vec<_> =
         take(&mut client, COUNT - LEASED).await.iter().map(|lease| (lease.offset, lease.attempt)).collect();
     assert_eq!(next, (LEASED..COUNT).map(|offset| (offset, 1)).collect::<Vec<_>>());

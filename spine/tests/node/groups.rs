@@ -1,5 +1,5 @@
-//! Groups of workers that are deleted, over all partitions of a topic.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! Deleting a worker group from all partitions of a topic.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::support::{Cluster, authorized, batch, until};
 use arqon_proto::wire;
@@ -7,20 +7,20 @@ use wire::frame::Body;
 
 const TOPIC: &str = "a.jobs";
 
-async fn delete(cluster: &Cluster, ask: usize, group: &str, force: bool, token: &str) -> Result<u32, tonic::Status> {
+async fn delete(cluster: &Cluster, via: usize, group: &str, force: bool, token: &str) -> Result<u32, tonic::Status> {
     let request = wire::DeleteGroupRequest { topic: TOPIC.into(), group: group.into(), force };
-    let answer = cluster.control(ask).await.delete_group(authorized(request, token)).await?;
-    Ok(answer.into_inner().partition_count)
+    let response = cluster.control(via).await.delete_group(authorized(request, token)).await?;
+    Ok(response.into_inner().partition_count)
 }
 
-/// Partitions that know the group, as their leaders say.
-async fn known(cluster: &Cluster, ask: usize, group: &str) -> usize {
+/// Number of partitions that have the group, according to their leaders.
+async fn known(cluster: &Cluster, via: usize, group: &str) -> usize {
     let request = authorized(wire::DescribeTopic { topic: TOPIC.into() }, &cluster.admin());
-    let leaders = cluster.control(ask).await.describe_topic(request).await.unwrap().into_inner().leaders;
+    let leaders = cluster.control(via).await.describe_topic(request).await.unwrap().into_inner().leaders;
     leaders.iter().filter(|status| status.queues.iter().any(|queue| queue.group == group)).count()
 }
 
-/// Takes one job of a partition.
+/// Publishes one job to a partition and leases it.
 async fn take(cluster: &Cluster, partition: u32, group: &str) -> wire::Lease {
     let leader = cluster.leader_of(0, TOPIC, partition as usize).await;
     let mut client = cluster.connect(leader, &cluster.admin()).await;
@@ -49,23 +49,23 @@ async fn a_group_is_deleted_from_all_partitions_through_any_node() {
         take(&cluster, partition, "g").await;
     }
     let admin = cluster.admin();
-    until("two partitions know it", async || known(&cluster, 1, "g").await == 2).await;
+    until("two partitions have the group", async || known(&cluster, 1, "g").await == 2).await;
     let token = cluster.token("acme", &["execute:a.jobs", "publish:a.jobs", "subscribe:a.jobs"]);
-    let refused = delete(&cluster, 0, "g", true, &token).await.unwrap_err();
-    assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused:?}");
-    let refused = delete(&cluster, 1, "g", false, &admin).await.unwrap_err();
-    assert_eq!(refused.code(), tonic::Code::InvalidArgument, "{refused:?}");
-    assert!(refused.message().contains("in use: 1 jobs are leased"), "{refused:?}");
-    assert_eq!(known(&cluster, 1, "g").await, 2, "nothing is done by halves");
-    let refused = delete(&cluster, 1, "other", false, &admin).await.unwrap_err();
-    assert_eq!(refused.code(), tonic::Code::NotFound, "{refused:?}");
-    for ask in 0..3 {
-        let refused = delete(&cluster, ask, "a b", true, &admin).await.unwrap_err();
-        assert_eq!(refused.code(), tonic::Code::InvalidArgument, "{refused:?}");
+    let error = delete(&cluster, 0, "g", true, &token).await.unwrap_err();
+    assert_eq!(error.code(), tonic::Code::PermissionDenied, "{error:?}");
+    let error = delete(&cluster, 1, "g", false, &admin).await.unwrap_err();
+    assert_eq!(error.code(), tonic::Code::InvalidArgument, "{error:?}");
+    assert!(error.message().contains("in use: 1 jobs are leased"), "{error:?}");
+    assert_eq!(known(&cluster, 1, "g").await, 2, "a rejected deletion changes no partition");
+    let error = delete(&cluster, 1, "other", false, &admin).await.unwrap_err();
+    assert_eq!(error.code(), tonic::Code::NotFound, "{error:?}");
+    for via in 0..3 {
+        let error = delete(&cluster, via, "a b", true, &admin).await.unwrap_err();
+        assert_eq!(error.code(), tonic::Code::InvalidArgument, "{error:?}");
     }
     assert_eq!(delete(&cluster, 1, "g", true, &admin).await.unwrap(), 2);
     assert_eq!(known(&cluster, 2, "g").await, 0);
     assert_eq!(delete(&cluster, 2, "g", true, &admin).await.unwrap_err().code(), tonic::Code::NotFound);
-    assert_eq!(take(&cluster, 0, "g").await.attempt, 1, "one of its name begins anew");
+    assert_eq!(take(&cluster, 0, "g").await.attempt, 1, "a new group with the same name starts from scratch");
     cluster.shutdown().await;
 }

@@ -1,6 +1,6 @@
-//! Whole nodes in this process: real ports, real disks, raw frames.
-#![expect(clippy::disallowed_methods, reason = "nothing here is simulated: clocks are read, ids are drawn")]
-#![expect(clippy::disallowed_types, reason = "these are clients")]
+//! Tests of complete nodes in this process, with real ports, real disks and raw frames.
+#![expect(clippy::disallowed_methods, reason = "these tests are not simulated, and use real clocks and random ids")]
+#![expect(clippy::disallowed_types, reason = "these tests are clients, and see wire error codes")]
 
 mod artifacts;
 mod certificates;
@@ -9,10 +9,9 @@ mod consumers;
 mod damage;
 mod disks;
 mod fixtures;
-mod greedy;
 mod groups;
-mod identity;
 mod leaders;
+mod lost_data;
 mod members;
 mod metadata_log;
 mod one_node;
@@ -23,15 +22,16 @@ mod policies;
 mod producers;
 mod providers;
 mod ready;
-mod released;
-mod revoked;
+mod revocation;
 mod rotation;
 mod shields;
-mod stopping;
+mod shutdown;
+mod stalled_clients;
 mod streams;
 mod support;
 mod three_nodes;
 mod tls;
 mod tokens;
 mod topics;
+mod upgrade;
 mod workers;

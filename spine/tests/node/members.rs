@@ -1,5 +1,5 @@
-//! Nodes that come, go and lose their disks while clients write.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! Nodes join, leave and lose their disks while clients write.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::{
     collections::BTreeSet,
@@ -18,7 +18,7 @@ use crate::support::{Client, Cluster, authorized, batch_of, fetch_from, until};
 
 const TOPIC: &str = "events";
 
-/// Writes one number after the other, each until it is acknowledged, as a careful client does.
+/// Writes consecutive numbers, retrying each until it is acknowledged.
 struct Writer {
     stop: Arc<AtomicBool>,
     /// Numbers acknowledged so far.
@@ -42,10 +42,10 @@ impl Writer {
         (self.count.load(Ordering::Relaxed), pause)
     }
 
-    /// Until numbers were acknowledged that were sent after this call.
-    async fn goes_on(&self) {
+    /// Waits until numbers sent after this call are acknowledged.
+    async fn wait_for_progress(&self) {
         let count = self.count.load(Ordering::Relaxed);
-        until("writes go on", async || self.count.load(Ordering::Relaxed) > count + 5).await;
+        until("writes continue", async || self.count.load(Ordering::Relaxed) > count + 5).await;
     }
 }
 
@@ -73,9 +73,9 @@ async fn write(
         open.send(wire::frame::Body::Produce(request), &[batch]).await;
         match open.receive().await {
             Some((_, Ok(_))) => {}
-            Some((_, Err(refused))) if refused.code() == ErrorCode::Duplicate => {}
-            Some((_, Err(refused))) if refused.code() == ErrorCode::NotLeader => {
-                if let Ok(leader) = refused.leader_address.parse() {
+            Some((_, Err(error))) if error.code() == ErrorCode::Duplicate => {}
+            Some((_, Err(error))) if error.code() == ErrorCode::NotLeader => {
+                if let Ok(leader) = error.leader_address.parse() {
                     addresses.insert(1, leader);
                     addresses.truncate(6);
                 }
@@ -83,10 +83,10 @@ async fn write(
                 sleep(Duration::from_millis(5)).await;
                 continue;
             }
-            Some((_, Err(refused))) if matches!(refused.code(), ErrorCode::Overloaded | ErrorCode::UnknownOutcome) => {
+            Some((_, Err(error))) if matches!(error.code(), ErrorCode::Overloaded | ErrorCode::UnknownOutcome) => {
                 continue;
             }
-            Some((_, Err(refused))) => panic!("{refused:?}"),
+            Some((_, Err(error))) => panic!("{error:?}"),
             None => {
                 client = None;
                 continue;
@@ -99,20 +99,20 @@ async fn write(
     pause
 }
 
-/// Every number once and in order, as the leader has them.
-async fn assert_all_there(cluster: &Cluster, ask: usize, count: u64) {
-    let leader = cluster.leader_of(ask, TOPIC, 0).await;
+/// Checks that the leader has every number exactly once and in order.
+async fn assert_all_stored(cluster: &Cluster, via: usize, count: u64) {
+    let leader = cluster.leader_of(via, TOPIC, 0).await;
     assert_copy(cluster, leader, count).await;
 }
 
-/// Every number once and in order, as the replica on a node has them.
+/// Checks that the replica on node `index` has every number exactly once and in order.
 async fn assert_copy(cluster: &Cluster, index: usize, count: u64) {
     let copy = read(cluster, index, count).await;
     let first_wrong = copy.iter().enumerate().find(|(at, number)| **number != at.to_string());
     assert_eq!((copy.len() as u64, first_wrong), (count, None), "on node {}", index + 1);
 }
 
-/// What the replica on a node has, up to `count` numbers.
+/// Reads `count` numbers from the replica on node `index`.
 async fn read(cluster: &Cluster, index: usize, count: u64) -> Vec<String> {
     let mut client = cluster.connect(index, &cluster.admin()).await;
     let mut all = Vec::new();
@@ -129,16 +129,16 @@ fn operator(cluster: &Cluster) -> String {
     cluster.token("acme", &["admin:cluster"])
 }
 
-async fn status(cluster: &Cluster, ask: usize) -> wire::ClusterStatusResponse {
-    status_as(cluster, ask, &cluster.admin()).await
+async fn status(cluster: &Cluster, via: usize) -> wire::ClusterStatusResponse {
+    status_as(cluster, via, &cluster.admin()).await
 }
 
-async fn status_as(cluster: &Cluster, ask: usize, token: &str) -> wire::ClusterStatusResponse {
+async fn status_as(cluster: &Cluster, via: usize, token: &str) -> wire::ClusterStatusResponse {
     let request = authorized(wire::ClusterStatusRequest {}, token);
-    cluster.control(ask).await.cluster_status(request).await.unwrap().into_inner()
+    cluster.control(via).await.cluster_status(request).await.unwrap().into_inner()
 }
 
-/// A node that never comes.
+/// A node that never starts.
 fn absent() -> wire::NodeInfo {
     let nowhere = || "127.0.0.1:1".to_owned();
     wire::NodeInfo {
@@ -159,11 +159,11 @@ async fn add(cluster: &mut Cluster) -> usize {
     index
 }
 
-/// Where the partition has replicas, once nothing moves any more.
-async fn settled(cluster: &Cluster, ask: usize) -> BTreeSet<u64> {
-    until("no replicas move", async || status(cluster, ask).await.moves.is_empty()).await;
-    cluster.leader_of(ask, TOPIC, 0).await;
-    let mut client = cluster.connect(ask, &cluster.admin()).await;
+/// The nodes of the partition's replicas, once all moves have finished.
+async fn settled(cluster: &Cluster, via: usize) -> BTreeSet<u64> {
+    until("no replicas move", async || status(cluster, via).await.moves.is_empty()).await;
+    cluster.leader_of(via, TOPIC, 0).await;
+    let mut client = cluster.connect(via, &cluster.admin()).await;
     client.describe(TOPIC).await.unwrap().partitions[0].replica_nodes.iter().copied().collect()
 }
 
@@ -171,14 +171,14 @@ fn move_request(from: u64, to: u64, cancel: bool) -> wire::MovePartitionRequest 
     wire::MovePartitionRequest { topic: TOPIC.into(), from, to, cancel, ..Default::default() }
 }
 
-/// The whole life of a node, under load: added, given a replica by a move, filled by the decommission of
-/// another one, which is then removed. Nothing that was acknowledged is lost, doubled or reordered.
+/// Under load, a node is added and receives a replica by a move; then another node is decommissioned and removed. No
+/// acknowledged write is lost, duplicated or reordered.
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_come_and_go_under_load() {
+async fn nodes_are_added_and_removed_under_load() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
     let writer = Writer::start(&cluster);
-    writer.goes_on().await;
+    writer.wait_for_progress().await;
 
     let fourth = add(&mut cluster).await;
     until("the node votes in the metadata group", async || {
@@ -193,15 +193,15 @@ async fn nodes_come_and_go_under_load() {
     control.move_partition(request).await.unwrap();
     let nodes = settled(&cluster, fourth).await;
     assert!(nodes.contains(&4) && !nodes.contains(&(leader as u64 + 1)), "{nodes:?}");
-    writer.goes_on().await;
+    writer.wait_for_progress().await;
 
-    // Back onto the node that is not leaving: three are left, each with a replica.
+    // The replica moves back to the node that had none, so each of the three remaining nodes has one.
     let drained = nodes.iter().copied().find(|node| *node != 4).unwrap();
     let request = authorized(wire::DrainNodeRequest { node: drained, cancel: false }, &operator(&cluster));
     control.drain_node(request).await.unwrap();
     let nodes = settled(&cluster, fourth).await;
     assert_eq!(nodes, (1..=4).filter(|node| *node != drained).collect());
-    // What the system keeps on every node goes as well; only those who run the cluster see it.
+    // Replicas of system topics move too, but only cluster administrators see those moves.
     until("nothing is left on the node", async || {
         status_as(&cluster, fourth, &operator(&cluster)).await.moves.is_empty()
     })
@@ -214,11 +214,11 @@ async fn nodes_come_and_go_under_load() {
     })
     .await;
     cluster.stop(drained as usize - 1).await;
-    writer.goes_on().await;
+    writer.wait_for_progress().await;
 
     let (count, pause) = writer.stop().await;
-    assert_all_there(&cluster, fourth, count).await;
-    // The copies that came by moves are whole.
+    assert_all_stored(&cluster, fourth, count).await;
+    // The moved replicas are complete.
     for node in nodes {
         assert_copy(&cluster, node as usize - 1, count).await;
     }
@@ -226,9 +226,9 @@ async fn nodes_come_and_go_under_load() {
     cluster.shutdown().await;
 }
 
-/// A move to a node that is away waits, is seen, and can be taken back.
+/// A move to a node that is down waits, appears in the status, and can be cancelled.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_move_that_gets_nowhere_is_cancelled_and_leaves_everything_as_it_was() {
+async fn cancelling_a_stuck_move_restores_the_placement() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
     let fourth = add(&mut cluster).await;
@@ -245,26 +245,26 @@ async fn a_move_that_gets_nowhere_is_cancelled_and_leaves_everything_as_it_was()
     let again =
         control.move_partition(authorized(move_request(from, 4, false), &operator(&cluster))).await.unwrap_err();
     assert_eq!(again.code(), tonic::Code::AlreadyExists);
-    let refused = control.move_partition(authorized(move_request(0, 0, true), &cluster.admin())).await.unwrap_err();
-    assert_eq!(refused.code(), tonic::Code::PermissionDenied);
+    let error = control.move_partition(authorized(move_request(0, 0, true), &cluster.admin())).await.unwrap_err();
+    assert_eq!(error.code(), tonic::Code::PermissionDenied);
     control.move_partition(authorized(move_request(0, 0, true), &operator(&cluster))).await.unwrap();
     assert_eq!(settled(&cluster, 0).await, before);
     let writer = Writer::start(&cluster);
-    writer.goes_on().await;
+    writer.wait_for_progress().await;
     let (count, _) = writer.stop().await;
-    assert_all_there(&cluster, 0, count).await;
+    assert_all_stored(&cluster, 0, count).await;
     cluster.shutdown().await;
 }
 
-/// A node that is being emptied is kept after all, before and while its replicas move.
+/// A decommission is cancelled, both before and while the node's replicas move.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_decommission_is_taken_back_under_load() {
+async fn a_decommission_can_be_cancelled_under_load() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
     let fourth = add(&mut cluster).await;
     let before = settled(&cluster, 0).await;
     let writer = Writer::start(&cluster);
-    writer.goes_on().await;
+    writer.wait_for_progress().await;
     let leaving = *before.iter().next().unwrap();
     let mut control = cluster.control(fourth).await;
     for begins_to_move in [false, true] {
@@ -282,7 +282,7 @@ async fn a_decommission_is_taken_back_under_load() {
         assert_eq!(nodes.len(), 3, "{nodes:?}");
         let kept = status(&cluster, fourth).await.nodes;
         assert!(kept.iter().all(|node| !node.info.as_ref().unwrap().leaving), "{kept:?}");
-        writer.goes_on().await;
+        writer.wait_for_progress().await;
     }
     let nodes = settled(&cluster, fourth).await;
     let (count, _) = writer.stop().await;
@@ -292,9 +292,9 @@ async fn a_decommission_is_taken_back_under_load() {
     cluster.shutdown().await;
 }
 
-/// An addition is taken back by the removal of the node, although it never came.
+/// Removing a node undoes its addition, even if it never started.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_never_came_is_taken_out_again() {
+async fn a_node_that_never_started_can_be_removed() {
     let cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
     let request = authorized(wire::AddNodeRequest { info: Some(absent()) }, &operator(&cluster));
@@ -302,7 +302,7 @@ async fn a_node_that_never_came_is_taken_out_again() {
     control.add_node(request).await.unwrap();
     let drain = wire::DrainNodeRequest { node: absent().node, cancel: false };
     control.drain_node(authorized(drain, &operator(&cluster))).await.unwrap();
-    until("nothing is to come to it any more", async || {
+    until("no move involves the node", async || {
         let moves = status_as(&cluster, 0, &operator(&cluster)).await.moves;
         moves.iter().all(|change| !change.from.contains(&absent().node))
     })
@@ -311,14 +311,14 @@ async fn a_node_that_never_came_is_taken_out_again() {
     control.remove_node(authorized(remove, &operator(&cluster))).await.unwrap();
     assert_eq!(status(&cluster, 0).await.nodes.len(), 3);
     let writer = Writer::start(&cluster);
-    writer.goes_on().await;
+    writer.wait_for_progress().await;
     writer.stop().await;
     cluster.shutdown().await;
 }
 
-/// Of two nodes both must agree that one goes: when the command is done, that one may be stopped at once.
+/// Shrinking from two nodes needs both votes. Once the command returns, the removed node can be stopped.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_node_is_no_longer_needed_when_the_command_is_done() {
+async fn a_removed_node_can_be_stopped_once_the_command_returns() {
     let mut cluster = Cluster::start(2).await;
     let mut control = cluster.control(0).await;
     let drain = wire::DrainNodeRequest { node: 2, cancel: false };
@@ -328,48 +328,52 @@ async fn a_removed_node_is_no_longer_needed_when_the_command_is_done() {
     let remove = wire::RemoveNodeRequest { node: 2 };
     control.remove_node(authorized(remove, &operator(&cluster))).await.unwrap();
     cluster.stop(1).await;
-    // A change of the metadata needs a majority of its voters.
-    until("the one that is left decides alone", async || cluster.create(0, TOPIC, 1).await.is_ok()).await;
+    // A metadata change needs a quorum of the voters.
+    until("the remaining node commits alone", async || cluster.create(0, TOPIC, 1).await.is_ok()).await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_goes_where_it_is_sent_and_stays_there() {
+async fn a_leadership_transfer_changes_the_preferred_leader() {
     let cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
     let writer = Writer::start(&cluster);
-    writer.goes_on().await;
+    writer.wait_for_progress().await;
     let leader = cluster.leader_of(0, TOPIC, 0).await;
     let to = ((leader + 1) % 3) as u64 + 1;
     let request = wire::TransferLeaderRequest { topic: TOPIC.into(), to, ..Default::default() };
     cluster.control(leader).await.transfer_leader(authorized(request, &operator(&cluster))).await.unwrap();
     assert_eq!(cluster.leader_of(to as usize - 1, TOPIC, 0).await, to as usize - 1);
-    writer.goes_on().await;
+    writer.wait_for_progress().await;
     let (count, _) = writer.stop().await;
-    assert_all_there(&cluster, to as usize - 1, count).await;
+    assert_all_stored(&cluster, to as usize - 1, count).await;
     let mut client = cluster.connect(0, &cluster.admin()).await;
-    assert_eq!(client.describe(TOPIC).await.unwrap().partitions[0].replica_nodes[0], to, "it belongs there now");
+    assert_eq!(
+        client.describe(TOPIC).await.unwrap().partitions[0].replica_nodes[0],
+        to,
+        "the node is now the preferred leader"
+    );
     cluster.shutdown().await;
 }
 
-/// A node whose disk is gone must not vote or acknowledge as the one that it was: it comes back under new
-/// replica ids and copies everything.
+/// A node that lost its disk must not vote or acknowledge under its old replica ids. It rejoins with new ids and copies
+/// everything.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_lost_its_disk_comes_back_as_another_and_copies_everything() {
+async fn a_node_that_lost_its_disk_rejoins_with_new_replicas() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
     let writer = Writer::start(&cluster);
-    writer.goes_on().await;
-    // A node that never comes keeps nobody else from becoming a voter again.
+    writer.wait_for_progress().await;
+    // A node that never starts must not block others from becoming voters again.
     let request = authorized(wire::AddNodeRequest { info: Some(absent()) }, &operator(&cluster));
     cluster.control(0).await.add_node(request).await.unwrap();
     cluster.stop(1).await;
     std::fs::remove_dir_all(cluster.data(1)).unwrap();
-    writer.goes_on().await;
+    writer.wait_for_progress().await;
     cluster.restart(1).await;
     until("the node is ready", async || cluster.nodes[1].as_ref().unwrap().not_ready().is_none()).await;
     assert_eq!(settled(&cluster, 1).await, BTreeSet::from([1, 2, 3]));
-    until("it votes in the metadata group", async || {
+    until("the node votes in the metadata group", async || {
         status(&cluster, 0).await.nodes.iter().any(|node| node.voter && node.info.as_ref().unwrap().node == 2)
     })
     .await;
@@ -381,20 +385,20 @@ async fn a_node_that_lost_its_disk_comes_back_as_another_and_copies_everything()
     cluster.shutdown().await;
 }
 
-/// The log of the topic's replica on a node: group 0 is the metadata, up to 5 the topics of the bus.
+/// The log of the topic's replica on a node. Group 0 is the metadata, and 1 to 5 are system topics.
 fn topic_log(cluster: &Cluster, index: usize) -> Option<std::path::PathBuf> {
     let mut logs = std::fs::read_dir(cluster.data(index).join("logs")).unwrap().map(|at| at.unwrap().path());
     logs.find(|log| log.file_name().unwrap().to_str().unwrap().starts_with("6-"))
 }
 
-/// A replica whose log is gone, or whose vote cannot be read, is replaced without anybody's help.
+/// A replica whose log is missing, or whose vote is unreadable, is replaced automatically.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_may_not_be_trusted_is_replaced_by_itself() {
+async fn a_quarantined_replica_is_replaced_automatically() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
     let writer = Writer::start(&cluster);
-    writer.goes_on().await;
-    until("what is placed is written down", async || cluster.data(2).join("placed").exists()).await;
+    writer.wait_for_progress().await;
+    until("the placement watermark is persisted", async || cluster.data(2).join("placed").exists()).await;
     for damage in [
         |log: &std::path::Path| std::fs::remove_dir_all(log).unwrap(),
         |log: &std::path::Path| {
@@ -408,21 +412,21 @@ async fn a_replica_that_may_not_be_trusted_is_replaced_by_itself() {
         until("the node is ready", async || cluster.nodes[2].as_ref().unwrap().not_ready().is_none()).await;
         assert_eq!(settled(&cluster, 2).await, BTreeSet::from([1, 2, 3]));
         assert!(!log.exists(), "the old replica is gone");
-        writer.goes_on().await;
+        writer.wait_for_progress().await;
     }
     let (count, _) = writer.stop().await;
     assert_copy(&cluster, 2, count).await;
     cluster.shutdown().await;
 }
 
-/// A node that is being emptied loses its disk: what it still was must not come back empty and vote.
+/// A node loses its disk while it is being drained. Its remaining replicas must not come back empty and vote.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_is_lost_while_its_node_is_emptied_does_not_vote_again() {
+async fn replicas_lost_during_a_drain_do_not_vote_again() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
     let fourth = add(&mut cluster).await;
     let writer = Writer::start(&cluster);
-    writer.goes_on().await;
+    writer.wait_for_progress().await;
     cluster.stop(fourth).await;
     let request = authorized(wire::DrainNodeRequest { node: 3, cancel: false }, &operator(&cluster));
     cluster.control(0).await.drain_node(request).await.unwrap();
@@ -430,16 +434,16 @@ async fn a_disk_that_is_lost_while_its_node_is_emptied_does_not_vote_again() {
     cluster.stop(2).await;
     std::fs::remove_dir_all(cluster.data(2)).unwrap();
     cluster.restart(2).await;
-    writer.goes_on().await;
+    writer.wait_for_progress().await;
     cluster.restart(fourth).await;
     assert_eq!(settled(&cluster, 0).await, BTreeSet::from([1, 2, 4]));
-    assert!(!old.exists(), "the replica that was lost has no log again");
+    assert!(!old.exists(), "the lost replica's log is not re-created");
     let (count, _) = writer.stop().await;
     assert_copy(&cluster, fourth, count).await;
     cluster.shutdown().await;
 }
 
-/// A move is taken back at all kinds of moments, also when the new replica is the only voter already.
+/// A move is cancelled at various stages, including when the new replica is already the only voter.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_move_may_be_cancelled_at_any_moment() {
     let cluster = Cluster::start(3).await;
@@ -453,56 +457,56 @@ async fn a_move_may_be_cancelled_at_any_moment() {
     let request = wire::CreateTopicRequest { config: Some(config) };
     cluster.control(0).await.create_topic(authorized(request, &cluster.admin())).await.unwrap();
     let writer = Writer::start(&cluster);
-    writer.goes_on().await;
+    writer.wait_for_progress().await;
     let mut control = cluster.control(0).await;
     for wait_ms in [0, 40, 90, 150, 220, 300, 400, 500] {
         let from = *settled(&cluster, 0).await.iter().next().unwrap();
         let to = from % 3 + 1;
         control.move_partition(authorized(move_request(from, to, false), &operator(&cluster))).await.unwrap();
         sleep(Duration::from_millis(wait_ms)).await;
-        // Refused when the move has ended before.
+        // Cancelling fails if the move has already finished.
         let cancelled = control.move_partition(authorized(move_request(0, 0, true), &operator(&cluster))).await.is_ok();
         let now = settled(&cluster, 0).await;
         assert_eq!(now, BTreeSet::from([if cancelled { from } else { to }]), "after {wait_ms} ms");
-        writer.goes_on().await;
+        writer.wait_for_progress().await;
     }
     let (count, _) = writer.stop().await;
-    assert_all_there(&cluster, 0, count).await;
+    assert_all_stored(&cluster, 0, count).await;
     cluster.shutdown().await;
 }
 
-/// The same for the metadata's own replica.
+/// A metadata replica with an unreadable vote is replaced too.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_metadata_replica_that_may_not_be_trusted_is_copied_anew() {
+async fn a_quarantined_metadata_replica_is_copied_from_the_others() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
     cluster.stop(0).await;
     std::fs::write(cluster.data(0).join("logs/0-1/vote"), b"nonsense").unwrap();
     cluster.restart(0).await;
     until("the node is ready", async || cluster.nodes[0].as_ref().unwrap().not_ready().is_none()).await;
-    until("it votes again", async || status(&cluster, 1).await.nodes.iter().all(|node| node.voter)).await;
+    until("the node votes again", async || status(&cluster, 1).await.nodes.iter().all(|node| node.voter)).await;
     assert!(!cluster.data(0).join("logs/0-1").exists());
     cluster.create(0, "another", 3).await.unwrap();
     cluster.shutdown().await;
 }
 
-/// Two disks of three are lost. Nobody can know what only they had; the operator decides to go on, and that
-/// stands in the cluster's status. The lost nodes come back empty and the copies are made again.
+/// Two of three disks are lost, along with any data that only they had. The administrator runs an unsafe recovery,
+/// which the cluster status records. The lost nodes rejoin empty, and the data is replicated to them again.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_operator_may_go_on_from_one_node_of_three() {
+async fn unsafe_recovery_continues_from_one_node_of_three() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
     let writer = Writer::start(&cluster);
-    writer.goes_on().await;
+    writer.wait_for_progress().await;
     let (count, _) = writer.stop().await;
-    // Followers learn of the last commit a little later; what they have is kept in any case.
+    // Followers learn of the last commit slightly later, but recovery keeps their whole log anyway.
     assert_copy(&cluster, 0, count).await;
     for index in 0..3 {
         cluster.stop(index).await;
     }
-    let refused = arqon_spine::UnsafeRecovery::plan(&cluster.configs[0], BTreeSet::from([2]), None);
-    let refused = refused.err().unwrap().to_string();
-    assert!(refused.contains("--lost: most nodes are left"), "{refused}");
+    let error = arqon_spine::UnsafeRecovery::plan(&cluster.configs[0], BTreeSet::from([2]), None);
+    let error = error.err().unwrap().to_string();
+    assert!(error.contains("--lost: a quorum has survived"), "{error}");
     for index in [1, 2] {
         std::fs::remove_dir_all(cluster.data(index)).unwrap();
     }
@@ -511,7 +515,7 @@ async fn an_operator_may_go_on_from_one_node_of_three() {
     assert_eq!((lost.kept.unwrap().end.0, lost.is_empty), (count, false));
     recovery.carry_out().await.unwrap();
 
-    // All at once: the empty ones must not form a cluster of their own.
+    // Start all nodes at once: the empty ones must not bootstrap their own cluster.
     let empty = [1, 2].map(|index| {
         let config = cluster.configs[index].clone();
         tokio::spawn(async move { arqon_spine::Node::start(config).await.unwrap() })
@@ -520,7 +524,7 @@ async fn an_operator_may_go_on_from_one_node_of_three() {
     until("the node is ready", async || cluster.nodes[0].as_ref().unwrap().not_ready().is_none()).await;
     let now = status(&cluster, 0).await;
     assert_eq!((now.nodes.len(), now.unsafe_recoveries[0].lost.as_slice()), (1, [2, 3].as_slice()));
-    assert_all_there(&cluster, 0, count).await;
+    assert_all_stored(&cluster, 0, count).await;
 
     for (index, starting) in [1, 2].into_iter().zip(empty) {
         let info = wire::NodeInfo {
@@ -534,9 +538,9 @@ async fn an_operator_may_go_on_from_one_node_of_three() {
         cluster.control(0).await.add_node(request).await.unwrap();
         cluster.nodes[index] = Some(starting.await.unwrap());
     }
-    until("there are three copies again", async || settled(&cluster, 0).await == BTreeSet::from([1, 2, 3])).await;
+    until("there are three replicas again", async || settled(&cluster, 0).await == BTreeSet::from([1, 2, 3])).await;
     assert_copy(&cluster, 2, count).await;
     cluster.stop(0).await;
-    assert_all_there(&cluster, 1, count).await;
+    assert_all_stored(&cluster, 1, count).await;
     cluster.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! The log of the metadata, of which only the newest entries are kept.
+//! Trimming of the metadata log.
 
 use std::collections::BTreeSet;
 
@@ -8,18 +8,18 @@ use arqon_spine::UnsafeRecovery;
 use crate::support::{Cluster, authorized, until};
 
 const ENTRIES_MAX: u64 = 40;
-/// Changes of a topic: more than the log keeps.
+/// Number of topic changes; more than the log retains.
 const CHANGE_COUNT: u64 = 2 * ENTRIES_MAX;
 const DAY_MS: u64 = 24 * 3_600_000;
 
-/// First entry of the log of a node.
+/// Index of the first entry in a node's metadata log.
 async fn log_start(cluster: &Cluster, node: usize) -> u64 {
     cluster.metric(node, "arqon_metadata_log_start").await
 }
 
-/// Changes the topic one time after the other; gives the retention that it has then.
-async fn change(cluster: &Cluster, ask: usize, topic: &str, first: u64) -> u64 {
-    let mut control = cluster.control(ask).await;
+/// Alters the topic repeatedly and returns its final retention.
+async fn change(cluster: &Cluster, via: usize, topic: &str, first: u64) -> u64 {
+    let mut control = cluster.control(via).await;
     let mut retention_ms = 0;
     for number in first..first + CHANGE_COUNT {
         retention_ms = DAY_MS + number;
@@ -33,7 +33,7 @@ async fn change(cluster: &Cluster, ask: usize, topic: &str, first: u64) -> u64 {
     retention_ms
 }
 
-/// Until a node knows the topic, with this retention where one is given.
+/// Waits until a node knows the topic, with `retention_ms` if given.
 async fn knows(cluster: &Cluster, node: usize, topic: &str, retention_ms: Option<u64>) {
     until(&format!("node {} knows {topic}", node + 1), async || {
         let mut client = cluster.connect(node, &cluster.admin()).await;
@@ -43,33 +43,37 @@ async fn knows(cluster: &Cluster, node: usize, topic: &str, retention_ms: Option
     .await;
 }
 
-/// The story: so much changes while a node is away that the others have dropped what it lacks. It gets the state
-/// instead, and so does a node that comes later. Nothing is forgotten, neither over a restart nor when a majority is lost.
+/// While a node is down, the others trim the entries that it lacks. It gets a snapshot instead, as does a node added
+/// later. No metadata is lost, whether across a restart or in an unsafe recovery.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_dropped_from_the_log_of_the_metadata_is_known_to_all() {
+async fn trimmed_metadata_reaches_all_nodes_through_snapshots() {
     let mut cluster = Cluster::start_tuned(3, |config| config.storage.metadata_entries_max = ENTRIES_MAX).await;
     cluster.create(0, "before", 1).await.unwrap();
-    // While it stops it may get a few entries more.
+    // The node may receive a few more entries while it stops.
     let end = cluster.metric(2, "arqon_metadata_log_end").await + ENTRIES_MAX / 4;
     assert_eq!(log_start(&cluster, 2).await, 0, "nothing is dropped yet");
     cluster.stop(2).await;
     cluster.create(0, "meanwhile", 1).await.unwrap();
     let retention_ms = change(&cluster, 0, "before", 0).await;
     for node in 0..2 {
-        until("what the node that is away lacks is dropped", async || log_start(&cluster, node).await > end).await;
+        until("the entries that the stopped node lacks are trimmed", async || log_start(&cluster, node).await > end)
+            .await;
         let kept = cluster.metric(node, "arqon_metadata_log_end").await - log_start(&cluster, node).await;
         assert!(kept >= ENTRIES_MAX / 2, "only {kept} entries are kept");
     }
     cluster.restart(2).await;
     knows(&cluster, 2, "before", Some(retention_ms)).await;
     knows(&cluster, 2, "meanwhile", None).await;
-    until("it begins with the state of another node", async || log_start(&cluster, 2).await > end).await;
+    until("the restarted node installs a snapshot", async || log_start(&cluster, 2).await > end).await;
 
     let fourth = cluster.add_another().await;
     knows(&cluster, fourth, "before", Some(retention_ms)).await;
     knows(&cluster, fourth, "meanwhile", None).await;
-    until("so does the new one", async || log_start(&cluster, fourth).await > end).await;
-    until("it votes", async || cluster.status(0).await.nodes.iter().filter(|node| node.voter).count() == 4).await;
+    until("the new node installs a snapshot", async || log_start(&cluster, fourth).await > end).await;
+    until("the new node is a voter", async || {
+        cluster.status(0).await.nodes.iter().filter(|node| node.voter).count() == 4
+    })
+    .await;
 
     for node in 0..4 {
         cluster.stop(node).await;
@@ -92,7 +96,7 @@ async fn what_is_dropped_from_the_log_of_the_metadata_is_known_to_all() {
     for node in 0..4 {
         knows(&cluster, node, "before", Some(retention_ms)).await;
     }
-    until("it goes on", async || log_start(&cluster, 0).await > start).await;
+    until("trimming continues", async || log_start(&cluster, 0).await > start).await;
     cluster.create(0, "after", 1).await.unwrap();
     cluster.shutdown().await;
 }

@@ -7,7 +7,7 @@ use prost::Message;
 use wire::{ErrorCode, frame::Body};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_produced_is_fetched_and_survives_a_restart() {
+async fn produced_records_are_fetched_and_survive_a_restart() {
     let mut cluster = Cluster::start(1).await;
     let description = cluster.create(0, "events", 2).await.unwrap();
     assert_eq!((description.partitions.len(), description.partitions[1].leader_node), (2, 1));
@@ -24,7 +24,7 @@ async fn what_is_produced_is_fetched_and_survives_a_restart() {
     cluster.restart(0).await;
     cluster.wait_ready().await;
     let mut client = cluster.connect(0, &cluster.admin()).await;
-    crate::support::until("the partition leads again", async || match client.fetch(fetch.clone()).await {
+    crate::support::until("the partition has a leader again", async || match client.fetch(fetch.clone()).await {
         Ok(payloads) => payloads == ["a", "b", "c"],
         Err(error) => {
             assert_eq!(error.code(), ErrorCode::NotLeader, "{error:?}");
@@ -36,7 +36,7 @@ async fn what_is_produced_is_fetched_and_survives_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_poll_sees_what_comes_and_pipelined_batches_keep_their_order() {
+async fn a_long_poll_gets_new_records_and_pipelined_batches_keep_their_order() {
     let cluster = Cluster::start(1).await;
     cluster.create(0, "events", 1).await.unwrap();
     let mut reader = cluster.connect(0, &cluster.admin()).await;
@@ -52,8 +52,8 @@ async fn a_long_poll_sees_what_comes_and_pipelined_batches_keep_their_order() {
     }
     let mut answered = std::collections::HashSet::new();
     for _ in 0..count {
-        let (id, answer) = writer.receive().await.unwrap();
-        assert!(matches!(answer, Ok((Body::Produced(_), _))), "{id}: {answer:?}");
+        let (id, response) = writer.receive().await.unwrap();
+        assert!(matches!(response, Ok((Body::Produced(_), _))), "{id}: {response:?}");
         assert!(answered.insert(id));
     }
     let (_, polled) = reader.receive().await.unwrap();
@@ -62,19 +62,19 @@ async fn a_long_poll_sees_what_comes_and_pipelined_batches_keep_their_order() {
     assert_eq!(all, (0..count).map(|sequence| format!("{sequence:04}")).collect::<Vec<_>>());
     let last = ProducerStamp { id: [7; 16], epoch: 0, base_sequence: count - 1 };
     let again = batch_of("", [format!("{:04}", count - 1).into()], Some(last));
-    let refused = writer.produce("events", 0, again).await.unwrap_err();
-    assert_eq!((refused.code(), refused.duplicates[0].offset), (ErrorCode::Duplicate, Some(count - 1)));
+    let error = writer.produce("events", 0, again).await.unwrap_err();
+    assert_eq!((error.code(), error.duplicates[0].offset), (ErrorCode::Duplicate, Some(count - 1)));
     let other = writer.produce("events", 0, batch_of("", ["x".into()], Some(last))).await.unwrap_err();
-    assert_eq!(other.code(), ErrorCode::UnknownProducer, "another event is no duplicate");
+    assert_eq!(other.code(), ErrorCode::UnknownProducer, "a different event with the same sequence is not a duplicate");
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_may_not_is_refused_with_the_reason() {
+async fn unauthenticated_and_unauthorized_requests_are_rejected_with_a_reason() {
     let cluster = Cluster::start(1).await;
     cluster.create(0, "a.b", 1).await.unwrap();
     let address = cluster.addresses[0].client;
-    let refused = async |token: &str| Client::connect(address, token).await.map(|_| ()).unwrap_err();
+    let connect_error = async |token: &str| Client::connect(address, token).await.map(|_| ()).unwrap_err();
     let other = arqon_proto::TokenKeyPair::generate().unwrap();
     let forger =
         arqon_proto::TokenSigner::from_pem(arqon_proto::TokenAlgorithm::EdDSA, None, other.private_key_pem.as_bytes())
@@ -86,7 +86,7 @@ async fn whoever_may_not_is_refused_with_the_reason() {
         (forger.mint(&cluster.claims("acme", &["publish:*"])).unwrap(), "signature"),
         (cluster.signer.mint(&expired).unwrap(), "expired"),
     ] {
-        let error = refused(&token).await;
+        let error = connect_error(&token).await;
         assert_eq!(error.code(), ErrorCode::AuthenticationFailed);
         assert!(error.message.contains(reason), "{}", error.message);
     }
@@ -133,16 +133,16 @@ async fn bad_frames_end_the_session_and_bad_requests_do_not() {
     assert_eq!(client.produce("events", 0, batch(&["still here"])).await.unwrap().base_offset, 0);
     drop(client);
 
-    // Larger than any frame: refused by its first bytes.
+    // An oversized frame is rejected by its length prefix.
     let mut client = cluster.connect(0, &admin).await;
     client.send_bytes(&(limits::FRAME_SIZE_MAX as u32).to_le_bytes()).await;
-    let (id, refused) = client.receive().await.unwrap();
-    let refused = refused.unwrap_err();
-    assert_eq!((id, refused.field.as_str()), (0, "frame"));
-    assert!(refused.message.contains("limit is 16777216"), "{}", refused.message);
+    let (id, error) = client.receive().await.unwrap();
+    let error = error.unwrap_err();
+    assert_eq!((id, error.field.as_str()), (0, "frame"));
+    assert!(error.message.contains("limit is 16777216"), "{}", error.message);
     assert!(client.receive().await.is_none(), "closed");
 
-    // Before the token was seen, frames must be small.
+    // Before authentication, frames must be small.
     let mut client = Client::raw(address).await;
     client.send_bytes(&(1u32 << 20).to_le_bytes()).await;
     assert_eq!(client.receive().await.unwrap().1.unwrap_err().field, "frame");
@@ -154,17 +154,17 @@ async fn bad_frames_end_the_session_and_bad_requests_do_not() {
     assert!(client.receive().await.is_none(), "closed");
 
     let newer = wire::Hello { version: 2, token: admin.clone(), ..Default::default() };
-    let refused = Client::connect_with(address, newer).await.map(|_| ()).unwrap_err();
-    assert_eq!((refused.code(), refused.field.as_str()), (ErrorCode::UnsupportedVersion, "version"));
-    assert!(refused.message.contains("client speaks version 2, this server speaks version 1"), "{}", refused.message);
-    // One that speaks more versions is answered in one that both know.
+    let error = Client::connect_with(address, newer).await.map(|_| ()).unwrap_err();
+    assert_eq!((error.code(), error.field.as_str()), (ErrorCode::UnsupportedVersion, "version"));
+    assert!(error.message.contains("client speaks version 2, this server speaks version 1"), "{}", error.message);
+    // A client that supports a range of versions gets one that both sides support.
     let both = wire::Hello { version: 1, version_max: 9, token: admin.clone(), ..Default::default() };
     assert_eq!(Client::connect_with(address, both).await.map(|client| client.welcome.version).unwrap(), 1);
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_ends_with_its_token() {
+async fn a_session_ends_when_its_token_expires() {
     let cluster = Cluster::start(1).await;
     // Long enough for a slow machine to connect with it.
     let short = Claims { exp: crate::support::now_seconds() + 5, ..cluster.claims("acme", &[]) };
@@ -180,7 +180,7 @@ async fn a_session_ends_with_its_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_wait_for_the_clients_credit() {
+async fn responses_wait_for_flow_control_credit() {
     let cluster = Cluster::start(1).await;
     cluster.create(0, "events", 1).await.unwrap();
     let hello = wire::Hello { version: 1, token: cluster.admin(), credit_bytes: 1_000, ..Default::default() };
@@ -190,8 +190,8 @@ async fn answers_wait_for_the_clients_credit() {
     assert_eq!(client.fetch(fetch_from("events", 0)).await.unwrap(), std::slice::from_ref(&payload));
     client.send(Body::Fetch(fetch_from("events", 0)), &[]).await;
     let ping = client.send(Body::Ping(wire::Ping {}), &[]).await;
-    let (id, answer) = client.receive().await.unwrap();
-    assert_eq!(id, ping, "the fetch waits, the ping does not: {answer:?}");
+    let (id, response) = client.receive().await.unwrap();
+    assert_eq!(id, ping, "the fetch waits, the ping does not: {response:?}");
     client.send(Body::Credit(wire::Credit { bytes: 1_000 }), &[]).await;
     let (_, fetched) = client.receive().await.unwrap();
     assert_eq!(crate::support::payloads(fetched.unwrap().1), [payload]);
@@ -235,7 +235,7 @@ async fn jobs_are_leased_to_live_operators_and_have_one_result() {
     let (leased, payloads) = leased.unwrap();
     assert_eq!(payloads, ["job"]);
     let lease = leased.leases[0].clone();
-    // The token of the lease is the right to write the result; no publish:genesis.results.
+    // The lease token authorizes the result, without publish:genesis.results.
     let produce = wire::Produce {
         topic: "genesis.results".into(),
         lease_tokens: vec![lease.token.clone()],
@@ -264,7 +264,7 @@ async fn jobs_are_leased_to_live_operators_and_have_one_result() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_operator_that_leaves_gives_its_jobs_back_at_once() {
+async fn the_leases_of_an_operator_that_leaves_are_revoked_immediately() {
     let cluster = Cluster::start(1).await;
     cluster.create(0, "genesis.jobs", 1).await.unwrap();
     let mut client = cluster.connect(0, &cluster.admin()).await;
@@ -304,7 +304,7 @@ async fn an_operator_that_leaves_gives_its_jobs_back_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_control_plane_asks_for_tokens_and_names_what_is_wrong() {
+async fn the_control_plane_requires_tokens_and_reports_error_codes() {
     let cluster = Cluster::start(1).await;
     let mut control = cluster.control(0).await;
     let bare = control.list_topics(wire::ListTopicsRequest {}).await.unwrap_err();
@@ -315,8 +315,8 @@ async fn the_control_plane_asks_for_tokens_and_names_what_is_wrong() {
     let denied = control.create_topic(authorized(create, &cluster.token("acme", &["publish:*"]))).await.unwrap_err();
     assert!(denied.message().starts_with("AUTHORIZATION_DENIED: "), "{}", denied.message());
     for name in ["system.x", "a b", ""] {
-        let refused = cluster.create(0, name, 1).await.unwrap_err();
-        assert!(matches!(refused.code(), tonic::Code::InvalidArgument | tonic::Code::PermissionDenied), "{refused}");
+        let error = cluster.create(0, name, 1).await.unwrap_err();
+        assert!(matches!(error.code(), tonic::Code::InvalidArgument | tonic::Code::PermissionDenied), "{error}");
     }
     cluster.create(0, "x.jobs", 1).await.unwrap();
     assert_eq!(cluster.create(0, "x.jobs", 1).await.unwrap_err().code(), tonic::Code::AlreadyExists);
@@ -337,7 +337,7 @@ async fn the_control_plane_asks_for_tokens_and_names_what_is_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_admin_port_shows_health_and_positions() {
+async fn the_admin_port_serves_health_checks_and_metrics() {
     let cluster = Cluster::start(1).await;
     cluster.create(0, "events", 1).await.unwrap();
     let mut client = cluster.connect(0, &cluster.admin()).await;
@@ -361,12 +361,12 @@ async fn the_admin_port_shows_health_and_positions() {
     }
     let mut families = std::collections::HashSet::new();
     let twice = text.lines().filter(|line| line.starts_with("# TYPE ")).find(|line| !families.insert(*line));
-    assert_eq!(twice, None, "a collector refuses a family that comes twice");
+    assert_eq!(twice, None, "collectors reject duplicate metric families");
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_cannot_start_says_why_in_one_line() {
+async fn startup_errors_are_one_line_and_name_the_key() {
     let mut cluster = Cluster::start(1).await;
     let config = cluster.configs[0].clone();
     let starting = async |config: arqon_spine::Config| Node::start(config).await.map(|_| ()).unwrap_err().to_string();
@@ -395,6 +395,6 @@ async fn a_node_that_cannot_start_says_why_in_one_line() {
     for text in [busy, in_use, foreign] {
         assert!(!text.contains('\n'), "{text}");
     }
-    assert!(Listeners::bind(&config.listen_addresses().unwrap()).is_ok(), "a stopped node leaves its ports");
+    assert!(Listeners::bind(&config.listen_addresses().unwrap()).is_ok(), "a stopped node releases its ports");
     tokio::time::timeout(PATIENCE, cluster.shutdown()).await.unwrap();
 }

@@ -1,5 +1,5 @@
-//! Every operation, and the tokens that may do it. The tests of nodes and of Shields run this one table.
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
+//! Every operation, and the tokens that allow it. Node and Shield tests share this table.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use arqon_proto::wire::{self, control_client::ControlClient, frame::Body};
 use futures_util::future::BoxFuture;
@@ -9,7 +9,7 @@ use crate::support::{Cluster, authorized, batch};
 
 /// A token with the role `admin` and no permissions.
 const ROLE: &str = "role admin";
-/// What strict mode asks of a worker.
+/// The permissions that strict mode requires of a worker.
 const WORKER: &str = "subscribe:a.jobs publish:a.results";
 const GROUP_WORKER: &str = "subscribe:a.jobs/g publish:a.results";
 
@@ -84,7 +84,7 @@ fn replay(name: &str) -> wire::ReplaySpec {
     request!(ReplaySpec, name: name, source: "a.jobs", operator_type: "t", version: "2")
 }
 
-/// Creates what the requests name.
+/// Creates the topics, replay and circuit that the requests refer to.
 pub async fn prepare(cluster: &Cluster) {
     for name in ["a.jobs", "a.events", "a.copies"] {
         cluster.create(0, name, 1).await.unwrap();
@@ -152,9 +152,9 @@ pub struct Call {
     pub allowed: Vec<&'static str>,
 }
 
-fn is_allowed(refused: &Status) -> bool {
-    assert_ne!(refused.code(), Code::Unauthenticated, "{refused}");
-    refused.code() != Code::PermissionDenied
+fn is_allowed(error: &Status) -> bool {
+    assert_ne!(error.code(), Code::Unauthenticated, "{error}");
+    error.code() != Code::PermissionDenied
 }
 
 /// The calls of the control plane. One with `lists FIELD` counts as allowed when that list is not empty.
@@ -166,9 +166,9 @@ pub fn calls() -> Vec<Call> {
                 Call {
                     method: stringify!($method),
                     run: |mut control, token| Box::pin(async move {
-                        let answer = control.$method(authorized(request!($($request)*), &token)).await;
-                        $(if let Ok(listed) = &answer { return !listed.get_ref().$list.is_empty() })?
-                        answer.as_ref().err().is_none_or(is_allowed)
+                        let response = control.$method(authorized(request!($($request)*), &token)).await;
+                        $(if let Ok(listed) = &response { return !listed.get_ref().$list.is_empty() })?
+                        response.as_ref().err().is_none_or(is_allowed)
                     }),
                     allowed: allowed.concat(),
                 }

@@ -1,5 +1,5 @@
 //! An entry whose application panics stops its partition and nothing else.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use arqon_proto::{Batch, BatchKind, GroupId, wire};
 use arqon_spine::Node;
@@ -38,13 +38,13 @@ async fn assert_only_the_partition_is_stopped(cluster: &Cluster) {
     let named = "partition broken/0 of tenant acme is stopped";
     for node in 0..cluster.nodes.len() {
         let mut client = cluster.connect(node, &cluster.admin()).await;
-        until("the node tells clients why", async || {
-            let refused = client.fetch(fetch_from("broken", 0)).await.err();
-            refused.is_some_and(|refused| refused.code() == ErrorCode::InternalError)
+        until("the node returns the error to clients", async || {
+            let error = client.fetch(fetch_from("broken", 0)).await.err();
+            error.is_some_and(|error| error.code() == ErrorCode::InternalError)
         })
         .await;
-        let refused = client.produce("broken", 0, batch(&["late"])).await.unwrap_err();
-        assert!(refused.message.starts_with("partition broken/0 is stopped"), "{refused:?}");
+        let error = client.produce("broken", 0, batch(&["late"])).await.unwrap_err();
+        assert!(error.message.starts_with("partition broken/0 is stopped"), "{error:?}");
         let stale = wire::Fetch { any_replica: true, ..fetch_from("broken", 0) };
         assert_eq!(client.fetch(stale).await.unwrap_err().code(), ErrorCode::InternalError);
         let described = &client.describe("broken").await.unwrap().partitions[0];
@@ -63,7 +63,7 @@ async fn assert_only_the_partition_is_stopped(cluster: &Cluster) {
         cluster.status(0).await.nodes.iter().all(|node| node.problems.iter().any(|line| line.contains(named)))
     })
     .await;
-    until("the partition that opens after it takes writes", async || {
+    until("the partition opened after it accepts writes", async || {
         let leader = cluster.leader_of(0, "healthy", 0).await;
         cluster.connect(leader, &cluster.admin()).await.produce("healthy", 0, batch(&["fine"])).await.is_ok()
     })

@@ -1,5 +1,5 @@
 //! Every operation against every permission, and workers whose token lacks one.
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::collections::BTreeSet;
 
@@ -45,8 +45,8 @@ async fn every_operation_is_allowed_to_exactly_the_tokens_of_its_row() {
             let token = mint(&cluster, name);
             let mut client = cluster.connect(0, &token).await;
             for frame in frames(is_strict) {
-                let answer = client.request(frame.body.clone(), &[]).await;
-                let is_allowed = !answer.is_err_and(|refused| refused.code() == ErrorCode::AuthorizationDenied);
+                let response = client.request(frame.body.clone(), &[]).await;
+                let is_allowed = !response.is_err_and(|error| error.code() == ErrorCode::AuthorizationDenied);
                 if is_allowed != frame.allowed.contains(name) {
                     wrong.push(format!("strict {is_strict}, {name:?} allowed {is_allowed}: {:?}", frame.body));
                 }
@@ -98,7 +98,7 @@ fn assert_denied<T: std::fmt::Debug>(result: Result<T, arqon_sdk::Error>, permis
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_strict_node_refuses_a_worker_before_its_first_job() {
+async fn strict_mode_rejects_an_unauthorized_worker_before_its_first_job() {
     let cluster = queue(true).await;
     for (permissions, missing) in [
         ("subscribe:* execute:*", "publish:a.results"),
@@ -129,7 +129,7 @@ async fn without_strict_mode_a_client_that_can_lease_a_job_can_write_its_result(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_loses_a_permission_ends_and_costs_no_attempt() {
+async fn a_worker_that_loses_a_permission_stops_without_using_an_attempt() {
     let cluster = queue(true).await;
     for (next_token, missing) in [("read:*", "publish:a.results"), ("", "a.results")] {
         let client = connect(&cluster, "subscribe:a.jobs publish:a.results").await;
@@ -145,7 +145,7 @@ async fn a_worker_that_loses_a_permission_ends_and_costs_no_attempt() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_may_not_use_artifacts_ends_and_costs_no_attempt() {
+async fn a_worker_without_artifact_permissions_stops_without_using_an_attempt() {
     let cluster = queue(true).await;
     let input = connect(&cluster, "role admin").await.artifact_writer("a.jobs").await.unwrap().finish().await.unwrap();
     for is_put in [false, true] {
@@ -172,8 +172,8 @@ async fn a_worker_of_one_group_settles_the_jobs_of_replays_only_as_an_operator()
     let ack = Body::Ack(wire::Ack { topic: "a.jobs".into(), group: "replay/r-1".into(), ..Default::default() });
     for (execute, is_denied) in [("execute:t", false), ("", true)] {
         let token = mint(&cluster, &format!("subscribe:a.jobs/g publish:a.results {execute}"));
-        let answer = cluster.connect(0, &token).await.request(ack.clone(), &[]).await;
-        assert_eq!(answer.is_err_and(|refused| refused.code() == ErrorCode::AuthorizationDenied), is_denied);
+        let response = cluster.connect(0, &token).await.request(ack.clone(), &[]).await;
+        assert_eq!(response.is_err_and(|error| error.code() == ErrorCode::AuthorizationDenied), is_denied);
     }
     cluster.shutdown().await;
 }

@@ -1,5 +1,5 @@
-//! Policies judge whatever is written to a topic, whoever writes it. The judge here goes by words, as no program's does.
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
+//! Policies apply to every write to a topic, from any source. A fake evaluator matches words in the payload.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 
 use crate::support::{Cluster, authorized, until};
 
-/// Blocks `bad`, puts `odd` aside, and makes `secret` unreadable.
+/// Blocks `bad`, quarantines `odd` and masks `secret`.
 struct Words;
 
 impl Judge for Words {
@@ -43,14 +43,14 @@ impl Judge for Words {
             base_sequence: header.base_sequence,
         });
         let verdict = if blocked.is_empty() { wire::Verdict::Allow } else { wire::Verdict::Block };
-        let said = wire::Verdicts {
+        let entry = wire::Verdicts {
             policy: policy.name.clone(),
             verdict: verdict.into(),
             count: if blocked.is_empty() { count } else { blocked.len() as u32 },
             ..Default::default()
         };
         let batch = blocked.is_empty().then(|| builder.build(header.compression, producer));
-        async move { Judged { batch, blocked, verdicts: vec![said], ..Judged::default() } }.boxed()
+        async move { Judged { batch, blocked, verdicts: vec![entry], ..Judged::default() } }.boxed()
     }
 
     fn check(&self, policy: Arc<wire::PolicyState>) -> BoxFuture<'static, Result<(), String>> {
@@ -59,7 +59,7 @@ impl Judge for Words {
     }
 }
 
-async fn judged_cluster() -> Cluster {
+async fn cluster_with_evaluator() -> Cluster {
     let mut cluster = Cluster::start(1).await;
     cluster.stop(0).await;
     let extensions = Extensions { judge: Some(Arc::new(Words)), ..Extensions::default() };
@@ -96,8 +96,8 @@ async fn payloads(client: &Client, topic: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_policy_blocks_is_never_written_and_the_rest_of_its_batch_is() {
-    let mut cluster = judged_cluster().await;
+async fn blocked_events_are_not_written_but_the_rest_of_their_batch_is() {
+    let mut cluster = cluster_with_evaluator().await;
     cluster.create(0, "words", 1).await.unwrap();
     assert!(add(&cluster, b"abc").await.unwrap_err().message().contains("too short"));
     add(&cluster, b"a module").await.unwrap();
@@ -120,18 +120,18 @@ async fn what_a_policy_blocks_is_never_written_and_the_rest_of_its_batch_is() {
         let same = NewEvent { id: Some([7; 16]), ..NewEvent::new("odd") };
         assert_eq!(producer.publish(same).await.unwrap_err().code(), blocked);
     }
-    assert_eq!(payloads(&client, "overseer.quarantine").await, ["odd"; 2], "what comes again is put aside once");
-    until("verdicts are told", async || {
-        let told = payloads(&client, "overseer.verdicts").await;
-        told.iter().any(|said| said.contains("BLOCK")) && told.iter().any(|said| said.contains("ALLOW"))
+    assert_eq!(payloads(&client, "overseer.quarantine").await, ["odd"; 2], "a resent event is quarantined once");
+    until("verdicts are published", async || {
+        let reported = payloads(&client, "overseer.verdicts").await;
+        reported.iter().any(|entry| entry.contains("BLOCK")) && reported.iter().any(|entry| entry.contains("ALLOW"))
     })
     .await;
-    // A node that cannot judge writes nothing there, and all else.
+    // A node without an evaluator rejects writes to that topic, and accepts all others.
     cluster.stop(0).await;
     cluster.restart(0).await;
     cluster.wait_ready().await;
-    let refused = producer.publish(NewEvent::new("three")).await.unwrap_err();
-    assert_eq!(refused.code(), blocked, "{refused}");
+    let error = producer.publish(NewEvent::new("three")).await.unwrap_err();
+    assert_eq!(error.code(), blocked, "{error}");
     cluster.create(0, "others", 1).await.unwrap();
     let others = client.producer("others", ProducerOptions::default()).await.unwrap();
     others.publish(NewEvent::new("bad")).await.unwrap();
@@ -139,8 +139,8 @@ async fn what_a_policy_blocks_is_never_written_and_the_rest_of_its_batch_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_circuit_goes_on_behind_what_a_policy_blocks_and_one_in_the_shadow_changes_nothing() {
-    let cluster = judged_cluster().await;
+async fn a_circuit_skips_blocked_events_and_a_shadow_policy_changes_nothing() {
+    let cluster = cluster_with_evaluator().await;
     for topic in ["from", "to"] {
         cluster.create(0, topic, 1).await.unwrap();
     }
@@ -156,11 +156,12 @@ async fn a_circuit_goes_on_behind_what_a_policy_blocks_and_one_in_the_shadow_cha
     for payload in ["bad", "one", "bad", "two"] {
         producer.publish(NewEvent::new(payload)).await.unwrap();
     }
-    until("the circuit is through", async || payloads(&client, "to").await.contains(&"two".to_owned())).await;
+    until("the circuit has processed all events", async || payloads(&client, "to").await.contains(&"two".to_owned()))
+        .await;
     assert_eq!(payloads(&client, "to").await, ["one", "two"]);
     assert_eq!(payloads(&client, "from").await, ["bad", "one", "bad", "two"]);
-    until("the shadow tells", async || {
-        payloads(&client, "overseer.verdicts").await.iter().any(|said| said.contains("\"shadow\":true"))
+    until("the shadow policy's verdict is published", async || {
+        payloads(&client, "overseer.verdicts").await.iter().any(|entry| entry.contains("\"shadow\":true"))
     })
     .await;
     cluster.shutdown().await;

@@ -1,4 +1,4 @@
-//! Services whose producer id is fixed.
+//! Producers with a fixed producer id.
 
 use arqon_proto::wire;
 use arqon_sdk::{NewEvent, Options, ProducerOptions};
@@ -9,22 +9,22 @@ use crate::support::{Cluster, fetch_from};
 const TOPIC: &str = "events";
 const ID: [u8; 16] = [7; 16];
 
-/// The story: a service started again with its id while its partition changed its leader, and got receipts for events
+/// A service restarts with the same producer id while its partition changes leader. It must not get receipts for events
 /// that were never written.
 #[tokio::test(flavor = "multi_thread")]
-async fn receipts_are_right_in_each_life_of_a_service_and_over_changes_of_the_leader() {
+async fn receipts_are_correct_across_producer_restarts_and_leader_changes() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
     let servers: Vec<String> = cluster.addresses.iter().map(|node| node.client.to_string()).collect();
     let mut receipts = Vec::new();
-    for life in 0..3 {
+    for run in 0..3 {
         let client = arqon_sdk::Client::connect(Options::new(servers.clone(), cluster.admin())).await.unwrap();
         let options = ProducerOptions { producer_id: Some(ID), ..Default::default() };
         let producer = client.producer(TOPIC, options).await.unwrap();
         let leader = cluster.leader_of(0, TOPIC, 0).await;
         let mut deliveries = Vec::new();
         for number in 0..200 {
-            let payload = format!("{life} {number}");
+            let payload = format!("{run} {number}");
             deliveries.push((payload.clone(), producer.send(NewEvent::new(payload)).await.unwrap()));
             if number == 100 {
                 cluster.stop(leader).await;
@@ -46,7 +46,7 @@ async fn receipts_are_right_in_each_life_of_a_service_and_over_changes_of_the_le
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_who_may_write_gets_an_epoch() {
+async fn a_producer_epoch_requires_the_publish_permission() {
     let cluster = Cluster::start(1).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
     let open =

@@ -1,5 +1,5 @@
-//! Tokens of an identity provider, whose keys the nodes fetch, share and remember.
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
+//! Tokens from an identity provider, whose keys the nodes fetch, share and store.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::{
     sync::{Arc, Mutex},
@@ -21,14 +21,14 @@ const URL: &str = "https://id.example";
 /// An identity provider whose keys are numbered.
 struct Provider {
     keys: Mutex<Vec<Ed25519KeyPair>>,
-    is_away: Mutex<bool>,
-    /// The nodes that have asked, by index.
-    asked: Mutex<Vec<usize>>,
+    is_down: Mutex<bool>,
+    /// The indexes of the nodes that have fetched the keys.
+    fetched_by: Mutex<Vec<usize>>,
 }
 
 impl Provider {
     fn new() -> Arc<Self> {
-        let provider = Self { keys: Mutex::default(), is_away: false.into(), asked: Mutex::default() };
+        let provider = Self { keys: Mutex::default(), is_down: false.into(), fetched_by: Mutex::default() };
         provider.rotate();
         Arc::new(provider)
     }
@@ -52,24 +52,24 @@ impl Provider {
     }
 }
 
-/// The way of one node to the provider.
-struct Way(usize, Arc<Provider>);
+/// One node's connection to the provider.
+struct ProviderLink(usize, Arc<Provider>);
 
-impl Providers for Way {
+impl Providers for ProviderLink {
     fn keys(&self, issuer: Arc<Issuer>) -> BoxFuture<'static, Result<Vec<u8>, String>> {
         assert_eq!(issuer.issuer, URL);
         let Self(node, provider) = self;
-        provider.asked.lock().unwrap().push(*node);
+        provider.fetched_by.lock().unwrap().push(*node);
         let jwk = |(index, pair): (usize, &Ed25519KeyPair)| {
             let x = URL_SAFE_NO_PAD.encode(pair.public_key());
             json!({"kty": "OKP", "crv": "Ed25519", "kid": (index + 1).to_string(), "x": x})
         };
         let keys: Vec<_> = provider.keys.lock().unwrap().iter().enumerate().map(jwk).collect();
-        let answer = match *provider.is_away.lock().unwrap() {
-            true => Err("nobody is there".to_owned()),
+        let response = match *provider.is_down.lock().unwrap() {
+            true => Err("connection refused".to_owned()),
             false => Ok(json!({ "keys": keys }).to_string().into_bytes()),
         };
-        Box::pin(async move { answer })
+        Box::pin(async move { response })
     }
 }
 
@@ -83,8 +83,8 @@ async fn the_leader_fetches_the_keys_of_a_provider_for_all_nodes() {
     let provider = Provider::new();
     let restart = async |cluster: &mut Cluster, index: usize| {
         cluster.stop(index).await;
-        let way = Arc::new(Way(index, provider.clone()));
-        let extensions = Extensions { providers: Some(way), ..Extensions::default() };
+        let link = Arc::new(ProviderLink(index, provider.clone()));
+        let extensions = Extensions { providers: Some(link), ..Extensions::default() };
         cluster.nodes[index] = Some(Node::start_extended(cluster.configs[index].clone(), extensions).await.unwrap());
     };
     for index in 0..3 {
@@ -93,27 +93,27 @@ async fn the_leader_fetches_the_keys_of_a_provider_for_all_nodes() {
     let began = Instant::now();
     let shield = cluster.token("acme", &["shield:cluster"]);
     for index in 0..3 {
-        // As a Shield learns of it.
+        // Poll the keys the way a Shield does.
         let mut client = cluster.connect(index, &shield).await;
         until("a node knows the key", async || {
             let watch = wire::WatchIdentity::default();
-            let answer = client.request(Body::WatchIdentity(watch), &[]).await;
-            // One that is still starting pushes back.
-            matches!(answer, Ok((Body::Identity(identity), _)) if identity.issuers[0].keys.is_some())
+            let response = client.request(Body::WatchIdentity(watch), &[]).await;
+            // A node that is still starting returns OVERLOADED.
+            matches!(response, Ok((Body::Identity(identity), _)) if identity.issuers[0].keys.is_some())
         })
         .await;
         cluster.connect(index, &provider.token()).await;
     }
-    let asked = provider.asked.lock().unwrap().clone();
-    let leader = asked[0];
-    assert!(asked.iter().all(|node| *node == leader), "only the leader asks: {asked:?}");
+    let fetched_by = provider.fetched_by.lock().unwrap().clone();
+    let leader = fetched_by[0];
+    assert!(fetched_by.iter().all(|node| *node == leader), "only the leader asks: {fetched_by:?}");
 
-    // A new key is fetched when somebody comes with it, also to another node.
+    // A new key is fetched when a client presents it, even to a follower.
     provider.rotate();
     let follower = (leader + 1) % 3;
     let address = cluster.addresses[follower].client;
     let mut connected = cluster.connect(follower, &provider.token()).await;
-    // The first token of a key is accepted by the control plane, and as the next token of a connection.
+    // The first token with a new key is also accepted by the control plane, and as a token renewal.
     provider.rotate();
     let request = authorized(wire::ListTopicsRequest {}, &provider.token());
     cluster.control(follower).await.list_topics(request).await.unwrap();
@@ -121,22 +121,22 @@ async fn the_leader_fetches_the_keys_of_a_provider_for_all_nodes() {
     let hello = wire::Hello { token: provider.token(), ..Default::default() };
     connected.request(Body::Hello(hello), &[]).await.unwrap();
 
-    // The provider is away, and a node starts.
-    *provider.is_away.lock().unwrap() = true;
+    // A node restarts while the provider is down.
+    *provider.is_down.lock().unwrap() = true;
     restart(&mut cluster, follower).await;
-    let is_let_in = async || Client::connect(address, &provider.token()).await.is_ok();
-    until("the restarted node knows the keys", is_let_in).await;
+    let is_accepted = async || Client::connect(address, &provider.token()).await.is_ok();
+    until("the restarted node knows the keys", is_accepted).await;
 
-    // Keys that nobody knows do not make the nodes ask on and on.
-    let count = provider.asked.lock().unwrap().len();
+    // Fetches for unknown keys are rate-limited.
+    let count = provider.fetched_by.lock().unwrap().len();
     provider.rotate();
     let token = provider.token();
     join_all((0..3).map(async |_| {
-        let refused = Client::connect(address, &token).await.err().unwrap();
-        assert!(refused.message.contains("unknown key"), "{}", refused.message);
+        let error = Client::connect(address, &token).await.err().unwrap();
+        assert!(error.message.contains("unknown key"), "{}", error.message);
     }))
     .await;
     let minutes = began.elapsed().as_secs() as usize / 60;
-    assert!(provider.asked.lock().unwrap().len() <= count + 2 + minutes);
+    assert!(provider.fetched_by.lock().unwrap().len() <= count + 2 + minutes);
     cluster.shutdown().await;
 }

@@ -1,5 +1,5 @@
-//! What a node says of itself: to whoever restarts the next one, and to whoever has set it up wrong.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! What a node reports about itself, for rolling restarts and for diagnosing misconfiguration.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use arqon_proto::wire;
 use arqon_spine::{Config, Node, StartError};
@@ -11,15 +11,15 @@ fn reason(cluster: &Cluster, index: usize) -> String {
     cluster.nodes[index].as_ref().unwrap().not_ready().unwrap_or_default()
 }
 
-async fn until_told(cluster: &Cluster, index: usize, part: &str) {
+async fn wait_for_reason(cluster: &Cluster, index: usize, part: &str) {
     until(part, async || reason(cluster, index).contains(part)).await;
 }
 
-/// Writes to every partition, at whoever leads it.
-async fn write_everywhere(cluster: &Cluster, ask: usize, topic: &str, partitions: u32, payload: &str) {
+/// Writes to the leader of every partition.
+async fn write_everywhere(cluster: &Cluster, via: usize, topic: &str, partitions: u32, payload: &str) {
     for partition in 0..partitions {
-        until("every partition takes records", async || {
-            let leader = cluster.leader_of(ask, topic, partition as usize).await;
+        until("every partition accepts records", async || {
+            let leader = cluster.leader_of(via, topic, partition as usize).await;
             let mut client = cluster.connect(leader, &cluster.admin()).await;
             client.produce(topic, partition, batch(&[payload])).await.is_ok()
         })
@@ -27,26 +27,26 @@ async fn write_everywhere(cluster: &Cluster, ask: usize, topic: &str, partitions
     }
 }
 
-/// The story: two of three nodes die, and whoever changes something host by host asks the last one whether to go on.
+/// Two of three nodes stop. A rolling restart must not see the last one as ready.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_majority_says_so_until_there_is_one() {
+async fn a_node_is_not_ready_without_a_quorum() {
     let mut cluster = Cluster::start(3).await;
     cluster.stop(0).await;
-    // Two of three serve everybody.
-    until("two are enough", async || reason(&cluster, 1).is_empty() && reason(&cluster, 2).is_empty()).await;
+    // Two of three nodes can serve all clients.
+    until("two nodes are ready", async || reason(&cluster, 1).is_empty() && reason(&cluster, 2).is_empty()).await;
     cluster.stop(1).await;
-    until_told(&cluster, 2, "no majority: of 3 nodes 1 answer").await;
+    wait_for_reason(&cluster, 2, "no quorum: of 3 nodes, 1 responded").await;
     let (status, text) = cluster.get(2, "/readyz").await;
     assert!(status == 503 && text.contains(&format!("node 1 at {}", cluster.addresses[0].peer)), "{text}");
-    assert_eq!(cluster.get(2, "/healthz").await.0, 200, "it needs no restart");
+    assert_eq!(cluster.get(2, "/healthz").await.0, 200, "the node needs no restart");
     cluster.restart(0).await;
     cluster.wait_ready().await;
     cluster.shutdown().await;
 }
 
-/// The story: a disk is replaced, and the next node is restarted as soon as the new disk's node says that it is ready.
+/// A disk is replaced, and the next node is stopped as soon as the first reports that it is ready.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_a_new_disk_is_ready_when_the_next_one_may_go() {
+async fn a_node_with_a_new_disk_is_ready_only_when_another_node_can_stop() {
     const PARTITIONS: u32 = 8;
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, "events", PARTITIONS).await.unwrap();
@@ -56,7 +56,7 @@ async fn a_node_with_a_new_disk_is_ready_when_the_next_one_may_go() {
     }
     until("any node may be stopped", async || cluster.get(2, "/may-stop").await.0 == 200).await;
     cluster.stop(1).await;
-    until("no other one may", async || {
+    until("no other node may be stopped", async || {
         let (status, text) = cluster.get(2, "/may-stop").await;
         status == 503 && text.contains("without this node")
     })
@@ -80,24 +80,24 @@ fn copied(cluster: &Cluster, index: usize) -> Config {
     config
 }
 
-/// The story: a fourth host gets the configuration of node 2, and nobody changes the number.
+/// A fourth host gets the configuration of node 2, including its node id.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_number_of_a_node_that_runs_is_refused() {
+async fn the_id_of_a_running_node_cannot_be_reused() {
     let cluster = Cluster::start(3).await;
     cluster.create(0, "events", 3).await.unwrap();
     let before = cluster.status(0).await.nodes;
-    let refused = Node::start(copied(&cluster, 1)).await.err().unwrap();
-    assert!(matches!(refused, StartError::NumberTaken { node: 2, .. }), "{refused}");
-    assert!(refused.to_string().contains(&cluster.addresses[1].peer.to_string()), "{refused}");
+    let error = Node::start(copied(&cluster, 1)).await.err().unwrap();
+    assert!(matches!(error, StartError::NodeIdTaken { node: 2, .. }), "{error}");
+    assert!(error.to_string().contains(&cluster.addresses[1].peer.to_string()), "{error}");
     let infos = |nodes: Vec<wire::NodeStatus>| nodes.into_iter().map(|node| node.info).collect::<Vec<_>>();
-    assert_eq!(infos(cluster.status(0).await.nodes), infos(before), "the holder of the number keeps what it has");
+    assert_eq!(infos(cluster.status(0).await.nodes), infos(before), "the original node keeps its replicas");
     assert_eq!(reason(&cluster, 1), "");
     cluster.shutdown().await;
 }
 
-/// The same while that node is down: what the cluster cannot reach under a number takes nothing from its holder.
+/// The same while node 2 is down: a process that the cluster cannot reach under that id must not displace it.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_number_of_a_node_that_is_away_is_kept_for_it() {
+async fn the_id_of_a_stopped_node_cannot_be_taken_over() {
     let mut cluster = Cluster::start(3).await;
     cluster.stop(1).await;
     let config = copied(&cluster, 1);
@@ -105,40 +105,40 @@ async fn the_number_of_a_node_that_is_away_is_kept_for_it() {
     let other = cluster.addresses.len();
     cluster.addresses.push(bound.addresses().unwrap());
     let starting = tokio::spawn(Node::start_on(config, bound));
-    until("it says what is wrong", async || {
+    until("the node reports the problem", async || {
         let (status, text) = cluster.get(other, "/readyz").await;
-        status == 503 && text.contains("the others do not reach this node at")
+        status == 503 && text.contains("cannot reach this node there")
     })
     .await;
-    assert_eq!(cluster.get(other, "/healthz").await.0, 200, "it waits, and is well");
+    assert_eq!(cluster.get(other, "/healthz").await.0, 200, "a waiting node is healthy");
     cluster.restart(1).await;
     until("the node is ready", async || reason(&cluster, 1).is_empty()).await;
-    let refused = starting.await.unwrap().err().unwrap();
-    assert!(matches!(refused, StartError::NumberTaken { node: 2, .. }), "{refused}");
-    assert!(cluster.data(1).join("logs/0-2").exists(), "it has the replica that it had");
+    let error = starting.await.unwrap().err().unwrap();
+    assert!(matches!(error, StartError::NodeIdTaken { node: 2, .. }), "{error}");
+    assert!(cluster.data(1).join("logs/0-2").exists(), "the original node keeps its metadata replica");
     cluster.shutdown().await;
 }
 
-/// The story: a node is removed, and comes back a week later as if nothing had been.
+/// A removed node is restarted with its old data.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_node_that_comes_back_says_what_to_do() {
+async fn a_restarted_removed_node_explains_how_to_rejoin() {
     let mut cluster = Cluster::start(3).await;
     let fourth = cluster.add_another().await;
     cluster.wait_ready().await;
     let mut control = cluster.control(0).await;
     let request = authorized(wire::DrainNodeRequest { node: 4, cancel: false }, &cluster.operator());
     control.drain_node(request).await.unwrap();
-    until("it is empty and removed", async || {
+    until("the node is drained and removed", async || {
         let request = authorized(wire::RemoveNodeRequest { node: 4 }, &cluster.operator());
         control.remove_node(request).await.is_ok()
     })
     .await;
-    until_told(&cluster, fourth, "node 4 was removed from the cluster").await;
+    wait_for_reason(&cluster, fourth, "node 4 was removed from the cluster").await;
     cluster.stop(fourth).await;
     cluster.restart(fourth).await;
-    until_told(&cluster, fourth, "run `arqon cluster add-node 4`").await;
+    wait_for_reason(&cluster, fourth, "run `arqon cluster add-node 4`").await;
 
-    // It is added as it is, and says what is still to be done.
+    // The node is added again with its old data, and reports what else must be done.
     let address = |at: &dyn ToString| at.to_string();
     let at = cluster.addresses[fourth];
     let info = wire::NodeInfo {
@@ -150,10 +150,10 @@ async fn a_removed_node_that_comes_back_says_what_to_do() {
     };
     let request = authorized(wire::AddNodeRequest { info: Some(info) }, &cluster.operator());
     control.add_node(request).await.unwrap();
-    until_told(&cluster, fourth, "start it with an empty one").await;
-    let is_told =
+    wait_for_reason(&cluster, fourth, "start it with an empty one").await;
+    let is_reported =
         |node: &wire::NodeStatus| node.problems.iter().any(|line| line.contains("start it with an empty one"));
-    until("the others tell it, too", async || cluster.status(0).await.nodes.iter().any(is_told)).await;
+    until("the cluster status reports it too", async || cluster.status(0).await.nodes.iter().any(is_reported)).await;
     cluster.stop(fourth).await;
     std::fs::remove_dir_all(cluster.data(fourth)).unwrap();
     cluster.restart(fourth).await;
@@ -161,9 +161,9 @@ async fn a_removed_node_that_comes_back_says_what_to_do() {
     cluster.shutdown().await;
 }
 
-/// The story: one host gets certificates of another CA. That node says so, and the others go on.
+/// One host gets certificates from another CA. That node reports it, and the others keep working.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_the_certificates_of_another_ca_says_so() {
+async fn a_node_with_certificates_from_another_ca_reports_it() {
     let (ours, theirs) = (Certificates::generate(), Certificates::generate());
     let mut cluster = Cluster::start_with(3, Some(&ours)).await;
     let right = cluster.configs[2].tls.clone();
@@ -171,13 +171,13 @@ async fn a_node_with_the_certificates_of_another_ca_says_so() {
     cluster.stop(2).await;
     cluster.configs[2].tls = Some(foreign.clone());
     cluster.restart(2).await;
-    until_told(&cluster, 2, "see tls.ca_file").await;
+    wait_for_reason(&cluster, 2, "see tls.ca_file").await;
     assert!(reason(&cluster, 0).is_empty() && reason(&cluster, 1).is_empty());
     cluster.stop(2).await;
     // It trusts the others now, and they do not trust it.
     cluster.configs[2].tls = right.clone().map(|right| arqon_spine::Tls { ca_file: right.ca_file, ..foreign });
     cluster.restart(2).await;
-    until_told(&cluster, 2, "see tls.certificate_file").await;
+    wait_for_reason(&cluster, 2, "see tls.certificate_file").await;
     cluster.stop(2).await;
     cluster.configs[2].tls = right;
     cluster.restart(2).await;

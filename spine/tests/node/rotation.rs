@@ -1,6 +1,6 @@
-//! The change of signing keys, certificates and the CA as docs/operating/operations.md tells it, one node after the other, while programs
-//! publish, read and work.
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
+//! Rolling rotation of signing keys, certificates and the CA, as described in docs/operating/operations.md, while
+//! clients publish, consume and work.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::{
     collections::HashSet,
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use crate::support::{Certificates, Cluster, PATIENCE, until};
 
-/// What programs are given: a file with their token and one with the CA.
+/// The clients' token file and CA file.
 struct Files {
     token: PathBuf,
     ca: PathBuf,
@@ -35,13 +35,13 @@ impl Files {
 }
 
 fn write(path: &Path, text: &str) {
-    // As a whole, or somebody may read half of it.
+    // Replace the file atomically, so that no client reads half of it.
     let next = path.with_extension("next");
     std::fs::write(&next, text).unwrap();
     std::fs::rename(next, path).unwrap();
 }
 
-/// One round of the manual: each node changes when it may stop, and the next one when it is ready.
+/// One rolling restart: each node is changed once it is safe to stop, and must be ready before the next.
 async fn each_node(cluster: &mut Cluster, change: impl Fn(&mut Config)) {
     for index in 0..cluster.configs.len() {
         until("the node may stop", async || cluster.get(index, "/may-stop").await.0 == 200).await;
@@ -52,7 +52,7 @@ async fn each_node(cluster: &mut Cluster, change: impl Fn(&mut Config)) {
     }
 }
 
-/// Publishes numbers until it is told to stop; gives how many.
+/// Publishes numbers until `stop` is set, and returns their count.
 async fn publish(client: Client, topic: &'static str, stop: Arc<AtomicBool>) -> usize {
     let producer = client.producer(topic, ProducerOptions::default()).await.unwrap();
     let mut count = 0;
@@ -64,7 +64,7 @@ async fn publish(client: Client, topic: &'static str, stop: Arc<AtomicBool>) -> 
     count
 }
 
-/// What a program reads of `topic` up to its end.
+/// Consumes `topic` up to the "end" event.
 async fn read(client: Client, topic: &'static str) -> Vec<String> {
     let options = ConsumerOptions { from: From::Earliest, ..Default::default() };
     let mut consumer = client.consumer(topic, options).await.unwrap();
@@ -88,7 +88,7 @@ async fn work(client: Client) {
     }
 }
 
-/// The results that there are.
+/// All results so far.
 async fn results(client: &Client) -> Vec<Bytes> {
     let options = ConsumerOptions { from: From::Earliest, stop_at_end: true, ..Default::default() };
     let mut consumer = client.consumer("x.results", options).await.unwrap();
@@ -100,7 +100,7 @@ async fn results(client: &Client) -> Vec<Bytes> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_and_certificates_change_while_programs_go_on() {
+async fn keys_and_certificates_rotate_without_interrupting_clients() {
     let old = Certificates::generate();
     let new = old.replacement();
     let mut cluster = Cluster::start_with(3, Some(&old)).await;
@@ -118,7 +118,7 @@ async fn keys_and_certificates_change_while_programs_go_on() {
     let reader = tokio::spawn(read(files.client(&cluster).await, "events"));
     let worker = tokio::spawn(work(files.client(&cluster).await));
 
-    // Everybody trusts both CAs, and the nodes both keys.
+    // Clients and nodes trust both CAs, and the nodes accept both keys.
     let both = folder.path().join("both.pem");
     write(&both, &format!("{}{}", old.ca, new.ca));
     write(&files.ca, &format!("{}{}", old.ca, new.ca));
@@ -132,7 +132,7 @@ async fn keys_and_certificates_change_while_programs_go_on() {
     })
     .await;
 
-    // Tokens are signed with the new key, and the nodes show certificates of the new CA.
+    // Tokens are signed with the new key, and the nodes present certificates from the new CA.
     let signer = TokenSigner::from_pem(TokenAlgorithm::EdDSA, None, pair.private_key_pem.as_bytes()).unwrap();
     cluster.signer = Arc::new(signer);
     write(&files.token, &cluster.admin());
@@ -144,7 +144,7 @@ async fn keys_and_certificates_change_while_programs_go_on() {
     })
     .await;
 
-    // Nobody needs the old ones any more.
+    // Remove the old key and CA.
     write(&files.ca, &new.ca);
     each_node(&mut cluster, |config| {
         config.tls.as_mut().unwrap().ca_file.clone_from(&certificates.ca_file);
@@ -153,7 +153,7 @@ async fn keys_and_certificates_change_while_programs_go_on() {
     .await;
 
     stop.store(true, Ordering::Relaxed);
-    let in_time = "everybody goes on to the end";
+    let in_time = "all clients finish";
     let count = timeout(PATIENCE, events).await.expect(in_time).unwrap();
     let read_all = timeout(PATIENCE, reader).await.expect(in_time).unwrap();
     assert!(count > 0 && read_all == (0..count).map(|number| number.to_string()).collect::<Vec<_>>(), "of {count}");

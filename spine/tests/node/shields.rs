@@ -1,5 +1,5 @@
-//! Clients that share the connections of a Shield are to a node what they are with connections of their own.
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
+//! A node treats clients multiplexed on a Shield's connection like clients with their own connections.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use arqon_proto::{Claims, limits, wire};
 use arqon_sdk::{ConsumerOptions, Credentials, From, NewEvent, Options, ProducerOptions, SharedConnections};
@@ -28,12 +28,12 @@ async fn start() -> (Cluster, Client) {
     (cluster, shield)
 }
 
-fn code(answer: Answer) -> ErrorCode {
-    answer.unwrap_err().code()
+fn code(response: Answer) -> ErrorCode {
+    response.unwrap_err().code()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_client_has_the_rights_and_the_time_of_its_own_token() {
+async fn each_client_has_the_permissions_and_expiry_of_its_own_token() {
     let (cluster, mut shield) = start().await;
     let short = Claims { exp: now_seconds() + 5, ..cluster.claims("acme", &["publish:events"]) };
     let short = cluster.signer.mint(&short).unwrap();
@@ -55,7 +55,7 @@ async fn each_client_has_the_rights_and_the_time_of_its_own_token() {
     assert_eq!(code(shield.request_of(3, produce(), std::slice::from_ref(&event)).await), ErrorCode::TargetNotFound);
     assert_eq!(code(shield.request(produce(), &[event]).await), ErrorCode::AuthorizationDenied, "the Shield itself");
 
-    // The first token ends, and with it its client alone.
+    // The first token expires, which detaches only its client.
     let (id, last) = shield.receive().await.unwrap();
     assert_eq!((shield.answered, id, last.unwrap_err().exact()), (1, 0, ErrorCode::TokenExpired));
     assert!(matches!(shield.receive().await.unwrap(), (0, Ok((Body::Detach(_), _)))));
@@ -68,34 +68,38 @@ async fn each_client_has_the_rights_and_the_time_of_its_own_token() {
     assert!(shield.request_of(2, produce(), &[batch(&["second"])]).await.is_ok());
     let (_, read) = shield.request_of(2, fetch(0), &[]).await.unwrap();
     assert_eq!(payloads(read), ["first", "second"]);
-    // Nobody has this number by now.
+    // This client id is no longer attached.
     shield.send_of(1, fetch(0), &[]).await;
     assert!(matches!(shield.receive().await.unwrap(), (0, Ok((Body::Detach(_), _)))));
     drop(shield);
-    until("all have left", async || cluster.metric(0, "arqon_attached_clients").await == 0).await;
+    until("all clients have disconnected", async || cluster.metric(0, "arqon_attached_clients").await == 0).await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_shield_brings_clients() {
+async fn only_a_shield_can_attach_clients() {
     let (cluster, mut shield) = start().await;
     let mut other = cluster.connect(0, &cluster.admin()).await;
     assert_eq!(code(other.request(attach(1, cluster.admin()), &[]).await), ErrorCode::AuthorizationDenied);
-    // The number is passed over, as servers of before do.
+    // The client id is ignored, as by older servers.
     let id = other.send_of(1, Body::Ping(wire::Ping {}), &[]).await;
     assert!(matches!(other.receive().await.unwrap(), (answered, Ok((Body::Pong(_), _))) if answered == id));
     assert_eq!(other.answered, 0);
     let hello = Body::Hello(wire::Hello { token: cluster.token("system-shield", &[]), ..Default::default() });
-    assert_eq!(code(shield.request(hello, &[]).await), ErrorCode::AuthorizationDenied, "it stays a Shield");
+    assert_eq!(
+        code(shield.request(hello, &[]).await),
+        ErrorCode::AuthorizationDenied,
+        "a Shield must renew with a Shield token"
+    );
     assert!(shield.request(attach(1, cluster.admin()), &[]).await.is_ok());
     assert_eq!(code(shield.request(attach(1, cluster.admin()), &[]).await), ErrorCode::ValidationError, "taken");
     drop((shield, other));
     cluster.shutdown().await;
 }
 
-/// One client has taken all that it may have outstanding, one reads nothing, and a third has what it asks for.
+/// One client reaches its limit of outstanding requests and another stops reading. A third is still served.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_greedy_client_does_not_hold_up_the_others() {
+async fn a_greedy_client_does_not_block_the_others() {
     let (cluster, mut shield) = start().await;
     let token = cluster.token("acme", &["publish:events", "subscribe:events"]);
     for client in 1..=3 {
@@ -104,7 +108,7 @@ async fn a_greedy_client_does_not_hold_up_the_others() {
         shield.request(Body::Attach(attach), &[]).await.unwrap();
     }
     shield.request_of(3, produce(), &[batch(&["x"])]).await.unwrap();
-    // The first answer uses up the credit.
+    // The first response uses up the credit.
     for _ in 0..100 {
         shield.send_of(2, fetch(0), &[]).await;
     }
@@ -113,23 +117,23 @@ async fn a_greedy_client_does_not_hold_up_the_others() {
     for _ in 0..limits::CONNECTION_REQUEST_COUNT_MAX {
         shield.send_of(1, end.clone(), &[]).await;
     }
-    let asked = shield.send_of(3, fetch(0), &[]).await;
+    let sent = shield.send_of(3, fetch(0), &[]).await;
     let answered = async {
         loop {
             match shield.receive().await.unwrap() {
-                (id, Ok((Body::Fetched(_), body))) if id == asked => break payloads(body),
-                (_, refused) => assert_eq!((shield.answered, code(refused)), (1, ErrorCode::Overloaded)),
+                (id, Ok((Body::Fetched(_), body))) if id == sent => break payloads(body),
+                (_, error) => assert_eq!((shield.answered, code(error)), (1, ErrorCode::Overloaded)),
             }
         }
     };
-    assert_eq!(timeout(PATIENCE / 4, answered).await.expect("nobody waits for others"), ["x"]);
+    assert_eq!(timeout(PATIENCE / 4, answered).await.expect("other clients are not blocked"), ["x"]);
     drop(shield);
     cluster.shutdown().await;
 }
 
-/// What a worker holds for later goes back when it leaves, though the connection stands.
+/// A worker's prefetched jobs are released when it detaches, although the connection stays open.
 #[tokio::test(flavor = "multi_thread")]
-async fn jobs_of_a_client_that_leaves_go_back() {
+async fn unstarted_jobs_of_a_detached_client_are_redelivered() {
     let (cluster, mut shield) = start().await;
     let config = wire::TopicConfig {
         name: "x.jobs".into(),
@@ -170,13 +174,13 @@ async fn jobs_of_a_client_that_leaves_go_back() {
     shield.request_of(1, Body::Renew(renew), &[]).await.unwrap();
     shield.send_of(1, Body::Detach(wire::Detach {}), &[]).await;
     let Ok((Body::Leased(leased), _)) = shield.request_of(2, work("two", 2 << 24), &[]).await else { panic!() };
-    assert_eq!(leased.leases.len(), 1, "long before its lease ends");
+    assert_eq!(leased.leases.len(), 1, "the job is redelivered long before its lease expires");
     drop(shield);
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_of_the_sdk_share_few_connections_where_the_node_allows_it() {
+async fn sdk_clients_share_connections_if_the_node_allows_it() {
     let (cluster, shield) = start().await;
     drop(shield);
     let token = cluster.token("acme", &["publish:events", "subscribe:events"]);
@@ -200,7 +204,7 @@ async fn clients_of_the_sdk_share_few_connections_where_the_node_allows_it() {
         }
         assert_eq!(cluster.metric(0, "arqon_connections").await, connections, "{own}");
         drop(clients);
-        until("all have left", async || cluster.metric(0, "arqon_connections").await == 0).await;
+        until("all clients have disconnected", async || cluster.metric(0, "arqon_connections").await == 0).await;
     }
     cluster.shutdown().await;
 }

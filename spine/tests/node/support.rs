@@ -1,5 +1,5 @@
-//! A cluster in this process, and a client that speaks raw frames.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! An in-process cluster, and a client that sends raw frames.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 #[path = "../../../testing/support/loopback.rs"]
 mod loopback;
@@ -32,7 +32,7 @@ use tokio::{
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint};
 use wire::{control_client::ControlClient, frame::Body};
 
-/// What takes longer never comes: far more than anything takes on a machine that has much else to do.
+/// Timeout for anything that a test waits for; generous enough for a heavily loaded machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 pub struct Cluster {
@@ -40,16 +40,16 @@ pub struct Cluster {
     pub configs: Vec<Config>,
     pub addresses: Vec<ListenAddresses>,
     pub signer: Arc<TokenSigner>,
-    /// Those of the nodes, until they are restarted.
+    /// Each node's clock, valid until that node is restarted.
     pub clocks: Vec<Clock>,
-    /// With TLS: what clients must trust, PEM.
+    /// The CA that clients must trust, in PEM, if TLS is enabled.
     pub ca: Option<Vec<u8>>,
-    /// Those of the nodes, if they were started on such disks, until they are restarted.
+    /// Each node's disk if the cluster was started on faulty disks, valid until that node is restarted.
     pub disks: Vec<FaultyDisk>,
     folder: TempDir,
 }
 
-/// A CA, and a certificate of it with its key for the nodes and for 127.0.0.1; all PEM.
+/// A CA, and a certificate and key signed by it for the nodes' address and 127.0.0.1, all in PEM.
 pub struct Certificates {
     host: Ipv4Addr,
     pub ca: String,
@@ -62,12 +62,12 @@ impl Certificates {
         Self::generate_for(own_loopback())
     }
 
-    /// Those of another CA, for the same nodes.
+    /// Certificates from another CA, for the same nodes.
     pub fn replacement(&self) -> Self {
         Self::generate_for(self.host)
     }
 
-    /// As [`Self::replacement`], and they ended in 1980.
+    /// Like [`Self::replacement`], but expired in 1980.
     pub fn ended(&self) -> Self {
         Self::generate_until(self.host, 1980)
     }
@@ -88,7 +88,7 @@ impl Certificates {
         Self { host, ca, certificate: params.signed_by(&key, &issuer).unwrap().pem(), key: key.serialize_pem() }
     }
 
-    /// The files `NAME.pem`, `NAME.key.pem` and `NAME.ca.pem`.
+    /// Writes the files `NAME.pem`, `NAME.key.pem` and `NAME.ca.pem`.
     pub fn write(&self, folder: &Path, name: &str) -> Tls {
         let write = |suffix: &str, text: &str| {
             let path = folder.join(format!("{name}{suffix}.pem"));
@@ -109,17 +109,17 @@ impl Cluster {
         Self::start_with(count, None).await
     }
 
-    /// The same, with TLS on all ports but the admin's.
+    /// Like `start`, with TLS on all ports except the admin port.
     pub async fn start_with(count: u64, certificates: Option<&Certificates>) -> Self {
         Self::start_as(count, certificates, false, &|_| {}).await
     }
 
-    /// The same as `start`, with a configuration of the nodes that a test changes.
+    /// Like `start`, with `tune` applied to each node's configuration.
     pub async fn start_tuned(count: u64, tune: impl Fn(&mut Config)) -> Self {
         Self::start_as(count, None, false, &tune).await
     }
 
-    /// The same as `start`, on disks whose space and speed a test decides.
+    /// Like `start`, on disks whose free space and latency the test controls.
     pub async fn start_on_faulty_disks(count: u64) -> Self {
         Self::start_as(count, None, true, &|_| {}).await
     }
@@ -183,7 +183,7 @@ impl Cluster {
         let mut configs: Vec<Config> = addresses.iter().enumerate().map(config).collect();
         configs.iter_mut().for_each(tune);
         let clocks: Vec<Clock> = configs.iter().map(|_| Clock::default()).collect();
-        // A node of a new cluster waits for most of the others.
+        // Start the nodes concurrently, because each waits for the others to bootstrap.
         let starting = configs.iter().zip(bound).zip(&clocks);
         let mut disks = Vec::new();
         let starting = starting.map(|((config, bound), clock)| {
@@ -197,7 +197,7 @@ impl Cluster {
             async move {
                 match store {
                     Some(store) => Node::start_over(config, bound, clock, store).await,
-                    None => Node::start_by(config, bound, clock).await,
+                    None => Node::start_with_clock(config, bound, clock).await,
                 }
             }
         });
@@ -208,8 +208,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a node that the cluster does not know yet; it runs when it was
-    /// added. Its number is the one after the last.
+    /// Starts a node with the next id. The returned task finishes once the node has been added to the cluster.
     pub fn start_another(&mut self) -> (wire::NodeInfo, JoinHandle<Node>) {
         let host = self.addresses[0].client.ip();
         let any = SocketAddr::new(host, 0);
@@ -245,7 +244,7 @@ impl Cluster {
         (info, tokio::spawn(async move { Node::start_on(config, bound).await.unwrap() }))
     }
 
-    /// Adds a node and waits until it runs; its index.
+    /// Adds a node, waits until it runs, and returns its index.
     pub async fn add_another(&mut self) -> usize {
         let (info, starting) = self.start_another();
         let index = info.node as usize - 1;
@@ -260,7 +259,7 @@ impl Cluster {
         self.folder.path().join(format!("node-{}", index + 1))
     }
 
-    /// Until every running node says that it is ready.
+    /// Waits until every running node is ready.
     pub async fn wait_ready(&self) {
         for node in self.nodes.iter().flatten() {
             until("nodes are ready", async || node.not_ready().is_none()).await;
@@ -302,15 +301,15 @@ impl Cluster {
         self.signer.mint(&Claims { role: "admin".into(), ..self.claims("acme", &[]) }).unwrap()
     }
 
-    /// The token of whoever runs the cluster.
+    /// A cluster administrator's token.
     pub fn operator(&self) -> String {
         self.token("acme", &["admin:cluster"])
     }
 
-    /// The cluster as a node sees it, with the changes of all tenants.
-    pub async fn status(&self, ask: usize) -> wire::ClusterStatusResponse {
+    /// The cluster status from node `via`, including the moves of all tenants.
+    pub async fn status(&self, via: usize) -> wire::ClusterStatusResponse {
         let request = authorized(wire::ClusterStatusRequest {}, &self.operator());
-        self.control(ask).await.cluster_status(request).await.unwrap().into_inner()
+        self.control(via).await.cluster_status(request).await.unwrap().into_inner()
     }
 
     pub async fn connect(&self, index: usize, token: &str) -> Client {
@@ -336,13 +335,13 @@ impl Cluster {
     ) -> Result<wire::TopicDescription, tonic::Status> {
         let config = wire::TopicConfig { name: name.into(), partitions, retention_ms: 3_600_000, ..Default::default() };
         let request = wire::CreateTopicRequest { config: Some(config) };
-        let answer = self.control(index).await.create_topic(authorized(request, &self.admin())).await?;
-        Ok(answer.into_inner())
+        let response = self.control(index).await.create_topic(authorized(request, &self.admin())).await?;
+        Ok(response.into_inner())
     }
 
     /// The node that leads a partition, as an index.
-    pub async fn leader_of(&self, ask: usize, topic: &str, partition: usize) -> usize {
-        let mut client = self.connect(ask, &self.admin()).await;
+    pub async fn leader_of(&self, via: usize, topic: &str, partition: usize) -> usize {
+        let mut client = self.connect(via, &self.admin()).await;
         let deadline = Instant::now() + PATIENCE;
         loop {
             let description = client.describe(topic).await.unwrap();
@@ -360,13 +359,13 @@ impl Cluster {
         let mut stream = TcpStream::connect(self.addresses[index].admin).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        let status = answer.split(' ').nth(1).unwrap().parse().unwrap();
-        (status, answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        let status = response.split(' ').nth(1).unwrap().parse().unwrap();
+        (status, response)
     }
 
-    /// A number among the metrics of a node.
+    /// The value of one of a node's metrics.
     pub async fn metric(&self, index: usize, name: &str) -> u64 {
         let (_, text) = self.get(index, "/metrics").await;
         let found = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok());
@@ -388,7 +387,7 @@ pub fn authorized<T>(message: T, token: &str) -> tonic::Request<T> {
 pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !condition().await {
-        assert!(Instant::now() < deadline, "in time: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -399,7 +398,7 @@ pub struct Client {
     stream: TcpStream,
     buffer: BytesMut,
     next_id: u64,
-    /// Whose the last answer is, on the connection of a Shield.
+    /// The client id of the last response, on a Shield's connection.
     pub answered: u64,
     pub welcome: wire::Welcome,
 }
@@ -412,7 +411,7 @@ impl Client {
     pub async fn connect_with(address: SocketAddr, hello: wire::Hello) -> Result<Self, wire::Error> {
         let mut client = Self::raw(address).await;
         client.send(Body::Hello(hello), &[]).await;
-        match client.receive().await.expect("an answer to Hello").1? {
+        match client.receive().await.expect("a response to Hello").1? {
             (Body::Welcome(welcome), _) => client.welcome = welcome,
             (other, _) => panic!("{other:?}"),
         }
@@ -429,7 +428,7 @@ impl Client {
         self.send_of(0, body, batches).await
     }
 
-    /// As a client that shares the connection.
+    /// Sends a frame as `client` on a multiplexed connection.
     pub async fn send_of(&mut self, client: u64, body: Body, batches: &[Batch]) -> u64 {
         self.next_id += 1;
         let mut raw = BytesMut::new();
@@ -439,7 +438,7 @@ impl Client {
         let frame = wire::Frame { request_id: self.next_id, body: Some(body) };
         let mut bytes = encode_frame_of(client, &frame, raw.len()).unwrap().to_vec();
         bytes.extend_from_slice(&raw);
-        // Where the server has closed the connection, no answer comes.
+        // If the server has closed the connection, `receive` reports that.
         let _ = self.stream.write_all(&bytes).await;
         self.next_id
     }
@@ -457,13 +456,14 @@ impl Client {
                 let frame = self.buffer.split_to(size).freeze();
                 self.answered = frame_client(&frame).unwrap();
                 let (frame, body) = decode_frame::<wire::Frame>(frame).unwrap();
-                let answer = match frame.body.unwrap() {
+                let response = match frame.body.unwrap() {
                     Body::Error(error) => Err(error),
                     other => Ok((other, body)),
                 };
-                return Some((frame.request_id, answer));
+                return Some((frame.request_id, response));
             }
-            let read = timeout(PATIENCE, self.stream.read_buf(&mut self.buffer)).await.expect("an answer in time");
+            let read =
+                timeout(PATIENCE, self.stream.read_buf(&mut self.buffer)).await.expect("a response before the timeout");
             if read.unwrap_or(0) == 0 {
                 return None;
             }
@@ -476,9 +476,9 @@ impl Client {
 
     pub async fn request_of(&mut self, client: u64, body: Body, batches: &[Batch]) -> Answer {
         let id = self.send_of(client, body, batches).await;
-        let (answered, answer) = self.receive().await.expect("the connection stands");
-        assert_eq!((self.answered, answered), (client, id), "{answer:?}");
-        answer
+        let (answered, response) = self.receive().await.expect("the connection is open");
+        assert_eq!((self.answered, answered), (client, id), "{response:?}");
+        response
     }
 
     pub async fn describe(&mut self, topic: &str) -> Result<wire::TopicDescription, wire::Error> {
@@ -543,7 +543,7 @@ pub fn batch(payloads: &[&str]) -> Batch {
     batch_of("", payloads.iter().map(|text| Bytes::copy_from_slice(text.as_bytes())), None)
 }
 
-/// With a producer, the same arguments make the same batch: whoever sends it again must send the same ids.
+/// With a producer stamp the batch is deterministic, because a retry must carry the same event ids.
 pub fn batch_of(schema: &str, payloads: impl IntoIterator<Item = Bytes>, producer: Option<ProducerStamp>) -> Batch {
     let mut builder = BatchBuilder::new();
     for (index, payload) in (0u128..).zip(payloads) {

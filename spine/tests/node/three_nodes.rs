@@ -4,19 +4,18 @@ use crate::support::{Cluster, authorized, batch, batch_of, fetch_from};
 use arqon_proto::{ProducerStamp, wire};
 use wire::{ErrorCode, frame::Body};
 
-/// Writes one batch with its sequence until it is acknowledged, on whichever node leads, as a
-/// careful client does.
-async fn write(cluster: &Cluster, ask: usize, topic: &str, sequence: u64) {
+/// Writes one batch with its sequence number, retrying at the current leader until it is acknowledged.
+async fn write(cluster: &Cluster, via: usize, topic: &str, sequence: u64) {
     crate::support::until("the batch is acknowledged", async || {
-        let leader = cluster.leader_of(ask, topic, 0).await;
+        let leader = cluster.leader_of(via, topic, 0).await;
         let mut client = cluster.connect(leader, &cluster.admin()).await;
         let producer = ProducerStamp { id: [9; 16], epoch: 0, base_sequence: sequence };
         match client.produce(topic, 0, batch_of("", [sequence.to_string().into()], Some(producer))).await {
             Ok(_) => true,
-            Err(refused) => match refused.code() {
+            Err(error) => match error.code() {
                 ErrorCode::Duplicate => true,
                 ErrorCode::NotLeader | ErrorCode::UnknownOutcome | ErrorCode::Overloaded => false,
-                _ => panic!("{refused:?}"),
+                _ => panic!("{error:?}"),
             },
         }
     })
@@ -24,16 +23,16 @@ async fn write(cluster: &Cluster, ask: usize, topic: &str, sequence: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_topic_made_on_one_node_works_on_all_at_once() {
+async fn a_new_topic_is_immediately_usable_on_all_nodes() {
     let cluster = Cluster::start(3).await;
-    for ask in 0..3 {
-        let topic = format!("events-{ask}");
-        let description = cluster.create(ask, &topic, 3).await.unwrap();
+    for via in 0..3 {
+        let topic = format!("events-{via}");
+        let description = cluster.create(via, &topic, 3).await.unwrap();
         let mut leaders: Vec<u64> = description.partitions.iter().map(|at| at.leader_node).collect();
         leaders.sort_unstable();
         assert_eq!(leaders, [1, 2, 3], "leaders are spread");
         for partition in description.partitions {
-            // No retry: the answer to the creation promises that this works.
+            // No retry: the response to the creation guarantees that this works.
             let mut client = cluster.connect(partition.leader_node as usize - 1, &cluster.admin()).await;
             client.produce(&topic, partition.partition, batch(&["x"])).await.unwrap();
             for other in 0..3 {
@@ -51,29 +50,29 @@ async fn a_topic_made_on_one_node_works_on_all_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_names_the_leader_and_serves_reads_that_any_replica_may() {
+async fn a_follower_redirects_to_the_leader_and_serves_any_replica_reads() {
     let cluster = Cluster::start(3).await;
     cluster.create(0, "events", 1).await.unwrap();
     let leader = cluster.leader_of(0, "events", 0).await;
     let follower = (leader + 1) % 3;
     write(&cluster, leader, "events", 0).await;
     let mut client = cluster.connect(follower, &cluster.admin()).await;
-    for refused in [
+    for error in [
         client.produce("events", 0, batch(&["x"])).await.unwrap_err(),
         client.fetch(fetch_from("events", 0)).await.unwrap_err(),
     ] {
-        assert_eq!(refused.code(), ErrorCode::NotLeader);
-        assert_eq!(refused.leader_address, cluster.addresses[leader].client.to_string());
+        assert_eq!(error.code(), ErrorCode::NotLeader);
+        assert_eq!(error.leader_address, cluster.addresses[leader].client.to_string());
     }
     let any = wire::Fetch { any_replica: true, wait_ms: 5_000, ..fetch_from("events", 0) };
     assert_eq!(client.fetch(any).await.unwrap(), ["0"]);
     cluster.shutdown().await;
 }
 
-/// The story: the leader goes away in good order in the middle of a stream of writes, the
-/// others go on, it comes back and catches up; nothing is lost, doubled or reordered.
+/// The leader shuts down during a stream of writes, the others continue, and it restarts and catches up. Nothing is
+/// lost, duplicated or reordered.
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_go_on_when_a_node_leaves_and_it_catches_up_when_it_is_back() {
+async fn writes_continue_while_a_node_is_down_and_it_catches_up_afterwards() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, "events", 1).await.unwrap();
     let gone = cluster.leader_of(0, "events", 0).await;
@@ -81,19 +80,19 @@ async fn writes_go_on_when_a_node_leaves_and_it_catches_up_when_it_is_back() {
         write(&cluster, gone, "events", sequence).await;
     }
     cluster.stop(gone).await;
-    let ask = (gone + 1) % 3;
+    let via = (gone + 1) % 3;
     for sequence in 10..20 {
-        write(&cluster, ask, "events", sequence).await;
+        write(&cluster, via, "events", sequence).await;
     }
-    // The metadata goes on too, and the node hears of it when it is back.
-    cluster.create(ask, "later", 1).await.unwrap();
+    // The metadata changes too, and the node catches up with it after the restart.
+    cluster.create(via, "later", 1).await.unwrap();
     cluster.restart(gone).await;
     cluster.wait_ready().await;
     let expected: Vec<String> = (0..20).map(|sequence| sequence.to_string()).collect();
     for node in 0..3 {
         let mut client = cluster.connect(node, &cluster.admin()).await;
         let any = wire::Fetch { any_replica: true, ..fetch_from("events", 0) };
-        crate::support::until("the replica has it all", async || {
+        crate::support::until("the replica has all events", async || {
             client.fetch(any.clone()).await.is_ok_and(|all| all == expected)
         })
         .await;
@@ -103,7 +102,7 @@ async fn writes_go_on_when_a_node_leaves_and_it_catches_up_when_it_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_topic_leaves_the_disk_of_a_node_that_was_away() {
+async fn a_topic_deleted_while_a_node_is_down_is_removed_from_its_disk() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, "events", 1).await.unwrap();
     let logs = |config: &arqon_spine::Config| std::fs::read_dir(config.data.join("logs")).unwrap().count();
@@ -122,14 +121,14 @@ async fn a_deleted_topic_leaves_the_disk_of_a_node_that_was_away() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dead_letters_find_their_topics_on_other_nodes() {
+async fn dead_letters_are_forwarded_to_leaders_on_other_nodes() {
     let cluster = Cluster::start(3).await;
     let config = wire::TopicConfig { name: "nvm.jobs".into(), retention_ms: 1, attempts_max: 1, ..Default::default() };
     let mut control = cluster.control(0).await;
     let create = wire::CreateTopicRequest { config: Some(config) };
     control.create_topic(authorized(create, &cluster.admin())).await.unwrap();
     let leader = cluster.leader_of(0, "nvm.jobs", 0).await;
-    // Three topics of one partition on three nodes: the routes are remote ones.
+    // Three single-partition topics on three nodes, so the writes are forwarded.
     assert_ne!(cluster.leader_of(0, "nvm.results", 0).await, leader);
     let mut client = cluster.connect(leader, &cluster.admin()).await;
     client.produce("nvm.jobs", 0, batch(&["hopeless"])).await.unwrap();
@@ -154,10 +153,10 @@ async fn dead_letters_find_their_topics_on_other_nodes() {
     cluster.shutdown().await;
 }
 
-/// The story: a topic is made while a node is away, which comes back while nobody can tell it of that. What
-/// it does not know yet is no topic that does not exist: clients must go on asking.
+/// A topic is created while a node is down, and the node restarts without a quorum. It must return a retryable error,
+/// not TARGET_NOT_FOUND, for topics that it does not know yet.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_starts_does_not_deny_the_topics_that_exist() {
+async fn a_starting_node_does_not_report_existing_topics_as_missing() {
     let mut cluster = Cluster::start(3).await;
     cluster.stop(2).await;
     cluster.create(0, "nvm.jobs", 1).await.unwrap();
@@ -174,37 +173,37 @@ async fn a_node_that_starts_does_not_deny_the_topics_that_exist() {
         operator_id: "o".into(),
         ..Default::default()
     };
-    for refused in [
+    for error in [
         client.describe("nvm.jobs").await.unwrap_err(),
         client.produce("nvm.jobs", 0, batch(&["x"])).await.unwrap_err(),
         client.fetch(fetch_from("nvm.jobs", 0)).await.unwrap_err(),
         client.work(work).await.unwrap_err(),
     ] {
-        assert_eq!((refused.code(), refused.retry_after_ms), (ErrorCode::Overloaded, 200), "{refused:?}");
-        assert_eq!(refused.message, "node 3 is starting: it does not know the cluster's topics yet");
+        assert_eq!((error.code(), error.retry_after_ms), (ErrorCode::Overloaded, 200), "{error:?}");
+        assert_eq!(error.message, "node 3 is starting: it does not know the cluster's topics yet");
     }
     let mut control = cluster.control(2).await;
     let describe = wire::DescribeTopic { topic: "nvm.jobs".into() };
     let list = wire::ListTopicsRequest::default();
-    for refused in [
+    for error in [
         control.describe_topic(authorized(describe, &cluster.admin())).await.map(drop).unwrap_err(),
         control.list_topics(authorized(list, &cluster.admin())).await.map(drop).unwrap_err(),
     ] {
-        assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused:?}");
-        assert!(refused.message().contains("node 3 is starting"), "{refused:?}");
+        assert_eq!(error.code(), tonic::Code::Unavailable, "{error:?}");
+        assert!(error.message().contains("node 3 is starting"), "{error:?}");
     }
 
     cluster.restart(0).await;
     cluster.restart(1).await;
     crate::support::until("the node knows the topic", async || match client.describe("nvm.jobs").await {
         Ok(_) => true,
-        Err(refused) => {
-            assert_eq!(refused.code(), ErrorCode::Overloaded, "{refused:?}");
+        Err(error) => {
+            assert_eq!(error.code(), ErrorCode::Overloaded, "{error:?}");
             false
         }
     })
     .await;
-    // Now it knows what does not exist, too.
+    // Once it has caught up, it can report that a topic does not exist.
     crate::support::until("the node knows all topics", async || {
         client.describe("nothing").await.unwrap_err().code() == ErrorCode::TargetNotFound
     })
@@ -212,10 +211,9 @@ async fn a_node_that_starts_does_not_deny_the_topics_that_exist() {
     cluster.shutdown().await;
 }
 
-/// The story: a topic is made while a node is away. The node comes back with its old data, in
-/// which the topic is not.
+/// A topic is created while a node is down. The node restarts with its old data, which lacks the topic.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_back_does_not_deny_what_was_made_while_it_was_away() {
+async fn a_restarted_node_does_not_report_newer_topics_as_missing() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, "early", 1).await.unwrap();
     cluster.stop(2).await;
@@ -224,14 +222,17 @@ async fn a_node_that_is_back_does_not_deny_what_was_made_while_it_was_away() {
     cluster.stop(1).await;
     cluster.restart(2).await;
     let mut client = cluster.connect(2, &cluster.admin()).await;
-    crate::support::until("what it knew it knows", async || client.describe("early").await.is_ok()).await;
+    crate::support::until("the node serves the topic that it already knew", async || {
+        client.describe("early").await.is_ok()
+    })
+    .await;
     assert_eq!(client.describe("late").await.unwrap_err().code(), ErrorCode::Overloaded);
     cluster.restart(0).await;
     cluster.restart(1).await;
     crate::support::until("the node knows the topic", async || match client.describe("late").await {
         Ok(_) => true,
-        Err(refused) => {
-            assert_eq!(refused.code(), ErrorCode::Overloaded, "{refused:?}");
+        Err(error) => {
+            assert_eq!(error.code(), ErrorCode::Overloaded, "{error:?}");
             false
         }
     })

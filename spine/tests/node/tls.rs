@@ -1,5 +1,5 @@
 //! Nodes with certificates, and clients that trust the right ones, the wrong ones or none.
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::time::Duration;
 
@@ -55,16 +55,16 @@ async fn a_client_needs_the_ca_of_the_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_tls_is_named_to_a_client_that_wants_it() {
+async fn a_tls_client_gets_a_handshake_error_from_a_plain_node() {
     let cluster = Cluster::start(1).await;
     let error = client(&cluster, 0, Some(&Certificates::generate().ca)).await.err().unwrap().to_string();
     assert!(error.contains("TLS handshake: ") && !error.contains('\n'), "{error}");
     cluster.shutdown().await;
 }
 
-/// Clients are sent on to leaders, which they reach with TLS too; peers want to see a certificate.
+/// Clients follow redirects to leaders over TLS, and the peer port requires a client certificate.
 #[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_with_certificates_replicate_and_keep_strangers_out() {
+async fn three_tls_nodes_replicate_and_reject_peers_without_a_certificate() {
     let ours = Certificates::generate();
     let cluster = Cluster::start_with(3, Some(&ours)).await;
     for server in 0..3 {
@@ -75,9 +75,9 @@ async fn three_nodes_with_certificates_replicate_and_keep_strangers_out() {
     let peer = TcpStream::connect(cluster.addresses[0].peer).await.unwrap();
     let stranger = TlsConnector::from(tls_client(ours.ca.as_bytes(), None).unwrap());
     let mut peer = stranger.connect(ServerName::try_from("127.0.0.1").unwrap(), peer).await.unwrap();
-    // The refusal may already be there before this is written.
+    // The rejection may arrive before this write.
     peer.write_all(b"hello").await.ok();
-    let refused = timeout(PATIENCE, peer.read_u8()).await.unwrap().unwrap_err().to_string();
-    assert!(refused.contains("CertificateRequired"), "{refused}");
+    let error = timeout(PATIENCE, peer.read_u8()).await.unwrap().unwrap_err().to_string();
+    assert!(error.contains("CertificateRequired"), "{error}");
     cluster.shutdown().await;
 }

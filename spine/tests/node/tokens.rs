@@ -1,5 +1,5 @@
-//! Tokens end, and those who have the next one go on.
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
+//! Token expiry and renewal.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::{
     convert::Infallible,
@@ -46,7 +46,7 @@ async fn expired(mut witness: Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_goes_on_with_the_next_token_of_its_client() {
+async fn a_connection_continues_with_a_renewed_token() {
     let cluster = Cluster::start(1).await;
     cluster.create(0, "events", 1).await.unwrap();
     let first = short_token(&cluster, &["subscribe:events"]);
@@ -55,13 +55,13 @@ async fn a_connection_goes_on_with_the_next_token_of_its_client() {
     assert!((1..=SHORT * 1_000).contains(&client.welcome.token_ms), "{}", client.welcome.token_ms);
     let wait_ms = 30_000;
     let waiting = client.send(Body::Fetch(wire::Fetch { wait_ms, ..fetch_from("events", 0) }), &[]).await;
-    // What is refused changes nothing.
+    // A rejected renewal changes nothing.
     let theirs = client.request(hello(cluster.token("other", &["publish:*"])), &[]).await.unwrap_err();
     assert_eq!((theirs.code(), theirs.field.as_str()), (ErrorCode::AuthenticationFailed, "token"));
     let eve = Claims { sub: "eve".into(), ..cluster.claims("acme", &["publish:*"]) };
     let eve = client.request(hello(cluster.signer.mint(&eve).unwrap()), &[]).await.unwrap_err();
     assert_eq!((eve.code(), eve.field.as_str()), (ErrorCode::AuthenticationFailed, "token"));
-    assert!(eve.message.contains("another subject"), "{}", eve.message);
+    assert!(eve.message.contains("different subject"), "{}", eve.message);
     let broken = client.request(hello("a.b.c".into()), &[]).await.unwrap_err();
     assert_eq!((broken.code(), broken.exact()), (ErrorCode::AuthenticationFailed, ErrorCode::TokenMalformed));
     let denied = client.produce("events", 0, batch(&["x"])).await.unwrap_err();
@@ -85,7 +85,7 @@ async fn a_connection_goes_on_with_the_next_token_of_its_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_outlives_its_tokens() {
+async fn a_client_keeps_working_across_token_renewals() {
     let cluster = Cluster::start(1).await;
     for topic in ["events", "quiet", "x.jobs"] {
         cluster.create(0, topic, 1).await.unwrap();
@@ -104,7 +104,7 @@ async fn a_program_outlives_its_tokens() {
     let mut waits = client.consumer("quiet", ConsumerOptions::default()).await.unwrap();
     let options = WorkerOptions { group: "g".into(), ..WorkerOptions::default() };
     let mut works = client.worker("x.jobs", options).await.unwrap();
-    // Both ask before their first token ends, and are answered when it has long ended.
+    // Both requests start before the first token expires, and are answered long after.
     let waits = tokio::spawn(async move { waits.next().await.unwrap().unwrap().payload });
     let works = tokio::spawn(async move {
         let job = works.next().await.unwrap().unwrap();
@@ -127,7 +127,7 @@ async fn a_program_outlives_its_tokens() {
     for number in 0..count {
         assert_eq!(reader.next().await.unwrap().unwrap().payload, number.to_string());
     }
-    assert!(reader.next().await.unwrap().is_none(), "each is there once");
+    assert!(reader.next().await.unwrap().is_none(), "each event is stored once");
     cluster.shutdown().await;
 }
 
@@ -136,7 +136,7 @@ fn write(path: &Path, token: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_waits_for_a_token_that_comes_late() {
+async fn a_client_waits_for_a_late_token_renewal() {
     let cluster = Cluster::start(1).await;
     cluster.create(0, "events", 1).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
@@ -148,13 +148,13 @@ async fn a_program_waits_for_a_token_that_comes_late() {
     let fixed = Sdk::connect(Options { token: first, ..options(&cluster) }).await.unwrap();
     let producer = client.producer("events", ProducerOptions::default()).await.unwrap();
     producer.publish(NewEvent::new("in time")).await.unwrap();
-    // A file that is being written, or was mistaken, is no reason to end either.
+    // A half-written or invalid token file must not stop the client either.
     write(&path, "junk");
     // Nodes count whole seconds.
-    until("the token has ended on each connection", async || now_seconds() > ends + 1).await;
+    until("the token has expired on every connection", async || now_seconds() > ends + 1).await;
     let publish = producer.publish(NewEvent::new("late"));
     tokio::pin!(publish);
-    // One that has nowhere to look for another token is told, by code.
+    // A client with a fixed token gets TOKEN_EXPIRED.
     let ended = async {
         loop {
             match fixed.describe_topic("events").await {
@@ -173,25 +173,25 @@ async fn a_program_waits_for_a_token_that_comes_late() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_that_are_no_good_at_the_start_are_told_apart() {
+async fn invalid_tokens_get_distinct_error_codes_on_connect() {
     let cluster = Cluster::start(1).await;
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("token");
-    let refused = async |token: &str| {
+    let connect_error = async |token: &str| {
         write(&path, token);
         Sdk::connect_with(options(&cluster), Credentials::token_file(&path)).await.err().unwrap()
     };
     let ended = Claims { exp: now_seconds() - 1, ..cluster.claims("acme", &[]) };
-    let error = refused(&cluster.signer.mint(&ended).unwrap()).await;
+    let error = connect_error(&cluster.signer.mint(&ended).unwrap()).await;
     assert_eq!(error.exact_code(), Some(ErrorCode::TokenExpired));
     assert_eq!(error.to_string(), "AUTHENTICATION_FAILED: the token has expired (TOKEN_EXPIRED)");
-    assert_eq!(refused("a.b.c").await.exact_code(), Some(ErrorCode::TokenMalformed));
+    assert_eq!(connect_error("a.b.c").await.exact_code(), Some(ErrorCode::TokenMalformed));
     let error = Sdk::connect(options(&cluster)).await.err().unwrap();
     assert_eq!(error.exact_code(), Some(ErrorCode::TokenMissing));
     let other = TokenKeyPair::generate().unwrap();
     let other = TokenSigner::from_pem(TokenAlgorithm::EdDSA, None, other.private_key_pem.as_bytes());
-    let error = refused(&other.unwrap().mint(&cluster.claims("acme", &[])).unwrap()).await;
-    assert_eq!(error.exact_code(), Some(ErrorCode::AuthenticationFailed), "it is not ours");
-    assert!(matches!(refused("").await, Error::Invalid { field, .. } if field == "token_file"));
+    let error = connect_error(&other.unwrap().mint(&cluster.claims("acme", &[])).unwrap()).await;
+    assert_eq!(error.exact_code(), Some(ErrorCode::AuthenticationFailed), "a token signed with another key");
+    assert!(matches!(connect_error("").await, Error::Invalid { field, .. } if field == "token_file"));
     cluster.shutdown().await;
 }

@@ -1,5 +1,5 @@
-//! Topics that programs make, settings that change while a topic is in use, and trims, on real nodes.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! Creating, altering and trimming topics on real nodes.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::support::{Cluster, authorized, batch_of, fetch_from, until};
 use arqon_proto::wire;
@@ -11,33 +11,33 @@ const RECORD_SIZE: usize = 200_000;
 
 async fn alter(
     cluster: &Cluster,
-    ask: usize,
+    via: usize,
     change: wire::AlterTopicRequest,
 ) -> Result<wire::TopicDescription, tonic::Status> {
     let request = authorized(change, &cluster.admin());
-    cluster.control(ask).await.alter_topic(request).await.map(tonic::Response::into_inner)
+    cluster.control(via).await.alter_topic(request).await.map(tonic::Response::into_inner)
 }
 
-async fn trim(cluster: &Cluster, ask: usize, request: wire::TrimTopicRequest) -> Result<Vec<u64>, tonic::Status> {
+async fn trim(cluster: &Cluster, via: usize, request: wire::TrimTopicRequest) -> Result<Vec<u64>, tonic::Status> {
     let request = authorized(request, &cluster.admin());
-    let answer = cluster.control(ask).await.trim_topic(request).await?.into_inner();
-    Ok(answer.partitions.iter().map(|at| at.log_start).collect())
+    let response = cluster.control(via).await.trim_topic(request).await?.into_inner();
+    Ok(response.partitions.iter().map(|at| at.log_start).collect())
 }
 
-/// How partition 0 is, as its leader says.
-async fn status(cluster: &Cluster, ask: usize, topic: &str) -> wire::PartitionStatus {
+/// The status of partition 0, from its leader.
+async fn status(cluster: &Cluster, via: usize, topic: &str) -> wire::PartitionStatus {
     let request = authorized(wire::DescribeTopic { topic: topic.into() }, &cluster.admin());
-    let answer = cluster.control(ask).await.describe_topic(request).await.unwrap().into_inner();
-    answer.leaders.into_iter().find(|status| status.partition == 0).expect("the leader answers")
+    let response = cluster.control(via).await.describe_topic(request).await.unwrap().into_inner();
+    response.leaders.into_iter().find(|status| status.partition == 0).expect("the leader answers")
 }
 
-/// Writes `count` events that do not compress, one a batch, to a partition.
+/// Writes `count` incompressible events to a partition, one per batch.
 async fn fill(cluster: &Cluster, topic: &str, partition: usize, count: u64) {
     fill_from(cluster, 0, topic, partition, count).await;
 }
 
-async fn fill_from(cluster: &Cluster, ask: usize, topic: &str, partition: usize, count: u64) {
-    let leader = cluster.leader_of(ask, topic, partition).await;
+async fn fill_from(cluster: &Cluster, via: usize, topic: &str, partition: usize, count: u64) {
+    let leader = cluster.leader_of(via, topic, partition).await;
     let mut client = cluster.connect(leader, &cluster.admin()).await;
     let mut random = StdRng::seed_from_u64(7);
     for _ in 0..count {
@@ -47,14 +47,14 @@ async fn fill_from(cluster: &Cluster, ask: usize, topic: &str, partition: usize,
     }
 }
 
-fn refusal<T: std::fmt::Debug>(answer: Result<T, tonic::Status>, code: tonic::Code, part: &str) {
-    let refused = answer.unwrap_err();
-    assert_eq!(refused.code(), code, "{refused:?}");
-    assert!(refused.message().contains(part), "{refused:?} should say {part:?}");
+fn assert_rejected<T: std::fmt::Debug>(response: Result<T, tonic::Status>, code: tonic::Code, part: &str) {
+    let error = response.unwrap_err();
+    assert_eq!(error.code(), code, "{error:?}");
+    assert!(error.message().contains(part), "{error:?} should say {part:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_makes_the_topics_that_it_needs_once() {
+async fn creating_a_topic_from_the_sdk_is_idempotent() {
     let cluster = Cluster::start(3).await;
     let client = async |index: usize, token: String| {
         let servers = [cluster.addresses[index].client.to_string()];
@@ -62,28 +62,28 @@ async fn a_program_makes_the_topics_that_it_needs_once() {
     };
     let programs = [client(0, cluster.admin()).await, client(1, cluster.admin()).await];
     let options = TopicOptions { partitions: 3, attempts_max: Some(2), ..Default::default() };
-    // Copies of a service start together.
+    // Two instances of a service start at the same time.
     let (one, other) =
         tokio::join!(programs[0].create_topic("a.jobs", options.clone()), programs[1].create_topic("a.jobs", options));
     let (one, other) = (one.unwrap(), other.unwrap());
     assert_eq!((one.partitions.len(), one.replication, one.attempts_max), (3, 3, 2));
     assert_eq!((one.topic_id, one.results_topic.as_str()), (other.topic_id, "a.results"));
-    // Each later start finds it as it is, whatever it asks for.
+    // Later calls return the existing topic, regardless of their options.
     let again = programs[0].create_topic("a.jobs", TopicOptions::default()).await.unwrap();
     assert_eq!((again.partitions.len(), again.attempts_max), (3, 2));
     let producer = programs[1].producer("a.jobs", ProducerOptions::default()).await.unwrap();
     producer.publish(NewEvent::new("ready to be written to")).await.unwrap();
     let endless = TopicOptions { retention: None, ..Default::default() };
-    let refused = programs[0].create_topic("b.events", endless).await.unwrap_err();
-    assert!(refused.to_string().contains("retention"), "{refused}");
+    let error = programs[0].create_topic("b.events", endless).await.unwrap_err();
+    assert!(error.to_string().contains("retention"), "{error}");
     let worker = client(2, cluster.token("acme", &["publish:a.*", "subscribe:a.*"])).await;
-    let refused = worker.create_topic("a.events", TopicOptions::default()).await.unwrap_err();
-    assert_eq!(refused.code(), Some(ErrorCode::AuthorizationDenied), "{refused}");
+    let error = worker.create_topic("a.events", TopicOptions::default()).await.unwrap_err();
+    assert_eq!(error.code(), Some(ErrorCode::AuthorizationDenied), "{error}");
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn partitions_that_are_added_can_be_written_at_once_and_the_old_ones_go_on() {
+async fn added_partitions_are_immediately_writable_and_existing_ones_keep_their_data() {
     let cluster = Cluster::start(3).await;
     cluster.create(0, "a.events", 1).await.unwrap();
     fill(&cluster, "a.events", 0, 1).await;
@@ -94,31 +94,32 @@ async fn partitions_that_are_added_can_be_written_at_once_and_the_old_ones_go_on
         fill(&cluster, "a.events", partition, 1).await;
     }
     assert_eq!(status(&cluster, 2, "a.events").await.committed, 2);
-    // A jobs topic grows with its companions until the first job is there.
+    // A jobs topic can grow, with its companions, until the first job is written.
     cluster.create(0, "a.jobs", 1).await.unwrap();
     let grow =
         |count| wire::AlterTopicRequest { topic: "a.jobs".into(), partitions: Some(count), ..Default::default() };
     alter(&cluster, 0, grow(2)).await.unwrap();
     for topic in ["a.jobs", "a.results", "a.jobs.dead"] {
         let mut client = cluster.connect(2, &cluster.admin()).await;
-        until("all nodes know", async || client.describe(topic).await.unwrap().partitions.len() == 2).await;
+        until("the node sees the new partitions", async || client.describe(topic).await.unwrap().partitions.len() == 2)
+            .await;
     }
     fill(&cluster, "a.jobs", 1, 1).await;
-    refusal(alter(&cluster, 2, grow(3)).await, tonic::Code::InvalidArgument, "holds jobs");
-    refusal(alter(&cluster, 2, grow(1)).await, tonic::Code::InvalidArgument, "never fewer");
-    // Whoever may not administer the topic may neither alter nor trim it.
+    assert_rejected(alter(&cluster, 2, grow(3)).await, tonic::Code::InvalidArgument, "holds jobs");
+    assert_rejected(alter(&cluster, 2, grow(1)).await, tonic::Code::InvalidArgument, "never fewer");
+    // Altering and trimming require the admin permission.
     let token = cluster.token("acme", &["publish:a.*", "subscribe:a.*"]);
     let mut control = cluster.control(0).await;
-    let refused = control.alter_topic(authorized(grow(3), &token)).await;
-    refusal(refused, tonic::Code::PermissionDenied, "admin:a.jobs");
+    let error = control.alter_topic(authorized(grow(3), &token)).await;
+    assert_rejected(error, tonic::Code::PermissionDenied, "admin:a.jobs");
     let request = wire::TrimTopicRequest { topic: "a.jobs".into(), ..Default::default() };
-    let refused = control.trim_topic(authorized(request, &token)).await;
-    refusal(refused, tonic::Code::PermissionDenied, "admin:a.jobs");
+    let error = control.trim_topic(authorized(request, &token)).await;
+    assert_rejected(error, tonic::Code::PermissionDenied, "admin:a.jobs");
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_size_limit_acts_on_the_running_partition() {
+async fn a_new_size_limit_applies_without_a_restart() {
     let cluster = Cluster::start(1).await;
     cluster.create(0, "a.events", 1).await.unwrap();
     fill(&cluster, "a.events", 0, 40).await;
@@ -126,13 +127,13 @@ async fn a_new_size_limit_acts_on_the_running_partition() {
     let change =
         wire::AlterTopicRequest { topic: "a.events".into(), retention_bytes: Some(2 << 20), ..Default::default() };
     alter(&cluster, 0, change).await.unwrap();
-    until("old segments go", async || status(&cluster, 0, "a.events").await.log_start > 0).await;
+    until("old segments are dropped", async || status(&cluster, 0, "a.events").await.log_start > 0).await;
     let status = status(&cluster, 0, "a.events").await;
-    assert!(status.size >= 2 << 20, "the limit is kept: {status:?}");
+    assert!(status.size >= 2 << 20, "retention keeps at least the configured size: {status:?}");
     cluster.shutdown().await;
 }
 
-/// Reads a node's own replica from `start` to `end`: every record, and none before.
+/// Checks that a node's replica has every record from `start` to `end`, and none before.
 async fn check_replica(cluster: &Cluster, node: usize, topic: &str, start: u64, end: u64) {
     let mut client = cluster.connect(node, &cluster.admin()).await;
     until("the replica is trimmed and has caught up", async || {
@@ -144,8 +145,8 @@ async fn check_replica(cluster: &Cluster, node: usize, topic: &str, start: u64, 
     })
     .await;
     let gone = wire::Fetch { any_replica: true, ..fetch_from(topic, start - 1) };
-    let refused = client.request(Body::Fetch(gone), &[]).await.unwrap_err();
-    assert_eq!((refused.code(), refused.log_start), (ErrorCode::OffsetOutOfRange, start));
+    let error = client.request(Body::Fetch(gone), &[]).await.unwrap_err();
+    assert_eq!((error.code(), error.log_start), (ErrorCode::OffsetOutOfRange, start));
     let mut next = start;
     while next < end {
         let fetch = wire::Fetch { any_replica: true, ..fetch_from(topic, next) };
@@ -159,11 +160,11 @@ async fn check_replica(cluster: &Cluster, node: usize, topic: &str, start: u64, 
     }
 }
 
-/// The story: an operator drops old events of topics that are in use. A node is away meanwhile: of
-/// one topic it lacks all that is kept, of the other it has most. What is dropped is gone
-/// everywhere and for good, whoever leads, and nothing else is.
+/// The administrator trims two topics while a node is down. The node lacks all retained events of one topic, and has
+/// most of the other. The trimmed events, and no others, are gone from every replica and stay gone after a leader
+/// change.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_trim_ends_at_a_segment_boundary_on_all_replicas_and_lasts() {
+async fn a_trim_is_durable_and_ends_at_the_same_segment_boundary_on_all_replicas() {
     let mut cluster = Cluster::start(3).await;
     for (topic, count) in [("far.events", 3), ("near.events", 35)] {
         cluster.create(0, topic, 1).await.unwrap();
@@ -171,7 +172,7 @@ async fn a_trim_ends_at_a_segment_boundary_on_all_replicas_and_lasts() {
     }
     let away = (cluster.leader_of(0, "far.events", 0).await + 1) % 3;
     for topic in ["far.events", "near.events"] {
-        until("the node that leaves has it all", async || {
+        until("the node to be stopped has caught up", async || {
             let mut client = cluster.connect(away, &cluster.admin()).await;
             let fetch = wire::Fetch { any_replica: true, ..fetch_from(topic, 2) };
             client.request(Body::Fetch(fetch), &[]).await.is_ok_and(|(_, body)| !body.is_empty())
@@ -179,7 +180,7 @@ async fn a_trim_ends_at_a_segment_boundary_on_all_replicas_and_lasts() {
         .await;
     }
     cluster.stop(away).await;
-    let ask = (away + 1) % 3;
+    let via = (away + 1) % 3;
     let request = |topic: &str, before| wire::TrimTopicRequest {
         topic: topic.into(),
         partition: Some(0),
@@ -187,18 +188,18 @@ async fn a_trim_ends_at_a_segment_boundary_on_all_replicas_and_lasts() {
     };
     let mut starts = Vec::new();
     for (topic, count) in [("far.events", 37), ("near.events", 5)] {
-        fill_from(&cluster, ask, topic, 0, count).await;
-        let start = trim(&cluster, ask, request(topic, 30)).await.unwrap()[0];
+        fill_from(&cluster, via, topic, 0, count).await;
+        let start = trim(&cluster, via, request(topic, 30)).await.unwrap()[0];
         assert!(start > 3 && start <= 30, "{topic}: {start}");
-        assert_eq!(status(&cluster, ask, topic).await.log_start, start);
-        // Asking for less changes nothing, and asking for more than there is is an error.
-        assert_eq!(trim(&cluster, ask, request(topic, 1)).await.unwrap(), [start]);
-        let beyond = trim(&cluster, ask, request(topic, 41)).await;
-        refusal(beyond, tonic::Code::OutOfRange, "ends at offset 40");
+        assert_eq!(status(&cluster, via, topic).await.log_start, start);
+        // Trimming to an earlier offset changes nothing, and trimming beyond the end is an error.
+        assert_eq!(trim(&cluster, via, request(topic, 1)).await.unwrap(), [start]);
+        let beyond = trim(&cluster, via, request(topic, 41)).await;
+        assert_rejected(beyond, tonic::Code::OutOfRange, "ends at offset 40");
         starts.push((topic, start));
     }
     let no_partition = wire::TrimTopicRequest { partition: None, ..request("far.events", 1) };
-    refusal(trim(&cluster, ask, no_partition).await, tonic::Code::InvalidArgument, "say which");
+    assert_rejected(trim(&cluster, via, no_partition).await, tonic::Code::InvalidArgument, "specify the partition");
     cluster.restart(away).await;
     cluster.wait_ready().await;
     for (topic, start) in &starts {
@@ -206,15 +207,15 @@ async fn a_trim_ends_at_a_segment_boundary_on_all_replicas_and_lasts() {
             check_replica(&cluster, node, topic, *start, 40).await;
         }
     }
-    // Another leader of each: the same start.
-    let leader = cluster.leader_of(ask, "far.events", 0).await;
+    // A new leader has the same log start.
+    let leader = cluster.leader_of(via, "far.events", 0).await;
     cluster.stop(leader).await;
     let left = (0..3).find(|node| *node != leader).unwrap();
     for (topic, start) in &starts {
         until("a leader answers", async || {
             let request = authorized(wire::DescribeTopic { topic: (*topic).into() }, &cluster.admin());
-            let answer = cluster.control(left).await.describe_topic(request).await.unwrap().into_inner();
-            answer.leaders.iter().any(|status| status.log_start == *start && status.committed == 40)
+            let response = cluster.control(left).await.describe_topic(request).await.unwrap().into_inner();
+            response.leaders.iter().any(|status| status.log_start == *start && status.committed == 40)
         })
         .await;
     }
@@ -222,7 +223,7 @@ async fn a_trim_ends_at_a_segment_boundary_on_all_replicas_and_lasts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_trim_by_time_takes_all_partitions_and_stops_before_what_a_queue_needs() {
+async fn a_trim_by_time_is_rejected_if_any_partition_has_unsettled_jobs() {
     let cluster = Cluster::start(1).await;
     cluster.create(0, "a.jobs", 2).await.unwrap();
     for partition in 0..2 {
@@ -244,9 +245,13 @@ async fn a_trim_by_time_takes_all_partitions_and_stops_before_what_a_queue_needs
         ..Default::default()
     };
     client.request(Body::Work(work), &[]).await.unwrap();
-    // Partition 0 could go; but the answer is for all of them, and nothing has happened.
-    refusal(trim(&cluster, 0, request.clone()).await, tonic::Code::InvalidArgument, "a.jobs/1 cannot be trimmed");
-    refusal(trim(&cluster, 0, request.clone()).await, tonic::Code::InvalidArgument, "\"slow\"");
+    // Partition 0 could be trimmed, but the request is rejected as a whole.
+    assert_rejected(
+        trim(&cluster, 0, request.clone()).await,
+        tonic::Code::InvalidArgument,
+        "a.jobs/1 cannot be trimmed",
+    );
+    assert_rejected(trim(&cluster, 0, request.clone()).await, tonic::Code::InvalidArgument, "\"slow\"");
     assert_eq!(status(&cluster, 0, "a.jobs").await.log_start, 0);
     let ack = wire::Ack {
         topic: "a.jobs".into(),

@@ -1,5 +1,5 @@
 //! Workers of the Rust SDK after a crash, and when a job is cancelled.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ async fn publish(client: &Client, topic: &str, partition: u32, job: NewEvent) {
     client.producer(topic, options).await.unwrap().submit(job).await.unwrap();
 }
 
-/// Publishes jobs, leases them to a worker that is never heard of again, and waits until they are pending.
+/// Publishes jobs, leases them to a worker that then disappears, and waits until they are pending.
 async fn crash_with(cluster: &Cluster, client: &Client, topic: &str, partition: u32, count: u32) {
     for _ in 0..count {
         // A job with an option is accepted only once the log has the newest format.
@@ -35,7 +35,7 @@ async fn crash_with(cluster: &Cluster, client: &Client, topic: &str, partition: 
     let mut raw = cluster.connect(0, &cluster.admin()).await;
     assert_eq!(raw.work(wire::Work { jobs_max: count, ..work }).await.unwrap().0.leases.len(), count as usize);
     let last = client.job_at(topic, partition, u64::from(count) - 1).unwrap();
-    crate::support::until("the leases end", async || {
+    crate::support::until("the leases expire", async || {
         last.describe().await.unwrap().state() == wire::JobState::Retrying
     })
     .await;
@@ -93,7 +93,7 @@ async fn two_workers_of_one_client_take_turns_with_the_jobs_of_a_dead_worker() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_that_collects_jobs_before_it_settles_any_is_not_blocked_for_ever() {
+async fn a_worker_that_batches_redelivered_jobs_does_not_deadlock() {
     let cluster = Cluster::start(1).await;
     let client = queue(&cluster, "a.jobs", 1).await;
     crash_with(&cluster, &client, "a.jobs", 0, 3).await;

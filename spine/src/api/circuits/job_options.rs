@@ -13,17 +13,17 @@ use crate::{
 pub(super) fn check(state: &MetadataState, tenant: &str, edge: &EdgeSpec) -> Result<(), Error> {
     let Some(options) = &edge.job else { return Ok(()) };
     state.require_format(FORMAT_OUTCOMES)?;
-    let refuse = |field: &str, problem: String| {
+    let reject = |field: &str, problem: String| {
         invalid(&format!("edges.{}.{field}", edge.name), format!("edge {:?}, {field}: {problem}", edge.name))
     };
-    JobOptions::compile(options).map_err(|(field, problem)| refuse(field, problem))?;
+    JobOptions::compile(options).map_err(|(field, problem)| reject(field, problem))?;
     let to = state.topic(tenant, &edge.to);
     if !derives(edge) || to.is_some_and(|to| to.config.class != TopicClass::Jobs.name()) {
         let problem = format!("edge {:?} has job options, but its target {:?} is not a jobs topic", edge.name, edge.to);
         return Err(invalid(&format!("edges.{}.to", edge.name), problem));
     }
     match JobOptions::fields_with(options, "keep").first() {
-        Some(field) if is_of_class(state, tenant, &edge.from, TopicClass::Results) => Err(refuse(
+        Some(field) if is_of_class(state, tenant, &edge.from, TopicClass::Results) => Err(reject(
             field,
             format!("results do not carry the options of their jobs, so there is nothing to keep; {SET}"),
         )),

@@ -18,13 +18,13 @@ impl MetadataState {
     pub(super) fn alter_topic(&mut self, command: &wire::AlterTopicCommand) -> Result<Arc<Topic>, Error> {
         let (tenant, name) = (&command.tenant, &command.name);
         if tenant == SYSTEM_TENANT {
-            return Err(invalid("name", format!("topic {name:?} belongs to the bus")));
+            return Err(invalid("name", format!("topic {name:?} is a system topic and cannot be altered")));
         }
-        let topic = self.meant_topic(tenant, name, command.topic_id)?;
+        let topic = self.expected_topic(tenant, name, command.topic_id)?;
         let config = altered(&topic.config, command)?;
         if command.keeps_unworked.is_some() {
             if config.class != TopicClass::Jobs.name() {
-                return Err(invalid("keeps_unworked", "only a jobs topic has jobs to keep"));
+                return Err(invalid("keeps_unworked", "this setting only applies to jobs topics"));
             }
             self.require_format(FORMAT_IDENTITY)?;
         }
@@ -34,7 +34,7 @@ impl MetadataState {
             let staying = self.nodes.iter().filter(|info| !info.leaving).count();
             if let Some(topic) = growing.iter().find(|topic| topic.config.replication as usize > staying) {
                 let problem = format!(
-                    "topic {:?} has {} replicas of each, which need as many nodes that stay, there are {staying}",
+                    "topic {:?} has {} replicas per partition, but only {staying} nodes are available",
                     topic.config.name, topic.config.replication
                 );
                 return Err(invalid("partitions", problem));
@@ -42,7 +42,10 @@ impl MetadataState {
             let added: u32 = growing.iter().map(|topic| config.partitions - topic.config.partitions).sum();
             let existing: usize = self.topics().map(|topic| topic.partitions.len()).sum();
             if existing + added as usize > PARTITION_TOTAL_MAX {
-                return Err(invalid("partitions", format!("the cluster would have more than {PARTITION_TOTAL_MAX}")));
+                return Err(invalid(
+                    "partitions",
+                    format!("the cluster would exceed the limit of {PARTITION_TOTAL_MAX} partitions"),
+                ));
             }
         }
         // Everything is checked: from here on nothing fails.
@@ -55,10 +58,10 @@ impl MetadataState {
     }
 
     /// The topic with this name, if it has the expected `id`.
-    pub(super) fn meant_topic(&self, tenant: &str, name: &str, id: u64) -> Result<Arc<Topic>, Error> {
+    pub(super) fn expected_topic(&self, tenant: &str, name: &str, id: u64) -> Result<Arc<Topic>, Error> {
         let topic = self.topic(tenant, name).ok_or_else(|| not_found("topic", name))?;
         if topic.id != id {
-            let message = format!("topic {name:?} was deleted and made again meanwhile");
+            let message = format!("topic {name:?} was deleted and re-created in the meantime");
             return Err(error(Why::NotFound, message).about(name));
         }
         Ok(topic.clone())
@@ -68,20 +71,20 @@ impl MetadataState {
     fn growing_with(&self, config: &wire::TopicConfig, empty: bool) -> Result<Vec<Arc<Topic>>, Error> {
         let (tenant, name) = (&config.tenant, &config.name);
         let own = self.topic(tenant, name).ok_or_else(|| not_found("topic", name))?.clone();
-        // Targets of circuits, once there are any, are refused here as well.
+        // Targets of circuits, once there are any, are rejected here as well.
         let is = |class: TopicClass| class.name() == config.class;
         if is(TopicClass::Events) || is(TopicClass::Streams) {
             return Ok(vec![own]);
         }
         if !is(TopicClass::Jobs) {
-            let problem = format!(
-                "topic {name:?} is of class {}: its partitions are added with those of its jobs topic",
-                config.class
-            );
+            let problem =
+                format!("topic {name:?} has class {}; add partitions to its jobs topic instead", config.class);
             return Err(invalid("partitions", problem));
         }
         if !empty {
-            let problem = format!("topic {name:?} holds jobs: partitions are added before the first one is written");
+            let problem = format!(
+                "topic {name:?} already holds jobs; partitions can only be added before the first job is written"
+            );
             return Err(invalid("partitions", problem));
         }
         let shares = |topic: &&Arc<Topic>| {
@@ -91,7 +94,8 @@ impl MetadataState {
         };
         if let Some(other) = self.topics_of(tenant).find(shares) {
             let problem = format!(
-                "{:?} has its results in {:?} too: the three must agree",
+                "cannot add partitions: {:?} also writes its results to {:?}, and all three topics must have the \
+                 same partition count",
                 other.config.name, config.results_topic
             );
             return Err(invalid("partitions", problem));
@@ -122,18 +126,20 @@ fn altered(known: &wire::TopicConfig, command: &wire::AlterTopicCommand) -> Resu
     config.retention_ms = command.retention_ms.unwrap_or(config.retention_ms);
     config.retention_bytes = command.retention_bytes.unwrap_or(config.retention_bytes);
     if config.retention_ms == 0 && config.retention_bytes == 0 {
-        return Err(invalid("retention", "a topic needs a retention by time or size"));
+        return Err(invalid("retention", "a topic needs a retention limit, by time or by size"));
     }
     if let Some(attempts_max) = command.attempts_max {
         if config.class != TopicClass::Jobs.name() {
-            return Err(invalid("attempts_max", "only a jobs topic has one"));
+            return Err(invalid("attempts_max", "this setting only applies to jobs topics"));
         }
         config.attempts_max = if attempts_max == 0 { limits::ATTEMPT_COUNT_DEFAULT } else { attempts_max };
     }
     if let Some(partitions) = command.partitions {
         if partitions < config.partitions {
-            let problem =
-                format!("topic {:?} has {} partitions: there can be more, never fewer", config.name, config.partitions);
+            let problem = format!(
+                "topic {:?} has {} partitions; it can get more, but never fewer",
+                config.name, config.partitions
+            );
             return Err(invalid("partitions", problem));
         }
         if partitions > limits::PARTITION_COUNT_MAX {
@@ -185,11 +191,11 @@ mod tests {
         let mut command =
             wire::AlterTopicCommand { tenant: "acme".into(), name: name.into(), topic_id, ..Default::default() };
         change(&mut command);
-        run(state, Command::AlterTopic(command)).map(|topic| topic.expect("the topic as it is now"))
+        run(state, Command::AlterTopic(command)).map(|topic| topic.expect("the altered topic"))
     }
 
     #[test]
-    fn what_is_named_changes_and_the_rest_stays() {
+    fn only_the_given_settings_change() {
         let mut state = with_topics(&["a.events", "a.jobs"]);
         let before = state.topic("acme", "a.events").unwrap().clone();
         let after = alter(&mut state, "a.events", |c| c.retention_bytes = Some(77)).unwrap();
@@ -202,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn added_partitions_keep_the_old_ones_and_have_numbers_of_their_own() {
+    fn adding_partitions_keeps_existing_ones_and_allocates_new_groups() {
         let mut state = with_topics(&["a.events", "b.events"]);
         let before = state.topic("acme", "a.events").unwrap().clone();
         let after = alter(&mut state, "a.events", |c| c.partitions = Some(5)).unwrap();
@@ -212,17 +218,17 @@ mod tests {
         let unique: std::collections::HashSet<u64> = groups.iter().copied().collect();
         assert_eq!(unique.len(), groups.len());
         assert!(groups.iter().all(|group| *group < state.next_group()));
-        // The same again changes nothing.
+        // Repeating the command changes nothing.
         let state_before = state.clone();
         alter(&mut state, "a.events", |c| c.partitions = Some(5)).unwrap();
         assert_eq!(state, state_before);
     }
 
     #[test]
-    fn an_empty_jobs_topic_grows_with_its_companions_and_one_with_jobs_does_not() {
+    fn only_an_empty_jobs_topic_can_grow_and_its_companions_grow_too() {
         let mut state = with_topics(&["a.jobs"]);
-        let refused = alter(&mut state, "a.jobs", |c| c.partitions = Some(3)).unwrap_err();
-        assert_eq!((refused.why, refused.field.as_str()), (Why::Invalid, "partitions"));
+        let error = alter(&mut state, "a.jobs", |c| c.partitions = Some(3)).unwrap_err();
+        assert_eq!((error.why, error.field.as_str()), (Why::Invalid, "partitions"));
         alter(&mut state, "a.jobs", |c| (c.partitions, c.empty) = (Some(3), true)).unwrap();
         for name in ["a.jobs", "a.results", "a.jobs.dead"] {
             let topic = state.topic("acme", name).unwrap();
@@ -230,9 +236,10 @@ mod tests {
         }
     }
 
-    /// After most nodes were lost, the companions of a jobs topic may ask for more copies than there are nodes.
+    /// After an unsafe recovery, the companions of a jobs topic may have a replication factor above the number of
+    /// nodes.
     #[test]
-    fn no_topic_gets_two_copies_of_a_partition_on_one_node() {
+    fn adding_partitions_never_places_two_replicas_on_one_node() {
         let mut state = with_topics(&["a.results"]);
         let config = wire::TopicConfig {
             tenant: "acme".into(),
@@ -247,14 +254,14 @@ mod tests {
         let recovery = wire::UnsafeRecoveryCommand { lost: vec![2, 3], ..Default::default() };
         run(&mut state, Command::UnsafeRecovery(recovery)).unwrap();
         let before = state.clone();
-        let refused = alter(&mut state, "a.jobs", |c| (c.partitions, c.empty) = (Some(3), true)).unwrap_err();
-        assert_eq!((refused.why, refused.field.as_str()), (Why::Invalid, "partitions"));
-        assert!(refused.message.contains("\"a.results\" has 3 replicas"), "{}", refused.message);
+        let error = alter(&mut state, "a.jobs", |c| (c.partitions, c.empty) = (Some(3), true)).unwrap_err();
+        assert_eq!((error.why, error.field.as_str()), (Why::Invalid, "partitions"));
+        assert!(error.message.contains("\"a.results\" has 3 replicas"), "{}", error.message);
         assert_eq!(state, before);
     }
 
     #[test]
-    fn what_cannot_be_is_refused_naming_the_field_and_changes_nothing() {
+    fn invalid_settings_are_rejected_naming_the_field_and_change_nothing() {
         let mut state = with_topics(&["a.events", "a.jobs", "b.results"]);
         let shared = wire::TopicConfig {
             tenant: "acme".into(),
@@ -280,9 +287,9 @@ mod tests {
             ("a.events", |c| c.tenant = "system".into(), "name"),
         ];
         for (name, change, field) in cases {
-            let refused = alter(&mut state, name, change).expect_err(field);
-            assert_eq!((refused.why, refused.field.as_str()), (Why::Invalid, field), "{name}");
-            assert!(!refused.message.contains('\n'));
+            let error = alter(&mut state, name, change).expect_err(field);
+            assert_eq!((error.why, error.field.as_str()), (Why::Invalid, field), "{name}");
+            assert!(!error.message.contains('\n'));
         }
         let other = alter(&mut state, "a.events", |c| c.topic_id += 1).unwrap_err();
         assert_eq!(other.why, Why::NotFound);

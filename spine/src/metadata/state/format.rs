@@ -29,8 +29,8 @@ impl MetadataState {
         if self.format() >= format {
             return Ok(());
         }
-        let message =
-            "the cluster's upgrade is not finished: `arqon cluster finish-upgrade` when all nodes run this program";
+        let message = "the cluster upgrade is not finished; run `arqon cluster finish-upgrade` once all nodes run this \
+             version";
         Err(error(Why::UpgradeUnfinished, message))
     }
 
@@ -42,10 +42,10 @@ impl MetadataState {
 
     pub(super) fn raise_format(&mut self, format: u32) -> Result<(), Error> {
         if self.nodes.is_empty() {
-            return Err(error(Why::Overloaded, "the cluster is not formed yet"));
+            return Err(error(Why::Overloaded, "the cluster is not bootstrapped yet"));
         }
         if format <= self.format() {
-            return Err(invalid("format", format!("the cluster has format {} already", self.format())));
+            return Err(invalid("format", format!("the cluster already has format {}", self.format())));
         }
         if self.format() < FORMAT_IDENTITY && format >= FORMAT_IDENTITY {
             self.identified_from = self.next_topic;
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn topics_made_after_the_upgrade_are_known_by_their_id_and_older_ones_by_name() {
+    fn only_topics_created_after_the_upgrade_are_identified_by_id() {
         let mut state = MetadataState::default();
         let raise =
             |state: &mut MetadataState, format| run(state, Command::RaiseFormat(wire::RaiseFormatCommand { format }));

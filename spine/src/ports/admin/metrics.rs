@@ -48,15 +48,15 @@ pub(crate) struct MetricSources {
 pub(super) fn registry(node: MetricSources) -> Registry {
     let mut registry = Registry::with_prefix("arqon");
     node.clients.register(&mut registry);
-    let told = [
+    let labels = [
         ("program", node.program.clone()),
         ("peer_protocol", PEER_VERSIONS.to_string()),
         ("client_protocol", CLIENT_VERSIONS.to_string()),
     ];
     registry.register(
         "build",
-        "The program that runs here, and the protocols that it speaks",
-        Info::new(told.to_vec()),
+        "Version of the binary, and the protocol versions that it supports",
+        Info::new(labels.to_vec()),
     );
     registry.register_collector(Box::new(node));
     registry
@@ -78,7 +78,7 @@ impl Collector for MetricSources {
         out.health(self)?;
         out.capacity(self)?;
         out.halted(self)?;
-        out.gauge("operators_live", "Operators that send heartbeats", self.operators.live_count() as i64)
+        out.gauge("operators_live", "Operator instances with a recent heartbeat", self.operators.live_count() as i64)
     }
 }
 
@@ -103,7 +103,7 @@ impl Out<'_> {
     fn time_gauge(&mut self, name: &str, help: &str, value_ms: i64) -> fmt::Result {
         let encoder = self.0.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?;
         ConstGauge::new(value_ms as f64 / 1e3).encode(encoder)?;
-        self.gauge(&format!("{name}_ms"), &format!("Deprecated, read arqon_{name}_seconds"), value_ms)
+        self.gauge(&format!("{name}_ms"), &format!("Deprecated: use arqon_{name}_seconds"), value_ms)
     }
 
     /// Always emits every bucket, even empty ones, so that histograms can be aggregated across nodes and over time.
@@ -129,25 +129,29 @@ impl Out<'_> {
         self.counter("log_written_bytes", "Bytes of entries written to segments", &metrics.written_size)?;
         self.counter("log_flushes", "Flush groups made durable", &metrics.flush_count)?;
         self.counter("log_segments_created", "Segments created", &metrics.roll_count)?;
-        self.counter("log_segments_recycled", "Of these, in the file of a purged one", &metrics.recycled_count)?;
-        self.gauge("log_pool_bytes", "Bytes of files that wait to be a segment again", load(&metrics.pool_size))?;
-        self.counter("log_damaged_reads", "Reads that met damaged entries", &metrics.damaged_read_count)?;
-        self.gauge("log_damage", "Ranges of damaged entries known of", load(&metrics.damage_count))?;
+        self.counter(
+            "log_segments_recycled",
+            "Segments created by reusing the file of a purged segment",
+            &metrics.recycled_count,
+        )?;
+        self.gauge("log_pool_bytes", "Size of purged segment files kept for reuse", load(&metrics.pool_size))?;
+        self.counter("log_damaged_reads", "Reads that hit damaged entries", &metrics.damaged_read_count)?;
+        self.gauge("log_damage", "Ranges of damaged entries that are not repaired yet", load(&metrics.damage_count))?;
         self.counter("log_damage_found", "Ranges of damaged entries found", &metrics.damage_found_count)?;
         self.counter("log_damage_repaired", "Ranges of damaged entries repaired", &metrics.repaired_count)?;
-        self.counter("log_scrubbed_bytes", "Bytes that the scrubber has checked", &metrics.scrubbed_size)?;
-        self.counter("log_scrub_rounds", "Rounds of the scrubber over all segments", &metrics.scrub_round_count)?;
-        self.gauge("log_queue_entries", "Entries that wait for their flush", load(&metrics.queue_depth))?;
-        self.gauge("log_queue_bytes", "Bytes that wait for their flush", load(&metrics.queue_size))?;
+        self.counter("log_scrubbed_bytes", "Bytes checked by the scrubber", &metrics.scrubbed_size)?;
+        self.counter("log_scrub_rounds", "Scrubber passes over all segments", &metrics.scrub_round_count)?;
+        self.gauge("log_queue_entries", "Entries waiting to be flushed", load(&metrics.queue_depth))?;
+        self.gauge("log_queue_bytes", "Bytes waiting to be flushed", load(&metrics.queue_size))?;
         self.gauge("log_poisoned", "Logs closed for writing by a failed write or sync", load(&metrics.poisoned_count))?;
         self.histogram(
             "log_flush",
-            "From the write of a flush group to the end of its fdatasync",
+            "Time from the write of a flush group to the end of its fdatasync",
             &metrics.flush_latency,
         )?;
         self.histogram(
             "log_append",
-            "From the first append of a flush group to the end of its fdatasync",
+            "Time from the first append of a flush group to the end of its fdatasync",
             &metrics.append_latency,
         )
     }
@@ -156,28 +160,28 @@ impl Out<'_> {
         let health = &node.health;
         let space = health.space();
         let size = |size: u64| i64::try_from(size).unwrap_or(i64::MAX);
-        self.gauge("disk_free_bytes", "What the disk of the data directory still takes", size(space.free_size))?;
-        self.gauge("disk_reserve_bytes", "Below this much free no new records are taken", size(space.reserve_size))?;
-        if let Some(ends) = node.certificates.as_ref().and_then(|certificates| certificates.ends()) {
-            let help = "When the certificate of this node ends, in seconds since 1970";
-            self.gauge("certificate_expiry_timestamp_seconds", help, size(ends))?;
+        self.gauge("disk_free_bytes", "Free space on the disk of the data directory", size(space.free_size))?;
+        self.gauge(
+            "disk_reserve_bytes",
+            "Free disk space below which new records are rejected",
+            size(space.reserve_size),
+        )?;
+        if let Some(expires_at) = node.certificates.as_ref().and_then(|certificates| certificates.expires_at()) {
+            let help = "Expiry time of this node's TLS certificate, in Unix seconds";
+            self.gauge("certificate_expiry_timestamp_seconds", help, size(expires_at))?;
         }
         self.gauge(
             "token_keys_lacking",
-            "Keys for tokens that most nodes have and this one lacks",
+            "Token keys that most nodes have and this node lacks",
             health.token_keys.lacking() as i64,
         )?;
-        self.time_gauge("clock_skew", "How far the clock is ahead of the median of the nodes", health.skew_ms())?;
+        self.time_gauge("clock_skew", "How far this node's clock is ahead of the cluster median", health.skew_ms())?;
         self.gauge(
             "clock_off",
-            "1 while the clock is so wrong that the node leads nothing",
-            health.is_clock_off().into(),
+            "1 while clock skew makes this node give up leadership",
+            health.is_clock_skewed().into(),
         )?;
-        self.time_gauge(
-            "clock_lateness",
-            "How much later than due the node last looked at the clocks",
-            size(health.lateness_ms()),
-        )
+        self.time_gauge("clock_lateness", "How late the last clock check started", size(health.lateness_ms()))
     }
 
     fn capacity(&mut self, node: &MetricSources) -> fmt::Result {
@@ -185,7 +189,7 @@ impl Out<'_> {
         let gauges = [
             ("replicas", "Partition replicas placed on this node", capacity.replica_count()),
             ("replicas_max", "Partition replicas that this node can hold", capacity.replica_limit().count),
-            ("connections_max", "Client connections that this node accepts", capacity.clients.count_max()),
+            ("connections_max", "Maximum number of client connections", capacity.clients.count_max()),
             ("log_open_files", "File descriptors held by logs", capacity.log_file_count()),
         ];
         gauges
@@ -195,7 +199,7 @@ impl Out<'_> {
 
     fn halted(&mut self, node: &MetricSources) -> fmt::Result {
         let halted = halted_partitions(&node.router);
-        self.gauge("replicas_stopped", "Replicas here that a panic has stopped", halted.len() as i64)?;
+        self.gauge("replicas_stopped", "Local replicas stopped by a panic", halted.len() as i64)?;
         let help = "1 for each partition that a panic has stopped on this node";
         let mut encoder = self.0.encode_descriptor("partition_stopped", help, None, MetricType::Gauge)?;
         for halted in halted {
@@ -210,32 +214,40 @@ impl Out<'_> {
         self.counter("produce_batches", "Batches committed", &metrics.batch_count)?;
         self.counter("produce_records", "Records committed", &metrics.record_count)?;
         self.counter("produce_bytes", "Bytes committed", &metrics.batch_size)?;
-        self.counter("produce_duplicates", "Batches refused as known", &metrics.duplicate_count)?;
-        self.counter("overloaded", "Batches and requests pushed back", &metrics.overloaded_count)?;
-        self.counter("jobs_granted", "Jobs handed out", &metrics.granted_count)?;
-        self.counter("jobs_redelivered", "Jobs handed out again", &metrics.redelivered_count)?;
-        self.counter("jobs_expired", "Leases that ran out", &metrics.expired_count)?;
+        self.counter("produce_duplicates", "Batches rejected as duplicates", &metrics.duplicate_count)?;
+        self.counter("overloaded", "Batches and requests rejected by backpressure", &metrics.overloaded_count)?;
+        self.counter("jobs_granted", "Jobs leased to workers", &metrics.granted_count)?;
+        self.counter("jobs_redelivered", "Jobs delivered again after an earlier attempt", &metrics.redelivered_count)?;
+        self.counter("jobs_expired", "Leases that expired", &metrics.expired_count)?;
         self.counter("jobs_dead", "Jobs moved to a dead-letter topic", &metrics.dead_count)?;
         self.counter(
             "jobs_dropped_unworked",
-            "Jobs that a topic's limits dropped before anybody had worked on one",
+            "Jobs dropped by retention before any worker processed them",
             &metrics.dropped_unworked_count,
         )?;
-        self.gauge("jobs_leased", "Jobs leased now on partitions led here", load_signed(&metrics.leased_count))?;
-        self.histogram("produce_commit", "From the receipt of a batch to its commit", &metrics.produce_latency)?;
-        self.histogram("work", "From a worker's request to its jobs", &metrics.work_latency)
+        self.gauge(
+            "jobs_leased",
+            "Jobs currently leased on partitions led by this node",
+            load_signed(&metrics.leased_count),
+        )?;
+        self.histogram("produce_commit", "Time from receiving a batch to committing it", &metrics.produce_latency)?;
+        self.histogram("work", "Time from a worker's request to the lease of its jobs", &metrics.work_latency)
     }
 
     fn metadata(&mut self, node: &MetricSources) -> fmt::Result {
         let log = node.router.metadata.group().log();
         let after = |position: Option<LogPosition>| position.map_or(0, |position| position.index.0 + 1) as i64;
-        self.gauge("metadata_log_start", "First entry retained of the log of the metadata", after(log.purged()))?;
-        self.gauge("metadata_log_end", "Entry after the last one in the log of the metadata", after(log.last()))
+        self.gauge("metadata_log_start", "Index of the first retained entry of the metadata log", after(log.purged()))?;
+        self.gauge("metadata_log_end", "Index after the last entry of the metadata log", after(log.last()))
     }
 
     fn positions(&mut self, node: &MetricSources) -> fmt::Result {
         let quarantined = node.router.replicas.quarantined().len() as i64;
-        self.gauge("replicas_quarantined", "Replicas here that may not be trusted any more", quarantined)?;
+        self.gauge(
+            "replicas_quarantined",
+            "Local replicas that are quarantined because their data cannot be trusted",
+            quarantined,
+        )?;
         let open = node.router.replicas.open();
         // A re-created topic may briefly appear twice; the newer one wins.
         let statuses: BTreeMap<PartitionLabels, wire::PartitionStatus> = open
@@ -252,11 +264,13 @@ impl Out<'_> {
             .collect();
         type Read = fn(&wire::PartitionStatus) -> u64;
         let gauges: [(&str, &str, Read); 5] = [
-            ("partition_leader", "1 where this node leads the partition", |status| u64::from(status.leader)),
+            ("partition_leader", "1 if this node leads the partition", |status| u64::from(status.leader)),
             ("partition_log_start", "First offset retained", |status| status.log_start),
             ("partition_log_end", "Offset after the last record in the log", |status| status.log_end),
             ("partition_bytes", "Bytes of entries in the local log", |status| status.size),
-            ("partition_committed", "Offset after the last record that can be read", |status| status.committed),
+            ("partition_committed", "Offset after the last committed record (high watermark)", |status| {
+                status.committed
+            }),
         ];
         for (name, help, read) in gauges {
             let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
@@ -266,11 +280,11 @@ impl Out<'_> {
         }
         type ReadQueue = fn(&wire::PartitionStatus, &wire::QueueStatus) -> u64;
         let queue_gauges: [(&str, &str, ReadQueue); 3] = [
-            ("queue_lag", "Jobs committed and not settled", |status, queue| {
+            ("queue_lag", "Committed jobs from the first unsettled one onwards", |status, queue| {
                 status.committed.saturating_sub(queue.floor)
             }),
-            ("queue_leased", "Jobs leased", |_, queue| queue.leased),
-            ("queue_pending", "Jobs that wait for another attempt", |_, queue| queue.pending),
+            ("queue_leased", "Jobs currently leased", |_, queue| queue.leased),
+            ("queue_pending", "Jobs waiting for a retry", |_, queue| queue.pending),
         ];
         for (name, help, read) in queue_gauges {
             let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   reader ─┬─ client 0: the Shield itself
-//!           ├─ client 7 ── queue ── receive ── Requests ─┬─ answers ── writer
+//!           ├─ client 7 ── queue ── receive ── Requests ─┬─ responses ── writer
 //!           └─ client 8 ── queue ── receive ── Requests ─┘
 //! ```
 
@@ -17,7 +17,7 @@ use tokio::sync::{
 use wire::frame::Body;
 
 use super::{
-    ClientPort, SILENCE_MAX,
+    ClientPort, IDLE_TIMEOUT,
     budget::Budget,
     reader::{FrameReader, ReadError, Received},
     receive,
@@ -45,10 +45,10 @@ impl Frames {
     pub(super) async fn next(&mut self) -> Result<Received, ReadError> {
         match self {
             Self::Connection(reader, attached) => loop {
-                let received = reader.next(limits::FRAME_SIZE_MAX, SILENCE_MAX).await?;
+                let received = reader.next(limits::FRAME_SIZE_MAX, IDLE_TIMEOUT).await?;
                 let is_for_others = received.client > 0 || matches!(received.frame.body, Some(Body::Attach(_)));
                 match attached {
-                    Some(attached) if is_for_others => attached.take(received).await,
+                    Some(attached) if is_for_others => attached.dispatch(received).await,
                     _ => return Ok(received),
                 }
             },
@@ -57,23 +57,23 @@ impl Frames {
     }
 }
 
-/// Where the frames of each client go, by its number.
+/// The frame queue of each client, by client id.
 struct Queues {
     by_client: BTreeMap<u64, mpsc::Sender<Box<Received>>>,
     /// Queue count at which closed queues are next pruned.
-    look_count: usize,
+    prune_count: usize,
 }
 
 impl Queues {
     fn new() -> Self {
-        Self { by_client: BTreeMap::new(), look_count: QUEUE_COUNT_LOW }
+        Self { by_client: BTreeMap::new(), prune_count: QUEUE_COUNT_LOW }
     }
 
     /// Adds a queue for a client; `None` if there are too many. Sessions end on their own when their tokens expire.
     fn add(&mut self, client: u64) -> Option<mpsc::Receiver<Box<Received>>> {
-        if self.by_client.len() >= self.look_count {
+        if self.by_client.len() >= self.prune_count {
             self.by_client.retain(|_, queue| !queue.is_closed());
-            self.look_count = (self.by_client.len() * 2).clamp(QUEUE_COUNT_LOW, limits::SHIELD_CLIENT_COUNT_MAX);
+            self.prune_count = (self.by_client.len() * 2).clamp(QUEUE_COUNT_LOW, limits::SHIELD_CLIENT_COUNT_MAX);
         }
         if self.by_client.len() >= limits::SHIELD_CLIENT_COUNT_MAX {
             return None;
@@ -96,7 +96,7 @@ pub(super) struct Attached {
 pub(super) struct Connection {
     pub(super) port: Arc<ClientPort>,
     pub(super) budget: Arc<Budget>,
-    pub(super) answers: mpsc::Sender<Outgoing>,
+    pub(super) responses: mpsc::Sender<Outgoing>,
     pub(super) version: u32,
     pub(super) shield: IpAddr,
 }
@@ -107,7 +107,7 @@ impl Attached {
     }
 
     /// Dispatches a frame to its client without waiting for that client.
-    async fn take(&mut self, mut received: Received) {
+    async fn dispatch(&mut self, mut received: Received) {
         let (client, request_id) = (received.client, received.frame.request_id);
         match received.frame.body {
             Some(Body::Attach(attach)) => return self.attach(request_id, attach).await,
@@ -116,71 +116,75 @@ impl Attached {
         }
         if received.size > SMALL_SIZE_MAX {
             let Ok(memory) = self.queued.clone().try_acquire_many_owned(received.size as u32) else {
-                return self.refuse(client, request_id, "the requests of other clients wait for memory").await;
+                return self
+                    .reject(client, request_id, "the connection's request queue is out of memory; retry later")
+                    .await;
             };
             received.memory = Some(memory);
         }
         let Some(queue) = self.queues.by_client.get(&client) else { return self.detach(client).await };
         match queue.try_send(Box::new(received)) {
             Ok(()) => {}
-            Err(TrySendError::Full(_)) => self.refuse(client, request_id, "too many requests wait already").await,
+            Err(TrySendError::Full(_)) => {
+                self.reject(client, request_id, "this client has too many queued requests; retry later").await
+            }
             Err(TrySendError::Closed(_)) => self.detach(client).await,
         }
     }
 
     async fn attach(&mut self, request_id: u64, attach: wire::Attach) {
         if attach.client == 0 || self.queues.by_client.contains_key(&attach.client) {
-            let refused = invalid("client", "the number is that of another client").into();
-            send(&self.connection.answers, 0, request_id, Body::Error(refused)).await;
+            let error = invalid("client", "the client id is 0 or already in use on this connection").into();
+            send(&self.connection.responses, 0, request_id, Body::Error(error)).await;
             return;
         }
         let Some(frames) = self.queues.add(attach.client) else {
-            return self.refuse(0, request_id, "too many clients share this connection").await;
+            return self.reject(0, request_id, "too many clients share this connection").await;
         };
-        tokio::spawn(attend(self.connection.clone(), request_id, attach, frames));
+        tokio::spawn(run_session(self.connection.clone(), request_id, attach, frames));
     }
 
-    async fn refuse(&self, client: u64, request_id: u64, why: &str) {
-        send(&self.connection.answers, client, request_id, Body::Error(overloaded(why).into())).await;
+    async fn reject(&self, client: u64, request_id: u64, reason: &str) {
+        send(&self.connection.responses, client, request_id, Body::Error(overloaded(reason).into())).await;
     }
 
     /// Notifies the Shield that the client is not, or no longer, attached.
     async fn detach(&mut self, client: u64) {
         self.queues.by_client.remove(&client);
-        send(&self.connection.answers, client, 0, Body::Detach(wire::Detach {})).await;
+        send(&self.connection.responses, client, 0, Body::Detach(wire::Detach {})).await;
     }
 }
 
 /// Runs an attached client's session, starting with its first frame.
-fn attend(
+fn run_session(
     connection: Connection,
     request_id: u64,
     attach: wire::Attach,
     frames: mpsc::Receiver<Box<Received>>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let Connection { port, budget, answers, version, shield } = connection;
+        let Connection { port, budget, responses, version, shield } = connection;
         let client = attach.client;
         let session = match port.identity.authenticate(&attach.token).await {
             Ok(session) => session,
-            Err(refused) => {
+            Err(error) => {
                 port.metrics.refused_handshakes.inc();
-                tracing::warn!(%shield, program = attach.program, reason = refused.to_string(), "a client is refused");
-                send(&answers, 0, request_id, Body::Error(refused.into())).await;
+                tracing::warn!(%shield, program = attach.program, reason = error.to_string(), "client rejected");
+                send(&responses, 0, request_id, Body::Error(error.into())).await;
                 return;
             }
         };
         let welcome = welcome(&port, &session, version);
-        if !send(&answers, 0, request_id, Body::Welcome(welcome.clone())).await {
+        if !send(&responses, 0, request_id, Body::Welcome(welcome.clone())).await {
             return;
         }
-        let requests = Requests::new(port.clone(), budget, session, attach.credit_bytes, answers, client);
+        let requests = Requests::new(port.clone(), budget, session, attach.credit_bytes, responses, client);
         port.metrics.attached_clients.inc();
-        let (farewell, end) = receive(&port, &requests, &mut Frames::Queue(frames), &welcome).await;
+        let (last_error, end) = receive(&port, &requests, &mut Frames::Queue(frames), &welcome).await;
         port.metrics.attached_clients.dec();
-        tracing::debug!(%shield, client, end, "session of a client of a Shield ended");
-        if let Some(refused) = farewell {
-            requests.send(0, Body::Error(refused)).await;
+        tracing::debug!(%shield, client, end, "Shield client session ended");
+        if let Some(error) = last_error {
+            requests.send(0, Body::Error(error)).await;
             requests.finish().await;
             requests.send(0, Body::Detach(wire::Detach {})).await;
         }
@@ -192,14 +196,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_whose_sessions_have_ended_take_no_places() {
+    fn queues_of_ended_sessions_are_pruned() {
         let mut queues = Queues::new();
-        let standing: Vec<_> = (1..=10).map(|client| queues.add(client)).collect();
+        let open: Vec<_> = (1..=10).map(|client| queues.add(client)).collect();
         for client in 11..=1_000 {
             drop(queues.add(client));
         }
         assert!(queues.by_client.len() <= QUEUE_COUNT_LOW, "{}", queues.by_client.len());
         assert!((1..=10).all(|client| queues.by_client.contains_key(&client)));
-        drop(standing);
+        drop(open);
     }
 }

@@ -21,12 +21,12 @@ use tokio::sync::{Mutex, MutexGuard, OwnedSemaphorePermit, Semaphore};
 
 /// Maximum size of pending requests per connection, in bytes. Reading pauses at this limit.
 const RECEIVED_SIZE_MAX: usize = 32 << 20;
-/// The most that one connection holds for answers not sent, whatever is free, in bytes.
+/// Maximum size of unsent responses per connection, in bytes, however much memory is free.
 const SENDING_SIZE_MAX: usize = 16 << 20;
 /// A connection may hold 1/N of the free response memory.
 const FREE_PART: usize = 16;
-/// Answers are not made smaller than this when memory is short, in bytes.
-const ANSWER_SIZE_LOW: usize = 64 << 10;
+/// Lower bound for the response size limit when memory is short, in bytes.
+const RESPONSE_SIZE_LOW: usize = 64 << 10;
 /// A connection may hold 1/N of the free long-poll permits.
 const FREE_REQUESTS_PART: usize = 8;
 /// A connection may always hold this many long-poll permits, as long as any are free.
@@ -90,18 +90,18 @@ pub(super) struct Share {
     received: Arc<Semaphore>,
     sending: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
-    turn: Mutex<()>,
+    lock: Mutex<()>,
 }
 
 /// A memory or long-poll permit, counted against both the connection and the node until dropped.
-pub(super) struct Room {
+pub(super) struct Reservation {
     _of_connection: OwnedSemaphorePermit,
     _of_node: OwnedSemaphorePermit,
 }
 
 /// Exclusive right to reserve response memory. Only one response per connection waits for memory; the others wait
 /// for this lock.
-pub(super) struct Turn<'a> {
+pub(super) struct ResponseLock<'a> {
     _guard: MutexGuard<'a, ()>,
 }
 
@@ -112,58 +112,61 @@ impl Share {
             received: Arc::new(Semaphore::new(RECEIVED_SIZE_MAX)),
             sending: Arc::new(Semaphore::new(SENDING_SIZE_MAX)),
             waiting: Arc::new(Semaphore::new(limits::CONNECTION_REQUEST_COUNT_MAX)),
-            turn: Mutex::new(()),
+            lock: Mutex::new(()),
         }
     }
 
     /// Tries to acquire a long-poll permit.
-    pub(super) fn try_wait(&self) -> Option<Room> {
+    pub(super) fn try_wait(&self) -> Option<Reservation> {
         let requests = &self.budget.requests;
         let count_max = (requests.available_permits() / FREE_REQUESTS_PART).max(REQUEST_COUNT_LOW);
         let count = limits::CONNECTION_REQUEST_COUNT_MAX - self.waiting.available_permits();
         if count >= count_max {
             return None;
         }
-        Some(Room { _of_node: try_acquire(requests, 1)?, _of_connection: try_acquire(&self.waiting, 1)? })
+        Some(Reservation { _of_node: try_acquire(requests, 1)?, _of_connection: try_acquire(&self.waiting, 1)? })
     }
 
     /// Waits for memory to hold a request of `size` bytes.
-    pub(super) async fn received(&self, size: usize) -> Option<Room> {
+    pub(super) async fn received(&self, size: usize) -> Option<Reservation> {
         let size = size.min(RECEIVED_SIZE_MAX);
         let of_connection = acquire(&self.received, size).await?;
-        Some(Room { _of_connection: of_connection, _of_node: acquire(&self.budget.received, size).await? })
+        Some(Reservation { _of_connection: of_connection, _of_node: acquire(&self.budget.received, size).await? })
     }
 
-    /// Takes the [`Turn`] lock if no other response is waiting.
-    pub(super) fn try_turn(&self) -> Option<Turn<'_>> {
-        self.turn.try_lock().ok().map(|guard| Turn { _guard: guard })
+    /// Takes the [`ResponseLock`] lock if no other response is waiting.
+    pub(super) fn try_lock_responses(&self) -> Option<ResponseLock<'_>> {
+        self.lock.try_lock().ok().map(|guard| ResponseLock { _guard: guard })
     }
 
-    /// Waits for the [`Turn`] lock.
-    pub(super) async fn turn(&self) -> Turn<'_> {
-        Turn { _guard: self.turn.lock().await }
+    /// Waits for the [`ResponseLock`] lock.
+    pub(super) async fn lock_responses(&self) -> ResponseLock<'_> {
+        ResponseLock { _guard: self.lock.lock().await }
     }
 
     /// The current target for the maximum response size, in bytes.
-    pub(super) fn answer_size_max(&self) -> usize {
-        self.part().max(ANSWER_SIZE_LOW)
+    pub(super) fn response_size_max(&self) -> usize {
+        self.part().max(RESPONSE_SIZE_LOW)
     }
 
     /// Reserves memory for a response of `size` bytes, if available.
-    pub(super) fn try_room(&self, _turn: &Turn<'_>, size: usize) -> Option<Room> {
+    pub(super) fn try_reserve(&self, _lock: &ResponseLock<'_>, size: usize) -> Option<Reservation> {
         let size = size.min(SENDING_SIZE_MAX);
         let of_connection = try_acquire(&self.sending, self.free_for(size))?;
-        Some(Room { _of_node: try_acquire(&self.budget.sending, size)?, _of_connection: cut(of_connection, size) })
+        Some(Reservation {
+            _of_node: try_acquire(&self.budget.sending, size)?,
+            _of_connection: shrink_to(of_connection, size),
+        })
     }
 
     /// Waits for memory for a response of `size` bytes.
-    pub(super) async fn room(&self, _turn: &Turn<'_>, size: usize) -> Option<Room> {
+    pub(super) async fn reserve(&self, _lock: &ResponseLock<'_>, size: usize) -> Option<Reservation> {
         let size = size.min(SENDING_SIZE_MAX);
-        let of_connection = cut(acquire(&self.sending, self.free_for(size)).await?, size);
-        Some(Room { _of_node: acquire(&self.budget.sending, size).await?, _of_connection: of_connection })
+        let of_connection = shrink_to(acquire(&self.sending, self.free_for(size)).await?, size);
+        Some(Reservation { _of_node: acquire(&self.budget.sending, size).await?, _of_connection: of_connection })
     }
 
-    // Bytes of answers that this connection may hold.
+    // Bytes of responses that this connection may hold.
     fn part(&self) -> usize {
         (self.budget.sending.available_permits() / FREE_PART).min(SENDING_SIZE_MAX)
     }
@@ -175,7 +178,7 @@ impl Share {
     }
 }
 
-fn cut(mut permit: OwnedSemaphorePermit, size: usize) -> OwnedSemaphorePermit {
+fn shrink_to(mut permit: OwnedSemaphorePermit, size: usize) -> OwnedSemaphorePermit {
     let surplus = permit.num_permits().saturating_sub(size);
     drop(permit.split(surplus));
     permit
@@ -185,29 +188,29 @@ fn cut(mut permit: OwnedSemaphorePermit, size: usize) -> OwnedSemaphorePermit {
 mod tests {
     use super::*;
 
-    const ANSWER_SIZE: usize = 1 << 20;
+    const RESPONSE_SIZE: usize = 1 << 20;
 
-    fn take_all(share: &Share) -> Vec<Room> {
-        let turn = share.try_turn().unwrap();
-        std::iter::from_fn(|| share.try_room(&turn, share.answer_size_max().min(ANSWER_SIZE))).collect()
+    fn take_all(share: &Share) -> Vec<Reservation> {
+        let lock = share.try_lock_responses().unwrap();
+        std::iter::from_fn(|| share.try_reserve(&lock, share.response_size_max().min(RESPONSE_SIZE))).collect()
     }
 
     #[test]
-    fn deaf_connections_leave_room_for_others() {
+    fn stalled_connections_leave_memory_for_others() {
         let budget = Arc::new(Budget::new());
         let shares: Vec<_> = (0..64).map(|_| Share::new(budget.clone())).collect();
         let held: Vec<_> = shares.iter().map(take_all).collect();
-        assert!(held.iter().all(|held| !held.is_empty()), "each has an answer on its way");
+        assert!(held.iter().all(|held| !held.is_empty()), "each connection holds a response");
         let other = Share::new(budget.clone());
-        let size = other.answer_size_max();
-        let turn = other.try_turn().unwrap();
-        assert!(other.try_room(&turn, size).is_some(), "{size} bytes");
+        let size = other.response_size_max();
+        let lock = other.try_lock_responses().unwrap();
+        assert!(other.try_reserve(&lock, size).is_some(), "{size} bytes");
         drop(held);
-        assert_eq!(budget.sending.available_permits(), limits::SENDING_TOTAL_MAX, "all of it came back");
+        assert_eq!(budget.sending.available_permits(), limits::SENDING_TOTAL_MAX, "all memory is released");
     }
 
     #[tokio::test]
-    async fn requests_of_all_connections_keep_within_the_budget() {
+    async fn requests_of_all_connections_stay_within_the_budget() {
         let budget = Arc::new(Budget::new());
         let mut held = Vec::new();
         for _ in 0..limits::RECEIVED_TOTAL_MAX / RECEIVED_SIZE_MAX {
@@ -215,7 +218,7 @@ mod tests {
         }
         let late = Share::new(budget.clone());
         let mut waiting = std::pin::pin!(late.received(1));
-        assert!(is_pending(waiting.as_mut()).await, "nothing is left");
+        assert!(is_pending(waiting.as_mut()).await, "the budget is exhausted");
         held.pop();
         assert!(waiting.await.is_some());
     }
@@ -225,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_stalls_goes_early_when_others_wait() {
+    async fn the_stall_timeout_is_shorter_under_memory_contention() {
         let budget = Budget::new();
         let held = budget.frame(limits::PARTIAL_FRAMES_TOTAL_MAX - 1).await;
         assert_eq!(budget.frame_stall_max(), STALL_MAX);
@@ -237,11 +240,11 @@ mod tests {
     }
 
     #[test]
-    fn connections_that_wait_for_much_leave_places_for_others() {
+    fn connections_with_many_long_polls_leave_permits_for_others() {
         let budget = Arc::new(Budget::new());
         let take_all = |share: &Share| {
-            let places = (0..limits::CONNECTION_REQUEST_COUNT_MAX).map_while(|_| share.try_wait());
-            places.collect::<Vec<_>>()
+            let permits = (0..limits::CONNECTION_REQUEST_COUNT_MAX).map_while(|_| share.try_wait());
+            permits.collect::<Vec<_>>()
         };
         let shares: Vec<_> = (0..16).map(|_| Share::new(budget.clone())).collect();
         let held: Vec<_> = shares.iter().map(take_all).collect();

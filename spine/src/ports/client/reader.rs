@@ -26,7 +26,7 @@ pub(super) enum ReadError {
     /// The connection ended, between frames or within one.
     Closed,
     /// No data arrived before the idle timeout.
-    Silent,
+    Idle,
     /// The rest of a frame stopped arriving or is arriving too slowly.
     Stalled,
     /// The frame is malformed or exceeds its size limit.
@@ -35,13 +35,13 @@ pub(super) enum ReadError {
 
 impl ReadError {
     pub(super) fn into_wire(self) -> wire::Error {
-        let refused = match self {
-            Self::Closed => invalid("frame", "the connection ended"),
-            Self::Silent => invalid("frame", "nothing came in time"),
-            Self::Stalled => invalid("frame", "the rest of the frame did not come in time"),
+        let error = match self {
+            Self::Closed => invalid("frame", "the connection was closed"),
+            Self::Idle => invalid("frame", "timed out waiting for a frame"),
+            Self::Stalled => invalid("frame", "timed out waiting for the rest of the frame"),
             Self::Malformed(cause) => invalid("frame", cause),
         };
-        refused.into()
+        error.into()
     }
 }
 
@@ -81,9 +81,9 @@ impl FrameReader {
     /// The next frame. Waits before a large one until there is memory for it.
     ///
     /// # Errors
-    /// [`ReadError`]; a frame over `size_max` bytes is refused before it is received. After
-    /// [`ReadError::Silent`], when no byte came for `silence_max`, it may be called again.
-    pub(super) async fn next(&mut self, size_max: usize, silence_max: Duration) -> Result<Received, ReadError> {
+    /// [`ReadError`]; a frame over `size_max` bytes is rejected before it is received. After
+    /// [`ReadError::Idle`], when no byte came for `idle_timeout`, it may be called again.
+    pub(super) async fn next(&mut self, size_max: usize, idle_timeout: Duration) -> Result<Received, ReadError> {
         let mut memory = None;
         let mut progress = Progress::begin();
         loop {
@@ -102,14 +102,14 @@ impl FrameReader {
                 return Ok(Received { client, frame, body, size, memory });
             }
             let is_partial = !self.buffer.pending().is_empty();
-            let patience = if is_partial { PROGRESS_TICK } else { silence_max };
-            match timeout(patience, self.stream.read_buf(&mut self.buffer.room())).await {
+            let read_timeout = if is_partial { PROGRESS_TICK } else { idle_timeout };
+            match timeout(read_timeout, self.stream.read_buf(&mut self.buffer.room())).await {
                 Ok(Ok(0) | Err(_)) => return Err(ReadError::Closed),
                 Ok(Ok(count)) => progress.grow(count),
                 Err(_) if !is_partial => {
                     // Release the buffer: an idle client needs no more memory than a new one.
                     self.buffer = FrameBuffer::default();
-                    return Err(ReadError::Silent);
+                    return Err(ReadError::Idle);
                 }
                 Err(_) => {}
             }
@@ -122,28 +122,28 @@ impl FrameReader {
 
 // Tracks the progress of a partly received frame.
 struct Progress {
-    began: Instant,
-    grew: Instant,
+    started: Instant,
+    last_progress: Instant,
     size: u64,
 }
 
 impl Progress {
     fn begin() -> Self {
         let now = Instant::now();
-        Self { began: now, grew: now, size: 0 }
+        Self { started: now, last_progress: now, size: 0 }
     }
 
     fn grow(&mut self, count: usize) {
-        self.grew = Instant::now();
+        self.last_progress = Instant::now();
         // The frame's timer starts with its first bytes.
         if self.size == 0 {
-            self.began = self.grew;
+            self.started = self.last_progress;
         }
         self.size += count as u64;
     }
 
     fn is_stalled(&self, stall_max: Duration) -> bool {
         let time_max = LATE_MAX + Duration::from_millis(self.size * 1_000 / RATE_MIN);
-        self.grew.elapsed() > stall_max || self.began.elapsed() > time_max
+        self.last_progress.elapsed() > stall_max || self.started.elapsed() > time_max
     }
 }

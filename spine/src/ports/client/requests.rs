@@ -11,8 +11,8 @@ use tokio::{
 use wire::frame::Body;
 
 use super::{
-    ClientPort, DRAIN_PATIENCE,
-    budget::{Budget, Room, Share, Turn},
+    ClientPort, DRAIN_TIMEOUT,
+    budget::{Budget, Reservation, ResponseLock, Share},
     dispatch::dispatch,
     reader::Received,
     writer::{Held, Outgoing},
@@ -29,31 +29,31 @@ const CREDIT_SIZE_MAX: usize = 1 << 30;
 const RETRY_AFTER_MS: u32 = 20;
 /// Memory overhead charged for each partition write, in bytes.
 const REQUEST_OVERHEAD_SIZE: usize = 1_536;
-/// Other requests and answers without batches are only counted beyond this size, in bytes.
+/// Other requests, and responses without batches, only count against the memory budget above this size in bytes.
 pub(super) const SMALL_SIZE_MAX: usize = 4 << 10;
 /// The size of a decoded request is at most this many times its size on the wire.
 const DECODED_FACTOR: usize = 8;
 
-type Answer = Result<Reply, Error>;
+type Response = Result<Reply, Error>;
 
 struct Reply {
     body: Body,
     batches: Vec<Batch>,
     /// Memory and credit, if already reserved.
-    paid: Option<Paid>,
+    quota: Option<Quota>,
     /// Delivery receipt, if the response carries jobs.
     receipt: Option<Receipt>,
 }
 
 impl Reply {
     fn plain(body: Body) -> Self {
-        Self { body, batches: Vec::new(), paid: None, receipt: None }
+        Self { body, batches: Vec::new(), quota: None, receipt: None }
     }
 }
 
 /// Memory permit and flow-control credit for one response.
-struct Paid {
-    room: Option<Room>,
+struct Quota {
+    memory: Option<Reservation>,
     credit: Option<OwnedSemaphorePermit>,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Requests {
 struct Shared {
     port: Arc<ClientPort>,
     credentials: Credentials,
-    answers: mpsc::Sender<Outgoing>,
+    responses: mpsc::Sender<Outgoing>,
     outstanding: Arc<Semaphore>,
     share: Share,
     credit: Option<Credit>,
@@ -101,7 +101,7 @@ struct Ticket {
 pub(super) struct Outstanding {
     _request: OwnedSemaphorePermit,
     /// Held only by long polls.
-    _wait: Option<Room>,
+    _wait: Option<Reservation>,
 }
 
 impl Requests {
@@ -112,7 +112,7 @@ impl Requests {
         budget: Arc<Budget>,
         session: Session,
         credit_bytes: u64,
-        answers: mpsc::Sender<Outgoing>,
+        responses: mpsc::Sender<Outgoing>,
         client: u64,
     ) -> Self {
         let window = usize::try_from(credit_bytes).unwrap_or(CREDIT_SIZE_MAX).min(CREDIT_SIZE_MAX);
@@ -120,7 +120,7 @@ impl Requests {
         let shared = Shared {
             port,
             credentials: Credentials::new(session),
-            answers,
+            responses,
             outstanding: Arc::new(Semaphore::new(limits::CONNECTION_REQUEST_COUNT_MAX)),
             share: Share::new(budget),
             credit,
@@ -150,12 +150,12 @@ impl Requests {
     pub(super) async fn finish(&self) {
         self.shared.ended.send_replace(true);
         let all = limits::CONNECTION_REQUEST_COUNT_MAX as u32;
-        let _ = timeout(DRAIN_PATIENCE, self.shared.outstanding.acquire_many(all)).await;
+        let _ = timeout(DRAIN_TIMEOUT, self.shared.outstanding.acquire_many(all)).await;
     }
 
     /// Accepts one request. Partition writes are queued before this returns; everything else runs in its own task.
     /// Returns false if the client has disconnected.
-    pub(super) async fn take(&self, received: Received) -> bool {
+    pub(super) async fn accept(&self, received: Received) -> bool {
         let shared = &self.shared;
         let Received { frame: wire::Frame { request_id, body: request }, body, size, memory, .. } = received;
         let Some(request) = request else { return true };
@@ -169,23 +169,23 @@ impl Requests {
             }
             _ => {}
         }
-        let outstanding = match shared.place(matches!(
+        let outstanding = match shared.acquire_permits(matches!(
             request,
             Body::Fetch(_) | Body::Work(_) | Body::ConsumerSync(_) | Body::Renew(wire::Renew { wait_ms: 1.., .. })
         )) {
             Ok(outstanding) => outstanding,
-            Err(refused) => return self.send(request_id, Body::Error(refused.into())).await,
+            Err(error) => return self.send(request_id, Body::Error(error.into())).await,
         };
         let ticket = Ticket { request_id, outstanding };
         match request {
             Body::Produce(request) => {
                 let received = shared.share.received(size + REQUEST_OVERHEAD_SIZE).await;
                 drop(memory);
-                return shared.clone().take_produce(ticket, request, body, received).await;
+                return shared.clone().accept_produce(ticket, request, body, received).await;
             }
             _ if !body.is_empty() => {
-                let refused = invalid("body", "only Produce comes with a batch");
-                return shared.answer(ticket, Err(refused)).await;
+                let error = invalid("body", "only a Produce request may carry a batch");
+                return shared.respond(ticket, Err(error)).await;
             }
             _ => {}
         }
@@ -194,20 +194,20 @@ impl Requests {
         drop(memory);
         let (shared, is_work) = (shared.clone(), matches!(request, Body::Work(_)));
         tokio::spawn(async move {
-            let answering = async {
-                let answer = contained(shared.handle(request)).await;
+            let responding = async {
+                let response = contained(shared.handle(request)).await;
                 drop(received);
-                Box::pin(shared.answer(ticket, answer)).await;
+                Box::pin(shared.respond(ticket, response)).await;
             };
-            tokio::pin!(answering);
+            tokio::pin!(responding);
             tokio::select! {
-                () = &mut answering => return,
+                () = &mut responding => return,
                 // Long-polls do not outlive their session.
                 () = shared.end() => {}
             }
             if is_work && *shared.port.stopping.borrow() {
                 // During shutdown queues respond immediately, and jobs already leased should still reach their worker.
-                let _ = timeout(DRAIN_PATIENCE, answering).await;
+                let _ = timeout(DRAIN_TIMEOUT, responding).await;
             }
         });
         true
@@ -220,40 +220,43 @@ impl Shared {
     }
 
     /// Acquires the permits for one more request.
-    fn place(&self, may_wait: bool) -> Result<Outstanding, Error> {
+    fn acquire_permits(&self, may_wait: bool) -> Result<Outstanding, Error> {
         let Ok(request) = self.outstanding.clone().try_acquire_owned() else {
             let count = limits::CONNECTION_REQUEST_COUNT_MAX;
-            return Err(overloaded(format!("{count} requests are outstanding already")));
+            return Err(overloaded(format!("the connection has reached its limit of {count} outstanding requests")));
         };
-        let wait = if may_wait {
-            let place = self.share.try_wait();
-            Some(place.ok_or_else(|| overloaded("too many fetches and requests for jobs wait already"))?)
-        } else {
-            None
-        };
+        let wait =
+            if may_wait {
+                let permit = self.share.try_wait();
+                Some(permit.ok_or_else(|| {
+                    overloaded("too many fetches and job requests are already long-polling; retry later")
+                })?)
+            } else {
+                None
+            };
         Ok(Outstanding { _request: request, _wait: wait })
     }
 
     async fn send_small(&self, request_id: u64, body: Body) -> bool {
         let frame = wire::Frame { request_id, body: Some(body) };
         match encode_frame_of(self.client, &frame, 0) {
-            Ok(head) => self.answers.send(Outgoing::head(head)).await.is_ok(),
+            Ok(head) => self.responses.send(Outgoing::head(head)).await.is_ok(),
             Err(_) => false,
         }
     }
 
-    async fn take_produce(
+    async fn accept_produce(
         self: Arc<Self>,
         ticket: Ticket,
         mut request: wire::Produce,
         body: Bytes,
-        received: Option<Room>,
+        received: Option<Reservation>,
     ) -> bool {
         let (records, session) = (&self.port.api.records, self.credentials.session());
         if body.is_empty() && !request.producer_id.is_empty() {
             let opened =
                 contained_now(|| records.open_producer(&session, &request)).map(Body::Produced).map(Reply::plain);
-            return self.answer(ticket, opened).await;
+            return self.respond(ticket, opened).await;
         }
         self.port.metrics.received_size.inc_by(body.len() as u64);
         if self.client == 0 {
@@ -263,24 +266,24 @@ impl Shared {
         match contained_now(|| records.produce(&session, request, body)) {
             Ok(submitted) => {
                 tokio::spawn(async move {
-                    let answer =
+                    let response =
                         contained(submitted.outcome()).await.map(|produced| Reply::plain(Body::Produced(produced)));
                     drop(received);
                     // Tens of thousands of these futures may be pending, so box the response step to keep them small.
-                    Box::pin(self.answer(ticket, answer)).await;
+                    Box::pin(self.respond(ticket, response)).await;
                 });
                 true
             }
-            Err(refused) => {
+            Err(error) => {
                 drop(received);
-                self.answer(ticket, Err(refused)).await
+                self.respond(ticket, Err(error)).await
             }
         }
     }
 
     // Thousands of fetches may long-poll at the end of a log, so keep that future small by boxing
     // all other handlers.
-    async fn handle(&self, request: Body) -> Answer {
+    async fn handle(&self, request: Body) -> Response {
         match request {
             Body::Fetch(request) => self.fetch(request).await,
             Body::Work(request) => Box::pin(self.work(request)).await,
@@ -291,35 +294,35 @@ impl Shared {
         }
     }
 
-    async fn describe_topic(&self, request: wire::DescribeTopic) -> Answer {
+    async fn describe_topic(&self, request: wire::DescribeTopic) -> Response {
         let topics = &self.port.api.topics;
         let topic = topics.find(&self.credentials.session(), &request)?;
         // Descriptions can be large, so do not build one while an earlier response waits for memory.
-        drop(self.share.turn().await);
+        drop(self.share.lock_responses().await);
         Ok(Reply::plain(Body::TopicDescription(topics.description(&topic))))
     }
 
-    async fn fetch(&self, request: wire::Fetch) -> Answer {
+    async fn fetch(&self, request: wire::Fetch) -> Response {
         let partition = self.port.api.records.fetch_source(&self.credentials.session(), &request)?;
-        if self.share.try_turn().is_none() {
+        if self.share.try_lock_responses().is_none() {
             // Another response is waiting for memory, so do not read from the log until it has finished.
-            let turn = self.share.turn().await;
+            let lock = self.share.lock_responses().await;
             let (fetched, batches) = self.fetch_now(&partition, &request).await?;
             if !batches.is_empty() || request.wait_ms == 0 {
-                return Box::pin(self.pay_for(&turn, &partition, &request, fetched, batches)).await;
+                return Box::pin(self.reply_with_quota(&lock, &partition, &request, fetched, batches)).await;
             }
         }
         let (fetched, batches) = partition.fetch(self.sized(&request)).await?;
         if batches.is_empty() {
             return Ok(Reply::plain(Body::Fetched(fetched)));
         }
-        if let Some(turn) = self.share.try_turn() {
-            return Box::pin(self.pay_for(&turn, &partition, &request, fetched, batches)).await;
+        if let Some(lock) = self.share.try_lock_responses() {
+            return Box::pin(self.reply_with_quota(&lock, &partition, &request, fetched, batches)).await;
         }
         drop(batches);
-        let turn = self.share.turn().await;
+        let lock = self.share.lock_responses().await;
         let (fetched, batches) = self.fetch_now(&partition, &request).await?;
-        Box::pin(self.pay_for(&turn, &partition, &request, fetched, batches)).await
+        Box::pin(self.reply_with_quota(&lock, &partition, &request, fetched, batches)).await
     }
 
     async fn fetch_now(
@@ -337,31 +340,31 @@ impl Shared {
             0 => limits::FETCH_SIZE_MAX,
             size => size,
         };
-        wire::Fetch { bytes_max: size.min(self.share.answer_size_max()) as u32, ..request.clone() }
+        wire::Fetch { bytes_max: size.min(self.share.response_size_max()) as u32, ..request.clone() }
     }
 
     // A response must not hold memory while it waits for a permit or credit, so it is read again
     // once they are available.
-    async fn pay_for(
+    async fn reply_with_quota(
         &self,
-        turn: &Turn<'_>,
+        lock: &ResponseLock<'_>,
         partition: &Partition,
         request: &wire::Fetch,
         fetched: wire::Fetched,
         batches: Vec<Batch>,
-    ) -> Answer {
+    ) -> Response {
         let (size, memory_size) = (size_of(&batches), memory_size_of(&batches));
-        if let Some(paid) = self.try_pay(turn, size, memory_size) {
-            return Ok(Reply { body: Body::Fetched(fetched), batches, paid: Some(paid), receipt: None });
+        if let Some(quota) = self.try_acquire_quota(lock, size, memory_size) {
+            return Ok(Reply { body: Body::Fetched(fetched), batches, quota: Some(quota), receipt: None });
         }
         drop(batches);
-        let paid = self.pay(turn, size, memory_size).await;
+        let quota = self.acquire_quota(lock, size, memory_size).await;
         let again = wire::Fetch { wait_ms: 0, bytes_max: size as u32, ..request.clone() };
         let (fetched, batches) = partition.fetch(again).await?;
-        Ok(Reply { body: Body::Fetched(fetched), batches, paid: Some(paid), receipt: None })
+        Ok(Reply { body: Body::Fetched(fetched), batches, quota: Some(quota), receipt: None })
     }
 
-    async fn work(&self, request: wire::Work) -> Answer {
+    async fn work(&self, request: wire::Work) -> Response {
         let session = self.credentials.session();
         if request.is_permission_check() {
             self.port.api.jobs.check_worker(&session, &request)?;
@@ -369,68 +372,68 @@ impl Shared {
         }
         let (partition, operator) = self.port.api.jobs.admit_worker(&session, &request)?;
         // A client that does not read gets no more jobs.
-        drop(self.share.turn().await);
+        drop(self.share.lock_responses().await);
         let (leased, batches, receipt) = partition.hand_out(request, operator).await?;
-        Ok(Reply { body: Body::Leased(leased), batches, paid: None, receipt: Some(receipt) })
+        Ok(Reply { body: Body::Leased(leased), batches, quota: None, receipt: Some(receipt) })
     }
 
     fn add_credit(&self, bytes: u64) {
         if let Some(credit) = &self.credit {
-            let room = CREDIT_SIZE_MAX.saturating_sub(credit.available.available_permits());
-            credit.available.add_permits(usize::try_from(bytes).unwrap_or(room).min(room));
+            let headroom = CREDIT_SIZE_MAX.saturating_sub(credit.available.available_permits());
+            credit.available.add_permits(usize::try_from(bytes).unwrap_or(headroom).min(headroom));
         }
     }
 
-    fn try_pay(&self, turn: &Turn<'_>, size: usize, memory_size: usize) -> Option<Paid> {
+    fn try_acquire_quota(&self, lock: &ResponseLock<'_>, size: usize, memory_size: usize) -> Option<Quota> {
         let credit = match &self.credit {
             Some(credit) => Some(credit.available.clone().try_acquire_many_owned(size.min(credit.window) as u32).ok()?),
             None => None,
         };
-        Some(Paid { room: Some(self.share.try_room(turn, memory_size)?), credit })
+        Some(Quota { memory: Some(self.share.try_reserve(lock, memory_size)?), credit })
     }
 
     // Waits for `size` bytes of credit, then for a memory permit.
-    async fn pay(&self, turn: &Turn<'_>, size: usize, memory_size: usize) -> Paid {
+    async fn acquire_quota(&self, lock: &ResponseLock<'_>, size: usize, memory_size: usize) -> Quota {
         let credit = match &self.credit {
             Some(credit) => credit.available.clone().acquire_many_owned(size.min(credit.window) as u32).await.ok(),
             None => None,
         };
-        Paid { room: self.share.room(turn, memory_size).await, credit }
+        Quota { memory: self.share.reserve(lock, memory_size).await, credit }
     }
 
     // Sends a response once there is credit and memory for its batches. Returns false if the client has disconnected.
-    async fn answer(&self, ticket: Ticket, answer: Answer) -> bool {
-        let Reply { body, batches, paid, receipt } = answer.unwrap_or_else(|refused| {
-            let refused = wire::Error::from(refused);
-            self.port.metrics.refused(refused.code());
-            Reply::plain(Body::Error(refused))
+    async fn respond(&self, ticket: Ticket, response: Response) -> bool {
+        let Reply { body, batches, quota, receipt } = response.unwrap_or_else(|error| {
+            let error = wire::Error::from(error);
+            self.port.metrics.count_error(error.code());
+            Reply::plain(Body::Error(error))
         });
         let size = size_of(&batches);
         let frame = wire::Frame { request_id: ticket.request_id, body: Some(body) };
         let head = match encode_frame_of(self.client, &frame, size) {
             Ok(head) => head,
             Err(cause) => {
-                let refused = error(Why::Internal, format!("the answer does not fit a frame: {cause}"));
-                return self.send_small(ticket.request_id, Body::Error(refused.into())).await;
+                let error = error(Why::Internal, format!("the response does not fit in a frame: {cause}"));
+                return self.send_small(ticket.request_id, Body::Error(error.into())).await;
             }
         };
         drop(frame);
-        let paid = match paid {
-            Some(paid) => paid,
+        let quota = match quota {
+            Some(quota) => quota,
             None if size > 0 || head.len() > SMALL_SIZE_MAX => {
-                let turn = self.share.turn().await;
-                self.pay(&turn, size, memory_size_of(&batches) + head.len()).await
+                let lock = self.share.lock_responses().await;
+                self.acquire_quota(&lock, size, memory_size_of(&batches) + head.len()).await
             }
-            None => Paid { room: None, credit: None },
+            None => Quota { memory: None, credit: None },
         };
-        if let Some(mut credit) = paid.credit {
+        if let Some(mut credit) = quota.credit {
             // The second read may have returned fewer bytes.
             let surplus = credit.num_permits().saturating_sub(size);
             drop(credit.split(surplus));
             credit.forget();
         }
-        let held = Held { _room: paid.room, _outstanding: Some(ticket.outstanding), receipt };
-        self.answers.send(Outgoing::new(head, batches, held)).await.is_ok()
+        let held = Held { _memory: quota.memory, _outstanding: Some(ticket.outstanding), receipt };
+        self.responses.send(Outgoing::new(head, batches, held)).await.is_ok()
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::{
 use wire::frame::Body;
 
 use super::{
-    budget::{Budget, Room},
+    budget::{Budget, Reservation},
     metrics::Metrics,
     requests::Outstanding,
 };
@@ -21,7 +21,7 @@ use crate::partition::Receipt;
 /// How often a blocked write is checked for a stall.
 const WRITE_TICK: Duration = Duration::from_secs(1);
 /// Timeout for shutting down the stream.
-const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(30);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of responses coalesced into one write.
 const GATHER_COUNT_MAX: usize = 128;
 /// Gathered responses are flushed once they reach this many bytes.
@@ -34,7 +34,7 @@ const SLICE_COUNT_MAX: usize = 256;
 /// The sending half of a connection, with or without TLS.
 pub(super) type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// One answer, with what it holds until it is sent.
+/// A response, with the resources that it holds until it is sent.
 pub(super) struct Outgoing {
     head: Bytes,
     batches: Vec<Batch>,
@@ -44,7 +44,7 @@ pub(super) struct Outgoing {
 /// Resources released once a response has been sent.
 #[derive(Default)]
 pub(super) struct Held {
-    pub(super) _room: Option<Room>,
+    pub(super) _memory: Option<Reservation>,
     pub(super) _outstanding: Option<Outstanding>,
     /// Receipt for leased jobs, which return to their queue if nothing was sent.
     pub(super) receipt: Option<Receipt>,
@@ -59,19 +59,19 @@ impl Held {
 }
 
 impl Outgoing {
-    /// An answer without batches.
+    /// A response without batches.
     pub(super) fn head(head: Bytes) -> Self {
         Self { head, batches: Vec::new(), held: Held::default() }
     }
 
-    /// An answer with its batches; `held` is given back when it has been sent.
+    /// A response with batches; `held` is released once it has been sent.
     pub(super) fn new(head: Bytes, batches: Vec<Batch>, held: Held) -> Self {
         Self { head, batches, held }
     }
 }
 
 // Awaits an I/O operation, failing if the client stalls for too long.
-async fn patiently<T>(budget: &Budget, operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+async fn with_stall_timeout<T>(budget: &Budget, operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     tokio::pin!(operation);
     let began = Instant::now();
     loop {
@@ -89,15 +89,15 @@ async fn write(gather: &Gather, stream: &mut Writer, budget: &Budget, is_begun: 
     let mut rest = slices.as_mut_slice();
     while !rest.is_empty() {
         let count = rest.len().min(SLICE_COUNT_MAX);
-        let written = patiently(budget, stream.write_vectored(&rest[..count])).await?;
+        let written = with_stall_timeout(budget, stream.write_vectored(&rest[..count])).await?;
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
         *is_begun = true;
         IoSlice::advance_slices(&mut rest, written);
     }
-    // TLS may hold back what the socket had no room for.
-    patiently(budget, stream.flush()).await
+    // TLS may still buffer data that the socket did not accept.
+    with_stall_timeout(budget, stream.flush()).await
 }
 
 /// Writes responses until all senders are dropped or the client disconnects.
@@ -111,18 +111,18 @@ pub(super) async fn run(
     let mut gather = Gather::default();
     let mut held = Vec::new();
     while queue.recv_many(&mut waiting, GATHER_COUNT_MAX).await > 0 {
-        let mut answers = waiting.drain(..).peekable();
-        while let Some(answer) = answers.next() {
-            gather.copy(&answer.head);
+        let mut responses = waiting.drain(..).peekable();
+        while let Some(response) = responses.next() {
+            gather.copy(&response.head);
             // Small batches are copied, so drop each one immediately to avoid holding it twice.
-            answer.batches.into_iter().for_each(|batch| gather.batch(&batch));
-            held.push(answer.held);
-            if gather.size() < GATHER_SIZE && answers.peek().is_some() {
+            response.batches.into_iter().for_each(|batch| gather.batch(&batch));
+            held.push(response.held);
+            if gather.size() < GATHER_SIZE && responses.peek().is_some() {
                 continue;
             }
             let mut is_begun = false;
             if let Err(error) = write(&gather, &mut stream, &budget, &mut is_begun).await {
-                tracing::debug!(%error, "client does not take its answers");
+                tracing::debug!(%error, "cannot write responses to a client");
                 if is_begun {
                     held.into_iter().for_each(Held::sent);
                 }
@@ -138,8 +138,8 @@ pub(super) async fn run(
             held.drain(..).for_each(Held::sent);
         }
     }
-    // The other side sees an orderly end; if it is gone already there is nothing to tell.
-    timeout(SHUTDOWN_PATIENCE, stream.shutdown()).await.ok();
+    // Close the connection cleanly. Errors do not matter: the client may already be gone.
+    timeout(SHUTDOWN_TIMEOUT, stream.shutdown()).await.ok();
 }
 
 /// Writes one error to a client that has no session.

@@ -22,11 +22,11 @@ const WARNING_HEADER: &str = "arqonbus-warning";
 /// Present on a response that may be out of date.
 const STALE_HEADER: &str = "arqonbus-stale";
 
-#[expect(clippy::disallowed_types, reason = "the port for gRPC")]
-fn status(refused: impl Into<wire::Error>) -> Status {
+#[expect(clippy::disallowed_types, reason = "wire codes are mapped to gRPC status codes here")]
+fn status(error: impl Into<wire::Error>) -> Status {
     use wire::ErrorCode;
-    let refused = refused.into();
-    let code = match refused.code() {
+    let error = error.into();
+    let code = match error.code() {
         ErrorCode::ValidationError => Code::InvalidArgument,
         ErrorCode::AuthenticationFailed => Code::Unauthenticated,
         ErrorCode::AuthorizationDenied => Code::PermissionDenied,
@@ -37,15 +37,15 @@ fn status(refused: impl Into<wire::Error>) -> Status {
         ErrorCode::NotLeader | ErrorCode::Overloaded | ErrorCode::UnknownOutcome => Code::Unavailable,
         _ => Code::Internal,
     };
-    let mut status = Status::new(code, format!("{}: {}", code_name(refused.code()), refused.message));
+    let mut status = Status::new(code, format!("{}: {}", code_name(error.code()), error.message));
     // User-supplied names may not be valid header values; the message still contains them.
-    if !refused.field.is_empty()
-        && let Ok(field) = refused.field.parse()
+    if !error.field.is_empty()
+        && let Ok(field) = error.field.parse()
     {
         status.metadata_mut().insert(FIELD_HEADER, field);
     }
-    if refused.exact() != ErrorCode::Unspecified {
-        status.metadata_mut().insert(CODE_HEADER, MetadataValue::from_static(code_name(refused.exact())));
+    if error.exact() != ErrorCode::Unspecified {
+        status.metadata_mut().insert(CODE_HEADER, MetadataValue::from_static(code_name(error.exact())));
     }
     status
 }
@@ -64,7 +64,7 @@ impl Control {
         let session =
             self.identity.authenticate(token.map_or("", |(_, token)| token.trim())).await.map_err(|error| {
                 let client = request.remote_addr().map(|address| address.ip().to_string()).unwrap_or_default();
-                tracing::warn!(client, reason = error.to_string(), "a client is refused");
+                tracing::warn!(client, reason = error.to_string(), "client rejected");
                 status(error)
             })?;
         Ok((session, request.into_inner()))

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use arqon_proto::limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-pub(super) struct Places {
+pub(super) struct Slots {
     clients: Arc<Semaphore>,
     shields: Arc<Semaphore>,
 }
 
 /// A connection slot, released on drop.
-pub(super) struct Place {
+pub(super) struct Slot {
     _permit: OwnedSemaphorePermit,
-    is_of_shields: bool,
+    is_shield_slot: bool,
 }
 
-impl Places {
+impl Slots {
     pub(super) fn new() -> Self {
         Self::with(limits::CONNECTION_COUNT_MAX, limits::SHIELD_CONNECTION_COUNT_MAX)
     }
@@ -25,22 +25,22 @@ impl Places {
         Self { clients: Arc::new(Semaphore::new(clients)), shields: Arc::new(Semaphore::new(shields)) }
     }
 
-    fn take(&self, is_of_shields: bool) -> Option<Place> {
-        let places = if is_of_shields { &self.shields } else { &self.clients };
-        Some(Place { _permit: places.clone().try_acquire_owned().ok()?, is_of_shields })
+    fn take(&self, is_shield_slot: bool) -> Option<Slot> {
+        let slots = if is_shield_slot { &self.shields } else { &self.clients };
+        Some(Slot { _permit: slots.clone().try_acquire_owned().ok()?, is_shield_slot })
     }
 
     /// Takes a slot for a connection that has not authenticated yet.
-    pub(super) fn enter(&self) -> Option<Place> {
+    pub(super) fn enter(&self) -> Option<Slot> {
         self.take(false).or_else(|| self.take(true))
     }
 
     /// Moves an authenticated connection to the right kind of slot.
-    pub(super) fn settle(&self, place: Place, is_shield: bool) -> Option<Place> {
-        match (place.is_of_shields, is_shield) {
-            (false, true) => self.take(true).or(Some(place)),
+    pub(super) fn reassign(&self, slot: Slot, is_shield: bool) -> Option<Slot> {
+        match (slot.is_shield_slot, is_shield) {
+            (false, true) => self.take(true).or(Some(slot)),
             (true, false) => self.take(false),
-            _ => Some(place),
+            _ => Some(slot),
         }
     }
 }
@@ -50,16 +50,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shields_find_a_place_when_all_others_are_taken_and_take_none_of_theirs() {
-        let places = Places::with(2, 2);
-        let enter = |is_shield| places.settle(places.enter()?, is_shield);
+    fn shields_have_reserved_slots_and_prefer_them_to_client_slots() {
+        let slots = Slots::with(2, 2);
+        let enter = |is_shield| slots.reassign(slots.enter()?, is_shield);
         let clients = [enter(false), enter(false)];
         assert!(clients.iter().all(Option::is_some));
         let shields = [enter(true), enter(true)];
         assert!(shields.iter().all(Option::is_some));
-        assert!(places.enter().is_none());
+        assert!(slots.enter().is_none());
         drop(shields);
-        assert!(enter(false).is_none(), "the places of Shields are for Shields");
+        assert!(enter(false).is_none(), "slots reserved for Shields are not given to clients");
         drop(clients);
         let shield = enter(true);
         assert!([enter(false), enter(false)].iter().all(Option::is_some));

@@ -1,4 +1,4 @@
-//! Tokens that are taken back before they expire.
+//! Token revocation.
 
 use arqon_proto::{Claims, wire};
 use tokio::time::timeout;
@@ -32,19 +32,19 @@ async fn a_revoked_token_ends_its_connections_on_every_node() {
         assert!(client.receive().await.is_none(), "closed");
     }
     for address in &cluster.addresses {
-        let refused = Client::connect(address.client, &one).await.err().unwrap();
-        assert_eq!(refused.exact(), ErrorCode::TokenRevoked);
+        let error = Client::connect(address.client, &one).await.err().unwrap();
+        assert_eq!(error.exact(), ErrorCode::TokenRevoked);
     }
-    // Nor does a connection go on with it.
+    // The revoked token cannot renew a session either.
     let hello = wire::Hello { version: 1, token: one.clone(), ..Default::default() };
-    let refused = other.request(Body::Hello(hello), &[]).await.unwrap_err();
-    assert_eq!(refused.exact(), ErrorCode::TokenRevoked);
+    let error = other.request(Body::Hello(hello), &[]).await.unwrap_err();
+    assert_eq!(error.exact(), ErrorCode::TokenRevoked);
     other.request(Body::Ping(wire::Ping {}), &[]).await.unwrap();
 
     let request = wire::RestoreTokensRequest { id: "1".into(), ..Default::default() };
     control.restore_tokens(authorized(request, &cluster.admin())).await.unwrap();
     let address = cluster.addresses[2].client;
-    until("it counts again", async || Client::connect(address, &one).await.is_ok()).await;
+    until("the restored token is accepted", async || Client::connect(address, &one).await.is_ok()).await;
     cluster.shutdown().await;
 }
 

@@ -1,5 +1,5 @@
-//! Queues while their leaders stop.
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
+//! Job delivery while queue leaders shut down.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::{collections::HashSet, time::Duration};
 
@@ -14,10 +14,10 @@ use crate::support::{Cluster, PATIENCE};
 const JOBS: &str = "a.jobs";
 const WORKER_COUNT: usize = 3;
 const STOP_COUNT: usize = 5;
-/// Nobody waits for the end of a lease that was given in an answer which never came.
+/// So long that the test times out if a job is leased in a response that never arrives.
 const LEASE: Duration = Duration::from_secs(3_600);
 
-/// Publishes until it is told to stop; gives how many jobs.
+/// Publishes jobs until stopped, and returns their count.
 async fn publish(client: Client, stopped: watch::Receiver<bool>) -> usize {
     let producer = client.producer(JOBS, ProducerOptions::default()).await.unwrap();
     let mut count = 0;
@@ -33,7 +33,7 @@ async fn work(client: Client, done: mpsc::UnboundedSender<(String, u32)>) {
     let mut worker = client.worker(JOBS, options).await.unwrap();
     while let Some(job) = worker.next().await.unwrap() {
         let number = String::from_utf8(job.event.payload.to_vec()).unwrap();
-        // A lost lease says that the first try has settled it.
+        // A lost lease means that the first ack attempt has already settled the job.
         let _ = job.ack().await;
         if done.send((number, job.attempt)).is_err() {
             return;
@@ -41,10 +41,10 @@ async fn work(client: Client, done: mpsc::UnboundedSender<(String, u32)>) {
     }
 }
 
-/// The story: nodes are replaced one after the other while a queue is busy. Leaders had just handed out jobs, and the answers went
-/// with them.
+/// Nodes are restarted one by one while a queue is busy. Jobs that a leader leased just before stopping must not be
+/// lost with its responses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn every_job_comes_at_once_and_with_its_first_attempt_however_often_its_leader_stops() {
+async fn graceful_leader_shutdowns_neither_delay_jobs_nor_use_attempts() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, JOBS, 2).await.unwrap();
     let client = async || {
@@ -67,12 +67,13 @@ async fn every_job_comes_at_once_and_with_its_first_attempt_however_often_its_le
     }
     stop.send_replace(true);
     let count = timeout(PATIENCE, publishing).await.unwrap().unwrap();
-    let mut came = HashSet::new();
-    while came.len() < count {
+    let mut received = HashSet::new();
+    while received.len() < count {
         let next = timeout(PATIENCE, jobs.recv()).await;
-        let (number, attempt) = next.unwrap_or_else(|_| panic!("{} of {count} jobs came", came.len())).unwrap();
+        let (number, attempt) =
+            next.unwrap_or_else(|_| panic!("only {} of {count} jobs were delivered", received.len())).unwrap();
         assert_eq!(attempt, 1, "job {number}");
-        assert!(came.insert(number.clone()), "job {number} came twice");
+        assert!(received.insert(number.clone()), "job {number} was delivered twice");
     }
     workers.iter().for_each(tokio::task::JoinHandle::abort);
     cluster.shutdown().await;

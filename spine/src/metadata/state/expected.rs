@@ -13,7 +13,7 @@ const RETRY_AFTER_MS: u32 = 50;
 pub struct Meant<'a> {
     /// See [`super::Topic::uuid`]; empty if the sender does not know topic ids.
     pub topic_id: &'a [u8],
-    /// Which partition.
+    /// The partition index.
     pub partition: u32,
     /// How often the partition had permanently lost its quorum.
     pub recoveries: u32,
@@ -22,9 +22,9 @@ pub struct Meant<'a> {
 impl Topic {
     /// Whether this topic matches the expected identity, if one was given.
     #[must_use]
-    pub fn is_meant(&self, meant: Meant<'_>) -> bool {
-        let recoveries = || self.partitions.get(meant.partition as usize).map_or(0, |at| at.recoveries);
-        meant.topic_id.is_empty() || (self.uuid() == meant.topic_id && recoveries() == meant.recoveries)
+    pub fn is_expected(&self, expected: Meant<'_>) -> bool {
+        let recoveries = || self.partitions.get(expected.partition as usize).map_or(0, |at| at.recoveries);
+        expected.topic_id.is_empty() || (self.uuid() == expected.topic_id && recoveries() == expected.recoveries)
     }
 }
 
@@ -33,34 +33,36 @@ impl MetadataState {
     ///
     /// # Errors
     /// TOPIC_RECREATED; OVERLOADED if this node's metadata is too far behind to decide.
-    pub fn check_meant(&self, tenant: &str, name: &str, meant: Meant<'_>) -> Result<(), Error> {
-        if meant.topic_id.is_empty() {
+    pub fn check_expected(&self, tenant: &str, name: &str, expected: Meant<'_>) -> Result<(), Error> {
+        if expected.topic_id.is_empty() {
             return Ok(());
         }
         let behind = || {
-            error(Why::Overloaded, format!("this node has not heard of that topic {name:?} yet"))
+            error(Why::Overloaded, format!("this node does not know the current topic {name:?} yet; retry shortly"))
                 .retry_after(RETRY_AFTER_MS)
         };
         let gone = |message: String| error(Why::TopicRecreated, message).about(name);
         let topic = self.topic(tenant, name);
-        if topic.is_some_and(|topic| topic.is_meant(meant)) {
+        if topic.is_some_and(|topic| topic.is_expected(expected)) {
             return Ok(());
         }
-        let Some(topic) = topic.filter(|topic| topic.uuid() == meant.topic_id) else {
-            let number = meant.topic_id.first_chunk::<8>().map_or(0, |bytes| u64::from_be_bytes(*bytes));
+        let Some(topic) = topic.filter(|topic| topic.uuid() == expected.topic_id) else {
+            let number = expected.topic_id.first_chunk::<8>().map_or(0, |bytes| u64::from_be_bytes(*bytes));
             return Err(match self.topic(tenant, name) {
                 _ if number >= self.next_topic => behind(),
-                Some(_) => gone(format!("topic {name:?} was deleted and made again: its offsets began anew")),
+                Some(_) => gone(format!("topic {name:?} was deleted and re-created, and its offsets have restarted")),
                 None => gone(format!("topic {name:?} was deleted")),
             });
         };
-        let known = topic.partitions.get(meant.partition as usize).map_or(0, |at| at.recoveries);
-        if known < meant.recoveries {
+        let known = topic.partitions.get(expected.partition as usize).map_or(0, |at| at.recoveries);
+        if known < expected.recoveries {
             return Err(behind());
         }
-        let partition = meant.partition;
-        let message =
-            format!("partition {partition} of {name:?} lost its majority for good: offsets may have come again");
+        let partition = expected.partition;
+        let message = format!(
+            "partition {partition} of {name:?} permanently lost its quorum and was recovered; offsets may \
+             have been reused"
+        );
         Err(gone(message))
     }
 
@@ -81,10 +83,10 @@ impl MetadataState {
                 _ => Err(lost(claims, "its topic was deleted")),
             };
         }
-        let meant = Meant { topic_id: &claims.topic_id, partition: claims.partition, recoveries: claims.recoveries };
-        self.check_meant(tenant, name, meant).map_err(|refused| match refused.why {
-            Why::TopicRecreated => lost(claims, &refused.message),
-            _ => refused,
+        let expected = Meant { topic_id: &claims.topic_id, partition: claims.partition, recoveries: claims.recoveries };
+        self.check_expected(tenant, name, expected).map_err(|error| match error.why {
+            Why::TopicRecreated => lost(claims, &error.message),
+            _ => error,
         })
     }
 }
@@ -98,7 +100,7 @@ impl MetadataState {
         let (name, number) = claims.replay_id.rsplit_once('@').unwrap_or_default();
         let number = number.parse::<u64>().unwrap_or(0);
         if number >= self.next_replay() {
-            let message = "this node has not heard of that replay yet";
+            let message = "this node does not know the replay yet; retry shortly";
             return Err(error(Why::Overloaded, message).retry_after(RETRY_AFTER_MS));
         }
         let is_there = |replay: &wire::ReplayState| replay.number == number && replay.phase() != ReplayPhase::Cancelled;

@@ -1,10 +1,10 @@
-//! The data directory that the released program 947deac left behind when it was killed: all of it is there after an
-//! upgrade, and stays right when the upgrade is finished and its topics are made again.
+//! Upgrade from the data directory that release 947deac left when it was killed. All data is served after the upgrade,
+//! and stays correct once the upgrade is finished and topics are re-created.
 //!
-//! `fixtures/node-947deac` was written by that program: `kept.events` with 30 events of three keys, `twice.events` that was
-//! deleted and made again, and 40 jobs in `a.jobs`, of which group `g` has settled 11 (one of them, number 2, as a dead
-//! letter), and holds a lease of an hour on the next. Its segments are stored without the zeros at their end.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! That release wrote `fixtures/node-947deac`: `kept.events` with 30 events of three keys, `twice.events`, which was
+//! deleted and re-created, and 40 jobs in `a.jobs`. Group `g` has settled 11 of them (job 2 as a dead letter) and holds
+//! a one-hour lease on the next. The segments are stored without their trailing zeros.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::{
     collections::BTreeMap,
@@ -43,7 +43,7 @@ async fn read(client: &mut Client, topic: &str, partition: u32) -> Vec<String> {
     until("the topic is served", async || {
         match client.fetch(wire::Fetch { partition, ..fetch_from(topic, 0) }).await {
             Ok(payloads) => found = Some(payloads),
-            Err(refused) => assert_eq!(refused.code(), ErrorCode::NotLeader, "{refused:?}"),
+            Err(error) => assert_eq!(error.code(), ErrorCode::NotLeader, "{error:?}"),
         }
         found.is_some()
     })
@@ -64,14 +64,14 @@ async fn take(client: &mut Client, count: u32) -> Vec<wire::Lease> {
     client.work(work).await.unwrap().0.leases
 }
 
-async fn answer(client: &mut Client, lease: &wire::Lease, text: &str) -> Result<(), wire::Error> {
+async fn write_result(client: &mut Client, lease: &wire::Lease, text: &str) -> Result<(), wire::Error> {
     let lease_tokens = vec![lease.token.clone()];
     let produce = wire::Produce { topic: RESULTS.into(), lease_tokens, ..Default::default() };
     client.request(Body::Produce(produce), &[batch(&[text])]).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_released_program_has_written_is_served_and_stays_right_after_the_upgrade() {
+async fn data_of_an_earlier_release_is_served_before_and_after_finishing_the_upgrade() {
     let mut cluster = Cluster::start(1).await;
     cluster.stop(0).await;
     fs::remove_dir_all(cluster.data(0)).unwrap();
@@ -96,40 +96,40 @@ async fn what_the_released_program_has_written_is_served_and_stays_right_after_t
     );
     assert_eq!(read(&mut client, RESULTS, 0).await.len(), 11);
 
-    // What was settled or is leased stays so; the rest is handed out.
+    // Settled and leased jobs stay so; the rest are delivered.
     let leases = take(&mut client, 5).await;
     assert_eq!(leases.iter().map(|lease| lease.offset).collect::<Vec<_>>(), [12, 13, 14, 15, 16]);
 
-    // Nothing of the new format is written before somebody says so.
+    // Nothing is written in the new format until the upgrade is finished.
     let alter = wire::AlterTopicRequest { topic: JOBS.into(), keeps_unworked: Some(true), ..Default::default() };
-    let refused = cluster.control(0).await.alter_topic(authorized(alter.clone(), &token)).await.unwrap_err();
-    assert!(refused.message().starts_with("UPGRADE_UNFINISHED") && refused.message().contains("finish-upgrade"));
+    let error = cluster.control(0).await.alter_topic(authorized(alter.clone(), &token)).await.unwrap_err();
+    assert!(error.message().starts_with("UPGRADE_UNFINISHED") && error.message().contains("finish-upgrade"));
     assert_eq!(cluster.status(0).await.format, 1);
     cluster.control(0).await.finish_upgrade(authorized(wire::FinishUpgradeRequest {}, &token)).await.unwrap();
     cluster.control(0).await.alter_topic(authorized(alter, &token)).await.unwrap();
 
-    // Jobs in flight keep their one result.
-    answer(&mut client, &leases[0], "12 is done").await.unwrap();
-    let again = answer(&mut client, &leases[0], "12 is done again").await.unwrap_err();
+    // Jobs in flight still get exactly one result.
+    write_result(&mut client, &leases[0], "12 is done").await.unwrap();
+    let again = write_result(&mut client, &leases[0], "12 is done again").await.unwrap_err();
     assert_eq!(again.code(), ErrorCode::Duplicate);
 
-    // Another topic of that name: its jobs are others, and so are their results.
+    // A re-created topic has different jobs, and so different results.
     let delete = wire::DeleteTopicRequest { topic: JOBS.into() };
     cluster.control(0).await.delete_topic(authorized(delete, &token)).await.unwrap();
     let config = wire::TopicConfig { name: JOBS.into(), partitions: 1, retention_bytes: 1 << 30, ..Default::default() };
     let create = wire::CreateTopicRequest { config: Some(config) };
     cluster.control(0).await.create_topic(authorized(create, &token)).await.unwrap();
     client.produce(JOBS, 0, batch_of("", (0..14).map(|job| format!("new {job}").into()), None)).await.unwrap();
-    let of_the_old = answer(&mut client, &leases[1], "13 of the old topic").await.unwrap_err();
+    let of_the_old = write_result(&mut client, &leases[1], "13 of the old topic").await.unwrap_err();
     assert_eq!(of_the_old.code(), ErrorCode::LeaseLost, "{of_the_old:?}");
     let leases = take(&mut client, 14).await;
     assert_eq!(leases.len(), 14);
     for lease in &leases {
-        let mut done = answer(&mut client, lease, &format!("new {} is done", lease.offset)).await;
-        // The log of the results tells of the upgrade before the first result that needs it.
-        if done.as_ref().is_err_and(|refused| refused.code() == ErrorCode::Overloaded) {
-            until("the results take ids", async || {
-                done = answer(&mut client, lease, &format!("new {} is done", lease.offset)).await;
+        let mut done = write_result(&mut client, lease, &format!("new {} is done", lease.offset)).await;
+        // The results log records the upgrade before it accepts the first result that needs it.
+        if done.as_ref().is_err_and(|error| error.code() == ErrorCode::Overloaded) {
+            until("the results topic accepts topic ids", async || {
+                done = write_result(&mut client, lease, &format!("new {} is done", lease.offset)).await;
                 done.is_ok()
             })
             .await;
