@@ -12,7 +12,7 @@ use regex::{Captures, Regex, RegexBuilder};
 use super::{ITEM_COUNT_MAX, TEXT_SIZE_MAX, Value};
 
 /// Size limit in bytes for a compiled pattern, and for its DFA cache.
-const PATTERN_SIZE_MAX: usize = 1 << 20;
+pub(super) const PATTERN_SIZE_MAX: usize = 1 << 20;
 /// Compiled patterns cached per thread. Policies typically reuse a few patterns.
 const PATTERN_COUNT_MAX: usize = 32;
 /// Limit on text length times pattern cost, which bounds the steps of one search.
@@ -56,7 +56,12 @@ impl Pattern {
         self.is_within_limit(text).then(|| self.regex.is_match(text))
     }
 
-    fn is_within_limit(&self, text: &str) -> bool {
+    /// The pattern in the syntax of the `regex` crate.
+    pub(super) fn translation(&self) -> &str {
+        self.regex.as_str()
+    }
+
+    pub(super) fn is_within_limit(&self, text: &str) -> bool {
         text.len().saturating_mul(self.cost) <= SEARCH_STEP_COUNT_MAX
     }
 

@@ -1,18 +1,20 @@
 //! `json.match_schema` and `json.verify_schema`: JSON Schema up to draft 7.
 //!
-//! Policies see the errors of OPA's library, gojsonschema: their text, their order, and which `anyOf` branch they come
-//! from. The `jsonschema` and `boon` crates report different errors, so they cannot be used here. Remote `$ref`s are
+//! The `jsonschema` crate validates, one subschema at a time. The modules here adapt it to OPA, whose library is
+//! gojsonschema: its mix of drafts, its references, formats and errors. They also bound the work. Remote `$ref`s are
 //! never fetched.
 
 mod compile;
 mod format;
 mod reference;
 mod validate;
+mod violation;
 
 use std::cell::RefCell;
 use std::rc::Rc;
 
 use self::compile::{CompileError, Schema};
+use self::validate::Run;
 use super::json::{self, plain};
 use super::operand::object;
 use super::{Number, Value};
@@ -36,15 +38,15 @@ pub(super) fn verify(operands: &[Value]) -> Option<Value> {
     let (is_valid, reason) = match checked {
         Ok(_) => (true, Value::Null),
         Err(CompileError::Invalid(reason)) => (false, format!("jsonschema: {reason}").into()),
-        Err(CompileError::Remote) => return None,
+        Err(CompileError::Unsupported) => return None,
     };
     Some(Value::Array(vec![is_valid.into(), reason]))
 }
 
 pub(super) fn validate(operands: &[Value]) -> Option<Value> {
     let [value, schema] = operands else { return None };
-    let value = document(value).ok()?;
-    let violations = validate::run(&*compiled(schema)?, &value)?;
+    let value = to_json(&document(value).ok()?);
+    let violations = Run::with(compiled(schema)?, |run| violation::collect(run, 0, &value, violation::ROOT))?;
     let is_valid = violations.is_empty();
     let violations = violations.into_iter().map(|violation| {
         object([
@@ -73,6 +75,23 @@ fn compiled(schema: &Value) -> Option<Rc<Schema>> {
         all.push((schema.clone(), compiled.clone()));
     });
     Some(compiled)
+}
+
+/// Converts a [`plain`] value. A number that is not a 64-bit integer becomes the nearest finite `f64`.
+fn to_json(value: &Value) -> serde_json::Value {
+    match value {
+        Value::Null => serde_json::Value::Null,
+        Value::Bool(bool) => (*bool).into(),
+        Value::Number(Number::Int(int)) => (*int).into(),
+        Value::Number(Number::Text(text)) => serde_json::from_str(text)
+            .unwrap_or_else(|_| if text.starts_with('-') { f64::MIN } else { f64::MAX }.into()),
+        Value::String(text) => text.as_str().into(),
+        Value::Array(items) => items.iter().map(to_json).collect(),
+        Value::Set(items) => items.iter().map(to_json).collect(),
+        Value::Object(members) => {
+            members.iter().map(|(name, member)| (name.text().unwrap_or_default(), to_json(member))).collect()
+        }
+    }
 }
 
 /// Serializes to JSON with numbers normalized, so that equal values have equal text.

@@ -1,12 +1,19 @@
-//! Converts certificates and certificate requests to the JSON form of Go's `x509` structs.
+//! Converts certificates and requests, as parsed by `x509-parser`, to the JSON form of Go's `x509` structs.
 
-use der::Tag;
 use num_bigint::BigInt;
+use time::format_description::well_known::Rfc3339;
+use x509_parser::asn1_rs::{Any, FromDer, Tag};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::certification_request::X509CertificationRequest;
+use x509_parser::cri_attributes::ParsedCriAttribute;
+use x509_parser::signature_algorithm::RsaSsaPssParams;
+use x509_parser::time::ASN1Time;
+use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo, X509Name};
 
 use super::super::Value;
 use super::super::encoding::decode_base64;
 use super::super::operand::object;
-use super::der::{Der, Element, context};
+use super::der::{Der, arcs};
 use super::extensions;
 use super::members::{Members, base64, into_object, oid_value, push};
 use super::pem;
@@ -61,65 +68,51 @@ const NUMBERS: [&str; 5] =
 
 impl Certificate {
     pub(super) fn parse(bytes: &[u8]) -> Option<Certificate> {
-        let mut outer = Der(bytes);
-        let certificate = Certificate::next(&mut outer)?;
-        outer.0.is_empty().then_some(certificate)
+        let (rest, certificate) = X509Certificate::from_der(bytes).ok()?;
+        Certificate::convert(&certificate).filter(|_| rest.is_empty())
     }
 
-    fn next(outer: &mut Der<'_>) -> Option<Certificate> {
-        let signed = outer.take(Tag::Sequence)?;
-        let mut parts = signed.children()?;
-        let body = parts.take(Tag::Sequence)?;
-        let algorithm = signature_algorithm(parts.take(Tag::Sequence)?)?;
-        let signature = parts.bits()?;
+    fn convert(certificate: &X509Certificate<'_>) -> Option<Certificate> {
+        extensions::check_encoding(certificate.as_raw())?;
         let mut members: Members = LISTS.into_iter().map(|name| (name, Value::Null)).collect();
         members.insert("UnknownExtKeyUsage", Value::Null);
         members.extend(FLAGS.into_iter().map(|name| (name, false.into())));
         members.extend(NUMBERS.into_iter().map(|name| (name, 0i64.into())));
 
-        let mut fields = body.children()?;
-        let version = match fields.take(context(0, true)) {
-            Some(version) => i64::try_from(version.children()?.unsigned()?).ok()? + 1,
-            None => 1,
-        };
-        let serial = BigInt::from_signed_bytes_be(fields.take(Tag::Integer)?.content);
-        fields.take(Tag::Sequence)?;
-        let issuer = fields.take(Tag::Sequence)?;
-        let mut times = fields.sequence()?;
-        let subject = fields.take(Tag::Sequence)?;
-        let info = fields.take(Tag::Sequence)?;
-        let key = PublicKey::from_spki(info.raw);
-        fields.take(context(1, false));
-        fields.take(context(2, false));
-        if let Some(extensions) = fields.take(context(3, true)) {
-            extensions::add(&mut members, extensions.children()?.sequence()?)?;
-        }
+        extensions::add(&mut members, certificate.extensions())?;
+        let key = PublicKey::from_spki(certificate.public_key().raw);
+        members.extend(subject_fields(certificate.subject(), certificate.public_key(), key.as_ref())?);
         members.extend([
-            ("Raw", base64(signed.raw)),
-            ("RawTBSCertificate", base64(body.raw)),
-            ("RawSubjectPublicKeyInfo", base64(info.raw)),
-            ("RawSubject", base64(subject.raw)),
-            ("RawIssuer", base64(issuer.raw)),
-            ("Signature", base64(signature)),
-            ("SignatureAlgorithm", algorithm.into()),
-            ("PublicKeyAlgorithm", key.as_ref().map_or(0, PublicKey::algorithm).into()),
-            ("PublicKey", key.as_ref().map_or(Value::Null, PublicKey::value)),
-            ("Version", version.into()),
-            ("SerialNumber", serial.into()),
-            ("Issuer", name(issuer)?),
-            ("Subject", name(subject)?),
-            ("NotBefore", time(times.next()?)?),
-            ("NotAfter", time(times.next()?)?),
+            ("Raw", base64(certificate.as_raw())),
+            ("RawTBSCertificate", base64(certificate.tbs_certificate.as_ref())),
+            ("RawIssuer", base64(certificate.issuer().as_raw())),
+            ("Signature", base64(&certificate.signature_value.data)),
+            ("SignatureAlgorithm", signature_algorithm(&certificate.signature_algorithm)?.into()),
+            ("Version", (i64::from(certificate.version().0) + 1).into()),
+            ("SerialNumber", BigInt::from_signed_bytes_be(certificate.raw_serial()).into()),
+            ("Issuer", name(certificate.issuer())?),
+            ("NotBefore", time(certificate.validity().not_before)?),
+            ("NotAfter", time(certificate.validity().not_after)?),
         ]);
         let uri_strings = members.remove("URIStrings").unwrap_or(Value::Null);
         Some(Certificate { key, value: into_object(members), uri_strings })
     }
 }
 
+/// The fields that certificates and requests have for the subject and its key.
+fn subject_fields(subject: &X509Name<'_>, info: &SubjectPublicKeyInfo<'_>, key: Option<&PublicKey>) -> Option<Members> {
+    Some(Members::from([
+        ("RawSubject", base64(subject.as_raw())),
+        ("Subject", name(subject)?),
+        ("RawSubjectPublicKeyInfo", base64(info.raw)),
+        ("PublicKeyAlgorithm", key.map_or(0, PublicKey::algorithm).into()),
+        ("PublicKey", key.map_or(Value::Null, PublicKey::value)),
+    ]))
+}
+
 /// The value of Go's `x509.SignatureAlgorithm`.
-fn signature_algorithm(algorithm: Element<'_>) -> Option<i64> {
-    let mut parts = algorithm.children()?;
-    Some(match parts.oid()?.as_slice() {
+fn signature_algorithm(algorithm: &AlgorithmIdentifier<'_>) -> Option<i64> {
+    Some(match arcs(algorithm.algorithm.as_bytes())?.as_slice() {
         [1, 2, 840, 113549, 1, 1, 2] => 1,
         [1, 2, 840, 113549, 1, 1, 4] => 2,
         [1, 2, 840, 113549, 1, 1, 5] | [1, 3, 14, 3, 2, 29] => 3,
@@ -131,8 +124,8 @@ fn signature_algorithm(algorithm: Element<'_>) -> Option<i64> {
         [1, 3, 101, 112] => 16,
         // For RSASSA-PSS, the hash is in the parameters.
         [1, 2, 840, 113549, 1, 1, 10] => {
-            let hash = parts.sequence()?.optional(0)?.sequence()?.oid()?;
-            match hash.as_slice() {
+            let parameters = RsaSsaPssParams::try_from(algorithm.parameters.as_ref()?).ok()?;
+            match arcs(parameters.hash_algorithm_oid().as_bytes())?.as_slice() {
                 [2, 16, 840, 1, 101, 3, 4, 2, number @ 1..=3] => *number as i64 + 12,
                 _ => 0,
             }
@@ -141,60 +134,56 @@ fn signature_algorithm(algorithm: Element<'_>) -> Option<i64> {
     })
 }
 
-fn text(element: Element<'_>) -> Option<String> {
-    match element.tag {
+fn text(element: &Any<'_>) -> Option<String> {
+    match element.tag() {
         // UTF-16.
         Tag::BmpString => {
-            let (units, rest) = element.content.as_chunks::<2>();
+            let (units, rest) = element.data.as_chunks::<2>();
             let units: Vec<u16> = units.iter().map(|unit| u16::from_be_bytes(*unit)).collect();
             rest.is_empty().then(|| String::from_utf16(&units).ok())?
         }
         Tag::Utf8String | Tag::NumericString | Tag::PrintableString | Tag::TeletexString | Tag::Ia5String => {
-            String::from_utf8(element.content.to_vec()).ok()
+            String::from_utf8(element.data.to_vec()).ok()
         }
         _ => None,
     }
 }
 
-fn name(element: Element<'_>) -> Option<Value> {
+fn name(name: &X509Name<'_>) -> Option<Value> {
+    // `x509-parser` stops at a malformed attribute without an error, which would cut the name short.
+    let (mut sets, mut attribute_count) = (Der(name.as_raw()).sequence()?, 0);
+    while let Some(set) = sets.next() {
+        attribute_count += set.children()?.sequences()?.len();
+    }
+    if attribute_count != name.iter_attributes().count() {
+        return None;
+    }
     let lists =
         ["Country", "Organization", "OrganizationalUnit", "Locality", "Province", "StreetAddress", "PostalCode"];
     let mut members: Members = lists.into_iter().map(|name| (name, Value::Null)).collect();
     members.extend([("Names", Value::Null), ("ExtraNames", Value::Null)]);
     members.extend([("CommonName", "".into()), ("SerialNumber", "".into())]);
-    let mut parts = element.children()?;
-    while let Some(set) = parts.take(Tag::Set) {
-        for mut attribute in set.children()?.sequences()? {
-            let (id, value) = (attribute.oid()?, Value::from(text(attribute.next()?)?));
-            push(&mut members, "Names", object([("Type", oid_value(&id)), ("Value", value.clone())]));
-            match id.as_slice() {
-                [2, 5, 4, 3] => drop(members.insert("CommonName", value)),
-                [2, 5, 4, 5] => drop(members.insert("SerialNumber", value)),
-                [2, 5, 4, 6] => push(&mut members, "Country", value),
-                [2, 5, 4, 7] => push(&mut members, "Locality", value),
-                [2, 5, 4, 8] => push(&mut members, "Province", value),
-                [2, 5, 4, 9] => push(&mut members, "StreetAddress", value),
-                [2, 5, 4, 10] => push(&mut members, "Organization", value),
-                [2, 5, 4, 11] => push(&mut members, "OrganizationalUnit", value),
-                [2, 5, 4, 17] => push(&mut members, "PostalCode", value),
-                _ => {}
-            }
+    for attribute in name.iter_attributes() {
+        let (id, value) = (arcs(attribute.attr_type().as_bytes())?, Value::from(text(attribute.attr_value())?));
+        push(&mut members, "Names", object([("Type", oid_value(&id)), ("Value", value.clone())]));
+        match id.as_slice() {
+            [2, 5, 4, 3] => drop(members.insert("CommonName", value)),
+            [2, 5, 4, 5] => drop(members.insert("SerialNumber", value)),
+            [2, 5, 4, 6] => push(&mut members, "Country", value),
+            [2, 5, 4, 7] => push(&mut members, "Locality", value),
+            [2, 5, 4, 8] => push(&mut members, "Province", value),
+            [2, 5, 4, 9] => push(&mut members, "StreetAddress", value),
+            [2, 5, 4, 10] => push(&mut members, "Organization", value),
+            [2, 5, 4, 11] => push(&mut members, "OrganizationalUnit", value),
+            [2, 5, 4, 17] => push(&mut members, "PostalCode", value),
+            _ => {}
         }
     }
     Some(into_object(members))
 }
 
-fn time(element: Element<'_>) -> Option<Value> {
-    let digits = std::str::from_utf8(element.content).ok()?.strip_suffix('Z')?;
-    let digits = match element.tag {
-        Tag::UtcTime if digits >= "5" => format!("19{digits}"),
-        Tag::UtcTime => format!("20{digits}"),
-        Tag::GeneralizedTime => digits.to_owned(),
-        _ => return None,
-    };
-    let part = |at: usize| digits.get(at..at + 2);
-    let (year, month, day) = (digits.get(..4)?, part(4)?, part(6)?);
-    Some(format!("{year}-{month}-{day}T{}:{}:{}Z", part(8)?, part(10)?, part(12).unwrap_or("00")).into())
+fn time(time: ASN1Time) -> Option<Value> {
+    Some(time.to_datetime().format(&Rfc3339).ok()?.into())
 }
 
 /// Decodes PEM, or base64 of PEM or DER, to concatenated DER certificates.
@@ -213,9 +202,11 @@ fn decode_chain(text: &str) -> Option<Vec<u8>> {
 pub(crate) fn parse_certificates(operands: &[Value]) -> Option<Value> {
     let [Value::String(text)] = operands else { return None };
     let (bytes, mut certificates) = (decode_chain(text)?, Vec::new());
-    let mut rest = Der(&bytes);
-    while !rest.0.is_empty() {
-        let certificate = Certificate::next(&mut rest)?;
+    let mut rest = bytes.as_slice();
+    while !rest.is_empty() {
+        let (next, certificate) = X509Certificate::from_der(rest).ok()?;
+        let certificate = Certificate::convert(&certificate)?;
+        rest = next;
         let Value::Object(mut members) = certificate.value else { return None };
         members.insert("URIStrings".into(), certificate.uri_strings);
         certificates.push(Value::Object(members));
@@ -236,50 +227,33 @@ pub(crate) fn parse_request(operands: &[Value]) -> Option<Value> {
         Some(_) => return None,
         None => bytes,
     };
-    let signed = Der(&bytes).take(Tag::Sequence)?;
-    let mut parts = signed.children()?;
-    let body = parts.take(Tag::Sequence)?;
-    let algorithm = signature_algorithm(parts.take(Tag::Sequence)?)?;
-    let signature = parts.bits()?;
-    let mut fields = body.children()?;
-    let version = i64::try_from(fields.unsigned()?).ok()?;
-    let (subject, info) = (fields.take(Tag::Sequence)?, fields.take(Tag::Sequence)?);
-    let key = PublicKey::from_spki(info.raw);
+    let (_, request) = X509CertificationRequest::from_der(&bytes).ok()?;
+    extensions::check_encoding(request.as_raw())?;
+    let info = &request.certification_request_info;
     let lists = ["Attributes", "DNSNames", "EmailAddresses", "Extensions", "ExtraExtensions", "IPAddresses", "URIs"];
     let mut members: Members = lists.into_iter().map(|name| (name, Value::Null)).collect();
-    for mut attribute in fields.optional(0)?.sequences()? {
-        let id = attribute.oid()?;
-        let Some(extensions) = attribute.take(Tag::Set).and_then(|set| Der(set.content).sequence()) else {
-            continue;
-        };
-        if id == [1, 2, 840, 113549, 1, 9, 14] {
-            let mut found = Members::new();
-            extensions::add(&mut found, extensions)?;
-            found.retain(|name, _| lists.contains(name));
-            members.extend(found);
-            // Go also lists the raw extensions as attributes, unless one is critical.
-            let mut values = Vec::new();
-            for mut extension in extensions.sequences()? {
-                let (id, content) = (extension.oid()?, extension.take(Tag::OctetString));
-                values.push(content.map(|it| object([("Type", oid_value(&id)), ("Value", base64(it.content))])));
-            }
-            if let Some(values) = values.into_iter().collect::<Option<Vec<_>>>() {
-                let value = Value::Array(vec![Value::Array(values)]);
-                push(&mut members, "Attributes", object([("Type", oid_value(&id)), ("Value", value)]));
-            }
+    for attribute in info.attributes() {
+        let ParsedCriAttribute::ExtensionRequest(requested) = attribute.parsed_attribute() else { continue };
+        let mut found = Members::new();
+        extensions::add(&mut found, &requested.extensions)?;
+        found.retain(|name, _| lists.contains(name));
+        members.extend(found);
+        // Go also lists the raw extensions as attributes, unless one is critical.
+        if requested.extensions.iter().all(|extension| !extension.critical) {
+            let typed = |id: &[u8], value| Some(object([("Type", oid_value(&arcs(id)?)), ("Value", value)]));
+            let values = requested.extensions.iter().map(|it| typed(it.oid.as_bytes(), base64(it.value)));
+            let values = Value::Array(vec![Value::Array(values.collect::<Option<_>>()?)]);
+            push(&mut members, "Attributes", typed(attribute.oid.as_bytes(), values)?);
         }
     }
+    let key = PublicKey::from_spki(info.subject_pki.raw);
+    members.extend(subject_fields(&info.subject, &info.subject_pki, key.as_ref())?);
     members.extend([
-        ("Raw", base64(signed.raw)),
-        ("RawTBSCertificateRequest", base64(body.raw)),
-        ("RawSubjectPublicKeyInfo", base64(info.raw)),
-        ("RawSubject", base64(subject.raw)),
-        ("Version", version.into()),
-        ("Signature", base64(signature)),
-        ("SignatureAlgorithm", algorithm.into()),
-        ("PublicKeyAlgorithm", key.as_ref().map_or(0, PublicKey::algorithm).into()),
-        ("PublicKey", key.as_ref().map_or(Value::Null, PublicKey::value)),
-        ("Subject", name(subject)?),
+        ("Raw", base64(request.as_raw())),
+        ("RawTBSCertificateRequest", base64(info.raw)),
+        ("Version", i64::from(info.version.0).into()),
+        ("Signature", base64(&request.signature_value.data)),
+        ("SignatureAlgorithm", signature_algorithm(&request.signature_algorithm)?.into()),
     ]);
     Some(into_object(members))
 }

@@ -1,16 +1,8 @@
-//! A cursor over DER elements. The `der` crate decodes tags, lengths, integers and bit strings.
-//!
-//! Its types for OIDs and times are not used, because they reject values that OPA accepts: OIDs under `2.999`, and
-//! dates before 1970.
+//! A cursor over the DER elements of keys. The `der` crate decodes tags, lengths, integers and bit strings.
 
 use der::asn1::{AnyRef, BitStringRef, UintRef};
-use der::{Decode, Reader, SliceReader, Tag, TagNumber, Tagged};
+use der::{Decode, Reader, SliceReader, Tag, Tagged};
 use num_bigint::BigUint;
-
-/// The context-specific tag `[number]`.
-pub(super) const fn context(number: u32, constructed: bool) -> Tag {
-    Tag::ContextSpecific { constructed, number: TagNumber(number) }
-}
 
 #[derive(Clone, Copy)]
 pub(super) struct Element<'a> {
@@ -32,19 +24,23 @@ impl<'a> Element<'a> {
 
     /// The arcs of an OID.
     pub(super) fn oid(self) -> Option<Vec<u64>> {
-        if self.tag != Tag::ObjectIdentifier || *self.content.last()? >= 0x80 {
-            return None;
-        }
-        let base128 =
-            |arc: &[u8]| arc.iter().try_fold(0u64, |sum, byte| Some(sum.checked_mul(128)? | u64::from(byte & 0x7f)));
-        let mut arcs: Vec<u64> =
-            self.content.split_inclusive(|byte| *byte < 0x80).map(base128).collect::<Option<_>>()?;
-        // The first two arcs are encoded as one number.
-        let root = (arcs[0] / 40).min(2);
-        arcs[0] -= root * 40;
-        arcs.insert(0, root);
-        Some(arcs)
+        arcs(self.content).filter(|_| self.tag == Tag::ObjectIdentifier)
     }
+}
+
+/// Decodes the content of an OID. Neither `der` nor `x509-parser` decodes OIDs under `2.999`, which OPA accepts.
+pub(super) fn arcs(content: &[u8]) -> Option<Vec<u64>> {
+    if *content.last()? >= 0x80 {
+        return None;
+    }
+    let base128 =
+        |arc: &[u8]| arc.iter().try_fold(0u64, |sum, byte| Some(sum.checked_mul(128)? | u64::from(byte & 0x7f)));
+    let mut arcs: Vec<u64> = content.split_inclusive(|byte| *byte < 0x80).map(base128).collect::<Option<_>>()?;
+    // The first two arcs are encoded as one number.
+    let root = (arcs[0] / 40).min(2);
+    arcs[0] -= root * 40;
+    arcs.insert(0, root);
+    Some(arcs)
 }
 
 /// The elements that remain to be read.
@@ -76,11 +72,6 @@ impl<'a> Der<'a> {
         std::iter::from_fn(|| (!self.0.is_empty()).then(|| self.sequence())).collect()
     }
 
-    /// The children of the optional element `[number]`; empty if it is absent.
-    pub(super) fn optional(&mut self, number: u32) -> Option<Der<'a>> {
-        self.take(context(number, true)).map_or(Some(Der::default()), Element::children)
-    }
-
     pub(super) fn oid(&mut self) -> Option<Vec<u64>> {
         self.next()?.oid()
     }
@@ -91,10 +82,5 @@ impl<'a> Der<'a> {
 
     pub(super) fn bits(&mut self) -> Option<&'a [u8]> {
         Some(BitStringRef::from_der(self.next()?.raw).ok()?.raw_bytes())
-    }
-
-    /// An optional boolean that defaults to false.
-    pub(super) fn flag(&mut self) -> bool {
-        self.take(Tag::Boolean).is_some_and(|flag| flag.content != [0])
     }
 }

@@ -2,58 +2,25 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use der::Tag;
-use num_bigint::BigInt;
+use x509_parser::asn1_rs::{Any, FromDer, Oid};
+use x509_parser::extensions::{DistributionPointName, GeneralName, NameConstraints, ParsedExtension, X509Extension};
 
 use super::super::Value;
 use super::super::operand::object;
 use super::super::url::Url;
-use super::der::{Der, Element, context};
+use super::der::arcs;
 use super::members::{Members, base64, oid_text, oid_value, push};
 
-// The last arc of each extension's OID, under 2.5.29.
-const SUBJECT_KEY_ID: u64 = 14;
-const KEY_USAGE: u64 = 15;
-const SUBJECT_ALT_NAME: u64 = 17;
-const BASIC_CONSTRAINTS: u64 = 19;
-const NAME_CONSTRAINTS: u64 = 30;
-const CRL_DISTRIBUTION_POINTS: u64 = 31;
-const CERTIFICATE_POLICIES: u64 = 32;
-const POLICY_MAPPINGS: u64 = 33;
-const AUTHORITY_KEY_ID: u64 = 35;
-const POLICY_CONSTRAINTS: u64 = 36;
-const EXTENDED_KEY_USAGE: u64 = 37;
-const INHIBIT_ANY_POLICY: u64 = 54;
-
-// The tag numbers of `GeneralName`.
-const EMAIL: u32 = 1;
-const DNS_NAME: u32 = 2;
-const URI: u32 = 6;
-const IP_ADDRESS: u32 = 7;
-
 /// Adds the fields of each extension to `members`. `None` if one is malformed.
-pub(super) fn add(members: &mut Members, extensions: Der<'_>) -> Option<()> {
-    for mut extension in extensions.sequences()? {
-        let id = extension.oid()?;
-        let critical = extension.flag();
-        let content = extension.take(Tag::OctetString)?.content;
-        let value = [("Id", oid_value(&id)), ("Critical", critical.into()), ("Value", base64(content))];
+pub(super) fn add(members: &mut Members, extensions: &[X509Extension<'_>]) -> Option<()> {
+    for extension in extensions {
+        let (id, critical) = (arcs(extension.oid.as_bytes())?, extension.critical);
+        let value = [("Id", oid_value(&id)), ("Critical", critical.into()), ("Value", base64(extension.value))];
         push(members, "Extensions", object(value));
         let is_known = match id.as_slice() {
-            [2, 5, 29, last] => add_standard(members, *last, critical, content)?,
-            [1, 3, 6, 1, 5, 5, 7, 1, 1] => {
-                for mut access in Der(content).sequence()?.sequences()? {
-                    let (id, location) = (access.oid()?, access.next()?);
-                    let list = match id.as_slice() {
-                        [1, 3, 6, 1, 5, 5, 7, 48, 1] => "OCSPServer",
-                        [1, 3, 6, 1, 5, 5, 7, 48, 2] => "IssuingCertificateURL",
-                        _ => continue,
-                    };
-                    if location.tag == context(URI, false) {
-                        push(members, list, ascii(location)?);
-                    }
-                }
-                true
+            // The extensions that Go reads. Any other may be malformed.
+            [2, 5, 29, 14 | 15 | 17 | 19 | 30..=33 | 35..=37 | 54] | [1, 3, 6, 1, 5, 5, 7, 1, 1] => {
+                add_fields(members, extension)?
             }
             _ => false,
         };
@@ -64,91 +31,102 @@ pub(super) fn add(members: &mut Members, extensions: Der<'_>) -> Option<()> {
     Some(())
 }
 
-fn ascii(element: Element<'_>) -> Option<Value> {
-    let text = std::str::from_utf8(element.content).ok().filter(|text| text.is_ascii())?;
-    Some(text.into())
+/// Checks the tags and lengths at every level. `x509-parser` skips a malformed optional part without an error, which
+/// would drop a name constraint, for example.
+pub(super) fn check_encoding(bytes: &[u8]) -> Option<()> {
+    let mut pending = vec![bytes];
+    while let Some(mut rest) = pending.pop() {
+        while !rest.is_empty() {
+            let (next, element) = Any::from_der(rest).ok()?;
+            pending.extend(element.header.is_constructed().then_some(element.data));
+            rest = next;
+        }
+    }
+    Some(())
 }
 
-/// Adds the fields of an extension under 2.5.29. Returns whether the extension is supported.
-fn add_standard(members: &mut Members, id: u64, critical: bool, content: &[u8]) -> Option<bool> {
-    let mut parts = Der(content);
-    match id {
-        SUBJECT_KEY_ID => drop(members.insert("SubjectKeyId", base64(parts.take(Tag::OctetString)?.content))),
-        KEY_USAGE => {
-            let bits = parts.bits()?;
-            let is_set = |bit: &usize| bits.get(bit / 8).is_some_and(|byte| byte & (0x80 >> (bit % 8)) != 0);
-            let usage: i64 = (0..9usize).filter(is_set).map(|bit| 1 << bit).sum();
-            members.insert("KeyUsage", usage.into());
+fn ascii(text: &str) -> Option<Value> {
+    text.is_ascii().then(|| text.into())
+}
+
+/// Sets a count and the flag with which Go tells an explicit 0 from an absent count.
+fn set_count(members: &mut Members, name: &'static str, zero: &'static str, count: Option<u32>) {
+    if let Some(count) = count {
+        members.extend([(name, i64::from(count).into()), (zero, (count == 0).into())]);
+    }
+}
+
+/// Adds the fields of one extension. Returns whether Go considers it handled.
+fn add_fields(members: &mut Members, extension: &X509Extension<'_>) -> Option<bool> {
+    check_encoding(extension.value)?;
+    match extension.parsed_extension() {
+        ParsedExtension::SubjectKeyIdentifier(id) => drop(members.insert("SubjectKeyId", base64(id.0))),
+        ParsedExtension::KeyUsage(usage) => drop(members.insert("KeyUsage", i64::from(usage.flags & 0x1ff).into())),
+        ParsedExtension::SubjectAlternativeName(names) => return alternative_names(members, &names.general_names),
+        ParsedExtension::BasicConstraints(basic) => {
+            members.extend([("BasicConstraintsValid", true.into()), ("IsCA", basic.ca.into())]);
+            members.insert("MaxPathLen", (-1i64).into());
+            set_count(members, "MaxPathLen", "MaxPathLenZero", basic.path_len_constraint);
         }
-        SUBJECT_ALT_NAME => return alternative_names(members, parts.sequence()?),
-        BASIC_CONSTRAINTS => {
-            let mut parts = parts.sequence()?;
-            let is_ca = parts.flag();
-            let path_length = match parts.unsigned() {
-                Some(path_length) => i64::try_from(path_length).ok()?,
-                None => -1,
-            };
-            members.extend([("BasicConstraintsValid", true.into()), ("IsCA", is_ca.into())]);
-            members.extend([("MaxPathLen", path_length.into()), ("MaxPathLenZero", (path_length == 0).into())]);
-        }
-        NAME_CONSTRAINTS => constraints(members, critical, parts.sequence()?)?,
-        CRL_DISTRIBUTION_POINTS => {
-            for mut point in parts.sequence()?.sequences()? {
-                let mut names = point.optional(0)?.optional(0)?;
-                while let Some(name) = names.next() {
-                    if name.tag == context(URI, false) {
-                        push(members, "CRLDistributionPoints", ascii(name)?);
+        ParsedExtension::NameConstraints(names) => constraints(members, extension.critical, names)?,
+        ParsedExtension::CRLDistributionPoints(points) => {
+            for point in points.iter() {
+                let Some(DistributionPointName::FullName(names)) = &point.distribution_point else { continue };
+                for name in names {
+                    if let GeneralName::URI(uri) = name {
+                        push(members, "CRLDistributionPoints", ascii(uri)?);
                     }
                 }
             }
         }
-        CERTIFICATE_POLICIES => {
-            for mut policy in parts.sequence()?.sequences()? {
-                let id = policy.oid()?;
+        ParsedExtension::CertificatePolicies(policies) => {
+            for policy in policies {
+                let id = arcs(policy.policy_id.as_bytes())?;
                 push(members, "PolicyIdentifiers", oid_value(&id));
                 push(members, "Policies", oid_text(&id));
             }
         }
-        POLICY_MAPPINGS => {
-            for mut mapping in parts.sequence()?.sequences()? {
-                let (issuer, subject) = (oid_text(&mapping.oid()?), oid_text(&mapping.oid()?));
+        ParsedExtension::PolicyMappings(mappings) => {
+            for mapping in &mappings.mappings {
+                let issuer = oid_text(&arcs(mapping.issuer_domain_policy.as_bytes())?);
+                let subject = oid_text(&arcs(mapping.subject_domain_policy.as_bytes())?);
                 let value = object([("IssuerDomainPolicy", issuer), ("SubjectDomainPolicy", subject)]);
                 push(members, "PolicyMappings", value);
             }
         }
-        AUTHORITY_KEY_ID => {
-            if let Some(id) = parts.sequence()?.take(context(0, false)) {
-                members.insert("AuthorityKeyId", base64(id.content));
-            }
+        ParsedExtension::AuthorityKeyIdentifier(authority) => {
+            members.extend(authority.key_identifier.as_ref().map(|id| ("AuthorityKeyId", base64(id.0))));
         }
-        POLICY_CONSTRAINTS => {
-            let mut parts = parts.sequence()?;
-            let names = [
-                ("RequireExplicitPolicy", "RequireExplicitPolicyZero"),
-                ("InhibitPolicyMapping", "InhibitPolicyMappingZero"),
-            ];
-            for (number, (name, zero)) in names.into_iter().enumerate() {
-                if let Some(count) = parts.take(context(number as u32, false)) {
-                    let count = i64::try_from(BigInt::from_signed_bytes_be(count.content)).ok()?;
-                    members.extend([(name, count.into()), (zero, (count == 0).into())]);
-                }
-            }
+        ParsedExtension::PolicyConstraints(counts) => {
+            set_count(members, "RequireExplicitPolicy", "RequireExplicitPolicyZero", counts.require_explicit_policy);
+            set_count(members, "InhibitPolicyMapping", "InhibitPolicyMappingZero", counts.inhibit_policy_mapping);
         }
-        EXTENDED_KEY_USAGE => {
-            let mut usages = parts.sequence()?;
-            while let Some(usage) = usages.next() {
-                let usage = usage.oid()?;
+        // The parsed form does not keep the order of the usages.
+        ParsedExtension::ExtendedKeyUsage(_) => {
+            for usage in Vec::<Oid<'_>>::from_der(extension.value).ok()?.1 {
+                let usage = arcs(usage.as_bytes())?;
                 match extended_usage(&usage) {
                     Some(number) => push(members, "ExtKeyUsage", number.into()),
                     None => push(members, "UnknownExtKeyUsage", oid_value(&usage)),
                 }
             }
         }
-        INHIBIT_ANY_POLICY => {
-            let count = i64::try_from(parts.unsigned()?).ok()?;
-            members.extend([("InhibitAnyPolicy", count.into()), ("InhibitAnyPolicyZero", (count == 0).into())]);
+        ParsedExtension::InhibitAnyPolicy(inhibit) => {
+            set_count(members, "InhibitAnyPolicy", "InhibitAnyPolicyZero", Some(inhibit.skip_certs));
         }
-        _ => return Some(false),
+        ParsedExtension::AuthorityInfoAccess(accesses) => {
+            for access in &accesses.accessdescs {
+                let list = match arcs(access.access_method.as_bytes())?.as_slice() {
+                    [1, 3, 6, 1, 5, 5, 7, 48, 1] => "OCSPServer",
+                    [1, 3, 6, 1, 5, 5, 7, 48, 2] => "IssuingCertificateURL",
+                    _ => continue,
+                };
+                if let GeneralName::URI(uri) = access.access_location {
+                    push(members, list, ascii(uri)?);
+                }
+            }
+        }
+        _ => return None,
     }
     Some(true)
 }
@@ -173,19 +151,18 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
-fn alternative_names(members: &mut Members, mut names: Der<'_>) -> Option<bool> {
+fn alternative_names(members: &mut Members, names: &[GeneralName<'_>]) -> Option<bool> {
     let mut is_known = false;
-    while let Some(name) = names.next() {
-        let (list, value) = match name.tag.number().value() {
-            EMAIL => ("EmailAddresses", ascii(name)?),
-            DNS_NAME => ("DNSNames", ascii(name)?),
-            URI => {
-                let text = ascii(name)?;
-                let url = Url::parse(text.text()?)?.value();
-                push(members, "URIStrings", text);
-                ("URIs", url)
+    for name in names {
+        let (list, value) = match name {
+            GeneralName::RFC822Name(email) => ("EmailAddresses", ascii(email)?),
+            GeneralName::DNSName(domain) => ("DNSNames", ascii(domain)?),
+            GeneralName::URI(uri) => {
+                push(members, "URIStrings", ascii(uri)?);
+                ("URIs", Url::parse(uri)?.value())
             }
-            IP_ADDRESS => ("IPAddresses", address(name.content)?.to_string().into()),
+            GeneralName::IPAddress(bytes) => ("IPAddresses", address(bytes)?.to_string().into()),
+            GeneralName::Invalid(..) => return None,
             _ => continue,
         };
         is_known = true;
@@ -195,23 +172,24 @@ fn alternative_names(members: &mut Members, mut names: Der<'_>) -> Option<bool> 
 }
 
 /// Adds the names for which a CA may and may not issue certificates.
-fn constraints(members: &mut Members, critical: bool, mut parts: Der<'_>) -> Option<()> {
+fn constraints(members: &mut Members, critical: bool, names: &NameConstraints<'_>) -> Option<()> {
     let lists = [
         ["PermittedEmailAddresses", "PermittedDNSDomains", "PermittedURIDomains", "PermittedIPRanges"],
         ["ExcludedEmailAddresses", "ExcludedDNSDomains", "ExcludedURIDomains", "ExcludedIPRanges"],
     ];
-    for (number, [emails, domains, uris, ranges]) in lists.into_iter().enumerate() {
-        for mut tree in parts.optional(number as u32)?.sequences()? {
-            let name = tree.next()?;
-            match name.tag.number().value() {
-                EMAIL => push(members, emails, ascii(name)?),
-                DNS_NAME => push(members, domains, ascii(name)?),
-                URI => push(members, uris, ascii(name)?),
-                IP_ADDRESS => {
-                    let (first, mask) = name.content.split_at(name.content.len() / 2);
+    let trees = [&names.permitted_subtrees, &names.excluded_subtrees];
+    for (trees, [emails, domains, uris, ranges]) in trees.into_iter().zip(lists) {
+        for tree in trees.iter().flatten() {
+            match tree.base {
+                GeneralName::RFC822Name(email) => push(members, emails, ascii(email)?),
+                GeneralName::DNSName(domain) => push(members, domains, ascii(domain)?),
+                GeneralName::URI(uri) => push(members, uris, ascii(uri)?),
+                GeneralName::IPAddress(bytes) => {
+                    let (first, mask) = bytes.split_at(bytes.len() / 2);
                     let range = [("IP", address(first)?.to_string().into()), ("Mask", base64(mask))];
                     push(members, ranges, object(range));
                 }
+                GeneralName::Invalid(..) => return None,
                 _ => {}
             }
         }

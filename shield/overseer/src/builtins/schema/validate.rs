@@ -1,417 +1,137 @@
-//! Validates a value against a compiled schema. If no alternative matches, the closest one's violations are reported.
+//! Runs the compiled subschemas within limits on depth and work.
+//!
+//! `jsonschema` has no such limits, but it reaches a nested schema only through the [`SUBSCHEMA`] keyword, which
+//! enforces them. Once a limit is exceeded, every subschema passes at once and the result is discarded.
 
-use num_bigint::BigUint;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 
-use super::super::number::{Decimal, format_float};
-use super::super::{Number, Value, WORK_MAX};
-use super::compile::{Additional, Dependency, Node, NodeId, Schema};
-use super::{canonical, format};
+use jsonschema::paths::Location;
+use jsonschema::{Keyword, ValidationError};
+use serde_json::{Map, Value as Json};
 
-const DEPTH_MAX: usize = 200;
-const STEP_COUNT_MAX: usize = 1_000_000;
-const ROOT: &str = "(Root)";
+use super::super::WORK_MAX;
+use super::compile::{Node, NodeId, Rules, Schema};
 
-#[derive(Clone)]
-pub(super) struct Violation {
-    pub(super) kind: &'static str,
-    pub(super) field: String,
-    pub(super) text: String,
+/// The keyword that stands for a nested schema. Its value, and the message of its error, is the [`NodeId`].
+pub(super) const SUBSCHEMA: &str = "subschema";
+/// Maximum nesting of subschemas and references, which protects the stack.
+pub(super) const DEPTH_MAX: usize = 200;
+/// The work charged for entering a subschema. One unit is about one comparison, or one allocated byte.
+const STEP_COST: usize = 25;
+/// The work charged for an error, in addition to its text or its copy of the value.
+pub(super) const ERROR_COST: usize = 200;
+
+thread_local! {
+    /// The run in progress. A keyword of `jsonschema` gets no context from its caller.
+    static CURRENT: RefCell<Option<Rc<Run>>> = RefCell::default();
 }
 
-#[derive(Default)]
-struct Violations {
-    all: Vec<Violation>,
-    /// Higher for a closer match.
-    score: i64,
+pub(super) struct Run {
+    schema: Rc<Schema>,
+    depth: Cell<usize>,
+    work: Cell<usize>,
 }
 
-struct Validator<'a> {
-    nodes: &'a [Node],
-    step_count: usize,
-    /// Bytes of JSON compared so far.
-    work: usize,
-}
-
-/// `None` if validation exceeds the work or depth limit.
-pub(super) fn run(schema: &Schema, value: &Value) -> Option<Vec<Violation>> {
-    let mut run = Validator { nodes: &schema.nodes, step_count: 0, work: 0 };
-    run.check(0, value, ROOT, 0).map(|violations| violations.all)
-}
-
-impl Violations {
-    fn add(&mut self, kind: &'static str, path: &str, text: impl Into<String>) {
-        let field = path.strip_prefix("(Root).").unwrap_or(path).to_owned();
-        self.all.push(Violation { kind, field, text: text.into() });
-        self.score -= 2;
+impl Run {
+    /// Calls `validate` with a new run. `None` if it exceeds a limit.
+    pub(super) fn with<T>(schema: Rc<Schema>, validate: impl FnOnce(&Run) -> Option<T>) -> Option<T> {
+        let run = Rc::new(Run { schema, depth: Cell::new(0), work: Cell::new(0) });
+        CURRENT.set(Some(run.clone()));
+        let result = validate(&run);
+        CURRENT.set(None);
+        run.charge(0).and(result)
     }
 
-    fn merge(&mut self, other: Violations) {
-        self.all.extend(other.all);
-        self.score += other.score;
+    pub(super) fn node(&self, id: NodeId) -> &Node {
+        &self.schema.nodes[id]
     }
 
-    fn is_valid(&self) -> bool {
-        self.all.is_empty()
-    }
-}
-
-fn type_of(value: &Value) -> &'static str {
-    match value {
-        Value::Null => "null",
-        Value::Bool(_) => "boolean",
-        Value::Number(number) if number.whole().is_some() => "integer",
-        Value::Number(_) => "number",
-        Value::String(_) => "string",
-        Value::Array(_) | Value::Set(_) => "array",
-        Value::Object(_) => "object",
-    }
-}
-
-fn format_number(number: &Number) -> String {
-    number.float().map_or_else(|| number.to_string(), |float| format_float(float, 'g', None))
-}
-
-impl Validator<'_> {
-    fn check(&mut self, id: NodeId, value: &Value, path: &str, depth: usize) -> Option<Violations> {
-        let mut violations = Violations::default();
-        self.check_into(&mut violations, id, value, path, depth)?;
-        Some(violations)
+    /// `None` once the work limit is exceeded.
+    pub(super) fn charge(&self, work: usize) -> Option<()> {
+        self.work.set(self.work.get().saturating_add(work));
+        (self.work.get() <= WORK_MAX).then_some(())
     }
 
-    fn check_into(
-        &mut self,
-        violations: &mut Violations,
-        id: NodeId,
-        value: &Value,
-        path: &str,
-        depth: usize,
-    ) -> Option<()> {
-        self.step_count += 1;
-        if self.step_count > STEP_COUNT_MAX || depth > DEPTH_MAX {
-            return None;
+    /// Charges for applying a node to `value`, and calls `visit` one level deeper.
+    pub(super) fn enter<T>(&self, id: NodeId, value: &Json, visit: impl FnOnce(&Node) -> Option<T>) -> Option<T> {
+        let (node, depth) = (self.node(id), self.depth.get());
+        self.charge(if depth > DEPTH_MAX { usize::MAX } else { STEP_COST })?;
+        if let Node::Rules(rules) = node {
+            self.charge(cost(rules, value).unwrap_or(usize::MAX))?;
         }
-        let node = &self.nodes[id];
-        if let Some(pass) = node.pass {
-            if !pass {
-                violations.add("false", path, "False always fails validation");
-            }
-            return Some(());
-        }
-        if let Some(target) = node.reference {
-            return self.check_into(violations, target, value, path, depth + 1);
-        }
-        let given = type_of(value);
-        let matches = node.types.contains(&given) || (given == "integer" && node.types.contains(&"number"));
-        if !node.types.is_empty() && !matches {
-            let expected = match node.types.as_slice() {
-                [one] => (*one).to_owned(),
-                several => format!("[{}]", several.join(",")),
-            };
-            violations.add("invalid_type", path, format!("Invalid type. Expected: {expected}, given: {given}"));
-            return Some(());
-        }
-        self.combinations(violations, node, value, path, depth)?;
-        match value {
-            Value::Array(items) => {
-                self.array(violations, node, items, path, depth)?;
-                self.common(violations, node, value, path)?;
-            }
-            Value::Object(_) => {
-                self.object(violations, node, value, path, depth)?;
-                self.common(violations, node, value, path)?;
-                for (name, id) in &node.properties {
-                    if let Some(member) = value.member(name) {
-                        self.check_into(violations, *id, member, &format!("{path}.{name}"), depth + 1)?;
-                    }
-                }
-            }
-            _ => {
-                if let Value::Number(number) = value {
-                    numbers(violations, node, number, path)?;
-                }
-                self.common(violations, node, value, path)?;
-                if let Value::String(text) = value {
-                    strings(violations, node, text, path)?;
-                }
-            }
-        }
-        violations.score += 1;
-        Some(())
+        self.depth.set(depth + 1);
+        let result = visit(node);
+        self.depth.set(depth);
+        result
     }
 
-    fn combinations(
-        &mut self,
-        violations: &mut Violations,
-        node: &Node,
-        value: &Value,
-        path: &str,
-        depth: usize,
-    ) -> Option<()> {
-        let better =
-            |best: &Option<Violations>, next: &Violations| best.as_ref().is_none_or(|best| next.score > best.score);
-        let (mut best, mut is_match) = (None, node.any_of.is_empty());
-        for id in &node.any_of {
-            let next = self.check(*id, value, path, depth + 1)?;
-            if next.is_valid() {
-                is_match = true;
-                break;
-            }
-            if better(&best, &next) {
-                best = Some(next);
-            }
-        }
-        if !is_match {
-            violations.add("number_any_of", path, "Must validate at least one schema (anyOf)");
-            violations.merge(best.unwrap_or_default());
-        }
-        let (mut best, mut match_count) = (None, 0);
-        for id in &node.one_of {
-            let next = self.check(*id, value, path, depth + 1)?;
-            if next.is_valid() {
-                match_count += 1;
-            } else if match_count == 0 && better(&best, &next) {
-                best = Some(next);
-            }
-        }
-        if !node.one_of.is_empty() && match_count != 1 {
-            violations.add("number_one_of", path, "Must validate one and only one schema (oneOf)");
-            if match_count == 0 {
-                violations.merge(best.unwrap_or_default());
-            }
-        }
-        let mut is_match = true;
-        for id in &node.all_of {
-            let next = self.check(*id, value, path, depth + 1)?;
-            is_match &= next.is_valid();
-            violations.merge(next);
-        }
-        if !is_match {
-            violations.add("number_all_of", path, "Must validate all the schemas (allOf)");
-        }
-        if let Some(id) = node.not
-            && self.check(id, value, path, depth + 1)?.is_valid()
-        {
-            violations.add("number_not", path, "Must not validate the schema (not)");
-        }
-        for (name, dependency) in &node.dependencies {
-            if value.member(name).is_none() {
-                continue;
-            }
-            match dependency {
-                Dependency::Names(names) => {
-                    for name in names.iter().filter(|name| value.member(name).is_none()) {
-                        violations.add("missing_dependency", path, format!("Has a dependency on {name}"));
-                    }
-                }
-                Dependency::Schema(id) => self.check_into(violations, *id, value, path, depth + 1)?,
-            }
-        }
-        if let [Some(condition), then, otherwise] = node.condition {
-            let is_match = self.check(condition, value, path, depth + 1)?.is_valid();
-            let (branch, kind, text) = if is_match {
-                (then, "condition_then", "Must validate \"then\" as \"if\" was valid")
-            } else {
-                (otherwise, "condition_else", "Must validate \"else\" as \"if\" was not valid")
-            };
-            if let Some(branch) = branch {
-                let next = self.check(branch, value, path, depth + 1)?;
-                if !next.is_valid() {
-                    violations.add(kind, path, text);
-                    violations.merge(next);
-                }
-            }
-        }
-        violations.score += 1;
-        Some(())
-    }
-
-    fn common(&mut self, violations: &mut Violations, node: &Node, value: &Value, path: &str) -> Option<()> {
-        let field = path.strip_prefix("(Root).").unwrap_or(path);
-        if node.constant.is_some() || node.enum_values.is_some() {
-            let text = canonical(value);
-            self.work += text.len();
-            if self.work > WORK_MAX {
-                return None;
-            }
-            if let Some(constant) = node.constant.as_ref().filter(|constant| **constant != text) {
-                violations.add("const", path, format!("{field} does not match: {constant}"));
-            }
-            if let Some(enum_values) = node.enum_values.as_ref().filter(|enum_values| !enum_values.contains(&text)) {
-                let text = format!("{field} must be one of the following: {}", enum_values.join(", "));
-                violations.add("enum", path, text);
-            }
-        }
-        if let Value::String(text) = value
-            && !format::matches(&node.format, text)
-        {
-            violations.add("format", path, format!("Does not match format '{}'", node.format));
-        }
-        violations.score += 1;
-        Some(())
-    }
-
-    fn array(
-        &mut self,
-        violations: &mut Violations,
-        node: &Node,
-        items: &[Value],
-        path: &str,
-        depth: usize,
-    ) -> Option<()> {
-        for (index, item) in items.iter().enumerate() {
-            let id = match (node.has_single_items_schema, node.items.get(index), &node.additional_items) {
-                (true, ..) => node.items[0],
-                (false, Some(id), _) => *id,
-                _ if node.items.is_empty() => break,
-                (_, None, Some(Additional::Schema(id))) => *id,
-                (_, None, Some(Additional::Allowed(false))) => {
-                    violations.add("array_no_additional_items", path, "No additional items allowed on array");
-                    break;
-                }
-                _ => break,
-            };
-            let next = self.check(id, item, &format!("{path}.{index}"), depth + 1)?;
-            violations.merge(next);
-        }
-        if let Some(min) = node.item_count[0].filter(|min| items.len() < *min) {
-            violations.add("array_min_items", path, format!("Array must have at least {min} items"));
-        }
-        if let Some(max) = node.item_count[1].filter(|max| items.len() > *max) {
-            violations.add("array_max_items", path, format!("Array must have at most {max} items"));
-        }
-        if node.has_unique_items {
-            let mut known = std::collections::HashMap::new();
-            for (index, item) in items.iter().enumerate() {
-                let text = canonical(item);
-                self.work += text.len();
-                if self.work > WORK_MAX {
-                    return None;
-                }
-                if let Some(before) = known.insert(text, index) {
-                    violations.add("unique", path, format!("array items[{before},{index}] must be unique"));
-                }
-            }
-        }
-        if let Some(id) = node.contains {
-            let (mut best, mut is_match) = (None::<Violations>, false);
-            for (index, item) in items.iter().enumerate() {
-                let next = self.check(id, item, &format!("{path}.{index}"), depth + 1)?;
-                if next.is_valid() {
-                    is_match = true;
-                    break;
-                }
-                if best.as_ref().is_none_or(|best| next.score > best.score) {
-                    best = Some(next);
-                }
-            }
-            if !is_match {
-                violations.add("contains", path, "At least one of the items must match");
-                violations.merge(best.unwrap_or_default());
-            }
-        }
-        violations.score += 1;
-        Some(())
-    }
-
-    fn object(
-        &mut self,
-        violations: &mut Violations,
-        node: &Node,
-        value: &Value,
-        path: &str,
-        depth: usize,
-    ) -> Option<()> {
-        let members = value.object()?;
-        if let Some(min) = node.property_count[0].filter(|min| members.len() < *min) {
-            violations.add("array_min_properties", path, format!("Must have at least {min} properties"));
-        }
-        if let Some(max) = node.property_count[1].filter(|max| members.len() > *max) {
-            violations.add("array_max_properties", path, format!("Must have at most {max} properties"));
-        }
-        for name in &node.required {
-            if value.member(name).is_some() {
-                violations.score += 1;
-            } else {
-                violations.add("required", path, format!("{name} is required"));
-            }
-        }
-        for (name, member) in members {
-            let name = name.text().unwrap_or_default();
-            let inner = format!("{path}.{name}");
-            let mut is_known = node.properties.binary_search_by(|(known, _)| known.as_str().cmp(name)).is_ok();
-            let mut is_matched = false;
-            for (pattern, id) in &node.pattern_properties {
-                if pattern.is_match(name)? {
-                    is_matched = true;
-                    let next = self.check(*id, member, &inner, depth + 1)?;
-                    violations.merge(next);
-                }
-            }
-            violations.score += i64::from(is_matched);
-            is_known |= is_matched;
-            match &node.additional_properties {
-                _ if is_known => {}
-                Some(Additional::Allowed(false)) => {
-                    let text = format!("Additional property {name} is not allowed");
-                    violations.add("additional_property_not_allowed", path, text);
-                }
-                Some(Additional::Schema(id)) => {
-                    let next = self.check(*id, member, &inner, depth + 1)?;
-                    violations.merge(next);
-                }
-                _ => {}
-            }
-        }
-        if let Some(id) = node.property_names {
-            for name in members.keys() {
-                let next = self.check(id, name, path, depth + 1)?;
-                if !next.is_valid() {
-                    let name = name.text().unwrap_or_default();
-                    let text = format!("Property name of \"{name}\" does not match");
-                    violations.add("invalid_property_name", path, text);
-                    violations.merge(next);
-                }
-            }
-        }
-        violations.score += 1;
-        Some(())
+    fn is_valid(&self, id: NodeId, value: &Json) -> Option<bool> {
+        self.enter(id, value, |node| match node {
+            Node::Boolean(pass) => Some(*pass),
+            Node::Reference(target) => self.is_valid(*target, value),
+            Node::Rules(rules) => Some(rules.validator.is_valid(value)),
+        })
     }
 }
 
-fn strings(violations: &mut Violations, node: &Node, text: &str, path: &str) -> Option<()> {
-    let count = text.chars().count();
-    if let Some(min) = node.length[0].filter(|min| count < *min) {
-        violations.add("string_gte", path, format!("String length must be greater than or equal to {min}"));
-    }
-    if let Some(max) = node.length[1].filter(|max| count > *max) {
-        violations.add("string_lte", path, format!("String length must be less than or equal to {max}"));
-    }
-    if let Some((pattern, compiled)) = &node.pattern
-        && !compiled.is_match(text)?
-    {
-        violations.add("pattern", path, format!("Does not match pattern '{pattern}'"));
-    }
-    violations.score += 1;
-    Some(())
-}
-
-fn numbers(violations: &mut Violations, node: &Node, number: &Number, path: &str) -> Option<()> {
-    if let Some(divisor) = &node.multiple_of {
-        let ((numerator, denominator), (other, unit)) =
-            (Decimal::parse(&number.to_string())?.ratio(), Decimal::parse(&divisor.to_string())?.ratio());
-        if numerator * unit % (denominator * other) != BigUint::ZERO {
-            violations.add("multiple_of", path, format!("Must be a multiple of {}", format_number(divisor)));
+/// The work of one subschema, without those nested in it. `None` if a search would exceed its own limit.
+fn cost(rules: &Rules, value: &Json) -> Option<usize> {
+    let value_cost = match value {
+        Json::String(text) => match &rules.pattern {
+            Some(pattern) => pattern.is_within_limit(text).then_some(text.len())?,
+            None if rules.keywords.member("format").is_some() => text.len(),
+            None => text.len() / 32,
+        },
+        Json::Array(_) if rules.keywords.member("uniqueItems").is_some() => size(value) / 4,
+        Json::Array(items) => items.len(),
+        Json::Object(members) => {
+            let longest = members.keys().max_by_key(|name| name.len()).map_or("", String::as_str);
+            let bytes: usize = members.keys().map(|name| 1 + name.len()).sum();
+            let is_allowed = rules.name_patterns.iter().all(|pattern| pattern.is_within_limit(longest));
+            is_allowed.then_some(members.len() + bytes / 32 + bytes.saturating_mul(rules.name_patterns.len()))?
         }
-    }
-    let mut limit = |limit: &Option<Number>, kind, relation: &str, is_violated: fn(&Number, &Number) -> bool| {
-        if let Some(limit) = limit.as_ref().filter(|limit| is_violated(number, limit)) {
-            violations.add(kind, path, format!("Must be {relation} {}", format_number(limit)));
-        }
+        _ => 0,
     };
-    limit(&node.maximum, "number_lte", "less than or equal to", |number, limit| number > limit);
-    limit(&node.exclusive_maximum, "number_lt", "less than", |number, limit| number >= limit);
-    limit(&node.minimum, "number_gte", "greater than or equal to", |number, limit| number < limit);
-    limit(&node.exclusive_minimum, "number_gt", "greater than", |number, limit| number <= limit);
-    violations.score += 1;
-    Some(())
+    Some(rules.cost + value_cost)
+}
+
+/// The approximate size of a value in memory, in bytes.
+fn size(value: &Json) -> usize {
+    size_of::<Json>()
+        + match value {
+            Json::String(text) => text.len(),
+            Json::Array(items) => items.iter().map(size).sum(),
+            Json::Object(members) => members.iter().map(|(name, member)| 32 + name.len() + size(member)).sum(),
+            _ => 0,
+        }
+}
+
+struct Subschema(NodeId);
+
+pub(super) fn subschema_keyword<'a>(
+    _: &'a Map<String, Json>,
+    id: &'a Json,
+    _: Location,
+) -> Result<Box<dyn for<'i> Keyword<'i>>, ValidationError<'a>> {
+    let id = id.as_u64().ok_or_else(|| ValidationError::schema("a subschema id must be an integer"))?;
+    Ok(Box::new(Subschema(id as NodeId)))
+}
+
+fn current() -> Rc<Run> {
+    CURRENT.with_borrow(Clone::clone).expect("validators are used only inside Run::with")
+}
+
+impl<'i> Keyword<'i> for Subschema {
+    fn is_valid(&self, value: &'i Json) -> bool {
+        current().is_valid(self.0, value).unwrap_or(true)
+    }
+
+    fn validate(&self, value: &'i Json) -> Result<(), ValidationError<'i>> {
+        // The crate copies the value into the error.
+        if self.is_valid(value) || current().charge(ERROR_COST + size(value)).is_none() {
+            return Ok(());
+        }
+        Err(ValidationError::custom(self.0.to_string()))
+    }
 }
