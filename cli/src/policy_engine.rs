@@ -2,29 +2,24 @@
 
 use std::sync::Arc;
 
-use arqon_overseer::Court;
-use arqon_proto::{Batch, Judged, PolicyError, wire};
-use arqon_spine::Judge;
+use arqon_overseer::Evaluator;
+use arqon_proto::{Batch, BatchVerdict, PolicyError, wire};
+use arqon_spine::PolicyEngine;
 use futures_util::future::BoxFuture;
 
 /// The policy evaluator of one node.
 #[derive(Default)]
-pub(crate) struct Overseer(Arc<Court>);
+pub(crate) struct Overseer(Arc<Evaluator>);
 
-impl Judge for Overseer {
-    fn judge(
+impl PolicyEngine for Overseer {
+    fn evaluate(
         &self,
         policy: Arc<wire::PolicyState>,
         topic: Arc<wire::TopicConfig>,
         batch: Batch,
-    ) -> BoxFuture<'static, Judged> {
+    ) -> BoxFuture<'static, BatchVerdict> {
         let evaluator = self.0.clone();
-        Box::pin(async move { evaluator.judge(policy, &topic.name, batch).await })
-    }
-
-    fn check(&self, policy: Arc<wire::PolicyState>) -> BoxFuture<'static, Result<(), String>> {
-        let loaded = self.load(policy);
-        Box::pin(async move { loaded.await.map_err(|error| error.to_string()) })
+        Box::pin(async move { evaluator.evaluate(policy, &topic.name, batch).await })
     }
 
     fn load(&self, policy: Arc<wire::PolicyState>) -> BoxFuture<'static, Result<(), PolicyError>> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use arqon_proto::{Issuer, check_provider_url, limits::ISSUER_ANSWER_SIZE_MAX};
+use arqon_proto::{Issuer, check_provider_url, limits::ISSUER_RESPONSE_SIZE_MAX};
 use arqon_spine::Providers;
 use futures_util::future::BoxFuture;
 use reqwest::{Certificate, Client, redirect::Policy};
@@ -61,8 +61,8 @@ async fn get(issuer: &Issuer, url: &str) -> Result<Vec<u8>, String> {
     }
     let mut body = Vec::new();
     while let Some(part) = response.chunk().await.map_err(failed)? {
-        if body.len() + part.len() > ISSUER_ANSWER_SIZE_MAX {
-            return Err(format!("{url}: the response exceeds the limit of {ISSUER_ANSWER_SIZE_MAX} bytes"));
+        if body.len() + part.len() > ISSUER_RESPONSE_SIZE_MAX {
+            return Err(format!("{url}: the response exceeds the limit of {ISSUER_RESPONSE_SIZE_MAX} bytes"));
         }
         body.extend_from_slice(&part);
     }

@@ -227,7 +227,7 @@ pub struct Line {
     pub replicas: Option<Vec<(String, Vec<u64>)>>,
     /// For `promise`: the client and the fact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub promise: Option<Box<arqon_promises::Event>>,
+    pub promise: Option<Box<arqon_queue_checks::Event>>,
     pub time: u64,
 }
 
@@ -283,7 +283,7 @@ impl Line {
 
     /// An action or observation of a client of the queue `key`.
     #[must_use]
-    pub fn promise(key: &str, event: arqon_promises::Event) -> Self {
+    pub fn promise(key: &str, event: arqon_queue_checks::Event) -> Self {
         Self { promise: Some(Box::new(event)), ..Self::workload("promise", key) }
     }
 
@@ -533,9 +533,9 @@ mod tests {
 
     #[test]
     fn queue_facts_round_trip() {
-        use arqon_promises::{Event, Fact, Wish};
-        let wish = Wish { delay_ms: 5, id: Some("x".into()), ..Wish::default() };
-        let event = Event { at_ns: 0, client: 3, partition: 0, fact: Fact::Publishes { job: 7, wish } };
+        use arqon_queue_checks::{Event, Fact, JobOptions};
+        let options = JobOptions { delay_ms: 5, id: Some("x".into()), ..JobOptions::default() };
+        let event = Event { at_ns: 0, client: 3, partition: 0, fact: Fact::Publishes { job: 7, options } };
         let line = Line { time: 9, ..Line::promise("q.jobs/2", event.clone()) };
         let history = read(&serde_json::to_string(&line).unwrap()).unwrap();
         assert_eq!(history.queues["q.jobs"], [Event { at_ns: 9, partition: 2, ..event }]);

@@ -3,9 +3,6 @@
 
 #![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
-#[path = "../../testing/support/skip.rs"]
-mod skip;
-
 use std::{
     fs::{self, File},
     os::unix::process::CommandExt,
@@ -210,7 +207,7 @@ fn can(disk: &str) -> bool {
     let missing =
         [Some(Requirement::Network), disk_need].into_iter().flatten().find_map(|need| MACHINE.has(need).err());
     if let Some(reason) = &missing {
-        skip::skip(&format!("clean-up tests with the {disk} disk: {reason}"));
+        arqon_test_support::skip(&format!("clean-up tests with the {disk} disk: {reason}"));
     }
     missing.is_none()
 }

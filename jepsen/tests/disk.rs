@@ -3,9 +3,6 @@
 
 #![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
-#[path = "../../testing/support/skip.rs"]
-mod skip;
-
 use std::{
     fs::{self, File, OpenOptions},
     io::{BufRead, BufReader, Lines, Write},
@@ -35,7 +32,7 @@ impl Disk {
     /// Returns `None` if this machine does not support FUSE disks.
     fn start() -> Option<Self> {
         if let Err(reason) = MACHINE.has(Requirement::FuseDisk) {
-            skip::skip(&format!("tests of the FUSE disk: {reason}"));
+            arqon_test_support::skip(&format!("tests of the FUSE disk: {reason}"));
             return None;
         }
         let dir = tempfile::tempdir().unwrap();

@@ -13,7 +13,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut, buf::Limit};
 use crate::{DecodeError, frame_size};
 
 /// Initial buffer size of a connection, in bytes. It grows on a busy connection.
-const ROOM_SIZE_MIN: usize = 4 << 10;
+const BUFFER_SIZE_MIN: usize = 4 << 10;
 
 /// Received bytes that are not frames yet.
 ///
@@ -42,7 +42,7 @@ struct Large {
 
 impl Default for FrameBuffer {
     fn default() -> Self {
-        Self { front: BytesMut::new(), room_size: ROOM_SIZE_MIN, large: None }
+        Self { front: BytesMut::new(), room_size: BUFFER_SIZE_MIN, large: None }
     }
 }
 
@@ -90,7 +90,7 @@ impl FrameBuffer {
         if self.front.len() >= self.room_size / 2 {
             self.room_size = (self.room_size * 4).min(Self::SMALL_SIZE_MAX);
         }
-        let missing = self.room_size.max(self.front.len() + ROOM_SIZE_MIN) - self.front.len();
+        let missing = self.room_size.max(self.front.len() + BUFFER_SIZE_MIN) - self.front.len();
         self.front.reserve(missing);
         (&mut self.front).limit(missing)
     }

@@ -1,24 +1,34 @@
 //! The wire and disk formats of ArqonBus, and their limits.
 //!
 //! ```text
-//!   record.rs        one event inside a batch (written by clients)
-//!   batch.rs         header | stamps | records (the unit of wire, Raft and disk)
-//!   stamp.rs         per-record provenance (written by the Spine)
-//!   frame.rs         length | header size | Frame | body (client and peer transport)
-//!   frame_buffer.rs  splits a byte stream into frames
-//!   gather.rs        buffers outgoing frames
-//!   job.rs           job options
-//!   outcome.rs       how a job ended, derived from its result
-//!   artifact.rs      artifact names, and references to them in jobs
-//!   lease.rs         the MAC'd lease token of a job
-//!   request.rs       work request ids, by which a leader recognises retries
-//!   token.rs         client access tokens (signed JWTs) and their issuers
-//!   need.rs          the permissions that each request requires
-//!   quantity.rs      durations and sizes in configuration and on command lines
-//!   version.rs       protocol version negotiation
-//!   planted.rs       injected bugs and crash points for the fault tests (feature-gated)
-//!   wire.rs          generated protobuf and gRPC
-//!   zstandard.rs     zstd, using one of two libraries
+//!   record.rs            one event inside a batch (written by clients)
+//!   batch.rs             header | stamps | records (the unit of wire, Raft and disk)
+//!   batch_slice.rs       slices a batch for a worker that leases only some of its jobs
+//!   stamp.rs             per-record provenance (written by the Spine)
+//!   frame.rs             length | header size | Frame | body (client and peer transport)
+//!   frame_buffer.rs      splits a byte stream into frames
+//!   gather.rs            buffers outgoing frames
+//!   job.rs               job options
+//!   outcome.rs           how a job ended, derived from its result
+//!   artifact.rs          artifact names, and references to them in jobs
+//!   lease.rs             the MAC'd lease token of a job
+//!   work_request_id.rs   work request ids, by which a leader recognises retries
+//!   token.rs             client access tokens (signed JWTs) and their issuers
+//!   permissions.rs       the permissions that each request requires
+//!   permission_check.rs  the work request that only checks permissions
+//!   policy.rs            selecting a topic's policy, and the result of evaluating it
+//!   verdicts.rs          aggregates policy verdicts for reporting
+//!   replay.rs            rules derived from replay and promotion settings
+//!   limits.rs            all limits of the protocol, the log and the broker
+//!   ids.rs               typed identifiers and positions
+//!   name.rs              names of topics, tenants, groups and schemas
+//!   error.rs             decoding errors, and the names of wire error codes
+//!   tls.rs               TLS settings from PEM bytes
+//!   quantity.rs          durations and sizes in configuration and on command lines
+//!   version.rs           protocol version negotiation
+//!   planted.rs           injected bugs and crash points for the fault tests (feature-gated)
+//!   wire.rs              generated protobuf and gRPC
+//!   zstandard.rs         zstd, using one of two libraries
 //! ```
 //!
 //! Nothing here does I/O. The fixtures in `proto/fixtures` freeze the byte layouts;
@@ -26,6 +36,7 @@
 
 mod artifact;
 mod batch;
+mod batch_slice;
 mod error;
 mod frame;
 mod frame_buffer;
@@ -36,10 +47,10 @@ mod job;
 mod lease;
 pub mod limits;
 mod name;
-#[cfg(feature = "server")]
-mod need;
 mod outcome;
-mod parts;
+mod permission_check;
+#[cfg(feature = "server")]
+mod permissions;
 pub mod planted;
 #[cfg(feature = "server")]
 mod policy;
@@ -48,7 +59,6 @@ pub mod quantity;
 mod record;
 #[cfg(feature = "control")]
 mod replay;
-mod request;
 mod stamp;
 #[cfg(feature = "tls")]
 mod tls;
@@ -58,6 +68,7 @@ mod token;
 mod verdicts;
 mod version;
 pub mod wire;
+mod work_request_id;
 mod zstandard;
 
 pub use artifact::{
@@ -77,19 +88,18 @@ pub use job::{
 #[cfg(feature = "server")]
 pub use lease::{LEASE_KEY_SIZE, LeaseKey, LeaseRejected};
 pub use name::{NameError, TopicClass, check_schema, check_tenant, check_topic, results_topic_of};
-#[cfg(feature = "server")]
-pub use need::{Need, Needs};
 pub use outcome::{OUTCOME_HEADER, Outcome, failure_payload, payload_error};
 #[cfg(feature = "server")]
+pub use permissions::{Need, Needs};
+#[cfg(feature = "server")]
 pub use policy::{
-    Judged, PolicyError, QUARANTINE_TOPIC, VERDICTS_TOPIC, closest, fits, pack_module, policy_mark, quarantined,
-    unpack_module,
+    BatchVerdict, PolicyError, QUARANTINE_TOPIC, VERDICTS_TOPIC, closest, fits, pack_module, policy_fingerprint,
+    quarantined, unpack_module,
 };
 pub use record::{
     BatchBuilder, EncodedRecord, EventType, ProducerStamp, Record, RecordCursor, RecordParts, RecordRef,
     check_each_record, check_records, records,
 };
-pub use request::{RequestName, Resender};
 pub use stamp::{
     StampIndex, StampView, decode_job_stamps, decode_stamps, encode_job_stamps, encode_stamps, may_have_causes,
 };
@@ -107,3 +117,4 @@ pub use version::{
     CLIENT_VERSIONS, FORMAT_ARTIFACTS, FORMAT_CIRCUITS, FORMAT_IDENTITY, FORMAT_JOBS, FORMAT_NEWEST, FORMAT_OUTCOMES,
     FORMAT_POLICIES, PEER_VERSIONS, VersionRange,
 };
+pub use work_request_id::{RetryLayer, WorkRequestId};

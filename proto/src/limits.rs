@@ -26,7 +26,7 @@ pub const COMPRESSION_RATIO_MAX: usize = 100;
 pub const FRAME_SIZE_MAX: usize = 16 << 20;
 /// The protobuf header of one frame.
 pub const FRAME_HEADER_SIZE_MAX: usize = 4 << 20;
-/// One Raft snapshot, sent whole or in chunks of [`SNAPSHOT_PART_SIZE`].
+/// One Raft snapshot, whether sent whole or in chunks.
 pub const SNAPSHOT_SIZE_MAX: usize = 1 << 30;
 /// One snapshot chunk in a peer frame.
 pub const SNAPSHOT_PART_SIZE: usize = FRAME_SIZE_MAX - FRAME_HEADER_SIZE_MAX;
@@ -40,9 +40,9 @@ pub const WORK_JOB_COUNT_MAX: u32 = 1_000;
 pub const OUTSTANDING_COUNT_MAX: usize = 100_000;
 /// Queue groups on one partition.
 pub const QUEUE_GROUP_COUNT_MAX: usize = 64;
-/// Shortest and longest lease of a job, in milliseconds.
+/// Shortest lease of a job, in milliseconds.
 pub const LEASE_MS_MIN: u32 = 1_000;
-/// See [`LEASE_MS_MIN`].
+/// Longest lease of a job, in milliseconds.
 pub const LEASE_MS_MAX: u32 = 3_600_000;
 /// Default lease duration of a work request, in milliseconds.
 pub const LEASE_MS_DEFAULT: u32 = 30_000;
@@ -56,9 +56,9 @@ pub const JOB_DELAY_MS_MAX: u64 = 366 * 24 * 3_600_000;
 pub const PRIORITY_MAX: i32 = 9;
 /// A producer-assigned job id.
 pub const JOB_ID_SIZE_MAX: usize = 1 << 10;
-/// Job ids that a partition keeps for deduplication, each for [`JOB_ID_EXPIRY_MS`]. The oldest is evicted first.
+/// Job ids that a partition keeps for deduplication. The oldest is evicted first.
 pub const JOB_ID_COUNT_MAX: usize = 200_000;
-/// See [`JOB_ID_COUNT_MAX`]; in milliseconds, by batch times.
+/// How long a partition keeps a job id for deduplication, in milliseconds of batch time.
 pub const JOB_ID_EXPIRY_MS: u64 = 24 * 3_600_000;
 /// Scheduled jobs per partition that are not yet due.
 pub const SCHEDULED_COUNT_MAX: usize = 2_000_000;
@@ -67,24 +67,24 @@ pub const HELD_COUNT_MAX: usize = 1_000_000;
 /// Jobs that were cancelled or have expired, and whose results are still to be written.
 pub const WITHDRAWN_COUNT_MAX: usize = 10_000;
 /// Dead letters in one request.
-pub const LETTER_COUNT_MAX: usize = 1_000;
+pub const DEAD_LETTER_COUNT_MAX: usize = 1_000;
 /// Artifacts referenced by one job or result.
 pub const ARTIFACT_COUNT_MAX: usize = 100;
 /// How long after upload a job or result may reference an artifact, in milliseconds.
-pub const ARTIFACT_NAMED_MS_MAX: u64 = 24 * 3_600_000;
+pub const ARTIFACT_REFERENCE_MS_MAX: u64 = 24 * 3_600_000;
 /// Retention of an unreferenced artifact, in milliseconds. The margin covers clock skew and in-flight jobs.
-pub const ARTIFACT_KEPT_MS_MIN: u64 = ARTIFACT_NAMED_MS_MAX + 3_600_000;
+pub const ARTIFACT_RETENTION_MS_MIN: u64 = ARTIFACT_REFERENCE_MS_MAX + 3_600_000;
 /// Members of one consumer group.
 pub const CONSUMER_COUNT_MAX: usize = 1_000;
 /// Consumer groups coordinated by one partition of the consumer group topic.
 pub const CONSUMER_GROUP_COUNT_MAX: usize = 10_000;
-/// Committed offsets of all those groups combined.
+/// Committed offsets of all consumer groups coordinated by one partition of the consumer group topic.
 pub const CONSUMER_POSITION_COUNT_MAX: usize = 200_000;
-/// Client metadata of a member or an offset commit.
+/// Client metadata of a consumer group member or an offset commit.
 pub const CONSUMER_METADATA_SIZE_MAX: usize = 4 << 10;
-/// Shortest and longest session of a member, in milliseconds.
+/// Shortest session timeout of a consumer group member, in milliseconds.
 pub const CONSUMER_SESSION_MS_MIN: u32 = 1_000;
-/// See [`CONSUMER_SESSION_MS_MIN`].
+/// Longest session timeout of a consumer group member, in milliseconds.
 pub const CONSUMER_SESSION_MS_MAX: u32 = 1_800_000;
 /// An empty consumer group expires after this time, in milliseconds.
 pub const CONSUMER_GROUP_EXPIRY_MS: u64 = 7 * 24 * 3_600_000;
@@ -139,10 +139,9 @@ pub const RESERVE_SIZE_MIN: u64 = 64 << 20;
 /// Time to complete a handshake, in milliseconds.
 pub const HANDSHAKE_MS_MAX: u64 = 5_000;
 
-/// New data is rejected when a data directory's disk has less free space than this, or than
-/// [`DISK_RESERVE_PERCENT_MAX`] of a small disk. Followers reject data below a quarter of that.
+/// Largest disk reserve. New data is rejected when less than the reserve is free; followers reject it below a quarter.
 pub const DISK_RESERVE_SIZE_MAX: u64 = 512 << 20;
-/// See [`DISK_RESERVE_SIZE_MAX`]; in percent of the disk.
+/// Disk reserve of a small disk, in percent of its size. New data is rejected when less than the reserve is free.
 pub const DISK_RESERVE_PERCENT_MAX: u64 = 5;
 
 /// Nodes that a node records as having connected to it.
@@ -173,7 +172,7 @@ pub const ISSUER_COUNT_MAX: usize = 100;
 /// Keys of one identity provider.
 pub const ISSUER_KEY_COUNT_MAX: usize = 32;
 /// One response from an identity provider, in bytes.
-pub const ISSUER_ANSWER_SIZE_MAX: usize = 256 << 10;
+pub const ISSUER_RESPONSE_SIZE_MAX: usize = 256 << 10;
 /// How long an identity provider's keys stay valid after being fetched, in milliseconds.
 pub const ISSUER_KEYS_MS_MAX: u64 = 24 * 3_600_000;
 /// Entries in the token revocation list, which must fit in one frame.

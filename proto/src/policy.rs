@@ -19,7 +19,7 @@ const ENGINE_RETRY_MS: u32 = 500;
 
 /// A fingerprint of a policy and everything its verdicts depend on.
 #[must_use]
-pub fn policy_mark(policy: &PolicyState) -> String {
+pub fn policy_fingerprint(policy: &PolicyState) -> String {
     use std::fmt::Write as _;
     let mut mark = String::with_capacity(80 + policy.entrypoint.len());
     for byte in &policy.hash {
@@ -70,11 +70,11 @@ impl From<String> for PolicyError {
 
 /// The result of evaluating a policy on a batch.
 #[derive(Clone, Debug, Default)]
-pub struct Judged {
+pub struct BatchVerdict {
     /// Why the batch could not be evaluated. None of it may be written.
-    pub unjudged: Option<String>,
+    pub unevaluated: Option<String>,
     /// Evaluation was deferred. None of the batch may be written, and it can be retried unchanged.
-    pub is_put_off: bool,
+    pub is_deferred: bool,
     /// The batch with the payloads that the policy has changed, if it has changed any.
     pub batch: Option<Batch>,
     /// The events that may not be written, in order.
@@ -83,10 +83,10 @@ pub struct Judged {
     pub verdicts: Vec<wire::Verdicts>,
 }
 
-impl Judged {
+impl BatchVerdict {
     /// The result for a batch of `count` events that cannot be evaluated.
     #[must_use]
-    pub fn unjudged(policy: &PolicyState, count: u32, reason: impl Into<String>) -> Self {
+    pub fn unevaluated(policy: &PolicyState, count: u32, reason: impl Into<String>) -> Self {
         let reason = reason.into();
         let verdicts = wire::Verdicts {
             policy: policy.name.clone(),
@@ -96,32 +96,32 @@ impl Judged {
             reasons: vec![reason.clone()],
             ..Default::default()
         };
-        Self { unjudged: Some(reason), verdicts: vec![verdicts], ..Self::default() }
+        Self { unevaluated: Some(reason), verdicts: vec![verdicts], ..Self::default() }
     }
 
     /// The result for a batch that was not evaluated for a transient reason.
     #[must_use]
-    pub fn put_off() -> Self {
-        Self { is_put_off: true, ..Self::default() }
+    pub fn deferred() -> Self {
+        Self { is_deferred: true, ..Self::default() }
     }
 
     /// A batch that was not evaluated because the policy engine failed. It has no verdict, and the producer retries it.
     #[must_use]
     pub fn engine_failed(reason: impl Into<String>) -> Self {
-        Self { unjudged: Some(reason.into()), ..Self::put_off() }
+        Self { unevaluated: Some(reason.into()), ..Self::deferred() }
     }
 
-    /// Whether this comes from [`Judged::engine_failed`].
+    /// Whether this comes from [`BatchVerdict::engine_failed`].
     #[must_use]
     pub fn is_engine_failure(&self) -> bool {
-        self.is_put_off && self.unjudged.is_some()
+        self.is_deferred && self.unevaluated.is_some()
     }
 
     /// The error for the producer, unless the batch may be written.
     #[must_use]
     pub fn refusal(&self, policy: &str) -> Option<wire::Error> {
-        if self.is_put_off {
-            let message = match &self.unjudged {
+        if self.is_deferred {
+            let message = match &self.unevaluated {
                 Some(reason) => {
                     format!("the policy engine failed to evaluate policy {policy:?}: {reason}; retry later")
                 }
@@ -131,7 +131,7 @@ impl Judged {
             let code = ErrorCode::Overloaded.into();
             return Some(wire::Error { code, message, retry_after_ms, ..Default::default() });
         }
-        let message = match (&self.unjudged, self.blocked.as_slice()) {
+        let message = match (&self.unevaluated, self.blocked.as_slice()) {
             (Some(reason), _) => format!("policy {policy:?} blocks the batch: {reason}"),
             (None, []) => return None,
             (None, [first, rest @ ..]) => {
@@ -200,7 +200,12 @@ mod tests {
     fn fingerprint_depends_on_the_settings() {
         let policy = |entrypoint: &str, input: PolicyInput| {
             let hash = vec![0, 255].into();
-            policy_mark(&PolicyState { hash, entrypoint: entrypoint.into(), input: input.into(), ..Default::default() })
+            policy_fingerprint(&PolicyState {
+                hash,
+                entrypoint: entrypoint.into(),
+                input: input.into(),
+                ..Default::default()
+            })
         };
         assert_eq!(policy("a/deny", PolicyInput::Payload), "00ff payload a/deny");
         assert_ne!(policy("a/deny", PolicyInput::Event), policy("a/deny", PolicyInput::Payload));
@@ -224,12 +229,13 @@ mod tests {
     fn a_refusal_names_the_first_event_and_lists_all() {
         let blocked =
             |record: u32, quarantined| wire::BlockedRecord { record, reasons: vec!["6 V".into()], quarantined };
-        let judged = Judged { blocked: vec![blocked(2, false), blocked(5, true)], ..Default::default() };
-        let error = judged.refusal("pulse").unwrap();
+        let verdict = BatchVerdict { blocked: vec![blocked(2, false), blocked(5, true)], ..Default::default() };
+        let error = verdict.refusal("pulse").unwrap();
         assert_eq!(error.message, r#"policy "pulse" blocks event 2 of the batch: 6 V; and 1 more"#);
         assert_eq!((error.code(), error.blocked.len()), (ErrorCode::PolicyBlocked, 2));
-        let unjudged = Judged::unjudged(&PolicyState::default(), 3, "it takes too long").refusal("pulse").unwrap();
-        assert!(unjudged.message.ends_with("blocks the batch: it takes too long") && unjudged.blocked.is_empty());
-        assert!(Judged::default().refusal("pulse").is_none());
+        let unevaluated =
+            BatchVerdict::unevaluated(&PolicyState::default(), 3, "it takes too long").refusal("pulse").unwrap();
+        assert!(unevaluated.message.ends_with("blocks the batch: it takes too long") && unevaluated.blocked.is_empty());
+        assert!(BatchVerdict::default().refusal("pulse").is_none());
     }
 }

@@ -468,9 +468,9 @@ impl BatchBuilder {
     /// Whether a record of `size` bytes still fits.
     fn has_room(&self, size: usize) -> bool {
         // Room is left for the header and for a stamp per record.
-        const ROOM: usize = limits::BATCH_SIZE_MAX - (64 << 10);
+        const RECORDS_SIZE_MAX: usize = limits::BATCH_SIZE_MAX - (64 << 10);
         let stamps = (self.count as usize + 1) * 24;
-        (self.count as usize) < limits::BATCH_RECORD_COUNT_MAX && self.plain.len() + size + stamps <= ROOM
+        (self.count as usize) < limits::BATCH_RECORD_COUNT_MAX && self.plain.len() + size + stamps <= RECORDS_SIZE_MAX
     }
 
     /// Adds a record.

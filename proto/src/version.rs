@@ -45,7 +45,7 @@ impl VersionRange {
     /// The range that the other side announced. A side that predates ranges leaves `max` 0 and supports only `min`. One
     /// that announces nothing supports version 1.
     #[must_use]
-    pub fn told(min: u32, max: u32) -> Self {
+    pub fn announced(min: u32, max: u32) -> Self {
         let min = min.max(1);
         Self { min, max: max.max(min) }
     }
@@ -66,8 +66,8 @@ impl VersionRange {
     ///
     /// # Errors
     /// UNSUPPORTED_VERSION, naming the field and both ranges.
-    pub fn greet(self, hello: &wire::Hello) -> Result<u32, wire::Error> {
-        let theirs = Self::told(hello.version, hello.version_max);
+    pub fn negotiate_hello(self, hello: &wire::Hello) -> Result<u32, wire::Error> {
+        let theirs = Self::announced(hello.version, hello.version_max);
         self.common(theirs).ok_or_else(|| wire::Error {
             code: wire::ErrorCode::UnsupportedVersion.into(),
             message: format!("no common protocol: the client speaks {theirs}, this server speaks {self}"),
@@ -121,10 +121,10 @@ mod tests {
 
     #[test]
     fn side_without_a_range_supports_one_version() {
-        assert_eq!(VersionRange::told(1, 0), VersionRange::new(1, 1));
-        assert_eq!(VersionRange::told(0, 0), VersionRange::new(1, 1));
-        assert_eq!(VersionRange::told(3, 0), VersionRange::new(3, 3));
-        assert_eq!(VersionRange::told(3, 2), VersionRange::new(3, 3), "an inverted range means only its minimum");
-        assert_eq!(VersionRange::told(1, 2).to_string(), "versions 1 to 2");
+        assert_eq!(VersionRange::announced(1, 0), VersionRange::new(1, 1));
+        assert_eq!(VersionRange::announced(0, 0), VersionRange::new(1, 1));
+        assert_eq!(VersionRange::announced(3, 0), VersionRange::new(3, 3));
+        assert_eq!(VersionRange::announced(3, 2), VersionRange::new(3, 3), "an inverted range means only its minimum");
+        assert_eq!(VersionRange::announced(1, 2).to_string(), "versions 1 to 2");
     }
 }

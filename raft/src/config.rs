@@ -7,12 +7,14 @@ use openraft::{Config, SnapshotPolicy};
 
 /// Heartbeat interval, in milliseconds.
 pub(crate) const HEARTBEAT_MS: u64 = 250;
-/// Minimum election timeout. A follower waits for the leader lease ([`ELECTION_MS_MAX`] since the last heartbeat) plus
+/// Minimum election timeout. A follower waits for the leader lease ([`LEADER_LEASE_MS`] since the last heartbeat) plus
 /// a random time between the minimum and maximum, so a dead leader is replaced after 1.6 to 2 s. A live leader must
 /// miss six heartbeats before an election starts, and pre-votes are rejected meanwhile.
 pub(crate) const ELECTION_MS_MIN: u64 = 600;
-/// See [`ELECTION_MS_MIN`].
+/// Maximum election timeout.
 pub(crate) const ELECTION_MS_MAX: u64 = 1_000;
+/// How long the leader lease lasts after a heartbeat. openraft uses its maximum election timeout for this.
+pub(crate) const LEADER_LEASE_MS: u64 = ELECTION_MS_MAX;
 
 pub(crate) fn raft_config(cluster: &str) -> Arc<Config> {
     let config = Config {

@@ -482,8 +482,8 @@ impl Group {
     }
 
     /// Sets whether this replica starts elections when it does not hear from a leader. It always votes.
-    pub fn stand_for_election(&self, may_stand: bool) {
-        self.inner.raft.runtime_config().elect(may_stand);
+    pub fn set_elections_enabled(&self, is_enabled: bool) {
+        self.inner.raft.runtime_config().elect(is_enabled);
     }
 
     /// Transfers leadership to the replica on `to`. Resolves when the transfer completes or times out.

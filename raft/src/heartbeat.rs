@@ -56,7 +56,7 @@ const HEARTBEAT_ROUND_COUNT: u64 = HEARTBEAT_MS / ROUND_MS;
 /// Interval of openraft's own heartbeats, unless triggered earlier.
 const PROBE_MS: u64 = 2_000;
 /// A group is left out of coalesced heartbeats if openraft has sent none of its own for this long.
-const OWN_HEARTBEAT_AGE_MS_MAX: u64 = 3 * PROBE_MS;
+const OPENRAFT_HEARTBEAT_AGE_MS_MAX: u64 = 3 * PROBE_MS;
 /// Maximum silence counted per round, so that a local pause is not mistaken for leader failure.
 const ROUND_MS_MAX: u64 = 500;
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -92,7 +92,7 @@ fn tick_groups(shared: &Shared, now_ms: u64, pause_ms: u64, mut beats: Option<&m
         let Replica::Running(group) = replica else { continue };
         let liveness = group.liveness();
         if pause_ms > 0 {
-            liveness.since_ms.store(liveness.silent_since_ms() + pause_ms, Relaxed);
+            liveness.timer_start_ms.store(liveness.silent_since_ms() + pause_ms, Relaxed);
         }
         let metrics = group.raft().server_metrics();
         let metrics = metrics.borrow_watched();
@@ -124,21 +124,23 @@ fn tick_leader(peers: &PeerTable, group: &Group, metrics: &Metrics, now_ms: u64,
     let term = metrics.vote.leader_id.term;
     if liveness.led_term.swap(term, Relaxed) != term {
         // The new leader's first entry counts as a heartbeat.
-        liveness.own_heartbeat_ms.store(now_ms, Relaxed);
-        liveness.probed_ms.store(now_ms, Relaxed);
-        liveness.is_unrecognised.store(false, Relaxed);
+        liveness.openraft_heartbeat_sent_ms.store(now_ms, Relaxed);
+        liveness.openraft_heartbeat_triggered_ms.store(now_ms, Relaxed);
+        liveness.is_heartbeat_rejected.store(false, Relaxed);
     }
     let Some(beats) = beats.filter(|_| !liveness.has_resigned(term)) else { return };
     // Each group has its own phase, which spreads the heartbeats over time.
     let phase_ms = mix(metrics.id) % PROBE_MS;
     let period = |at_ms: u64| (at_ms + phase_ms) / PROBE_MS;
-    let is_unrecognised = liveness.is_unrecognised.swap(false, Relaxed);
-    if is_unrecognised || period(liveness.probed_ms.load(Relaxed)) != period(now_ms) {
-        liveness.probed_ms.store(now_ms, Relaxed);
+    let is_heartbeat_rejected = liveness.is_heartbeat_rejected.swap(false, Relaxed);
+    if is_heartbeat_rejected || period(liveness.openraft_heartbeat_triggered_ms.load(Relaxed)) != period(now_ms) {
+        liveness.openraft_heartbeat_triggered_ms.store(now_ms, Relaxed);
         // If the group is too busy, this is retried later; its other messages count as heartbeats.
         drop(group.raft().trigger().heartbeat().now_or_never());
     }
-    if now_ms > liveness.own_heartbeat_ms.load(Relaxed) + OWN_HEARTBEAT_AGE_MS_MAX || group.stopped().is_some() {
+    if now_ms > liveness.openraft_heartbeat_sent_ms.load(Relaxed) + OPENRAFT_HEARTBEAT_AGE_MS_MAX
+        || group.stopped().is_some()
+    {
         return;
     }
     let membership = metrics.membership_config.membership();
@@ -160,7 +162,7 @@ fn tick_leader(peers: &PeerTable, group: &Group, metrics: &Metrics, now_ms: u64,
         .collect();
     acknowledged.sort_unstable_by_key(|at_ms| std::cmp::Reverse(*at_ms));
     let majority = membership.voter_ids().count() / 2;
-    if let (false, Some(at_ms)) = (is_unrecognised, acknowledged.get(majority)) {
+    if let (false, Some(at_ms)) = (is_heartbeat_rejected, acknowledged.get(majority)) {
         liveness.heard_ms.fetch_max(*at_ms, Relaxed);
     }
 }
@@ -176,7 +178,7 @@ async fn send(shared: Arc<Shared>, peer: Arc<Peer>, beats: wire::Beats, sent_ms:
             let groups = shared.groups.read();
             for group in reply.unknown {
                 if let Some(Replica::Running(group)) = groups.get(&GroupId(group)) {
-                    group.liveness().is_unrecognised.store(true, Relaxed);
+                    group.liveness().is_heartbeat_rejected.store(true, Relaxed);
                 }
             }
             peer.acknowledged_ms.fetch_max(sent_ms, Relaxed);

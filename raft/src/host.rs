@@ -302,7 +302,9 @@ impl Host {
             let raft = started.inspect_err(|_| repairs.remove(group)).map_err(|error| {
                 match (registered.abandon_reason(), missing.get()) {
                     (Some(reason), _) => self.quarantine(group, replica, reason),
-                    (None, Some(_)) => self.retry_or_abandon((group, replica), self.is_dispensable(&registered), error),
+                    (None, Some(_)) => {
+                        self.retry_or_abandon((group, replica), self.has_quorum_without_self(&registered), error)
+                    }
                     (None, None) => open_error(error),
                 }
             })?;
@@ -341,15 +343,20 @@ impl Host {
     }
 
     /// Whether the other reachable voters form a quorum.
-    fn is_dispensable(&self, registered: &RegisteredLog) -> bool {
+    fn has_quorum_without_self(&self, registered: &RegisteredLog) -> bool {
         let others = self.shared.peers.nodes().into_iter().filter(|node| self.peer_reachable(*node)).collect();
         repair::is_quorum(&self.shared.groups, registered, &others)
     }
 
     /// Handles a replica that cannot open because of data lost on disk: it is either retried or abandoned.
-    fn retry_or_abandon(&self, at: (GroupId, ReplicaId), is_dispensable: bool, source: io::Error) -> OpenError {
+    fn retry_or_abandon(
+        &self,
+        at: (GroupId, ReplicaId),
+        has_quorum_without_self: bool,
+        source: io::Error,
+    ) -> OpenError {
         let (group, replica) = at;
-        if self.lock_open_failures().should_abandon(at, is_dispensable, Instant::now()) {
+        if self.lock_open_failures().should_abandon(at, has_quorum_without_self, Instant::now()) {
             return self.quarantine(group, replica, format!("data needed to open it could not be repaired: {source}"));
         }
         OpenError::Io { group, replica, source }
@@ -436,7 +443,7 @@ impl Host {
     ///
     /// # Errors
     /// [`ForwardError`].
-    pub fn forward_aside<'a>(
+    pub fn forward_large<'a>(
         &'a self,
         node: NodeId,
         kind: &'a str,

@@ -1,4 +1,4 @@
-//! Leader lease and election timeout of one replica. `heartbeat.rs` updates them.
+//! Leader lease, election timeout and leadership transfer state of one replica. `heartbeat.rs` drives the timers.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
@@ -6,7 +6,7 @@ use tokio::sync::Notify;
 
 use crate::{
     clock::Clock,
-    config::{ELECTION_MS_MAX, ELECTION_MS_MIN},
+    config::{ELECTION_MS_MAX, ELECTION_MS_MIN, LEADER_LEASE_MS},
 };
 
 /// How long a newly opened replica waits for a leader if it is the preferred leader.
@@ -20,15 +20,15 @@ const STARTUP_JITTER_MS: u64 = 300;
 pub(crate) struct Liveness {
     clock: Clock,
     /// Whether this replica should be the group's first leader.
-    is_first: bool,
+    is_preferred_leader: bool,
     /// When the leader was last heard from; on the leader, when a quorum was. 0 means never.
     pub heard_ms: AtomicU64,
-    /// Silence counts from here, or from `heard_ms` when that is later.
-    pub since_ms: AtomicU64,
+    /// The election timeout runs from here, or from `heard_ms` when that is later.
+    pub timer_start_ms: AtomicU64,
     /// When openraft last sent a heartbeat of its own.
-    pub own_heartbeat_ms: AtomicU64,
+    pub openraft_heartbeat_sent_ms: AtomicU64,
     /// When an openraft heartbeat was last triggered.
-    pub probed_ms: AtomicU64,
+    pub openraft_heartbeat_triggered_ms: AtomicU64,
     /// The term in which this replica was last seen to lead.
     pub led_term: AtomicU64,
     /// The term in which this replica started a leadership transfer. openraft then accepts no more proposals, so the
@@ -37,31 +37,31 @@ pub(crate) struct Liveness {
     /// Wakes the task that publishes the status.
     resigned: Notify,
     /// A follower did not recognise the coalesced heartbeat.
-    pub is_unrecognised: AtomicBool,
+    pub is_heartbeat_rejected: AtomicBool,
     /// Whether openraft's timer is on.
     pub is_ticking: AtomicBool,
 }
 
 impl Liveness {
-    pub(crate) fn new(clock: Clock, is_first: bool) -> Self {
+    pub(crate) fn new(clock: Clock, is_preferred_leader: bool) -> Self {
         Self {
-            since_ms: AtomicU64::new(clock.now_ms()),
+            timer_start_ms: AtomicU64::new(clock.now_ms()),
             clock,
-            is_first,
+            is_preferred_leader,
             heard_ms: AtomicU64::default(),
-            own_heartbeat_ms: AtomicU64::default(),
-            probed_ms: AtomicU64::default(),
+            openraft_heartbeat_sent_ms: AtomicU64::default(),
+            openraft_heartbeat_triggered_ms: AtomicU64::default(),
             led_term: AtomicU64::default(),
             resigned_term: AtomicU64::default(),
             resigned: Notify::new(),
-            is_unrecognised: AtomicBool::default(),
+            is_heartbeat_rejected: AtomicBool::default(),
             is_ticking: AtomicBool::default(),
         }
     }
 
     /// Records that openraft has sent a heartbeat.
-    pub(crate) fn record_own_heartbeat(&self) {
-        self.own_heartbeat_ms.store(self.clock.now_ms(), Relaxed);
+    pub(crate) fn record_openraft_heartbeat(&self) {
+        self.openraft_heartbeat_sent_ms.store(self.clock.now_ms(), Relaxed);
     }
 
     /// Marks a leadership transfer: this replica stops sending heartbeats as the leader of `term`.
@@ -83,24 +83,24 @@ impl Liveness {
     /// Whether the leader lease is still valid.
     pub(crate) fn has_lease(&self, now_ms: u64) -> bool {
         let heard_ms = self.heard_ms.load(Relaxed);
-        heard_ms > 0 && now_ms < heard_ms + ELECTION_MS_MAX
+        heard_ms > 0 && now_ms < heard_ms + LEADER_LEASE_MS
     }
 
-    /// Start of the current silence.
+    /// When the current election timeout started to run.
     pub(crate) fn silent_since_ms(&self) -> u64 {
-        self.heard_ms.load(Relaxed).max(self.since_ms.load(Relaxed))
+        self.heard_ms.load(Relaxed).max(self.timer_start_ms.load(Relaxed))
     }
 
     /// Whether the election timeout has expired.
     pub(crate) fn is_overdue(&self, replica: u64, now_ms: u64) -> bool {
-        let since_ms = self.silent_since_ms();
-        let jitter = |span_ms: u64| mix(replica ^ since_ms.rotate_left(32)) % span_ms;
-        let timeout_ms = match (self.heard_ms.load(Relaxed), self.is_first) {
+        let timer_start_ms = self.silent_since_ms();
+        let jitter = |span_ms: u64| mix(replica ^ timer_start_ms.rotate_left(32)) % span_ms;
+        let timeout_ms = match (self.heard_ms.load(Relaxed), self.is_preferred_leader) {
             (0, true) => STARTUP_PREFERRED_MS + jitter(STARTUP_JITTER_MS),
             (0, false) => STARTUP_MS + jitter(STARTUP_JITTER_MS),
-            _ => ELECTION_MS_MAX + ELECTION_MS_MIN + jitter(ELECTION_MS_MAX - ELECTION_MS_MIN),
+            _ => LEADER_LEASE_MS + ELECTION_MS_MIN + jitter(ELECTION_MS_MAX - ELECTION_MS_MIN),
         };
-        now_ms >= since_ms + timeout_ms
+        now_ms >= timer_start_ms + timeout_ms
     }
 }
 
@@ -115,18 +115,18 @@ pub(crate) fn mix(seed: u64) -> u64 {
 mod tests {
     use super::*;
 
-    fn liveness(is_first: bool, since_ms: u64, heard_ms: u64) -> Liveness {
+    fn liveness(is_preferred_leader: bool, timer_start_ms: u64, heard_ms: u64) -> Liveness {
         Liveness {
             clock: Clock::start(),
-            is_first,
+            is_preferred_leader,
             heard_ms: heard_ms.into(),
-            since_ms: since_ms.into(),
-            own_heartbeat_ms: 0.into(),
-            probed_ms: 0.into(),
+            timer_start_ms: timer_start_ms.into(),
+            openraft_heartbeat_sent_ms: 0.into(),
+            openraft_heartbeat_triggered_ms: 0.into(),
             led_term: 0.into(),
             resigned_term: 0.into(),
             resigned: Notify::new(),
-            is_unrecognised: false.into(),
+            is_heartbeat_rejected: false.into(),
             is_ticking: false.into(),
         }
     }
@@ -155,7 +155,7 @@ mod tests {
     fn lease_runs_from_the_last_heartbeat_and_needs_one() {
         assert!(!liveness(true, 1, 0).has_lease(2));
         let heard = liveness(false, 1, 100);
-        assert!(heard.has_lease(100 + ELECTION_MS_MAX - 1));
-        assert!(!heard.has_lease(100 + ELECTION_MS_MAX));
+        assert!(heard.has_lease(100 + LEADER_LEASE_MS - 1));
+        assert!(!heard.has_lease(100 + LEADER_LEASE_MS));
     }
 }

@@ -58,7 +58,7 @@ pub enum MembersStep {
         behind: u64,
     },
     /// Leadership was transferred to a replica that stays.
-    HandedOver,
+    LeadershipTransferred,
     /// A change was committed; the next step may be taken at once.
     Changed,
 }
@@ -180,7 +180,7 @@ impl Group {
         let successor = staying.filter_map(|id| Some((lag(id)?, *id))).min();
         match successor {
             Some((behind, successor)) if behind <= CAUGHT_UP_LAG_MAX => {
-                self.transfer_to(successor).await.map(|()| MembersStep::HandedOver)
+                self.transfer_to(successor).await.map(|()| MembersStep::LeadershipTransferred)
             }
             Some((behind, _)) => Ok(MembersStep::CatchingUp { behind }),
             None => {

@@ -186,7 +186,7 @@ impl Client {
         mut input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
     ) -> Rpc<StreamAppendResult<TypeConfig>> {
         let rpc = input.next().await.ok_or_else(|| unexpected("a stream without a heartbeat"))?;
-        liveness.record_own_heartbeat();
+        liveness.record_openraft_heartbeat();
         let (message, _) = append_frame(rpc);
         stream_result(self.control(message, RPCTypes::AppendEntries).await?)
     }

@@ -68,7 +68,8 @@ impl OfflineReplica {
                         None => return Err(io(io::Error::other(error))),
                         // The damage starts before the log start or checkpoint; truncating inside it is impossible.
                         Some(damage) if damage.first.0 < next => {
-                            let reason = format!("{} is damaged around entry {next}: {}", damage.place, damage.reason);
+                            let reason =
+                                format!("{} is damaged around entry {next}: {}", damage.location, damage.reason);
                             return Err(OpenError::Quarantined { group, replica, reason });
                         }
                         Some(_) => break,

@@ -19,10 +19,15 @@ const ABANDON_AFTER: Duration = Duration::from_secs(60);
 pub(crate) struct OpenFailures(HashMap<(GroupId, ReplicaId), Instant>);
 
 impl OpenFailures {
-    /// Records a failed open at `now`. `is_dispensable` is whether the group has a quorum without this replica.
+    /// Records a failed open at `now`. `has_quorum_without_self`: the other reachable voters form a quorum.
     /// Returns whether to abandon the replica.
-    pub(crate) fn should_abandon(&mut self, replica: (GroupId, ReplicaId), is_dispensable: bool, now: Instant) -> bool {
-        if !is_dispensable {
+    pub(crate) fn should_abandon(
+        &mut self,
+        replica: (GroupId, ReplicaId),
+        has_quorum_without_self: bool,
+        now: Instant,
+    ) -> bool {
+        if !has_quorum_without_self {
             self.0.remove(&replica);
             return false;
         }

@@ -169,7 +169,7 @@ fn error_message(code: Code, message: impl Into<String>) -> Message {
 /// The rejection for an append when the disk is too full. openraft never sees the append, and the leader retries later.
 fn storage_full(shared: &Shared, append: &AppendEntriesRequest<TypeConfig>) -> Option<Message> {
     let space = shared.store.space();
-    if append.entries.is_empty() || space.takes_entries(true) {
+    if append.entries.is_empty() || space.accepts_entries(true) {
         return None;
     }
     let has_data = append.entries.iter().any(|entry| match &entry.payload {
@@ -179,7 +179,7 @@ fn storage_full(shared: &Shared, append: &AppendEntriesRequest<TypeConfig>) -> O
     let text = || {
         format!("node {} has only {} bytes of free disk space and rejects further data", shared.node, space.free_size)
     };
-    (!space.takes_entries(has_data)).then(|| error_message(Code::StorageFull, text()))
+    (!space.accepts_entries(has_data)).then(|| error_message(Code::StorageFull, text()))
 }
 
 async fn reply(responses: &Responses, request_id: u64, message: Message, body: Body) {

@@ -530,7 +530,7 @@ mod tests {
     #[tokio::test]
     async fn the_committed_position_never_passes_the_end_of_the_log() {
         let disk = MemoryDisk::new();
-        let (guard, mut store) = open(&disk.again());
+        let (guard, mut store) = open(&disk.for_new_process());
         append(&mut store, (0..6).map(|index| entry(index, 10)).collect()).await.await.unwrap();
         store.save_committed(Some(LogId::new(CommittedLeaderId::new(1), 5))).await.unwrap();
         assert_eq!(store.read_committed().await.unwrap().unwrap().index(), 5);
@@ -538,7 +538,7 @@ mod tests {
         assert_eq!(store.read_committed().await.unwrap().unwrap().index(), 2);
         drop(store);
         guard.close().await;
-        let (_guard, mut store) = open(&disk.again());
+        let (_guard, mut store) = open(&disk.for_new_process());
         assert_eq!(store.read_committed().await.unwrap().unwrap().index(), 2);
     }
 

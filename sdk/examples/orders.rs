@@ -20,7 +20,7 @@ async fn publish(client: &Client) -> Result<(), arqon_sdk::Error> {
     client.create_topic("orders.jobs", TopicOptions::default()).await?;
     let producer = client.producer("orders.jobs", ProducerOptions::default()).await?;
     let receipt = producer.publish(NewEvent::new("two cups").key("ada")).await?;
-    println!("order {} is on the disks of a majority", receipt.offset);
+    println!("order {} is fsynced on a quorum", receipt.offset);
     Ok(())
 }
 

@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// An artifact younger than this is reused instead of uploaded again, because there is still time to attach it.
-pub(crate) const REUSE_AGE_MS_MAX: u64 = limits::ARTIFACT_NAMED_MS_MAX / 2;
+pub(crate) const REUSE_AGE_MS_MAX: u64 = limits::ARTIFACT_REFERENCE_MS_MAX / 2;
 
 impl NewEvent {
     /// Attaches an artifact to a job or result. The artifact is retained as long as the event, and workers find it with

@@ -51,21 +51,21 @@ impl Credentials {
         Source::File(path.into()).into()
     }
 
-    /// Gets the token from `give`, which is called at startup, after two thirds of a token's lifetime, and when a
+    /// Gets the token from `get_token`, which is called at startup, after two thirds of a token's lifetime, and when a
     /// server rejects the token. It must not block. Errors are logged and the call is retried.
-    pub fn token_from<E: fmt::Display>(give: impl Fn() -> Result<String, E> + Send + Sync + 'static) -> Self {
-        Self::token_from_async(move || std::future::ready(give().map_err(|error| error.to_string())))
+    pub fn token_from<E: fmt::Display>(get_token: impl Fn() -> Result<String, E> + Send + Sync + 'static) -> Self {
+        Self::token_from_async(move || std::future::ready(get_token().map_err(|error| error.to_string())))
     }
 
     /// Like [`Credentials::token_from`], with an async callback.
-    pub fn token_from_async<F, E>(give: impl Fn() -> F + Send + Sync + 'static) -> Self
+    pub fn token_from_async<F, E>(get_token: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<String, E>> + Send + 'static,
         E: fmt::Display,
     {
         let callback = move || {
-            let given = give();
-            async move { given.await.map_err(|error| error.to_string()) }.boxed()
+            let pending_token = get_token();
+            async move { pending_token.await.map_err(|error| error.to_string()) }.boxed()
         };
         Source::Call(Arc::new(callback)).into()
     }

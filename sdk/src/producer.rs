@@ -1,4 +1,15 @@
 //! The batching, idempotent producer.
+//!
+//! ```text
+//!   layout.rs        chooses an event's partition, and repartitions when the topic gains partitions
+//!   accumulator.rs   collects the events of one partition into batches
+//!   pipeline.rs      moves the batches of one partition into its in-flight window
+//!   in_flight.rs     assigns sequence numbers, sends and retries
+//!   delivery.rs      reports a batch's outcome to the senders of its events
+//!   dedup.rs         keeps an event that the application resends from being written twice
+//!   lane.rs          sends already encoded batches, bypassing the accumulator
+//!   buffer_pool.rs   reuses the memory of written batches
+//! ```
 
 mod accumulator;
 mod buffer_pool;

@@ -73,7 +73,7 @@ pub(crate) fn admit(auth: &Auth, verifier: &Identity, request: &Request, now: u6
     let (token, browser) = token(request);
     match verifier.verify(token, now) {
         Ok(session) => Ok(Admitted { token: token.to_owned(), session }),
-        Err(error @ TokenError::Unheard) => {
+        Err(error @ TokenError::SettingsNotReceived) => {
             Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "starting", error.to_string()))
         }
         Err(error) => {

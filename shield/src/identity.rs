@@ -60,10 +60,10 @@ impl Identity {
 
     /// Verifies `token` at `now` (Unix seconds), and returns its session.
     pub(crate) fn verify(&self, token: &str, now: u64) -> Result<Session, TokenError> {
-        let Some(verifier) = self.verifier() else { return Err(TokenError::Unheard) };
+        let Some(verifier) = self.verifier() else { return Err(TokenError::SettingsNotReceived) };
         let verified = verifier.verify(token, now);
         if let Err(reason) = &verified
-            && let Some(issuer) = verifier.to_ask_again(token, reason)
+            && let Some(issuer) = verifier.issuer_to_refresh(token, reason)
         {
             self.unknown.lock().unwrap_or_else(PoisonError::into_inner).insert(issuer.to_owned());
             self.refresh_requested.notify_one();
@@ -75,7 +75,7 @@ impl Identity {
     pub(crate) async fn wait_for_key(&self, token: &str) {
         let mut current = self.current.subscribe();
         let Some(verifier) = self.verifier().filter(|verifier| verifier.issuers().next().is_some()) else { return };
-        if self.verify(token, now_seconds()).is_err_and(|reason| verifier.to_ask_again(token, &reason).is_some()) {
+        if self.verify(token, now_seconds()).is_err_and(|reason| verifier.issuer_to_refresh(token, &reason).is_some()) {
             // Other changes may come first, such as the keys of another issuer. Either way it is verified next.
             let has_key =
                 |now: &Option<Arc<Verifier>>| now.as_ref().is_some_and(|now| !now.lacks_key(token, now_seconds()));

@@ -8,9 +8,9 @@ use std::{
     time::Duration,
 };
 
-use arqon_overseer::Court;
+use arqon_overseer::Evaluator;
 use arqon_proto::{
-    Batch, VerdictSums, closest, policy_mark,
+    Batch, VerdictSums, closest, policy_fingerprint,
     wire::{self, PolicyBinding, PolicyState, frame::Body},
 };
 use arqon_sdk::{Client, Credentials};
@@ -30,7 +30,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// The policies known to this Shield.
 #[derive(Default)]
 pub(crate) struct Policies {
-    evaluator: Court,
+    evaluator: Evaluator,
     by_tenant: RwLock<HashMap<String, Arc<TenantPolicies>>>,
     verdicts: Mutex<HashMap<String, VerdictSums>>,
     reports: Notify,
@@ -55,24 +55,24 @@ impl Policies {
     ) -> Result<bytes::Bytes, wire::Error> {
         let Some(policy) = self.policy_for(tenant, &produce.topic) else { return Ok(batch) };
         let Some(whole) = Batch::split_from(&mut batch.clone()).ok() else { return Ok(batch) };
-        let judged = self.evaluator.judge(policy.clone(), &produce.topic, whole).await;
-        if judged.is_engine_failure() {
+        let verdict = self.evaluator.evaluate(policy.clone(), &produce.topic, whole).await;
+        if verdict.is_engine_failure() {
             // The request does not name a policy in `judged_by`, so the Spine evaluates the batch itself.
             return Ok(batch);
         }
-        if judged.blocked.iter().any(|blocked| blocked.quarantined) {
+        if verdict.blocked.iter().any(|blocked| blocked.quarantined) {
             // Only the Spine can quarantine events.
             return Ok(batch);
         }
-        let refusal = judged.refusal(&policy.name);
+        let refusal = verdict.refusal(&policy.name);
         let with_position =
             |verdict| wire::Verdicts { topic: produce.topic.clone(), partition: produce.partition, ..verdict };
-        self.record_verdicts(tenant, judged.verdicts.into_iter().map(with_position));
+        self.record_verdicts(tenant, verdict.verdicts.into_iter().map(with_position));
         if let Some(refusal) = refusal {
             return Err(refusal);
         }
-        produce.judged_by = policy_mark(&policy);
-        let Some(changed) = judged.batch else { return Ok(batch) };
+        produce.judged_by = policy_fingerprint(&policy);
+        let Some(changed) = verdict.batch else { return Ok(batch) };
         let mut bytes = bytes::BytesMut::with_capacity(changed.header.batch_size());
         changed.encode_into(&mut bytes);
         Ok(bytes.freeze())
@@ -143,7 +143,7 @@ impl Policies {
     fn known(&self, listed: &PolicyState) -> Option<Arc<PolicyState>> {
         let by_tenant = self.by_tenant.read().unwrap_or_else(PoisonError::into_inner);
         let known = by_tenant.get(&listed.tenant)?.policies.get(&listed.name)?;
-        (policy_mark(known) == policy_mark(listed)).then(|| known.clone())
+        (policy_fingerprint(known) == policy_fingerprint(listed)).then(|| known.clone())
     }
 
     async fn report(&self, client: &Client) {

@@ -200,7 +200,7 @@ impl Reader {
         let Some(Body::Hello(hello)) = frame.body else {
             return Err(End::Close(Close::NotAFrame("the first frame must be Hello")));
         };
-        match CLIENT_VERSIONS.greet(&hello) {
+        match CLIENT_VERSIONS.negotiate_hello(&hello) {
             Ok(version) => Ok((hello, version)),
             Err(rejection) => {
                 self.send(frame.request_id, Body::Error(rejection)).await?;

@@ -2,9 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
-#[path = "../../sdk/tests/fake/mod.rs"]
-mod fake;
-
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use arqon_proto::{
@@ -13,8 +10,8 @@ use arqon_proto::{
 };
 use arqon_sdk::{Client, ConsumerOptions, NewEvent, Options, ProducerOptions, WorkerOptions};
 use arqon_shield::{Auth, AuthKey, Config, Limits, Shield, Spine, Tls};
+use arqon_test_support::fake::{Bus, Fault, Kind};
 use bytes::{Bytes, BytesMut};
-use fake::{Bus, Fault, Kind};
 use futures_util::{SinkExt, StreamExt};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

@@ -1,19 +1,20 @@
 //! Keeps the cluster working: membership, leadership and node health.
 //!
 //! ```text
-//!   join.rs          bootstrap, join and rejoin: determines this node's metadata replica
-//!   join_handler.rs  serves nodes that join
-//!   ready.rs         readiness to serve clients
-//!   safe_stop.rs     whether this node may be stopped
-//!   report.rs        status reports that nodes exchange
-//!   health.rs        clock and disk health, and the trusted time
-//!   monitor.rs       exchanges health checks, and gives up leadership while unhealthy
-//!   slow_disk.rs     slow disk detection
-//!   token_keys.rs    detects token keys that other nodes have and this one lacks
-//!   members.rs       reconciles Raft membership with the metadata
-//!   balance.rs       chooses the preferred leaders, so that nodes lead evenly
-//!   leadership.rs    returns leadership to the preferred leaders
-//!   recover.rs       unsafe recovery after permanent loss of a quorum
+//!   join.rs            bootstrap, join and rejoin: determines this node's metadata replica
+//!   join_handler.rs    serves nodes that join
+//!   ready.rs           readiness to serve clients
+//!   safe_stop.rs       whether this node may be stopped
+//!   report.rs          status reports that nodes exchange
+//!   health.rs          clock and disk health, and the trusted time
+//!   monitor.rs         exchanges health checks, and gives up leadership while unhealthy
+//!   slow_disk.rs       slow disk detection
+//!   token_keys.rs      detects token keys that other nodes have and this one lacks
+//!   members.rs         reconciles Raft membership with the metadata
+//!   balance.rs         chooses the preferred leaders, so that nodes lead evenly
+//!   leadership.rs      returns leadership to the preferred leaders
+//!   remote_leaders.rs  tracks the leaders of partitions that have no local replica
+//!   recover.rs         unsafe recovery after permanent loss of a quorum
 //! ```
 
 mod balance;
@@ -25,6 +26,7 @@ mod members;
 mod monitor;
 mod ready;
 mod recover;
+mod remote_leaders;
 mod report;
 mod safe_stop;
 mod slow_disk;
@@ -34,11 +36,12 @@ pub(crate) use balance::Balancer;
 pub(crate) use health::Health;
 pub(crate) use join::open_metadata;
 pub(crate) use join_handler::JoinHandler;
-pub(crate) use leadership::{restore_preferred_leaders, track_remote_leaders, transfer_leadership};
+pub(crate) use leadership::{restore_preferred_leaders, transfer_leadership};
 pub(crate) use members::{Membership, run_upkeep};
 pub(crate) use monitor::HealthMonitor;
 pub(crate) use ready::Readiness;
 pub use recover::{Kept, LostPartition, RecoverError, UnsafeRecovery};
+pub(crate) use remote_leaders::track_remote_leaders;
 pub(crate) use report::Reports;
 pub(crate) use safe_stop::stop_blocker;
 pub(crate) use slow_disk::watch_disk;

@@ -21,7 +21,7 @@ const HALTED_RETRY_MS: u32 = 1_000;
 /// A request that failed, or whose outcome is unknown.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Error {
-    pub why: Why,
+    pub kind: ErrorKind,
     /// A one-line, human-readable message.
     pub message: String,
     /// The offending field or name; empty if there is none.
@@ -32,7 +32,7 @@ pub struct Error {
 
 /// The error kind that callers match on. Nothing was written unless the variant says otherwise.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Why {
+pub enum ErrorKind {
     /// The request is invalid.
     Invalid,
     /// The token does not allow it.
@@ -90,24 +90,26 @@ impl Error {
         Self { retry_after_ms, ..self }
     }
 
-    /// Turns [`Why::Halted`] into an error that the caller retries. For writes that must wait rather than fail: results, dead
+    /// Turns [`ErrorKind::Halted`] into an error that the caller retries. For writes that must wait rather than fail: results, dead
     /// letters and the outputs of circuits.
     pub(crate) fn retryable(self) -> Self {
-        match self.why {
-            Why::Halted { .. } => Self { why: Why::NotLeader(None), retry_after_ms: HALTED_RETRY_MS, ..self },
+        match self.kind {
+            ErrorKind::Halted { .. } => {
+                Self { kind: ErrorKind::NotLeader(None), retry_after_ms: HALTED_RETRY_MS, ..self }
+            }
             _ => self,
         }
     }
 
     /// As [`Self::retryable`] while the topic has partitions that run, so that a worker or consumer keeps polling those.
     pub(crate) fn for_poll(self) -> Self {
-        if self.why == (Why::Halted { is_whole_topic: false }) { self.retryable() } else { self }
+        if self.kind == (ErrorKind::Halted { is_whole_topic: false }) { self.retryable() } else { self }
     }
 
     /// The events that a policy blocked; empty for every other error.
     pub(crate) fn blocked(&self) -> &[BlockedRecord] {
-        match &self.why {
-            Why::Blocked(blocked) => blocked,
+        match &self.kind {
+            ErrorKind::Blocked(blocked) => blocked,
             _ => &[],
         }
     }
@@ -120,13 +122,13 @@ impl From<NameError> for Error {
 }
 
 /// An error with a one-line `message`.
-pub(crate) fn error(why: Why, message: impl Display) -> Error {
-    Error { why, message: message.to_string(), field: String::new(), retry_after_ms: 0 }
+pub(crate) fn error(kind: ErrorKind, message: impl Display) -> Error {
+    Error { kind, message: message.to_string(), field: String::new(), retry_after_ms: 0 }
 }
 
 /// A validation error for `field`.
 pub(crate) fn invalid(field: &str, problem: impl Display) -> Error {
-    error(Why::Invalid, problem).about(field)
+    error(ErrorKind::Invalid, problem).about(field)
 }
 
 /// The request's batch is malformed.
@@ -137,21 +139,21 @@ pub(crate) fn bad_batch(cause: &DecodeError) -> Error {
 /// There is no `kind` of that `name`.
 pub(crate) fn not_found(kind: &str, name: &str) -> Error {
     let shown: String = name.chars().take(200).collect();
-    error(Why::NotFound, format!("{kind} {shown:?} does not exist")).about(shown)
+    error(ErrorKind::NotFound, format!("{kind} {shown:?} does not exist")).about(shown)
 }
 
 /// `node` sent a malformed response.
 pub(crate) fn malformed(node: NodeId) -> Error {
-    error(Why::UnknownOutcome, format_args!("node {node} sent a malformed response"))
+    error(ErrorKind::UnknownOutcome, format_args!("node {node} sent a malformed response"))
 }
 
 /// `node` is starting and has not caught up with the metadata.
 pub(crate) fn starting(node: NodeId) -> Error {
     let message = format_args!("node {node} is starting: it does not know the cluster's topics yet");
-    error(Why::Overloaded, message).retry_after(STARTING_RETRY_MS)
+    error(ErrorKind::Overloaded, message).retry_after(STARTING_RETRY_MS)
 }
 
 /// A NOT_LEADER error, with the leader's client address if known.
 pub(crate) fn not_leader(leader_address: Option<String>) -> Error {
-    error(Why::NotLeader(leader_address), "this node does not lead the partition")
+    error(ErrorKind::NotLeader(leader_address), "this node does not lead the partition")
 }

@@ -2,28 +2,22 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{Batch, Issuer, Judged, PolicyError, wire};
+use arqon_proto::{Batch, BatchVerdict, Issuer, PolicyError, wire};
 use futures_util::future::BoxFuture;
 
 /// Evaluates policies on events. Without an evaluator, a node rejects writes that need a policy check.
-pub trait Judge: Send + Sync + 'static {
+pub trait PolicyEngine: Send + Sync + 'static {
     /// Evaluates `policy` on the events of `batch`, destined for `topic`. Called concurrently for many batches; must
     /// return promptly regardless of what the policy does.
-    fn judge(
+    fn evaluate(
         &self,
         policy: Arc<wire::PolicyState>,
         topic: Arc<wire::TopicConfig>,
         batch: Batch,
-    ) -> BoxFuture<'static, Judged>;
+    ) -> BoxFuture<'static, BatchVerdict>;
 
-    /// Checks that a policy is usable. The error is one line.
-    fn check(&self, policy: Arc<wire::PolicyState>) -> BoxFuture<'static, Result<(), String>>;
-
-    /// As [`Judge::check`], but distinguishes a bad module from a failure of the engine. The default blames the module.
-    fn load(&self, policy: Arc<wire::PolicyState>) -> BoxFuture<'static, Result<(), PolicyError>> {
-        let checked = self.check(policy);
-        Box::pin(async move { checked.await.map_err(PolicyError::Module) })
-    }
+    /// Checks that a policy is usable. The error distinguishes a bad module from a failure of the engine.
+    fn load(&self, policy: Arc<wire::PolicyState>) -> BoxFuture<'static, Result<(), PolicyError>>;
 }
 
 /// Fetches signing keys from identity providers.
@@ -36,7 +30,7 @@ pub trait Providers: Send + Sync + 'static {
 #[derive(Clone, Default)]
 pub struct Extensions {
     /// Evaluator for topics that have a policy attached.
-    pub judge: Option<Arc<dyn Judge>>,
+    pub policy_engine: Option<Arc<dyn PolicyEngine>>,
     /// Fetcher for identity provider keys. Without it, a node uses only the keys that other nodes have fetched.
     pub providers: Option<Arc<dyn Providers>>,
 }

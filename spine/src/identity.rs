@@ -26,7 +26,7 @@ use tokio::{
     time::timeout,
 };
 
-use self::seen::Seen;
+use self::seen::RecentTokens;
 use crate::{cluster::Health, metadata::MetadataGroup};
 
 /// How long authentication waits for an unknown key to be fetched from its issuer.
@@ -41,7 +41,7 @@ pub(crate) struct Identity {
     current: watch::Sender<Arc<Verifier>>,
     /// Per issuer: notified when a client presents a token with an unknown key.
     refetch_signals: HashMap<String, Notify>,
-    seen: Mutex<Seen>,
+    seen: Mutex<RecentTokens>,
     health: Arc<Health>,
 }
 
@@ -86,7 +86,7 @@ impl Identity {
         let mut current = self.watch();
         let verifier = current.borrow().clone();
         let mut verified = verifier.verify(token, self.health.now_seconds());
-        if let Some(issuer) = verified.as_ref().err().and_then(|cause| verifier.to_ask_again(token, cause)) {
+        if let Some(issuer) = verified.as_ref().err().and_then(|cause| verifier.issuer_to_refresh(token, cause)) {
             self.request_refetch(issuer);
             // Other changes may come first, such as the keys of another issuer.
             let has_key = |now: &Arc<Verifier>| !now.lacks_key(token, self.health.now_seconds());
@@ -131,9 +131,9 @@ impl Identity {
     pub(crate) async fn watch_identity(&self, request: wire::WatchIdentity) -> wire::Identity {
         request.unknown_keys_of.iter().for_each(|issuer| self.request_refetch(issuer));
         let mut current = self.watch();
-        let is_other = |verifier: &Arc<Verifier>| verifier.identity().version != request.known;
+        let has_changed = |verifier: &Arc<Verifier>| verifier.identity().version != request.known;
         let wait = Duration::from_millis(request.wait_ms.min(WATCH_MS_MAX).into());
-        let _ = timeout(wait, current.wait_for(is_other)).await;
+        let _ = timeout(wait, current.wait_for(has_changed)).await;
         current.borrow().identity()
     }
 }

@@ -51,5 +51,5 @@ pub use config::{
     Storage, Tls,
 };
 pub use error::StartError;
-pub use extensions::{Extensions, Judge, Providers};
+pub use extensions::{Extensions, PolicyEngine, Providers};
 pub use node::{Listeners, Node};

@@ -24,10 +24,10 @@ mod policies;
 mod replays;
 mod state;
 
-pub(crate) use circuits::{current, derives, failed_topic};
+pub(crate) use circuits::{current, failed_topic, is_broker_edge};
 pub(crate) use group::{LocalReplica, MetadataGroup, MetadataReader, Published};
 pub use members::{metadata_replica, replica_on, wanted_replicas};
 pub use policies::BoundPolicies;
-pub(crate) use replays::{has_ended, is_of_one_operator, replay_id, replay_results, spec as replay_spec};
+pub(crate) use replays::{has_ended, has_same_topic_and_operator, replay_id, replay_results, spec as replay_spec};
 pub(crate) use state::dead_topic;
-pub use state::{Meant, MetadataState, Topic};
+pub use state::{ExpectedTopic, MetadataState, Topic};

@@ -27,7 +27,7 @@ use crate::{
     config::{Config, ListenAddresses, keys::Keys},
     error::StartError,
     extensions::Extensions,
-    partition::Ahead,
+    partition::ReadAhead,
     ports::{
         admin::{self, AdminState},
         client, control,
@@ -90,7 +90,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`Node::start`].
-    pub async fn start_over(
+    pub async fn start_with_store(
         config: Config,
         listeners: Listeners,
         clock: Clock,
@@ -125,7 +125,7 @@ impl Node {
                 admin_port.map_err(listen_error)?,
             );
 
-            let ahead = Ahead::start(store.has_threads()).map_err(StartError::Thread)?;
+            let read_ahead = ReadAhead::start(store.has_threads()).map_err(StartError::Thread)?;
             let node = config.node_id();
             tracing::info!(node = node.0, cluster = config.cluster, backend = store.backend_name(), "node starting");
 
@@ -178,7 +178,7 @@ impl Node {
             let components = Components::new(resources, verifier, clock, extensions);
             components.peer_port.listen();
             admin_state.open(components.reports.clone(), components.metric_sources());
-            let tasks = components.start_tasks(ahead);
+            let tasks = components.start_tasks(read_ahead);
             let client = client::serve(Arc::new(components.client_port()), client, certificates.clone());
             let (api, identity) = (components.api.clone(), components.identity.clone());
             let control = control::serve(api, identity, control_port, certificates, stopping.subscribe());
@@ -240,10 +240,10 @@ impl Node {
             let Self { components, stopping, ports, tasks, .. } = self;
             let router = &components.router;
             stopping.send_replace(true);
-            router.replicas.withhold_jobs().await;
+            router.replicas.stop_leasing().await;
             join(ports, "clients").await;
             // By now, jobs in responses that never reached their workers have been returned to their queues.
-            router.replicas.withhold_jobs().await;
+            router.replicas.stop_leasing().await;
             for task in &tasks {
                 task.abort();
             }

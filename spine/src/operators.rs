@@ -21,7 +21,7 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::time::Instant;
 
-use crate::error::{Error, Why, bad_batch, error, invalid, not_found};
+use crate::error::{Error, ErrorKind, bad_batch, error, invalid, not_found};
 
 const REGISTRATION_SCHEMA: &str = "arqonbus.operator.registration.v1";
 const HEARTBEAT_SCHEMA: &str = "arqonbus.operator.heartbeat.v1";
@@ -51,12 +51,13 @@ impl OperatorKey {
 
 /// An instance that takes no more jobs, and whose leases end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Gone {
+pub(crate) struct DeadInstance {
     pub key: OperatorKey,
     /// Live instances of the same operator, which keep their leases.
     pub others: Vec<String>,
 }
 
+/// The registration and liveness of one operator instance.
 struct Entry {
     registration: wire::OperatorRegistration,
     // Whether it may take work.
@@ -67,7 +68,7 @@ struct Entry {
     replay_topics: BTreeSet<String>,
 }
 
-impl Gone {
+impl DeadInstance {
     /// Whether this instance owned the leases that `worker` holds for `operator_id`. Leases of workers whose name
     /// matches no instance end with the last instance.
     pub(crate) fn held(&self, operator_id: &str, worker: &str) -> bool {
@@ -86,7 +87,7 @@ pub(crate) struct Operators {
 
 /// Timing of a record in the operator topic.
 #[derive(Clone, Copy)]
-pub(crate) struct Seen {
+pub(crate) struct Observation {
     /// When it counts as seen, on this node's clock.
     pub at: Instant,
     /// Whether that is recent enough to make an operator live.
@@ -102,7 +103,7 @@ impl Operators {
 
     /// Applies one batch of the operator topic. Malformed records are skipped; the leader rejects them, so none
     /// should exist.
-    pub(crate) fn follow(&self, batch: &Batch, seen: Seen) -> Vec<Gone> {
+    pub(crate) fn follow(&self, batch: &Batch, seen: Observation) -> Vec<DeadInstance> {
         let mut left = Vec::new();
         let read = records(batch, |_, record| {
             let Some((tenant, operator_id)) = split_key(record.key) else { return Ok(()) };
@@ -129,7 +130,7 @@ impl Operators {
         left
     }
 
-    fn register(&self, key: OperatorKey, registration: wire::OperatorRegistration, seen: Seen) {
+    fn register(&self, key: OperatorKey, registration: wire::OperatorRegistration, seen: Observation) {
         let mut entries = self.lock();
         if !entries.contains_key(&key) {
             // The new instance replaces dead instances of the same operator.
@@ -150,7 +151,7 @@ impl Operators {
     }
 
     // Returns the instance if it was live and has just left.
-    fn heartbeat(&self, key: &OperatorKey, leaving: bool, seen: Seen) -> Option<Gone> {
+    fn heartbeat(&self, key: &OperatorKey, leaving: bool, seen: Observation) -> Option<DeadInstance> {
         let mut entries = self.lock();
         let entry = entries.get_mut(key)?;
         let was_live = entry.live;
@@ -161,7 +162,7 @@ impl Operators {
     }
 
     /// Marks instances whose heartbeat has timed out as dead, and returns them.
-    pub(crate) fn expire(&self, now: Instant) -> Vec<Gone> {
+    pub(crate) fn expire(&self, now: Instant) -> Vec<DeadInstance> {
         let mut entries = self.lock();
         let silent = entries
             .iter_mut()
@@ -204,7 +205,7 @@ impl Operators {
             .ok_or_else(|| not_found("operator", id))?;
         if !entry.live {
             let message = format!("operator {id:?} has expired: it sent no heartbeat for {} s", EXPIRY.as_secs());
-            return Err(error(Why::NotFound, message).about(id));
+            return Err(error(ErrorKind::NotFound, message).about(id));
         }
         may_execute(session, &entry.registration.operator_type)?;
         Ok(entry.registration.clone())
@@ -349,7 +350,7 @@ fn may_execute(session: &Session, operator_type: &str) -> Result<(), Error> {
         return Ok(());
     }
     let message = format!("the token does not allow execute:{operator_type}");
-    Err(error(Why::Denied, message).about(operator_type))
+    Err(error(ErrorKind::Denied, message).about(operator_type))
 }
 
 fn check_registration(registration: &wire::OperatorRegistration, size: usize) -> Result<(), Error> {
@@ -371,13 +372,13 @@ fn check_registration(registration: &wire::OperatorRegistration, size: usize) ->
 }
 
 /// Marks the instance as dead. It stays listed only while the operator has no live instance.
-fn retire(entries: &mut HashMap<OperatorKey, Entry>, key: OperatorKey) -> Gone {
+fn retire(entries: &mut HashMap<OperatorKey, Entry>, key: OperatorKey) -> DeadInstance {
     let others = entries.iter().filter(|(other, entry)| entry.live && other.is_sibling(&key));
     let others: Vec<_> = others.map(|(other, _)| other.instance.clone()).collect();
     if !others.is_empty() {
         entries.remove(&key);
     }
-    Gone { key, others }
+    DeadInstance { key, others }
 }
 
 /// Tenant and operator id.
@@ -441,29 +442,29 @@ mod tests {
         batch(HEARTBEAT_SCHEMA, message.encode_to_vec())
     }
 
-    fn seen(at: Instant) -> Seen {
-        Seen { at, is_fresh: true, time_ms: 1 }
+    fn seen(at: Instant) -> Observation {
+        Observation { at, is_fresh: true, time_ms: 1 }
     }
 
     #[test]
     fn an_operator_is_live_while_it_sends_heartbeats_and_its_expiry_is_reported() {
         let (operators, start) = (Operators::default(), Instant::now());
         let ada = session("acme", "execute:genesis");
-        let admitted = |id: &str| operators.admit(&ada, id, "w").map_err(|error| error.why);
-        assert_eq!(admitted("g1"), Err(Why::NotFound));
+        let admitted = |id: &str| operators.admit(&ada, id, "w").map_err(|error| error.kind);
+        assert_eq!(admitted("g1"), Err(ErrorKind::NotFound));
         operators.follow(&operators.rewrite(&ada, &registration("genesis")).unwrap(), seen(start));
         assert_eq!(admitted("g1").unwrap().version, "1");
         operators.follow(&operators.rewrite(&ada, &heartbeat(false)).unwrap(), seen(start + EXPIRY / 2));
         assert!(operators.expire(start + EXPIRY).is_empty());
-        let gone = Gone { key: key(""), others: Vec::new() };
-        assert_eq!(operators.expire(start + EXPIRY * 2), std::slice::from_ref(&gone));
+        let dead = DeadInstance { key: key(""), others: Vec::new() };
+        assert_eq!(operators.expire(start + EXPIRY * 2), std::slice::from_ref(&dead));
         assert!(operators.expire(start + EXPIRY * 2).is_empty(), "an expiry is reported once");
         let expired = operators.admit(&ada, "g1", "w").unwrap_err();
-        assert!(expired.why == Why::NotFound && expired.message.contains("g1"));
+        assert!(expired.kind == ErrorKind::NotFound && expired.message.contains("g1"));
         operators.follow(&operators.rewrite(&ada, &heartbeat(false)).unwrap(), seen(start + EXPIRY * 3));
         assert!(admitted("g1").is_ok(), "a heartbeat brings it back");
         let left = operators.follow(&operators.rewrite(&ada, &heartbeat(true)).unwrap(), seen(start + EXPIRY * 3));
-        assert_eq!(left, [gone]);
+        assert_eq!(left, [dead]);
         assert!(admitted("g1").is_err());
     }
 
@@ -482,13 +483,13 @@ mod tests {
         publish(heartbeat_of(false, ""), start + EXPIRY / 2);
         publish(registration_of("genesis", "two-again"), start + EXPIRY / 2);
         let expired = operators.expire(start + EXPIRY);
-        assert_eq!(expired.iter().map(|gone| &gone.key).collect::<Vec<_>>(), [&key("two")]);
+        assert_eq!(expired.iter().map(|dead| &dead.key).collect::<Vec<_>>(), [&key("two")]);
         assert!(expired[0].others.contains(&"two-again".to_owned()) && expired[0].others.contains(&String::new()));
         assert!(operators.admit(&ada, "g1", "two-again").is_ok());
         assert_eq!(operators.expire(start + EXPIRY * 2).len(), 2);
         assert!(operators.admit(&ada, "g1", "two-again").unwrap_err().message.contains("expired"));
         let unknown = operators.rewrite(&ada, &heartbeat_of(false, "two")).unwrap_err();
-        assert_eq!(unknown.why, Why::NotFound, "the instance must register again");
+        assert_eq!(unknown.kind, ErrorKind::NotFound, "the instance must register again");
     }
 
     #[test]
@@ -498,13 +499,13 @@ mod tests {
         operators.follow(&operators.rewrite(&ada, &registration("genesis")).unwrap(), seen(Instant::now()));
         assert_eq!((operators.list("acme").len(), operators.list("other").len()), (1, 0));
         let denied = operators.rewrite(&ada, &registration("nvm")).unwrap_err();
-        assert_eq!((denied.why, denied.field.as_str()), (Why::Denied, "nvm"));
+        assert_eq!((denied.kind, denied.field.as_str()), (ErrorKind::Denied, "nvm"));
         let eve = session("other", "execute:*");
-        assert_eq!(operators.rewrite(&eve, &heartbeat(true)).unwrap_err().why, Why::NotFound);
-        assert_eq!(operators.admit(&eve, "g1", "w").unwrap_err().why, Why::NotFound);
+        assert_eq!(operators.rewrite(&eve, &heartbeat(true)).unwrap_err().kind, ErrorKind::NotFound);
+        assert_eq!(operators.admit(&eve, "g1", "w").unwrap_err().kind, ErrorKind::NotFound);
         let bob = session("acme", "execute:nvm");
-        assert_eq!(operators.admit(&bob, "g1", "w").unwrap_err().why, Why::Denied);
-        assert_eq!(operators.rewrite(&bob, &heartbeat(true)).unwrap_err().why, Why::Denied);
+        assert_eq!(operators.admit(&bob, "g1", "w").unwrap_err().kind, ErrorKind::Denied);
+        assert_eq!(operators.rewrite(&bob, &heartbeat(true)).unwrap_err().kind, ErrorKind::Denied);
     }
 
     #[test]
@@ -527,7 +528,7 @@ mod tests {
     fn an_old_registration_does_not_make_an_operator_live() {
         let operators = Operators::default();
         let ada = session("acme", "execute:genesis");
-        let old = Seen { is_fresh: false, ..seen(Instant::now()) };
+        let old = Observation { is_fresh: false, ..seen(Instant::now()) };
         operators.follow(&operators.rewrite(&ada, &registration("genesis")).unwrap(), old);
         assert!(operators.admit(&ada, "g1", "w").unwrap_err().message.contains("expired"));
         assert!(operators.expire(Instant::now()).is_empty());

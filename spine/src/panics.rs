@@ -11,19 +11,21 @@ use std::{
 use arqon_raft::panic_message;
 use futures_util::FutureExt;
 
-use crate::error::{Error, Why, error};
+use crate::error::{Error, ErrorKind, error};
 
 /// The result of `request`, or UNKNOWN_OUTCOME if it panics.
-pub(crate) fn contained<T>(request: impl Future<Output = Result<T, Error>>) -> impl Future<Output = Result<T, Error>> {
+pub(crate) fn catch_panic<T>(
+    request: impl Future<Output = Result<T, Error>>,
+) -> impl Future<Output = Result<T, Error>> {
     AssertUnwindSafe(request).catch_unwind().map(|caught| caught.unwrap_or_else(|payload| Err(failed(&*payload))))
 }
 
-/// As [`contained`], for a request that does not wait.
-pub(crate) fn contained_now<T>(request: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+/// As [`catch_panic`], for a request that does not wait.
+pub(crate) fn catch_panic_sync<T>(request: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
     catch_unwind(AssertUnwindSafe(request)).unwrap_or_else(|payload| Err(failed(&*payload)))
 }
 
 fn failed(payload: &(dyn Any + Send)) -> Error {
     tracing::error!(panic = panic_message(payload), "a request was aborted by a panic");
-    error(Why::UnknownOutcome, "the request was aborted by an internal error; see the node's log")
+    error(ErrorKind::UnknownOutcome, "the request was aborted by an internal error; see the node's log")
 }

@@ -47,12 +47,12 @@ use tokio::{sync::watch, task::JoinHandle};
 pub(crate) use self::circuits::{JobOptions, LANGUAGE};
 pub use self::{
     circuits::Derived,
-    log::{Ahead, Submitted, TrimBefore},
+    log::{ReadAhead, Submitted, TrimBefore},
     metrics::PartitionMetrics,
     queue::{Operator, Receipt},
     replay::Replays,
     services::Services,
-    settings::{EdgeFacts, Edges, Facts},
+    settings::{EdgeSettings, Edges, PartitionSpec},
 };
 use self::{
     circuits::{Circuits, EdgeSink},
@@ -64,8 +64,8 @@ use self::{
 };
 use crate::{
     error::Error,
-    operators::Gone,
-    state::{Before, PartitionMachine},
+    operators::DeadInstance,
+    state::{PartitionMachine, Predecessor},
 };
 
 /// Handle to a local replica. Clones refer to the same replica.
@@ -158,7 +158,7 @@ impl Partition {
     pub async fn open(
         host: &Host,
         spec: GroupSpec,
-        facts: Facts,
+        facts: PartitionSpec,
         partition: PartitionId,
         services: Arc<dyn Services>,
         metrics: Arc<PartitionMetrics>,
@@ -170,7 +170,7 @@ impl Partition {
     }
 
     /// Applies changed metadata. Retention runs immediately; a new attempt limit applies from each job's next failure.
-    pub fn configure(&self, facts: &Facts) {
+    pub fn configure(&self, facts: &PartitionSpec) {
         self.replica().configure(facts);
     }
 
@@ -223,7 +223,7 @@ impl Partition {
     #[must_use]
     pub fn full_status(&self) -> wire::PartitionStatus {
         let status = self.status();
-        let refuses = self.parts.size_limits.check_now().map(|error| error.message).unwrap_or_default();
+        let refuses = self.parts.size_limits.current_rejection().map(|error| error.message).unwrap_or_default();
         let dropped_unworked = self.parts.retention.dropped_unworked();
         let holders = self.parts.holds.statuses(status.committed);
         let edges = self.parts.circuits.statuses();
@@ -273,7 +273,7 @@ impl Partition {
 // Job queues.
 impl Partition {
     /// Leases jobs to a worker, with long polling.
-    pub fn hand_out(&self, request: wire::Work, operator: Option<Operator>) -> impl Future<Output = WorkReply> {
+    pub fn lease_jobs(&self, request: wire::Work, operator: Option<Operator>) -> impl Future<Output = WorkReply> {
         self.parts.queue.lease(request, operator)
     }
 
@@ -313,8 +313,8 @@ impl Partition {
     }
 
     /// Revokes all leases of an expired operator instance.
-    pub(crate) async fn expire_operator(&self, gone: &Gone) {
-        self.parts.queue.expire_operator(gone).await;
+    pub(crate) async fn expire_operator(&self, dead: &DeadInstance) {
+        self.parts.queue.expire_operator(dead).await;
     }
 
     /// Requeues the jobs that were prefetched over a connection that has closed.
@@ -323,7 +323,7 @@ impl Partition {
     }
 
     /// Stops granting jobs because the node is shutting down.
-    pub(crate) async fn withhold_jobs(&self) {
+    pub(crate) async fn stop_leasing(&self) {
         self.parts.queue.drain().await;
     }
 
@@ -333,7 +333,7 @@ impl Partition {
     }
 
     /// Retries dead letters as new jobs in `jobs_topic`, or drops them if it is `None`.
-    pub(crate) async fn handle_letters(
+    pub(crate) async fn retry_or_drop_dead_letters(
         &self,
         offsets: &[u64],
         jobs_topic: Option<&str>,
@@ -365,7 +365,7 @@ impl Partition {
     }
 
     /// Writes the outputs of a circuit edge, if they directly follow those already stored.
-    pub async fn derive(&self, before: Before, batch: Batch) -> Result<Derived, Error> {
+    pub async fn derive(&self, before: Predecessor, batch: Batch) -> Result<Derived, Error> {
         self.parts.edge_sink.write(before, batch).await
     }
 }

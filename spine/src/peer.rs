@@ -20,7 +20,7 @@ use futures_util::future::join_all;
 use prost::Message;
 use tokio::time::timeout;
 
-use crate::error::{Error, Why, error};
+use crate::error::{Error, ErrorKind, error};
 
 /// A serializable RPC request or response body.
 pub(crate) trait Body: Sized + Send {
@@ -116,7 +116,7 @@ pub(crate) async fn call_bulk<R: Rpc>(
     node: NodeId,
     request: &R::Request,
 ) -> Result<R::Response, ForwardError> {
-    decode_response::<R>(node, host.forward_aside(node, R::KIND, request.to_bytes()).await?)
+    decode_response::<R>(node, host.forward_large(node, R::KIND, request.to_bytes()).await?)
 }
 
 fn decode_response<R: Rpc>(node: NodeId, response: Bytes) -> Result<R::Response, ForwardError> {
@@ -157,8 +157,8 @@ where
 /// Converts an RPC failure: NOT_LEADER if the node rejected the request, UNKNOWN_OUTCOME if it is unreachable.
 pub(crate) fn rpc_error(failure: ForwardError) -> Error {
     match failure {
-        ForwardError::Refused(reason) => error(Why::NotLeader(None), reason),
-        ForwardError::Unreachable { .. } => error(Why::UnknownOutcome, failure),
+        ForwardError::Refused(reason) => error(ErrorKind::NotLeader(None), reason),
+        ForwardError::Unreachable { .. } => error(ErrorKind::UnknownOutcome, failure),
     }
 }
 

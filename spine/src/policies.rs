@@ -5,15 +5,15 @@ mod verdicts;
 use std::sync::Arc;
 
 use arqon_proto::{
-    Batch, Judged, PartitionId, PolicyError,
+    Batch, BatchVerdict, PartitionId, PolicyError,
     wire::{self, PolicyState},
 };
 use tokio::sync::Semaphore;
 
 use self::verdicts::VerdictLog;
 use crate::{
-    error::{Error, Why, error},
-    extensions::Judge,
+    error::{Error, ErrorKind, error},
+    extensions::PolicyEngine,
 };
 
 /// Maximum number of concurrent batches evaluated only to report their verdicts.
@@ -24,15 +24,15 @@ const NO_ENGINE: &str = "this node's binary has no policy engine";
 
 /// Calls the policy engine that the binary has supplied, and logs its verdicts.
 pub(crate) struct Policies {
-    judge: Option<Arc<dyn Judge>>,
+    engine: Option<Arc<dyn PolicyEngine>>,
     pub verdicts: VerdictLog,
     /// Permits for batches that are evaluated only to report their verdicts.
     shadow_permits: Arc<Semaphore>,
 }
 
 impl Policies {
-    pub(crate) fn new(judge: Option<Arc<dyn Judge>>) -> Self {
-        Self { judge, verdicts: VerdictLog::default(), shadow_permits: Arc::new(Semaphore::new(SHADOW_COUNT_MAX)) }
+    pub(crate) fn new(engine: Option<Arc<dyn PolicyEngine>>) -> Self {
+        Self { engine, verdicts: VerdictLog::default(), shadow_permits: Arc::new(Semaphore::new(SHADOW_COUNT_MAX)) }
     }
 
     /// Checks that the engine can run `policy`.
@@ -40,28 +40,33 @@ impl Policies {
     /// # Errors
     /// POLICY_BLOCKED: the module is unusable, or there is no engine; OVERLOADED: the engine failed.
     pub(crate) async fn load(&self, policy: &Arc<PolicyState>) -> Result<(), Error> {
-        let judge = self.judge.as_ref().ok_or_else(|| error(Why::Blocked(Vec::new()), NO_ENGINE))?;
-        judge.load(policy.clone()).await.map_err(|cause| match cause {
+        let engine = self.engine.as_ref().ok_or_else(|| error(ErrorKind::Blocked(Vec::new()), NO_ENGINE))?;
+        engine.load(policy.clone()).await.map_err(|cause| match cause {
             PolicyError::Module(reason) => {
-                error(Why::Blocked(Vec::new()), format!("policy {:?} is unusable: {reason}", policy.name))
+                error(ErrorKind::Blocked(Vec::new()), format!("policy {:?} is unusable: {reason}", policy.name))
                     .about("module")
             }
             PolicyError::Engine(_) => {
-                error(Why::Overloaded, format_args!("cannot load policy {:?}: {cause}", policy.name))
+                error(ErrorKind::Overloaded, format_args!("cannot load policy {:?}: {cause}", policy.name))
             }
         })
     }
 
     /// Evaluates a policy on a batch, or reports that this node has no evaluator.
-    pub(crate) async fn judge(&self, policy: Arc<PolicyState>, topic: Arc<wire::TopicConfig>, batch: Batch) -> Judged {
-        match &self.judge {
-            Some(judge) => judge.judge(policy, topic, batch).await,
-            None => Judged::unjudged(&policy, batch.header.record_count, NO_ENGINE),
+    pub(crate) async fn evaluate(
+        &self,
+        policy: Arc<PolicyState>,
+        topic: Arc<wire::TopicConfig>,
+        batch: Batch,
+    ) -> BatchVerdict {
+        match &self.engine {
+            Some(engine) => engine.evaluate(policy, topic, batch).await,
+            None => BatchVerdict::unevaluated(&policy, batch.header.record_count, NO_ENGINE),
         }
     }
 
     /// Evaluates a batch only to report its verdicts. Skips the batch if too many evaluations are in flight.
-    pub(crate) fn watch(
+    pub(crate) fn evaluate_shadow(
         self: Arc<Self>,
         policy: Arc<PolicyState>,
         topic: Arc<wire::TopicConfig>,
@@ -77,14 +82,14 @@ impl Policies {
             return;
         };
         tokio::spawn(async move {
-            let judged = self.judge(policy, topic.clone(), batch).await;
+            let verdict = self.evaluate(policy, topic.clone(), batch).await;
             let located = |verdicts| wire::Verdicts {
                 topic: topic.name.clone(),
                 partition: partition.0,
                 shadow: true,
                 ..verdicts
             };
-            self.verdicts.record_all(&topic.tenant, judged.verdicts.into_iter().map(located).collect());
+            self.verdicts.record_all(&topic.tenant, verdict.verdicts.into_iter().map(located).collect());
             drop(permit);
         });
     }

@@ -36,7 +36,7 @@ use self::{circuits::edges_by_topic, replays::replays_by_topic};
 use crate::{
     capacity::Capacity,
     metadata::{MetadataGroup, MetadataState, replica_on},
-    partition::{Edges, Facts, Partition, PartitionMetrics, Replays, Services},
+    partition::{Edges, Partition, PartitionMetrics, PartitionSpec, Replays, Services},
     peer::status::LostReplica,
 };
 
@@ -49,7 +49,7 @@ const OPEN_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The state of a replica assigned to this node.
 #[derive(Clone)]
-pub(crate) enum Local {
+pub(crate) enum LocalReplicaState {
     /// The replica is open.
     Open(Partition),
     /// The replica cannot be opened.
@@ -67,7 +67,7 @@ pub(crate) enum Local {
     OverLimit { replica: ReplicaId },
 }
 
-impl Local {
+impl LocalReplicaState {
     fn replica(&self) -> ReplicaId {
         match self {
             Self::Open(partition) => partition.group().replica(),
@@ -100,14 +100,15 @@ pub(crate) struct Replicas {
     store: Store,
     metrics: Arc<PartitionMetrics>,
     capacity: Arc<Capacity>,
-    local: RwLock<HashMap<GroupId, Local>>,
+    local: RwLock<HashMap<GroupId, LocalReplicaState>>,
     /// Watermark: every replica assigned here with a lower id has had a log. `None` if its file was corrupt.
     placed: Mutex<Option<ReplicaId>>,
 }
 
-struct Wanted {
+/// A replica that the metadata places on this node, with the settings needed to open it.
+struct AssignedReplica {
     spec: GroupSpec,
-    facts: Facts,
+    partition_spec: PartitionSpec,
     partition: PartitionId,
 }
 
@@ -135,9 +136,9 @@ impl Replicas {
         // An open replica may have been quarantined since it was opened.
         let untrusted: HashSet<GroupId> = self.host.quarantined().into_iter().map(|(group, _)| group).collect();
         let lost = local.iter().filter(|(group, local)| match local {
-            Local::Failed { quarantined, .. } => *quarantined,
-            Local::Open(_) => untrusted.contains(group),
-            Local::Halted { .. } | Local::OverLimit { .. } => false,
+            LocalReplicaState::Failed { quarantined, .. } => *quarantined,
+            LocalReplicaState::Open(_) => untrusted.contains(group),
+            LocalReplicaState::Halted { .. } | LocalReplicaState::OverLimit { .. } => false,
         });
         lost.map(|(group, local)| LostReplica { group: group.0, replica: local.replica().0 }).collect()
     }
@@ -156,7 +157,7 @@ impl Replicas {
     /// Whether the limits of the process keep some replica closed.
     pub(crate) fn is_over_limit(&self) -> bool {
         let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
-        local.values().any(|local| matches!(local, Local::OverLimit { .. }))
+        local.values().any(|local| matches!(local, LocalReplicaState::OverLimit { .. }))
     }
 
     /// The replica of `group` here, if it is open and not halted.
@@ -167,15 +168,15 @@ impl Replicas {
     /// All that are open and not halted.
     pub(crate) fn open(&self) -> Vec<Partition> {
         let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
-        let mut open: Vec<_> = local.values().filter_map(Local::running).cloned().collect();
+        let mut open: Vec<_> = local.values().filter_map(LocalReplicaState::running).cloned().collect();
         open.sort_by_key(|partition| partition.group_id().0);
         open
     }
 
     /// Stops leasing jobs on this node. Returns once in-flight jobs have been delivered or returned to their queues.
-    pub(crate) async fn withhold_jobs(&self) {
+    pub(crate) async fn stop_leasing(&self) {
         let open = self.open();
-        let _ = timeout(WITHHOLD_TIMEOUT, join_all(open.iter().map(Partition::withhold_jobs))).await;
+        let _ = timeout(WITHHOLD_TIMEOUT, join_all(open.iter().map(Partition::stop_leasing))).await;
     }
 
     /// One line for each replica here that has damaged entries, or had some since its start.
@@ -195,7 +196,7 @@ impl Replicas {
             let problem = damage.problem.map(describe).unwrap_or_default();
             let count = damage.damaged.len();
             let (from, to) = (first.first_offset, first.next_offset);
-            let place = &first.place;
+            let place = &first.location;
             Some(format!("{name}: {count} damaged ranges, the first at offsets {from} to {to} in {place}{problem}"))
         };
         self.host.damage_summary().into_iter().filter_map(line).collect()
@@ -208,7 +209,7 @@ impl Replicas {
         let mut problems: Vec<_> = local
             .iter()
             .filter_map(|(group, local)| match local {
-                Local::Failed { reason, .. } => Some(reason.clone()),
+                LocalReplicaState::Failed { reason, .. } => Some(reason.clone()),
                 local => {
                     let partition = local.running()?;
                     let reason = untrusted.get(group).cloned().or_else(|| partition.group().stopped());
@@ -227,26 +228,28 @@ impl Replicas {
 
     /// Whether every replica that `state` places here is open or halted.
     pub(crate) fn complete(&self, state: &MetadataState) -> bool {
-        self.all_placed(state, |local| matches!(local, Some(Local::Open(_) | Local::Halted { .. })))
+        self.all_placed(state, |local| {
+            matches!(local, Some(LocalReplicaState::Open(_) | LocalReplicaState::Halted { .. }))
+        })
     }
 
     /// Whether every replica that `state` assigns here is open or known to have lost its log permanently. A lost
     /// replica is never re-created under the same id, regardless of the `placed` watermark.
     fn settled(&self, state: &MetadataState) -> bool {
         self.all_placed(state, |local| match local {
-            Some(Local::Open(_) | Local::Halted { .. }) => true,
-            Some(Local::Failed { quarantined, .. }) => *quarantined,
-            Some(Local::OverLimit { .. }) | None => false,
+            Some(LocalReplicaState::Open(_) | LocalReplicaState::Halted { .. }) => true,
+            Some(LocalReplicaState::Failed { quarantined, .. }) => *quarantined,
+            Some(LocalReplicaState::OverLimit { .. }) | None => false,
         })
     }
 
-    fn all_placed(&self, state: &MetadataState, predicate: impl Fn(Option<&Local>) -> bool) -> bool {
+    fn all_placed(&self, state: &MetadataState, predicate: impl Fn(Option<&LocalReplicaState>) -> bool) -> bool {
         let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
         let mut placements = state.topics().flat_map(|topic| &topic.partitions);
         placements.all(|at| replica_on(at, self.node.0).is_none() || predicate(local.get(&GroupId(at.group))))
     }
 
-    fn wanted(&self, state: &MetadataState) -> HashMap<GroupId, Wanted> {
+    fn wanted(&self, state: &MetadataState) -> HashMap<GroupId, AssignedReplica> {
         let mut wanted = HashMap::new();
         let edges = edges_by_topic(state);
         let replays = replays_by_topic(state);
@@ -269,7 +272,7 @@ impl Replicas {
                     owner: topic.config.tenant.clone(),
                 };
                 let partition = PartitionId(index as u32);
-                let facts = Facts {
+                let partition_spec = PartitionSpec {
                     topic: topic.config.clone(),
                     topic_id: if topic.is_identified { topic.uuid() } else { Bytes::new() },
                     partition_count: topic.partitions.len() as u32,
@@ -279,7 +282,7 @@ impl Replicas {
                     edges: edges.get(&topic.id).unwrap_or(&no_edges).clone(),
                     replays: replays.get(&topic.id).unwrap_or(&no_replays).clone(),
                 };
-                wanted.insert(group, Wanted { spec, facts, partition });
+                wanted.insert(group, AssignedReplica { spec, partition_spec, partition });
             }
         }
         wanted
@@ -312,7 +315,7 @@ impl Replicas {
 
     fn retry_wanted(&self) -> bool {
         let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
-        local.values().any(|local| matches!(local, Local::Failed { quarantined: false, .. }))
+        local.values().any(|local| matches!(local, LocalReplicaState::Failed { quarantined: false, .. }))
     }
 
     async fn reconcile(&self, state: &MetadataState, caught_up: bool, services: &Arc<dyn Services>) {
@@ -325,13 +328,13 @@ impl Replicas {
         {
             let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
             wanted.retain(|group, wanted| match local.get(group) {
-                Some(Local::Open(partition)) => {
-                    partition.configure(&wanted.facts);
+                Some(LocalReplicaState::Open(partition)) => {
+                    partition.configure(&wanted.partition_spec);
                     false
                 }
-                Some(Local::Failed { quarantined, .. }) => !quarantined,
-                Some(Local::Halted { .. }) => false,
-                Some(Local::OverLimit { .. }) | None => true,
+                Some(LocalReplicaState::Failed { quarantined, .. }) => !quarantined,
+                Some(LocalReplicaState::Halted { .. }) => false,
+                Some(LocalReplicaState::OverLimit { .. }) | None => true,
             });
         }
         if caught_up {
@@ -357,15 +360,15 @@ impl Replicas {
     }
 
     /// Takes the newest replicas off `wanted` if opening all would exhaust the process's files or address space.
-    fn hold_back_surplus(&self, wanted: &mut Vec<Wanted>) {
+    fn hold_back_surplus(&self, wanted: &mut Vec<AssignedReplica>) {
         if wanted.is_empty() {
             return;
         }
         let mut local = self.local.write().unwrap_or_else(PoisonError::into_inner);
-        let open_count = local.values().filter(|local| matches!(local, Local::Open(_))).count();
+        let open_count = local.values().filter(|local| matches!(local, LocalReplicaState::Open(_))).count();
         let fitting_count = self.capacity.open_count_max().saturating_sub(open_count).min(wanted.len());
-        for Wanted { spec, .. } in wanted.drain(fitting_count..) {
-            local.insert(spec.group, Local::OverLimit { replica: spec.replica });
+        for AssignedReplica { spec, .. } in wanted.drain(fitting_count..) {
+            local.insert(spec.group, LocalReplicaState::OverLimit { replica: spec.replica });
         }
     }
 
@@ -373,11 +376,11 @@ impl Replicas {
         self.placed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn open_one(&self, wanted: Wanted, services: Arc<dyn Services>) {
-        let Wanted { spec, facts, partition } = wanted;
+    async fn open_one(&self, wanted: AssignedReplica, services: Arc<dyn Services>) {
+        let AssignedReplica { spec, partition_spec, partition } = wanted;
         let (group, replica) = (spec.group, spec.replica);
-        let name = format!("{}/{partition}", facts.topic.name);
-        let opened = Partition::open(&self.host, spec, facts, partition, services, self.metrics.clone());
+        let name = format!("{}/{partition}", partition_spec.topic.name);
+        let opened = Partition::open(&self.host, spec, partition_spec, partition, services, self.metrics.clone());
         let opened = AssertUnwindSafe(opened).catch_unwind().await.unwrap_or_else(|payload| {
             let reason = "panic while opening the replica".to_owned();
             tracing::error!(group = group.0, panic = panic_message(&*payload), "replica stopped: {reason}");
@@ -386,23 +389,23 @@ impl Replicas {
         let local = match opened {
             Ok(partition) => {
                 tracing::debug!(partition = name, group = group.0, "replica open");
-                Local::Open(partition)
+                LocalReplicaState::Open(partition)
             }
-            Err(OpenError::Halted { reason, .. }) => Local::Halted { replica, reason },
+            Err(OpenError::Halted { reason, .. }) => LocalReplicaState::Halted { replica, reason },
             Err(error) => {
                 let reason = format!("{name}: {error}");
                 let quarantined = matches!(error, OpenError::Quarantined { .. });
                 tracing::error!(error = reason, quarantined, "replica does not open");
-                Local::Failed { replica, reason, quarantined }
+                LocalReplicaState::Failed { replica, reason, quarantined }
             }
         };
         self.local.write().unwrap_or_else(PoisonError::into_inner).insert(group, local);
     }
 
-    async fn remove_unwanted(&self, state: &MetadataState, wanted: &HashMap<GroupId, Wanted>) {
+    async fn remove_unwanted(&self, state: &MetadataState, wanted: &HashMap<GroupId, AssignedReplica>) {
         let is_placed =
             |group: GroupId, replica| wanted.get(&group).is_some_and(|wanted| wanted.spec.replica == replica);
-        let gone: Vec<(GroupId, Local)> = {
+        let gone: Vec<(GroupId, LocalReplicaState)> = {
             let mut local = self.local.write().unwrap_or_else(PoisonError::into_inner);
             local
                 .extract_if(|group, local| group.0 < state.next_group() && !is_placed(*group, local.replica()))
@@ -410,7 +413,7 @@ impl Replicas {
         };
         for (group, local) in gone {
             let replica = local.replica();
-            if let Local::Open(partition) = local {
+            if let LocalReplicaState::Open(partition) = local {
                 partition.shutdown().await;
             }
             if let Err(error) = self.host.delete(group, replica).await {
@@ -438,7 +441,7 @@ impl Replicas {
     pub(crate) async fn shutdown(&self) {
         let mut open = Vec::new();
         for local in self.local.read().unwrap_or_else(PoisonError::into_inner).values() {
-            if let Local::Open(partition) = local {
+            if let LocalReplicaState::Open(partition) = local {
                 open.push(partition.clone());
             }
         }

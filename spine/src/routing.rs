@@ -23,9 +23,9 @@ use tokio::time::{Instant, sleep};
 
 use self::{halted::HaltedReplicas, leader_requests::LeaderRequest};
 use crate::{
-    error::{Error, Why, error, malformed, not_found, not_leader, starting},
-    metadata::{Meant, MetadataGroup, Topic},
-    panics::contained,
+    error::{Error, ErrorKind, error, malformed, not_found, not_leader, starting},
+    metadata::{ExpectedTopic, MetadataGroup, Topic},
+    panics::catch_panic,
     partition::Partition,
     peer::{call, rpc_error},
     replicas::Replicas,
@@ -103,7 +103,7 @@ impl Router {
         &self,
         session: &Session,
         name: &str,
-        expected: Meant<'_>,
+        expected: ExpectedTopic<'_>,
     ) -> Result<Partition, Error> {
         loop {
             let topic = self.topic(session, name)?;
@@ -161,7 +161,7 @@ impl Router {
     }
 
     /// # Errors
-    /// [`Why::Halted`] if panics have left the partition without a quorum.
+    /// [`ErrorKind::Halted`] if panics have left the partition without a quorum.
     pub(crate) fn require_running(&self, placement: &wire::PartitionPlacement) -> Result<(), Error> {
         if !self.halted.is_stopped(placement) {
             return Ok(());
@@ -178,7 +178,7 @@ impl Router {
              the nodes with a fixed version or delete the topic (see `arqon cluster status`)"
         );
         let is_whole_topic = topic.partitions.iter().all(|at| self.halted.is_stopped(at));
-        Err(error(Why::Halted { is_whole_topic }, message).about(name))
+        Err(error(ErrorKind::Halted { is_whole_topic }, message).about(name))
     }
 
     /// Calls the current leader of a partition. Retries for ten seconds if the leader is unknown or unresponsive.
@@ -199,7 +199,7 @@ impl Router {
                 Some(leader) => self.call_leader::<R>(leader, request).await,
             };
             match response {
-                Err(last) if matches!(last.why, Why::NotLeader(_) | Why::UnknownOutcome) => {
+                Err(last) if matches!(last.kind, ErrorKind::NotLeader(_) | ErrorKind::UnknownOutcome) => {
                     if Instant::now() >= deadline {
                         let message = format!(
                             "no partition leader responded within {} s; the partition may have lost its quorum (see `arqon \
@@ -219,7 +219,7 @@ impl Router {
     /// Executes a request on the local replica of its partition.
     pub(crate) async fn execute<R: LeaderRequest>(&self, request: &R::Request) -> Result<R::Outcome, Error> {
         let partition = self.replicas.get(R::group(request)).ok_or_else(|| not_leader(None))?;
-        contained(R::execute(&partition, request)).await
+        catch_panic(R::execute(&partition, request)).await
     }
 
     async fn call_leader<R: LeaderRequest>(&self, leader: NodeId, request: &R::Request) -> Result<R::Outcome, Error> {

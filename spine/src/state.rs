@@ -51,7 +51,7 @@ use bytes::Bytes;
 use prost::Message;
 
 pub(crate) use consumers::{ConsumerGroup, Consumers, GroupKey, MemberId};
-pub(crate) use derived::{Before, Derived, Misplaced};
+pub(crate) use derived::{Derived, OutOfSequence, Predecessor};
 pub(crate) use edges::{Edge, Edges, is_newer};
 pub(crate) use history::{REASON_SIZE_MAX, truncated};
 pub(crate) use in_flight::{Admission, InFlight};
@@ -90,7 +90,7 @@ pub(crate) enum Rejection {
     /// The partition has reached its limit of deduplication scopes for job results.
     TooManyScopes,
     /// The outputs of a circuit edge are out of sequence.
-    Misplaced(Misplaced),
+    OutOfSequence(OutOfSequence),
 }
 
 /// The outcome of the commands in one control entry.

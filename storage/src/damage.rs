@@ -41,7 +41,7 @@ pub struct Damage {
     /// Offset after the last record lost; equal to `first_offset` when none is.
     pub next_offset: Offset,
     /// Segment file, and the first bad byte.
-    pub place: String,
+    pub location: String,
     /// What is wrong there.
     pub reason: String,
     /// Chain value that the first entry carries.
@@ -68,7 +68,7 @@ impl Damage {
             first: self.first_offset,
             last: Offset(self.next_offset.0.wrapping_sub(1)),
             index: self.first,
-            reason: format!("{}: {}", self.place, self.reason),
+            reason: format!("{}: {}", self.location, self.reason),
         }
     }
 
@@ -95,7 +95,7 @@ impl Damage {
         };
         if other.first < self.first {
             (self.first, self.first_offset, self.chain_before) = (other.first, other.first_offset, other.chain_before);
-            (self.place, self.reason) = (other.place.clone(), other.reason.clone());
+            (self.location, self.reason) = (other.location.clone(), other.reason.clone());
             *at = other_at;
         }
         if other.last > self.last {
@@ -406,7 +406,7 @@ impl CheckRange {
             last: RaftIndex(end.index - 1),
             first_offset: Offset(from.offset),
             next_offset: Offset(end.offset),
-            place: format!("{} byte {}", self.segment.path(), from.at),
+            location: format!("{} byte {}", self.segment.path(), from.at),
             reason,
             chain_before: from.chain,
             chain_after: end.chain,
@@ -533,7 +533,7 @@ impl LogCore {
                 group = self.group.0,
                 replica = self.replica.0,
                 "entries {first} to {last} are damaged, at {}: {}",
-                damage.place,
+                damage.location,
                 damage.reason
             );
         }

@@ -16,7 +16,7 @@ use crate::layout::{
     decode_identity, log_dir, parse_log_dir, unseal,
 };
 use crate::position::LogPosition;
-use crate::segment::{Front, Walk, read_front};
+use crate::segment::{SegmentPreamble, Walk, read_preamble};
 
 pub use check::{Fault, LogCheck, TermSpan};
 
@@ -178,7 +178,7 @@ fn inspect_log(disk: &dyn Disk, group: GroupId, replica: ReplicaId) -> io::Resul
         }
         let path = join(&dir, &name);
         let file = disk.open(&path)?;
-        let Front { header, mark, slot_error, .. } = read_front(file.as_ref())?;
+        let SegmentPreamble { header, mark, slot_error, .. } = read_preamble(file.as_ref())?;
         match slot_error {
             Some(error) => log.damage.push(format!("{name}: {error}")),
             None if mark.is_none() => log.damage.push(format!("{name}: it has no durable mark")),

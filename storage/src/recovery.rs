@@ -55,7 +55,7 @@ use crate::layout::{
 };
 use crate::position::{LogPosition, index_after};
 use crate::recent::RecentEntries;
-use crate::segment::read_front;
+use crate::segment::read_preamble;
 use crate::state::State;
 use crate::state::extent::Extent;
 use crate::state::flushed::Flushed;
@@ -92,7 +92,7 @@ pub struct Cut {
     /// Index of the first entry that is gone.
     pub index: RaftIndex,
     /// Segment file and byte of the first bad byte or batch.
-    pub place: String,
+    pub location: String,
     /// What is wrong there.
     pub reason: String,
 }
@@ -167,7 +167,7 @@ struct Opener<'a> {
 }
 
 /// The result of the scan. Nothing on disk has been modified yet.
-struct Walked {
+struct ScanResult {
     segments: VecDeque<SegmentState>,
     /// Why the last segment ended, and the byte.
     stop: Stop,
@@ -236,7 +236,7 @@ pub(crate) fn recover(
             replica = replica.0,
             "truncated a torn tail from entry {}, at {}: {}",
             cut.index,
-            cut.place,
+            cut.location,
             cut.reason
         );
     }
@@ -247,7 +247,7 @@ pub(crate) fn recover(
             "entries {} to {} are damaged, at {}: {}",
             damage.first,
             damage.last,
-            damage.place,
+            damage.location,
             damage.reason
         );
     }
@@ -333,7 +333,7 @@ impl Opener<'_> {
         for name in names.iter().filter(|name| name.ends_with(".seg")) {
             let path = join(&self.dir, name);
             let file = self.disk.open(&path).map_err(|error| self.io(&path, error))?;
-            let front = read_front(file.as_ref());
+            let front = read_preamble(file.as_ref());
             let mut lose = |reason: String| match parse_file_name(name) {
                 Some((_, base_index)) => {
                     lost.push(LostSegment { name: name.clone(), base_index: base_index.0, reason });
@@ -393,7 +393,7 @@ impl Opener<'_> {
 
     /// Assigns each lost segment to the gap it left. One whose entries exist elsewhere was replaced and not yet
     /// removed.
-    fn assign_lost(&self, lost: Vec<LostSegment>, start: u64, walked: &mut Walked) -> Result<(), OpenError> {
+    fn assign_lost(&self, lost: Vec<LostSegment>, start: u64, walked: &mut ScanResult) -> Result<(), OpenError> {
         for LostSegment { name, base_index, reason } in lost {
             let (is_empty, was_purged) = (walked.end.index == start, base_index < start);
             // It may begin with entries that were purged.
@@ -415,7 +415,7 @@ impl Opener<'_> {
     }
 
     /// Applies the table in the module documentation.
-    fn decide(&self, mark: &Mark, walked: &Walked, missing: Option<RaftIndex>) -> Result<Option<Cut>, OpenError> {
+    fn decide(&self, mark: &Mark, walked: &ScanResult, missing: Option<RaftIndex>) -> Result<Option<Cut>, OpenError> {
         let index = walked.end.index;
         if let Stop::Newer(version) = walked.stop {
             let what = format!("{}/{}/{}", self.disk.name(), self.dir, walked.stop_location);
@@ -438,7 +438,7 @@ impl Opener<'_> {
         }
         Ok(reason.map(|reason| Cut {
             index: RaftIndex(index),
-            place: walked.stop_location.clone(),
+            location: walked.stop_location.clone(),
             reason: reason.to_owned(),
         }))
     }

@@ -540,7 +540,7 @@ fn split(mut bytes: Bytes, header: &Header) -> Result<Batch, BatchError> {
 }
 
 /// A segment file's header and newest mark, and the error of any mark slot that is neither valid nor empty.
-pub(crate) struct Front {
+pub(crate) struct SegmentPreamble {
     pub header: Result<SegmentHeader, DecodeError>,
     pub mark: Option<Mark>,
     /// The slot of that mark.
@@ -549,11 +549,11 @@ pub(crate) struct Front {
 }
 
 /// Reads the blocks in front of a segment's batches.
-pub(crate) fn read_front(file: &dyn File) -> io::Result<Front> {
+pub(crate) fn read_preamble(file: &dyn File) -> io::Result<SegmentPreamble> {
     let mut block = vec![0; BLOCK_SIZE];
     let read = file.read_at(&mut block, 0)?;
     let header = SegmentHeader::decode(&block[..read]);
-    let mut front = Front { header, mark: None, slot: 0, slot_error: None };
+    let mut front = SegmentPreamble { header, mark: None, slot: 0, slot_error: None };
     for (slot, at) in MARK_AT.into_iter().enumerate() {
         let read = file.read_at(&mut block, at)?;
         match Mark::decode(&block[..read]) {

@@ -77,7 +77,7 @@ impl Space {
     /// Whether a follower should accept entries from the leader. On a full disk it accepts only entries without data,
     /// which are small and may free space.
     #[must_use]
-    pub fn takes_entries(&self, have_data: bool) -> bool {
+    pub fn accepts_entries(&self, have_data: bool) -> bool {
         let floor = self.reserve_size / HARD_DIVISOR / FLOOR_DIVISOR;
         self.state != SpaceState::Full || !have_data && self.free_size >= floor
     }
@@ -159,7 +159,7 @@ mod tests {
     fn full_disk_accepts_entries_without_data_down_to_the_floor() {
         let takes = |free_size| {
             let space = space(free_size, 2_000_000, 0);
-            (space.takes_entries(true), space.takes_entries(false))
+            (space.accepts_entries(true), space.accepts_entries(false))
         };
         assert_eq!(takes(25_000), (true, true));
         assert_eq!(takes(24_999), (false, true));

@@ -5,7 +5,7 @@ mod handle;
 mod list;
 mod show;
 
-use arqon_expressions::{Expression, Wants};
+use arqon_expressions::{Expression, ResultType};
 use arqon_sdk::DeadLetters;
 
 use self::entry::DeadLetterEvent;
@@ -28,7 +28,7 @@ pub enum DeadCommand {
     /// Resubmit dead letters as new jobs
     #[command(
         after_help = "Examples:\n  arqon dead retry demo.jobs\n  arqon dead retry demo.jobs --where 'data.price < 100' --limit 10 --yes\n\n\
-        Each dead letter becomes exactly one new job with its attempt count reset, even if the command is\n\
+        Each dead dead_letter becomes exactly one new job with its attempt count reset, even if the command is\n\
         run repeatedly. Asks for confirmation when run in a terminal."
     )]
     Retry(HandleArgs),
@@ -52,7 +52,7 @@ struct Selection {
 }
 
 fn parse_expression(text: &str) -> Result<Expression, String> {
-    Expression::compile(text, Wants::Bool).map_err(|error| error.to_string())
+    Expression::compile(text, ResultType::Bool).map_err(|error| error.to_string())
 }
 
 /// Runs the subcommand.
@@ -82,21 +82,21 @@ impl Selection {
     ) -> Result<(), Failure> {
         let (mut remaining, mut failed_count, mut first) = (self.limit.unwrap_or(u64::MAX), 0, None);
         while remaining > 0
-            && let Some(letter) = letters.next().await?.map(DeadLetterEvent)
+            && let Some(dead_letter) = letters.next().await?.map(DeadLetterEvent)
         {
             let is_selected = match &self.condition {
-                Some(condition) => condition.run(&letter.expression_input()).and_then(|value| value.to_bool()),
+                Some(condition) => condition.run(&dead_letter.expression_input()).and_then(|value| value.to_bool()),
                 None => Ok(true),
             };
             match is_selected {
                 Ok(true) => {
-                    visit(letter)?;
+                    visit(dead_letter)?;
                     remaining -= 1;
                 }
                 Ok(false) => {}
                 Err(failed) => {
                     failed_count += 1;
-                    first.get_or_insert_with(|| format!("{}: {failed}", letter.position()));
+                    first.get_or_insert_with(|| format!("{}: {failed}", dead_letter.position()));
                 }
             }
         }

@@ -47,7 +47,7 @@ pub async fn node(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
     let number = config.node;
     let backoff = Backoff::of_this_process();
     let extensions =
-        Extensions { judge: Some(Arc::new(Overseer::default())), providers: Some(Arc::new(HttpProviders)) };
+        Extensions { policy_engine: Some(Arc::new(Overseer::default())), providers: Some(Arc::new(HttpProviders)) };
     // Startup may wait for the cluster indefinitely.
     let started = tokio::select! {
         started = Node::start_extended(config, extensions) => started,
@@ -56,7 +56,7 @@ pub async fn node(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
     let node = match started {
         Ok(node) => node,
         // The disk may need more time to recover.
-        Err(error) if backoff.is_restart() && error.is_of_disk() => {
+        Err(error) if backoff.is_restart() && error.is_disk_error() => {
             let delay = backoff.delay(Duration::ZERO);
             tracing::error!(%error, seconds = delay.as_secs(), "the node will restart after a delay");
             return tokio::select! {

@@ -278,7 +278,7 @@ impl Run {
             outcome => outcome.map_err(|error| self.reject(number, error))?,
         };
         self.published += 1;
-        if self.has_job_id && receipt.was_there() {
+        if self.has_job_id && receipt.is_duplicate() {
             self.duplicates += 1;
             if !self.json {
                 let Receipt { topic, partition, offset, .. } = &receipt;
@@ -360,6 +360,6 @@ fn receipt_document(line: u64, receipt: &Receipt) -> Value {
         "offset": receipt.offset,
         "time_ms": receipt.time_ms,
         "durability": durability_name(receipt.durability),
-        "was_there": receipt.was_there(),
+        "was_there": receipt.is_duplicate(),
     })
 }

@@ -113,7 +113,7 @@ fn document(replay: &Replay) -> Value {
         "jobs_total": replay.job_count(),
         "done": done,
         "unknown_partitions": replay.unknown_partitions(),
-        "cut_short": replay.is_cut_short(),
+        "cut_short": replay.has_trimmed_jobs(),
         "created_ms": replay.state.created_ms,
         "ended_ms": replay.state.ended_ms,
         "live_operators": replay.worker_count.map_or(replay.operators.len(), |count| count as usize),

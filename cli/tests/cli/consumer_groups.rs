@@ -57,7 +57,7 @@ fn exactly_the_printed_events_are_committed_and_a_reset_redelivers_them() {
     let error = fail(&mut cluster.arqon(&["group", "reset", "a.events", "h", "--to", "earliest"]), b"", 1);
     assert!(error.contains("TARGET_NOT_FOUND") && error.contains("\"h\""), "{error}");
     let error = fail(&mut cluster.arqon(&["group", "reset", "a.events", "g", "--to", "5"]), b"", 1);
-    assert!(error.contains("say which"), "{error}");
+    assert!(error.contains("specify the partition"), "{error}");
     let error = fail(&mut cluster.arqon(&["group", "describe", "a.events", "h"]), b"", 1);
     assert!(error.contains("its groups: g"), "{error}");
     succeed(&mut cluster.arqon(&["group", "delete", "a.events", "g", "--yes"]), b"");

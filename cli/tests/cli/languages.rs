@@ -1,9 +1,6 @@
 //! Interoperability with other languages: the client in `examples/python-client`, `/metrics` as parsed by Prometheus,
 //! and the `.proto` files as compiled by protoc.
 
-#[path = "../../../testing/support/skip.rs"]
-mod skip;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -26,7 +23,7 @@ fn python(module: &str) -> Option<Command> {
     if found.is_ok_and(|output| output.status.success()) {
         return Some(Command::new("python3"));
     }
-    skip::skip(&format!("tests that need python3 with the module {module}"));
+    arqon_test_support::skip(&format!("tests that need python3 with the module {module}"));
     None
 }
 

@@ -1,71 +1,43 @@
 //! Keeps the manual true: its commands run, its links resolve, and its generated pages are current.
 
-use std::fmt::Write;
+mod commands;
+mod configuration;
+mod metrics;
+mod reference;
+
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-
-use crate::running::{Cluster, arqon, succeed};
-
-const CLI_REFERENCE_INTRODUCTION: &str = "# Command line reference
-
-Generated from `arqon --help` by
-`ARQON_WRITE_DOCS=1 cargo test --release -p arqon-cli --test cli manual::`.
-";
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
-#[test]
-fn the_commands_of_the_start_page_run() {
-    let page = fs::read_to_string(root().join("docs/start.md")).unwrap();
-    let blocks: Vec<_> = page.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0).collect();
-    let folder = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(1, &folder.path().join("data"));
-    let binary = Path::new(env!("CARGO_BIN_EXE_arqon"));
-    let path = format!("{}:{}", binary.parent().unwrap().display(), std::env::var("PATH").unwrap());
-    let mut shell = Command::new("sh");
-    shell.args(["-ec", &blocks.concat()]).current_dir(folder.path()).env("PATH", path);
-    for (name, value) in cluster.arqon(&[]).get_envs() {
-        match value {
-            Some(value) => shell.env(name, value),
-            None => shell.env_remove(name),
-        };
-    }
-    let output = succeed(&mut shell, b"");
-    assert!(["hello", "ADA", "GRACE"].iter().all(|line| output.contains(line)), "{output}");
-    cluster.stop();
+/// A file of the repository.
+fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Appends the help of `command` and of its subcommands.
-fn append_help(page: &mut String, command: &[&str]) {
-    let help = succeed(arqon(command).arg("--help").env_clear(), b"");
-    let text: Vec<_> = help.lines().map(str::trim_end).collect();
-    let level = "#".repeat(command.len().max(1) + 1);
-    write!(page, "\n{level} {}\n\n```text\n{}\n```\n", [&["arqon"], command].concat().join(" "), text.join("\n"))
-        .unwrap();
-    let listed = text.iter().skip_while(|line| **line != "Commands:").skip(1).take_while(|line| !line.is_empty());
-    // Continuation lines are indented further.
-    let names = listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-    for name in names.filter(|name| !["", "help"].contains(name)) {
-        append_help(page, &[command, &[name]].concat());
-    }
-}
-
-#[test]
-fn the_command_line_reference_is_current() {
-    let mut page = CLI_REFERENCE_INTRODUCTION.to_owned();
-    append_help(&mut page, &[]);
-    let path = root().join("docs/reference/cli.md");
+/// Checks that `docs/reference/NAME.md` is the page generated from `source`, or writes it if `ARQON_WRITE_DOCS` is set.
+fn check_generated(name: &str, title: &str, source: &str, body: &str) {
+    let command = "ARQON_WRITE_DOCS=1 cargo test --release -p arqon-cli --test cli manual::";
+    let page = format!("# {title}\n\nGenerated from {source} by\n`{command}`.\n{body}");
+    let path = format!("docs/reference/{name}.md");
     if std::env::var_os("ARQON_WRITE_DOCS").is_some() {
-        fs::write(&path, &page).unwrap();
+        fs::write(root().join(&path), &page).unwrap();
     }
-    assert!(
-        fs::read_to_string(&path).unwrap() == page,
-        "{} is stale; its first lines say how to update it",
-        path.display()
-    );
+    assert!(read(&path) == page, "{path} is stale; run {command}");
+}
+
+/// Pairs each line of `source` with the doc comment above it, joined into one line. Skips attributes.
+fn documented(source: &str) -> Vec<(&str, String)> {
+    let (mut items, mut doc) = (Vec::new(), Vec::new());
+    for line in source.lines().map(str::trim).filter(|line| !line.starts_with("#[")) {
+        match line.strip_prefix("///") {
+            Some(text) => doc.push(text.trim()),
+            None => items.push((line, std::mem::take(&mut doc).join(" ").replace("[`", "`").replace("`]", "`"))),
+        }
+    }
+    items
 }
 
 fn pages_in(directory: &Path) -> Vec<PathBuf> {

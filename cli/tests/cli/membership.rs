@@ -48,7 +48,7 @@ fn a_node_is_replaced_by_adding_one_and_decommissioning_the_other() {
     succeed(&mut cluster.arqon(&["publish", "a.events"]), input.as_bytes());
 
     let rejected = fail(&mut cluster.arqon(&["cluster", "decommission", "2"]), b"", 1);
-    assert!(rejected.contains("3 copies and 2 nodes would be left"), "{rejected}");
+    assert!(rejected.contains("3 replicas, but only 2 nodes would remain"), "{rejected}");
     let rejected = fail(&mut cluster.arqon(&["cluster", "remove-node", "2"]), b"", 1);
     assert!(rejected.contains("decommission it first"), "{rejected}");
     let [client, peer, control] = write_config(folder.path());

@@ -151,7 +151,7 @@ fn the_rust_sdk_submits_pauses_and_retries_dead_letters() {
         assert!(succeed(&mut cluster.arqon(&["topic", "describe", "demo.jobs"]), b"").contains("paused"));
         let producer = client.producer("demo.jobs", Default::default()).await.unwrap();
         let job = producer.submit(NewEvent::new("ada")).await.unwrap();
-        assert_eq!((job.place(), job.describe().await.unwrap().state()), (("demo.jobs", 0, 0), JobState::Waiting));
+        assert_eq!((job.location(), job.describe().await.unwrap().state()), (("demo.jobs", 0, 0), JobState::Waiting));
         client.resume_queue("demo.jobs", None).await.unwrap();
         work(&cluster, "1", "exit 3");
         assert!(job.result().await.unwrap().result().unwrap().job_error().unwrap().starts_with("DEAD_LETTERED"));

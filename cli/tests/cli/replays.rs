@@ -19,7 +19,7 @@ fn the_replay_demo_promotes_the_new_version() {
 }
 
 /// A genesis worker of `version` behind its shim.
-fn worker(cluster: &Cluster, folder: &Path, version: &str, config: &str) -> [Role; 2] {
+pub fn worker(cluster: &Cluster, folder: &Path, version: &str, config: &str) -> [Role; 2] {
     worker_with_id(cluster, folder, &format!("g{version}"), version, config)
 }
 
@@ -46,7 +46,7 @@ fn wait_done(cluster: &Cluster, replay: &str) {
 }
 
 /// Four image jobs, one per line.
-fn pictures() -> String {
+pub fn pictures() -> String {
     let assets = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("examples/assets");
     let job = |index: u32| {
         let picture = fs::read(assets.join(format!("checkerboard-0{index}.png"))).unwrap();
@@ -97,7 +97,7 @@ fn a_baseline_counts_only_if_its_version_produced_the_original_results() {
     cluster.stop();
 }
 
-const CANDIDATE: &str = "replays = \"only\"\nreplay_safe = true\n";
+pub const CANDIDATE: &str = "replays = \"only\"\nreplay_safe = true\n";
 
 /// The exit code and stderr.
 fn outcome(command: &mut Command) -> (Option<i32>, String) {
@@ -273,7 +273,7 @@ fn invalid_replay_requests_are_rejected_with_the_reason() {
         fail(&mut cluster.arqon(&all), b"", code)
     };
     assert!(start(&["--source", "b.jobs", "--operator", "x@2"], 1).contains("b.jobs"));
-    assert!(start(&["--source", "a.events", "--operator", "x@2"], 1).contains("holds no jobs"));
+    assert!(start(&["--source", "a.events", "--operator", "x@2"], 1).contains("is not a jobs topic"));
     assert!(start(&["--source", "a.jobs", "--operator", "x@2"], 1).contains("has no jobs"), "an empty topic");
     succeed(&mut cluster.arqon(&["publish", "a.jobs"]), b"{}\n");
     assert!(start(&["--source", "a.jobs", "--operator", "x"], 2).contains("TYPE@VERSION"));

@@ -2,18 +2,21 @@
 
 use std::collections::HashMap;
 
-use arqon_promises::{Event, Fact};
+use arqon_queue_checks::{Event, Fact};
 
 use super::Anomaly;
 use crate::history::{History, Outcome};
 
 pub(super) fn check(history: &History) -> Vec<Anomaly> {
     let of_topic = |(topic, events): (&String, &Vec<Event>)| {
-        let to_anomaly = |broken: arqon_promises::Broken| {
-            let key = format!("{topic}/{}", broken.partition);
-            Anomaly { offset: broken.offset, ..Anomaly::new(broken.rule, &key, format!("{key}: {}", broken.what)) }
+        let to_anomaly = |violation: arqon_queue_checks::Violation| {
+            let key = format!("{topic}/{}", violation.partition);
+            Anomaly {
+                offset: violation.offset,
+                ..Anomaly::new(violation.rule, &key, format!("{key}: {}", violation.what))
+            }
         };
-        arqon_promises::check(events).into_iter().map(to_anomaly).collect::<Vec<_>>()
+        arqon_queue_checks::check(events).into_iter().map(to_anomaly).collect::<Vec<_>>()
     };
     history.queues.iter().flat_map(of_topic).collect()
 }
@@ -34,7 +37,7 @@ pub(super) fn writes(events: &[Event]) -> impl Iterator<Item = (u32, u64, Outcom
 
 #[cfg(test)]
 mod tests {
-    use arqon_promises::Wish;
+    use arqon_queue_checks::JobOptions;
 
     use super::*;
 
@@ -42,8 +45,8 @@ mod tests {
     fn queue_violations_are_reported_and_jobs_count_as_writes() {
         let event = |at_ns, fact| Event { at_ns, client: 1, partition: 2, fact };
         let events = vec![
-            event(1, Fact::Publishes { job: 7, wish: Wish::default() }),
-            event(2, Fact::Publishes { job: 8, wish: Wish::default() }),
+            event(1, Fact::Publishes { job: 7, options: JobOptions::default() }),
+            event(2, Fact::Publishes { job: 8, options: JobOptions::default() }),
             event(3, Fact::Published { job: 7, offset: 0, known: None }),
             event(4, Fact::Stands { offset: 0, job: Some(7), first: 0, letter: None }),
             event(5, Fact::Closed),
@@ -58,7 +61,7 @@ mod tests {
 
     #[test]
     fn every_queue_rule_is_a_known_anomaly() {
-        for (rule, _) in arqon_promises::RULES {
+        for (rule, _) in arqon_queue_checks::RULES {
             assert!(super::super::ANOMALIES.iter().any(|(name, _)| *name == rule), "{rule}");
         }
     }

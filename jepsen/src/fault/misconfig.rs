@@ -22,7 +22,7 @@ const DETECT_TIMEOUT: Duration = Duration::from_secs(30);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Fragment of the node's error for a duplicate node number.
-const DUPLICATE_NODE_FRAGMENT: &str = "is another one, which runs at";
+const DUPLICATE_NODE_FRAGMENT: &str = "is already used by the node at";
 /// Fragment of the node's status when its CA did not sign its peers' certificates.
 const UNTRUSTED_CA_FRAGMENT: &str = "see tls.ca_file";
 

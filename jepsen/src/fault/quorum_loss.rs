@@ -39,9 +39,9 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const LOW_SPACE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Fragment of the line that a node logs before it restarts itself.
-const RESTART_LOG_FRAGMENT: &str = "the node starts itself anew";
+const RESTART_LOG_FRAGMENT: &str = "the node will restart after a delay";
 /// Fragment of the problem that a node reports when its disk is nearly full.
-const DISK_FULL_FRAGMENT: &str = "no new records are taken";
+const DISK_FULL_FRAGMENT: &str = "new records are rejected";
 
 impl Nemesis<'_> {
     /// Fails one node's fsyncs while another node is unavailable. Partitions that need either node must not acknowledge

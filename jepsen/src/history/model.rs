@@ -273,7 +273,7 @@ pub struct History {
     pub listings: Vec<Listing>,
     pub accesses: Vec<Access>,
     /// The actions and observations of queue clients, by topic.
-    pub queues: BTreeMap<String, Vec<arqon_promises::Event>>,
+    pub queues: BTreeMap<String, Vec<arqon_queue_checks::Event>>,
     pub faults: Vec<Fault>,
     /// Requested faults that this machine cannot inject.
     pub not_run: Vec<String>,

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use arqon_promises::Fact;
+use arqon_queue_checks::Fact;
 
 use super::{
     Access, Ack, Append, Change, ChangeKind, Error, FailedRead, Fault, GroupAction, GroupEvent, History, KeyHistory,
@@ -150,12 +150,12 @@ impl Parser {
         Ok(())
     }
 
-    fn promise(&mut self, at_ns: u64, key: Option<&str>, event: arqon_promises::Event) -> Result<(), String> {
+    fn promise(&mut self, at_ns: u64, key: Option<&str>, event: arqon_queue_checks::Event) -> Result<(), String> {
         let (topic, partition) = key.and_then(|key| key.rsplit_once('/')).ok_or("promise has no key")?;
         let partition = partition.parse().map_err(|_| "promise key has no partition number")?;
         self.history.ops += u64::from(matches!(event.fact, Fact::Publishes { .. } | Fact::Asks { .. }));
         let events = self.history.queues.entry(topic.to_owned()).or_default();
-        events.push(arqon_promises::Event { at_ns, partition, ..event });
+        events.push(arqon_queue_checks::Event { at_ns, partition, ..event });
         Ok(())
     }
 

@@ -6,8 +6,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arqon_promises::ProgressDeadline;
 use arqon_proto::wire::{self, EdgeSpec};
+use arqon_queue_checks::ProgressDeadline;
 use arqon_sdk::From;
 use tokio::{task::JoinSet, time::sleep};
 

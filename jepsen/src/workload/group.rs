@@ -12,8 +12,8 @@ use std::{
     time::Duration,
 };
 
-use arqon_promises::ProgressDeadline;
 use arqon_proto::wire::{self, frame::Body};
+use arqon_queue_checks::ProgressDeadline;
 use arqon_sdk::Client;
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::StdRng};

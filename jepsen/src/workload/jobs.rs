@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arqon_promises::{Ending, Event, Fact};
+use arqon_queue_checks::{Event, Fact, StopFlag};
 use tokio::{task::JoinSet, time::timeout};
 
 use super::{Error, Kind, Shared, finish, key};
@@ -16,7 +16,7 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// All clients of one topic.
 pub(super) struct Clients {
     tasks: JoinSet<()>,
-    ending: Ending,
+    stop_flag: StopFlag,
 }
 
 /// Creates the topics and starts the clients.
@@ -34,8 +34,8 @@ pub(super) async fn start(shared: &Arc<Shared>, kind: Kind) -> Result<Clients, E
             shared.history.record(Line::promise(&key(&topic, partition), event));
         }
     };
-    let setup = arqon_promises::Setup {
-        kind: if kind == Kind::Jobs { arqon_promises::Kind::Jobs } else { arqon_promises::Kind::Replay },
+    let setup = arqon_queue_checks::Setup {
+        kind: if kind == Kind::Jobs { arqon_queue_checks::Kind::Jobs } else { arqon_queue_checks::Kind::Replay },
         name: topic.trim_end_matches(".jobs").to_owned(),
         partitions: given.partition_count,
         replication: given.replication,
@@ -44,20 +44,20 @@ pub(super) async fn start(shared: &Arc<Shared>, kind: Kind) -> Result<Clients, E
         bearer: format!("Bearer {}", given.token),
         seed: given.seed,
         pace: PACE,
-        patience: Duration::from_secs(CONVERGE_SECONDS_MAX),
+        timeout: Duration::from_secs(CONVERGE_SECONDS_MAX),
         note: Arc::new(note),
     };
-    let set_up = timeout(SETUP_TIMEOUT, arqon_promises::set_up(&setup)).await;
+    let set_up = timeout(SETUP_TIMEOUT, arqon_queue_checks::set_up(&setup)).await;
     set_up.map_err(|_| Error(format!("timed out creating topic {topic}")))?;
-    let (mut tasks, ending) = (JoinSet::new(), Ending::default());
-    tasks.spawn(arqon_promises::run(setup, ending.clone()));
-    Ok(Clients { tasks, ending })
+    let (mut tasks, stop_flag) = (JoinSet::new(), StopFlag::default());
+    tasks.spawn(arqon_queue_checks::run(setup, stop_flag.clone()));
+    Ok(Clients { tasks, stop_flag })
 }
 
 impl Clients {
     /// Waits until every job has finished and been read back.
     pub(super) async fn finish(mut self) {
-        self.ending.set();
+        self.stop_flag.set();
         finish(&mut self.tasks).await;
     }
 }

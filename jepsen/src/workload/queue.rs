@@ -14,8 +14,8 @@ use std::{
     time::Duration,
 };
 
-use arqon_promises::ProgressDeadline;
 use arqon_proto::{Batch, BatchBuilder, Compression, DecodeError, RecordParts};
+use arqon_queue_checks::ProgressDeadline;
 use arqon_sdk::{Client, Error, frame::Body, wire};
 use bytes::{Bytes, BytesMut};
 use rand::{RngExt, SeedableRng, rngs::StdRng};

@@ -51,7 +51,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for number in 0..jobs {
         comparison.put_new(job(number), &order(number, size, change(number)))?;
         if number % 10 == 0 {
-            comparison.put_again(job(number), &order(number, size, 0))?;
+            comparison.put_baseline(job(number), &order(number, size, 0))?;
         }
     }
     let put = start.elapsed();

@@ -66,7 +66,7 @@ type ExampleJobs = BTreeMap<Job, JobExample>;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("duplicate outcome for job {0}")]
-    Twice(Job),
+    Duplicate(Job),
     #[error("cannot add job {0}: new and baseline results must be added before the old results")]
     OutOfOrder(Job),
     #[error("cannot use the comparison's temporary file: {0}")]
@@ -112,13 +112,13 @@ impl<F: Read + Write + Seek> Comparison<F> {
     ///
     /// # Errors
     /// The job already has one, old outcomes have already been added, or the write failed.
-    pub fn put_again(&mut self, job: Job, outcome: &Outcome) -> Result<(), Error> {
+    pub fn put_baseline(&mut self, job: Job, outcome: &Outcome) -> Result<(), Error> {
         self.put(job, outcome, |state| &mut state.baseline)
     }
 
     /// Discards the job's baseline outcome, and returns whether it had one. Use it when the old outcome came from
     /// another version than the baseline, because differences between those two are not noise.
-    pub fn forget_again(&mut self, job: Job) -> bool {
+    pub fn forget_baseline(&mut self, job: Job) -> bool {
         self.jobs.get_mut(&job).filter(|state| !state.has_old).and_then(|state| state.baseline.take()).is_some()
     }
 
@@ -139,7 +139,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
             return Err(Error::OutOfOrder(job));
         }
         if self.jobs.get_mut(&job).is_some_and(|state| slot(state).is_some()) {
-            return Err(Error::Twice(job));
+            return Err(Error::Duplicate(job));
         }
         let span = self.store.append_outcome(outcome)?;
         *slot(self.jobs.entry(job).or_default()) = Some(span);
@@ -153,7 +153,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
     pub fn put_old(&mut self, job: Job, old: &Outcome) -> Result<(), Error> {
         let state = self.jobs.get(&job);
         if state.is_some_and(|state| state.has_old) {
-            return Err(Error::Twice(job));
+            return Err(Error::Duplicate(job));
         }
         let (new, baseline) = state.map_or((None, None), |state| (state.new, state.baseline));
         let new = new.map(|span| self.store.outcome(span)).transpose()?;

@@ -5,7 +5,7 @@ use std::{slice, sync::Arc};
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, SelectExpr, operators};
 
 use crate::{
-    Event, Failure, Key, Refusal, Type, Value,
+    CompileError, EvalError, Event, Key, Type, Value,
     evaluate::Evaluator,
     event::Field,
     functions::{Form, OVERLOADS, Overload, are_comparable},
@@ -37,7 +37,7 @@ pub(crate) fn compile(
     text: &str,
     scope: Scope,
     check_result_type: impl FnOnce(Type) -> Result<(), String>,
-) -> Result<Node, Refusal> {
+) -> Result<Node, CompileError> {
     if text.len() > SOURCE_SIZE_MAX {
         return Err(error_at(1, 1, format!("the expression is {} bytes, the limit is {SOURCE_SIZE_MAX}", text.len())));
     }
@@ -59,7 +59,7 @@ struct Compiler {
 }
 
 impl Compiler {
-    fn compile(&mut self, from: &IdedExpr) -> Result<Typed, Refusal> {
+    fn compile(&mut self, from: &IdedExpr) -> Result<Typed, CompileError> {
         self.node_count += 1;
         if self.node_count > NODE_COUNT_MAX {
             return Err(self.source.error_at(
@@ -82,7 +82,7 @@ impl Compiler {
         Ok(typed)
     }
 
-    fn expression(&mut self, from: &IdedExpr) -> Result<Typed, Refusal> {
+    fn expression(&mut self, from: &IdedExpr) -> Result<Typed, CompileError> {
         match &from.expr {
             Expr::Literal(literal) => Ok(constant(to_value(literal))),
             Expr::Ident(name) => self.name(from, name),
@@ -115,14 +115,14 @@ impl Compiler {
     }
 
     /// Reports an unknown name: as a compile error, or at evaluation time if checks are disabled.
-    fn unknown(&self, id: u64, name: &str, reason: String) -> Result<Typed, Refusal> {
+    fn unknown(&self, id: u64, name: &str, reason: String) -> Result<Typed, CompileError> {
         if self.scope.is_checked {
             return Err(self.source.error_at(id, name, reason));
         }
-        Ok(Typed { node: Node::Failure(reason), kind: Type::Dyn })
+        Ok(Typed { node: Node::EvalError(reason), kind: Type::Dyn })
     }
 
-    fn name(&mut self, from: &IdedExpr, name: &str) -> Result<Typed, Refusal> {
+    fn name(&mut self, from: &IdedExpr, name: &str) -> Result<Typed, CompileError> {
         let name = name.trim_start_matches('.');
         if let Some(index) = self.scope.variables.iter().rposition(|(known, _)| known == name) {
             return Ok(Typed { node: Node::Local(index), kind: self.scope.variables[index].1 });
@@ -146,7 +146,7 @@ impl Compiler {
         matches!(&from.expr, Expr::Ident(name) if name.trim_start_matches('.') == "event") && !is_variable()
     }
 
-    fn select(&mut self, from: &IdedExpr, select: &SelectExpr) -> Result<Typed, Refusal> {
+    fn select(&mut self, from: &IdedExpr, select: &SelectExpr) -> Result<Typed, CompileError> {
         if self.is_event(&select.operand) {
             let Some((_, field, kind)) = Field::ALL.into_iter().find(|(name, ..)| *name == select.field) else {
                 return self.unknown(
@@ -175,7 +175,7 @@ impl Compiler {
         })
     }
 
-    fn call(&mut self, from: &IdedExpr, call: &CallExpr) -> Result<Typed, Refusal> {
+    fn call(&mut self, from: &IdedExpr, call: &CallExpr) -> Result<Typed, CompileError> {
         match (&*call.func_name, &*call.args) {
             (operators::LOGICAL_AND, [one, two]) => {
                 let sides = Box::new([self.condition(one)?, self.condition(two)?]);
@@ -196,7 +196,7 @@ impl Compiler {
         }
     }
 
-    fn condition(&mut self, from: &IdedExpr) -> Result<Node, Refusal> {
+    fn condition(&mut self, from: &IdedExpr) -> Result<Node, CompileError> {
         let condition = self.compile(from)?;
         if !condition.kind.is_compatible_with(Type::Bool) {
             let reason = format!("a condition must be a bool, got {}", condition.kind.with_article());
@@ -206,13 +206,13 @@ impl Compiler {
     }
 
     /// A method's receiver is its first argument.
-    fn arguments(&mut self, call: &CallExpr) -> Result<(Vec<Node>, Vec<Type>), Refusal> {
+    fn arguments(&mut self, call: &CallExpr) -> Result<(Vec<Node>, Vec<Type>), CompileError> {
         let arguments = call.target.as_deref().into_iter().chain(&call.args);
         let typed = arguments.map(|argument| self.compile(argument)).collect::<Result<Vec<_>, _>>()?;
         Ok(typed.into_iter().map(|argument| (argument.node, argument.kind)).unzip())
     }
 
-    fn function(&mut self, from: &IdedExpr, call: &CallExpr) -> Result<Typed, Refusal> {
+    fn function(&mut self, from: &IdedExpr, call: &CallExpr) -> Result<Typed, CompileError> {
         let name = &*call.func_name;
         let count = call.target.iter().len() + call.args.len();
         let is_candidate = |overload: &&Overload| {
@@ -239,12 +239,12 @@ impl Compiler {
         Ok(fold(Node::Call(Call { overloads, arguments }), kind))
     }
 
-    fn matches(&mut self, from: &IdedExpr, call: &CallExpr) -> Result<Typed, Refusal> {
+    fn matches(&mut self, from: &IdedExpr, call: &CallExpr) -> Result<Typed, CompileError> {
         let (arguments, types) = self.arguments(call)?;
         to_matches(arguments, &types).map_err(|reason| self.source.error_at(from.id, "matches", reason))
     }
 
-    fn comprehension(&mut self, from: &IdedExpr, it: &ComprehensionExpr) -> Result<Typed, Refusal> {
+    fn comprehension(&mut self, from: &IdedExpr, it: &ComprehensionExpr) -> Result<Typed, CompileError> {
         let range = self.compile(&it.iter_range)?;
         if !range.kind.is_compatible_with(Type::List) && !range.kind.is_compatible_with(Type::Map) {
             let reason = format!("cannot iterate over {}", range.kind.with_article());
@@ -261,7 +261,7 @@ impl Compiler {
         Ok(Typed { node: Node::Loop(Box::new(Loop { range: range.node, body })), kind })
     }
 
-    fn body(&mut self, recognized: &Macro<'_>) -> Result<Body, Refusal> {
+    fn body(&mut self, recognized: &Macro<'_>) -> Result<Body, CompileError> {
         Ok(match recognized {
             Macro::All(condition) => Body::All(self.condition(condition)?),
             Macro::Exists(condition) => Body::Exists(self.condition(condition)?),
@@ -295,7 +295,7 @@ fn to_matches(arguments: Vec<Node>, types: &[Type]) -> Result<Typed, String> {
 }
 
 /// Rejects an invalid literal such as `duration('1 day')`, which would fail for every event.
-fn check_literal(overload: &Overload, arguments: &[Node]) -> Result<(), Failure> {
+fn check_literal(overload: &Overload, arguments: &[Node]) -> Result<(), EvalError> {
     match (overload.parameters, arguments) {
         ([Type::String], [Node::Value(text @ Value::String(_))]) => {
             (overload.run)(slice::from_ref(text), &mut Meter::new()).map(drop)

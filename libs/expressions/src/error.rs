@@ -1,7 +1,7 @@
 /// A compile error, with its position. Lines and columns start at 1, and columns count characters.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {reason}")]
-pub struct Refusal {
+pub struct CompileError {
     pub line: u32,
     pub column: u32,
     pub reason: String,
@@ -10,9 +10,9 @@ pub struct Refusal {
 /// An evaluation error. The same expression and event always give the same error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Failure(pub String);
+pub struct EvalError(pub String);
 
-impl Failure {
+impl EvalError {
     pub(crate) fn new(reason: impl Into<String>) -> Self {
         Self(reason.into())
     }

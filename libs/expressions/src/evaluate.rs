@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    Event, Failure, Key, Type, Value,
+    EvalError, Event, Key, Type, Value,
     exact::Exact,
     functions::{Form, Overload},
     meter::Meter,
@@ -26,7 +26,7 @@ impl<'a> Evaluator<'a> {
         Self { event, locals, meter: Meter::new(), rounds_numbers: false }
     }
 
-    pub(crate) fn value(&mut self, node: &Node) -> Result<Value, Failure> {
+    pub(crate) fn value(&mut self, node: &Node) -> Result<Value, EvalError> {
         self.meter.step(1)?;
         match node {
             Node::Value(value) => Ok(value.clone()),
@@ -49,40 +49,40 @@ impl<'a> Evaluator<'a> {
             Node::Matches(it) => self.matches(&it.0, &it.1),
             Node::Call(call) => self.call(call),
             Node::Loop(it) => self.run_loop(it),
-            Node::Failure(reason) => Err(Failure(reason.clone())),
+            Node::EvalError(reason) => Err(EvalError(reason.clone())),
         }
     }
 
-    fn select(&mut self, from: &Node, name: &Key) -> Result<Value, Failure> {
+    fn select(&mut self, from: &Node, name: &Key) -> Result<Value, EvalError> {
         match self.value(from)? {
-            Value::Map(map) => map.get(name).cloned().ok_or_else(|| Failure(format!("no such field {name}"))),
+            Value::Map(map) => map.get(name).cloned().ok_or_else(|| EvalError(format!("no such field {name}"))),
             other => Err(no_fields(&other, name)),
         }
     }
 
-    fn has(&mut self, from: &Node, name: &Key) -> Result<Value, Failure> {
+    fn has(&mut self, from: &Node, name: &Key) -> Result<Value, EvalError> {
         match self.value(from)? {
             Value::Map(map) => Ok(Value::Bool(map.contains_key(name))),
             other => Err(no_fields(&other, name)),
         }
     }
 
-    fn list(&mut self, elements: &[Node]) -> Result<Value, Failure> {
+    fn list(&mut self, elements: &[Node]) -> Result<Value, EvalError> {
         self.meter.allocate(elements.len() * Value::SIZE)?;
         let elements = elements.iter().map(|element| self.value(element)).collect::<Result<Vec<_>, _>>()?;
         Ok(Value::List(Arc::new(elements)))
     }
 
-    fn map(&mut self, entries: &[(Node, Node)]) -> Result<Value, Failure> {
+    fn map(&mut self, entries: &[(Node, Node)]) -> Result<Value, EvalError> {
         self.meter.allocate(entries.len() * size_of::<(Key, Value)>())?;
         let mut map = Map::with_capacity(entries.len());
         for (key, value) in entries {
             let key = self.value(key)?;
             let key = Key::of(&key)
-                .ok_or_else(|| Failure(format!("{} cannot be a map key", key.type_of().with_article())))?;
+                .ok_or_else(|| EvalError(format!("{} cannot be a map key", key.type_of().with_article())))?;
             self.meter.read(key.size())?;
             if map.contains_key(&key) {
-                return Err(Failure(format!("duplicate map key {key}")));
+                return Err(EvalError(format!("duplicate map key {key}")));
             }
             map.insert(key, self.value(value)?);
         }
@@ -90,7 +90,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// A false operand decides `&&` and a true one decides `||`, even if the other operand fails.
-    fn short_circuit(&mut self, [one, two]: &[Node; 2], decisive: bool) -> Result<Value, Failure> {
+    fn short_circuit(&mut self, [one, two]: &[Node; 2], decisive: bool) -> Result<Value, EvalError> {
         let one = self.condition(one);
         match &one {
             Ok(value) if *value == decisive => return Ok(Value::Bool(decisive)),
@@ -103,24 +103,24 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    fn condition(&mut self, node: &Node) -> Result<bool, Failure> {
+    fn condition(&mut self, node: &Node) -> Result<bool, EvalError> {
         match self.value(node)? {
             Value::Bool(value) => Ok(value),
-            other => Err(Failure(format!("a condition must be a bool, got {}", other.type_of().with_article()))),
+            other => Err(EvalError(format!("a condition must be a bool, got {}", other.type_of().with_article()))),
         }
     }
 
-    fn matches(&mut self, text: &Node, pattern: &Pattern) -> Result<Value, Failure> {
+    fn matches(&mut self, text: &Node, pattern: &Pattern) -> Result<Value, EvalError> {
         match self.value(text)? {
             Value::String(text) => {
                 self.meter.read(text.len())?;
                 Ok(Value::Bool(pattern.is_match(&text)))
             }
-            other => Err(Failure(format!("matches() needs a string, got {}", other.type_of().with_article()))),
+            other => Err(EvalError(format!("matches() needs a string, got {}", other.type_of().with_article()))),
         }
     }
 
-    fn call(&mut self, call: &Call) -> Result<Value, Failure> {
+    fn call(&mut self, call: &Call) -> Result<Value, EvalError> {
         match &*call.arguments {
             [one] => {
                 let arguments = [self.value(one)?];
@@ -137,19 +137,19 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    fn apply(&mut self, call: &Call, arguments: &[Value]) -> Result<Value, Failure> {
+    fn apply(&mut self, call: &Call, arguments: &[Value]) -> Result<Value, EvalError> {
         let types = arguments.iter().map(Value::type_of);
         match call.overloads.iter().find(|overload| overload.accepts(types.clone())) {
             Some(overload) if arguments.iter().any(|argument| matches!(argument, Value::Exact(_))) => {
                 self.apply_exact(call, overload, arguments)
             }
             Some(overload) => (overload.run)(arguments, &mut self.meter),
-            None => Err(Failure(call.overloads[0].mismatch_message(&types.collect::<Vec<_>>()))),
+            None => Err(EvalError(call.overloads[0].mismatch_message(&types.collect::<Vec<_>>()))),
         }
     }
 
     /// Calls a function with at least one exact number, and rounds that only if the function needs a double.
-    fn apply_exact(&mut self, call: &Call, overload: &Overload, arguments: &[Value]) -> Result<Value, Failure> {
+    fn apply_exact(&mut self, call: &Call, overload: &Overload, arguments: &[Value]) -> Result<Value, EvalError> {
         let mixed = call.overloads.iter().find(|overload| overload.form == Form::Mixed);
         let result = match (overload.name, arguments, mixed) {
             ("-_", [Value::Exact(number)], _) => return number.negated(&mut self.meter),
@@ -170,20 +170,20 @@ impl<'a> Evaluator<'a> {
         Ok(if let Value::Double(double) = result { Exact::computed(double) } else { result })
     }
 
-    fn run_loop(&mut self, it: &Loop) -> Result<Value, Failure> {
+    fn run_loop(&mut self, it: &Loop) -> Result<Value, EvalError> {
         let range = self.value(&it.range)?;
         let slot = self.locals.len();
         self.locals.push(Value::Null);
         let result = match &range {
             Value::List(list) => self.iterate(list.iter().cloned(), slot, &it.body),
             Value::Map(map) => self.iterate(map.keys().map(Key::to_value), slot, &it.body),
-            other => Err(Failure(format!("cannot iterate over {}", other.type_of().with_article()))),
+            other => Err(EvalError(format!("cannot iterate over {}", other.type_of().with_article()))),
         };
         self.locals.truncate(slot);
         result
     }
 
-    fn iterate(&mut self, elements: impl Iterator<Item = Value>, slot: usize, body: &Body) -> Result<Value, Failure> {
+    fn iterate(&mut self, elements: impl Iterator<Item = Value>, slot: usize, body: &Body) -> Result<Value, EvalError> {
         match body {
             Body::All(condition) => self.find(elements, slot, condition, false),
             Body::Exists(condition) => self.find(elements, slot, condition, true),
@@ -216,7 +216,7 @@ impl<'a> Evaluator<'a> {
         slot: usize,
         condition: &Node,
         wanted: bool,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Value, EvalError> {
         let mut otherwise = Ok(Value::Bool(!wanted));
         for element in elements {
             self.locals[slot] = element;
@@ -231,6 +231,6 @@ impl<'a> Evaluator<'a> {
     }
 }
 
-fn no_fields(value: &Value, name: &Key) -> Failure {
-    Failure(format!("{} has no field {name}", value.type_of().with_article()))
+fn no_fields(value: &Value, name: &Key) -> EvalError {
+    EvalError(format!("{} has no field {name}", value.type_of().with_article()))
 }

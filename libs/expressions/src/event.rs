@@ -2,7 +2,7 @@
 
 use std::cell::OnceCell;
 
-use crate::{Failure, Key, Type, Value, json, parse_json, time::timestamp, value::Map};
+use crate::{EvalError, Key, Type, Value, json, parse_json, time::timestamp, value::Map};
 
 /// An event from the log. Expressions evaluated against the same event share its decoded values.
 #[derive(Debug, Default)]
@@ -24,19 +24,19 @@ pub struct Event<'a> {
 /// The payload and headers as values, cached on first use.
 #[derive(Debug, Default)]
 pub struct Decoded {
-    data: OnceCell<Result<Value, Failure>>,
-    rounded_data: OnceCell<Result<Value, Failure>>,
+    data: OnceCell<Result<Value, EvalError>>,
+    rounded_data: OnceCell<Result<Value, EvalError>>,
     headers: OnceCell<Value>,
     payload: OnceCell<Value>,
 }
 
 impl Event<'_> {
-    pub(crate) fn data(&self) -> &Result<Value, Failure> {
+    pub(crate) fn data(&self) -> &Result<Value, EvalError> {
         self.decoded.data.get_or_init(|| parse_json::parse(self.payload).map_err(not_json))
     }
 
     /// The payload as version 1 of the language reads it.
-    pub(crate) fn rounded_data(&self) -> &Result<Value, Failure> {
+    pub(crate) fn rounded_data(&self) -> &Result<Value, EvalError> {
         self.decoded.rounded_data.get_or_init(|| json::read(self.payload).map_err(not_json))
     }
 
@@ -48,8 +48,8 @@ impl Event<'_> {
     }
 }
 
-fn not_json(cause: impl std::fmt::Display) -> Failure {
-    Failure(format!("the payload is not JSON: {cause}"))
+fn not_json(cause: impl std::fmt::Display) -> EvalError {
+    EvalError(format!("the payload is not JSON: {cause}"))
 }
 
 /// The fields of `event`.
@@ -83,7 +83,7 @@ impl Field {
 
     /// # Errors
     /// `event.key` is read, and the key is not UTF-8.
-    pub(crate) fn of(self, event: &Event<'_>) -> Result<Value, Failure> {
+    pub(crate) fn of(self, event: &Event<'_>) -> Result<Value, EvalError> {
         Ok(match self {
             Self::Id => write_id(event.id).into(),
             Self::Topic => event.topic.into(),
@@ -93,7 +93,7 @@ impl Field {
             Self::Schema => event.schema.into(),
             Self::Key => {
                 let text = str::from_utf8(event.key);
-                text.map_err(|_| Failure::new("event.key is not UTF-8; use event.key_bytes"))?.into()
+                text.map_err(|_| EvalError::new("event.key is not UTF-8; use event.key_bytes"))?.into()
             }
             Self::KeyBytes => Value::Bytes(event.key.into()),
             Self::Headers => event.headers().clone(),

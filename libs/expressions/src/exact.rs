@@ -2,7 +2,7 @@
 
 use std::{cmp::Ordering, sync::Arc};
 
-use crate::{Failure, Value, meter::Meter, number::write_double};
+use crate::{EvalError, Value, meter::Meter, number::write_double};
 
 /// A JSON number that is not a 64-bit integer. Its type in expressions is `double`.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl Exact {
     }
 
     /// Compares two integers beyond 64 bits digit by digit; `None` for any other pair.
-    pub(crate) fn order_integers(one: &Value, two: &Value, meter: &mut Meter) -> Result<Option<Ordering>, Failure> {
+    pub(crate) fn order_integers(one: &Value, two: &Value, meter: &mut Meter) -> Result<Option<Ordering>, EvalError> {
         let (Value::Exact(one), Value::Exact(two)) = (one, two) else { return Ok(None) };
         if !one.is_integer || !two.is_integer {
             return Ok(None);
@@ -73,7 +73,7 @@ impl Exact {
     }
 
     /// Negates without rounding.
-    pub(crate) fn negated(&self, meter: &mut Meter) -> Result<Value, Failure> {
+    pub(crate) fn negated(&self, meter: &mut Meter) -> Result<Value, EvalError> {
         meter.allocate(self.text.len() + 1)?;
         let text = self.text.strip_prefix('-').map_or_else(|| format!("-{}", self.text), str::to_owned);
         Ok(Self::parse(&text).expect("a JSON number with the other sign is a JSON number"))

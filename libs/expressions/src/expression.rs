@@ -1,7 +1,7 @@
 use std::{fmt, sync::Arc};
 
 use crate::{
-    Event, Failure, Refusal, Type, Value,
+    CompileError, EvalError, Event, Type, Value,
     compile::{Scope, compile},
     evaluate::Evaluator,
     node::Node,
@@ -9,7 +9,7 @@ use crate::{
 
 /// The result type that an expression must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wants {
+pub enum ResultType {
     /// A filter condition.
     Bool,
     /// A payload.
@@ -34,7 +34,7 @@ impl fmt::Debug for Expression {
 impl Expression {
     /// # Errors
     /// The source has a syntax, name or type error that can be detected without an event.
-    pub fn compile(source: &str, wants: Wants) -> Result<Self, Refusal> {
+    pub fn compile(source: &str, wants: ResultType) -> Result<Self, CompileError> {
         let scope = Scope { variables: Vec::new(), is_checked: true };
         compile(source, scope, |kind| check(kind, wants)).map(Self::new)
     }
@@ -52,7 +52,7 @@ impl Expression {
 
     /// # Errors
     /// Evaluation fails for this event.
-    pub fn run(&self, event: &Event<'_>) -> Result<Value, Failure> {
+    pub fn run(&self, event: &Event<'_>) -> Result<Value, EvalError> {
         let mut run = Evaluator::new(event, Vec::new());
         run.rounds_numbers = self.rounds_numbers;
         run.value(&self.node)
@@ -61,29 +61,29 @@ impl Expression {
     /// Compiles with custom variables, for the CEL conformance cases. Without `is_checked`, name and type errors are
     /// reported at evaluation time.
     #[doc(hidden)]
-    pub fn compile_with(source: &str, variables: &[(&str, Type)], is_checked: bool) -> Result<Self, Refusal> {
+    pub fn compile_with(source: &str, variables: &[(&str, Type)], is_checked: bool) -> Result<Self, CompileError> {
         let variables = variables.iter().map(|(name, kind)| ((*name).to_owned(), *kind)).collect();
         compile(source, Scope { variables, is_checked }, |_| Ok(())).map(Self::new)
     }
 
     #[doc(hidden)]
-    pub fn run_with(&self, variables: Vec<Value>) -> Result<Value, Failure> {
+    pub fn run_with(&self, variables: Vec<Value>) -> Result<Value, EvalError> {
         Evaluator::new(&Event::default(), variables).value(&self.node)
     }
 }
 
-fn check(kind: Type, wants: Wants) -> Result<(), String> {
+fn check(kind: Type, wants: ResultType) -> Result<(), String> {
     let is_valid = match wants {
-        Wants::Bool => kind.is_compatible_with(Type::Bool),
-        Wants::Any => kind != Type::Type,
-        Wants::Key => {
+        ResultType::Bool => kind.is_compatible_with(Type::Bool),
+        ResultType::Any => kind != Type::Type,
+        ResultType::Key => {
             !matches!(kind, Type::Double | Type::List | Type::Map | Type::Timestamp | Type::Duration | Type::Type)
         }
     };
     let wanted = match wants {
-        Wants::Bool => "a bool",
-        Wants::Any => "a payload",
-        Wants::Key => "a key (a string, bytes, an integer, a bool or null)",
+        ResultType::Bool => "a bool",
+        ResultType::Any => "a payload",
+        ResultType::Key => "a key (a string, bytes, an integer, a bool or null)",
     };
     if is_valid { Ok(()) } else { Err(format!("the expression returns {}, expected {wanted}", kind.with_article())) }
 }

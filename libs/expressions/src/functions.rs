@@ -9,7 +9,7 @@ use std::{
 use time::UtcDateTime;
 
 use crate::{
-    Failure, Key, Type, Value,
+    EvalError, Key, Type, Value,
     error::quoted,
     meter::Meter,
     number::{Number, division_by_zero, mixed_arithmetic, overflow, write_double},
@@ -17,7 +17,7 @@ use crate::{
     value::Map,
 };
 
-type Outcome = Result<Value, Failure>;
+type Outcome = Result<Value, EvalError>;
 
 /// One signature of a function or operator, with its implementation.
 pub(crate) struct Overload {
@@ -222,7 +222,7 @@ pub(crate) static OVERLOADS: &[Overload] = overloads! { |meter|
     Function "string" (a: Double) -> String { Ok(write_double(*a).into()) }
     Function "string" (bytes: Bytes) -> String {
         meter.allocate(bytes.len())?;
-        str::from_utf8(bytes).map(Value::from).map_err(|_| Failure::new("the bytes are not UTF-8"))
+        str::from_utf8(bytes).map(Value::from).map_err(|_| EvalError::new("the bytes are not UTF-8"))
     }
     Function "string" (a: Timestamp) -> String { Ok(format_timestamp(*a).into()) }
     Function "string" (a: Duration) -> String { Ok(a.to_string().into()) }
@@ -298,8 +298,8 @@ fn add_nanoseconds(from: &UtcDateTime, nanoseconds: i128) -> Outcome {
     timestamp(from.unix_timestamp_nanos() + nanoseconds).map(Value::Timestamp)
 }
 
-fn conversion_error(text: &str, kind: Type) -> Failure {
-    Failure(format!("cannot convert {} to {kind}", quoted(text)))
+fn conversion_error(text: &str, kind: Type) -> EvalError {
+    EvalError(format!("cannot convert {} to {kind}", quoted(text)))
 }
 
 fn join_text(one: &Arc<str>, two: &Arc<str>, meter: &mut Meter) -> Outcome {
@@ -320,23 +320,23 @@ fn join_lists(one: &Arc<Vec<Value>>, two: &Arc<Vec<Value>>, meter: &mut Meter) -
 fn element(list: &[Value], index: &Value) -> Outcome {
     let integer = Number::of(index).and_then(Number::as_integer);
     let integer = integer
-        .ok_or_else(|| Failure(format!("a list index must be an integer, got {}", index.type_of().with_article())))?;
+        .ok_or_else(|| EvalError(format!("a list index must be an integer, got {}", index.type_of().with_article())))?;
     let element = usize::try_from(integer).ok().and_then(|index| list.get(index)).cloned();
-    element.ok_or_else(|| Failure(format!("index {integer} is out of range for a list of size {}", list.len())))
+    element.ok_or_else(|| EvalError(format!("index {integer} is out of range for a list of size {}", list.len())))
 }
 
-fn find<'a>(map: &'a Map, key: &Value, meter: &mut Meter) -> Result<Option<&'a Value>, Failure> {
+fn find<'a>(map: &'a Map, key: &Value, meter: &mut Meter) -> Result<Option<&'a Value>, EvalError> {
     let Some(key) = Key::for_lookup(key) else { return Ok(None) };
     meter.read(key.size())?;
     Ok(map.get(&key))
 }
 
-fn no_key(key: &Value) -> Failure {
+fn no_key(key: &Value) -> EvalError {
     match key {
-        Value::String(name) => Failure(format!("no such field {}", quoted(name))),
+        Value::String(name) => EvalError(format!("no such field {}", quoted(name))),
         other => match Key::of(other) {
-            Some(key) => Failure(format!("no such key {key}")),
-            None => Failure(format!("no such key of type {}", other.type_of())),
+            Some(key) => EvalError(format!("no such key {key}")),
+            None => EvalError(format!("no such key of type {}", other.type_of())),
         },
     }
 }

@@ -9,7 +9,7 @@ use serde::{
 };
 
 use crate::{
-    Failure, Key, Value,
+    EvalError, Key, Value,
     limits::{JSON_DEPTH_MAX, OUTPUT_SIZE_MAX},
     number::write_double,
     time::format_timestamp,
@@ -95,7 +95,7 @@ impl<'de> Visitor<'de> for Reader {
 ///
 /// # Errors
 /// The value has no JSON form, or exceeds the size limit.
-pub(crate) fn write(value: &Value) -> Result<Vec<u8>, Failure> {
+pub(crate) fn write(value: &Value) -> Result<Vec<u8>, EvalError> {
     let mut out = Vec::new();
     write_value(value, 0, &mut out)?;
     check_size(&out)?;
@@ -103,16 +103,16 @@ pub(crate) fn write(value: &Value) -> Result<Vec<u8>, Failure> {
 }
 
 /// Shared values are written once per reference, so a value that is small in memory can be large as JSON.
-fn check_size(out: &[u8]) -> Result<(), Failure> {
+fn check_size(out: &[u8]) -> Result<(), EvalError> {
     if out.len() > OUTPUT_SIZE_MAX {
-        return Err(Failure(format!("evaluation exceeded the size limit of {OUTPUT_SIZE_MAX} bytes")));
+        return Err(EvalError(format!("evaluation exceeded the size limit of {OUTPUT_SIZE_MAX} bytes")));
     }
     Ok(())
 }
 
-fn write_value(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn write_value(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), EvalError> {
     if depth == JSON_DEPTH_MAX && matches!(value, Value::List(_) | Value::Map(_)) {
-        return Err(Failure(format!("the result is nested more than {JSON_DEPTH_MAX} levels deep")));
+        return Err(EvalError(format!("the result is nested more than {JSON_DEPTH_MAX} levels deep")));
     }
     match value {
         Value::Null => out.extend(b"null"),
@@ -120,13 +120,13 @@ fn write_value(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), Fai
         Value::Int(value) => out.extend(value.to_string().bytes()),
         Value::Uint(value) => out.extend(value.to_string().bytes()),
         Value::Double(value) if value.is_finite() => out.extend(write_double(*value).bytes()),
-        Value::Double(value) => return Err(Failure(format!("cannot encode {} as JSON", write_double(*value)))),
+        Value::Double(value) => return Err(EvalError(format!("cannot encode {} as JSON", write_double(*value)))),
         Value::Exact(number) => out.extend(number.text().bytes()),
         Value::String(text) => write_text(text, out),
         Value::Bytes(bytes) => write_text(&STANDARD.encode(bytes), out),
         Value::Timestamp(timestamp) => write_text(&format_timestamp(*timestamp), out),
         Value::Duration(duration) => write_text(&duration.to_string(), out),
-        Value::Type(_) => return Err(Failure::new("cannot encode a type as JSON")),
+        Value::Type(_) => return Err(EvalError::new("cannot encode a type as JSON")),
         Value::List(list) => {
             out.push(b'[');
             for (index, element) in list.iter().enumerate() {
@@ -165,13 +165,13 @@ fn name(key: &Key) -> std::borrow::Cow<'_, str> {
 
 /// # Errors
 /// Two keys have the same JSON name, such as 1 and "1".
-fn check_duplicate_names(map: &Map) -> Result<(), Failure> {
+fn check_duplicate_names(map: &Map) -> Result<(), EvalError> {
     if map.keys().all(|key| matches!(key, Key::String(_))) {
         return Ok(());
     }
     let mut names = HashSet::new();
     match map.keys().map(name).find(|name| !names.insert(name.clone())) {
-        Some(name) => Err(Failure(format!("two map keys have the same JSON name {name:?}"))),
+        Some(name) => Err(EvalError(format!("two map keys have the same JSON name {name:?}"))),
         None => Ok(()),
     }
 }

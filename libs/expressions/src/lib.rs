@@ -65,9 +65,9 @@ mod pattern;
 mod time;
 mod value;
 
-pub use error::{Failure, Refusal};
+pub use error::{CompileError, EvalError};
 pub use event::{Decoded, Event};
 pub use exact::Exact;
-pub use expression::{Expression, Wants};
+pub use expression::{Expression, ResultType};
 pub use time::Duration;
 pub use value::{Key, Map, Type, Value};

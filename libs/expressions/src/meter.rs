@@ -1,7 +1,7 @@
 //! Tracks the step and memory budget of one evaluation.
 
 use crate::{
-    Failure,
+    EvalError,
     limits::{OUTPUT_SIZE_MAX, STEP_COUNT_MAX, STEP_READ_SIZE},
 };
 
@@ -17,27 +17,27 @@ impl Meter {
 
     /// # Errors
     /// The step budget is exhausted. All later calls fail as well.
-    pub(crate) fn step(&mut self, count: usize) -> Result<(), Failure> {
+    pub(crate) fn step(&mut self, count: usize) -> Result<(), EvalError> {
         let left = u32::try_from(count).ok().and_then(|count| self.steps_left.checked_sub(count));
         self.steps_left = left.unwrap_or(0);
         match left {
             Some(_) => Ok(()),
-            None => Err(Failure(format!("evaluation exceeded the limit of {STEP_COUNT_MAX} steps"))),
+            None => Err(EvalError(format!("evaluation exceeded the limit of {STEP_COUNT_MAX} steps"))),
         }
     }
 
     /// Charges for reading `size` bytes.
-    pub(crate) fn read(&mut self, size: usize) -> Result<(), Failure> {
+    pub(crate) fn read(&mut self, size: usize) -> Result<(), EvalError> {
         self.step(size / STEP_READ_SIZE)
     }
 
     /// Charges for creating a value of `size` bytes.
-    pub(crate) fn allocate(&mut self, size: usize) -> Result<(), Failure> {
+    pub(crate) fn allocate(&mut self, size: usize) -> Result<(), EvalError> {
         match self.bytes_left.checked_sub(size) {
             Some(left) => self.bytes_left = left,
             None => {
                 self.steps_left = 0;
-                return Err(Failure(format!("evaluation exceeded the size limit of {OUTPUT_SIZE_MAX} bytes")));
+                return Err(EvalError(format!("evaluation exceeded the size limit of {OUTPUT_SIZE_MAX} bytes")));
             }
         }
         self.read(size)

@@ -24,7 +24,7 @@ pub(crate) enum Node {
     Call(Call),
     Loop(Box<Loop>),
     /// An error that is raised only if this node is evaluated.
-    Failure(String),
+    EvalError(String),
 }
 
 pub(crate) struct Call {

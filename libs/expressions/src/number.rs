@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use crate::{Failure, Value, exact::Exact};
+use crate::{EvalError, Value, exact::Exact};
 
 #[derive(Clone, Copy)]
 pub(crate) enum Number {
@@ -57,8 +57,8 @@ pub(crate) fn mixed_arithmetic(
     two: &Value,
     integer: fn(i128, i128) -> Option<i128>,
     double: Option<fn(f64, f64) -> f64>,
-    failure: fn() -> Failure,
-) -> Result<Value, Failure> {
+    failure: fn() -> EvalError,
+) -> Result<Value, EvalError> {
     let is_large = |value: &Value| matches!(value, Value::Exact(number) if number.is_integer());
     let is_integer = |value: &Value| is_large(value) || matches!(value, Value::Int(_) | Value::Uint(_));
     let (has_large, are_integers) = (is_large(one) || is_large(two), is_integer(one) && is_integer(two));
@@ -78,17 +78,17 @@ pub(crate) fn mixed_arithmetic(
         _ if are_integers => Err(overflow()),
         _ => match double {
             Some(double) => Ok(Value::Double(double(one.to_double(), two.to_double()))),
-            None => Err(Failure::new("the % operator is not defined for doubles")),
+            None => Err(EvalError::new("the % operator is not defined for doubles")),
         },
     }
 }
 
-pub(crate) fn overflow() -> Failure {
-    Failure::new("the result is out of range")
+pub(crate) fn overflow() -> EvalError {
+    EvalError::new("the result is out of range")
 }
 
-pub(crate) fn division_by_zero() -> Failure {
-    Failure::new("division by zero")
+pub(crate) fn division_by_zero() -> EvalError {
+    EvalError::new("division by zero")
 }
 
 /// Formats a double as JavaScript does, with the shortest digits that round-trip: 10, 1.5, 1e+21, 1e-7.

@@ -5,7 +5,7 @@ use cel::{
     parser::{ParseError, Parser},
 };
 
-use crate::{Refusal, error::quoted, limits::NESTING_MAX};
+use crate::{CompileError, error::quoted, limits::NESTING_MAX};
 
 pub(crate) struct Source {
     text: String,
@@ -14,7 +14,7 @@ pub(crate) struct Source {
 
 /// # Errors
 /// The first syntax error.
-pub(crate) fn parse(text: &str) -> Result<(IdedExpr, Source), Refusal> {
+pub(crate) fn parse(text: &str) -> Result<(IdedExpr, Source), CompileError> {
     let parser = Parser::new().enable_ident_escape_syntax(true).max_recursion_depth(NESTING_MAX);
     match parser.parse_with_source_info(text) {
         Ok((tree, positions)) => Ok((tree, Source { text: text.to_owned(), positions })),
@@ -27,12 +27,12 @@ pub(crate) fn parse(text: &str) -> Result<(IdedExpr, Source), Refusal> {
     }
 }
 
-pub(crate) fn error_at(line: u32, column: u32, reason: impl Into<String>) -> Refusal {
-    Refusal { line, column, reason: reason.into() }
+pub(crate) fn error_at(line: u32, column: u32, reason: impl Into<String>) -> CompileError {
+    CompileError { line, column, reason: reason.into() }
 }
 
 /// Shortens a parser error, which lists every token that was expected.
-fn to_compile_error(error: &ParseError) -> Refusal {
+fn to_compile_error(error: &ParseError) -> CompileError {
     let message = error.msg.strip_prefix("Syntax error: ").unwrap_or(&error.msg);
     let found = message.split_once(" input ").map(|(_, found)| found.split(" expecting ").next().unwrap_or(found));
     let reason = match (found, message.strip_prefix("token recognition error at: '")) {
@@ -52,7 +52,7 @@ fn to_compile_error(error: &ParseError) -> Refusal {
 
 impl Source {
     /// A compile error at the node `id`. If the parser's position for it follows `name`, the error points at the name.
-    pub(crate) fn error_at(&self, id: u64, name: &str, reason: impl Into<String>) -> Refusal {
+    pub(crate) fn error_at(&self, id: u64, name: &str, reason: impl Into<String>) -> CompileError {
         let start = self.positions.offset_for(id).map_or(0, |(start, _)| start as usize);
         let before = self.text.get(..start).unwrap_or_default();
         let before = before.strip_suffix(name).unwrap_or(before);

@@ -4,7 +4,7 @@ use std::fmt;
 
 use time::{Date, OffsetDateTime, Time, UtcDateTime, UtcOffset, format_description::well_known::Rfc3339};
 
-use crate::{Failure, error::quoted};
+use crate::{EvalError, error::quoted};
 
 /// A duration in nanoseconds, up to 292 years in either direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,8 +25,8 @@ const SECOND: i64 = 1_000_000_000;
 
 impl Duration {
     /// Parses durations such as `90s`, `1h30m` and `-1.5ms`.
-    pub(crate) fn parse(text: &str) -> Result<Self, Failure> {
-        let invalid = || Failure(format!("invalid duration {}; write it like \"1h30m\" or \"1.5s\"", quoted(text)));
+    pub(crate) fn parse(text: &str) -> Result<Self, EvalError> {
+        let invalid = || EvalError(format!("invalid duration {}; write it like \"1h30m\" or \"1.5s\"", quoted(text)));
         let sign = if text.starts_with('-') { -1 } else { 1 };
         let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
         if rest == "0" {
@@ -54,12 +54,12 @@ impl Duration {
         }
     }
 
-    pub(crate) fn from_nanoseconds(nanoseconds: i128) -> Result<Self, Failure> {
+    pub(crate) fn from_nanoseconds(nanoseconds: i128) -> Result<Self, EvalError> {
         i64::try_from(nanoseconds).map(Self).map_err(|_| Self::out_of_range())
     }
 
-    fn out_of_range() -> Failure {
-        Failure::new("duration out of range; the limit is 292 years")
+    fn out_of_range() -> EvalError {
+        EvalError::new("duration out of range; the limit is 292 years")
     }
 
     pub(crate) fn seconds(self) -> i64 {
@@ -86,18 +86,18 @@ impl fmt::Display for Duration {
 
 /// # Errors
 /// It is outside the years 1 to 9999.
-pub(crate) fn timestamp(nanoseconds: i128) -> Result<UtcDateTime, Failure> {
+pub(crate) fn timestamp(nanoseconds: i128) -> Result<UtcDateTime, EvalError> {
     const FIRST: UtcDateTime = match Date::from_ordinal_date(1, 1) {
         Ok(date) => UtcDateTime::new(date, Time::MIDNIGHT),
         Err(_) => panic!("the year 1 has a first day"),
     };
     let timestamp = UtcDateTime::from_unix_timestamp_nanos(nanoseconds).ok().filter(|timestamp| *timestamp >= FIRST);
-    timestamp.ok_or_else(|| Failure::new("timestamp out of range; the year must be 1 to 9999"))
+    timestamp.ok_or_else(|| EvalError::new("timestamp out of range; the year must be 1 to 9999"))
 }
 
 /// Reads RFC 3339.
-pub(crate) fn parse_timestamp(text: &str) -> Result<UtcDateTime, Failure> {
-    let invalid = |_| Failure(format!("invalid timestamp {}; write it like \"2026-01-31T12:00:00Z\"", quoted(text)));
+pub(crate) fn parse_timestamp(text: &str) -> Result<UtcDateTime, EvalError> {
+    let invalid = |_| EvalError(format!("invalid timestamp {}; write it like \"2026-01-31T12:00:00Z\"", quoted(text)));
     timestamp(OffsetDateTime::parse(text, &Rfc3339).map_err(invalid)?.unix_timestamp_nanos())
 }
 
@@ -107,12 +107,12 @@ pub(crate) fn format_timestamp(timestamp: UtcDateTime) -> String {
 }
 
 /// Converts to local time at `offset`, which is `UTC` or an offset such as `+02:00`.
-pub(crate) fn local(timestamp: UtcDateTime, offset: &str) -> Result<OffsetDateTime, Failure> {
+pub(crate) fn local(timestamp: UtcDateTime, offset: &str) -> Result<OffsetDateTime, EvalError> {
     let local = timestamp.checked_to_offset(parse_offset(offset)?);
-    local.ok_or_else(|| Failure::new("the local time is out of range"))
+    local.ok_or_else(|| EvalError::new("the local time is out of range"))
 }
 
-pub(crate) fn parse_offset(text: &str) -> Result<UtcOffset, Failure> {
+pub(crate) fn parse_offset(text: &str) -> Result<UtcOffset, EvalError> {
     if matches!(text, "UTC" | "Z") {
         return Ok(UtcOffset::UTC);
     }
@@ -125,7 +125,7 @@ pub(crate) fn parse_offset(text: &str) -> Result<UtcOffset, Failure> {
         _ => None,
     };
     offset.ok_or_else(|| {
-        Failure(format!("invalid time zone {}; use \"UTC\" or an offset such as \"+02:00\"", quoted(text)))
+        EvalError(format!("invalid time zone {}; use \"UTC\" or an offset such as \"+02:00\"", quoted(text)))
     })
 }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use indexmap::IndexMap;
 use time::UtcDateTime;
 
-use crate::{Failure, error::quoted, exact::Exact, json, meter::Meter, number::Number, time::Duration};
+use crate::{EvalError, error::quoted, exact::Exact, json, meter::Meter, number::Number, time::Duration};
 
 /// A value. Clones share its contents.
 #[derive(Clone, Debug)]
@@ -147,11 +147,11 @@ impl Value {
 
     /// # Errors
     /// The value is not a bool.
-    pub fn to_bool(&self) -> Result<bool, Failure> {
+    pub fn to_bool(&self) -> Result<bool, EvalError> {
         match self {
             Self::Bool(value) => Ok(*value),
             other => {
-                Err(Failure(format!("the expression returns {}, expected a bool", other.type_of().with_article())))
+                Err(EvalError(format!("the expression returns {}, expected a bool", other.type_of().with_article())))
             }
         }
     }
@@ -160,7 +160,7 @@ impl Value {
     ///
     /// # Errors
     /// The value has no JSON form, or exceeds the size limit.
-    pub fn to_payload(&self) -> Result<Bytes, Failure> {
+    pub fn to_payload(&self) -> Result<Bytes, EvalError> {
         match self {
             Self::Bytes(bytes) => Ok(Bytes::from_owner(bytes.clone())),
             Self::String(text) => Ok(Bytes::copy_from_slice(text.as_bytes())),
@@ -172,12 +172,12 @@ impl Value {
     ///
     /// # Errors
     /// The value is not null, a string, bytes, an integer or a bool.
-    pub fn to_key(&self) -> Result<Bytes, Failure> {
+    pub fn to_key(&self) -> Result<Bytes, EvalError> {
         match self {
             Self::Null => Ok(Bytes::new()),
             Self::String(_) | Self::Bytes(_) | Self::Int(_) | Self::Uint(_) | Self::Bool(_) => self.to_payload(),
             Self::Exact(number) if number.is_integer() => self.to_payload(),
-            other => Err(Failure(format!("{} cannot be an event key", other.type_of().with_article()))),
+            other => Err(EvalError(format!("{} cannot be an event key", other.type_of().with_article()))),
         }
     }
 
@@ -185,7 +185,7 @@ impl Value {
     pub(crate) const SIZE: usize = size_of::<Self>();
 
     /// Values of different types differ, but numbers are equal when their values are.
-    pub(crate) fn equals(&self, other: &Self, meter: &mut Meter) -> Result<bool, Failure> {
+    pub(crate) fn equals(&self, other: &Self, meter: &mut Meter) -> Result<bool, EvalError> {
         meter.step(1)?;
         match (self, other) {
             (Self::List(one), Self::List(two)) => {
@@ -210,7 +210,7 @@ impl Value {
     }
 
     /// Separate from `equals`, which recurses and must keep its stack frame small.
-    fn equals_simple(&self, other: &Self, meter: &mut Meter) -> Result<bool, Failure> {
+    fn equals_simple(&self, other: &Self, meter: &mut Meter) -> Result<bool, EvalError> {
         if let Some(order) = Exact::order_integers(self, other, meter)? {
             return Ok(order.is_eq());
         }
@@ -239,7 +239,7 @@ impl Value {
     ///
     /// # Errors
     /// The types are not comparable.
-    pub(crate) fn order(&self, other: &Self, meter: &mut Meter) -> Result<Option<Ordering>, Failure> {
+    pub(crate) fn order(&self, other: &Self, meter: &mut Meter) -> Result<Option<Ordering>, EvalError> {
         if let Some(order) = Exact::order_integers(self, other, meter)? {
             return Ok(Some(order));
         }
@@ -259,7 +259,7 @@ impl Value {
                 (Some(one), Some(two)) => one.order(two),
                 _ => {
                     let (one, two) = (self.type_of(), other.type_of());
-                    return Err(Failure(format!("cannot compare {one} with {two}")));
+                    return Err(EvalError(format!("cannot compare {one} with {two}")));
                 }
             },
         })

@@ -358,7 +358,7 @@ async fn a_rejected_result_fails_the_job_and_a_publish_error_returns_it() {
 #[tokio::test]
 async fn a_job_keeps_its_attempt_when_the_policy_engine_fails_on_its_result() {
     let mut harness = Harness::open();
-    let refusal = arqon_proto::Judged::engine_failed("out of memory").refusal("results").unwrap();
+    let refusal = arqon_proto::BatchVerdict::engine_failed("out of memory").refusal("results").unwrap();
     let delay = Duration::from_millis(refusal.retry_after_ms.into());
     harness.job_with(0, "x", [refusal.into()]);
     assert_eq!(harness.end().await, (0, End::Postponed(delay)));

@@ -1,8 +1,5 @@
 //! Tests the HTTP shim against a small worker.
 
-#[path = "../../../testing/support/loopback.rs"]
-mod loopback;
-
 use std::{
     net::SocketAddr,
     sync::{
@@ -112,7 +109,7 @@ impl Drop for Worker {
 
 /// An address with no listener, which no other test can take in the meantime.
 pub(crate) async fn free_address() -> SocketAddr {
-    let listener = TcpListener::bind((loopback::own_loopback(), 0)).await.expect("a free port");
+    let listener = TcpListener::bind((arqon_test_support::own_loopback(), 0)).await.expect("a free port");
     listener.local_addr().expect("the address of a listener")
 }
 

@@ -17,10 +17,10 @@ pub struct RunRequest {
     /// from 1
     #[prost(uint32, tag = "4")]
     pub attempt: u32,
-    /// the replay that has a job of the past worked on again; empty: a live job
+    /// the replay that re-runs this past job; empty: a live job
     #[prost(string, tag = "5")]
     pub replay: ::prost::alloc::string::String,
-    /// with partition and offset the name of the job, the same for each attempt
+    /// with partition and offset, identifies the job across attempts
     #[prost(string, tag = "6")]
     pub topic: ::prost::alloc::string::String,
     #[prost(uint32, tag = "7")]
@@ -31,7 +31,7 @@ pub struct RunRequest {
     #[prost(bytes = "bytes", tag = "9")]
     pub key: ::prost::bytes::Bytes,
 }
-/// Its result.
+/// The job's result.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RunResponse {
     /// published as it is, 1 MiB at most
@@ -58,8 +58,8 @@ pub mod operator_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// What a service has that works on jobs behind `arqon operator grpc` and is written for it. Services that have methods
-    /// of their own need nothing of this. This file stands alone: copy it.
+    /// The service to implement for a worker written for `arqon operator grpc`. Services with their own methods do not need
+    /// it. This file has no imports: copy it.
     #[derive(Debug, Clone)]
     pub struct OperatorClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -140,10 +140,10 @@ pub mod operator_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Makes the one result of a job. It may run twice for one job: after a crash, or a lost connection.
+        /// Runs a job and returns its result. It may run twice for one job, after a crash or a lost connection.
         ///
-        /// UNAVAILABLE and RESOURCE_EXHAUSTED let jobs wait; ABORTED and DEADLINE_EXCEEDED have the job tried again, as long as
-        /// it has attempts; with any other status but OK the message becomes the error that the job's result says.
+        /// UNAVAILABLE and RESOURCE_EXHAUSTED make jobs wait. ABORTED and DEADLINE_EXCEEDED retry the job while it has
+        /// attempts left. Any other status except OK fails the job, with the message as the error in its result.
         pub async fn run(
             &mut self,
             request: impl tonic::IntoRequest<super::RunRequest>,
@@ -177,17 +177,17 @@ pub mod operator_server {
     /// Generated trait containing gRPC methods that should be implemented for use with OperatorServer.
     #[async_trait]
     pub trait Operator: std::marker::Send + std::marker::Sync + 'static {
-        /// Makes the one result of a job. It may run twice for one job: after a crash, or a lost connection.
+        /// Runs a job and returns its result. It may run twice for one job, after a crash or a lost connection.
         ///
-        /// UNAVAILABLE and RESOURCE_EXHAUSTED let jobs wait; ABORTED and DEADLINE_EXCEEDED have the job tried again, as long as
-        /// it has attempts; with any other status but OK the message becomes the error that the job's result says.
+        /// UNAVAILABLE and RESOURCE_EXHAUSTED make jobs wait. ABORTED and DEADLINE_EXCEEDED retry the job while it has
+        /// attempts left. Any other status except OK fails the job, with the message as the error in its result.
         async fn run(
             &self,
             request: tonic::Request<super::RunRequest>,
         ) -> std::result::Result<tonic::Response<super::RunResponse>, tonic::Status>;
     }
-    /// What a service has that works on jobs behind `arqon operator grpc` and is written for it. Services that have methods
-    /// of their own need nothing of this. This file stands alone: copy it.
+    /// The service to implement for a worker written for `arqon operator grpc`. Services with their own methods do not need
+    /// it. This file has no imports: copy it.
     #[derive(Debug)]
     pub struct OperatorServer<T> {
         inner: Arc<T>,

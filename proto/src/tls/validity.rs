@@ -13,7 +13,7 @@ use super::certificates;
 
 const DAY_SECONDS: u64 = 24 * 3_600;
 /// Warn at most this long before expiry, in case renewal was forgotten.
-const SOON_SECONDS_MAX: u64 = 30 * DAY_SECONDS;
+const EXPIRY_WARNING_SECONDS_MAX: u64 = 30 * DAY_SECONDS;
 
 /// The period in which all certificates of a chain are valid, in seconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl TlsValidity {
             return Some(refusal.to_owned());
         }
         let left = self.ends - now;
-        let is_soon = left <= (self.ends.saturating_sub(self.begins) / 5).min(SOON_SECONDS_MAX);
+        let is_soon = left <= (self.ends.saturating_sub(self.begins) / 5).min(EXPIRY_WARNING_SECONDS_MAX);
         is_soon.then(|| match (left / DAY_SECONDS, left / 3_600) {
             (0, 0) => "it expires within the hour".to_owned(),
             (0, hours) => format!("it expires in {hours} hours"),

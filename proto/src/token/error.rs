@@ -34,10 +34,10 @@ pub enum TokenError {
     Kind(&'static str),
     /// The keys of its identity provider have not been fetched for too long.
     #[error("the token cannot be verified: no keys of its issuer {0} were fetched in the last 24 hours")]
-    KeysAway(String),
+    IssuerKeysStale(String),
     /// The Shield has not yet received its authentication settings from a node. This is transient.
     #[error("authentication settings have not been received from a node yet; retry shortly")]
-    Unheard,
+    SettingsNotReceived,
     /// `aud` is not that of this cluster.
     #[error("the token is for another audience")]
     Audience,
@@ -71,8 +71,8 @@ impl TokenError {
             | Self::Signature
             | Self::NotYetValid
             | Self::Kind(_)
-            | Self::Unheard
-            | Self::KeysAway(_)
+            | Self::SettingsNotReceived
+            | Self::IssuerKeysStale(_)
             | Self::Audience
             | Self::Key(_) => ErrorCode::Unspecified,
         }

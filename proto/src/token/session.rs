@@ -185,17 +185,17 @@ impl Session {
     /// `admin:cluster` grants this, since tenants may have their own administrators.
     #[must_use]
     pub fn administers_cluster(&self) -> bool {
-        self.holds_for_cluster(Verb::Admin)
+        self.has_cluster_permission(Verb::Admin)
     }
 
     /// Whether the token is a Shield's credential. A Shield's connections carry the requests of many clients, each with
     /// its own token, and what the Shield reports about them is trusted. Only the literal `shield:cluster` grants this.
     #[must_use]
     pub fn is_shield(&self) -> bool {
-        self.holds_for_cluster(Verb::Shield)
+        self.has_cluster_permission(Verb::Shield)
     }
 
-    fn holds_for_cluster(&self, verb: Verb) -> bool {
+    fn has_cluster_permission(&self, verb: Verb) -> bool {
         self.permissions.iter().any(|held| held.verb == verb && held.is_for_cluster())
     }
 

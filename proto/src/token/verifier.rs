@@ -27,7 +27,7 @@ pub struct Verifier {
     audience: String,
     configured: Arc<[TokenKey]>,
     keys: Arc<[CheckingKey]>,
-    marks: Arc<[u64]>,
+    fingerprints: Arc<[u64]>,
     issuers: Arc<[KnownIssuer]>,
     revocations: Arc<[wire::Revocation]>,
     revoked: Revoked,
@@ -78,12 +78,14 @@ impl Verifier {
             let read = CheckingKey::from_pem(key, audience);
             checking.push(read.map_err(|rule| TokenError::Key(format!("token key {index} {rule}")))?);
         }
-        let marks = keys.iter().map(|key| key_fingerprint(key, audience));
+        let fingerprints = keys.iter().map(|key| key_fingerprint(key, audience));
         Ok(Self {
             audience: audience.to_owned(),
             configured: keys.into(),
             keys: checking.into(),
-            marks: marks.chain(issuers.iter().map(|issuer| issuer_fingerprint(issuer, audience))).collect(),
+            fingerprints: fingerprints
+                .chain(issuers.iter().map(|issuer| issuer_fingerprint(issuer, audience)))
+                .collect(),
             issuers: issuers.into_iter().map(|issuer| KnownIssuer::new(Arc::new(issuer), None, audience)).collect(),
             revocations: Arc::default(),
             revoked: Revoked::default(),
@@ -105,8 +107,8 @@ impl Verifier {
 
     /// A fingerprint of each key and issuer, for checking that configurations match.
     #[must_use]
-    pub fn marks(&self) -> &[u64] {
-        &self.marks
+    pub fn fingerprints(&self) -> &[u64] {
+        &self.fingerprints
     }
 
     /// The identity providers.
@@ -157,11 +159,11 @@ impl Verifier {
 
     /// The issuer whose keys should be refetched, given that `token` was rejected with `failure`.
     #[must_use]
-    pub fn to_ask_again(&self, token: &str, failure: &TokenError) -> Option<&str> {
+    pub fn issuer_to_refresh(&self, token: &str, failure: &TokenError) -> Option<&str> {
         // A token without a key id fails the signature check of the old keys instead.
         let has_no_key_id = || jsonwebtoken::decode_header(token).is_ok_and(|header| header.kid.is_none());
         let is_key_error = match failure {
-            TokenError::UnknownKey | TokenError::KeysAway(_) => true,
+            TokenError::UnknownKey | TokenError::IssuerKeysStale(_) => true,
             TokenError::Signature => has_no_key_id(),
             _ => false,
         };
@@ -171,7 +173,7 @@ impl Verifier {
     /// Whether `token` is rejected only for a missing key that its issuer may have published since.
     #[must_use]
     pub fn lacks_key(&self, token: &str, now: u64) -> bool {
-        self.verify(token, now).is_err_and(|failure| self.to_ask_again(token, &failure).is_some())
+        self.verify(token, now).is_err_and(|failure| self.issuer_to_refresh(token, &failure).is_some())
     }
 
     // The token is still unverified: its issuer only selects the keys to verify it with.
@@ -248,7 +250,7 @@ impl KnownIssuer {
             now.saturating_mul(1_000) <= fetched.heard_ms.saturating_add(ISSUER_KEYS_MS_MAX)
         };
         if !self.fetched.as_ref().is_some_and(is_current) {
-            return Err(TokenError::KeysAway(self.issuer.issuer.clone()));
+            return Err(TokenError::IssuerKeysStale(self.issuer.issuer.clone()));
         }
         let is_candidate = |key: &&CheckingKey| kid.is_none() || key.kid.as_deref() == kid;
         let claims: Map<String, Value> = decode(token, self.keys.iter().filter(is_candidate))?;

@@ -128,7 +128,7 @@ impl Secret {
         let Message::Challenge(challenge) = receive(reader).await? else {
             return Err(reject("expected a challenge".into()));
         };
-        let theirs = VersionRange::told(challenge.version_min, challenge.version_max);
+        let theirs = VersionRange::announced(challenge.version_min, challenge.version_max);
         let version = self.negotiate(node, target, theirs)?;
         let transcript = Transcript {
             version,
@@ -195,7 +195,7 @@ impl Secret {
         if hello.nonce.len() != NONCE_SIZE {
             return Err(reject("nonce must have 32 bytes".into()));
         }
-        let theirs = VersionRange::told(hello.version, hello.version_max);
+        let theirs = VersionRange::announced(hello.version, hello.version_max);
         let version = self.negotiate(node, NodeId(hello.node), theirs)?;
         let mut nonce = [0u8; NONCE_SIZE];
         #[expect(clippy::disallowed_methods, reason = "a nonce must be unpredictable and unique")]

@@ -258,7 +258,7 @@ async fn unresponsive_peer_does_not_block_the_repair_of_another_log() {
     }
     let (own, gate) = (MemoryDisk::new(), Arc::<Gate>::default());
     let disks: [Arc<dyn Disk>; 2] =
-        [Arc::new(own.again()), Arc::new(GatedDisk { disk: MemoryDisk::new(), gate: Arc::clone(&gate) })];
+        [Arc::new(own.for_new_process()), Arc::new(GatedDisk { disk: MemoryDisk::new(), gate: Arc::clone(&gate) })];
     let (mut nodes, mut others) = (Vec::new(), Vec::new());
     for ((id, listener), disk) in ids.zip(listeners).zip(disks) {
         let identity = Identity { cluster: "test".into(), node: NodeId(id) };

@@ -11,7 +11,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::support::{Node, TIMEOUT, first_replica, loopback::own_loopback, open_node};
+use crate::support::{Node, TIMEOUT, first_replica, open_node};
 
 fn batch(payload: usize) -> Batch {
     crate::support::batch(vec![7; payload])
@@ -60,7 +60,7 @@ impl Cluster {
     }
 
     async fn start_with(options: Options, count: u64) -> Self {
-        Self::start_on(own_loopback(), options, count, None).await
+        Self::start_on(arqon_test_support::own_loopback(), options, count, None).await
     }
 
     async fn start_on(host: Ipv4Addr, options: Options, count: u64, tls: Option<PeerTls>) -> Self {
@@ -150,7 +150,7 @@ impl Cluster {
         loop {
             let (_, leader) = self.leader().await;
             match leader.group.step_members(wanted).await {
-                Ok(MembersStep::Changed | MembersStep::HandedOver) | Err(_) => {}
+                Ok(MembersStep::Changed | MembersStep::LeadershipTransferred) | Err(_) => {}
                 Ok(step) => return step,
             }
         }
@@ -404,7 +404,7 @@ fn peer_tls(client_of: &(String, String, String), server_of: &(String, String, S
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_with_certificates_of_the_cluster_replicate_over_tls() {
-    let host = own_loopback();
+    let host = arqon_test_support::own_loopback();
     let ours = certificates(host);
     let cluster = Cluster::start_on(host, Options::default(), 3, Some(peer_tls(&ours, &ours))).await;
     let last = cluster.publish(1).await;
@@ -417,7 +417,7 @@ async fn peers_with_certificates_of_the_cluster_replicate_over_tls() {
 /// The secret may leak, so a node without a certificate from the cluster's CA is rejected even if it has the secret.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_with_a_certificate_from_another_ca_is_rejected() {
-    let host = own_loopback();
+    let host = arqon_test_support::own_loopback();
     let (ours, theirs) = (certificates(host), certificates(host));
     let mut cluster = Cluster::start_on(host, Options::default(), 3, Some(peer_tls(&ours, &ours))).await;
     cluster.publish(1).await;

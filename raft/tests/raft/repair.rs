@@ -83,7 +83,7 @@ impl Cluster {
             scrub_rate_max: 0,
             ..Options::default()
         };
-        let disk = FaultyDisk::new(Arc::new(self.disks[at].again()));
+        let disk = FaultyDisk::new(Arc::new(self.disks[at].for_new_process()));
         self.faulty_disks.lock().unwrap()[at] = Some(disk.clone());
         let store = Store::open_on(Arc::new(disk), identity, options).unwrap();
         open_node(id, first_replica(id), &self.addresses, store, listener, None).await

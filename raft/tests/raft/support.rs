@@ -1,9 +1,5 @@
 //! Shared test support: a small state machine, batches, and an in-process node.
 
-#[allow(dead_code, reason = "not every test restarts a node on its port")]
-#[path = "../../../testing/support/loopback.rs"]
-pub mod loopback;
-
 use std::{
     sync::{Arc, Mutex},
     time::Duration,

@@ -77,7 +77,7 @@ def run_blocking(steps: Coroutine[Any, Any, T]) -> T:
 def read(event: _core.Event, schema: str) -> dict[str, Any]:
     """Decodes a job's payload. Raises `ValueError` if it is not a JSON object or the schema does not match."""
     if schema and event.schema and event.schema != schema:
-        raise ValueError(f"the job has the schema {event.schema}, this operator takes {schema}")
+        raise ValueError(f"the job has schema {event.schema}, but this operator expects {schema}")
     try:
         payload = DECODER.decode(event.payload.decode(json.detect_encoding(event.payload), "surrogatepass"))
     except (ValueError, RecursionError) as problem:
@@ -194,7 +194,7 @@ class Task:
                 await self.publish(result)
             except BusError as problem:
                 if problem.code in REJECTED and not was_rejected:
-                    was_rejected, result = True, self._failure(f"the result is refused: {problem}")
+                    was_rejected, result = True, self._failure(f"the result was rejected: {problem}")
                 elif not problem.retryable:
                     raise
 
@@ -212,7 +212,7 @@ class Task:
             number = number_of(returned)
             return new_event(json_of(number) if isinstance(number, int | float) else cast(Payload, returned))
         except Exception as problem:  # noqa: BLE001 - the handler may return anything
-            return self._failure(f"the result is refused: {problem}")
+            return self._failure(f"the result was rejected: {problem}")
 
     def _failure(self, text: str, headers: dict[str, str] | None = None) -> _core.NewEvent:
         """Builds a failed result with a one-line error message."""

@@ -20,14 +20,14 @@ pub struct Consumer(ProcessLocal<Arc<Shared>>);
 
 struct Shared {
     reading: PreemptibleLock<Reading>,
-    before: Arc<Before>,
+    saved_position: Arc<SavedPosition>,
 }
 
 /// The position before the next event, from the start of a wait until Python takes that event.
-type Before = Mutex<Option<Position>>;
+type SavedPosition = Mutex<Option<Position>>;
 
-fn locked(before: &Before) -> MutexGuard<'_, Option<Position>> {
-    before.lock().unwrap_or_else(PoisonError::into_inner)
+fn locked(saved_position: &SavedPosition) -> MutexGuard<'_, Option<Position>> {
+    saved_position.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct Reading {
@@ -35,15 +35,18 @@ struct Reading {
     consumer: Option<arqon_sdk::Consumer>,
     /// An event that Python does not have yet.
     next: Option<arqon_sdk::Event>,
-    before: Arc<Before>,
+    saved_position: Arc<SavedPosition>,
 }
 
 impl Consumer {
     pub fn new(consumer: arqon_sdk::Consumer) -> Self {
-        let before = Arc::default();
-        let reading =
-            PreemptibleLock::new(Reading { consumer: Some(consumer), next: None, before: Arc::clone(&before) });
-        Self(ProcessLocal::new(Arc::new(Shared { reading, before })))
+        let saved_position = Arc::default();
+        let reading = PreemptibleLock::new(Reading {
+            consumer: Some(consumer),
+            next: None,
+            saved_position: Arc::clone(&saved_position),
+        });
+        Self(ProcessLocal::new(Arc::new(Shared { reading, saved_position })))
     }
 }
 
@@ -62,7 +65,7 @@ impl Consumer {
             }
         };
         if next.is_some() {
-            *locked(&shared.before) = None;
+            *locked(&shared.saved_position) = None;
         }
         Ok(next.map(Event::from))
     }
@@ -76,7 +79,7 @@ impl Consumer {
                     if reading.next.is_none()
                         && let Some(consumer) = &mut reading.consumer
                     {
-                        *locked(&reading.before) = Some(consumer.position().clone());
+                        *locked(&reading.saved_position) = Some(consumer.position().clone());
                         reading.next = consumer.next().await?;
                     }
                     Ok(reading.next.is_some())
@@ -89,8 +92,8 @@ impl Consumer {
 
     fn position(&self, py: Python<'_>) -> PyResult<String> {
         let shared = self.0.get()?;
-        if let Some(before) = &*locked(&shared.before) {
-            return Ok(before.to_string());
+        if let Some(saved_position) = &*locked(&shared.saved_position) {
+            return Ok(saved_position.to_string());
         }
         let reading = shared.reading.try_lock();
         let position = reading.and_then(|reading| Some(reading.consumer.as_ref()?.position().to_string()));
@@ -103,7 +106,7 @@ impl Consumer {
         Ok(Pending::new(async move {
             let mut reading = shared.reading.enter().await;
             if let Some(consumer) = reading.consumer.take() {
-                locked(&shared.before).get_or_insert_with(|| consumer.position().clone());
+                locked(&shared.saved_position).get_or_insert_with(|| consumer.position().clone());
             }
             Ok(())
         }))

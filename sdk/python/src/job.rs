@@ -18,6 +18,7 @@ use crate::{
     receipt::Receipt,
 };
 
+/// A leased job.
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct Job {
     event: Py<Event>,
@@ -188,9 +189,9 @@ pub fn ack_all(jobs: Vec<Bound<'_, Job>>) -> PyResult<Pending> {
     let held = jobs.iter().map(|job| job.get().held.get().cloned()).collect::<PyResult<Vec<_>>>()?;
     Ok(Pending::uncancellable(async move {
         let jobs: Vec<_> = held.iter().map(|held| held.job().clone()).collect();
-        let there: Vec<_> = jobs.iter().flatten().cloned().collect();
-        let mut outcomes = arqon_sdk::Job::ack_each(&there).await.into_iter();
-        drop(there);
+        let held_jobs: Vec<_> = jobs.iter().flatten().cloned().collect();
+        let mut outcomes = arqon_sdk::Job::ack_each(&held_jobs).await.into_iter();
+        drop(held_jobs);
         let settled = held.iter().zip(jobs).map(|(held, job)| {
             let outcome = job.and_then(|_| outcomes.next());
             held.settled(outcome.unwrap_or(Err(Error::LeaseLost)))

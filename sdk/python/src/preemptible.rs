@@ -4,6 +4,7 @@ use arqon_sdk::Error;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
+/// An async mutex that a waiting holder releases when another caller needs it.
 pub struct PreemptibleLock<T> {
     value: Mutex<T>,
     /// The number of callers that want the lock for something other than waiting.

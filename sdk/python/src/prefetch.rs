@@ -22,8 +22,9 @@ const PREFETCH_COUNT_MAX: usize = 256;
 /// Prefetched jobs are returned if no handler takes a job for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(25);
 
+/// Adjusts a worker's slot count to the run time of its handlers.
 pub struct Prefetch {
-    places: Places,
+    slots: Places,
     /// The number of concurrent handlers.
     handler_count: usize,
     /// The moving average of a handler's run time, in microseconds.
@@ -33,10 +34,10 @@ pub struct Prefetch {
 }
 
 impl Prefetch {
-    pub fn new(places: Places) -> Self {
+    pub fn new(slots: Places) -> Self {
         let handler_us = AtomicU64::new(PREFETCH_TIME.as_micros() as u64);
         let (taken_count, is_watched) = (AtomicU64::new(0), AtomicBool::new(false));
-        Self { handler_count: places.count(), places, handler_us, taken_count, is_watched }
+        Self { handler_count: slots.count(), slots, handler_us, taken_count, is_watched }
     }
 
     /// Records that a handler took a job.
@@ -56,10 +57,10 @@ impl Prefetch {
         // Concurrent updates may overwrite each other, which is harmless.
         self.handler_us.store((before * 7 + time_us) / 8, Ordering::Relaxed);
         let count = self.handler_count + self.prefetch_count().min(PREFETCH_COUNT_MAX);
-        if count == self.handler_count && self.places.count() == count {
+        if count == self.handler_count && self.slots.count() == count {
             return;
         }
-        self.places.set(count);
+        self.slots.set(count);
         if !self.is_watched.swap(true, Ordering::AcqRel) {
             Process::current().runtime.spawn(watch(worker.clone()));
         }
@@ -77,9 +78,9 @@ async fn watch(worker: Arc<Shared>) {
             continue;
         }
         prefetch.handler_us.store(PREFETCH_TIME.as_micros() as u64, Ordering::Relaxed);
-        prefetch.places.set(prefetch.handler_count);
+        prefetch.slots.set(prefetch.handler_count);
         worker.put_back_unseen().await;
-        if prefetch.places.count() == prefetch.handler_count || worker.is_closed() {
+        if prefetch.slots.count() == prefetch.handler_count || worker.is_closed() {
             break;
         }
     }

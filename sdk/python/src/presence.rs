@@ -74,6 +74,7 @@ struct Heartbeat {
     instance: String,
 }
 
+/// An operator's registration. A background task sends heartbeats until `leave` is called or this is dropped.
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct Presence(ProcessLocal<Heartbeater>);
 
@@ -93,14 +94,14 @@ struct Operator {
     registration: Registration,
     running: AtomicU32,
     /// The last announcement was not written: the bus may have forgotten this operator.
-    is_uncertain: AtomicBool,
+    needs_registration: AtomicBool,
 }
 
 impl Operator {
     async fn announce(&self, schema: &str, payload: Vec<u8>) -> Result<(), Error> {
         let event = NewEvent::new(payload).schema(schema).key(self.registration.operator_id.clone());
         let written = self.producer.publish(event.event_type(EventType::Control)).await;
-        self.is_uncertain.store(written.is_err(), Ordering::Relaxed);
+        self.needs_registration.store(written.is_err(), Ordering::Relaxed);
         written.map(drop)
     }
 
@@ -121,8 +122,8 @@ impl Operator {
             let silent_since = SystemTime::now();
             sleep(Duration::from_millis(OPERATOR_HEARTBEAT_MS)).await;
             let was_suspended = silent_since.elapsed().is_ok_and(|time| time > SILENCE_MAX);
-            let is_uncertain = was_suspended || self.is_uncertain.load(Ordering::Relaxed);
-            let is_registration = is_uncertain || count % REGISTRATION_EVERY == 0;
+            let may_have_expired = was_suspended || self.needs_registration.load(Ordering::Relaxed);
+            let is_registration = may_have_expired || count % REGISTRATION_EVERY == 0;
             let written = if is_registration { self.register().await } else { self.send_heartbeat(false).await };
             if let Err(error) = written {
                 tracing::warn!(operator = self.registration.operator_id, %error, "cannot publish the heartbeat");
@@ -139,8 +140,8 @@ impl Presence {
             registration.instance = format!("{start}-{}", &Uuid::new_v4().simple().to_string()[..12]);
         }
         let producer = client.producer(TOPIC, ProducerOptions::default()).await?;
-        let (running, is_uncertain) = (AtomicU32::new(0), AtomicBool::new(false));
-        let operator = Arc::new(Operator { producer, registration, running, is_uncertain });
+        let (running, needs_registration) = (AtomicU32::new(0), AtomicBool::new(false));
+        let operator = Arc::new(Operator { producer, registration, running, needs_registration });
         operator.register().await?;
         let heartbeater = operator.clone();
         let heartbeats = tokio::spawn(async move { heartbeater.run().await }).abort_handle();
@@ -160,7 +161,7 @@ impl Presence {
         Ok(())
     }
 
-    /// Registers again if the bus no longer knows the operator.
+    /// Publishes the registration again, unconditionally. Call it when the bus no longer knows the operator.
     fn register(&self) -> PyResult<Pending> {
         let operator = self.0.get()?.operator.clone();
         Ok(Pending::new(async move { operator.register().await }))

@@ -21,9 +21,9 @@ pub fn dead_letters(client: &Client, topic: String, limit: Option<usize>) -> PyR
     Ok(Pending::new(async move {
         let (mut letters, mut read) = (client.dead_letters(&topic).await?, Vec::new());
         while limit.is_none_or(|limit| read.len() < limit)
-            && let Some(letter) = letters.next().await?
+            && let Some(dead_letter) = letters.next().await?
         {
-            read.push(Event::from(letter));
+            read.push(Event::from(dead_letter));
         }
         Ok(read)
     }))
@@ -37,7 +37,7 @@ pub fn handle_dead_letters(
     retry: bool,
 ) -> PyResult<Pending> {
     let client = client.inner()?.clone();
-    let letters: Vec<_> = letters.iter().map(|letter| letter.inner().clone()).collect();
+    let letters: Vec<_> = letters.iter().map(|dead_letter| dead_letter.inner().clone()).collect();
     Ok(Pending::new(async move {
         match retry {
             true => client.retry_dead_letters(&topic, &letters).await,

@@ -64,6 +64,7 @@ struct Subscription {
     results: mpsc::UnboundedSender<(Arc<Shared>, NewEvent)>,
 }
 
+/// Publishes the result of one job.
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct JobResult(ProcessLocal<Arc<Shared>>);
 
@@ -167,7 +168,7 @@ impl Shared {
             let Err(error) = self.publish(result.clone()).await else { break };
             if rejects_result(&error) && !was_rejected {
                 was_rejected = true;
-                result = self.failure(&format!("the result is refused: {error}"));
+                result = self.failure(&format!("the result was rejected: {error}"));
             } else if !error.is_transient() {
                 self.abandon(error);
                 break;

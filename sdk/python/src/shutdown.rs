@@ -41,6 +41,7 @@ pub struct Shutdown {
     shared: ProcessLocal<Arc<Shared>>,
 }
 
+/// The state of a graceful shutdown, shared with its background task.
 pub struct Shared {
     workers: Vec<Arc<worker::Shared>>,
     drain: Duration,

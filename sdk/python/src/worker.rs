@@ -18,9 +18,11 @@ use crate::{
 /// How long a worker without running jobs waits for its last requests. A reachable bus answers a request for jobs within 1 s.
 const LAST_REQUESTS_TIMEOUT: Duration = Duration::from_millis(1_500);
 
+/// Leases jobs from a queue.
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct Worker(ProcessLocal<Arc<Shared>>);
 
+/// A worker's state, shared with its pending calls and with shutdown.
 pub struct Shared {
     taking: PreemptibleLock<Taking>,
     /// Where the results of its jobs go.

@@ -187,7 +187,7 @@ impl ArtifactWriter {
             }
             // Another client may have just uploaded the same content.
             Err(error) => {
-                match store.find_sealed(&digest, limits::ARTIFACT_NAMED_MS_MAX - REUSE_AGE_MS_MAX / 4).await {
+                match store.find_sealed(&digest, limits::ARTIFACT_REFERENCE_MS_MAX - REUSE_AGE_MS_MAX / 4).await {
                     Ok(Some(artifact)) => Ok(artifact),
                     _ => Err(error),
                 }

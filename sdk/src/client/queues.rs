@@ -89,18 +89,18 @@ impl Client {
 
     async fn handle_dead_letters(&self, topic: &str, letters: &[Event], retry: bool) -> Result<u64, Error> {
         let mut by_partition = BTreeMap::<u32, Vec<u64>>::new();
-        for letter in letters {
-            if letter.topic.strip_suffix(".dead") != Some(topic) {
+        for dead_letter in letters {
+            if dead_letter.topic.strip_suffix(".dead") != Some(topic) {
                 return Err(Error::invalid(
                     "letters",
-                    format!("contains an event from {}, expected {topic}.dead", letter.topic),
+                    format!("contains an event from {}, expected {topic}.dead", dead_letter.topic),
                 ));
             }
-            by_partition.entry(letter.partition).or_default().push(letter.offset);
+            by_partition.entry(dead_letter.partition).or_default().push(dead_letter.offset);
         }
         let mut count = 0;
         for (partition, offsets) in by_partition {
-            for offsets in offsets.chunks(arqon_proto::limits::LETTER_COUNT_MAX).map(<[u64]>::to_vec) {
+            for offsets in offsets.chunks(arqon_proto::limits::DEAD_LETTER_COUNT_MAX).map(<[u64]>::to_vec) {
                 let request = wire::HandleDeadLettersRequest { topic: topic.into(), partition, offsets, retry };
                 match self.admin_request(topic, Body::HandleDeadLetters(request)).await? {
                     Body::DeadLettersHandled(handled) => count += u64::from(handled.count),

@@ -93,6 +93,7 @@ struct CommitBatch {
     replies: Vec<oneshot::Sender<Result<Vec<u32>, Error>>>,
 }
 
+/// A group member's settings, and the channels between its background task and the consumer.
 pub(crate) struct Member {
     pub(crate) router: Arc<Router>,
     pub(crate) topic: Arc<str>,
@@ -136,8 +137,8 @@ impl Member {
         let mut poll = Some(self.poll(&state));
         let mut commit_batch: Option<(CommitBatch, PendingSync)> = None;
         let interval = self.commit_interval.unwrap_or(Duration::MAX);
-        let far = Duration::from_secs(365 * 24 * 3600);
-        let mut commit_at = Instant::now() + interval.min(far);
+        let interval_max = Duration::from_secs(365 * 24 * 3600);
+        let mut commit_at = Instant::now() + interval.min(interval_max);
         loop {
             if commit_batch.is_none() && state.is_due && !state.is_joining {
                 commit_batch = self.commit_batch(&mut state, false);
@@ -165,7 +166,7 @@ impl Member {
                 },
                 () = sleep_until(commit_at) => {
                     state.is_due = true;
-                    commit_at = Instant::now() + interval.min(far);
+                    commit_at = Instant::now() + interval.min(interval_max);
                 }
             }
         }

@@ -60,9 +60,9 @@ impl DeadLetters {
                 continue;
             };
             while let Some(events) = self.fetched.last_mut() {
-                if let Some(letter) = events.next(|at| at == offset).map_err(bad)? {
+                if let Some(dead_letter) = events.next(|at| at == offset).map_err(bad)? {
                     letters.log_start = offset + 1;
-                    return Ok(Some(letter));
+                    return Ok(Some(dead_letter));
                 }
                 self.fetched.pop();
             }

@@ -319,8 +319,9 @@ impl PartitionWaiters {
         let mut state = self.state();
         for result in found.results {
             let Some(offset) = job_of(&result) else { continue };
-            let there = (offset, Default::default())..(offset.saturating_add(1), Default::default());
-            let answered = state.jobs.extract_if(there, |_, awaited| is_result_of(&result, &awaited.jobs, offset));
+            let keys_at_offset = (offset, Default::default())..(offset.saturating_add(1), Default::default());
+            let answered =
+                state.jobs.extract_if(keys_at_offset, |_, awaited| is_result_of(&result, &awaited.jobs, offset));
             for caller in answered.flat_map(|(_, awaited)| awaited.callers) {
                 // The waiter may have been dropped.
                 let _ = caller.send(Ok(result.clone()));

@@ -116,6 +116,7 @@ pub(super) struct Accumulator {
     is_superseded: bool,
 }
 
+/// A batch that has not been sent yet.
 pub(super) struct OpenBatch {
     layout: Arc<Layout>,
     partition: u32,
@@ -243,10 +244,10 @@ impl Accumulator {
     }
 
     /// Stops accepting events and returns the unsent batches.
-    pub(super) fn supersede(&mut self) -> Vec<Returned> {
+    pub(super) fn supersede(&mut self) -> Vec<UnwrittenBatch> {
         self.is_superseded = true;
         let left = std::mem::take(&mut self.full).into_iter().chain(self.open.take());
-        left.map(OpenBatch::give_back).collect()
+        left.map(OpenBatch::into_unwritten).collect()
     }
 
     /// Queues `batches` ahead of all others.
@@ -307,7 +308,7 @@ impl BatchSource for Accumulator {
         }
     }
 
-    fn due(&self) -> Option<Instant> {
+    fn linger_deadline(&self) -> Option<Instant> {
         self.open.as_ref().map(|open| open.linger_end).filter(|_| !self.layout.is_paused())
     }
 
@@ -343,18 +344,18 @@ impl OpenBatch {
         self.builder.size()
     }
 
-    fn give_back(self) -> Returned {
-        Returned { batch: self.builder.build(Compression::None, None), resolver: self.resolver }
+    fn into_unwritten(self) -> UnwrittenBatch {
+        UnwrittenBatch { batch: self.builder.build(Compression::None, None), resolver: self.resolver }
     }
 }
 
 /// A batch whose events must be repartitioned. It still holds its buffer space.
-pub(super) struct Returned {
+pub(super) struct UnwrittenBatch {
     pub(super) batch: Batch,
     pub(super) resolver: Resolver,
 }
 
-impl Returned {
+impl UnwrittenBatch {
     /// Fails the events and releases their buffer space.
     pub(super) fn fail(self, error: &Error) {
         self.resolver.shared.buffer_space.add_permits(self.batch.header.records_size_plain as usize);
@@ -387,7 +388,7 @@ impl BatchWaiter for SentBatch {
         self.resolver.outcome.resolve(outcome);
     }
 
-    fn maybe_written(&mut self, payload: &Payload, error: Error) -> bool {
+    fn on_unknown_outcome(&mut self, payload: &Payload, error: Error) -> bool {
         let shared = self.resolver.shared.clone();
         let Payload::Batch(batch) = payload else { return false };
         if !self.is_wanted() {
@@ -430,7 +431,7 @@ impl BatchWaiter for SentBatch {
             // A batch reported as unknown has released its buffer space, so the buffer may briefly exceed its limit.
             resolver.shared.buffer_space.forget_permits(batch.header.records_size_plain as usize);
         }
-        layout.give_back(Returned { batch, resolver }, size > 0);
+        layout.queue_for_repartition(UnwrittenBatch { batch, resolver }, size > 0);
     }
 }
 

@@ -23,6 +23,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::delivery::{Delivery, EventRef, Outcome};
 use crate::{error::Error, limits, transport::retry::unknown_outcome};
 
+/// Matches a resent event with its earlier send: by event id, or by content if the outcome was unknown.
 #[derive(Default)]
 pub(super) struct DedupCache {
     by_id: Mutex<ById>,
@@ -115,11 +116,11 @@ impl DedupCache {
         })?;
         drop(unknown);
         let dedup = self.clone();
-        Some(wait_for(event_ref, wait_max, move |event_ref| dedup.give_back(content, event_ref)))
+        Some(wait_for(event_ref, wait_max, move |event_ref| dedup.restore_unknown(content, event_ref)))
     }
 
     /// Makes the event matchable again after its waiter got another unknown outcome.
-    fn give_back(&self, content: u128, event_ref: EventRef) {
+    fn restore_unknown(&self, content: u128, event_ref: EventRef) {
         let mut unknown = self.unknown();
         if let Some(batch) = unknown.iter_mut().find(|batch| event_ref.is_of(&batch.outcome)) {
             batch.events.entry(content).or_default().insert(0, event_ref);

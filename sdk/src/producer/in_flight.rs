@@ -8,8 +8,8 @@
 //! When a response asks for a retry, sending pauses until every sent batch has a response. All unresolved batches are
 //! then resent to the current leader, oldest first, so a partition never sees batches out of submission order.
 //!
-//! This module never blocks. [`InFlight::waits`] returns futures whose outcomes are passed to [`InFlight::handle`], and
-//! responses arrive through [`InputSink`]. See pipeline.rs.
+//! This module never blocks. [`InFlight::take_futures`] returns futures whose outcomes are passed to
+//! [`InFlight::handle`], and responses arrive through [`InputSink`]. See pipeline.rs.
 //!
 //! With a [`Sequencing`], [`InFlight`] assigns sequence numbers itself. A failed batch would leave a gap in them, so
 //! it starts a new epoch and renumbers the later batches. A batch that may have been written never changes epoch:
@@ -53,7 +53,7 @@ enum State {
     /// Failed, leaving a gap in the sequence.
     Failed,
     /// Rejected because partitions were added to the topic.
-    Returned,
+    NeedsRepartition,
     Resolved,
 }
 
@@ -147,12 +147,13 @@ pub(crate) struct InFlight {
     /// An epoch must be requested from the broker.
     needs_epoch: bool,
     /// Request the epoch immediately instead of on the first write.
-    opens_early: bool,
+    requests_epoch_eagerly: bool,
     /// See [`AssignedEpoch::by_broker`].
     has_assigned_epoch: bool,
     /// Partitions were added to the topic, so new batches go to the next layout.
     is_superseded: bool,
-    fenced: Option<Error>,
+    /// Set when the producer is fenced, or a batch fails under `stops_on_failure`. All later batches fail with it.
+    terminal_error: Option<Error>,
     /// Slots already reported as unknown. They do not count against the window.
     reported_count: usize,
     phase: Phase,
@@ -161,7 +162,7 @@ pub(crate) struct InFlight {
     last_error: String,
     stall: Option<Stall>,
     sink: InputSink,
-    waits: Vec<BoxFuture<'static, Input>>,
+    new_futures: Vec<BoxFuture<'static, Input>>,
 }
 
 impl InFlight {
@@ -182,7 +183,7 @@ impl InFlight {
             slots: VecDeque::new(),
             next_id: 0,
             needs_epoch: sequencing.as_ref().is_some_and(|sequencing| sequencing.epoch_source != EpochSource::Local),
-            opens_early: sequencing
+            requests_epoch_eagerly: sequencing
                 .as_ref()
                 .is_some_and(|s| s.epoch_source == EpochSource::Broker { stops_when_fenced: true }),
             has_assigned_epoch: false,
@@ -191,14 +192,14 @@ impl InFlight {
             renumber: false,
             has_gap: false,
             is_superseded: false,
-            fenced: None,
+            terminal_error: None,
             reported_count: 0,
             phase: Phase::Idle,
             waits_for_capacity: false,
             last_error: "no response".to_owned(),
             stall: None,
             sink,
-            waits: Vec::new(),
+            new_futures: Vec::new(),
         }
     }
 
@@ -218,8 +219,8 @@ impl InFlight {
 
     /// Adds a batch behind all others.
     pub(crate) fn push(&mut self, item: Item) {
-        if let Some(fenced) = &self.fenced {
-            return item.waiter.resolved(Err(fenced.clone()));
+        if let Some(error) = &self.terminal_error {
+            return item.waiter.resolved(Err(error.clone()));
         }
         self.next_id += 1;
         self.slots.push_back(Slot {
@@ -243,19 +244,19 @@ impl InFlight {
     }
 
     /// Takes the futures created since the last call, for the driver to await.
-    pub(crate) fn waits(&mut self) -> Vec<BoxFuture<'static, Input>> {
-        std::mem::take(&mut self.waits)
+    pub(crate) fn take_futures(&mut self) -> Vec<BoxFuture<'static, Input>> {
+        std::mem::take(&mut self.new_futures)
     }
 
     /// When the earliest timeout expires.
-    pub(crate) fn due(&self) -> Option<Instant> {
-        let due = |slot: &Slot| match (slot.state, &slot.sent) {
+    pub(crate) fn next_timeout(&self) -> Option<Instant> {
+        let timeout_of = |slot: &Slot| match (slot.state, &slot.sent) {
             (State::Waiting, _) if slot.is_reported && !slot.is_unresolvable => None,
             (State::Waiting, _) => Some(slot.deadline),
             (State::Sent, Some(sent)) => Some(sent.end),
             _ => None,
         };
-        self.slots.iter().filter_map(due).min()
+        self.slots.iter().filter_map(timeout_of).min()
     }
 
     /// Applies one input.
@@ -267,7 +268,7 @@ impl InFlight {
             Input::Connected(Ok(Connected { connection, epoch })) => {
                 if let (Some(sequencing), Some(assigned)) = (&mut self.sequencing, epoch) {
                     sequencing.epoch = assigned.epoch;
-                    (self.needs_epoch, self.opens_early) = (false, false);
+                    (self.needs_epoch, self.requests_epoch_eagerly) = (false, false);
                     self.has_assigned_epoch = assigned.by_broker;
                 }
                 // An epoch may have become necessary while connecting.
@@ -275,7 +276,7 @@ impl InFlight {
             }
             Input::Connected(Err(error)) => {
                 if classify(&error) == RetryClass::Fatal {
-                    self.opens_early = false;
+                    self.requests_epoch_eagerly = false;
                     self.fail_all(&error);
                 }
                 if self.needs_connection() {
@@ -305,8 +306,10 @@ impl InFlight {
         if let Some(waiter) = slot.waiter.take() {
             waiter.resolved(Err(error.clone()));
         }
-        if self.fenced.is_none() && self.sequencing.as_ref().is_some_and(|sequencing| sequencing.stops_on_failure) {
-            self.fenced = Some(error.clone());
+        if self.terminal_error.is_none()
+            && self.sequencing.as_ref().is_some_and(|sequencing| sequencing.stops_on_failure)
+        {
+            self.terminal_error = Some(error.clone());
             self.fail_all(error);
         }
     }
@@ -318,7 +321,7 @@ impl InFlight {
         if slot.is_reported {
             return;
         }
-        if slot.waiter.as_mut().is_some_and(|waiter| waiter.maybe_written(&slot.payload, error.clone())) {
+        if slot.waiter.as_mut().is_some_and(|waiter| waiter.on_unknown_outcome(&slot.payload, error.clone())) {
             slot.is_reported = true;
             self.reported_count += 1;
         } else {
@@ -329,7 +332,7 @@ impl InFlight {
     fn fail_all(&mut self, error: &Error) {
         for index in 0..self.slots.len() {
             let slot = &self.slots[index];
-            if self.fenced.is_some() {
+            if self.terminal_error.is_some() {
                 self.fail(index, &if slot.maybe_written { unknown_outcome(error) } else { error.clone() });
             } else if slot.state == State::Waiting && slot.maybe_written {
                 self.slots[index].is_unresolvable = true;
@@ -365,13 +368,15 @@ impl InFlight {
         let (router, target) = (self.router.clone(), self.target.clone());
         let end = Instant::now() + router.options.attempt_timeout;
         let what = self.name.clone();
-        let opens =
+        let epoch_request =
             self.sequencing.as_ref().filter(|_| self.needs_epoch).map(|sequencing| (sequencing.id, sequencing.epoch));
         let task = async move {
             let connected = async {
                 let connection = router.connect(&target).await?;
-                let epoch = match opens {
-                    Some((id, before)) => Some(request_epoch(&connection, &target, id, before, end).await?),
+                let epoch = match epoch_request {
+                    Some((id, previous_epoch)) => {
+                        Some(request_epoch(&connection, &target, id, previous_epoch, end).await?)
+                    }
                     None => None,
                 };
                 Ok(Connected { connection, epoch })
@@ -380,7 +385,7 @@ impl InFlight {
                 Err(Error::Unreachable { servers: what, reason: "no leader responded in time".to_owned() })
             }))
         };
-        self.waits.push(task.boxed());
+        self.new_futures.push(task.boxed());
     }
 
     fn sent_count(&self) -> usize {
@@ -395,7 +400,7 @@ impl InFlight {
             && self.sent_count() == 0
         {
             self.phase = Phase::BackingOff;
-            self.waits.push(
+            self.new_futures.push(
                 async move {
                     sleep(pause).await;
                     Input::BackoffElapsed
@@ -437,12 +442,12 @@ impl InFlight {
     }
 
     fn needs_connection(&self) -> bool {
-        self.opens_early || self.slots.iter().any(|slot| slot.state == State::Waiting)
+        self.requests_epoch_eagerly || self.slots.iter().any(|slot| slot.state == State::Waiting)
     }
 
     fn wait_for_capacity(&mut self, connection: Arc<Connection>) {
         if !std::mem::replace(&mut self.waits_for_capacity, true) {
-            self.waits.push(
+            self.new_futures.push(
                 async move {
                     connection.capacity().await;
                     Input::CapacityAvailable
@@ -534,12 +539,12 @@ impl InFlight {
     /// Removes resolved batches from the front, and starts a new epoch if a failed batch left a gap.
     fn settle_front(&mut self) {
         if self.is_superseded {
-            self.return_all();
+            self.repartition_unwritten();
         }
         while let Some(front) = self.slots.front() {
             match front.state {
                 State::Resolved => {}
-                State::Returned if front.waiter.is_none() => {}
+                State::NeedsRepartition if front.waiter.is_none() => {}
                 State::Failed if self.sequencing.is_none() || front.sequence.is_none() => {}
                 State::Failed if self.sent_count() == 0 => {
                     if front.maybe_written {
@@ -558,8 +563,9 @@ impl InFlight {
                 buffer_pool.recycle(batch.records);
             }
         }
-        let is_open = |slot: &Slot| slot.state == State::Sent || slot.state == State::Waiting && slot.maybe_written;
-        if self.renumber && !self.slots.iter().any(is_open) {
+        let may_be_stored =
+            |slot: &Slot| slot.state == State::Sent || slot.state == State::Waiting && slot.maybe_written;
+        if self.renumber && !self.slots.iter().any(may_be_stored) {
             self.new_epoch();
         }
     }
@@ -574,16 +580,16 @@ impl InFlight {
         }
     }
 
-    /// Returns the unwritten batches, in order. Batches that may have been written are resolved first, unless they
-    /// have timed out.
-    fn return_all(&mut self) {
+    /// Hands the unwritten batches back for repartitioning, in order. Batches that may have been written are resolved
+    /// first, unless they have timed out.
+    fn repartition_unwritten(&mut self) {
         let mut is_in_order = true;
         for slot in &mut self.slots {
             if slot.state == State::Waiting && !slot.maybe_written {
-                slot.state = State::Returned;
+                slot.state = State::NeedsRepartition;
             }
             is_in_order &= slot.is_reported || !matches!(slot.state, State::Waiting | State::Sent);
-            if let (State::Returned, true, Payload::Batch(batch)) = (slot.state, is_in_order, &slot.payload)
+            if let (State::NeedsRepartition, true, Payload::Batch(batch)) = (slot.state, is_in_order, &slot.payload)
                 && let Some(waiter) = slot.waiter.take()
             {
                 waiter.needs_repartition(batch.clone());

@@ -45,7 +45,7 @@ struct Queue {
 impl BatchSource for Queue {
     type Batch = Item;
 
-    fn next(&mut self, _under_way: usize) -> Option<Item> {
+    fn next(&mut self, _in_flight: usize) -> Option<Item> {
         self.items.pop_front().map(|(item, _permit)| item)
     }
 
@@ -53,7 +53,7 @@ impl BatchSource for Queue {
         item
     }
 
-    fn due(&self) -> Option<Instant> {
+    fn linger_deadline(&self) -> Option<Instant> {
         None
     }
 
@@ -74,12 +74,12 @@ impl Lanes {
             return Ok(open_producer(router.clone(), produce));
         }
         let header = Header::decode(&bytes).map_err(|error| Error::invalid("batch", error.to_string()))?;
-        let safe = header.has_producer() || !produce.lease_tokens.is_empty();
+        let is_idempotent = header.has_producer() || !produce.lease_tokens.is_empty();
         let (sender, receiver) = oneshot::channel();
         let lane = self.lane(router, &produce);
         let item = Item {
             produce,
-            payload: Payload::Encoded { bytes, safe },
+            payload: Payload::Encoded { bytes, is_idempotent },
             deadline: Instant::now() + router.options.request_timeout,
             waiter: Box::new(Caller(sender)),
             buffer_pool: None,

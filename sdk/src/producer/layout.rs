@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::{
-    accumulator::{Accumulator, OpenBatch, Returned, Shared},
+    accumulator::{Accumulator, OpenBatch, Shared, UnwrittenBatch},
     in_flight::{EpochSource, InFlight, Sequencing},
     lane::tick,
     pipeline::{PipelineHandle, SendAt},
@@ -48,7 +48,7 @@ pub(super) struct Layout {
     /// The total number of batches sent.
     sent_count: AtomicU64,
     is_paused: AtomicBool,
-    returned: Mutex<Vec<Returned>>,
+    unwritten: Mutex<Vec<UnwrittenBatch>>,
     resolved_signal: Notify,
     /// Wakes the task that watches the partition count.
     changed: Arc<Notify>,
@@ -62,7 +62,7 @@ impl Layout {
             in_flight: AtomicUsize::new(0),
             sent_count: AtomicU64::new(0),
             is_paused: AtomicBool::new(is_paused),
-            returned: Mutex::default(),
+            unwritten: Mutex::default(),
             resolved_signal: Notify::new(),
             changed,
         }
@@ -96,20 +96,20 @@ impl Layout {
     }
 
     /// Takes back a batch that was rejected because partitions were added.
-    pub(super) fn give_back(&self, batch: Returned, was_in_flight: bool) {
-        self.returned.lock().unwrap_or_else(PoisonError::into_inner).push(batch);
+    pub(super) fn queue_for_repartition(&self, batch: UnwrittenBatch, was_in_flight: bool) {
+        self.unwritten.lock().unwrap_or_else(PoisonError::into_inner).push(batch);
         if was_in_flight {
             self.batch_resolved();
         }
         self.changed.notify_one();
     }
 
-    fn take_returned(&self) -> Vec<Returned> {
-        std::mem::take(&mut *self.returned.lock().unwrap_or_else(PoisonError::into_inner))
+    fn take_unwritten(&self) -> Vec<UnwrittenBatch> {
+        std::mem::take(&mut *self.unwritten.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn has_returned(&self) -> bool {
-        !self.returned.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+    fn has_unwritten(&self) -> bool {
+        !self.unwritten.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
     /// Waits until no batch is in flight.
@@ -255,10 +255,10 @@ impl Layouts {
             let was_notified = timeout(pause, self.changed.notified()).await.is_ok();
             let newest = self.newest().clone();
             let known = newest.layout.partition_count;
-            if newest.layout.has_returned() {
+            if newest.layout.has_unwritten() {
                 match self.wait_for_growth(known).await {
                     Ok(count) => self.grow(&newest, count).await,
-                    Err(error) => newest.layout.take_returned().into_iter().for_each(|batch| batch.fail(&error)),
+                    Err(error) => newest.layout.take_unwritten().into_iter().for_each(|batch| batch.fail(&error)),
                 }
             } else if !was_notified {
                 let sent_count = newest.layout.sent_count.load(Ordering::Relaxed);
@@ -269,7 +269,7 @@ impl Layouts {
             }
             // These batches still had an unknown outcome when the others were repartitioned.
             let late = self.all().filter(|pipelines| pipelines.next.get().is_some());
-            let late: Vec<_> = late.flat_map(|pipelines| pipelines.layout.take_returned()).collect();
+            let late: Vec<_> = late.flat_map(|pipelines| pipelines.layout.take_unwritten()).collect();
             if !late.is_empty() {
                 self.push_front(self.newest(), late);
             }
@@ -278,7 +278,7 @@ impl Layouts {
 
     fn is_idle(&self) -> bool {
         let is_idle =
-            |pipelines: &Arc<Pipelines>| pipelines.layout.in_flight() == 0 && !pipelines.layout.has_returned();
+            |pipelines: &Arc<Pipelines>| pipelines.layout.in_flight() == 0 && !pipelines.layout.has_unwritten();
         self.all().all(is_idle) && self.open().all(PipelineHandle::is_empty)
     }
 
@@ -327,7 +327,7 @@ impl Layouts {
         // Batches whose outcome is still unknown after the timeout do not block the others.
         let wait_max = self.shared.request_timeout + limits::TICK_MAX;
         let _timed_out = timeout(wait_max, old.layout.all_resolved()).await;
-        let mut batches = old.layout.take_returned();
+        let mut batches = old.layout.take_unwritten();
         batches.extend(unsent);
         self.push_front(&new, batches);
         new.layout.is_paused.store(false, Ordering::Release);
@@ -335,10 +335,10 @@ impl Layouts {
     }
 
     /// Repartitions the events of `batches` and queues them ahead of all others.
-    fn push_front(&self, pipelines: &Arc<Pipelines>, batches: Vec<Returned>) {
+    fn push_front(&self, pipelines: &Arc<Pipelines>, batches: Vec<UnwrittenBatch>) {
         let layout = &pipelines.layout;
         let mut by_partition: BTreeMap<u32, Vec<OpenBatch>> = BTreeMap::new();
-        for Returned { batch, resolver } in batches {
+        for UnwrittenBatch { batch, resolver } in batches {
             let mut event_refs = Vec::new();
             let moved = records(&batch, |_, record| {
                 let partition = layout.partition(partition_key(record.key, record.headers()));
@@ -358,7 +358,7 @@ impl Layouts {
                 Ok(()) => resolver.outcome.move_to(event_refs),
                 Err(source) => {
                     let server = "this client".to_owned();
-                    Returned { batch, resolver }.fail(&Error::BadData { server, source });
+                    UnwrittenBatch { batch, resolver }.fail(&Error::BadData { server, source });
                 }
             }
             layout.round_robin.batch_closed(layout.round_robin.partition(), true);

@@ -49,17 +49,18 @@ pub(crate) trait BatchSource: Send + 'static {
     fn finish(batch: Self::Batch) -> Item;
 
     /// When the next lingering batch is due.
-    fn due(&self) -> Option<Instant>;
+    fn linger_deadline(&self) -> Option<Instant>;
 
     /// Whether no batch is queued.
     fn is_empty(&self) -> bool;
 }
 
+/// Moves batches from the source `S` into the in-flight window of one partition.
 pub(crate) struct Pipeline<S> {
     front: Mutex<Front<S>>,
-    flight: Mutex<InFlight>,
+    in_flight: Mutex<InFlight>,
     input: Mutex<Vec<Input>>,
-    waits: Mutex<Vec<BoxFuture<'static, Input>>>,
+    futures: Mutex<Vec<BoxFuture<'static, Input>>>,
     kick_count: AtomicUsize,
     driver: Notify,
     /// How often the driver of a busy pipeline checks for timeouts.
@@ -79,7 +80,7 @@ impl<S: BatchSource> Front<S> {
     /// Whether the driver must be woken. A batch that `send_at` now needs no linger timer; if the window is full, the
     /// next response sends it.
     fn wakes_driver(&mut self, send_at: bool) -> bool {
-        let due = self.source.due().filter(|_| self.has_capacity && !send_at);
+        let due = self.source.linger_deadline().filter(|_| self.has_capacity && !send_at);
         let wakes = match (self.driver_wakes, due) {
             (None, due) => due.or_else(|| (!self.source.is_empty()).then(Instant::now)),
             (Some(wakes), Some(due)) if due < wakes => Some(due),
@@ -105,8 +106,8 @@ impl<S: BatchSource> Drop for PipelineHandle<S> {
 }
 
 impl<S: BatchSource> PipelineHandle<S> {
-    /// Opens a pipeline. `flight` builds its [`InFlight`] from the callback that delivers inputs to it.
-    pub(crate) fn open(source: S, tick: Duration, flight: impl FnOnce(InputSink) -> InFlight) -> Self {
+    /// Opens a pipeline. `in_flight` builds its [`InFlight`] from the callback that delivers inputs to it.
+    pub(crate) fn open(source: S, tick: Duration, in_flight: impl FnOnce(InputSink) -> InFlight) -> Self {
         let pipeline = Arc::new_cyclic(|pipeline: &Weak<Pipeline<S>>| {
             let pipeline = pipeline.clone();
             let sink = move |input| {
@@ -117,9 +118,9 @@ impl<S: BatchSource> PipelineHandle<S> {
             };
             Pipeline {
                 front: Mutex::new(Front { source, driver_wakes: None, has_capacity: true, closed: false }),
-                flight: Mutex::new(flight(Arc::new(sink))),
+                in_flight: Mutex::new(in_flight(Arc::new(sink))),
                 input: Mutex::default(),
-                waits: Mutex::default(),
+                futures: Mutex::default(),
                 kick_count: AtomicUsize::new(0),
                 driver: Notify::new(),
                 tick,
@@ -147,7 +148,7 @@ impl<S: BatchSource> PipelineHandle<S> {
 
     /// Whether no batch is queued or in flight.
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.0.flight).is_empty() && lock(&self.0.front).source.is_empty()
+        lock(&self.0.in_flight).is_empty() && lock(&self.0.front).source.is_empty()
     }
 }
 
@@ -168,39 +169,39 @@ impl<S: BatchSource> Pipeline<S> {
     }
 
     fn round(&self) {
-        let mut flight = lock(&self.flight);
+        let mut in_flight = lock(&self.in_flight);
         let input = std::mem::take(&mut *lock(&self.input));
         for input in input {
-            flight.handle(input);
+            in_flight.handle(input);
         }
-        flight.pump();
-        while flight.has_capacity() {
+        in_flight.pump();
+        while in_flight.has_capacity() {
             let mut front = lock(&self.front);
-            let Some(batch) = front.source.next(flight.len()) else { break };
+            let Some(batch) = front.source.next(in_flight.len()) else { break };
             drop(front);
-            flight.push(S::finish(batch));
+            in_flight.push(S::finish(batch));
         }
-        let waits = flight.waits();
+        let futures = in_flight.take_futures();
         let mut front = lock(&self.front);
-        front.has_capacity = flight.has_capacity();
+        front.has_capacity = in_flight.has_capacity();
         let wakes = front.wakes_driver(false);
-        drop((front, flight));
-        let has_waits = !waits.is_empty();
-        lock(&self.waits).extend(waits);
-        if wakes || has_waits {
+        drop((front, in_flight));
+        let has_futures = !futures.is_empty();
+        lock(&self.futures).extend(futures);
+        if wakes || has_futures {
             self.driver.notify_one();
         }
     }
 
     /// Awaits timers and connections until the pipeline is closed and empty.
     async fn drive(self: Arc<Self>) {
-        let mut waits = FuturesUnordered::new();
+        let mut futures = FuturesUnordered::new();
         loop {
-            waits.extend(std::mem::take(&mut *lock(&self.waits)));
+            futures.extend(std::mem::take(&mut *lock(&self.futures)));
             let Some(wakes) = self.next_wake() else { break };
             tokio::select! {
                 () = self.driver.notified() => {}
-                Some(input) = waits.next() => lock(&self.input).push(input),
+                Some(input) = futures.next() => lock(&self.input).push(input),
                 () = until(wakes) => {}
             }
             self.kick();
@@ -209,16 +210,16 @@ impl<S: BatchSource> Pipeline<S> {
 
     /// The driver's next wake-up time, or `None` if it can exit.
     fn next_wake(&self) -> Option<Option<Instant>> {
-        let flight = lock(&self.flight);
+        let in_flight = lock(&self.in_flight);
         let mut front = lock(&self.front);
-        let is_empty = flight.is_empty() && front.source.is_empty();
+        let is_empty = in_flight.is_empty() && front.source.is_empty();
         if is_empty && front.closed {
             return None;
         }
         front.driver_wakes = (!is_empty).then(|| {
             let tick = Instant::now() + self.tick;
-            let linger_end = front.source.due().filter(|_| flight.has_capacity());
-            [linger_end, flight.due()].into_iter().flatten().fold(tick, Instant::min)
+            let linger_end = front.source.linger_deadline().filter(|_| in_flight.has_capacity());
+            [linger_end, in_flight.next_timeout()].into_iter().flatten().fold(tick, Instant::min)
         });
         Some(front.driver_wakes)
     }

@@ -15,6 +15,7 @@ use crate::{error::Error, limits, options::Address};
 /// A response: the decoded header, and the raw batches after it.
 pub(crate) type Answer = (Body, Bytes);
 
+/// Matches responses with one client's pending requests.
 pub(crate) struct Inbox {
     address: Address,
     /// The client number; 0 if the client owns the connection.

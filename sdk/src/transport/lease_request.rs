@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{RequestName, Resender, wire};
+use arqon_proto::{RetryLayer, WorkRequestId, wire};
 use tokio::runtime::Handle;
 use wire::frame::Body;
 
@@ -13,12 +13,12 @@ use crate::error::Error;
 /// The request to send when `body` got no response, if the retry must differ from it.
 pub(crate) fn for_retry(body: &Body, to_shield: bool) -> Option<Body> {
     let Body::Work(work) = body else { return None };
-    let request = RequestName(work.request).again(resender(to_shield)).0;
+    let request = WorkRequestId(work.request).next_retry(resender(to_shield)).0;
     Some(Body::Work(wire::Work { request, ..work.clone() }))
 }
 
-fn resender(to_shield: bool) -> Resender {
-    if to_shield { Resender::ToShield } else { Resender::ToNode }
+fn resender(to_shield: bool) -> RetryLayer {
+    if to_shield { RetryLayer::ToShield } else { RetryLayer::ToNode }
 }
 
 /// Guard for a pending lease request. If dropped before the response arrives, it returns the leased jobs.
@@ -35,7 +35,7 @@ impl PendingLeaseRequest {
         let Body::Work(work) = body else { return None };
         let is_named = work.request > 0;
         if !is_named {
-            work.request = RequestName::new(rand::random()).0;
+            work.request = WorkRequestId::new(rand::random()).0;
         }
         Some(Self { router: router.clone(), work: Some(work.clone()), is_named })
     }
@@ -58,7 +58,7 @@ impl Drop for PendingLeaseRequest {
 /// Cancels the request `work`, which may still be waiting at the leader, and returns any jobs that it leased.
 pub(crate) fn abandon(router: &Arc<Router>, work: wire::Work) {
     let by = resender(router.is_websocket());
-    return_leases(router, wire::Work { request: RequestName(work.request).last(by).0, ..work });
+    return_leases(router, wire::Work { request: WorkRequestId(work.request).max_retry_id(by).0, ..work });
 }
 
 /// Tells the leader, in the background, that the jobs of `work` are no longer wanted. `work` has a higher name than

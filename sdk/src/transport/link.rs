@@ -36,6 +36,7 @@ use super::{
 };
 use crate::{error::Error, limits, options::Address};
 
+/// One socket to a server. Several clients may share it.
 pub(crate) struct Link {
     pub(crate) address: Address,
     /// The inbox of the client that opened the link.

@@ -13,7 +13,7 @@ use tokio::{
 
 use super::tls::{TlsConnector, secure};
 
-/// Both directions in one.
+/// A bidirectional byte stream, plain TCP or TLS.
 #[cfg(feature = "websocket")]
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -23,6 +23,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 pub(crate) type Reader = Box<dyn AsyncRead + Send + Unpin>;
 pub(crate) type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 
+/// Called with each newly connected socket, so that language bindings can close it after `fork`.
+/// Set by `Client::observe_sockets`.
 #[cfg(unix)]
 pub(crate) static SOCKET_OBSERVER: OnceLock<fn(RawFd)> = OnceLock::new();
 

@@ -13,6 +13,7 @@ use crate::{error::Error, transport::router::Router};
 /// A job that fails within this time after access to its queue's artifacts was denied is taken to fail for that reason.
 const ARTIFACT_WINDOW: Duration = Duration::from_secs(60);
 
+/// Records the permission error that stops a worker.
 pub(crate) struct Denial {
     router: Arc<Router>,
     /// The queue's artifacts topic, and the names that it would be created with.

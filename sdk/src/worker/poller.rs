@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{RequestName, Resender, limits as wire_limits, wire};
+use arqon_proto::{RetryLayer, WorkRequestId, limits as wire_limits, wire};
 use bytes::Bytes;
 use futures_util::{
     StreamExt,
@@ -50,12 +50,12 @@ struct PollState {
     not_before: Instant,
     failing_since: Option<Instant>,
     /// The name of the next request, reused if the previous one got no response.
-    request: RequestName,
+    request: WorkRequestId,
 }
 
 impl PollState {
     fn new(partition: u32) -> Self {
-        let (not_before, request) = (Instant::now(), RequestName::new(rand::random()));
+        let (not_before, request) = (Instant::now(), WorkRequestId::new(rand::random()));
         Self { partition, is_extra: false, hot: false, not_before, failing_since: None, request }
     }
 }
@@ -63,7 +63,7 @@ impl PollState {
 struct Polled {
     state: PollState,
     requested: usize,
-    places: OwnedSemaphorePermit,
+    permits: OwnedSemaphorePermit,
     response: Result<(wire::Leased, Bytes), Error>,
 }
 
@@ -85,7 +85,7 @@ pub(super) struct Poller {
     polling: BTreeMap<u64, u32>,
     /// The number of additional concurrent requests, by partition.
     extra: HashMap<u32, usize>,
-    places: Places,
+    slots: Places,
     polls: FuturesUnordered<BoxFuture<'static, Polled>>,
     sender: mpsc::UnboundedSender<Result<Vec<Job>, Error>>,
 }
@@ -96,7 +96,7 @@ impl Poller {
         description: &wire::TopicDescription,
         options: WorkerOptions,
         replays: Replays,
-        places: Places,
+        slots: Places,
         sender: mpsc::UnboundedSender<Result<Vec<Job>, Error>>,
     ) -> Self {
         let queue = shared.queue.clone();
@@ -113,7 +113,7 @@ impl Poller {
             in_flight: HashMap::new(),
             polling: BTreeMap::new(),
             extra: HashMap::new(),
-            places,
+            slots,
             polls: FuturesUnordered::new(),
             sender,
         }
@@ -134,10 +134,10 @@ impl Poller {
                         break;
                     }
                 }
-                places = self.places.free().clone().acquire_many_owned(slots_needed),
-                    if !is_isolating && due.is_some_and(|due| due <= now) => match places
+                permits = self.slots.free().clone().acquire_many_owned(slots_needed),
+                    if !is_isolating && due.is_some_and(|due| due <= now) => match permits
                 {
-                    Ok(places) => self.poll(places, now),
+                    Ok(permits) => self.poll(permits, now),
                     Err(_) => break,
                 },
                 () = sleep_until(due.unwrap_or(now)), if due.is_some_and(|due| due > now) => {}
@@ -150,16 +150,16 @@ impl Poller {
                 }
             }
         }
-        for state in self.idle.iter().filter(|state| state.request.is_again()) {
+        for state in self.idle.iter().filter(|state| state.request.is_retry()) {
             lease_request::return_leases(&self.shared.session.router, self.request(state, 0, Duration::ZERO));
         }
         for (&request, &partition) in &self.polling {
-            let state = PollState { request: RequestName(request), ..PollState::new(partition) };
+            let state = PollState { request: WorkRequestId(request), ..PollState::new(partition) };
             lease_request::abandon(&self.shared.session.router, self.request(&state, 0, Duration::ZERO));
         }
         // Return any jobs that are still granted. Otherwise they would be stuck until their leases expire.
         while let Some(polled) = self.polls.next().await {
-            self.deliver(polled.state.partition, polled.places, polled.response.unwrap_or_default());
+            self.deliver(polled.state.partition, polled.permits, polled.response.unwrap_or_default());
         }
     }
 
@@ -175,7 +175,7 @@ impl Poller {
 
     /// Maximum jobs per request, chosen so that the concurrent requests together cover all slots.
     fn share(&self) -> usize {
-        self.places.wanted().div_ceil(limits::LEASE_REQUEST_COUNT_MAX).min(wire_limits::WORK_JOB_COUNT_MAX as usize)
+        self.slots.wanted().div_ceil(limits::LEASE_REQUEST_COUNT_MAX).min(wire_limits::WORK_JOB_COUNT_MAX as usize)
     }
 
     /// How many slots must be free before the next request is sent. A partition's first request needs only one; an
@@ -186,22 +186,22 @@ impl Poller {
         if is_more { self.share().div_ceil(2) as u32 } else { 1 }
     }
 
-    fn poll(&mut self, mut places: OwnedSemaphorePermit, now: Instant) {
-        self.places.shed(&mut places);
-        if places.num_permits() == 0 {
+    fn poll(&mut self, mut permits: OwnedSemaphorePermit, now: Instant) {
+        self.slots.shed(&mut permits);
+        if permits.num_permits() == 0 {
             return;
         }
         let Some(index) = self.idle.iter().position(|state| state.not_before <= now) else { return };
         let Some(state) = self.idle.remove(index) else { return };
         if state.hot {
             // Fair share: the free slots divided by the number of busy partitions.
-            let more = self.places.free().available_permits() / self.hot_count.max(1);
-            let more = more.min(self.share().saturating_sub(places.num_permits()));
-            if let Ok(more) = self.places.free().clone().try_acquire_many_owned(more as u32) {
-                places.merge(more);
+            let more = self.slots.free().available_permits() / self.hot_count.max(1);
+            let more = more.min(self.share().saturating_sub(permits.num_permits()));
+            if let Ok(more) = self.slots.free().clone().try_acquire_many_owned(more as u32) {
+                permits.merge(more);
             }
         }
-        let requested = places.num_permits();
+        let requested = permits.num_permits();
         *self.in_flight.entry(state.partition).or_default() += 1;
         self.polling.insert(state.request.0, state.partition);
         let wait = if self.hot_count > 0 {
@@ -221,7 +221,7 @@ impl Poller {
                 Ok(_) => Err(Error::unexpected("the leader")),
                 Err(error) => Err(error),
             };
-            Polled { state, requested, places, response }
+            Polled { state, requested, permits, response }
         };
         self.polls.push(poll.boxed());
     }
@@ -250,7 +250,7 @@ impl Poller {
 
     /// Handles a response. Returns `false` after a fatal error.
     fn polled(&mut self, polled: Polled) -> bool {
-        let Polled { mut state, requested, places, response } = polled;
+        let Polled { mut state, requested, permits, response } = polled;
         self.polling.remove(&state.request.0);
         if let Some(count) = self.in_flight.get_mut(&state.partition) {
             *count -= 1;
@@ -265,11 +265,11 @@ impl Poller {
             Err(error) => return self.on_error(state, error),
         };
         state.failing_since = None;
-        state.request = RequestName::new(rand::random());
+        state.request = WorkRequestId::new(rand::random());
         // The server prefers to stop at a batch boundary, so it may grant fewer jobs than requested.
         let granted_count = response.0.leases.len();
         state.hot = granted_count > 0 && granted_count >= requested.div_ceil(2);
-        self.deliver(state.partition, places, response);
+        self.deliver(state.partition, permits, response);
         if state.is_extra && !state.hot {
             self.drop_extra(state.partition);
             return true;
@@ -289,7 +289,7 @@ impl Poller {
     }
 
     fn on_error(&mut self, mut state: PollState, error: Error) -> bool {
-        state.request = state.request.again(Resender::Worker);
+        state.request = state.request.next_retry(RetryLayer::Worker);
         if state.is_extra {
             // The primary request will hit the same error and report it. This one may have leased jobs.
             lease_request::return_leases(&self.shared.session.router, self.request(&state, 0, Duration::ZERO));
@@ -312,19 +312,19 @@ impl Poller {
         can_continue
     }
 
-    /// Turns leases into jobs, each taking one permit from `places`.
-    fn deliver(&self, partition: u32, mut places: OwnedSemaphorePermit, response: (wire::Leased, Bytes)) {
+    /// Turns leases into jobs, each taking one permit from `permits`.
+    fn deliver(&self, partition: u32, mut permits: OwnedSemaphorePermit, response: (wire::Leased, Bytes)) {
         let (wire::Leased { leases: mut granted, queue_id, replay, other_groups, .. }, payload) = response;
         self.shared.second_group.report(&other_groups);
         if granted.is_empty() {
             return;
         }
-        granted.truncate(places.num_permits());
+        granted.truncate(permits.num_permits());
         granted.sort_unstable_by_key(|lease| lease.offset);
         let group = replay.as_ref().map_or_else(|| self.group.clone(), |replay| replay.group.as_str().into());
         let queue_partition = QueuePartition { partition, queue_id, group };
         let jobs = self.jobs(queue_partition, replay.map(Replay::new), granted, payload);
-        if let Some(taken) = jobs.as_ref().ok().and_then(|jobs| places.split(jobs.len())) {
+        if let Some(taken) = jobs.as_ref().ok().and_then(|jobs| permits.split(jobs.len())) {
             // Each job releases its own permit.
             taken.forget();
         }

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use arqon_proto::Offset;
 use arqon_sdk::{Client, ConsumerOptions, Error, From, NewEvent, Options, ProducerOptions, wire::ErrorCode};
-
-use crate::fake::{Bus, Fault, Kind, refuse};
+use arqon_test_support::fake::{Bus, Fault, Kind, refuse};
 
 async fn bus_with(events: u32, node_count: usize) -> (Bus, Client) {
     let bus = Bus::start(node_count).await;

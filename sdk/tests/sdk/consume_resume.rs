@@ -3,8 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use arqon_sdk::{Client, Consumer, ConsumerOptions, Error, From, NewEvent, Options, Position, ProducerOptions};
-
-use crate::fake::Bus;
+use arqon_test_support::fake::Bus;
 
 async fn client(bus: &Bus) -> Client {
     let mut options = Options::new(bus.servers(), "token");

@@ -6,8 +6,7 @@ use std::sync::{
 };
 
 use arqon_sdk::{Client, Credentials, NewEvent, Options, ProducerOptions, wire::ErrorCode};
-
-use crate::fake::Bus;
+use arqon_test_support::fake::Bus;
 
 /// A bus with the topic `t`, and a callback that returns the tokens `token-0`, `token-1` and so on.
 async fn bus() -> (Bus, Credentials) {

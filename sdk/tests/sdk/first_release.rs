@@ -7,9 +7,8 @@ use arqon_sdk::{
     From, Job, NewEvent, Options, Producer, ProducerOptions, Receipt, SendError, Submitted, Worker, WorkerOptions,
     frame, partition_of, wire,
 };
+use arqon_test_support::fake::Bus;
 use bytes::Bytes;
-
-use crate::fake::Bus;
 
 fn all_options(servers: Vec<String>) -> Options {
     Options {

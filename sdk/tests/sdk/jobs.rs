@@ -5,9 +5,8 @@ use std::{collections::BTreeSet, time::Duration};
 use arqon_sdk::{
     Client, JobOutcome, NewEvent, Options, Producer, ProducerOptions, Receipt, Worker, WorkerOptions, wire::ErrorCode,
 };
+use arqon_test_support::fake::{Bus, Fault, Kind, refuse};
 use tokio::time::timeout;
-
-use crate::fake::{Bus, Fault, Kind, refuse};
 
 /// Long enough that only a hang exceeds it.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,9 +1,6 @@
 //! Tests of the SDK's guarantees against an in-memory broker with fault injection.
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
-#[path = "../fake/mod.rs"]
-mod fake;
-
 mod consume;
 mod consume_resume;
 mod credentials;

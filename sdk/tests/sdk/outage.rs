@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use arqon_sdk::{Client, NewEvent, Options, ProducerOptions, WorkerOptions};
+use arqon_test_support::fake::Bus;
 use tokio::time::timeout;
-
-use crate::fake::Bus;
 
 #[tokio::test]
 async fn worker_survives_an_outage_and_next_or_outage_reports_it() {

@@ -5,9 +5,8 @@ use std::{collections::HashMap, time::Duration};
 use arqon_sdk::{
     Client, Compression, ConsumerOptions, Error, From, NewEvent, Options, ProducerOptions, wire::ErrorCode,
 };
+use arqon_test_support::fake::{Bus, Fault, Kind, error, refuse};
 use bytes::Bytes;
-
-use crate::fake::{Bus, Fault, Kind, error, refuse};
 
 fn options(servers: Vec<String>) -> Options {
     let mut options = Options::new(servers, "token");

@@ -9,10 +9,9 @@ use std::{
 use arqon_sdk::{
     Client, Delivery, Error, NewEvent, Options, Producer, ProducerOptions, Receipt, partition_of, wire::ErrorCode,
 };
+use arqon_test_support::fake::{Bus, Fault, Kind, refuse};
 use bytes::Bytes;
 use tokio::task::JoinSet;
-
-use crate::fake::{Bus, Fault, Kind, refuse};
 
 const ID: [u8; 16] = [7; 16];
 

@@ -3,8 +3,7 @@
 use std::{collections::HashSet, time::Duration};
 
 use arqon_sdk::{Client, Error, Job, NewEvent, Options, ProducerOptions, Worker, WorkerOptions, wire, wire::ErrorCode};
-
-use crate::fake::{Bus, Fault, Kind, refuse};
+use arqon_test_support::fake::{Bus, Fault, Kind, refuse};
 
 /// Long enough that only a hang exceeds it.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -274,7 +273,8 @@ async fn close_within_requeues_unfinished_jobs_immediately() {
 #[tokio::test]
 async fn unknown_operator_error_is_retried() {
     let (bus, client) = bus_with(1, 1).await;
-    let mut unknown = crate::fake::error(ErrorCode::TargetNotFound, "operator \"shim\" does not exist", "shim");
+    let mut unknown =
+        arqon_test_support::fake::error(ErrorCode::TargetNotFound, "operator \"shim\" does not exist", "shim");
     bus.faults(Kind::Work, [Some(Fault::Refuse(unknown.clone())), Some(Fault::Refuse(unknown.clone()))]);
     let options = || WorkerOptions { operator_id: Some("shim".into()), ..Default::default() };
     let mut worker = client.worker("x.jobs", options()).await.unwrap();

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use arqon_sdk::{Client, NewEvent, Options, ProducerOptions, Worker, WorkerOptions, wire::ErrorCode};
-
-use crate::fake::{Bus, Kind, refuse};
+use arqon_test_support::fake::{Bus, Kind, refuse};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -6,12 +6,12 @@ use std::{
 };
 
 use arqon_proto::{
-    Batch, BatchBuilder, DecodeError, Judged, ProducerStamp, Record, records,
+    Batch, BatchBuilder, BatchVerdict, DecodeError, ProducerStamp, Record, records,
     wire::{self, PolicyState},
 };
 use bytes::Bytes;
 
-use crate::{EngineFailure, Event, Judgement, Policy, Verdict};
+use crate::{EngineFailure, Evaluation, Event, Policy, Verdict};
 
 /// The whole batch is blocked if it exceeds either limit: total time, or time on evaluations that were aborted.
 const BATCH_TIME_MAX: Duration = Duration::from_secs(5);
@@ -33,7 +33,7 @@ impl Tally {
     const VERDICTS: [wire::Verdict; 4] =
         [wire::Verdict::Allow, wire::Verdict::AllowWithRedaction, wire::Verdict::Block, wire::Verdict::Quarantine];
 
-    fn add(&mut self, evaluation: &Judgement) {
+    fn add(&mut self, evaluation: &Evaluation) {
         let index = match evaluation.verdict {
             Verdict::Allow => 0,
             Verdict::Redact(_) => 1,
@@ -68,7 +68,12 @@ impl Tally {
 
 /// Evaluates each event of `batch`. Also returns the time spent on evaluations that ran out of fuel or time. Blocks the
 /// thread for at most [`BATCH_TIME_MAX`] plus one evaluation.
-pub(crate) fn evaluate_batch(policy: &Policy, state: &PolicyState, topic: &str, batch: &Batch) -> (Judged, Duration) {
+pub(crate) fn evaluate_batch(
+    policy: &Policy,
+    state: &PolicyState,
+    topic: &str,
+    batch: &Batch,
+) -> (BatchVerdict, Duration) {
     let count = batch.header.record_count;
     let started_at = Instant::now();
     let mut tally = Tally::default();
@@ -80,7 +85,7 @@ pub(crate) fn evaluate_batch(policy: &Policy, state: &PolicyState, topic: &str, 
             return Err(Abort::TimedOut);
         }
         let event = Event::of(topic, &record);
-        let evaluation = policy.try_judge(&state.tenant, &event).map_err(Abort::Engine)?;
+        let evaluation = policy.try_evaluate(&state.tenant, &event).map_err(Abort::Engine)?;
         let duration = started_at.elapsed() - spent;
         spent += duration;
         if policy.hit_limit(&event, &evaluation, duration) {
@@ -103,10 +108,10 @@ pub(crate) fn evaluate_batch(policy: &Policy, state: &PolicyState, topic: &str, 
         Ok(()) => {}
         Err(Abort::TimedOut) => {
             let reason = format!("evaluating {count} events took too long; publish smaller batches");
-            return (Judged::unjudged(state, count, reason), wasted);
+            return (BatchVerdict::unevaluated(state, count, reason), wasted);
         }
-        Err(Abort::Engine(failure)) => return (Judged::engine_failed(failure.0), wasted),
-        Err(Abort::Decode(error)) => return (Judged::unjudged(state, count, error.to_string()), wasted),
+        Err(Abort::Engine(failure)) => return (BatchVerdict::engine_failed(failure.0), wasted),
+        Err(Abort::Decode(error)) => return (BatchVerdict::unevaluated(state, count, error.to_string()), wasted),
     }
     let mut verdicts = tally.into_verdicts(state);
     if !blocked.is_empty() {
@@ -114,11 +119,11 @@ pub(crate) fn evaluate_batch(policy: &Policy, state: &PolicyState, topic: &str, 
         verdicts.retain(|summary| matches!(summary.verdict(), wire::Verdict::Block | wire::Verdict::Quarantine));
     }
     if !blocked.is_empty() || redacted.is_empty() {
-        return (Judged { blocked, verdicts, ..Judged::default() }, wasted);
+        return (BatchVerdict { blocked, verdicts, ..BatchVerdict::default() }, wasted);
     }
     let outcome = match rebuild(batch, redacted) {
-        Ok(changed) => Judged { batch: Some(changed), verdicts, ..Judged::default() },
-        Err(error) => Judged::unjudged(state, count, format!("a redacted event cannot be encoded: {error}")),
+        Ok(changed) => BatchVerdict { batch: Some(changed), verdicts, ..BatchVerdict::default() },
+        Err(error) => BatchVerdict::unevaluated(state, count, format!("a redacted event cannot be encoded: {error}")),
     };
     (outcome, wasted)
 }

@@ -18,7 +18,7 @@ use arqon_proto::limits::PAYLOAD_SIZE_MAX;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::{Judgement, Verdict};
+use crate::{Evaluation, Verdict};
 
 /// Prefixes that mark a rule name as deny-style.
 const DENY_PREFIXES: [&str; 5] = ["deny", "denied", "violation", "block", "reject"];
@@ -35,14 +35,14 @@ struct ResultEntry<'a> {
 }
 
 /// The verdict in a result set of `rule`.
-pub(crate) fn read(results: &[u8], rule: &str) -> Judgement {
+pub(crate) fn read(results: &[u8], rule: &str) -> Evaluation {
     match serde_json::from_slice::<Vec<ResultEntry<'_>>>(results) {
         Ok(entries) => match entries.as_slice() {
-            [] => Judgement::block(format!("{rule} is undefined for this event")),
+            [] => Evaluation::block(format!("{rule} is undefined for this event")),
             [entry] => value(entry.result, denies(rule), rule),
-            _ => Judgement::block(format!("{rule} has more than one result")),
+            _ => Evaluation::block(format!("{rule} has more than one result")),
         },
-        Err(_) => Judgement::block(format!("the result of {rule} is not valid JSON")),
+        Err(_) => Evaluation::block(format!("the result of {rule} is not valid JSON")),
     }
 }
 
@@ -51,36 +51,36 @@ fn denies(rule: &str) -> bool {
     DENY_PREFIXES.iter().any(|prefix| name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix)))
 }
 
-fn value(result: &RawValue, denies: bool, rule: &str) -> Judgement {
+fn value(result: &RawValue, denies: bool, rule: &str) -> Evaluation {
     let text = result.get();
     if let Ok(flag) = text.parse::<bool>() {
         let verdict = if flag == denies { Verdict::Block } else { Verdict::Allow };
         let details = if verdict == Verdict::Block { vec![format!("{rule} is {flag}")] } else { Vec::new() };
-        return Judgement::new(verdict, details);
+        return Evaluation::new(verdict, details);
     }
     if let Ok(members) = serde_json::from_str::<Vec<&RawValue>>(text) {
         let verdict = if members.is_empty() { Verdict::Allow } else { Verdict::Block };
         // Sets are unordered.
         let mut reasons: Vec<_> = members.into_iter().map(reason).collect();
         reasons.sort();
-        return Judgement::new(verdict, reasons);
+        return Evaluation::new(verdict, reasons);
     }
     if let Ok(object) = serde_json::from_str::<Object<'_>>(text) {
         return decision(&object).unwrap_or_else(|| unrecognized(text, rule));
     }
     match serde_json::from_str::<String>(text).ok().and_then(|name| parse_verdict(&name, None)) {
-        Some(verdict) => Judgement::new(verdict, Vec::new()),
+        Some(verdict) => Evaluation::new(verdict, Vec::new()),
         None => unrecognized(text, rule),
     }
 }
 
-fn unrecognized(text: &str, rule: &str) -> Judgement {
+fn unrecognized(text: &str, rule: &str) -> Evaluation {
     let excerpt = &text[..text.floor_char_boundary(EXCERPT_SIZE_MAX)];
-    Judgement::block(format!("{rule} returned {excerpt}, which is not a verdict"))
+    Evaluation::block(format!("{rule} returned {excerpt}, which is not a verdict"))
 }
 
 /// Reads a decision object, or a package that contains decision rules.
-fn decision(object: &Object<'_>) -> Option<Judgement> {
+fn decision(object: &Object<'_>) -> Option<Evaluation> {
     let mut reasons: Vec<String> =
         REASON_KEYS.iter().filter_map(|name| object.get(*name)).flat_map(|it| all(it)).collect();
     let mut denied = false;
@@ -92,7 +92,7 @@ fn decision(object: &Object<'_>) -> Option<Judgement> {
         }
     }
     if denied {
-        return Some(Judgement::new(Verdict::Block, reasons));
+        return Some(Evaluation::new(Verdict::Block, reasons));
     }
     let payload = object.get("payload").copied();
     if let Some(verdict) = object.get("verdict") {
@@ -100,23 +100,23 @@ fn decision(object: &Object<'_>) -> Option<Judgement> {
         return Some(match parse_verdict(&name, payload) {
             Some(Verdict::Redact(payload)) if payload.len() > PAYLOAD_SIZE_MAX => {
                 let size = payload.len();
-                Judgement::block(format!("the redacted payload is {size} bytes, the limit is {PAYLOAD_SIZE_MAX}"))
+                Evaluation::block(format!("the redacted payload is {size} bytes, the limit is {PAYLOAD_SIZE_MAX}"))
             }
-            Some(verdict) => Judgement::new(verdict, reasons),
+            Some(verdict) => Evaluation::new(verdict, reasons),
             None if name.eq_ignore_ascii_case("ALLOW_WITH_REDACTION") => {
-                Judgement::block("ALLOW_WITH_REDACTION requires a payload")
+                Evaluation::block("ALLOW_WITH_REDACTION requires a payload")
             }
             None => return None,
         });
     }
     let allow = object.get("allow").or_else(|| object.get("allowed"))?;
     match (allow.get(), payload) {
-        ("true", None) => Some(Judgement::new(Verdict::Allow, reasons)),
+        ("true", None) => Some(Evaluation::new(Verdict::Allow, reasons)),
         ("false", _) => {
             if reasons.is_empty() {
                 reasons.push("allow is false".to_owned());
             }
-            Some(Judgement::new(Verdict::Block, reasons))
+            Some(Evaluation::new(Verdict::Block, reasons))
         }
         _ => None,
     }
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     fn evaluate(rule: &str, result: &str) -> (Verdict, String) {
-        let Judgement { verdict, reasons, .. } = read(format!(r#"[{{"result":{result}}}]"#).as_bytes(), rule);
+        let Evaluation { verdict, reasons, .. } = read(format!(r#"[{{"result":{result}}}]"#).as_bytes(), rule);
         (verdict, reasons.join("; "))
     }
 

@@ -20,7 +20,7 @@ pub enum Verdict {
 
 /// A verdict, with its reasons and cost.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Judgement {
+pub struct Evaluation {
     /// What happens to the event.
     pub verdict: Verdict,
     /// The reasons given by the policy, or a description of its failure.
@@ -29,7 +29,7 @@ pub struct Judgement {
     pub fuel: u64,
 }
 
-impl Judgement {
+impl Evaluation {
     pub(crate) fn new(verdict: Verdict, reasons: Vec<String>) -> Self {
         let mut reasons = reasons;
         reasons.truncate(REASON_COUNT_MAX);

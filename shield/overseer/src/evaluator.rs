@@ -7,7 +7,7 @@ use std::{
 };
 
 use arqon_proto::{
-    Batch, Judged, PolicyError, policy_mark, unpack_module,
+    Batch, BatchVerdict, PolicyError, policy_fingerprint, unpack_module,
     wire::{PolicyInput, PolicyState},
 };
 use tokio::{
@@ -40,7 +40,7 @@ static PERMIT_COUNT: LazyLock<usize> =
 
 /// Evaluates batches against the policies of all tenants.
 #[derive(Default)]
-pub struct Court {
+pub struct Evaluator {
     cache: Mutex<HashMap<String, Arc<CachedPolicy>>>,
     /// Limits concurrent evaluations for each tenant that has one running.
     permits: Mutex<HashMap<String, Arc<Semaphore>>>,
@@ -93,7 +93,7 @@ fn compile(state: &PolicyState) -> Result<Policy, PolicyError> {
     Policy::new(&module, &settings).map_err(|error| error.0)
 }
 
-impl Court {
+impl Evaluator {
     /// Checks that the policy can be loaded.
     ///
     /// # Errors
@@ -108,10 +108,10 @@ impl Court {
     }
 
     /// Evaluates a policy on the events of `batch`, which are being published to `topic`.
-    pub async fn judge(&self, state: Arc<PolicyState>, topic: &str, batch: Batch) -> Judged {
+    pub async fn evaluate(&self, state: Arc<PolicyState>, topic: &str, batch: Batch) -> BatchVerdict {
         let cached = self.cached(&state);
         let outcome = self.schedule(cached.clone(), state.clone(), topic, batch).await;
-        if let Some(reason) = outcome.unjudged.as_ref().filter(|_| outcome.is_engine_failure()) {
+        if let Some(reason) = outcome.unevaluated.as_ref().filter(|_| outcome.is_engine_failure()) {
             self.handle_failure(&cached, &state, reason);
         }
         outcome
@@ -131,23 +131,31 @@ impl Court {
         policies.iter().filter_map(|cached| cached.policy.get()).for_each(Policy::drop_idle_instances);
     }
 
-    async fn schedule(&self, cached: Arc<CachedPolicy>, state: Arc<PolicyState>, topic: &str, batch: Batch) -> Judged {
+    async fn schedule(
+        &self,
+        cached: Arc<CachedPolicy>,
+        state: Arc<PolicyState>,
+        topic: &str,
+        batch: Batch,
+    ) -> BatchVerdict {
         let count = batch.header.record_count;
         let policy = match cached.policy(&state).await {
             Ok(policy) => policy,
             // The module loaded when it was added, so a failure now says nothing about the events.
-            Err(PolicyError::Module(reason) | PolicyError::Engine(reason)) => return Judged::engine_failed(reason),
+            Err(PolicyError::Module(reason) | PolicyError::Engine(reason)) => {
+                return BatchVerdict::engine_failed(reason);
+            }
         };
         let requested_at = Instant::now();
         let Ok(permit) = timeout(WAIT_MAX, self.permit(&cached, &state.tenant)).await else {
             // High load is no reason to block the events.
             return match cached.paused_after(requested_at) {
-                Some(_) => Judged::unjudged(
+                Some(_) => BatchVerdict::unevaluated(
                     &state,
                     count,
                     "the policy is suspended, because it exceeded its step or time limit",
                 ),
-                None => Judged::put_off(),
+                None => BatchVerdict::deferred(),
             };
         };
         let topic = topic.to_owned();
@@ -164,12 +172,12 @@ impl Court {
         if count <= INLINE_COUNT_MAX && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
             return block_in_place(evaluate);
         }
-        spawn_blocking(evaluate).await.unwrap_or_else(|error| Judged::engine_failed(error.to_string()))
+        spawn_blocking(evaluate).await.unwrap_or_else(|error| BatchVerdict::engine_failed(error.to_string()))
     }
 
     fn cached(&self, state: &PolicyState) -> Arc<CachedPolicy> {
         // Tenants that use the same module must not share instances.
-        let key = format!("{}/{}", state.tenant, policy_mark(state));
+        let key = format!("{}/{}", state.tenant, policy_fingerprint(state));
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         if cache.len() >= CACHED_COUNT_MAX && !cache.contains_key(&key) {
             let requested_at =

@@ -3,12 +3,12 @@
 //!
 //! ```text
 //! module -- Policy::new --> compiled once --+-- opa: input as JSON -> JSON result -> decision ---+
-//!                                           |                                                    +--> Judgement
+//!                                           |                                                    +--> Evaluation
 //! event -- evaluate --> tenant's instance --+-- transform: record in -> records out -------------+
 //! ```
 //!
 //! A guest has no access to files, the network, a clock, randomness or the environment. Its fuel, time and memory are
-//! limited, and any guest failure blocks the event. An engine failure is not a verdict: see [`Policy::try_judge`].
+//! limited, and any guest failure blocks the event. An engine failure is not a verdict: see [`Policy::try_evaluate`].
 //!
 //! ```no_run
 //! use arqon_overseer::{Event, Policy, Settings, Verdict};
@@ -32,7 +32,7 @@ mod policy;
 mod transform;
 mod wasi;
 
-pub use evaluation::{Judgement, Verdict};
-pub use evaluator::Court;
+pub use evaluation::{Evaluation, Verdict};
+pub use evaluator::Evaluator;
 pub use event::Event;
 pub use policy::{EngineFailure, Input, LoadError, Policy, Settings};

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use wasmtime::Module;
 
 use crate::engine::{Limits, classify, engine};
-use crate::{Event, Judgement, Verdict, bundle::Bundle, decision, opa, transform};
+use crate::{Evaluation, Event, Verdict, bundle::Bundle, decision, opa, transform};
 
 /// Compilation takes a few seconds per megabyte.
 const MODULE_SIZE_MAX: usize = 4 << 20;
@@ -104,7 +104,7 @@ impl Policy {
     }
 
     /// Whether the evaluation of `event`, which lasted `elapsed`, ran out of fuel or time.
-    pub(crate) fn hit_limit(&self, event: &Event<'_>, evaluation: &Judgement, elapsed: Duration) -> bool {
+    pub(crate) fn hit_limit(&self, event: &Event<'_>, evaluation: &Evaluation, elapsed: Duration) -> bool {
         let Limits { fuel, time_ms, .. } = self.0.limits.with_payload(event.payload.len());
         evaluation.verdict == Verdict::Block
             && (evaluation.fuel >= fuel || elapsed >= Duration::from_millis(time_ms.into()))
@@ -112,19 +112,19 @@ impl Policy {
 
     /// Evaluates an event of `tenant`. Blocks the thread for a bounded time, typically a few microseconds.
     ///
-    /// An engine failure blocks the event. Callers that report verdicts use [`Policy::try_judge`].
+    /// An engine failure blocks the event. Callers that report verdicts use [`Policy::try_evaluate`].
     #[must_use]
-    pub fn evaluate(&self, tenant: &str, event: &Event<'_>) -> Judgement {
-        self.try_judge(tenant, event).unwrap_or_else(|failure| Judgement::block(failure.to_string()))
+    pub fn evaluate(&self, tenant: &str, event: &Event<'_>) -> Evaluation {
+        self.try_evaluate(tenant, event).unwrap_or_else(|failure| Evaluation::block(failure.to_string()))
     }
 
     /// As [`Policy::evaluate`].
     ///
     /// # Errors
     /// The engine failed and there is no verdict. The event must not be written, and a retry may succeed.
-    pub fn try_judge(&self, tenant: &str, event: &Event<'_>) -> Result<Judgement, EngineFailure> {
+    pub fn try_evaluate(&self, tenant: &str, event: &Event<'_>) -> Result<Evaluation, EngineFailure> {
         contain_panic(|| self.run(tenant, event)).or_else(|error| match error {
-            PolicyError::Module(reason) => Ok(Judgement::block(reason)),
+            PolicyError::Module(reason) => Ok(Evaluation::block(reason)),
             PolicyError::Engine(reason) => Err(EngineFailure(reason)),
         })
     }
@@ -136,14 +136,14 @@ impl Policy {
         }
     }
 
-    fn run(&self, tenant: &str, event: &Event<'_>) -> Result<Judgement, PolicyError> {
+    fn run(&self, tenant: &str, event: &Event<'_>) -> Result<Evaluation, PolicyError> {
         let limits = &self.0.limits.with_payload(event.payload.len());
         match &self.0.guest {
             Guest::Transform(program) => program.evaluate(event, limits),
             Guest::Opa { program, is_reusable, idle_pool } => {
                 // OPA returns the same empty result for "undefined" and for input that it cannot parse.
                 let Ok(payload) = serde_json::from_slice::<&RawValue>(event.payload) else {
-                    return Ok(Judgement::block("the payload is not valid JSON, which OPA policies require"));
+                    return Ok(Evaluation::block("the payload is not valid JSON, which OPA policies require"));
                 };
                 let input = match self.0.input {
                     Input::Event => Cow::Owned(event.document(tenant, payload)),
@@ -153,13 +153,13 @@ impl Policy {
                 let (result, fuel) = guest.query(program, input.as_bytes(), limits);
                 let evaluation = match result {
                     Ok(results) => decision::read(results, program.rule()),
-                    Err(PolicyError::Module(reason)) => return Ok(Judgement { fuel, ..Judgement::block(reason) }),
+                    Err(PolicyError::Module(reason)) => return Ok(Evaluation { fuel, ..Evaluation::block(reason) }),
                     Err(failure) => return Err(failure),
                 };
                 if *is_reusable && guest.growth() <= IDLE_GROWTH_MAX {
                     release(idle_pool, tenant, guest);
                 }
-                Ok(Judgement { fuel, ..evaluation })
+                Ok(Evaluation { fuel, ..evaluation })
             }
         }
     }

@@ -15,7 +15,7 @@ use arqon_proto::PolicyError;
 use wasmtime::{Caller, InstancePre, Linker, Memory, Module, Store};
 
 use crate::engine::{Limits, MemoryLimiter, charge, classify, engine};
-use crate::{Event, Judgement, Verdict, wasi};
+use crate::{Evaluation, Event, Verdict, wasi};
 
 const MODULE: &str = "redpanda_transform";
 const QUARANTINE: &str = "quarantine";
@@ -86,7 +86,7 @@ impl Program {
     }
 
     /// Evaluates an event in a fresh instance.
-    pub(crate) fn evaluate(&self, event: &Event<'_>, limits: &Limits) -> Result<Judgement, PolicyError> {
+    pub(crate) fn evaluate(&self, event: &Event<'_>, limits: &Limits) -> Result<Evaluation, PolicyError> {
         let (outcome, host, fuel) = self.run(Some(encode(event)), limits)?;
         let mut reasons = host.reasons();
         let verdict = match (outcome, host.written.as_slice()) {
@@ -102,7 +102,7 @@ impl Program {
         if verdict == Verdict::Block && reasons.is_empty() {
             reasons.push("the policy wrote no record".to_owned());
         }
-        Ok(Judgement { fuel, ..Judgement::new(verdict, reasons) })
+        Ok(Evaluation { fuel, ..Evaluation::new(verdict, reasons) })
     }
 
     /// Runs a guest until it asks for more than `input`. The outer error is the engine's, the inner one the guest's.

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use arqon_overseer::{Court, Event, Input, Policy, Settings, Verdict};
+use arqon_overseer::{Evaluator, Event, Input, Policy, Settings, Verdict};
 use arqon_proto::{
     BatchBuilder, Compression, Record, pack_module,
     wire::{ErrorCode, PolicyInput, PolicyState},
@@ -44,27 +44,27 @@ async fn many_instances_fit_and_running_out_of_address_space_is_not_a_verdict() 
     // Each tenant gets an instance of its own, which is kept.
     let policy = Policy::new(PULSES, &Settings { input: Input::Payload, ..Settings::default() }).unwrap();
     for tenant in 0..32 {
-        assert_eq!(policy.try_judge(&format!("tenant-{tenant}"), &event).unwrap().verdict, Verdict::Allow);
+        assert_eq!(policy.try_evaluate(&format!("tenant-{tenant}"), &event).unwrap().verdict, Verdict::Allow);
     }
 
     // There is address space for an instance, but not for its memory to grow.
     let growing = Policy::new(&wat::parse_str(GROWING).unwrap(), &Settings::default()).unwrap();
     leave_free(16 << 20);
-    let failed = growing.try_judge("acme", &event);
+    let failed = growing.try_evaluate("acme", &event);
     limit_to(LIMIT);
     assert!(failed.unwrap_err().to_string().contains("mmap"));
-    assert_eq!(growing.try_judge("acme", &event).unwrap().reasons, ["the policy wrote no record"]);
+    assert_eq!(growing.try_evaluate("acme", &event).unwrap().reasons, ["the policy wrote no record"]);
 
     // There is no address space for an instance.
     let module = pack_module(PULSES).unwrap();
     let state = Arc::new(PolicyState { module, input: PolicyInput::Payload.into(), ..Default::default() });
-    let evaluator = Court::default();
+    let evaluator = Evaluator::default();
     evaluator.check(state.clone()).await.unwrap();
     let mut builder = BatchBuilder::new();
     builder.push(&Record { payload: GOOD.into(), ..Record::default() }).unwrap();
     let batch = builder.build(Compression::None, None);
     leave_free(6 << 20);
-    let failed = evaluator.judge(state.clone(), "pulses", batch.clone()).await;
+    let failed = evaluator.evaluate(state.clone(), "pulses", batch.clone()).await;
     let not_loaded = Policy::new(&wat::parse_str(GROWING).unwrap(), &Settings::default());
     limit_to(LIMIT);
     assert!(not_loaded.unwrap_err().is_engine_failure());
@@ -72,5 +72,5 @@ async fn many_instances_fit_and_running_out_of_address_space_is_not_a_verdict() 
     let refusal = failed.refusal("pulses").unwrap();
     assert_eq!(refusal.code(), ErrorCode::Overloaded);
     assert!(refusal.message.contains("the policy engine failed"), "{}", refusal.message);
-    assert_eq!(evaluator.judge(state, "pulses", batch).await.refusal("pulses"), None);
+    assert_eq!(evaluator.evaluate(state, "pulses", batch).await.refusal("pulses"), None);
 }

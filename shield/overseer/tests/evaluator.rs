@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arqon_overseer::Court;
+use arqon_overseer::Evaluator;
 use arqon_proto::{
     Batch, BatchBuilder, Compression, ProducerStamp, Record, pack_module, records,
     wire::{PolicyInput, PolicyState, Verdict},
@@ -38,7 +38,7 @@ fn batch(payloads: &[&'static str]) -> Batch {
 async fn blocked_batch_lists_the_offending_events_and_reasons() {
     let policy = policy("acme", PULSES, "", PolicyInput::Payload);
     let good = r#"{"device":"speaker","volts":1,"amperes":0.1,"seconds":1}"#;
-    let outcome = Court::default().judge(policy, "nvm.jobs", batch(&[good, "{}", good, "no json"])).await;
+    let outcome = Evaluator::default().evaluate(policy, "nvm.jobs", batch(&[good, "{}", good, "no json"])).await;
     let blocked: Vec<_> = outcome.blocked.iter().map(|blocked| (blocked.record, &*blocked.reasons[0])).collect();
     assert_eq!(blocked[0], (1, "a pulse names its device"));
     assert_eq!((blocked.len(), blocked[1].0), (2, 3));
@@ -50,7 +50,7 @@ async fn blocked_batch_lists_the_offending_events_and_reasons() {
 async fn redaction_keeps_the_producer_and_sequence_numbers() {
     let policy = policy("acme", PROMPTS, "studio/prompts/verdict", PolicyInput::Event);
     let sent = batch(&[r#"{"prompt":"a cat"}"#, r#"{"prompt":"card 4111 1111 1111 1111","size":12345678901234567}"#]);
-    let outcome = Court::default().judge(policy, "x", sent.clone()).await;
+    let outcome = Evaluator::default().evaluate(policy, "x", sent.clone()).await;
     assert!(outcome.blocked.is_empty(), "{outcome:?}");
     let written = outcome.batch.unwrap();
     let identity = |batch: &Batch| {
@@ -73,18 +73,18 @@ async fn redaction_keeps_the_producer_and_sequence_numbers() {
 async fn largest_payload_gets_enough_fuel() {
     let policy = policy("acme", PROMPTS, "studio/prompts/verdict", PolicyInput::Event);
     let large = format!(r#"{{"prompt":"{}"}}"#, "a cat ".repeat(170_000));
-    let outcome = Court::default().judge(policy, "x", batch(&[large.leak()])).await;
+    let outcome = Evaluator::default().evaluate(policy, "x", batch(&[large.leak()])).await;
     assert_eq!(outcome.refusal("prompts"), None);
 }
 
 /// While many batches wait for a policy that loops forever, other policies still return verdicts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn looping_policy_blocks_its_events_without_starving_other_policies() {
-    let evaluator = Arc::new(Court::default());
+    let evaluator = Arc::new(Evaluator::default());
     let endless = policy("busy", BUSY, "", PolicyInput::Payload);
     let evaluate = |policy: &Arc<PolicyState>, payload| {
         let (evaluator, policy) = (evaluator.clone(), policy.clone());
-        async move { evaluator.judge(policy, "x", batch(&[payload])).await }
+        async move { evaluator.evaluate(policy, "x", batch(&[payload])).await }
     };
     let mut stuck: JoinSet<_> = (0..20).map(|_| evaluate(&endless, "{}")).collect();
     let good = ["acme", "busy"].map(|tenant| policy(tenant, PULSES, "", PolicyInput::Payload));

@@ -3,14 +3,13 @@
 use arqon_proto::wire;
 use arqon_sdk::{Client, Options};
 use arqon_shield::{Auth, Config, Limits, Shield, Spine, Tls};
+use arqon_test_support::cluster::{Cluster, TIMEOUT, authorized, until};
 use futures_util::StreamExt;
 use tokio::time::timeout;
 use tokio_tungstenite::{
     connect_async,
     tungstenite::{Message, client::IntoClientRequest},
 };
-
-use crate::support::{Cluster, PATIENCE, authorized, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shield_needs_no_keys_and_ends_connections_whose_token_is_revoked() {
@@ -27,7 +26,7 @@ async fn a_shield_needs_no_keys_and_ends_connections_whose_token_is_revoked() {
         auth: Auth::default(),
         tls: Tls::default(),
         spine: Spine { token_file: Some(token_file) },
-        limits: Limits { handshake_ms: PATIENCE.as_millis() as u64, ..Limits::default() },
+        limits: Limits { handshake_ms: TIMEOUT.as_millis() as u64, ..Limits::default() },
     })
     .await
     .unwrap();
@@ -51,7 +50,7 @@ async fn a_shield_needs_no_keys_and_ends_connections_whose_token_is_revoked() {
     let revoke = wire::RevokeTokensRequest { id: "7".into(), ..Default::default() };
     cluster.control(0).await.revoke_tokens(authorized(revoke, &cluster.admin())).await.unwrap();
     for socket in [&mut page, &mut connect().await] {
-        let Message::Close(Some(close)) = timeout(PATIENCE, socket.next()).await.unwrap().unwrap().unwrap() else {
+        let Message::Close(Some(close)) = timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap() else {
             panic!("the token is revoked")
         };
         assert_eq!((u16::from(close.code), close.reason.as_str()), (4402, "the token was revoked"));

@@ -2,6 +2,10 @@
 
 use arqon_proto::{decode_frame, encode_frame, wire};
 use arqon_shield::{Auth, Config, Limits, Shield, Spine, Tls};
+use arqon_test_support::{
+    cluster::{Cluster, TIMEOUT, until},
+    operations::{TOKENS, frames, mint, prepare},
+};
 use futures_util::{SinkExt, StreamExt};
 use tokio::time::timeout;
 use tokio_tungstenite::{
@@ -9,11 +13,6 @@ use tokio_tungstenite::{
     tungstenite::{Message, client::IntoClientRequest},
 };
 use wire::{ErrorCode, frame::Body};
-
-use crate::{
-    operations::{TOKENS, frames, mint, prepare},
-    support::{Cluster, PATIENCE, until},
-};
 
 /// Frames that only nodes accept.
 const NODES_ONLY: [&str; 4] =
@@ -34,7 +33,7 @@ async fn every_frame_is_allowed_to_exactly_the_expected_tokens() {
         auth: Auth::default(),
         tls: Tls::default(),
         spine: Spine { token_file: Some(token_file) },
-        limits: Limits { handshake_ms: PATIENCE.as_millis() as u64, ..Limits::default() },
+        limits: Limits { handshake_ms: TIMEOUT.as_millis() as u64, ..Limits::default() },
     })
     .await
     .unwrap();
@@ -53,7 +52,7 @@ async fn every_frame_is_allowed_to_exactly_the_expected_tokens() {
             let frame = encode_frame(&wire::Frame { request_id: 1, body: Some(body) }, 0).unwrap();
             socket.send(Message::Binary(frame)).await.unwrap();
             loop {
-                if let Message::Binary(answer) = timeout(PATIENCE, socket.next()).await.unwrap().unwrap().unwrap() {
+                if let Message::Binary(answer) = timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap() {
                     let answer = decode_frame::<wire::Frame>(answer).unwrap().0.body;
                     return !matches!(answer, Some(Body::Error(error)) if error.code() == ErrorCode::AuthorizationDenied);
                 }

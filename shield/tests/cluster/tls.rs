@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use arqon_sdk::{Client, ConsumerOptions, From, NewEvent, Options, ProducerOptions};
 use arqon_shield::{Auth, AuthKey, Config, Limits, Shield, Spine, Tls};
-
-use crate::support::{Certificates, Cluster};
+use arqon_test_support::cluster::{Certificates, Cluster};
 
 /// A timeout that no test reaches.
-const LONG_MS: u64 = crate::support::PATIENCE.as_millis() as u64;
+const LONG_MS: u64 = arqon_test_support::cluster::TIMEOUT.as_millis() as u64;
 
 async fn shield(cluster: &Cluster, brokers_ca: bool, request_ms: u64) -> Shield {
     let node = &cluster.configs[0];
@@ -37,7 +36,8 @@ async fn shield(cluster: &Cluster, brokers_ca: bool, request_ms: u64) -> Shield 
 fn options(cluster: &Cluster, shield: &Shield, scheme: &str, ca: Option<&str>) -> Options {
     let mut options = Options::new([format!("{scheme}://{}", shield.address())], cluster.admin());
     options.ca = ca.map(|ca| ca.as_bytes().to_vec());
-    (options.request_timeout, options.connect_timeout) = (crate::support::PATIENCE, crate::support::PATIENCE);
+    (options.request_timeout, options.connect_timeout) =
+        (arqon_test_support::cluster::TIMEOUT, arqon_test_support::cluster::TIMEOUT);
     options
 }
 
@@ -55,7 +55,7 @@ async fn events_flow_with_tls_on_both_sides_of_the_shield() {
     cluster.create(0, "events", 1).await.unwrap();
     let shield = shield(&cluster, true, LONG_MS).await;
     assert!(shield.is_secure());
-    assert!(refused(&cluster, &shield, "wss", None).await.contains("TLS needs the certificate of the CA"));
+    assert!(refused(&cluster, &shield, "wss", None).await.contains("TLS needs a CA certificate"));
     let error = refused(&cluster, &shield, "wss", Some(&theirs.ca)).await;
     assert!(error.contains("TLS handshake: invalid peer certificate"), "{error}");
     let error = refused(&cluster, &shield, "ws", Some(&ours.ca)).await;

@@ -14,7 +14,7 @@ use std::{
 use arqon_proto::{Need, Needs, Session, TopicClass, Verb, wire};
 
 use crate::{
-    error::{Error, Why, error},
+    error::{Error, ErrorKind, error},
     identity::Identity,
     routing::Router,
 };
@@ -33,7 +33,7 @@ pub(crate) fn authorize(session: &Session, request: &impl Needs) -> Result<(), E
     }
     let shown: String = need.topic().chars().take(200).collect();
     let message = need.refusal(&shown);
-    Err(error(Why::Denied, message).about(shown))
+    Err(error(ErrorKind::Denied, message).about(shown))
 }
 
 /// The tokens of one client connection.
@@ -169,7 +169,7 @@ impl WorkerAccess {
 
 fn denied(jobs: &str, results: &str) -> Error {
     let message = format!("the token does not allow publish:{results}, which a worker of {jobs} needs for its results");
-    error(Why::Denied, message).about(results)
+    error(ErrorKind::Denied, message).about(results)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_expressions::{Expression, Wants};
+use arqon_expressions::{Expression, ResultType};
 use arqon_proto::{Need, Session, Verb, wire};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -19,7 +19,7 @@ use super::{Listing, authorize, listing::has_current_metadata};
 use crate::{
     cluster::Health,
     error::{Error, invalid},
-    metadata::{current, derives},
+    metadata::{current, is_broker_edge},
     operators::Operators,
     routing::{Router, statuses::PartitionStatuses},
 };
@@ -28,6 +28,7 @@ use crate::{
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 const PROPAGATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Serves client requests for circuits.
 pub(crate) struct CircuitApi {
     pub(super) router: Arc<Router>,
     pub(super) statuses: PartitionStatuses,
@@ -74,7 +75,7 @@ impl CircuitApi {
         for edge in earlier.iter().flat_map(|circuit| &circuit.edges).chain(&edges) {
             check_expressions(edge)?;
             job_options::check(&published.state, &session.tenant, edge)?;
-            if derives(edge) {
+            if is_broker_edge(edge) {
                 authorize(session, &Need::Topic(Verb::Subscribe, &edge.from))?;
                 authorize(session, &Need::Topic(Verb::Publish, &edge.to))?;
             }
@@ -227,7 +228,7 @@ impl CircuitApi {
             let Ok(circuit) = published.state.circuit(&session.tenant, name) else { return Vec::new() };
             let sources = self.topic_statuses(session, circuit, |spec| [&spec.from]).await;
             let (mut late, mut stopped) = (Vec::new(), Vec::new());
-            for spec in current(circuit).edges.iter().filter(|spec| derives(spec)) {
+            for spec in current(circuit).edges.iter().filter(|spec| is_broker_edge(spec)) {
                 let wanted = circuit.edges.iter().find(|edge| edge.name == spec.name);
                 let (Some(wanted), Some(source)) = (wanted, sources.get(&*spec.from)) else { continue };
                 let reported = source.leaders.iter().flat_map(|leader| &leader.edges);
@@ -261,7 +262,7 @@ impl CircuitApi {
         circuit: &'a CircuitState,
         topics: fn(&EdgeSpec) -> [&String; N],
     ) -> BTreeMap<&'a str, SourceStatus> {
-        let edges = current(circuit).edges.iter().filter(|spec| derives(spec));
+        let edges = current(circuit).edges.iter().filter(|spec| is_broker_edge(spec));
         let names: BTreeSet<&str> = edges.flat_map(topics).map(String::as_str).collect();
         let calls = names.into_iter().map(|name| async move {
             let topic = self.router.current_topic(&session.tenant, name).ok()?;
@@ -274,8 +275,9 @@ impl CircuitApi {
     /// Warnings about edges that are valid but may behave unexpectedly.
     fn warnings(&self, session: &Session, edges: &[EdgeSpec]) -> Vec<String> {
         let alive = self.operators.list(&session.tenant);
-        let is_served =
-            |edge: &&EdgeSpec| derives(edge) || alive.iter().any(|operator| operator.live && serves(operator, edge));
+        let is_served = |edge: &&EdgeSpec| {
+            is_broker_edge(edge) || alive.iter().any(|operator| operator.live && serves(operator, edge))
+        };
         let idle = edges.iter().filter(|edge| !is_served(edge));
         let line = |edge: &EdgeSpec| {
             format!(
@@ -306,11 +308,14 @@ impl CircuitApi {
 /// # Errors
 /// VALIDATION_ERROR naming the edge, the field and the position of an invalid expression.
 fn check_expressions(edge: &EdgeSpec) -> Result<(), Error> {
-    let expressions =
-        [("when", &edge.when, Wants::Bool), ("map", &edge.map, Wants::Any), ("key", &edge.key, Wants::Key)];
+    let expressions = [
+        ("when", &edge.when, ResultType::Bool),
+        ("map", &edge.map, ResultType::Any),
+        ("key", &edge.key, ResultType::Key),
+    ];
     for (field, source, wants) in expressions.into_iter().filter(|(_, source, _)| !source.is_empty()) {
         let path = format!("edges.{}.{field}", edge.name);
-        if !derives(edge) {
+        if !is_broker_edge(edge) {
             return Err(invalid(
                 &path,
                 format!("edge {:?} is run by an operator and cannot have expressions", edge.name),

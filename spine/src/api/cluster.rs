@@ -10,7 +10,7 @@ use wire::metadata_command::Command;
 use super::authorize;
 use crate::{
     cluster::Reports,
-    error::{Error, Why, error, invalid},
+    error::{Error, ErrorKind, error, invalid},
     metadata::{MetadataState, Topic},
     peer::{
         Numbers, call,
@@ -26,6 +26,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(20);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Serves client requests for cluster administration.
 pub(crate) struct ClusterApi {
     pub(super) router: Arc<Router>,
     pub(super) reports: Arc<Reports>,
@@ -48,7 +49,7 @@ impl ClusterApi {
         let served = placements.filter(|at| has_quorum(at, is_reachable));
         let served: HashSet<u64> = served.map(|at| at.group).collect();
         reports.iter_mut().for_each(|(_, report)| report.led.retain(|group| served.contains(group)));
-        let (topic_count, partition_count, leaderless_count) = counts(&published.state, &reports);
+        let (topic_count, partition_count, leaderless_count) = count_partitions(&published.state, &reports);
         let voters = self.router.metadata.group().voters();
         let metadata_leader = self.router.metadata.group().status().leader;
         let metadata_leader = metadata_leader
@@ -120,7 +121,7 @@ impl ClusterApi {
                 "node {node} was removed from the node list but is still a metadata voter, because no quorum has committed \
          the change; keep it running, and bring back the nodes that are down"
             );
-            return Err(error(Why::UnknownOutcome, message).about("node"));
+            return Err(error(ErrorKind::UnknownOutcome, message).about("node"));
         }
         Ok(response)
     }
@@ -191,7 +192,7 @@ impl ClusterApi {
             }
         };
         let late = || format!("node {to} is not the leader of {name} yet; leadership moves once it has caught up");
-        timeout(TRANSFER_TIMEOUT, moved).await.map_err(|_| error(Why::NotLeader(None), late()))?;
+        timeout(TRANSFER_TIMEOUT, moved).await.map_err(|_| error(ErrorKind::NotLeader(None), late()))?;
         Ok(wire::ClusterChangeResponse {})
     }
 
@@ -222,7 +223,7 @@ impl ClusterApi {
         let blockers: Vec<_> = blockers.collect();
         if !blockers.is_empty() {
             let message = format!("the upgrade cannot be finished yet: {}", blockers.join(", "));
-            return Err(error(Why::UpgradeUnfinished, message));
+            return Err(error(ErrorKind::UpgradeUnfinished, message));
         }
         let raised = self.change(Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_NEWEST })).await;
         if raised.is_err()
@@ -252,7 +253,7 @@ impl ClusterApi {
 }
 
 /// Counts topics, partitions, and the partitions that are leaderless according to `reports`.
-fn counts(state: &MetadataState, reports: &[(NodeId, Report)]) -> (u32, u32, u32) {
+fn count_partitions(state: &MetadataState, reports: &[(NodeId, Report)]) -> (u32, u32, u32) {
     let led: HashSet<u64> = reports.iter().flat_map(|(_, report)| report.led.iter().copied()).collect();
     let groups = || state.topics().flat_map(|topic| &topic.partitions);
     let leaderless = groups().filter(|at| !led.contains(&at.group)).count();

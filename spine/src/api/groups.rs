@@ -11,8 +11,8 @@ use wire::{list_offsets::At, reset_consumer_group_request::To};
 
 use super::authorize;
 use crate::{
-    error::{Error, Why, error, invalid, not_found},
-    metadata::{Meant, Topic},
+    error::{Error, ErrorKind, error, invalid, not_found},
+    metadata::{ExpectedTopic, Topic},
     routing::{
         PARTITION_COUNT_MAX, Router,
         leader_requests::{ChangeConsumers, DeleteGroup, FindOffset, ListConsumers, SyncConsumer},
@@ -21,6 +21,7 @@ use crate::{
     },
 };
 
+/// Serves client requests for consumer groups and worker groups.
 pub(crate) struct GroupApi {
     pub(super) router: Arc<Router>,
     pub(super) statuses: PartitionStatuses,
@@ -40,7 +41,7 @@ impl GroupApi {
         let consumers = self.consumer_topic()?;
         let tenant = &session.tenant;
         // Check only the topic id: recovery counts are per partition, and offset commits carry them.
-        let expected = Meant { topic_id: &request.topic_id, partition: u32::MAX, recoveries: 0 };
+        let expected = ExpectedTopic { topic_id: &request.topic_id, partition: u32::MAX, recoveries: 0 };
         self.router.metadata.published().state.check_expected(tenant, &request.topic, expected)?;
         let topic = self.consumable_topic(tenant, &request.topic)?;
         let coordinator = Self::coordinator(&consumers, tenant, &request.group);
@@ -256,7 +257,7 @@ impl GroupApi {
             return Ok(offset);
         }
         let message = format!("the offset is out of range: {name} starts at offset {first} and ends at {end}");
-        Err(error(Why::OutOfRange { log_start: first }, message))
+        Err(error(ErrorKind::OutOfRange { log_start: first }, message))
     }
 }
 

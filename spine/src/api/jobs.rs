@@ -13,7 +13,7 @@ use arqon_proto::{GroupId, Session, wire};
 use super::{Credentials, access::WorkerAccess, authorize};
 use crate::{
     error::Error,
-    metadata::Meant,
+    metadata::ExpectedTopic,
     operators::Operators,
     partition::{Operator, Partition},
     routing::Router,
@@ -42,6 +42,7 @@ impl WorkerConnection {
     }
 }
 
+/// Serves client requests for single jobs.
 pub(crate) struct JobApi {
     pub(super) router: Arc<Router>,
     pub(super) operators: Arc<Operators>,
@@ -64,7 +65,7 @@ impl JobApi {
         self.access.authorize_worker(session, request)?;
         // Look up the partition first: a starting node does not know the operators yet either.
         let expected =
-            Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
+            ExpectedTopic { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
         let partition = self.router.expected_partition(session, &request.topic, expected).map_err(Error::for_poll)?;
         if request.operator_id.is_empty() {
             return Ok((partition, None));
@@ -109,7 +110,7 @@ impl JobApi {
     ) -> Result<wire::JobDescription, Error> {
         authorize(session, &request)?;
         let expected =
-            Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
+            ExpectedTopic { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
         self.router.expected_partition(session, &request.topic, expected)?.describe_job(&request).await
     }
 
@@ -120,7 +121,7 @@ impl JobApi {
     ) -> Result<wire::JobDescription, Error> {
         authorize(session, &request)?;
         let expected =
-            Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
+            ExpectedTopic { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
         self.router.expected_partition(session, &request.topic, expected)?.cancel_job(&request).await
     }
 }

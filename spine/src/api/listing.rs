@@ -8,6 +8,7 @@ use crate::routing::Router;
 
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A response built from local state, and whether that state is known to be current.
 pub(crate) struct Listing<T> {
     pub response: T,
     /// False if the response may be out of date.

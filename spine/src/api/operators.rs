@@ -8,12 +8,13 @@ use wire::metadata_command::Command;
 use super::{Listing, authorize};
 use crate::{
     cluster::Health,
-    error::{Error, Why, error, invalid},
-    metadata::is_of_one_operator,
+    error::{Error, ErrorKind, error, invalid},
+    metadata::has_same_topic_and_operator,
     operators::Operators,
     routing::{Router, statuses::PartitionStatuses},
 };
 
+/// Serves client requests for operators and their promotions.
 pub(crate) struct OperatorApi {
     pub(super) router: Arc<Router>,
     pub(super) statuses: PartitionStatuses,
@@ -52,7 +53,7 @@ impl OperatorApi {
         let published = self.router.metadata.published();
         let of_tenant =
             published.state.promotions().filter(|(tenant, _)| *tenant == session.tenant).map(|(_, known)| known);
-        let last = of_tenant.filter(|known| is_of_one_operator(known, &promotion)).last().cloned();
+        let last = of_tenant.filter(|known| has_same_topic_and_operator(known, &promotion)).last().cloned();
         if !undo {
             let (name, version) = (&promotion.operator_type, &promotion.version);
             if live_operators(&self.operators, &session.tenant, |known| {
@@ -64,7 +65,7 @@ impl OperatorApi {
                     "no worker of {name}@{version} is running; start one before promoting it, or the jobs \
                      will not be processed"
                 );
-                return Err(error(Why::Invalid, message));
+                return Err(error(ErrorKind::Invalid, message));
             }
             promotion.matches_id = matches_id(&self.router, &self.operators, &session.tenant, name, version)?;
         }
@@ -76,9 +77,11 @@ impl OperatorApi {
         if let Some(existing) = last.as_ref().filter(is_same).filter(|_| !undo) {
             return Ok(wire::PromoteOperatorResponse { promotion: Some(existing.clone()) });
         }
-        let renewed = if undo { Vec::new() } else { published.state.promotions_to_renew(&session.tenant)? };
+        // At the limit, a new promotion evicts the oldest. If that is an operator's only promotion, it is submitted
+        // again first, or the operator would fall back to its retired versions.
+        let resubmitted = if undo { Vec::new() } else { published.state.promotions_to_resubmit(&session.tenant)? };
         let promotion = wire::Promotion { time_ms: self.health.now_ms(), ..promotion };
-        for promotion in renewed.into_iter().chain([promotion.clone()]) {
+        for promotion in resubmitted.into_iter().chain([promotion.clone()]) {
             let command = wire::PromoteCommand { tenant: session.tenant.clone(), promotion: Some(promotion), undo };
             self.router.metadata.submit(Command::Promote(command)).await?;
         }

@@ -23,6 +23,7 @@ use crate::{
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 const PROPAGATION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Serves client requests for policies.
 pub(crate) struct PolicyApi {
     pub(super) router: Arc<Router>,
     pub(super) reports: Arc<Reports>,

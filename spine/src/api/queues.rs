@@ -1,4 +1,7 @@
 //! Topic-wide operations on a jobs topic: pausing and resuming queues, and managing dead letters.
+//!
+//! The wire field `group` has two meanings here. In `PauseQueueRequest` and `QueuePause` it is the name of a worker
+//! group. In placements and in requests to a partition leader it is the id of the partition's Raft group.
 
 use std::sync::Arc;
 
@@ -16,6 +19,7 @@ use crate::{
     },
 };
 
+/// Serves client requests for queues and dead letters.
 pub(crate) struct QueueApi {
     pub(super) router: Arc<Router>,
 }
@@ -40,7 +44,8 @@ impl QueueApi {
         let (topic, pause) = (&topic, &pause);
         let calls = (0..topic.partitions.len()).map(|partition| async move {
             let placement = &topic.partitions[partition];
-            let request = wire::PauseRequest { group: placement.group, pause: Some(pause.clone()) };
+            let raft_group = placement.group;
+            let request = wire::PauseRequest { group: raft_group, pause: Some(pause.clone()) };
             self.router.call_at_leader::<PauseQueue>(placement, &request).await.map(drop)
         });
         stream::iter(calls).buffered(PARTITION_COUNT_MAX).try_collect::<()>().await?;
@@ -66,7 +71,7 @@ impl QueueApi {
         });
         let outcomes: Vec<_> = stream::iter(calls).buffered(PARTITION_COUNT_MAX).try_collect().await?;
         let partitions = outcomes.into_iter().filter_map(|outcome| match outcome {
-            DeadLettersOutcome::Listed(letters) => Some(letters),
+            DeadLettersOutcome::Listed(dead_letters) => Some(dead_letters),
             DeadLettersOutcome::Handled(_) => None,
         });
         Ok(wire::ListDeadLettersResponse { topic: topic.config.name.clone(), partitions: partitions.collect() })
@@ -89,6 +94,7 @@ impl QueueApi {
             return Err(invalid("offsets", "no dead letters were specified; give at least one offset"));
         }
         let topic = self.router.current_topic(tenant, &dead_topic(&jobs))?;
+        // `group` is a placeholder: `call_dead_letters` fills it in.
         let request = wire::DeadLettersRequest { group: 0, offsets, retry, jobs_topic: jobs };
         match self.call_dead_letters(&topic, partition, request).await? {
             DeadLettersOutcome::Handled(handled) => Ok(handled),
@@ -104,6 +110,7 @@ impl QueueApi {
         Ok(topic)
     }
 
+    /// Sends `request` to the leader of `partition`, with `group` set to that partition's Raft group.
     async fn call_dead_letters(
         &self,
         topic: &Topic,

@@ -8,12 +8,13 @@ use bytes::Bytes;
 use super::authorize;
 use crate::{
     error::{Error, bad_batch, invalid},
-    metadata::Meant,
+    metadata::ExpectedTopic,
     operators::Operators,
     partition::{Partition, Submitted},
     routing::Router,
 };
 
+/// Serves client requests for records and offsets.
 pub(crate) struct RecordApi {
     pub(super) router: Arc<Router>,
     pub(super) operators: Arc<Operators>,
@@ -54,7 +55,7 @@ impl RecordApi {
     pub(crate) fn fetch_source(&self, session: &Session, request: &wire::Fetch) -> Result<Partition, Error> {
         authorize(session, request)?;
         let expected =
-            Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
+            ExpectedTopic { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
         let partition = self.router.expected_partition(session, &request.topic, expected);
         partition.map_err(|error| if request.wait_ms > 0 { error.for_poll() } else { error })
     }
@@ -66,7 +67,7 @@ impl RecordApi {
     ) -> Result<wire::OffsetsListed, Error> {
         authorize(session, &request)?;
         let expected =
-            Meant { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
+            ExpectedTopic { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
         self.router.expected_partition(session, &request.topic, expected)?.list_offsets(request).await
     }
 }

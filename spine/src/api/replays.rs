@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use arqon_expressions::{Expression, Wants};
+use arqon_expressions::{Expression, ResultType};
 use arqon_proto::{FORMAT_JOBS, Need, Session, TopicClass, Verb, wire};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     cluster::Health,
-    error::{Error, Why, error, invalid},
+    error::{Error, ErrorKind, error, invalid},
     metadata::{Topic, has_ended, replay_id, replay_results, replay_spec},
     operators::Operators,
     routing::{PARTITION_COUNT_MAX, Router, leader_requests::FindOffset, statuses::PartitionStatuses},
@@ -27,6 +27,7 @@ const HOLD_SIZE_DEFAULT: u64 = 1 << 30;
 /// Characters of the operator, and of its version, in the default name of a replay.
 const NAME_PART_LENGTH_MAX: usize = 80;
 
+/// Serves client requests for replays.
 pub(crate) struct ReplayApi {
     pub(super) router: Arc<Router>,
     pub(super) statuses: PartitionStatuses,
@@ -53,7 +54,7 @@ impl ReplayApi {
             return Err(invalid("source", format!("topic {:?} is not a jobs topic", spec.source)));
         }
         if !spec.filter.is_empty() {
-            Expression::compile(&spec.filter, Wants::Bool)
+            Expression::compile(&spec.filter, ResultType::Bool)
                 .map_err(|rejection| invalid("filter", format!("invalid filter, {rejection}")))?;
         }
         let results = replay_results(&spec.source);
@@ -78,7 +79,7 @@ impl ReplayApi {
             spec.ranges = self.ranges(&topic, request.from.as_ref(), request.to.as_ref()).await?;
             trimmed = self.trimmed(&topic, &spec.ranges, request.from.as_ref()).await?;
         } else {
-            spec.ranges = self.kept_ranges(&topic, spec.ranges).await?;
+            spec.ranges = self.require_retained_ranges(&topic, spec.ranges).await?;
         }
         if spec.hold_bytes == 0 {
             spec.hold_bytes = HOLD_SIZE_DEFAULT;
@@ -224,7 +225,7 @@ impl ReplayApi {
             let command = wire::ChangeReplayCommand { tenant, name, number, change, time_ms };
             match self.router.metadata.submit(Command::ChangeReplay(command)).await {
                 // Already deleted by a concurrent request.
-                Err(error) if error.why == Why::NotFound => {}
+                Err(error) if error.kind == ErrorKind::NotFound => {}
                 deleted => deleted?,
             }
         }
@@ -266,7 +267,7 @@ impl ReplayApi {
     }
 
     /// The ranges of a replay that is repeated: all of their jobs must still be there.
-    async fn kept_ranges(
+    async fn require_retained_ranges(
         &self,
         topic: &Topic,
         ranges: Vec<wire::ReplayRange>,
@@ -284,7 +285,7 @@ impl ReplayApi {
                  requested",
                     range.first, range.end
                 );
-                return Err(error(Why::OutOfRange { log_start: first }, message));
+                return Err(error(ErrorKind::OutOfRange { log_start: first }, message));
             }
         }
         Ok(ranges)

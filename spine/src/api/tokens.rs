@@ -8,7 +8,7 @@ use wire::metadata_command::Command;
 use super::{Listing, authorize, listing::has_current_metadata};
 use crate::{
     cluster::Health,
-    error::{Error, Why, error},
+    error::{Error, ErrorKind, error},
     identity::Identity,
     peer::{call_all, requests::HasSeenToken},
     routing::Router,
@@ -24,6 +24,7 @@ pub(crate) struct Revoked {
     pub is_seen: bool,
 }
 
+/// Serves client requests for token revocations and the identity feed.
 pub(crate) struct TokenApi {
     pub(super) router: Arc<Router>,
     pub(super) health: Arc<Health>,
@@ -128,5 +129,5 @@ fn tenant_of(session: &Session, tenant: String) -> Result<String, Error> {
         return Ok(tenant);
     }
     let message = "revoking tokens requires the admin role in their tenant, or the permission admin:cluster";
-    Err(error(Why::Denied, message))
+    Err(error(ErrorKind::Denied, message))
 }

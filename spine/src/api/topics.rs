@@ -11,7 +11,7 @@ use wire::{metadata_command::Command, trim_request, trim_topic_request};
 use super::{Listing, access::WorkerAccess, authorize, listing::has_current_metadata};
 use crate::{
     cluster::Reports,
-    error::{Error, Why, error, invalid},
+    error::{Error, ErrorKind, error, invalid},
     metadata::{Topic, has_ended, replay_spec},
     routing::{PARTITION_COUNT_MAX, Router, leader_requests::Trim, placement, statuses::PartitionStatuses},
 };
@@ -21,6 +21,7 @@ const LEADERS_TIMEOUT: Duration = Duration::from_secs(10);
 const LEADERS_POLL_DELAY: Duration = Duration::from_millis(20);
 const LEADERS_POLL_DELAY_MAX: Duration = Duration::from_millis(200);
 
+/// Serves client requests for topics.
 pub(crate) struct TopicApi {
     pub(super) router: Arc<Router>,
     pub(super) statuses: PartitionStatuses,
@@ -248,13 +249,13 @@ impl TopicApi {
             self.wait_for_leaders(&tenant, &name).await;
         };
         timeout(LEADERS_TIMEOUT, created).await.ok();
-        self.router.topic_of(&tenant, &name).map_err(|cause| match cause.why {
-            Why::NotFound => {
+        self.router.topic_of(&tenant, &name).map_err(|cause| match cause.kind {
+            ErrorKind::NotFound => {
                 let message = format!(
                     "topic {name:?} was created, but this node does not see it: the node is lagging, or the \
                      topic was deleted"
                 );
-                error(Why::UnknownOutcome, message)
+                error(ErrorKind::UnknownOutcome, message)
             }
             _ => cause,
         })
@@ -267,7 +268,7 @@ impl TopicApi {
         }
         config.tenant.clone_from(&session.tenant);
         match self.create_topic(config).await {
-            Err(cause) if cause.why == Why::AlreadyExists => {
+            Err(cause) if cause.kind == ErrorKind::AlreadyExists => {
                 self.router.metadata.refresh().await;
                 self.router.topic(session, &name)
             }
@@ -303,7 +304,7 @@ impl TopicApi {
                 let message = format!(
                     "cannot confirm that {name:?} is empty: some partition leaders did not respond; retry later"
                 );
-                return Err(error(Why::Overloaded, message));
+                return Err(error(ErrorKind::Overloaded, message));
             }
         }
         Ok(true)

@@ -36,6 +36,7 @@ const FAILURE_AGE_MAX: Duration = Duration::from_secs(2);
 /// The last 1/N of the permits is reserved for tenants that hold fewer than that many connections.
 const TENANT_RESERVE_SHARE: u64 = 8;
 
+/// The connection limit of one port. When it is reached, idle connections are displaced by new ones.
 pub(crate) struct Gate {
     port: &'static str,
     count_max: AtomicU64,

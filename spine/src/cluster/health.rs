@@ -155,7 +155,7 @@ impl Health {
     }
 
     /// Why a partition led here, with replicas on `nodes`, must reject new records; `None` if it may accept them.
-    pub(crate) fn storage_refusal(&self, nodes: &[NodeId]) -> Option<String> {
+    pub(crate) fn storage_rejection(&self, nodes: &[NodeId]) -> Option<String> {
         let space = self.space();
         if space.state != SpaceState::Enough {
             return Some(self.space_problem(space));
@@ -267,18 +267,18 @@ mod tests {
     async fn records_are_accepted_while_a_quorum_has_disk_space() {
         let health = health();
         let nodes = [NodeId(1), NodeId(2), NodeId(3)];
-        assert_eq!(health.storage_refusal(&nodes), None);
+        assert_eq!(health.storage_rejection(&nodes), None);
         health.record(vec![(NodeId(2), peer(true, 0)), (NodeId(3), peer(false, 0))]);
-        assert_eq!(health.storage_refusal(&nodes), None);
+        assert_eq!(health.storage_rejection(&nodes), None);
         assert!(
-            health.storage_refusal(&nodes[..2]).unwrap().contains("nodes 2 are"),
+            health.storage_rejection(&nodes[..2]).unwrap().contains("nodes 2 are"),
             "a quorum of two needs both disks"
         );
         assert!(!health.may_lead(NodeId(2)) && health.may_lead(NodeId(3)));
         health.record(vec![(NodeId(3), peer(true, 0))]);
-        assert!(health.storage_refusal(&nodes).unwrap().contains("nodes 2, 3 are nearly full"));
+        assert!(health.storage_rejection(&nodes).unwrap().contains("nodes 2, 3 are nearly full"));
         health.record(vec![(NodeId(2), peer(false, 0))]);
-        assert_eq!(health.storage_refusal(&nodes), None);
+        assert_eq!(health.storage_rejection(&nodes), None);
     }
 
     #[tokio::test]

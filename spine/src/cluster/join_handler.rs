@@ -17,6 +17,7 @@ use crate::{
 /// Timeout for a response from the node that currently uses a node id.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Answers the lookups and rejoin requests of starting nodes.
 pub(crate) struct JoinHandler {
     pub metadata: MetadataGroup,
 }

@@ -1,45 +1,21 @@
-//! Tracks the leaders of partitions that have no local replica, and returns leadership to the preferred leaders.
+//! Returns leadership to the preferred leaders, which `balance.rs` chooses, and transfers it on request.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use arqon_proto::{GroupId, NodeId, wire};
+use arqon_proto::{GroupId, NodeId};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
 
-use super::{Health, Reports};
+use super::Health;
 use crate::{metadata::wanted_replicas, partition::Partition, peer::Numbers, routing::Router};
 
-/// How often remote leaders are polled, while some partition has no local replica.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often leadership is returned to the preferred leaders, and for how many partitions at a time.
-const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
-const BALANCE_COUNT_MAX: usize = 32;
+const HAND_BACK_INTERVAL: Duration = Duration::from_secs(1);
+const HAND_BACK_COUNT_MAX: usize = 32;
 /// A node must have been reachable for this long before leadership returns to it.
 const REACHABLE_TIME_MIN: Duration = Duration::from_secs(5);
-
-/// Tracks the leaders of partitions that have no local replica, until stopped.
-pub(crate) async fn track_remote_leaders(reports: Arc<Reports>, mut stopping: watch::Receiver<bool>) {
-    let router = &reports.router;
-    loop {
-        let published = router.metadata.published();
-        let elsewhere = |at: &wire::PartitionPlacement| {
-            (at.replicas.len() > 1 || !at.target.is_empty()) && !at.replicas.iter().any(|at| at.node == router.node.0)
-        };
-        // A halted or closed replica does not know its leader either.
-        if router.replicas.has_idle() || published.state.topics().any(|topic| topic.partitions.iter().any(elsewhere)) {
-            let reports = reports.collect().await;
-            let leaders =
-                reports.iter().flat_map(|(node, report)| report.led.iter().map(|group| (GroupId(*group), *node)));
-            router.set_remote_leaders(leaders.collect());
-        }
-        tokio::select! {
-            () = sleep(REPORT_INTERVAL) => {}
-            _ = stopping.wait_for(|stopping| *stopping) => return,
-        }
-    }
-}
 
 /// Returns leadership of each partition to its preferred leader (the first replica) once that has caught up.
 /// Placement spreads the preferred leaders evenly. Transfers a few at a time, until stopped.
@@ -51,14 +27,14 @@ pub(crate) async fn restore_preferred_leaders(
     let mut reachable_since: HashMap<NodeId, Instant> = HashMap::new();
     loop {
         tokio::select! {
-            () = sleep(BALANCE_INTERVAL) => {}
+            () = sleep(HAND_BACK_INTERVAL) => {}
             _ = stopping.wait_for(|stopping| *stopping) => return,
         }
         reachable_since.retain(|node, _| router.host.peer_reachable(*node));
         for info in router.nodes().iter().filter(|info| router.host.peer_reachable(info.node.into())) {
             reachable_since.entry(info.node.into()).or_insert_with(Instant::now);
         }
-        for (partition, successor) in led_for_others(&router, &health, &reachable_since) {
+        for (partition, successor) in partitions_to_hand_back(&router, &health, &reachable_since) {
             if let Err(cause) = partition.group().transfer_leader(successor).await {
                 tracing::debug!(group = partition.group_id().0, %cause, "cannot return leadership to the preferred leader");
             }
@@ -67,19 +43,19 @@ pub(crate) async fn restore_preferred_leaders(
 }
 
 // Partitions led here whose preferred leader is another node that could take over now.
-fn led_for_others(
+fn partitions_to_hand_back(
     router: &Router,
     health: &Health,
     reachable_since: &HashMap<NodeId, Instant>,
 ) -> Vec<(Partition, NodeId)> {
     let published = router.metadata.published();
-    let is_settled =
+    let is_stably_reachable =
         |node: NodeId| reachable_since.get(&node).is_some_and(|since| since.elapsed() >= REACHABLE_TIME_MIN);
     let placements = published.state.topics().flat_map(|topic| &topic.partitions);
     placements
         .filter_map(|placement| {
             let successor = NodeId(wanted_replicas(placement).first()?.node);
-            if successor == router.node || !is_settled(successor) || !health.may_lead(successor) {
+            if successor == router.node || !is_stably_reachable(successor) || !health.may_lead(successor) {
                 return None;
             }
             if router.halted.is_halted_on(successor, GroupId(placement.group)) {
@@ -89,7 +65,7 @@ fn led_for_others(
             let may_move = partition.group().is_ready() && partition.group().is_caught_up(successor);
             may_move.then_some((partition, successor))
         })
-        .take(BALANCE_COUNT_MAX)
+        .take(HAND_BACK_COUNT_MAX)
         .collect()
 }
 

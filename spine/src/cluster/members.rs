@@ -175,7 +175,7 @@ impl Membership {
             }
             Ok(MembersStep::CatchingUp { behind: u64::MAX }) => (PHASE_WAITING.to_owned(), 0),
             Ok(MembersStep::CatchingUp { behind }) => ("copying the log".to_owned(), behind),
-            Ok(MembersStep::HandedOver) => ("transferring leadership".to_owned(), 0),
+            Ok(MembersStep::LeadershipTransferred) => ("transferring leadership".to_owned(), 0),
             Ok(MembersStep::Changed) => ("changing the voters".to_owned(), 0),
             Err(cause) => (cause.to_string(), 0),
         };

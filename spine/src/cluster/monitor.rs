@@ -19,7 +19,7 @@ use super::{Health, health::PeerHealth};
 use crate::{
     capacity::Capacity,
     peer::{call_with_timeout, requests::GetHealth, status::HealthReport},
-    routing::{Router, halted::note_own_halted},
+    routing::{Router, halted::record_local_halted},
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -29,6 +29,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(900);
 /// Maximum number of leadership transfers that a node makes at a time.
 const TRANSFER_COUNT_MAX: usize = 64;
 
+/// The background task that exchanges health reports with the other nodes.
 pub(crate) struct HealthMonitor {
     pub router: Arc<Router>,
     pub health: Arc<Health>,
@@ -48,7 +49,7 @@ impl HealthMonitor {
             let late = due.elapsed();
             self.health.lateness_ms.store(u64::try_from(late.as_millis()).unwrap_or(u64::MAX), Relaxed);
             due = Instant::now() + INTERVAL;
-            note_own_halted(&self.router);
+            record_local_halted(&self.router);
             self.capacity.divide_files();
             let (reports, token_keys) = self.poll_health().await.into_iter().unzip();
             self.health.record(reports);
@@ -57,7 +58,7 @@ impl HealthMonitor {
             if is_skewed || was_skewed {
                 // Includes groups opened since the last check. A sole voter must remain a candidate.
                 let is_alone = |group: &Group| group.status().voters.len() <= 1;
-                self.groups().iter().for_each(|group| group.stand_for_election(!is_skewed || is_alone(group)));
+                self.groups().iter().for_each(|group| group.set_elections_enabled(!is_skewed || is_alone(group)));
             }
             was_skewed = is_skewed;
             // Followers with space commit without a leader whose own disk is nearly full.

@@ -128,7 +128,7 @@ impl UnsafeRecovery {
             let problem = format!(
                 "the metadata is damaged ({}: {}); recover from another survivor, or restore the data directory \
                  from a backup",
-                damage.place, damage.reason
+                damage.location, damage.reason
             );
             return Err(argument_error("--config", problem));
         }
@@ -249,7 +249,7 @@ impl UnsafeRecovery {
     ///
     /// # Errors
     /// A disk error; the recovery can be run again.
-    pub fn carry_out(self) -> BoxFuture<'static, Result<(), RecoverError>> {
+    pub fn execute(self) -> BoxFuture<'static, Result<(), RecoverError>> {
         Box::pin(async move {
             let path = self.path.clone();
             let failed = |source| RecoverError::Io { path: path.clone(), source };

@@ -34,6 +34,7 @@ struct State {
     warned: Option<String>,
 }
 
+/// The certificate files in use, and the TLS configurations built from them.
 struct Loaded {
     files: Files,
     ports: Ports,

@@ -2,38 +2,40 @@
 
 use arqon_proto::wire::{self, ErrorCode};
 
-use super::{Error, Why};
+use super::{Error, ErrorKind};
 
 /// An unrecognized wire error, minus the fields that [`Error`] already holds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Foreign(Box<wire::Error>);
 
 impl From<Error> for wire::Error {
-    fn from(Error { why, message, field, retry_after_ms }: Error) -> Self {
+    fn from(Error { kind, message, field, retry_after_ms }: Error) -> Self {
         let of = |code: ErrorCode| Self { code: code.into(), ..Self::default() };
-        let coded = match why {
-            Why::Invalid => of(ErrorCode::ValidationError),
-            Why::Denied => of(ErrorCode::AuthorizationDenied),
-            Why::NotFound => of(ErrorCode::TargetNotFound),
-            Why::Internal | Why::Halted { .. } => of(ErrorCode::InternalError),
-            Why::AlreadyExists => of(ErrorCode::AlreadyExists),
-            Why::TopicRecreated => of(ErrorCode::TopicRecreated),
-            Why::PartitionsAdded => of(ErrorCode::PartitionsAdded),
-            Why::Overloaded => of(ErrorCode::Overloaded),
-            Why::UnknownOutcome => of(ErrorCode::UnknownOutcome),
-            Why::TopicFull => of(ErrorCode::TopicFull),
-            Why::StorageFull => of(ErrorCode::StorageFull),
-            Why::OutOfOrder => of(ErrorCode::OutOfOrder),
-            Why::UnknownProducer => of(ErrorCode::UnknownProducer),
-            Why::ProducerFenced => of(ErrorCode::ProducerFenced),
-            Why::LeaseLost => of(ErrorCode::LeaseLost),
-            Why::UpgradeUnfinished => of(ErrorCode::UpgradeUnfinished),
-            Why::Damaged => of(ErrorCode::Damaged),
-            Why::Blocked(blocked) => Self { blocked, ..of(ErrorCode::PolicyBlocked) },
-            Why::NotLeader(address) => Self { leader_address: address.unwrap_or_default(), ..of(ErrorCode::NotLeader) },
-            Why::Duplicate(duplicates) => Self { duplicates, ..of(ErrorCode::Duplicate) },
-            Why::OutOfRange { log_start } => Self { log_start, ..of(ErrorCode::OffsetOutOfRange) },
-            Why::Foreign(Foreign(wire_error)) => *wire_error,
+        let coded = match kind {
+            ErrorKind::Invalid => of(ErrorCode::ValidationError),
+            ErrorKind::Denied => of(ErrorCode::AuthorizationDenied),
+            ErrorKind::NotFound => of(ErrorCode::TargetNotFound),
+            ErrorKind::Internal | ErrorKind::Halted { .. } => of(ErrorCode::InternalError),
+            ErrorKind::AlreadyExists => of(ErrorCode::AlreadyExists),
+            ErrorKind::TopicRecreated => of(ErrorCode::TopicRecreated),
+            ErrorKind::PartitionsAdded => of(ErrorCode::PartitionsAdded),
+            ErrorKind::Overloaded => of(ErrorCode::Overloaded),
+            ErrorKind::UnknownOutcome => of(ErrorCode::UnknownOutcome),
+            ErrorKind::TopicFull => of(ErrorCode::TopicFull),
+            ErrorKind::StorageFull => of(ErrorCode::StorageFull),
+            ErrorKind::OutOfOrder => of(ErrorCode::OutOfOrder),
+            ErrorKind::UnknownProducer => of(ErrorCode::UnknownProducer),
+            ErrorKind::ProducerFenced => of(ErrorCode::ProducerFenced),
+            ErrorKind::LeaseLost => of(ErrorCode::LeaseLost),
+            ErrorKind::UpgradeUnfinished => of(ErrorCode::UpgradeUnfinished),
+            ErrorKind::Damaged => of(ErrorCode::Damaged),
+            ErrorKind::Blocked(blocked) => Self { blocked, ..of(ErrorCode::PolicyBlocked) },
+            ErrorKind::NotLeader(address) => {
+                Self { leader_address: address.unwrap_or_default(), ..of(ErrorCode::NotLeader) }
+            }
+            ErrorKind::Duplicate(duplicates) => Self { duplicates, ..of(ErrorCode::Duplicate) },
+            ErrorKind::OutOfRange { log_start } => Self { log_start, ..of(ErrorCode::OffsetOutOfRange) },
+            ErrorKind::Foreign(Foreign(wire_error)) => *wire_error,
         };
         Self { message, field, retry_after_ms, ..coded }
     }
@@ -43,33 +45,33 @@ impl From<wire::Error> for Error {
     fn from(mut wire_error: wire::Error) -> Self {
         let (message, field) = (std::mem::take(&mut wire_error.message), std::mem::take(&mut wire_error.field));
         let retry_after_ms = wire_error.retry_after_ms;
-        let why = match wire_error.code() {
-            ErrorCode::ValidationError => Why::Invalid,
-            ErrorCode::AuthorizationDenied => Why::Denied,
-            ErrorCode::TargetNotFound => Why::NotFound,
-            ErrorCode::InternalError => Why::Internal,
-            ErrorCode::AlreadyExists => Why::AlreadyExists,
-            ErrorCode::TopicRecreated => Why::TopicRecreated,
-            ErrorCode::PartitionsAdded => Why::PartitionsAdded,
-            ErrorCode::Overloaded => Why::Overloaded,
-            ErrorCode::UnknownOutcome => Why::UnknownOutcome,
-            ErrorCode::TopicFull => Why::TopicFull,
-            ErrorCode::StorageFull => Why::StorageFull,
-            ErrorCode::OutOfOrder => Why::OutOfOrder,
-            ErrorCode::UnknownProducer => Why::UnknownProducer,
-            ErrorCode::ProducerFenced => Why::ProducerFenced,
-            ErrorCode::LeaseLost => Why::LeaseLost,
-            ErrorCode::UpgradeUnfinished => Why::UpgradeUnfinished,
-            ErrorCode::Damaged => Why::Damaged,
-            ErrorCode::PolicyBlocked => Why::Blocked(wire_error.blocked),
+        let kind = match wire_error.code() {
+            ErrorCode::ValidationError => ErrorKind::Invalid,
+            ErrorCode::AuthorizationDenied => ErrorKind::Denied,
+            ErrorCode::TargetNotFound => ErrorKind::NotFound,
+            ErrorCode::InternalError => ErrorKind::Internal,
+            ErrorCode::AlreadyExists => ErrorKind::AlreadyExists,
+            ErrorCode::TopicRecreated => ErrorKind::TopicRecreated,
+            ErrorCode::PartitionsAdded => ErrorKind::PartitionsAdded,
+            ErrorCode::Overloaded => ErrorKind::Overloaded,
+            ErrorCode::UnknownOutcome => ErrorKind::UnknownOutcome,
+            ErrorCode::TopicFull => ErrorKind::TopicFull,
+            ErrorCode::StorageFull => ErrorKind::StorageFull,
+            ErrorCode::OutOfOrder => ErrorKind::OutOfOrder,
+            ErrorCode::UnknownProducer => ErrorKind::UnknownProducer,
+            ErrorCode::ProducerFenced => ErrorKind::ProducerFenced,
+            ErrorCode::LeaseLost => ErrorKind::LeaseLost,
+            ErrorCode::UpgradeUnfinished => ErrorKind::UpgradeUnfinished,
+            ErrorCode::Damaged => ErrorKind::Damaged,
+            ErrorCode::PolicyBlocked => ErrorKind::Blocked(wire_error.blocked),
             ErrorCode::NotLeader => {
-                Why::NotLeader(Some(wire_error.leader_address).filter(|address| !address.is_empty()))
+                ErrorKind::NotLeader(Some(wire_error.leader_address).filter(|address| !address.is_empty()))
             }
-            ErrorCode::Duplicate => Why::Duplicate(wire_error.duplicates),
-            ErrorCode::OffsetOutOfRange => Why::OutOfRange { log_start: wire_error.log_start },
-            _ => Why::Foreign(Foreign(Box::new(wire_error))),
+            ErrorCode::Duplicate => ErrorKind::Duplicate(wire_error.duplicates),
+            ErrorCode::OffsetOutOfRange => ErrorKind::OutOfRange { log_start: wire_error.log_start },
+            _ => ErrorKind::Foreign(Foreign(Box::new(wire_error))),
         };
-        Self { why, message, field, retry_after_ms }
+        Self { kind, message, field, retry_after_ms }
     }
 }
 

@@ -73,7 +73,7 @@ pub enum StartError {
 impl StartError {
     /// Whether this is a disk I/O error, in which case a retry may succeed.
     #[must_use]
-    pub fn is_of_disk(&self) -> bool {
+    pub fn is_disk_error(&self) -> bool {
         use arqon_storage::OpenError;
         match self {
             Self::Storage(OpenError::Io { .. }) => true,

@@ -16,7 +16,7 @@ use super::{
     for_each_seed,
     random::{Random, Value},
 };
-use crate::state::{Before, PartitionMachine, PartitionState, Queue, ranges_of};
+use crate::state::{PartitionMachine, PartitionState, Predecessor, Queue, ranges_of};
 
 const STEP_COUNT: usize = 400;
 /// Random offsets lie within this distance of the end of the log, so that commands meet the same jobs.
@@ -67,7 +67,7 @@ fn keep_grants_of_waiting_jobs(record: &mut wire::ControlRecord, state: &Partiti
         let (queue, jobs) = (state.queue(group), state.jobs());
         let end = if seen_groups.insert(group.clone()) { end } else { 0 };
         let waits = |offset: u64| {
-            let row = jobs.rows().iter().find(|(_, row)| row.contains(offset));
+            let row = jobs.by_priority().iter().find(|(_, row)| row.contains(offset));
             let is_fresh = |queue: &Queue| {
                 let next = row.map_or(queue.next(), |(priority, _)| queue.next_of(*priority));
                 let is_granted = queue.leases().get(offset).is_some() || queue.pending().contains_key(&offset);
@@ -144,7 +144,7 @@ impl Case {
             header.producer_epoch = self.random.pick(&[0, 0, 0, 0, 1, 2, u32::MAX]);
             header.base_sequence = self.random.pick(&[0, 0, 1, 2, 3, 4, 5, u64::MAX]);
         }
-        let before = Before { previous: self.random.below(self.next_offset + 1), is_first: self.random.one_in(2) };
+        let before = Predecessor { previous: self.random.below(self.next_offset + 1), is_first: self.random.one_in(2) };
         let is_derived = source.is_some_and(|source| source.edge_id > 0);
         let admitted = {
             let shared = &mut *self.leader.lock();

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arqon_proto::{FORMAT_POLICIES, Issuer, NodeId, limits::ISSUER_ANSWER_SIZE_MAX, usable_keys, wire};
+use arqon_proto::{FORMAT_POLICIES, Issuer, NodeId, limits::ISSUER_RESPONSE_SIZE_MAX, usable_keys, wire};
 use futures_util::{FutureExt, future::join_all};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use wire::metadata_command::Command;
@@ -70,7 +70,7 @@ impl KeyFetcher {
             let due = self.due(issuer).max(retry_at);
             let due = if is_wanted { due.min(unknown_at[0]) } else { due };
             tokio::select! {
-                () = async { self.keys_can_be_stored(issuer).await; sleep_until(due).await } => {}
+                () = async { self.wait_for_key_storage(issuer).await; sleep_until(due).await } => {}
                 () = unknown.notified(), if !is_wanted => {
                     is_wanted = true;
                     continue;
@@ -101,7 +101,7 @@ impl KeyFetcher {
     }
 
     /// Waits until the cluster format supports issuer keys. A new cluster raises its format before it gets a lease key.
-    async fn keys_can_be_stored(&self, issuer: &Issuer) {
+    async fn wait_for_key_storage(&self, issuer: &Issuer) {
         let mut published = self.metadata.watch();
         let _ = published.wait_for(|now| now.state.format() >= FORMAT_POLICIES || !now.lease_keys.is_empty()).await;
         if self.metadata.published().state.format() < FORMAT_POLICIES {
@@ -125,8 +125,8 @@ impl KeyFetcher {
     async fn refresh_keys(&self, issuer: &Arc<Issuer>, providers: &dyn Providers) -> Result<bool, String> {
         let response = timeout(RESPONSE_TIMEOUT, providers.keys(issuer.clone())).await;
         let response = response.map_err(|_| "the request timed out".to_owned())??;
-        if response.len() > ISSUER_ANSWER_SIZE_MAX {
-            return Err(format!("the response exceeds the limit of {ISSUER_ANSWER_SIZE_MAX} bytes"));
+        if response.len() > ISSUER_RESPONSE_SIZE_MAX {
+            return Err(format!("the response exceeds the limit of {ISSUER_RESPONSE_SIZE_MAX} bytes"));
         }
         let keys = usable_keys(&response)?.into();
         let fetched = wire::IssuerKeys { issuer: issuer.issuer.clone(), keys, heard_ms: self.health.now_ms() };

@@ -11,9 +11,9 @@ use arqon_proto::{Session, wire};
 /// Entries of one generation. The older of two is dropped when the newer is full.
 const GENERATION_SIZE: usize = 50_000;
 
-/// Hashes of tenant, token id and subject, one of the last two empty.
+/// Recently accepted tokens, as hashes of (tenant, token id) and of (tenant, subject).
 #[derive(Default)]
-pub(super) struct Seen {
+pub(super) struct RecentTokens {
     newer: BTreeSet<u64>,
     older: BTreeSet<u64>,
 }
@@ -24,7 +24,7 @@ fn hash(tenant: &str, id: &str, subject: &str) -> u64 {
     hasher.finish()
 }
 
-impl Seen {
+impl RecentTokens {
     pub(super) fn record(&mut self, session: &Session) {
         if self.newer.len() >= GENERATION_SIZE {
             self.older = mem::take(&mut self.newer);

@@ -17,14 +17,15 @@ use wire::metadata_command::Command;
 use super::MetadataState;
 use crate::{
     capacity::ReplicaLimit,
-    error::{Error, Why, error, invalid},
-    panics::contained_now,
+    error::{Error, ErrorKind, error, invalid},
+    panics::catch_panic_sync,
     peer::{call_all, requests::GetHealth, status::HealthReport},
 };
 
 /// How long a node whose capacity is unknown may take to report it.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Admission control: rejects commands that would place more replicas on a node than it can hold.
 #[derive(Default)]
 pub(crate) struct Admission {
     /// What each node reported last; `None` for a version that does not report it.
@@ -76,8 +77,11 @@ impl Admission {
     /// VALIDATION_ERROR naming the node that is at capacity; INTERNAL_ERROR if applying the command panics.
     pub(super) fn check(&self, state: &MetadataState, command: wire::MetadataCommand) -> Result<(), Error> {
         let (adds_replicas, mut next) = (adds_replicas(&command), state.clone());
-        let is_applied = contained_now(|| Ok(next.apply(command).is_ok())).map_err(|_| {
-            error(Why::Internal, "the change was not made because of an internal error; see the metadata leader's log")
+        let is_applied = catch_panic_sync(|| Ok(next.apply(command).is_ok())).map_err(|_| {
+            error(
+                ErrorKind::Internal,
+                "the change was not made because of an internal error; see the metadata leader's log",
+            )
         })?;
         if !is_applied || !adds_replicas {
             return Ok(());

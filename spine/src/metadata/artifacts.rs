@@ -48,12 +48,12 @@ impl MetadataState {
         }
         if config.replication == 0 {
             // There may be fewer nodes than when the jobs topic was made.
-            let staying = self.nodes.iter().filter(|info| !info.leaving).count() as u32;
-            config.replication = topic.config.replication.min(staying);
+            let active_node_count = self.nodes.iter().filter(|info| !info.leaving).count() as u32;
+            config.replication = topic.config.replication.min(active_node_count);
         }
         if config.retention_ms == 0 && config.retention_bytes == 0 {
             // Records that reference an artifact extend its retention.
-            config.retention_ms = limits::ARTIFACT_KEPT_MS_MIN;
+            config.retention_ms = limits::ARTIFACT_RETENTION_MS_MIN;
         }
         Ok(())
     }
@@ -64,7 +64,7 @@ mod tests {
     use arqon_proto::wire::{CreateTopicCommand, metadata_command::Command};
 
     use super::*;
-    use crate::error::Why;
+    use crate::error::ErrorKind;
 
     fn run(state: &mut MetadataState, command: Command) -> Result<Option<Arc<Topic>>, Error> {
         state.apply(wire::MetadataCommand { command: Some(command) })
@@ -85,21 +85,21 @@ mod tests {
         run(&mut state, Command::FormCluster(wire::FormClusterCommand { nodes })).unwrap();
         create(&mut state, "a.jobs", "").unwrap();
         let early = create(&mut state, "a.artifacts", "a.jobs").unwrap_err();
-        assert_eq!(early.why, Why::UpgradeUnfinished);
+        assert_eq!(early.kind, ErrorKind::UpgradeUnfinished);
         run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_ARTIFACTS })).unwrap();
         // A user's topic that happens to have the default name is not an artifacts topic.
         create(&mut state, "a.artifacts", "").unwrap();
         assert!(state.artifacts_topic("acme", "a.jobs").is_none());
         let created = create(&mut state, "a.jobs.artifacts", "a.jobs").unwrap().unwrap();
         assert_eq!((created.config.partitions, created.config.replication, &*created.config.class), (3, 2, "events"));
-        assert_eq!(created.config.retention_ms, limits::ARTIFACT_KEPT_MS_MIN);
+        assert_eq!(created.config.retention_ms, limits::ARTIFACT_RETENTION_MS_MIN);
         assert_eq!(state.artifacts_topic("acme", "a.jobs"), Some(&created));
         let named: Vec<_> = state.topics_with_artifacts("acme", "a.jobs").unwrap();
         assert!(named.iter().map(|topic| &*topic.config.name).eq(["a.jobs", "a.results", "a.jobs.dead"]));
         let before = state.clone();
         for (name, of) in [("b", "a.jobs"), ("b", "a.results"), ("b", "nothing"), ("b.results", "a.jobs")] {
             let error = create(&mut state, name, of).expect_err(of);
-            assert!(matches!(error.why, Why::Invalid | Why::NotFound), "{error:?}");
+            assert!(matches!(error.kind, ErrorKind::Invalid | ErrorKind::NotFound), "{error:?}");
         }
         assert_eq!(state, before);
         assert_eq!(MetadataState::decode(&state.encode()).unwrap(), state);

@@ -12,7 +12,7 @@ use arqon_proto::{
 };
 
 use super::{MetadataState, Topic};
-use crate::error::{Error, Why, error, invalid, not_found};
+use crate::error::{Error, ErrorKind, error, invalid, not_found};
 
 /// Limits on the number of edges per circuit and per cluster.
 const EDGE_COUNT_MAX: usize = 100;
@@ -88,7 +88,7 @@ pub(crate) fn failed_topic(circuit: &str) -> String {
 }
 
 /// Whether the broker evaluates the edge itself. Other edges are run by an operator's workers.
-pub(crate) fn derives(edge: &EdgeSpec) -> bool {
+pub(crate) fn is_broker_edge(edge: &EdgeSpec) -> bool {
     edge.operator.is_empty()
 }
 
@@ -126,13 +126,13 @@ impl MetadataState {
     pub(crate) fn is_edge_open(&self, edge: u64) -> Result<bool, Error> {
         if edge >= self.circuits.next_edge {
             let message = "this node does not know the circuit yet; retry shortly";
-            return Err(error(Why::Overloaded, message).retry_after(RETRY_AFTER_MS));
+            return Err(error(ErrorKind::Overloaded, message).retry_after(RETRY_AFTER_MS));
         }
         Ok(self.circuits.open_edges.contains(&edge))
     }
 
     /// The circuit that needs the topic `name`.
-    pub(super) fn circuit_with(&self, tenant: &str, name: &str) -> Option<&CircuitState> {
+    pub(super) fn circuit_using_topic(&self, tenant: &str, name: &str) -> Option<&CircuitState> {
         self.circuits_of(tenant).find(|circuit| {
             failed_topic(&circuit.name) == name
                 || current(circuit).edges.iter().any(|edge| edge.from == name || edge.to == name)
@@ -179,7 +179,7 @@ impl MetadataState {
                 0 => format!("circuit {name:?} does not exist"),
                 _ => format!("circuit {name:?} is now at revision {known_revision}, not the expected one"),
             };
-            return Err(error(Why::AlreadyExists, message).about("expected_revision"));
+            return Err(error(ErrorKind::AlreadyExists, message).about("expected_revision"));
         }
         self.check_edges(&tenant, &name, &edges)?;
         let failed = failed_topic(&name);
@@ -206,8 +206,9 @@ impl MetadataState {
             }
         }
         let revision = known_revision + 1;
-        let derived = edges.iter().filter(|edge| derives(edge));
-        let derived: Vec<_> = derived.map(|edge| self.next_of(&tenant, known.as_ref(), edge, revision)).collect();
+        let derived = edges.iter().filter(|edge| is_broker_edge(edge));
+        let derived: Vec<_> =
+            derived.map(|edge| self.existing_or_new_edge(&tenant, known.as_ref(), edge, revision)).collect();
         let circuit_id = known.as_ref().map_or(self.circuits.next_circuit, |known| known.circuit_id);
         self.circuits.next_circuit = self.circuits.next_circuit.max(circuit_id + 1);
         let mut revisions = known.map_or_else(Vec::new, |known| known.revisions);
@@ -219,7 +220,13 @@ impl MetadataState {
     }
 
     /// The existing edge if it continues in this revision, or else a new one.
-    fn next_of(&mut self, tenant: &str, known: Option<&CircuitState>, spec: &EdgeSpec, revision: u64) -> CircuitEdge {
+    fn existing_or_new_edge(
+        &mut self,
+        tenant: &str,
+        known: Option<&CircuitState>,
+        spec: &EdgeSpec,
+        revision: u64,
+    ) -> CircuitEdge {
         let number = |name: &str| self.topic(tenant, name).map_or(0, |topic| topic.id);
         let (from_topic, to_topic) = (number(&spec.from), number(&spec.to));
         let is_same =
@@ -271,7 +278,7 @@ impl MetadataState {
             self.topic(tenant, name).ok_or_else(|| about(edge, field, missing()))
         };
         let (from, to) = (topic("from", &edge.from)?, topic("to", &edge.to)?);
-        if !derives(edge) {
+        if !is_broker_edge(edge) {
             let is_served = from.config.class == TopicClass::Jobs.name() && from.config.results_topic == edge.to;
             let problem = format!(
                 "an operator edge must lead from a jobs topic to its results topic, but {:?} is not the results \
@@ -296,10 +303,10 @@ impl MetadataState {
             );
             return Err(about(edge, "to", problem));
         }
-        let is_of_results = from.config.class == TopicClass::Results.name();
+        let reads_results = from.config.class == TopicClass::Results.name();
         match edge.results.as_str() {
             "" => Ok(()),
-            "good" | "failed" | "all" if is_of_results => Ok(()),
+            "good" | "failed" | "all" if reads_results => Ok(()),
             "good" | "failed" | "all" => Err(about(
                 edge,
                 "results",
@@ -324,11 +331,11 @@ impl MetadataState {
         let others = self.circuits_of(tenant).filter(|other| other.name != circuit);
         let others = others.flat_map(|other| current(other).edges.iter().map(|edge| (&*other.name, edge)));
         let own = edges.iter().map(|edge| (circuit, edge));
-        for (circuit, edge) in others.chain(own).filter(|(_, edge)| derives(edge)) {
+        for (circuit, edge) in others.chain(own).filter(|(_, edge)| is_broker_edge(edge)) {
             add(&edge.from, &edge.to);
             add(&edge.from, &failed_topic(circuit));
         }
-        for edge in edges.iter().filter(|edge| derives(edge)) {
+        for edge in edges.iter().filter(|edge| is_broker_edge(edge)) {
             for start in [edge.to.clone(), failed_topic(circuit)] {
                 if let Some(path) = path(&graph, &start, &edge.from) {
                     let path = path.join(" -> ");
@@ -398,7 +405,7 @@ impl MetadataState {
         let circuit = self.circuit(tenant, name)?;
         if circuit.circuit_id != id {
             let message = format!("circuit {name:?} was deleted and re-created in the meantime");
-            return Err(error(Why::NotFound, message).about(name));
+            return Err(error(ErrorKind::NotFound, message).about(name));
         }
         Ok(circuit)
     }

@@ -328,8 +328,8 @@ fn format_6_matches_its_fixture() {
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 6));
     let of = |topic| state.policies_for("acme", topic).unwrap_or_default();
-    assert_eq!((of("a.jobs").deciding.as_deref(), of("a.jobs").watching), (Some(&policy), None));
-    assert_eq!((of("b").deciding, of("b").watching.as_deref()), (None, Some(&policy)));
+    assert_eq!((of("a.jobs").enforcing.as_deref(), of("a.jobs").shadowing), (Some(&policy), None));
+    assert_eq!((of("b").enforcing, of("b").shadowing.as_deref()), (None, Some(&policy)));
     assert!(state.topic("acme", "overseer.verdicts").is_some() && state.topic("acme", "overseer.quarantine").is_some());
     assert_eq!((&**state.issuer_keys(), &**state.revocations()), (&vec![keys], &vec![revocation]));
 }

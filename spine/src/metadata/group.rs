@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     clock,
-    error::{Error, Why, error},
+    error::{Error, ErrorKind, error},
     peer::{
         Numbers, Opaque, call,
         requests::{GetCommitted, SubmitCommand, format_max},
@@ -60,6 +60,7 @@ pub(crate) struct Published {
     pub nodes: Arc<[wire::NodeInfo]>,
 }
 
+/// The Raft state machine of the metadata group. It publishes snapshots of the state to the rest of the node.
 struct Machine {
     state: MetadataState,
     configured: Arc<[wire::NodeInfo]>,
@@ -98,7 +99,7 @@ impl StateMachine for Machine {
         let outcome = match wire::MetadataCommand::decode(batch.records.clone()) {
             Ok(command) => self.state.apply(known(command)?),
             // Deterministic: every replica sees the same bytes and rejects them.
-            Err(_) => Err(error(Why::Invalid, "the command is not valid protobuf")),
+            Err(_) => Err(error(ErrorKind::Invalid, "the command is not valid protobuf")),
         };
         if outcome.is_ok() {
             self.publish();
@@ -191,7 +192,7 @@ fn encode_outcome(outcome: Result<(), Error>) -> Bytes {
 }
 
 fn decode_outcome(outcome: &[u8]) -> Result<(), Error> {
-    let malformed = || error(Why::Internal, "the metadata leader sent a malformed response");
+    let malformed = || error(ErrorKind::Internal, "the metadata leader sent a malformed response");
     match outcome.split_first() {
         Some((&OUTCOME_OK, _)) => Ok(()),
         Some((&OUTCOME_REJECTED, error)) => Err(wire::Error::decode(error).map_or_else(|_| malformed(), Error::from)),
@@ -320,29 +321,29 @@ impl MetadataGroup {
     /// The state machine's rejection; OVERLOADED if no leader was found in time; UNKNOWN_OUTCOME if the leader did
     /// not respond.
     pub(crate) async fn submit(&self, command: Command) -> Result<(), Error> {
-        let done_before = error_if_repeated(&command);
+        let duplicate_error = error_if_repeated(&command);
         // `Promote` is not idempotent: each execution adds or undoes one more promotion.
         let is_repeatable = !matches!(command, Command::Promote(_));
         let bytes = Bytes::from(wire::MetadataCommand { command: Some(command) }.encode_to_vec());
         let deadline = Instant::now() + SUBMIT_TIMEOUT;
-        let mut may_be_done = false;
+        let mut may_be_applied = false;
         loop {
             let response = self.attempt(bytes.clone()).await;
             match response {
-                Err(Error { why: Why::NotLeader(_), .. }) => {}
-                Err(error) if error.why == Why::UnknownOutcome && is_repeatable => may_be_done = true,
+                Err(Error { kind: ErrorKind::NotLeader(_), .. }) => {}
+                Err(error) if error.kind == ErrorKind::UnknownOutcome && is_repeatable => may_be_applied = true,
                 // An earlier attempt succeeded, but its response was lost.
-                Err(error) if may_be_done && done_before.as_ref() == Some(&error.why) => return Ok(()),
+                Err(error) if may_be_applied && duplicate_error.as_ref() == Some(&error.kind) => return Ok(()),
                 response => return response,
             }
             if Instant::now() >= deadline {
-                return Err(if may_be_done {
+                return Err(if may_be_applied {
                     error(
-                        Why::UnknownOutcome,
+                        ErrorKind::UnknownOutcome,
                         "the metadata leader did not respond; the change may or may not have been applied",
                     )
                 } else {
-                    error(Why::Overloaded, "the cluster has no metadata leader; retry later")
+                    error(ErrorKind::Overloaded, "the cluster has no metadata leader; retry later")
                 });
             }
             sleep(RETRY_DELAY).await;
@@ -359,7 +360,10 @@ impl MetadataGroup {
 
     async fn attempt(&self, command: Bytes) -> Result<(), Error> {
         if let Some(reason) = self.group.halted() {
-            return Err(error(Why::Internal, format_args!("the metadata on node {} is stopped: {reason}", self.node)));
+            return Err(error(
+                ErrorKind::Internal,
+                format_args!("the metadata on node {} is stopped: {reason}", self.node),
+            ));
         }
         let status = self.group.status();
         let leader = status.leader.filter(|leader| *leader != self.node);
@@ -380,16 +384,16 @@ impl MetadataGroup {
     async fn propose(&self, command: Bytes) -> Result<(), Error> {
         let status = self.group.status();
         if !status.ready {
-            return Err(error(Why::NotLeader(None), "this node does not lead the metadata group"));
+            return Err(error(ErrorKind::NotLeader(None), "this node does not lead the metadata group"));
         }
         if command.len() > arqon_proto::limits::RECORD_SIZE_MAX {
-            return Err(error(Why::Invalid, "the metadata command is too large"));
+            return Err(error(ErrorKind::Invalid, "the metadata command is too large"));
         }
         // A newer node may have forwarded it. A command that this leader does not know must not enter the log.
         let Some(decoded) = wire::MetadataCommand::decode(command.clone()).ok().and_then(|command| known(command).ok())
         else {
             let message = "the metadata leader runs an older version that does not support this command";
-            return Err(error(Why::Invalid, message));
+            return Err(error(ErrorKind::Invalid, message));
         };
         let _placing = if adds_replicas(&decoded) {
             Box::pin(self.admission.refresh(&self.host, self.node, &self.published().state)).await;
@@ -609,11 +613,11 @@ impl MetadataGroup {
 }
 
 /// The error that a command gets if it has already been executed.
-fn error_if_repeated(command: &Command) -> Option<Why> {
+fn error_if_repeated(command: &Command) -> Option<ErrorKind> {
     match command {
-        Command::DeleteTopic(_) | Command::RemoveNode(_) | Command::RestoreTokens(_) => Some(Why::NotFound),
-        Command::MovePartition(_) => Some(Why::AlreadyExists),
-        Command::RaiseFormat(_) => Some(Why::Invalid),
+        Command::DeleteTopic(_) | Command::RemoveNode(_) | Command::RestoreTokens(_) => Some(ErrorKind::NotFound),
+        Command::MovePartition(_) => Some(ErrorKind::AlreadyExists),
+        Command::RaiseFormat(_) => Some(ErrorKind::Invalid),
         _ => None,
     }
 }
@@ -631,9 +635,9 @@ fn new_lease_key(state: &MetadataState) -> Result<Command, &'static str> {
 
 fn propose_error(cause: ProposeError) -> Error {
     match cause {
-        ProposeError::NotLeader { .. } => error(Why::NotLeader(None), cause),
-        ProposeError::UnknownOutcome(_) => error(Why::UnknownOutcome, cause),
-        ProposeError::Overloaded => error(Why::Overloaded, cause),
-        ProposeError::Stopped(_) => error(Why::Internal, cause),
+        ProposeError::NotLeader { .. } => error(ErrorKind::NotLeader(None), cause),
+        ProposeError::UnknownOutcome(_) => error(ErrorKind::UnknownOutcome, cause),
+        ProposeError::Overloaded => error(ErrorKind::Overloaded, cause),
+        ProposeError::Stopped(_) => error(ErrorKind::Internal, cause),
     }
 }

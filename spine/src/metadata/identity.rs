@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arqon_proto::{FORMAT_POLICIES, check_tenant, limits, wire};
 
 use super::MetadataState;
-use crate::error::{Error, Why, error, invalid, not_found};
+use crate::error::{Error, ErrorKind, error, invalid, not_found};
 
 /// Shared, since every change of the metadata is published as a whole.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -22,7 +22,7 @@ impl Identity {
     }
 }
 
-fn is_of(revocation: &wire::Revocation, tenant: &str, id: &str, subject: &str) -> bool {
+fn revocation_matches(revocation: &wire::Revocation, tenant: &str, id: &str, subject: &str) -> bool {
     revocation.tenant == tenant && revocation.id == id && revocation.subject == subject
 }
 
@@ -40,7 +40,8 @@ impl MetadataState {
     pub(super) fn set_issuer_keys(&mut self, command: wire::SetIssuerKeysCommand) -> Result<(), Error> {
         self.require_format(FORMAT_POLICIES)?;
         let fetched = command.keys.unwrap_or_default();
-        if fetched.issuer.is_empty() || fetched.keys.is_empty() || fetched.keys.len() > limits::ISSUER_ANSWER_SIZE_MAX {
+        if fetched.issuer.is_empty() || fetched.keys.is_empty() || fetched.keys.len() > limits::ISSUER_RESPONSE_SIZE_MAX
+        {
             return Err(invalid("keys", "the issuer or its key set is empty, or the key set is too large"));
         }
         let mut all = Vec::clone(&self.identity.keys);
@@ -72,7 +73,9 @@ impl MetadataState {
         }
         let mut all = Vec::clone(&self.identity.revocations);
         all.retain(|known| known.until.saturating_mul(1_000) > added.time_ms);
-        if let Some(index) = all.iter().position(|known| is_of(known, &added.tenant, &added.id, &added.subject)) {
+        if let Some(index) =
+            all.iter().position(|known| revocation_matches(known, &added.tenant, &added.id, &added.subject))
+        {
             let known = all.remove(index);
             added.before = added.before.max(known.before);
             added.until = added.until.max(known.until);
@@ -85,7 +88,7 @@ impl MetadataState {
                 added.tenant,
                 all.len()
             );
-            return Err(error(Why::Overloaded, message));
+            return Err(error(ErrorKind::Overloaded, message));
         }
         all.push(added);
         self.identity.revocations = Arc::new(all);
@@ -96,7 +99,7 @@ impl MetadataState {
         let wire::RestoreTokensCommand { tenant, id, subject, time_ms } = command;
         let mut all = Vec::clone(&self.identity.revocations);
         let before = all.len();
-        all.retain(|known| !is_of(known, tenant, id, subject));
+        all.retain(|known| !revocation_matches(known, tenant, id, subject));
         if all.len() == before {
             return Err(not_found("revocation of", if id.is_empty() { subject } else { id }));
         }
@@ -151,7 +154,7 @@ mod tests {
 
     #[test]
     fn the_newest_issuer_keys_win_and_an_empty_set_is_rejected() {
-        assert_eq!(set_keys(&mut state(), "a", "{}", 1).unwrap_err().why, Why::UpgradeUnfinished);
+        assert_eq!(set_keys(&mut state(), "a", "{}", 1).unwrap_err().kind, ErrorKind::UpgradeUnfinished);
         let mut state = newest();
         set_keys(&mut state, "b", "1", DAY_MS).unwrap();
         set_keys(&mut state, "a", "2", DAY_MS).unwrap();
@@ -174,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_revocation_lasts_as_long_as_its_tokens() {
-        assert_eq!(revoke(&mut state(), "1", "", 9, 1).unwrap_err().why, Why::UpgradeUnfinished);
+        assert_eq!(revoke(&mut state(), "1", "", 9, 1).unwrap_err().kind, ErrorKind::UpgradeUnfinished);
         let mut state = newest();
         revoke(&mut state, "1", "", 100, 10).unwrap();
         revoke(&mut state, "", "ada", 200, 10).unwrap();
@@ -192,7 +195,7 @@ mod tests {
             Command::RestoreTokens(wire::RestoreTokensCommand { tenant, id, subject, time_ms: 0 })
         };
         run(&mut state, restore("", "ada")).unwrap();
-        assert_eq!(run(&mut state, restore("", "ada")).unwrap_err().why, Why::NotFound);
+        assert_eq!(run(&mut state, restore("", "ada")).unwrap_err().kind, ErrorKind::NotFound);
         assert_eq!(known(&state), [("2".into(), 100, 300)]);
     }
 
@@ -203,12 +206,12 @@ mod tests {
             revoke(&mut state, &id.to_string(), "", 100, 1).unwrap();
         }
         let full = revoke(&mut state, "more", "", 100, 1).unwrap_err();
-        assert!(full.why == Why::Overloaded && full.message.contains("is full"), "{full:?}");
+        assert!(full.kind == ErrorKind::Overloaded && full.message.contains("is full"), "{full:?}");
         revoke(&mut state, "7", "", 100, 1).unwrap();
         revoke(&mut state, "more", "", 200, 100).unwrap();
         assert_eq!(state.revocations().len(), 1);
         for (id, subject) in [("", ""), ("a", "b"), ("", &*"x".repeat(257))] {
-            assert_eq!(revoke(&mut state, id, subject, 200, 100).unwrap_err().why, Why::Invalid);
+            assert_eq!(revoke(&mut state, id, subject, 200, 100).unwrap_err().kind, ErrorKind::Invalid);
         }
     }
 }

@@ -21,10 +21,10 @@ use std::sync::Arc;
 use arqon_proto::{FORMAT_IDENTITY, OPERATOR_TOPIC, SYSTEM_TENANT, wire};
 
 use super::{MetadataState, Topic};
-use crate::error::{Error, Why, error, invalid, not_found};
+use crate::error::{Error, ErrorKind, error, invalid, not_found};
 
 /// Upper bound on the group and replica ids that lost nodes may have allocated.
-const UNKNOWN_COUNT_MAX: u64 = 1 << 32;
+const LOST_ID_COUNT_MAX: u64 = 1 << 32;
 /// Maximum cluster size. Every node is a voter in the metadata group.
 const NODE_COUNT_MAX: usize = 32;
 
@@ -44,10 +44,10 @@ pub fn wanted_replicas(placement: &wire::PartitionPlacement) -> &[wire::ReplicaN
 /// The partition's replica on `node`. If a lost replica is being replaced there, returns the replacement.
 #[must_use]
 pub fn replica_on(placement: &wire::PartitionPlacement, node: u64) -> Option<u64> {
-    known_on(placement, node).map(|at| at.replica)
+    replica_entry_on(placement, node).map(|at| at.replica)
 }
 
-fn known_on(placement: &wire::PartitionPlacement, node: u64) -> Option<&wire::ReplicaNode> {
+fn replica_entry_on(placement: &wire::PartitionPlacement, node: u64) -> Option<&wire::ReplicaNode> {
     // A lost replica appears only in `replicas`.
     let mut all = placement.target.iter().chain(&placement.extra).chain(&placement.replicas);
     all.find(|at| at.node == node)
@@ -110,7 +110,7 @@ impl MetadataState {
             return Err(invalid(field, format!("{field}: {address:?} is not HOST:PORT")));
         }
         if self.nodes.is_empty() {
-            return Err(error(Why::Overloaded, "the cluster is not bootstrapped yet"));
+            return Err(error(ErrorKind::Overloaded, "the cluster is not bootstrapped yet"));
         }
         if let Some(known) = self.nodes.iter().find(|known| known.node == info.node) {
             let own = [&known.client_address, &known.peer_address, &known.control_address];
@@ -119,7 +119,7 @@ impl MetadataState {
                 return Ok(());
             }
             let message = format!("node {} is already in the cluster, with different addresses", info.node);
-            return Err(error(Why::AlreadyExists, message).about("node"));
+            return Err(error(ErrorKind::AlreadyExists, message).about("node"));
         }
         if self.nodes.len() >= NODE_COUNT_MAX {
             return Err(invalid("node", format!("the cluster has reached the limit of {NODE_COUNT_MAX} nodes")));
@@ -169,7 +169,7 @@ impl MetadataState {
     pub(super) fn remove_node(&mut self, node: u64) -> Result<(), Error> {
         self.node("node", node)?;
         let all = self.topics().flat_map(|topic| &topic.partitions);
-        let count = all.filter(|at| known_on(at, node).is_some()).count();
+        let count = all.filter(|at| replica_entry_on(at, node).is_some()).count();
         if count > 0 {
             return Err(invalid("node", format!("node {node} has {count} replicas; decommission it first")));
         }
@@ -194,25 +194,26 @@ impl MetadataState {
             self.extend_fully_replicated(node);
             return Ok(());
         }
-        let staying: Vec<u64> =
+        let remaining_nodes: Vec<u64> =
             self.nodes.iter().filter(|info| !info.leaving && info.node != node).map(|info| info.node).collect();
         let settled = |topic: &&Arc<Topic>| topic.config.tenant != SYSTEM_TENANT;
-        let too_many = |topic: &&Arc<Topic>| {
-            let is_there = |at: &wire::PartitionPlacement| wanted_replicas(at).iter().any(|at| at.node == node);
+        let needs_more_nodes = |topic: &&Arc<Topic>| {
+            let has_replica_on_node =
+                |at: &wire::PartitionPlacement| wanted_replicas(at).iter().any(|at| at.node == node);
             let replica_count =
-                topic.partitions.iter().filter(|at| is_there(at)).map(|at| wanted_replicas(at).len()).max();
-            replica_count.is_some_and(|replica_count| replica_count > staying.len())
+                topic.partitions.iter().filter(|at| has_replica_on_node(at)).map(|at| wanted_replicas(at).len()).max();
+            replica_count.is_some_and(|replica_count| replica_count > remaining_nodes.len())
         };
-        if let Some(topic) = self.topics().filter(settled).find(too_many) {
+        if let Some(topic) = self.topics().filter(settled).find(needs_more_nodes) {
             let message = format!(
                 "topic {:?} has {} replicas, but only {} nodes would remain; add a node first",
                 topic.config.name,
                 topic.config.replication,
-                staying.len()
+                remaining_nodes.len()
             );
             return Err(invalid("node", message));
         }
-        if staying.is_empty() {
+        if remaining_nodes.is_empty() {
             return Err(invalid(
                 "node",
                 format!("node {node} is the last node that is not being decommissioned; add a node first"),
@@ -275,7 +276,7 @@ impl MetadataState {
         if known != command.metadata_replica {
             let message =
                 format!("the metadata replica of node {} has already been replaced by replica {known}", command.node);
-            return Err(error(Why::AlreadyExists, message));
+            return Err(error(ErrorKind::AlreadyExists, message));
         }
         let replica = self.allocate_metadata_replica(command.node);
         self.nodes
@@ -300,10 +301,10 @@ impl MetadataState {
     }
 
     pub(super) fn node_seen(&mut self, command: &wire::NodeSeenCommand) -> Result<(), Error> {
-        let is_it = |info: &&mut wire::NodeInfo| {
+        let is_reported_replica = |info: &&mut wire::NodeInfo| {
             info.node == command.node && metadata_replica(info) == command.metadata_replica
         };
-        self.nodes.iter_mut().filter(is_it).for_each(|info| info.seen = true);
+        self.nodes.iter_mut().filter(is_reported_replica).for_each(|info| info.seen = true);
         Ok(())
     }
 
@@ -316,12 +317,12 @@ impl MetadataState {
         let placement = self.placement(command.group)?;
         if !placement.target.is_empty() {
             let message = "the partition is already being moved; wait for the move or cancel it";
-            return Err(error(Why::AlreadyExists, message));
+            return Err(error(ErrorKind::AlreadyExists, message));
         }
         let Some(at) = placement.replicas.iter().position(|at| at.node == command.from) else {
             return Err(invalid("from", format!("the partition has no replica on node {}", command.from)));
         };
-        if known_on(placement, command.to).is_some() {
+        if replica_entry_on(placement, command.to).is_some() {
             return Err(invalid("to", format!("the partition already has a replica on node {}", command.to)));
         }
         placement.target = placement.replicas.clone();
@@ -357,7 +358,10 @@ impl MetadataState {
         if placement.target.is_empty()
             || !placement.target.iter().map(|at| at.replica).eq(command.target.iter().copied())
         {
-            return Err(error(Why::AlreadyExists, "the partition's target replicas have changed in the meantime"));
+            return Err(error(
+                ErrorKind::AlreadyExists,
+                "the partition's target replicas have changed in the meantime",
+            ));
         }
         let before = std::mem::replace(&mut placement.replicas, std::mem::take(&mut placement.target));
         let first = |list: &[wire::ReplicaNode]| list.first().map(|at| at.node);
@@ -375,7 +379,7 @@ impl MetadataState {
         let placement = self.placement(group)?;
         if !placement.target.is_empty() || placement.replicas.len() >= wanted {
             return Err(error(
-                Why::AlreadyExists,
+                ErrorKind::AlreadyExists,
                 "the partition is fully replicated, or its replicas are already changing",
             ));
         }
@@ -399,27 +403,28 @@ impl MetadataState {
         let settled = self.topics().filter(|topic| topic.config.name != OPERATOR_TOPIC);
         settled.into_iter().find_map(|topic| {
             let wanted = (topic.config.replication as usize).min(node_count);
-            let lacks = |at: &&wire::PartitionPlacement| at.target.is_empty() && at.replicas.len() < wanted;
-            topic.partitions.iter().find(lacks).map(|at| at.group)
+            let is_under_replicated =
+                |at: &&wire::PartitionPlacement| at.target.is_empty() && at.replicas.len() < wanted;
+            topic.partitions.iter().find(is_under_replicated).map(|at| at.group)
         })
     }
 
     /// Replica count and id of each node that is not leaving.
     fn load(&self) -> Vec<(u64, u64)> {
-        let staying = self.nodes.iter().filter(|info| !info.leaving);
+        let remaining_nodes = self.nodes.iter().filter(|info| !info.leaving);
         let all = || self.topics().flat_map(|topic| &topic.partitions).flat_map(wanted_replicas);
-        staying.map(|info| (all().filter(|at| at.node == info.node).count() as u64, info.node)).collect()
+        remaining_nodes.map(|info| (all().filter(|at| at.node == info.node).count() as u64, info.node)).collect()
     }
 
     /// Removes the lost nodes and reduces every partition to its surviving replicas.
     pub(super) fn recover_unsafely(&mut self, command: wire::UnsafeRecoveryCommand) -> Result<(), Error> {
         self.nodes.retain(|info| !command.lost.contains(&info.node));
         // The lost nodes may have allocated ids that no survivor knows about.
-        self.next_group += UNKNOWN_COUNT_MAX;
-        let mut next_replica = self.next_replica + UNKNOWN_COUNT_MAX;
+        self.next_group += LOST_ID_COUNT_MAX;
+        let mut next_replica = self.next_replica + LOST_ID_COUNT_MAX;
         let counts = self.format() >= FORMAT_IDENTITY;
         if counts {
-            self.next_topic += UNKNOWN_COUNT_MAX;
+            self.next_topic += LOST_ID_COUNT_MAX;
         }
         for placement in self.placements() {
             placement.pinned = false;
@@ -433,7 +438,8 @@ impl MetadataState {
                 (placement.replicas, placement.changed) = (vec![at], false);
             } else if let Some(known) = known {
                 let named = wire::ReplicaNode { replica: known.replica, node: known.node, ..Default::default() };
-                let kept = if known.replica == 0 { known_on(placement, known.node).cloned() } else { Some(named) };
+                let kept =
+                    if known.replica == 0 { replica_entry_on(placement, known.node).cloned() } else { Some(named) };
                 (placement.replicas, placement.changed) = (kept.into_iter().collect(), true);
             } else {
                 let mut target = wanted_replicas(placement).to_vec();
@@ -458,7 +464,10 @@ impl MetadataState {
     pub(super) fn prefer_leader(&mut self, command: &wire::PreferLeaderCommand) -> Result<(), Error> {
         let placement = self.placement(command.group)?;
         if !placement.target.is_empty() {
-            return Err(error(Why::AlreadyExists, "the partition is being moved; wait for the move or cancel it"));
+            return Err(error(
+                ErrorKind::AlreadyExists,
+                "the partition is being moved; wait for the move or cancel it",
+            ));
         }
         let Some(at) = placement.replicas.iter().position(|at| at.node == command.node) else {
             return Err(invalid("to", format!("the partition has no replica on node {}", command.node)));
@@ -488,7 +497,7 @@ fn replica_for(
     next_replica: &mut u64,
 ) -> wire::ReplicaNode {
     // If that replica is lost, its node quarantines it and it is replaced.
-    if let Some(at) = known_on(placement, node) {
+    if let Some(at) = replica_entry_on(placement, node) {
         return at.clone();
     }
     *next_replica += 1;
@@ -575,7 +584,7 @@ mod tests {
         assert_eq!(nodes_of(&operators.target).len(), 4);
         let other = wire::NodeInfo { peer_address: "elsewhere:1".into(), ..info(7) };
         let error = run(&mut state, Command::AddNode(wire::AddNodeCommand { info: Some(other) })).unwrap_err();
-        assert_eq!((error.why, error.field.as_str()), (Why::AlreadyExists, "node"));
+        assert_eq!((error.kind, error.field.as_str()), (ErrorKind::AlreadyExists, "node"));
         let bad = wire::NodeInfo { peer_address: "7701".into(), ..info(8) };
         let error = run(&mut state, Command::AddNode(wire::AddNodeCommand { info: Some(bad) })).unwrap_err();
         assert_eq!(error.field, "peer_address");

@@ -12,7 +12,7 @@ use arqon_proto::{
 use bytes::Bytes;
 
 use super::MetadataState;
-use crate::error::{Error, Why, error, invalid, not_found};
+use crate::error::{Error, ErrorKind, error, invalid, not_found};
 
 /// Retention of the topics that the broker writes policy records to.
 const VERDICTS_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
@@ -21,33 +21,34 @@ const VERDICTS_RETENTION_SIZE: u64 = 1 << 30;
 /// Cloning it copies no module.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Policies {
-    by_tenant: BTreeMap<String, Arc<OfTenant>>,
+    by_tenant: BTreeMap<String, Arc<TenantPolicies>>,
 }
 
+/// The policies of one tenant, and the topic patterns they are attached to.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct OfTenant {
+struct TenantPolicies {
     policies: BTreeMap<String, Arc<PolicyState>>,
-    /// Bindings by pattern: enforcing (`deciding`) and observe-only (`watching`).
-    deciding: BTreeMap<String, PolicyBinding>,
-    watching: BTreeMap<String, PolicyBinding>,
+    /// Bindings by pattern: enforcing (`enforcing`) and observe-only (`shadowing`).
+    enforcing: BTreeMap<String, PolicyBinding>,
+    shadowing: BTreeMap<String, PolicyBinding>,
 }
 
 /// The policies of one topic.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BoundPolicies {
     /// The policy whose verdict is enforced.
-    pub deciding: Option<Arc<PolicyState>>,
+    pub enforcing: Option<Arc<PolicyState>>,
     /// The policy whose verdict is only reported.
-    pub watching: Option<Arc<PolicyState>>,
+    pub shadowing: Option<Arc<PolicyState>>,
 }
 
-impl OfTenant {
+impl TenantPolicies {
     fn bindings(&self) -> impl Iterator<Item = &PolicyBinding> {
-        self.deciding.values().chain(self.watching.values())
+        self.enforcing.values().chain(self.shadowing.values())
     }
 
     fn bindings_mut(&mut self, shadow: bool) -> &mut BTreeMap<String, PolicyBinding> {
-        if shadow { &mut self.watching } else { &mut self.deciding }
+        if shadow { &mut self.shadowing } else { &mut self.enforcing }
     }
 
     /// The policy with the most specific pattern that matches `topic`.
@@ -58,7 +59,7 @@ impl OfTenant {
 
 impl Policies {
     pub(super) fn new(policies: Vec<PolicyState>, bindings: Vec<PolicyBinding>) -> Self {
-        let mut by_tenant = BTreeMap::<String, OfTenant>::new();
+        let mut by_tenant = BTreeMap::<String, TenantPolicies>::new();
         for policy in policies {
             let of_tenant = by_tenant.entry(policy.tenant.clone()).or_default();
             of_tenant.policies.insert(policy.name.clone(), Arc::new(policy));
@@ -81,10 +82,14 @@ impl Policies {
         policies.map(|policy| policy.module.len()).sum()
     }
 
-    fn change<T>(&mut self, tenant: &str, change: impl FnOnce(&mut OfTenant) -> Result<T, Error>) -> Result<T, Error> {
+    fn change<T>(
+        &mut self,
+        tenant: &str,
+        change: impl FnOnce(&mut TenantPolicies) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let mut of_tenant = self.by_tenant.get(tenant).map(|known| (**known).clone()).unwrap_or_default();
         let changed = change(&mut of_tenant)?;
-        if of_tenant == OfTenant::default() {
+        if of_tenant == TenantPolicies::default() {
             self.by_tenant.remove(tenant);
         } else {
             self.by_tenant.insert(tenant.to_owned(), Arc::new(of_tenant));
@@ -97,9 +102,9 @@ impl MetadataState {
     /// The policies attached to a topic, or `None` if there are none.
     pub(crate) fn policies_for(&self, tenant: &str, topic: &str) -> Option<BoundPolicies> {
         let of_tenant = self.policies.by_tenant.get(tenant)?;
-        let deciding = of_tenant.bound(&of_tenant.deciding, topic);
-        let watching = of_tenant.bound(&of_tenant.watching, topic);
-        (deciding.is_some() || watching.is_some()).then_some(BoundPolicies { deciding, watching })
+        let enforcing = of_tenant.bound(&of_tenant.enforcing, topic);
+        let shadowing = of_tenant.bound(&of_tenant.shadowing, topic);
+        (enforcing.is_some() || shadowing.is_some()).then_some(BoundPolicies { enforcing, shadowing })
     }
 
     /// A policy of a tenant.
@@ -207,7 +212,7 @@ impl MetadataState {
             None => {
                 let missing = not_found("binding", pattern);
                 let message = format!("{}; `arqon overseer list` shows the bound patterns", missing.message);
-                Err(error(Why::NotFound, message).about(pattern))
+                Err(error(ErrorKind::NotFound, message).about(pattern))
             }
         })
     }
@@ -314,8 +319,8 @@ mod tests {
         run(state, Command::BindPolicy(wire::BindPolicyCommand { binding }))
     }
 
-    fn deciding(state: &MetadataState, topic: &str) -> Option<String> {
-        state.policies_for("acme", topic)?.deciding.map(|policy| policy.name.clone())
+    fn enforcing(state: &MetadataState, topic: &str) -> Option<String> {
+        state.policies_for("acme", topic)?.enforcing.map(|policy| policy.name.clone())
     }
 
     #[test]
@@ -328,14 +333,14 @@ mod tests {
         bind(&mut state, "nvm.*", "nvm", false).unwrap();
         bind(&mut state, "nvm.jobs", "one", false).unwrap();
         bind(&mut state, "nvm.jobs*", "all", true).unwrap();
-        let names = ["nvm.jobs", "nvm.jobs.dead", "nvm.results", "x"].map(|topic| deciding(&state, topic).unwrap());
+        let names = ["nvm.jobs", "nvm.jobs.dead", "nvm.results", "x"].map(|topic| enforcing(&state, topic).unwrap());
         assert_eq!(names, ["one", "nvm", "nvm", "all"]);
         assert!(state.policies_for("other", "nvm.jobs").is_none());
-        assert_eq!(state.policies_for("acme", "nvm.jobs").unwrap().watching.unwrap().name, "all");
+        assert_eq!(state.policies_for("acme", "nvm.jobs").unwrap().shadowing.unwrap().name, "all");
         assert!(state.topic("acme", VERDICTS_TOPIC).is_some() && state.topic("acme", QUARANTINE_TOPIC).is_some());
         assert_eq!(MetadataState::decode(&state.encode()).unwrap(), state);
         add(&mut state, "one", b"another module").unwrap();
-        assert_eq!(state.policies_for("acme", "nvm.jobs").unwrap().deciding.unwrap().module, "another module");
+        assert_eq!(state.policies_for("acme", "nvm.jobs").unwrap().enforcing.unwrap().module, "another module");
     }
 
     #[test]
@@ -349,7 +354,7 @@ mod tests {
             run(state, Command::RemovePolicy(wire::RemovePolicyCommand { tenant, name }))
         };
         assert!(remove(&mut state).unwrap_err().message.contains("\"x\""));
-        assert_eq!(bind(&mut state, "y", "b", false).unwrap_err().why, Why::NotFound);
+        assert_eq!(bind(&mut state, "y", "b", false).unwrap_err().kind, ErrorKind::NotFound);
         for pattern in ["", "a*b", "**", "system.x", "a..b"] {
             assert_eq!(bind(&mut state, pattern, "a", false).unwrap_err().field, "pattern", "{pattern:?}");
         }
@@ -357,7 +362,7 @@ mod tests {
         assert_eq!(state, before);
         let unbind = wire::UnbindPolicyCommand { tenant: "acme".into(), pattern: "x".into(), shadow: false };
         run(&mut state, Command::UnbindPolicy(unbind.clone())).unwrap();
-        assert_eq!(run(&mut state, Command::UnbindPolicy(unbind)).unwrap_err().why, Why::NotFound);
+        assert_eq!(run(&mut state, Command::UnbindPolicy(unbind)).unwrap_err().kind, ErrorKind::NotFound);
         remove(&mut state).unwrap();
     }
 }

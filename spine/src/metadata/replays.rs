@@ -14,7 +14,7 @@ use arqon_proto::{
 };
 
 use super::MetadataState;
-use crate::error::{Error, Why, error, invalid, not_found};
+use crate::error::{Error, ErrorKind, error, invalid, not_found};
 
 /// Limit on stored replays per tenant, including finished ones.
 const REPLAY_COUNT_MAX: usize = 200;
@@ -78,8 +78,8 @@ pub(crate) fn has_ended(replay: &ReplayState) -> bool {
     matches!(replay.phase(), ReplayPhase::Done | ReplayPhase::Cancelled)
 }
 
-/// Whether both are about the same type of operator on the same topic.
-pub(crate) fn is_of_one_operator(one: &Promotion, other: &Promotion) -> bool {
+/// Whether both promotions are for the same topic and operator type.
+pub(crate) fn has_same_topic_and_operator(one: &Promotion, other: &Promotion) -> bool {
     (&one.topic, &one.operator_type) == (&other.topic, &other.operator_type)
 }
 
@@ -120,8 +120,9 @@ impl MetadataState {
         self.replays_of(tenant).filter(move |replay| {
             let kept_ms =
                 self.topic(&spec(replay).tenant, &spec(replay).results).map(|topic| topic.config.retention_ms);
-            let is_gone = kept_ms.is_none_or(|kept_ms| kept_ms > 0 && replay.ended_ms.saturating_add(kept_ms) < now_ms);
-            is_full && has_ended(replay) && is_gone
+            let results_expired =
+                kept_ms.is_none_or(|kept_ms| kept_ms > 0 && replay.ended_ms.saturating_add(kept_ms) < now_ms);
+            is_full && has_ended(replay) && results_expired
         })
     }
 
@@ -130,12 +131,12 @@ impl MetadataState {
     ///
     /// # Errors
     /// VALIDATION_ERROR if every stored promotion is the only one of its operator.
-    pub(crate) fn promotions_to_renew(&self, tenant: &str) -> Result<Vec<Promotion>, Error> {
+    pub(crate) fn promotions_to_resubmit(&self, tenant: &str) -> Result<Vec<Promotion>, Error> {
         let all: Vec<_> = self.promotions().filter(|(owner, _)| *owner == tenant).map(|(_, known)| known).collect();
         if all.len() < PROMOTION_COUNT_MAX {
             return Ok(Vec::new());
         }
-        let is_only = |one: &Promotion| all.iter().filter(|other| is_of_one_operator(one, other)).count() == 1;
+        let is_only = |one: &Promotion| all.iter().filter(|other| has_same_topic_and_operator(one, other)).count() == 1;
         let message = || {
             format!(
                 "the limit of {PROMOTION_COUNT_MAX} operators with promotions is reached; `arqon replay list` shows \
@@ -155,7 +156,7 @@ impl MetadataState {
                 return Ok(());
             }
             let message = format!("replay {:?} already exists", spec.name);
-            return Err(error(Why::AlreadyExists, message).about("name"));
+            return Err(error(ErrorKind::AlreadyExists, message).about("name"));
         }
         check_tenant("name", &spec.name).map_err(|cause| invalid("name", cause))?;
         check_tenant("operator", &spec.operator_type).map_err(|cause| invalid("operator", cause))?;
@@ -193,7 +194,7 @@ impl MetadataState {
         // The manifests topic records each replay's spec and outcome.
         let manifests = spec.results.trim_end_matches(".results").to_owned();
         // There may be fewer nodes than when the source was made.
-        let staying = self.nodes.iter().filter(|info| !info.leaving).count() as u32;
+        let active_node_count = self.nodes.iter().filter(|info| !info.leaving).count() as u32;
         for (name, partitions) in [(manifests, 1), (spec.results.clone(), source.config.partitions)] {
             if self.topic(&spec.tenant, &name).is_some() {
                 continue;
@@ -201,7 +202,7 @@ impl MetadataState {
             let config = wire::TopicConfig {
                 name,
                 partitions,
-                replication: source.config.replication.min(staying),
+                replication: source.config.replication.min(active_node_count),
                 class: String::new(),
                 attempts_max: 0,
                 results_topic: String::new(),
@@ -238,7 +239,7 @@ impl MetadataState {
         let replay = self.replay(tenant, name)?;
         if replay.number != number {
             let message = format!("replay {name:?} was deleted and re-created in the meantime");
-            return Err(error(Why::NotFound, message).about("name"));
+            return Err(error(ErrorKind::NotFound, message).about("name"));
         }
         Ok((**replay).clone())
     }
@@ -292,12 +293,12 @@ impl MetadataState {
         self.require_format(FORMAT_JOBS)?;
         let promotion =
             command.promotion.as_ref().ok_or_else(|| invalid("promotion", "the partition's progress is missing"))?;
-        let is_alike = |known: &PromoteCommand| {
+        let is_same_operator = |known: &PromoteCommand| {
             let other = known.promotion.as_ref().filter(|_| known.tenant == command.tenant);
-            other.is_some_and(|other| is_of_one_operator(promotion, other))
+            other.is_some_and(|other| has_same_topic_and_operator(promotion, other))
         };
         if command.undo {
-            let last = self.replays.promotions.iter().rposition(is_alike);
+            let last = self.replays.promotions.iter().rposition(is_same_operator);
             let (operator, topic) = (&promotion.operator_type, &promotion.topic);
             let missing = || invalid("operator", format!("no version of {operator:?} was promoted on {topic:?}"));
             self.replays.promotions.remove(last.ok_or_else(missing)?);
@@ -405,7 +406,7 @@ mod tests {
         change(&mut state, "x", ReplayChange::Cancel).unwrap();
         change(&mut state, "x", ReplayChange::Resume).unwrap_err();
         change(&mut state, "x", ReplayChange::Delete).unwrap();
-        assert_eq!(state.replay("acme", "x").unwrap_err().why, Why::NotFound);
+        assert_eq!(state.replay("acme", "x").unwrap_err().kind, ErrorKind::NotFound);
     }
 
     #[test]
@@ -445,7 +446,7 @@ mod tests {
         for (night, kind) in ["rare"].into_iter().chain(["nightly"; 2 * PROMOTION_COUNT_MAX]).enumerate() {
             let (topic, operator_type, version) = ("genesis.jobs".into(), kind.into(), night.to_string());
             let new = Promotion { topic, operator_type, version, ..Default::default() };
-            for promotion in state.promotions_to_renew("acme").unwrap().into_iter().chain([new]) {
+            for promotion in state.promotions_to_resubmit("acme").unwrap().into_iter().chain([new]) {
                 let command = PromoteCommand { tenant: "acme".into(), promotion: Some(promotion), undo: false };
                 run(&mut state, Command::Promote(command)).unwrap();
             }

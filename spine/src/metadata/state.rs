@@ -4,12 +4,13 @@
 //! been deleted, and its data can be removed.
 
 mod alter;
-mod expected;
 mod format;
+mod lease_claims;
+mod topic_identity;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-pub use expected::Meant;
+pub use topic_identity::ExpectedTopic;
 
 use arqon_proto::{
     DecodeError, FORMAT_IDENTITY, LEASE_KEY_SIZE, LeaseKey, OPERATOR_TOPIC, SYSTEM_TENANT, TopicClass, check_tenant,
@@ -20,7 +21,7 @@ use prost::Message;
 use wire::metadata_command::Command;
 
 use super::{circuits::Circuits, identity::Identity, policies::Policies, replays::Replays};
-use crate::error::{Error, Why, error, invalid, not_found};
+use crate::error::{Error, ErrorKind, error, invalid, not_found};
 
 /// Limit on the total number of partitions across all topics.
 const PARTITION_TOTAL_MAX: usize = 20_000;
@@ -192,7 +193,7 @@ impl MetadataState {
 
     fn form_cluster(&mut self, mut nodes: Vec<wire::NodeInfo>) -> Result<(), Error> {
         if !self.nodes.is_empty() {
-            return Err(error(Why::AlreadyExists, "the cluster is already bootstrapped"));
+            return Err(error(ErrorKind::AlreadyExists, "the cluster is already bootstrapped"));
         }
         nodes.sort_by_key(|info| info.node);
         let unique = nodes.windows(2).all(|pair| pair[0].node != pair[1].node);
@@ -228,7 +229,7 @@ impl MetadataState {
         }
         if command.key_id != self.next_lease_key_id() {
             return Err(error(
-                Why::AlreadyExists,
+                ErrorKind::AlreadyExists,
                 "the lease key id is not the next one; another key may have taken it",
             ));
         }
@@ -245,7 +246,7 @@ impl MetadataState {
                 return Ok(known.clone());
             }
             let message = format!("topic {:?} already exists", config.name);
-            return Err(error(Why::AlreadyExists, message).about(config.name));
+            return Err(error(ErrorKind::AlreadyExists, message).about(config.name));
         }
         let config = self.complete(config)?;
         let mut wanted = vec![config.clone()];
@@ -269,7 +270,7 @@ impl MetadataState {
     // Fills in defaults and rejects invalid settings.
     pub(super) fn complete(&self, mut config: wire::TopicConfig) -> Result<wire::TopicConfig, Error> {
         if self.nodes.is_empty() {
-            return Err(error(Why::Overloaded, "the cluster is not bootstrapped yet"));
+            return Err(error(ErrorKind::Overloaded, "the cluster is not bootstrapped yet"));
         }
         check_tenant("tenant", &config.tenant)?;
         check_topic(&config.name)?;
@@ -384,7 +385,7 @@ impl MetadataState {
                 format!("topic {name:?} is used by {:?}; delete that topic first", user.config.name),
             ));
         }
-        if let Some(circuit) = self.circuit_with(tenant, name) {
+        if let Some(circuit) = self.circuit_using_topic(tenant, name) {
             let circuit = &circuit.name;
             let problem = format!(
                 "topic {name:?} is used by circuit {circuit:?}; run `arqon circuit delete {circuit}` first, or \
@@ -558,7 +559,7 @@ mod tests {
         let mut state = formed(3);
         let before = state.clone();
         let again = run(&mut state, Command::FormCluster(wire::FormClusterCommand { nodes: vec![] })).unwrap_err();
-        assert_eq!(again.why, Why::AlreadyExists);
+        assert_eq!(again.kind, ErrorKind::AlreadyExists);
         assert_eq!(state, before);
         let topic = state.topic("system", OPERATOR_TOPIC).unwrap();
         assert_eq!(topic.partitions[0].replicas.len(), 3);
@@ -585,7 +586,7 @@ mod tests {
         let before = state.clone();
         assert_eq!(create(&mut state, config("a.jobs"), b"1").unwrap(), first);
         let other = create(&mut state, config("a.jobs"), b"2").unwrap_err();
-        assert_eq!((other.why, other.field.as_str()), (Why::AlreadyExists, "a.jobs"));
+        assert_eq!((other.kind, other.field.as_str()), (ErrorKind::AlreadyExists, "a.jobs"));
         assert_eq!(state, before);
     }
 
@@ -635,7 +636,7 @@ mod tests {
         ];
         for (config, field) in cases {
             let error = create(&mut state, config.clone(), b"").expect_err(field);
-            assert_eq!((error.why, error.field.as_str()), (Why::Invalid, field), "{config:?}");
+            assert_eq!((error.kind, error.field.as_str()), (ErrorKind::Invalid, field), "{config:?}");
             assert!(!error.message.is_empty() && !error.message.contains('\n'));
         }
         assert_eq!(state, before);
@@ -647,7 +648,7 @@ mod tests {
         let first = create(&mut state, config("a"), b"").unwrap();
         delete(&mut state, "a").unwrap();
         assert!(state.topic("acme", "a").is_none());
-        assert_eq!(delete(&mut state, "a").unwrap_err().why, Why::NotFound);
+        assert_eq!(delete(&mut state, "a").unwrap_err().kind, ErrorKind::NotFound);
         let second = create(&mut state, config("a"), b"").unwrap();
         assert!(second.partitions[0].group > first.partitions[5].group);
         create(&mut state, config("b.jobs"), b"").unwrap();
@@ -670,7 +671,7 @@ mod tests {
         };
         run(&mut state, late()).unwrap();
         let new = create(&mut state, config("a"), b"").unwrap();
-        assert_eq!(run(&mut state, late()).unwrap_err().why, Why::NotFound);
+        assert_eq!(run(&mut state, late()).unwrap_err().kind, ErrorKind::NotFound);
         assert_eq!(state.topic("acme", "a"), Some(&new));
     }
 

@@ -21,7 +21,7 @@ use crate::{
     identity::{Identity, KeyFetcher},
     metadata::MetadataGroup,
     operators::Operators,
-    partition::{Ahead, PartitionMetrics},
+    partition::{PartitionMetrics, ReadAhead},
     policies::Policies,
     ports::{
         admin::MetricSources,
@@ -72,10 +72,10 @@ impl Components {
         let partition_metrics = Arc::<PartitionMetrics>::default();
         let replicas = Replicas::new(node, host.clone(), store.clone(), partition_metrics.clone(), capacity.clone());
         let router = Arc::new(Router::new(node, host.clone(), metadata.clone(), Arc::new(replicas)));
-        let health = Arc::new(Health::new(node, clock, store.clone(), TokenKeys::new(verifier.marks())));
+        let health = Arc::new(Health::new(node, clock, store.clone(), TokenKeys::new(verifier.fingerprints())));
         let identity = Arc::new(Identity::new(verifier, health.clone()));
         let operators = Arc::<Operators>::default();
-        let policies = Arc::new(Policies::new(extensions.judge));
+        let policies = Arc::new(Policies::new(extensions.policy_engine));
         let statuses = PartitionStatuses { router: router.clone(), operators: operators.clone() };
         let origin = Origin { config: config.clone(), certificates: certificates.clone() };
         let readiness = Arc::new(Readiness::new(router.clone(), capacity.clone(), origin, stopping.clone()));
@@ -157,7 +157,7 @@ impl Components {
     }
 
     /// Spawns the background tasks. If one of them panics, the supervisor fails the node.
-    pub(super) fn start_tasks(&self, ahead: Ahead) -> Vec<JoinHandle<()>> {
+    pub(super) fn start_tasks(&self, read_ahead: ReadAhead) -> Vec<JoinHandle<()>> {
         let Self { resources, router, reports, health, operators, policies, identity, .. } = self;
         let Resources { config, configured, host, store, metadata, certificates, stopping, .. } = resources;
         let PeerPort { monitor, balancer, .. } = &*self.peer_port;
@@ -166,7 +166,7 @@ impl Components {
             operators: operators.clone(),
             policies: policies.clone(),
             health: health.clone(),
-            ahead,
+            read_ahead,
         });
         let key_fetcher = KeyFetcher {
             node: router.node,

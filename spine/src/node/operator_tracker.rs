@@ -11,9 +11,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use crate::{
     cluster::Health,
-    error::{Error, Why},
-    operators::{EXPIRY, Gone, Operators, Seen},
-    panics::contained,
+    error::{Error, ErrorKind},
+    operators::{DeadInstance, EXPIRY, Observation, Operators},
+    panics::catch_panic,
     partition::Partition,
     routing::Router,
 };
@@ -24,6 +24,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(3);
 const FOLLOW_WAIT_MS: u32 = 5_000;
 const FOLLOW_RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// The background task that keeps the operator registry up to date.
 #[derive(Clone)]
 pub(super) struct OperatorTracker {
     pub router: Arc<Router>,
@@ -49,9 +50,9 @@ impl OperatorTracker {
                 any_replica: true,
                 ..Default::default()
             };
-            let (fetched, batches) = match contained(partition.fetch(request)).await {
+            let (fetched, batches) = match catch_panic(partition.fetch(request)).await {
                 Ok(response) => response,
-                Err(Error { why: Why::OutOfRange { log_start }, .. }) if log_start > next => {
+                Err(Error { kind: ErrorKind::OutOfRange { log_start }, .. }) if log_start > next => {
                     next = log_start;
                     continue;
                 }
@@ -92,7 +93,7 @@ impl OperatorTracker {
             }
             last = now;
             let expired = self.operators.expire(now);
-            for Gone { key, .. } in &expired {
+            for DeadInstance { key, .. } in &expired {
                 tracing::info!(
                     tenant = key.tenant,
                     operator = key.operator_id,
@@ -110,20 +111,20 @@ impl OperatorTracker {
         self.router.replicas.get(topic.partitions.first()?.group.into())
     }
 
-    async fn revoke_leases(&self, operators: Vec<Gone>) {
-        for gone in operators {
+    async fn revoke_leases(&self, operators: Vec<DeadInstance>) {
+        for dead in operators {
             for partition in self.router.replicas.open() {
-                if partition.topic().tenant == gone.key.tenant {
-                    partition.expire_operator(&gone).await;
+                if partition.topic().tenant == dead.key.tenant {
+                    partition.expire_operator(&dead).await;
                 }
             }
         }
     }
 }
 
-fn seen(time_ms: u64, now_ms: u64, is_past: bool) -> Seen {
+fn seen(time_ms: u64, now_ms: u64, is_past: bool) -> Observation {
     let age = if is_past { Duration::from_millis(now_ms.saturating_sub(time_ms)) } else { Duration::ZERO };
     let now = Instant::now();
     // The clock may not reach back further than the machine has been up.
-    Seen { at: now.checked_sub(age.min(EXPIRY)).unwrap_or(now), is_fresh: age < EXPIRY, time_ms }
+    Observation { at: now.checked_sub(age.min(EXPIRY)).unwrap_or(now), is_fresh: age < EXPIRY, time_ms }
 }

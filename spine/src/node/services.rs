@@ -2,37 +2,38 @@
 
 use std::sync::{Arc, Weak};
 
-use arqon_proto::{Batch, Judged, LeaseKey, NodeId, PartitionId, wire};
+use arqon_proto::{Batch, BatchVerdict, LeaseKey, NodeId, PartitionId, wire};
 use futures_util::future::BoxFuture;
 use wire::metadata_command::Command;
 
 use crate::{
     cluster::Health,
-    error::{Error, Why, error},
-    metadata::{BoundPolicies, Meant, replay_spec},
+    error::{Error, ErrorKind, error},
+    metadata::{BoundPolicies, ExpectedTopic, replay_spec},
     operators::Operators,
-    panics::contained,
-    partition::{Ahead, Derived, Services},
+    panics::catch_panic,
+    partition::{Derived, ReadAhead, Services},
     policies::Policies,
     routing::{
         Router,
         forward::{derive, produce_anywhere},
         statuses::PartitionStatuses,
     },
-    state::Before,
+    state::Predecessor,
 };
 
+/// The node's implementation of the services that partitions call.
 pub(super) struct NodeServices {
     /// Weak, because the router owns the partitions.
     pub router: Weak<Router>,
     pub operators: Arc<Operators>,
     pub policies: Arc<Policies>,
     pub health: Arc<Health>,
-    pub ahead: Ahead,
+    pub read_ahead: ReadAhead,
 }
 
 fn running(router: &Weak<Router>) -> Result<Arc<Router>, Error> {
-    router.upgrade().ok_or_else(|| error(Why::Overloaded, "the node is shutting down"))
+    router.upgrade().ok_or_else(|| error(ErrorKind::Overloaded, "the node is shutting down"))
 }
 
 impl Services for NodeServices {
@@ -72,7 +73,7 @@ impl Services for NodeServices {
         tenant: String,
         target: wire::EdgeTarget,
         partition: u32,
-        before: Before,
+        before: Predecessor,
         batch: Batch,
     ) -> BoxFuture<'static, Result<Derived, Error>> {
         let router = self.router.clone();
@@ -87,23 +88,23 @@ impl Services for NodeServices {
         self.health.times_ms()
     }
 
-    fn ahead(&self) -> &Ahead {
-        &self.ahead
+    fn read_ahead(&self) -> &ReadAhead {
+        &self.read_ahead
     }
 
-    fn storage_refusal(&self, nodes: &[NodeId]) -> Option<String> {
-        self.health.storage_refusal(nodes)
+    fn storage_rejection(&self, nodes: &[NodeId]) -> Option<String> {
+        self.health.storage_rejection(nodes)
     }
 
-    fn is_topic_gone(&self, tenant: &str, topic: &str, topic_id: &[u8]) -> bool {
+    fn is_topic_deleted(&self, tenant: &str, topic: &str, topic_id: &[u8]) -> bool {
         let Some(router) = self.router.upgrade() else { return false };
         // Check only the topic id, not a partition.
-        let expected = Meant { topic_id, partition: u32::MAX, recoveries: 0 };
+        let expected = ExpectedTopic { topic_id, partition: u32::MAX, recoveries: 0 };
         let checked = router.metadata.published().state.check_expected(tenant, topic, expected);
-        checked.is_err_and(|error| error.why == Why::TopicRecreated)
+        checked.is_err_and(|error| error.kind == ErrorKind::TopicRecreated)
     }
 
-    fn tell_replay(
+    fn report_replay_progress(
         &self,
         replay: Arc<wire::ReplayState>,
         part: wire::ReplayPart,
@@ -132,7 +133,7 @@ impl Services for NodeServices {
         let (router, operators) = (self.router.clone(), self.operators.clone());
         Box::pin(async move {
             let statuses = PartitionStatuses { router: running(&router)?, operators };
-            contained(statuses.artifacts_needed_ms(&tenant, &jobs)).await
+            catch_panic(statuses.artifacts_needed_ms(&tenant, &jobs)).await
         })
     }
 
@@ -140,31 +141,31 @@ impl Services for NodeServices {
         self.router.upgrade()?.metadata.published().state.policies_for(tenant, topic)
     }
 
-    fn judge(
+    fn evaluate(
         &self,
         policy: Arc<wire::PolicyState>,
         topic: Arc<wire::TopicConfig>,
         batch: Batch,
-    ) -> BoxFuture<'static, Judged> {
+    ) -> BoxFuture<'static, BatchVerdict> {
         let policies = self.policies.clone();
-        Box::pin(async move { policies.judge(policy, topic, batch).await })
+        Box::pin(async move { policies.evaluate(policy, topic, batch).await })
     }
 
-    fn watch(
+    fn evaluate_shadow(
         &self,
         policy: Arc<wire::PolicyState>,
         topic: Arc<wire::TopicConfig>,
         partition: PartitionId,
         batch: Batch,
     ) {
-        self.policies.clone().watch(policy, topic, partition, batch);
+        self.policies.clone().evaluate_shadow(policy, topic, partition, batch);
     }
 
-    fn tell_verdicts(&self, tenant: &str, verdicts: Vec<wire::Verdicts>) {
+    fn record_verdicts(&self, tenant: &str, verdicts: Vec<wire::Verdicts>) {
         self.policies.verdicts.record_all(tenant, verdicts);
     }
 
-    fn clock_is_sound(&self) -> bool {
+    fn is_clock_trusted(&self) -> bool {
         !self.health.is_clock_skewed()
     }
 }

@@ -2,15 +2,15 @@
 
 use std::fmt::Display;
 
-use crate::error::{Error, Why, error};
+use crate::error::{Error, ErrorKind, error};
 
 /// Retry delay sent to clients with OVERLOADED, in milliseconds.
 pub(super) const RETRY_AFTER_MS: u32 = 50;
 
 pub(super) fn overloaded(what: impl Display) -> Error {
-    error(Why::Overloaded, what).retry_after(RETRY_AFTER_MS)
+    error(ErrorKind::Overloaded, what).retry_after(RETRY_AFTER_MS)
 }
 
 pub(super) fn unknown_outcome(reason: impl Display) -> Error {
-    error(Why::UnknownOutcome, format_args!("the write may or may not have been committed: {reason}"))
+    error(ErrorKind::UnknownOutcome, format_args!("the write may or may not have been committed: {reason}"))
 }

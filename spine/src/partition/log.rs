@@ -42,4 +42,4 @@ pub(super) use self::{
     size_limits::SizeLimits,
     submit::{NotProposed, Submission, SubmitQueue, WeakSubmitQueue},
 };
-pub use self::{read_ahead::Ahead, retention::TrimBefore, submitted::Submitted};
+pub use self::{read_ahead::ReadAhead, retention::TrimBefore, submitted::Submitted};

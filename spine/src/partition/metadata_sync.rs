@@ -12,7 +12,7 @@ use tokio::time::{Duration, sleep};
 
 use super::{Replica, term::Leading};
 use crate::{
-    error::Why,
+    error::ErrorKind,
     state::{PartitionState, is_newer},
 };
 
@@ -133,6 +133,6 @@ impl MetadataSync {
             replay_id: queue.replay_id.clone(),
             ..Default::default()
         };
-        self.replica.services.check_claims(&claims).is_err_and(|cause| cause.why == Why::LeaseLost)
+        self.replica.services.check_claims(&claims).is_err_and(|cause| cause.kind == ErrorKind::LeaseLost)
     }
 }

@@ -23,8 +23,8 @@
 //!   admin.rs  pauses and deletes groups    describe.rs  job status    dead_letter_admin.rs  retries dead letters
 //! ```
 //!
-//! Only this task proposes queue commands during its term. The state that it reads between two entries is therefore
-//! up to date, and no job can be granted twice.
+//! Only this task creates queue commands during its term; it submits them through `log/proposer.rs`. The state that it
+//! reads between two entries is therefore up to date, and no job can be granted twice.
 
 mod admin;
 mod cancel;

@@ -26,13 +26,13 @@ pub struct Replays {
 
 impl Replays {
     /// Whether workers of a version of an operator get live jobs; `waits`: they wait until their version is promoted.
-    pub(super) fn takes_live(&self, operator_type: &str, operator_id: &str, version: &str, waits: bool) -> bool {
+    pub(super) fn accepts_live_jobs(&self, operator_type: &str, operator_id: &str, version: &str, waits: bool) -> bool {
         wire::Promotion::admit(&self.promotions, operator_type, operator_id, version, !waits)
     }
 }
 
 /// The replay number in a replay's queue group name.
-pub(super) fn number_of(group: &str) -> Option<u64> {
+pub(super) fn replay_number(group: &str) -> Option<u64> {
     group.strip_prefix(REPLAY_GROUP)?.rsplit_once('@')?.1.parse().ok()
 }
 
@@ -78,11 +78,11 @@ impl Replay {
         self.state.phase() != wire::ReplayPhase::Running
     }
 
-    /// This partition's rate limit in jobs per second; 0 means unlimited. `is_alone`: there is no live work.
-    pub(super) fn rate(&self, is_alone: bool) -> f64 {
+    /// This partition's rate limit in jobs per second; 0 means unlimited. `is_live_idle`: there is no live work.
+    pub(super) fn rate(&self, is_live_idle: bool) -> f64 {
         let spec = self.spec();
         let partitions = spec.ranges.iter().filter(|range| range.first < range.end).count().max(1) as u64;
-        let rate = if spec.rate == 0 && !is_alone { RATE_WITH_LIVE_JOBS } else { spec.rate };
+        let rate = if spec.rate == 0 && !is_live_idle { RATE_WITH_LIVE_JOBS } else { spec.rate };
         f64::from(rate) / partitions as f64
     }
 }

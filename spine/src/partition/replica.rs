@@ -11,12 +11,12 @@ use futures_util::FutureExt;
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
-    Edges, Facts, PartitionMetrics, Replays, Services,
+    Edges, PartitionMetrics, PartitionSpec, Replays, Services,
     error::{RETRY_AFTER_MS, overloaded, unknown_outcome},
     settings::Settings,
 };
 use crate::{
-    error::{Error, Why, error, invalid},
+    error::{Error, ErrorKind, error, invalid},
     state::{InFlight, PartitionMachine, PartitionState, Rejection},
 };
 
@@ -27,7 +27,7 @@ pub(crate) struct Replica {
     pub machine: PartitionMachine,
     /// Topic configuration when the replica was opened. Name and class never change; for the rest use `settings`.
     pub topic: Arc<wire::TopicConfig>,
-    /// See [`Facts::topic_id`].
+    /// See [`PartitionSpec::topic_id`].
     pub topic_id: Bytes,
     pub class: TopicClass,
     pub partition: PartitionId,
@@ -44,13 +44,13 @@ impl Replica {
     pub(super) fn new(
         group: Group,
         machine: PartitionMachine,
-        facts: Facts,
+        facts: PartitionSpec,
         partition: PartitionId,
         services: Arc<dyn Services>,
         metrics: Arc<PartitionMetrics>,
     ) -> Self {
         let settings = watch::Sender::new(Settings::from(&facts));
-        let Facts { topic, topic_id, edges, replays, .. } = facts;
+        let PartitionSpec { topic, topic_id, edges, replays, .. } = facts;
         let class = class_of(&topic);
         let (status, edges, replays) = (group.watch(), watch::Sender::new(edges), watch::Sender::new(replays));
         Self { group, status, machine, topic, topic_id, class, partition, settings, edges, replays, services, metrics }
@@ -111,7 +111,7 @@ impl Replica {
     }
 
     /// Publishes changed metadata to the parts that watch it.
-    pub(super) fn configure(&self, facts: &Facts) {
+    pub(super) fn configure(&self, facts: &PartitionSpec) {
         let settings = Settings::from(facts);
         self.settings.send_if_modified(|known| std::mem::replace(known, settings) != settings);
         self.edges.send_if_modified(|known| {
@@ -147,7 +147,7 @@ impl Replica {
         if self.settings().format < format {
             let message =
                 "this feature needs the upgrade to be finished on all nodes; run `arqon cluster finish-upgrade`";
-            return Err(error(Why::UpgradeUnfinished, message));
+            return Err(error(ErrorKind::UpgradeUnfinished, message));
         }
         if self.machine.lock().state.format() < format {
             return Err(overloaded(format_args!(
@@ -207,13 +207,13 @@ impl Replica {
         };
         // There is no other node to redirect to, so the client retries later.
         let retry_after_ms = if address.is_none() || status.is_leader { RETRY_AFTER_MS } else { 0 };
-        error(Why::NotLeader(address), message).retry_after(retry_after_ms)
+        error(ErrorKind::NotLeader(address), message).retry_after(retry_after_ms)
     }
 
     /// The error for a node that is shutting down. The next leader is not known yet.
     pub(super) fn stopping_error(&self) -> Error {
         let message = format_args!("the leader of {} is shutting down", self.name());
-        error(Why::NotLeader(None), message).retry_after(RETRY_AFTER_MS)
+        error(ErrorKind::NotLeader(None), message).retry_after(RETRY_AFTER_MS)
     }
 
     /// The error for a failed proposal. `is_submitted`: the entry may already be in some replica's log.
@@ -232,15 +232,15 @@ impl Replica {
     pub(super) fn read_error(&self, cause: ReadError) -> Error {
         match cause {
             ReadError::OutOfRange { log_start } => error(
-                Why::OutOfRange { log_start: log_start.0 },
+                ErrorKind::OutOfRange { log_start: log_start.0 },
                 format_args!("{} starts at offset {log_start}; earlier records have been trimmed", self.name()),
             ),
             ReadError::Damaged { first, last, .. } => error(
-                Why::Damaged,
+                ErrorKind::Damaged,
                 format_args!("offsets {first} to {last} of {} do not match their checksum on this node", self.name()),
             )
             .about(self.name()),
-            other => error(Why::Internal, format_args!("reading {} failed: {other}", self.name())),
+            other => error(ErrorKind::Internal, format_args!("reading {} failed: {other}", self.name())),
         }
     }
 
@@ -250,23 +250,23 @@ impl Replica {
             Rejection::Duplicate(duplicates) => {
                 let message =
                     format!("{} of the batch's records are already stored in {}", duplicates.len(), self.name());
-                error(Why::Duplicate(duplicates), message)
+                error(ErrorKind::Duplicate(duplicates), message)
             }
             Rejection::InFlight => overloaded("an earlier write of the same records is still in flight"),
             Rejection::UnknownProducer => error(
-                Why::UnknownProducer,
+                ErrorKind::UnknownProducer,
                 format_args!("the producer is unknown to {} or has expired, and its sequence is above 0", self.name()),
             ),
             Rejection::Fenced { epoch } => error(
-                Why::ProducerFenced,
+                ErrorKind::ProducerFenced,
                 format_args!("the producer is fenced: it has written to {} with the newer epoch {epoch}", self.name()),
             ),
             Rejection::OutOfOrder { expected } => error(
-                Why::OutOfOrder,
+                ErrorKind::OutOfOrder,
                 format_args!("sequence is out of order: {} expects sequence {expected}", self.name()),
             ),
             Rejection::SequenceOverflow => invalid("base_sequence", "the batch's sequence numbers overflow 64 bits"),
-            Rejection::Misplaced(_) => overloaded("the circuit's outputs are out of sequence"),
+            Rejection::OutOfSequence(_) => overloaded("the circuit's outputs are out of sequence"),
             Rejection::TooManyScopes => overloaded(format_args!(
                 "{} has reached its limit of queue groups that may write results to it",
                 self.name()

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{Batch, Judged, LeaseKey, NodeId, PartitionId, wire};
+use arqon_proto::{Batch, BatchVerdict, LeaseKey, NodeId, PartitionId, wire};
 use futures_util::future::BoxFuture;
 
-use super::{Ahead, Derived};
-use crate::{error::Error, metadata::BoundPolicies, state::Before};
+use super::{Derived, ReadAhead};
+use crate::{error::Error, metadata::BoundPolicies, state::Predecessor};
 
 /// Node services that a partition depends on. Methods never block; those that have to wait return a future.
 pub trait Services: Send + Sync + 'static {
@@ -46,7 +46,7 @@ pub trait Services: Send + Sync + 'static {
         tenant: String,
         target: wire::EdgeTarget,
         partition: u32,
-        before: Before,
+        before: Predecessor,
         batch: Batch,
     ) -> BoxFuture<'static, Result<Derived, Error>>;
 
@@ -58,16 +58,16 @@ pub trait Services: Send + Sync + 'static {
     fn times_ms(&self) -> (u64, u64);
 
     /// The node's read-ahead cache for consumers of old data.
-    fn ahead(&self) -> &Ahead;
+    fn read_ahead(&self) -> &ReadAhead;
 
     /// A one-line reason to reject new records if the disks of the replicas on `nodes` are nearly full.
-    fn storage_refusal(&self, nodes: &[NodeId]) -> Option<String>;
+    fn storage_rejection(&self, nodes: &[NodeId]) -> Option<String>;
 
     /// Whether a topic is known to be deleted, so that its remaining state can be removed.
-    fn is_topic_gone(&self, tenant: &str, topic: &str, topic_id: &[u8]) -> bool;
+    fn is_topic_deleted(&self, tenant: &str, topic: &str, topic_id: &[u8]) -> bool;
 
     /// Reports a replay's progress on a partition to the cluster metadata.
-    fn tell_replay(
+    fn report_replay_progress(
         &self,
         replay: Arc<wire::ReplayState>,
         part: wire::ReplayPart,
@@ -83,15 +83,15 @@ pub trait Services: Send + Sync + 'static {
     fn policies(&self, tenant: &str, topic: &str) -> Option<BoundPolicies>;
 
     /// Evaluates a policy on a batch. The batch must not be written unless the evaluation completes.
-    fn judge(
+    fn evaluate(
         &self,
         policy: Arc<wire::PolicyState>,
         topic: Arc<wire::TopicConfig>,
         batch: Batch,
-    ) -> BoxFuture<'static, Judged>;
+    ) -> BoxFuture<'static, BatchVerdict>;
 
     /// Evaluates a policy on a batch only to report the verdicts, without enforcing them.
-    fn watch(
+    fn evaluate_shadow(
         &self,
         policy: Arc<wire::PolicyState>,
         topic: Arc<wire::TopicConfig>,
@@ -100,8 +100,8 @@ pub trait Services: Send + Sync + 'static {
     );
 
     /// Publishes policy verdicts to a tenant.
-    fn tell_verdicts(&self, tenant: &str, verdicts: Vec<wire::Verdicts>);
+    fn record_verdicts(&self, tenant: &str, verdicts: Vec<wire::Verdicts>);
 
     /// Whether the wall clock can be trusted to compute the age of records.
-    fn clock_is_sound(&self) -> bool;
+    fn is_clock_trusted(&self) -> bool;
 }

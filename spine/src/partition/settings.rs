@@ -9,7 +9,7 @@ use super::Replays;
 
 /// The current metadata of one partition.
 #[derive(Clone, Debug)]
-pub struct Facts {
+pub struct PartitionSpec {
     /// The settings of its topic.
     pub topic: Arc<wire::TopicConfig>,
     /// Identifies the topic in state that outlives it. Empty for topics created before topic ids existed.
@@ -34,12 +34,12 @@ pub struct Edges {
     /// All edges below this id have existed.
     pub next_id: u64,
     /// The edges that read this topic.
-    pub edges: Vec<EdgeFacts>,
+    pub edges: Vec<EdgeSettings>,
 }
 
 /// The desired state of an edge.
 #[derive(Clone, Debug, PartialEq)]
-pub struct EdgeFacts {
+pub struct EdgeSettings {
     /// Unique id, never reused.
     pub id: u64,
     /// How the edge transforms events.
@@ -71,8 +71,8 @@ pub(crate) struct Settings {
     pub format: u32,
 }
 
-impl From<&Facts> for Settings {
-    fn from(facts: &Facts) -> Self {
+impl From<&PartitionSpec> for Settings {
+    fn from(facts: &PartitionSpec) -> Self {
         let topic = &facts.topic;
         let attempts_max = if topic.attempts_max == 0 { limits::ATTEMPT_COUNT_DEFAULT } else { topic.attempts_max };
         Self {

@@ -1,8 +1,8 @@
 //! Leader-only tasks, which change state only by proposing entries.
 //!
 //! Their in-memory state is dropped when the term ends. The next leader, which may be this node again, starts from the
-//! applied state. An entry with an unknown outcome may still be applied, so call [`Leading::barrier`] as a barrier
-//! before making decisions based on the state.
+//! applied state. An entry with an unknown outcome may still be applied, so call [`Leading::barrier`] before
+//! making decisions based on the state.
 
 use std::sync::Arc;
 

@@ -28,7 +28,7 @@ const FLUSH_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub(crate) struct VerdictLog {
     waiting: Mutex<HashMap<String, VerdictSums>>,
-    wakes: Notify,
+    flush_signal: Notify,
 }
 
 impl VerdictLog {
@@ -41,7 +41,7 @@ impl VerdictLog {
         let of_tenant = waiting.entry(tenant.to_owned()).or_default();
         verdicts.into_iter().for_each(|entry| of_tenant.add(entry));
         drop(waiting);
-        self.wakes.notify_one();
+        self.flush_signal.notify_one();
     }
 
     fn take(&self) -> HashMap<String, VerdictSums> {
@@ -51,7 +51,7 @@ impl VerdictLog {
     /// Writes verdicts as they come, until the node stops.
     pub(crate) async fn run(&self, router: &Router) {
         loop {
-            self.wakes.notified().await;
+            self.flush_signal.notified().await;
             sleep(FLUSH_INTERVAL).await;
             for (tenant, verdicts) in self.take() {
                 if let Err(error) = write_verdicts(router, &tenant, verdicts).await {

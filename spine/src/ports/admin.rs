@@ -23,6 +23,7 @@ use crate::{
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
+/// What the admin port reads once the node is running.
 struct Admin {
     reports: Arc<Reports>,
     registry: Registry,

@@ -223,7 +223,7 @@ async fn handshake(port: &ClientPort, reader: &mut FrameReader) -> Result<(Sessi
             ..TokenError::Missing.into()
         });
     };
-    let version = CLIENT_VERSIONS.greet(&hello)?;
+    let version = CLIENT_VERSIONS.negotiate_hello(&hello)?;
     let session = port.identity.authenticate(&hello.token).await?;
     Ok((session, hello, version))
 }

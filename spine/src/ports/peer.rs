@@ -25,6 +25,7 @@ use crate::{
     },
 };
 
+/// Serves requests from other nodes.
 pub(crate) struct PeerPort {
     pub router: Arc<Router>,
     pub statuses: PartitionStatuses,

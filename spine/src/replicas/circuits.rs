@@ -7,16 +7,16 @@ use wire::CircuitState;
 
 use crate::{
     metadata::{MetadataState, Topic, current, failed_topic},
-    partition::{EdgeFacts, Edges, LANGUAGE},
+    partition::{EdgeSettings, Edges, LANGUAGE},
 };
 
 /// The edges that read from each topic, keyed by topic number.
 pub(super) fn edges_by_topic(state: &MetadataState) -> HashMap<u64, Arc<Edges>> {
-    let mut by_topic = HashMap::<u64, Vec<EdgeFacts>>::new();
+    let mut by_topic = HashMap::<u64, Vec<EdgeSettings>>::new();
     for circuit in state.circuits() {
         for edge in &circuit.edges {
-            if let Some(facts) = facts(state, circuit, edge) {
-                by_topic.entry(edge.from_topic).or_default().push(facts);
+            if let Some(edge_settings) = edge_settings(state, circuit, edge) {
+                by_topic.entry(edge.from_topic).or_default().push(edge_settings);
             }
         }
     }
@@ -24,7 +24,7 @@ pub(super) fn edges_by_topic(state: &MetadataState) -> HashMap<u64, Arc<Edges>> 
     by_topic.into_iter().map(|(topic, edges)| (topic, Arc::new(Edges { next_id, edges }))).collect()
 }
 
-fn facts(state: &MetadataState, circuit: &CircuitState, edge: &wire::CircuitEdge) -> Option<EdgeFacts> {
+fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::CircuitEdge) -> Option<EdgeSettings> {
     let topic = |name: &str| state.topic(&circuit.tenant, name);
     let target = |topic: &Arc<Topic>| wire::EdgeTarget {
         topic: topic.config.name.clone(),
@@ -49,7 +49,7 @@ fn facts(state: &MetadataState, circuit: &CircuitState, edge: &wire::CircuitEdge
         results: spec.results.clone(),
         job: spec.job.clone(),
     };
-    Some(EdgeFacts {
+    Some(EdgeSettings {
         id: edge.edge_id,
         definition,
         is_earliest: spec.earliest,

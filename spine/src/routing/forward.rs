@@ -9,16 +9,16 @@ use wire::{derive_answer::Answer, frame::Body};
 
 use super::{Router, placement};
 use crate::{
-    error::{Error, Why, error, malformed, not_leader},
+    error::{Error, ErrorKind, error, malformed, not_leader},
     metadata::Topic,
-    panics::contained,
+    panics::catch_panic,
     partition::Derived,
     peer::{
         Opaque, call, call_bulk,
         requests::{Derive, Outputs, RoutedProduce},
         rpc_error,
     },
-    state::{Before, Misplaced},
+    state::{OutOfSequence, Predecessor},
 };
 
 /// Timeout for finding a leader.
@@ -32,12 +32,12 @@ pub(crate) async fn derive(
     tenant: &str,
     target: &wire::EdgeTarget,
     partition: u32,
-    before: Before,
+    before: Predecessor,
     batch: Batch,
 ) -> Result<Derived, Error> {
     let topic = router.topic_of(tenant, &target.topic)?;
     if topic.uuid() != target.topic_id {
-        return Err(error(Why::TopicRecreated, format!("topic {:?} was deleted and re-created", target.topic)));
+        return Err(error(ErrorKind::TopicRecreated, format!("topic {:?} was deleted and re-created", target.topic)));
     }
     let placement = placement(&topic, partition)?;
     router.require_running(placement).map_err(Error::retryable)?;
@@ -51,27 +51,27 @@ pub(crate) async fn derive(
     };
     Ok(match response.answer.ok_or_else(|| malformed(leader))? {
         Answer::Written(offset) => Derived::Written(Offset(offset)),
-        Answer::Known(next) => Derived::Not(Misplaced::Known(next)),
-        Answer::Lost(next) => Derived::Not(Misplaced::Lost(next)),
-        Answer::Differs(next) => Derived::Not(Misplaced::Differs(next)),
-        Answer::Closed(_) => Derived::Not(Misplaced::Closed),
+        Answer::Known(next) => Derived::Rejected(OutOfSequence::Known(next)),
+        Answer::Lost(next) => Derived::Rejected(OutOfSequence::Lost(next)),
+        Answer::Differs(next) => Derived::Rejected(OutOfSequence::Differs(next)),
+        Answer::Closed(_) => Derived::Rejected(OutOfSequence::Closed),
         Answer::Error(error) => return Err(error.into()),
     })
 }
 
 /// Writes outputs of an edge to a partition that is led here.
 pub(crate) async fn derive_here(router: &Router, Outputs { request, batch }: Outputs) -> wire::DeriveAnswer {
-    let before = Before { previous: request.previous, is_first: request.first };
+    let before = Predecessor { previous: request.previous, is_first: request.first };
     let derived = match router.replicas.get(GroupId(request.group)) {
-        Some(partition) => contained(partition.derive(before, batch)).await,
+        Some(partition) => catch_panic(partition.derive(before, batch)).await,
         None => Err(not_leader(None)),
     };
     let answer = match derived {
         Ok(Derived::Written(offset)) => Answer::Written(offset.0),
-        Ok(Derived::Not(Misplaced::Known(next))) => Answer::Known(next),
-        Ok(Derived::Not(Misplaced::Lost(next))) => Answer::Lost(next),
-        Ok(Derived::Not(Misplaced::Differs(next))) => Answer::Differs(next),
-        Ok(Derived::Not(Misplaced::Closed)) => Answer::Closed(true),
+        Ok(Derived::Rejected(OutOfSequence::Known(next))) => Answer::Known(next),
+        Ok(Derived::Rejected(OutOfSequence::Lost(next))) => Answer::Lost(next),
+        Ok(Derived::Rejected(OutOfSequence::Differs(next))) => Answer::Differs(next),
+        Ok(Derived::Rejected(OutOfSequence::Closed)) => Answer::Closed(true),
         Err(error) => Answer::Error(error.into()),
     };
     wire::DeriveAnswer { answer: Some(answer) }
@@ -88,7 +88,7 @@ pub(crate) async fn produce_here(router: &Router, request: Opaque) -> Result<Opa
         let partition = router.local_partition(&topic, request.partition)?;
         partition.produce(request, batch).await
     };
-    let body = match contained(produced).await.map_err(Error::retryable) {
+    let body = match catch_panic(produced).await.map_err(Error::retryable) {
         Ok(produced) => Body::Produced(produced),
         Err(error) => Body::Error(error.into()),
     };
@@ -105,10 +105,10 @@ pub(crate) async fn produce_anywhere(
     let topic = router.topic_of(&tenant, &request.topic)?;
     let deadline = Instant::now() + LEADER_TIMEOUT;
     loop {
-        let response = contained(produce_once(router, &tenant, &topic, &request, &batch)).await;
+        let response = catch_panic(produce_once(router, &tenant, &topic, &request, &batch)).await;
         let is_late = Instant::now() >= deadline;
         match response {
-            Err(Error { why: Why::NotLeader(_), .. }) if !is_late => sleep(LEADER_RETRY_DELAY).await,
+            Err(Error { kind: ErrorKind::NotLeader(_), .. }) if !is_late => sleep(LEADER_RETRY_DELAY).await,
             response => return response.map_err(Error::retryable),
         }
     }
@@ -141,7 +141,7 @@ async fn produce_once(
 // Layout: tenant size (2 bytes) | tenant | request frame | batch
 fn encode_produce(tenant: &str, request: &wire::Produce, batch: &Batch) -> Result<Bytes, Error> {
     let frame = wire::Frame { request_id: 0, body: Some(Body::Produce(request.clone())) };
-    let too_large = |cause: DecodeError| error(Why::Invalid, cause);
+    let too_large = |cause: DecodeError| error(ErrorKind::Invalid, cause);
     let head = encode_frame(&frame, batch.header.batch_size()).map_err(too_large)?;
     let mut out = BytesMut::with_capacity(2 + tenant.len() + head.len() + batch.header.batch_size());
     out.put_u16_le(tenant.len() as u16);

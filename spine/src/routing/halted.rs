@@ -85,7 +85,7 @@ pub(crate) fn halted_partitions(router: &Router) -> Vec<HaltedPartition> {
 }
 
 /// Records the halted replicas of this node, and logs the names of new ones.
-pub(crate) fn note_own_halted(router: &Router) {
+pub(crate) fn record_local_halted(router: &Router) {
     let groups: Vec<u64> = router.replicas.halted().into_keys().map(|group| group.0).collect();
     let is_new = |group: u64| groups.contains(&group) && !router.halted.is_halted_on(router.node, GroupId(group));
     if !groups.is_empty() {

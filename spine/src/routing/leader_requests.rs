@@ -143,13 +143,13 @@ impl LeaderRequest for DeadLetters {
                 return partition.dead_letters().map(DeadLettersOutcome::Listed);
             }
             let jobs_topic = request.retry.then_some(&*request.jobs_topic);
-            partition.handle_letters(&request.offsets, jobs_topic).await.map(DeadLettersOutcome::Handled)
+            partition.retry_or_drop_dead_letters(&request.offsets, jobs_topic).await.map(DeadLettersOutcome::Handled)
         })
     }
 
     fn to_response(outcome: Result<DeadLettersOutcome, wire::Error>) -> wire::DeadLettersAnswer {
         let answer = match outcome {
-            Ok(DeadLettersOutcome::Listed(letters)) => DeadLettersAnswer::Letters(letters),
+            Ok(DeadLettersOutcome::Listed(dead_letters)) => DeadLettersAnswer::Letters(dead_letters),
             Ok(DeadLettersOutcome::Handled(handled)) => DeadLettersAnswer::Handled(handled),
             Err(error) => DeadLettersAnswer::Error(error),
         };
@@ -158,7 +158,7 @@ impl LeaderRequest for DeadLetters {
 
     fn from_response(response: wire::DeadLettersAnswer) -> Option<Result<DeadLettersOutcome, wire::Error>> {
         response.answer.map(|answer| match answer {
-            DeadLettersAnswer::Letters(letters) => Ok(DeadLettersOutcome::Listed(letters)),
+            DeadLettersAnswer::Letters(dead_letters) => Ok(DeadLettersOutcome::Listed(dead_letters)),
             DeadLettersAnswer::Handled(handled) => Ok(DeadLettersOutcome::Handled(handled)),
             DeadLettersAnswer::Error(error) => Err(error),
         })

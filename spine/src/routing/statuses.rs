@@ -6,7 +6,7 @@ use arqon_proto::{GroupId, NodeId, wire};
 
 use super::{Router, has_quorum};
 use crate::{
-    error::{Error, Why, error},
+    error::{Error, ErrorKind, error},
     metadata::Topic,
     operators::Operators,
     partition::Partition,
@@ -68,7 +68,7 @@ impl PartitionStatuses {
             let statuses = self.leader_statuses(&topic).await;
             if statuses.len() < topic.partitions.len() {
                 let message = format!("some partition leaders of {:?} did not respond", topic.config.name);
-                return Err(error(Why::Overloaded, message));
+                return Err(error(ErrorKind::Overloaded, message));
             }
             let named = statuses.iter().map(|status| status.artifacts_ms).filter(|time_ms| *time_ms > 0);
             first_ms = named.chain(first_ms).min();

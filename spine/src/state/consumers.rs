@@ -63,6 +63,7 @@ fn own_position(position: &wire::ConsumerPosition) -> wire::ConsumerPosition {
     wire::ConsumerPosition { metadata: owned(&position.metadata), ..position.clone() }
 }
 
+/// A member of a consumer group.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Member {
     pub(crate) client: String,

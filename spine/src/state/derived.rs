@@ -33,7 +33,7 @@ impl From<&StampSource> for Origin {
 
 /// The sender's view of what the target already has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Before {
+pub(crate) struct Predecessor {
     /// The source offset after the last event with an output in the target, or the edge's cursor.
     pub previous: u64,
     /// Whether `previous` is the cursor.
@@ -42,7 +42,7 @@ pub(crate) struct Before {
 
 /// Why outputs are rejected. Offsets are source offsets, and exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Misplaced {
+pub(crate) enum OutOfSequence {
     /// The target already has outputs up to this offset, including some of this batch.
     Known(u64),
     /// The target is missing earlier outputs; it has them up to this offset.
@@ -54,17 +54,17 @@ pub(crate) enum Misplaced {
 }
 
 /// Checks that outputs for the sorted source `offsets` directly follow the existing ones, which end at `next`.
-fn check_sequence(next: u64, before: Before, offsets: &[u64]) -> Result<(), Misplaced> {
+fn check_sequence(next: u64, predecessor: Predecessor, offsets: &[u64]) -> Result<(), OutOfSequence> {
     let is_new = offsets.first().is_none_or(|first| *first >= next);
-    if is_new && (next == before.previous || (before.is_first && next < before.previous)) {
+    if is_new && (next == predecessor.previous || (predecessor.is_first && next < predecessor.previous)) {
         return Ok(());
     }
-    if next < before.previous {
-        return Err(Misplaced::Lost(next));
+    if next < predecessor.previous {
+        return Err(OutOfSequence::Lost(next));
     }
     let last = next - 1;
     let is_known = offsets.last().is_none_or(|newest| *newest <= last) || offsets.binary_search(&last).is_ok();
-    Err(if is_known { Misplaced::Known(next) } else { Misplaced::Differs(next) })
+    Err(if is_known { OutOfSequence::Known(next) } else { OutOfSequence::Differs(next) })
 }
 
 /// Source offsets of all outputs of a batch.
@@ -107,7 +107,7 @@ impl DerivedInFlight {
     }
 }
 
-/// Progress according to the applied entries.
+/// The source offset that each edge's applied outputs have reached, and the edges that may no longer write here.
 #[derive(Debug, Default)]
 pub(crate) struct Derived {
     next: BTreeMap<Origin, u64>,
@@ -120,23 +120,28 @@ pub(super) enum SequenceCheck {
     /// The outputs are next in sequence.
     Next,
     /// The outputs are rejected.
-    Not(Misplaced),
+    Rejected(OutOfSequence),
     /// The answer depends on a batch in flight.
     Undecided,
 }
 
 impl Derived {
-    pub(super) fn check(&self, stamps: &Stamps, before: Before, in_flight: &DerivedInFlight) -> SequenceCheck {
+    pub(super) fn check(
+        &self,
+        stamps: &Stamps,
+        predecessor: Predecessor,
+        in_flight: &DerivedInFlight,
+    ) -> SequenceCheck {
         let Some(origin) = Origin::of(stamps) else { return SequenceCheck::Next };
         if self.closed.contains(origin.edge) {
-            return SequenceCheck::Not(Misplaced::Closed);
+            return SequenceCheck::Rejected(OutOfSequence::Closed);
         }
         let applied = self.next.get(&origin).copied().unwrap_or(0);
         let Some((next, _)) = in_flight.0.get(&origin) else {
-            return check_sequence(applied, before, &offsets(stamps))
-                .map_or_else(SequenceCheck::Not, |()| SequenceCheck::Next);
+            return check_sequence(applied, predecessor, &offsets(stamps))
+                .map_or_else(SequenceCheck::Rejected, |()| SequenceCheck::Next);
         };
-        check_sequence(*next, before, &offsets(stamps)).map_or(SequenceCheck::Undecided, |()| SequenceCheck::Next)
+        check_sequence(*next, predecessor, &offsets(stamps)).map_or(SequenceCheck::Undecided, |()| SequenceCheck::Next)
     }
 
     /// Records committed outputs. The leader has checked their sequence. It is not checked again, because the entry is
@@ -192,12 +197,12 @@ impl Derived {
 mod tests {
     use super::*;
 
-    fn after(previous: u64) -> Before {
-        Before { previous, is_first: false }
+    fn after(previous: u64) -> Predecessor {
+        Predecessor { previous, is_first: false }
     }
 
-    fn from_cursor(previous: u64) -> Before {
-        Before { previous, is_first: true }
+    fn from_cursor(previous: u64) -> Predecessor {
+        Predecessor { previous, is_first: true }
     }
 
     /// The table of ADR 16.
@@ -207,16 +212,16 @@ mod tests {
         assert_eq!(check_sequence(10, after(10), &batch), Ok(()));
         assert_eq!(check_sequence(7, from_cursor(10), &batch), Ok(()));
         assert_eq!(check_sequence(0, from_cursor(10), &batch), Ok(()));
-        assert_eq!(check_sequence(7, after(10), &batch), Err(Misplaced::Lost(7)));
-        assert_eq!(check_sequence(13, after(10), &batch), Err(Misplaced::Known(13)));
-        assert_eq!(check_sequence(16, from_cursor(10), &batch), Err(Misplaced::Known(16)));
-        assert_eq!(check_sequence(21, from_cursor(10), &batch), Err(Misplaced::Known(21)));
-        assert_eq!(check_sequence(90, after(10), &batch), Err(Misplaced::Known(90)));
-        assert_eq!(check_sequence(12, after(10), &batch), Err(Misplaced::Differs(12)));
-        assert_eq!(check_sequence(15, from_cursor(10), &batch), Err(Misplaced::Differs(15)));
+        assert_eq!(check_sequence(7, after(10), &batch), Err(OutOfSequence::Lost(7)));
+        assert_eq!(check_sequence(13, after(10), &batch), Err(OutOfSequence::Known(13)));
+        assert_eq!(check_sequence(16, from_cursor(10), &batch), Err(OutOfSequence::Known(16)));
+        assert_eq!(check_sequence(21, from_cursor(10), &batch), Err(OutOfSequence::Known(21)));
+        assert_eq!(check_sequence(90, after(10), &batch), Err(OutOfSequence::Known(90)));
+        assert_eq!(check_sequence(12, after(10), &batch), Err(OutOfSequence::Differs(12)));
+        assert_eq!(check_sequence(15, from_cursor(10), &batch), Err(OutOfSequence::Differs(15)));
         assert_eq!(
             check_sequence(90, after(90), &batch),
-            Err(Misplaced::Known(90)),
+            Err(OutOfSequence::Known(90)),
             "known outputs are rejected whatever predecessor they name"
         );
     }
@@ -252,7 +257,7 @@ mod tests {
         assert_eq!(derived.check(&second, after(6), &flight), SequenceCheck::Next);
         derived.record(&first);
         flight.settle(origin);
-        assert_eq!(derived.check(&first, from_cursor(2), &flight), SequenceCheck::Not(Misplaced::Known(6)));
+        assert_eq!(derived.check(&first, from_cursor(2), &flight), SequenceCheck::Rejected(OutOfSequence::Known(6)));
         assert_eq!(derived.check(&stamps(4, &[1]), from_cursor(0), &flight), SequenceCheck::Next, "another edge");
         let (states, closed) = derived.encode();
         let mut again = Derived::decode(states, &closed).unwrap();
@@ -262,6 +267,6 @@ mod tests {
         let (states, closed) = again.encode();
         assert!(states.is_empty());
         let again = Derived::decode(states, &closed).unwrap();
-        assert_eq!(again.check(&second, after(6), &flight), SequenceCheck::Not(Misplaced::Closed));
+        assert_eq!(again.check(&second, after(6), &flight), SequenceCheck::Rejected(OutOfSequence::Closed));
     }
 }

@@ -349,7 +349,7 @@ fn format_4_checkpoint_matches_its_fixture() {
         (jobs.is_parked(9), jobs.is_parked(7), jobs.is_paused("h"), jobs.is_paused("g")),
         (true, false, true, false)
     );
-    assert_eq!(jobs.with_id(&arqon_proto::job_id_stamp("order-17")), Some(7));
+    assert_eq!(jobs.offset_of_id(&arqon_proto::job_id_stamp("order-17")), Some(7));
     assert_eq!(jobs.withdrawn()[&2].end.as_ref().unwrap().reason, "changed my mind");
     let queue = state.queue("g").unwrap();
     assert_eq!((queue.next(), queue.next_of(3), queue.floor()), (8, 0, 4));

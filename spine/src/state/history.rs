@@ -16,6 +16,7 @@ const REASONS_SIZE: usize = 8 << 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct History(Option<Arc<Deliveries>>);
 
+/// The counts and failure reasons of a job's past deliveries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Deliveries {
     unstarted: u32,

@@ -7,7 +7,7 @@ use arqon_proto::{Batch, BatchKind, Header, Offset, Term, decode_stamps, limits,
 
 use super::{
     PartitionState, Rejection,
-    derived::{Before, DerivedInFlight, Origin, SequenceCheck},
+    derived::{DerivedInFlight, Origin, Predecessor, SequenceCheck},
     results::{JobScope, by_source},
 };
 
@@ -137,16 +137,16 @@ impl InFlight {
     /// Checks that an edge's outputs directly follow the applied and in-flight ones. Changes nothing.
     ///
     /// # Errors
-    /// [`Rejection::InFlight`] and [`Rejection::Misplaced`].
+    /// [`Rejection::InFlight`] and [`Rejection::OutOfSequence`].
     pub(crate) fn check_derived(
         &self,
         state: &PartitionState,
         stamps: &Stamps,
-        before: Before,
+        before: Predecessor,
     ) -> Result<(), Rejection> {
         match state.derived.check(stamps, before, &self.derived) {
             SequenceCheck::Next => Ok(()),
-            SequenceCheck::Not(misplaced) => Err(Rejection::Misplaced(misplaced)),
+            SequenceCheck::Rejected(reason) => Err(Rejection::OutOfSequence(reason)),
             SequenceCheck::Undecided => Err(Rejection::InFlight),
         }
     }
@@ -160,7 +160,7 @@ impl InFlight {
         state: &PartitionState,
         header: &Header,
         stamps: &Stamps,
-        before: Before,
+        before: Predecessor,
         now_ms: u64,
     ) -> Result<Admission, Rejection> {
         self.check_derived(state, stamps, before)?;

@@ -51,28 +51,28 @@ pub(crate) struct Jobs {
 /// Maps between the original and current offsets of re-appended jobs.
 #[derive(Debug, Default, PartialEq)]
 struct OffsetMap {
-    to: BTreeMap<u64, u64>,
-    from: BTreeMap<u64, u64>,
+    to_current: BTreeMap<u64, u64>,
+    to_original: BTreeMap<u64, u64>,
 }
 
 impl OffsetMap {
-    fn put(&mut self, first: u64, now: u64) {
-        if let Some(before) = self.to.insert(first, now) {
-            self.from.remove(&before);
+    fn put(&mut self, original: u64, current: u64) {
+        if let Some(previous) = self.to_current.insert(original, current) {
+            self.to_original.remove(&previous);
         }
-        self.from.insert(now, first);
+        self.to_original.insert(current, original);
     }
 
-    fn remove(&mut self, first: u64) {
-        if let Some(now) = self.to.remove(&first) {
-            self.from.remove(&now);
+    fn remove(&mut self, original: u64) {
+        if let Some(current) = self.to_current.remove(&original) {
+            self.to_original.remove(&current);
         }
     }
 
     /// Removes jobs whose current offset is below `offset`.
     fn trim(&mut self, offset: u64) {
-        while let Some(entry) = self.from.first_entry().filter(|entry| *entry.key() < offset) {
-            self.to.remove(&entry.remove());
+        while let Some(entry) = self.to_original.first_entry().filter(|entry| *entry.key() < offset) {
+            self.to_current.remove(&entry.remove());
         }
     }
 }
@@ -181,7 +181,7 @@ impl Jobs {
         }
         for offset in command.ended {
             self.withdrawn.remove(&offset);
-            if let Some(first) = self.deferred.from.get(&offset).copied() {
+            if let Some(first) = self.deferred.to_original.get(&offset).copied() {
                 self.deferred.remove(first);
             }
         }
@@ -267,18 +267,23 @@ impl Jobs {
         &self.parked
     }
 
+    /// In a dead-letter topic, the dead letters that were retried or dropped. They are stored as parked offsets.
+    pub(crate) fn handled_dead_letters(&self) -> &RoaringTreemap {
+        &self.parked
+    }
+
     /// The current offset of the job that was published at `first`.
     pub(crate) fn current_offset(&self, first: u64) -> u64 {
-        self.moved.to.get(&first).or_else(|| self.deferred.to.get(&first)).copied().unwrap_or(first)
+        self.moved.to_current.get(&first).or_else(|| self.deferred.to_current.get(&first)).copied().unwrap_or(first)
     }
 
     /// The original offset of the job at `offset`, if it was re-appended.
     pub(crate) fn original_offset(&self, offset: u64) -> Option<u64> {
-        self.moved.from.get(&offset).or_else(|| self.deferred.from.get(&offset)).copied()
+        self.moved.to_original.get(&offset).or_else(|| self.deferred.to_original.get(&offset)).copied()
     }
 
     /// The offset of the job with this id.
-    pub(crate) fn with_id(&self, id: &[u8]) -> Option<u64> {
+    pub(crate) fn offset_of_id(&self, id: &[u8]) -> Option<u64> {
         self.ids.first.get(id.first_chunk::<16>()?).copied()
     }
 
@@ -304,7 +309,7 @@ impl Jobs {
     }
 
     /// Job offsets for each non-zero priority.
-    pub(crate) fn rows(&self) -> &BTreeMap<i32, RoaringTreemap> {
+    pub(crate) fn by_priority(&self) -> &BTreeMap<i32, RoaringTreemap> {
         &self.by_priority
     }
 
@@ -326,7 +331,7 @@ impl Jobs {
             .iter()
             .map(|(priority, offsets)| wire::PriorityState { priority: *priority, offsets: to_bytes(offsets) });
         let (moved_first, moved_to) =
-            self.moved.to.iter().chain(&self.deferred.to).map(|(first, now)| (*first, *now)).unzip();
+            self.moved.to_current.iter().chain(&self.deferred.to_current).map(|(first, now)| (*first, *now)).unzip();
         Some(JobsState {
             due_gaps: due_gaps.collect(),
             due_offsets: self.scheduled.iter().map(|(_, offset)| *offset).collect(),

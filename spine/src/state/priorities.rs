@@ -10,6 +10,7 @@ use super::jobs::iter_from;
 /// Offsets that are looked up at a time.
 const PAGE_SIZE: u64 = 256;
 
+/// Looks up job priorities by offset, caching one page of offsets.
 pub(super) struct PriorityLookup<'a> {
     by_priority: &'a BTreeMap<i32, RoaringTreemap>,
     /// The first offset of the page that was looked up last, and the priority of each job in it.

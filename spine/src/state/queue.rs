@@ -25,7 +25,7 @@ use std::{
 };
 
 use arqon_proto::{
-    DecodeError, RequestName,
+    DecodeError, WorkRequestId,
     wire::{
         ControlRecord, JobEnd, LeaseState, OffsetRange, PendingState, PriorityNext, QueueState, queue_command::Command,
     },
@@ -48,7 +48,7 @@ pub(crate) const REPLAY_GROUP: &str = "replay/";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct LeaseOwner {
     /// The request that fetched the jobs. Declared first because it is the quickest field to tell owners apart.
-    pub request: RequestName,
+    pub request: WorkRequestId,
     pub worker: String,
     pub operator_id: String,
     pub operator_version: String,
@@ -221,7 +221,7 @@ impl Queue {
 
     /// The parts of `range` that are leased under its attempt: first offset, offset after the
     /// last, and the lease.
-    pub(crate) fn leased_of(&self, range: &OffsetRange) -> impl Iterator<Item = (u64, u64, &Lease)> {
+    pub(crate) fn leased_within(&self, range: &OffsetRange) -> impl Iterator<Item = (u64, u64, &Lease)> {
         let attempt = range.attempt;
         // No job has offset `u64::MAX`, so saturating loses none.
         let end = range.first.saturating_add(u64::from(range.count));
@@ -248,11 +248,11 @@ impl Queue {
         }
         let (mut at, mut rejected) = (range.first, Vec::new());
         while at < end {
-            let special = self.first_special(at, end, priorities);
+            let special = self.first_prioritized_or_held(at, end, priorities);
             rejected.extend(self.grant_default_priority(at, special.map_or(end, |(offset, _)| offset), priorities));
             let Some((offset, priority)) = special else { break };
             at = offset + 1;
-            if !self.grant_special(offset, priority, priorities) {
+            if !self.grant_prioritized_or_held(offset, priority, priorities) {
                 rejected.push((offset, at));
             }
         }
@@ -263,7 +263,7 @@ impl Queue {
     }
 
     /// The first job in `from..to` that has a priority or is held for its key, and its priority.
-    fn first_special(&self, from: u64, to: u64, priorities: &mut PriorityLookup) -> Option<(u64, i32)> {
+    fn first_prioritized_or_held(&self, from: u64, to: u64, priorities: &mut PriorityLookup) -> Option<(u64, i32)> {
         let other = priorities.first_within(from, to);
         let held = self.order.held().first_within(from, other.map_or(to, |(offset, _)| offset));
         held.map(|offset| (offset, 0)).or(other)
@@ -295,7 +295,7 @@ impl Queue {
     fn pass(&mut self, end: u64, priorities: &mut PriorityLookup) {
         let mut first = self.next;
         while first < end {
-            let special = self.first_special(first, end, priorities).map_or(end, |(offset, _)| offset);
+            let special = self.first_prioritized_or_held(first, end, priorities).map_or(end, |(offset, _)| offset);
             if first < special {
                 self.settle_unless_outstanding(first, special);
             }
@@ -316,7 +316,7 @@ impl Queue {
     }
 
     /// Grants a held or prioritized job for the first time. Returns `false` if it is no longer due a first grant.
-    fn grant_special(&mut self, offset: u64, priority: i32, priorities: &mut PriorityLookup) -> bool {
+    fn grant_prioritized_or_held(&mut self, offset: u64, priority: i32, priorities: &mut PriorityLookup) -> bool {
         let is_held = self.order.release(offset);
         let next = if priority == 0 { self.next } else { self.next_of(priority) };
         if offset < next {
@@ -355,7 +355,7 @@ impl Queue {
     /// to `lost`.
     fn end_leases(&mut self, range: &OffsetRange, lost: &mut Vec<OffsetRange>) -> Vec<(u64, u64, History)> {
         let held: Vec<_> =
-            self.leased_of(range).map(|(first, end, lease)| (first, end, lease.history.clone())).collect();
+            self.leased_within(range).map(|(first, end, lease)| (first, end, lease.history.clone())).collect();
         split_range(range, held.iter().map(|(first, end, _)| (*first, *end)), |first, end, is_held| {
             if !is_held {
                 push_range(lost, first, (end - first) as u32, range.attempt);
@@ -417,11 +417,15 @@ impl Queue {
             Command::Grant(_) => self.grant(range, owner, priorities, lost),
             Command::End(end) => self.end(range, &Arc::new(end.end.clone().unwrap_or_default()), end.hold_ms, lost),
             Command::Renew(_) => {
-                split_range(range, self.leased_of(range).map(|(first, end, _)| (first, end)), |first, end, is_held| {
-                    if !is_held {
-                        push_range(lost, first, (end - first) as u32, attempt);
-                    }
-                });
+                split_range(
+                    range,
+                    self.leased_within(range).map(|(first, end, _)| (first, end)),
+                    |first, end, is_held| {
+                        if !is_held {
+                            push_range(lost, first, (end - first) as u32, attempt);
+                        }
+                    },
+                );
             }
             Command::Ack(_) => {
                 let end = range.first + u64::from(range.count);
@@ -497,7 +501,7 @@ impl Queues {
         // A replay goes through its jobs in the order of the log.
         let is_replay = group.starts_with(REPLAY_GROUP);
         let no_priorities = BTreeMap::new();
-        let priorities = &mut PriorityLookup::new(if is_replay { &no_priorities } else { jobs.rows() });
+        let priorities = &mut PriorityLookup::new(if is_replay { &no_priorities } else { jobs.by_priority() });
         let mut owner = Arc::default();
         let ranges = match command {
             Command::Grant(grant) => {
@@ -506,7 +510,7 @@ impl Queues {
                     operator_id: grant.operator_id.clone(),
                     operator_version: grant.operator_version.clone(),
                     lease_ms: grant.lease_ms,
-                    request: RequestName(grant.request),
+                    request: WorkRequestId(grant.request),
                 });
                 // A group starts at the offset that the leader specifies, or else at its first grant.
                 let start = grant.start.or_else(|| grant.ranges.iter().map(|range| range.first).min());
@@ -565,7 +569,7 @@ impl Queues {
 
     pub(super) fn decode(states: Vec<QueueState>) -> Result<Self, DecodeError> {
         let mut groups = BTreeMap::new();
-        // Workers take many jobs at a time: their leases share one holder.
+        // Workers take many jobs at a time: their leases share one owner.
         let mut owners = HashSet::new();
         for state in states {
             let group = state.group.clone();
@@ -625,7 +629,7 @@ fn decode_queue(state: QueueState, owners: &mut HashSet<Arc<LeaseOwner>>) -> Res
     queue.settled = Offsets::decode(state.floor, &state.settled, "settled jobs")?;
     queue.next_by_priority =
         state.ahead.iter().map(|priority_next| (priority_next.priority, priority_next.next)).collect();
-    let fits = |queue: &Queue, offset: u64| {
+    let check_outstanding = |queue: &Queue, offset: u64| {
         let is_free = !queue.is_outstanding(offset);
         // Those with a priority may be ahead.
         let is_granted = offset < queue.next || queue.next_by_priority.values().any(|next| offset < *next);
@@ -636,13 +640,13 @@ fn decode_queue(state: QueueState, owners: &mut HashSet<Arc<LeaseOwner>>) -> Res
         }
     };
     for lease in state.leases {
-        fits(&queue, lease.offset)?;
+        check_outstanding(&queue, lease.offset)?;
         let owner = LeaseOwner {
             worker: lease.worker,
             operator_id: lease.operator_id,
             operator_version: lease.operator_version,
             lease_ms: lease.lease_ms,
-            request: RequestName(lease.request),
+            request: WorkRequestId(lease.request),
         };
         let owner = match owners.get(&owner) {
             Some(known) => known.clone(),
@@ -656,7 +660,7 @@ fn decode_queue(state: QueueState, owners: &mut HashSet<Arc<LeaseOwner>>) -> Res
         queue.leases.insert(lease.offset, lease.offset + 1, &Lease { attempt: lease.attempt, owner, history });
     }
     for pending in state.pending {
-        fits(&queue, pending.offset)?;
+        check_outstanding(&queue, pending.offset)?;
         let history = History::new(pending.unstarted, pending.crashes, pending.reasons);
         let end = pending.end.map(Arc::new);
         let (attempt, delay_ms, hold_ms) = (pending.attempt, pending.delay_ms, pending.hold_ms);

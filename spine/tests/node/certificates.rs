@@ -4,8 +4,7 @@
 use arqon_proto::TokenKeyPair;
 use arqon_sdk::{Client, NewEvent, Options, ProducerOptions};
 use arqon_spine::Tls;
-
-use crate::support::{Certificates, Cluster, PATIENCE, until};
+use arqon_test_support::cluster::{Certificates, Cluster, TIMEOUT, until};
 
 fn write(files: &Tls, certificates: &Certificates) {
     for (path, text) in [(&files.certificate_file, &certificates.certificate), (&files.key_file, &certificates.key)] {
@@ -75,7 +74,7 @@ async fn a_node_with_the_wrong_token_key_reports_it_and_gives_up_leadership() {
 
     let servers = [1, 0, 2].map(|index: usize| cluster.addresses[index].client.to_string());
     let mut options = Options::new(servers, cluster.admin());
-    options.request_timeout = PATIENCE;
+    options.request_timeout = TIMEOUT;
     let producer =
         Client::connect(options).await.unwrap().producer("events", ProducerOptions::default()).await.unwrap();
     for number in 0..60 {

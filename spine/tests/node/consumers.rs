@@ -9,10 +9,9 @@ use std::{
 
 use arqon_proto::wire;
 use arqon_sdk::{Client, From, GroupConsumer, GroupOptions, NewEvent, Next, Options, ProducerOptions};
+use arqon_test_support::cluster::{Cluster, authorized, until};
 use tokio::{runtime::Runtime, task::JoinHandle};
 use wire::{ErrorCode, reset_consumer_group_request::To};
-
-use crate::support::{Cluster, authorized, until};
 
 const TOPIC: &str = "orders.events";
 const GROUP: &str = "billing";

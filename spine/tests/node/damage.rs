@@ -4,8 +4,7 @@
 use std::{collections::BTreeSet, path::PathBuf};
 
 use arqon_proto::wire;
-
-use crate::support::{Cluster, authorized, batch, fetch_from, until};
+use arqon_test_support::cluster::{Cluster, authorized, batch, fetch_from, until};
 
 const TOPIC: &str = "events";
 const COUNT: usize = 10;
@@ -157,7 +156,7 @@ async fn unsafe_recovery_truncates_the_only_survivor_at_its_damage() {
     // Planning changes nothing.
     let recovery = plan().unwrap();
     assert_eq!(recovery.partitions().iter().find(|lost| lost.topic == TOPIC).unwrap().kept, Some(kept));
-    recovery.carry_out().await.unwrap();
+    recovery.execute().await.unwrap();
 
     cluster.restart(0).await;
     let mut client = cluster.connect(0, &cluster.admin()).await;

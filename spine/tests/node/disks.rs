@@ -5,10 +5,9 @@ use std::{collections::BTreeSet, time::Duration};
 
 use arqon_proto::wire;
 use arqon_storage::{DiskSpace, Operation};
+use arqon_test_support::cluster::{Cluster, authorized, batch, fetch_from, until};
 use tokio::time::{Instant, timeout};
 use wire::ErrorCode;
-
-use crate::support::{Cluster, authorized, batch, fetch_from, until};
 
 const LARGE: u64 = 100 << 30;
 /// A disk counts as slow after ten slow seconds, and by then several of its syncs are queued.

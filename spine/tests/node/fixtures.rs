@@ -14,10 +14,9 @@ use std::{
 use arqon_proto::{Batch, NodeId, ProducerStamp, wire};
 use arqon_spine::{Clock, Listeners, Node};
 use arqon_storage::{Identity, Options, Store};
+use arqon_test_support::cluster::{Client, Cluster, authorized, batch, batch_of, fetch_from, until};
 use prost::Message;
 use wire::{ErrorCode, frame::Body, trim_topic_request::Before};
-
-use crate::support::{Client, Cluster, authorized, batch, batch_of, fetch_from, until};
 
 const EVENTS: &str = "kept.events";
 const JOBS: &str = "a.jobs";
@@ -114,7 +113,7 @@ async fn write(folder: &Path) {
     };
     let store = Store::open(&config.data, identity(), options).unwrap();
     let listeners = Listeners::bind(&cluster.addresses[0]).unwrap();
-    cluster.nodes[0] = Some(Node::start_over(config, listeners, Clock::default(), store).await.unwrap());
+    cluster.nodes[0] = Some(Node::start_with_store(config, listeners, Clock::default(), store).await.unwrap());
     cluster.wait_ready().await;
     for name in [EVENTS, JOBS] {
         // No time-based retention, which would depend on when the fixture is opened.

@@ -1,8 +1,8 @@
 //! Deleting a worker group from all partitions of a topic.
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::support::{Cluster, authorized, batch, until};
 use arqon_proto::wire;
+use arqon_test_support::cluster::{Cluster, authorized, batch, until};
 use wire::frame::Body;
 
 const TOPIC: &str = "a.jobs";

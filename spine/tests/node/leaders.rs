@@ -2,9 +2,8 @@
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use arqon_proto::{ProducerStamp, wire};
+use arqon_test_support::cluster::{Cluster, authorized, batch_of, fetch_from, until};
 use wire::ErrorCode;
-
-use crate::support::{Cluster, authorized, batch_of, fetch_from, until};
 
 const TOPIC: &str = "events";
 const PARTITION_COUNT: u32 = 9;

@@ -11,10 +11,9 @@ use std::{
 };
 
 use arqon_proto::{ProducerStamp, wire};
+use arqon_test_support::cluster::{Client, Cluster, authorized, batch_of, fetch_from, until};
 use tokio::{task::JoinHandle, time::sleep};
 use wire::ErrorCode;
-
-use crate::support::{Client, Cluster, authorized, batch_of, fetch_from, until};
 
 const TOPIC: &str = "events";
 
@@ -513,7 +512,7 @@ async fn unsafe_recovery_continues_from_one_node_of_three() {
     let recovery = arqon_spine::UnsafeRecovery::plan(&cluster.configs[0], BTreeSet::from([2, 3]), None).unwrap();
     let lost = recovery.partitions().iter().find(|lost| lost.topic == TOPIC).unwrap().clone();
     assert_eq!((lost.kept.unwrap().end.0, lost.is_empty), (count, false));
-    recovery.carry_out().await.unwrap();
+    recovery.execute().await.unwrap();
 
     // Start all nodes at once: the empty ones must not bootstrap their own cluster.
     let empty = [1, 2].map(|index| {

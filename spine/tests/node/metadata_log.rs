@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use arqon_proto::wire;
 use arqon_spine::UnsafeRecovery;
-
-use crate::support::{Cluster, authorized, until};
+use arqon_test_support::cluster::{Cluster, authorized, until};
 
 const ENTRIES_MAX: u64 = 40;
 /// Number of topic changes; more than the log retains.

@@ -4,10 +4,9 @@
 use arqon_proto::{Batch, BatchKind, GroupId, wire};
 use arqon_spine::Node;
 use arqon_storage::{Identity, Store};
+use arqon_test_support::cluster::{Cluster, authorized, batch, fetch_from, until};
 use futures_util::future::join_all;
 use wire::ErrorCode;
-
-use crate::support::{Cluster, authorized, batch, fetch_from, until};
 
 /// The first topic's partition: group 0 is the metadata, and 1 to 5 are system topics.
 const BROKEN_GROUP: GroupId = GroupId(6);

@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 
 use arqon_proto::{Need, wire};
 use arqon_sdk::{NewEvent, Options, Outcome, WorkerOptions};
+use arqon_test_support::{
+    cluster::{Cluster, batch, fetch_from},
+    operations::{TOKENS, calls, frames, mint, prepare},
+};
 use prost::Message;
 use wire::{ErrorCode, frame::Body};
-
-use crate::{
-    operations::{TOKENS, calls, frames, mint, prepare},
-    support::{Cluster, batch, fetch_from},
-};
 
 #[test]
 fn every_operation_has_a_row() {

@@ -3,23 +3,22 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{Batch, BatchBuilder, Judged, Record, records, wire};
+use arqon_proto::{Batch, BatchBuilder, BatchVerdict, Record, records, wire};
 use arqon_sdk::{Client, ConsumerOptions, NewEvent, Options, ProducerOptions, wire::ErrorCode};
-use arqon_spine::{Extensions, Judge, Node};
+use arqon_spine::{Extensions, Node, PolicyEngine};
+use arqon_test_support::cluster::{Cluster, authorized, until};
 use futures_util::{FutureExt, future::BoxFuture};
-
-use crate::support::{Cluster, authorized, until};
 
 /// Blocks `bad`, quarantines `odd` and masks `secret`.
 struct Words;
 
-impl Judge for Words {
-    fn judge(
+impl PolicyEngine for Words {
+    fn evaluate(
         &self,
         policy: Arc<wire::PolicyState>,
         _topic: Arc<wire::TopicConfig>,
         batch: Batch,
-    ) -> BoxFuture<'static, Judged> {
+    ) -> BoxFuture<'static, BatchVerdict> {
         let (mut blocked, mut builder, mut count) = (Vec::new(), BatchBuilder::new(), 0);
         records(&batch, |index, record| {
             let mut record = record.to_record();
@@ -50,19 +49,19 @@ impl Judge for Words {
             ..Default::default()
         };
         let batch = blocked.is_empty().then(|| builder.build(header.compression, producer));
-        async move { Judged { batch, blocked, verdicts: vec![entry], ..Judged::default() } }.boxed()
+        async move { BatchVerdict { batch, blocked, verdicts: vec![entry], ..BatchVerdict::default() } }.boxed()
     }
 
-    fn check(&self, policy: Arc<wire::PolicyState>) -> BoxFuture<'static, Result<(), String>> {
+    fn load(&self, policy: Arc<wire::PolicyState>) -> BoxFuture<'static, Result<(), arqon_proto::PolicyError>> {
         let is_good = policy.module_size > 3;
-        async move { if is_good { Ok(()) } else { Err("it is too short".to_owned()) } }.boxed()
+        async move { if is_good { Ok(()) } else { Err(arqon_proto::PolicyError::Module("it is too short".to_owned())) } }.boxed()
     }
 }
 
 async fn cluster_with_evaluator() -> Cluster {
     let mut cluster = Cluster::start(1).await;
     cluster.stop(0).await;
-    let extensions = Extensions { judge: Some(Arc::new(Words)), ..Extensions::default() };
+    let extensions = Extensions { policy_engine: Some(Arc::new(Words)), ..Extensions::default() };
     cluster.nodes[0] = Some(Node::start_extended(cluster.configs[0].clone(), extensions).await.unwrap());
     cluster.wait_ready().await;
     cluster

@@ -2,9 +2,8 @@
 
 use arqon_proto::wire;
 use arqon_sdk::{NewEvent, Options, ProducerOptions};
+use arqon_test_support::cluster::{Cluster, fetch_from};
 use wire::{ErrorCode, frame::Body};
-
-use crate::support::{Cluster, fetch_from};
 
 const TOPIC: &str = "events";
 const ID: [u8; 16] = [7; 16];

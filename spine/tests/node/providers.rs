@@ -8,13 +8,12 @@ use std::{
 
 use arqon_proto::{Issuer, wire};
 use arqon_spine::{Extensions, Node, Providers};
+use arqon_test_support::cluster::{Client, Cluster, authorized, now_seconds, until};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use futures_util::future::{BoxFuture, join_all};
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::json;
 use wire::frame::Body;
-
-use crate::support::{Client, Cluster, authorized, now_seconds, until};
 
 const URL: &str = "https://id.example";
 

@@ -1,11 +1,10 @@
 //! Token revocation.
 
 use arqon_proto::{Claims, wire};
+use arqon_test_support::cluster::{Client, Cluster, TIMEOUT, authorized, until};
 use tokio::time::timeout;
 use tonic::Code;
 use wire::{ErrorCode, frame::Body};
-
-use crate::support::{Client, Cluster, PATIENCE, authorized, until};
 
 fn by_subject(subject: &str, tenant: &str) -> wire::RevokeTokensRequest {
     wire::RevokeTokensRequest { subject: subject.into(), tenant: tenant.into(), ..Default::default() }
@@ -26,7 +25,7 @@ async fn a_revoked_token_ends_its_connections_on_every_node() {
     let request = wire::RevokeTokensRequest { id: "1".into(), ..Default::default() };
     control.revoke_tokens(authorized(request, &cluster.admin())).await.unwrap();
     for client in &mut ended {
-        let (id, last) = timeout(PATIENCE, client.receive()).await.unwrap().unwrap();
+        let (id, last) = timeout(TIMEOUT, client.receive()).await.unwrap().unwrap();
         let last = last.unwrap_err();
         assert_eq!((id, last.code(), last.exact()), (0, ErrorCode::AuthenticationFailed, ErrorCode::TokenRevoked));
         assert!(client.receive().await.is_none(), "closed");

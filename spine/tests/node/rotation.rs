@@ -14,10 +14,9 @@ use std::{
 use arqon_proto::{TokenAlgorithm, TokenKeyPair, TokenSigner};
 use arqon_sdk::{Client, ConsumerOptions, Credentials, From, NewEvent, Options, ProducerOptions, WorkerOptions};
 use arqon_spine::{AuthKey, Config};
+use arqon_test_support::cluster::{Certificates, Cluster, TIMEOUT, until};
 use bytes::Bytes;
 use tokio::time::timeout;
-
-use crate::support::{Certificates, Cluster, PATIENCE, until};
 
 /// The clients' token file and CA file.
 struct Files {
@@ -29,7 +28,7 @@ impl Files {
     async fn client(&self, cluster: &Cluster) -> Client {
         let servers = cluster.addresses.iter().map(|at| at.client.to_string());
         let mut options = Options::new(servers, "");
-        options.request_timeout = PATIENCE;
+        options.request_timeout = TIMEOUT;
         Client::connect_with(options, Credentials::token_file(&self.token).ca_file(&self.ca)).await.unwrap()
     }
 }
@@ -154,10 +153,10 @@ async fn keys_and_certificates_rotate_without_interrupting_clients() {
 
     stop.store(true, Ordering::Relaxed);
     let in_time = "all clients finish";
-    let count = timeout(PATIENCE, events).await.expect(in_time).unwrap();
-    let read_all = timeout(PATIENCE, reader).await.expect(in_time).unwrap();
+    let count = timeout(TIMEOUT, events).await.expect(in_time).unwrap();
+    let read_all = timeout(TIMEOUT, reader).await.expect(in_time).unwrap();
     assert!(count > 0 && read_all == (0..count).map(|number| number.to_string()).collect::<Vec<_>>(), "of {count}");
-    let count = timeout(PATIENCE, jobs).await.expect(in_time).unwrap();
+    let count = timeout(TIMEOUT, jobs).await.expect(in_time).unwrap();
     // The last one is the job that says "end".
     let job_count = count + 1;
     let client = files.client(&cluster).await;

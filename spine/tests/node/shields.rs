@@ -3,10 +3,9 @@
 
 use arqon_proto::{Claims, limits, wire};
 use arqon_sdk::{ConsumerOptions, Credentials, From, NewEvent, Options, ProducerOptions, SharedConnections};
+use arqon_test_support::cluster::{Answer, Client, Cluster, TIMEOUT, batch, fetch_from, now_seconds, payloads, until};
 use tokio::time::timeout;
 use wire::{ErrorCode, frame::Body};
-
-use crate::support::{Answer, Client, Cluster, PATIENCE, batch, fetch_from, now_seconds, payloads, until};
 
 fn attach(client: u64, token: String) -> Body {
     Body::Attach(wire::Attach { client, token, ..Default::default() })
@@ -126,7 +125,7 @@ async fn a_greedy_client_does_not_block_the_others() {
             }
         }
     };
-    assert_eq!(timeout(PATIENCE / 4, answered).await.expect("other clients are not blocked"), ["x"]);
+    assert_eq!(timeout(TIMEOUT / 4, answered).await.expect("other clients are not blocked"), ["x"]);
     drop(shield);
     cluster.shutdown().await;
 }
@@ -142,7 +141,8 @@ async fn unstarted_jobs_of_a_detached_client_are_redelivered() {
         retention_ms: 3_600_000,
         ..Default::default()
     };
-    let request = crate::support::authorized(wire::CreateTopicRequest { config: Some(config) }, &cluster.admin());
+    let request =
+        arqon_test_support::cluster::authorized(wire::CreateTopicRequest { config: Some(config) }, &cluster.admin());
     cluster.control(0).await.create_topic(request).await.unwrap();
     let token = cluster.token("acme", &["publish:x.*", "subscribe:x.*"]);
     for client in 1..=2 {

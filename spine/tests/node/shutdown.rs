@@ -4,12 +4,11 @@
 use std::{collections::HashSet, time::Duration};
 
 use arqon_sdk::{Client, NewEvent, Options, ProducerOptions, WorkerOptions};
+use arqon_test_support::cluster::{Cluster, TIMEOUT};
 use tokio::{
     sync::{mpsc, watch},
     time::timeout,
 };
-
-use crate::support::{Cluster, PATIENCE};
 
 const JOBS: &str = "a.jobs";
 const WORKER_COUNT: usize = 3;
@@ -49,7 +48,7 @@ async fn graceful_leader_shutdowns_neither_delay_jobs_nor_use_attempts() {
     cluster.create(0, JOBS, 2).await.unwrap();
     let client = async || {
         let mut options = Options::new(cluster.addresses.iter().map(|at| at.client.to_string()), cluster.admin());
-        options.request_timeout = PATIENCE;
+        options.request_timeout = TIMEOUT;
         Client::connect(options).await.unwrap()
     };
     let (stop, stopped) = watch::channel(false);
@@ -66,10 +65,10 @@ async fn graceful_leader_shutdowns_neither_delay_jobs_nor_use_attempts() {
         cluster.wait_ready().await;
     }
     stop.send_replace(true);
-    let count = timeout(PATIENCE, publishing).await.unwrap().unwrap();
+    let count = timeout(TIMEOUT, publishing).await.unwrap().unwrap();
     let mut received = HashSet::new();
     while received.len() < count {
-        let next = timeout(PATIENCE, jobs.recv()).await;
+        let next = timeout(TIMEOUT, jobs.recv()).await;
         let (number, attempt) =
             next.unwrap_or_else(|_| panic!("only {} of {count} jobs were delivered", received.len())).unwrap();
         assert_eq!(attempt, 1, "job {number}");

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use arqon_proto::{limits, wire};
+use arqon_test_support::cluster::{Client, Cluster, batch, fetch_from};
 use futures_util::future::select_all;
 use tokio::time::{Instant, timeout};
 use wire::frame::Body;
-
-use crate::support::{Client, Cluster, batch, fetch_from};
 
 /// Stalled clients are disconnected after 30 s, or after 5 s if others are waiting for their memory. Finishing within
 /// this time shows that the 30 s timeout was not needed.
@@ -46,7 +45,7 @@ async fn clients_that_do_not_read_do_not_block_others() {
     }
     for _ in 0..20 {
         let (_, fetched) = late.receive().await.unwrap();
-        assert!(!crate::support::payloads(fetched.unwrap().1).is_empty());
+        assert!(!arqon_test_support::cluster::payloads(fetched.unwrap().1).is_empty());
     }
     drop((stalled, client, late));
     cluster.shutdown().await;

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use crate::support::{Certificates, Cluster, PATIENCE};
 use arqon_proto::tls_client;
 use arqon_sdk::{Client, ConsumerOptions, Error, From, NewEvent, Options, ProducerOptions};
+use arqon_test_support::cluster::{Certificates, Cluster, TIMEOUT};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -30,7 +30,7 @@ async fn publish_and_read(client: &Client, topic: &str, count: usize) {
     let options = ConsumerOptions { from: From::Earliest, stop_at_end: true, ..Default::default() };
     let mut consumer = client.consumer(topic, options).await.unwrap();
     let mut read = 0;
-    while let Some(event) = timeout(PATIENCE, consumer.next()).await.unwrap().unwrap() {
+    while let Some(event) = timeout(TIMEOUT, consumer.next()).await.unwrap().unwrap() {
         assert_eq!(event.payload, payload);
         read += 1;
     }
@@ -77,7 +77,7 @@ async fn three_tls_nodes_replicate_and_reject_peers_without_a_certificate() {
     let mut peer = stranger.connect(ServerName::try_from("127.0.0.1").unwrap(), peer).await.unwrap();
     // The rejection may arrive before this write.
     peer.write_all(b"hello").await.ok();
-    let error = timeout(PATIENCE, peer.read_u8()).await.unwrap().unwrap_err().to_string();
+    let error = timeout(TIMEOUT, peer.read_u8()).await.unwrap().unwrap_err().to_string();
     assert!(error.contains("CertificateRequired"), "{error}");
     cluster.shutdown().await;
 }

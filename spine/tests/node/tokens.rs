@@ -14,10 +14,9 @@ use arqon_proto::{Claims, TokenAlgorithm, TokenKeyPair, TokenSigner, wire};
 use arqon_sdk::{
     Client as Sdk, ConsumerOptions, Credentials, Error, From, NewEvent, Options, ProducerOptions, WorkerOptions,
 };
+use arqon_test_support::cluster::{Client, Cluster, TIMEOUT, batch, fetch_from, now_seconds, payloads, until};
 use tokio::time::timeout;
 use wire::{ErrorCode, frame::Body};
-
-use crate::support::{Client, Cluster, PATIENCE, batch, fetch_from, now_seconds, payloads, until};
 
 /// Long enough for a slow machine to connect with it, in seconds.
 const SHORT: u64 = 5;
@@ -33,7 +32,7 @@ fn short_token(cluster: &Cluster, permissions: &[&str]) -> String {
 
 fn options(cluster: &Cluster) -> Options {
     let mut options = Options::new([cluster.addresses[0].client.to_string()], "");
-    options.request_timeout = PATIENCE;
+    options.request_timeout = TIMEOUT;
     options
 }
 
@@ -120,8 +119,8 @@ async fn a_client_keeps_working_across_token_renewals() {
         let producer = client.producer(topic, ProducerOptions::default()).await.unwrap();
         producer.publish(NewEvent::new("late")).await.unwrap();
     }
-    assert_eq!(timeout(PATIENCE, waits).await.unwrap().unwrap(), "late");
-    assert_eq!(timeout(PATIENCE, works).await.unwrap().unwrap(), (1, 1));
+    assert_eq!(timeout(TIMEOUT, waits).await.unwrap().unwrap(), "late");
+    assert_eq!(timeout(TIMEOUT, works).await.unwrap().unwrap(), (1, 1));
     let options = ConsumerOptions { from: From::Earliest, stop_at_end: true, ..Default::default() };
     let mut reader = client.consumer("events", options).await.unwrap();
     for number in 0..count {
@@ -168,7 +167,7 @@ async fn a_client_waits_for_a_late_token_renewal() {
         error = ended => assert_eq!(error.code(), Some(ErrorCode::AuthenticationFailed)),
     }
     write(&path, &cluster.token("acme", &["publish:*"]));
-    assert_eq!(timeout(PATIENCE, publish).await.unwrap().unwrap().offset, 1);
+    assert_eq!(timeout(TIMEOUT, publish).await.unwrap().unwrap().offset, 1);
     cluster.shutdown().await;
 }
 

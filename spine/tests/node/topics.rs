@@ -1,9 +1,9 @@
 //! Creating, altering and trimming topics on real nodes.
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::support::{Cluster, authorized, batch_of, fetch_from, until};
 use arqon_proto::wire;
 use arqon_sdk::{Client, NewEvent, Options, ProducerOptions, TopicOptions};
+use arqon_test_support::cluster::{Cluster, authorized, batch_of, fetch_from, until};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use wire::{ErrorCode, frame::Body, trim_topic_request::Before};
 

@@ -13,9 +13,8 @@ use std::{
 };
 
 use arqon_proto::wire;
+use arqon_test_support::cluster::{Client, Cluster, authorized, batch, batch_of, fetch_from, until};
 use wire::{ErrorCode, frame::Body};
-
-use crate::support::{Client, Cluster, authorized, batch, batch_of, fetch_from, until};
 
 const JOBS: &str = "a.jobs";
 const RESULTS: &str = "a.results";

@@ -88,11 +88,11 @@ impl FaultyDisk {
     /// Makes operations of this kind fail after `skip` more successes. Replaces earlier injected failures.
     pub fn fail(&self, operation: Operation, skip: u64, error: io::ErrorKind) {
         self.heal();
-        self.fail_too(operation, skip, error);
+        self.add_failure(operation, skip, error);
     }
 
     /// Like [`FaultyDisk::fail`], but keeps earlier injected failures.
-    pub fn fail_too(&self, operation: Operation, skip: u64, error: io::ErrorKind) {
+    pub fn add_failure(&self, operation: Operation, skip: u64, error: io::ErrorKind) {
         let now = self.plan.counts[operation as usize].load(Ordering::SeqCst);
         self.plan.faults.lock().unwrap_or_else(PoisonError::into_inner).push((operation, now + skip, error));
     }

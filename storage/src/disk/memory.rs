@@ -225,12 +225,12 @@ impl MemoryDisk {
     /// All earlier handles and open files fail from now on.
     #[must_use]
     pub fn cut(&self, seed: u64) -> Self {
-        self.cut_where(Unsynced::Any, seed)
+        self.cut_with(Unsynced::Any, seed)
     }
 
     /// Like [`MemoryDisk::cut`], but applies `unsynced` to every unsynced change.
     #[must_use]
-    pub fn cut_where(&self, unsynced: Unsynced, seed: u64) -> Self {
+    pub fn cut_with(&self, unsynced: Unsynced, seed: u64) -> Self {
         let mut random = Random(seed);
         let mut contents = self.lock_contents();
         for file in &mut contents.files {
@@ -273,7 +273,7 @@ impl MemoryDisk {
 
     /// The disk as another process sees it: same files, a lock of its own.
     #[must_use]
-    pub fn again(&self) -> Self {
+    pub fn for_new_process(&self) -> Self {
         Self { lock: Arc::default(), ..self.clone() }
     }
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Opener, Recovery, Stop, Walked};
+use super::{Opener, Recovery, ScanResult, Stop};
 use crate::disk::{self, join};
 use crate::layout::{MANIFEST_FILE, Manifest, Mark, REWRITE_FILE, SEGMENT_DATA_AT, VOTE_FILE};
-use crate::segment::{Segment, read_front};
+use crate::segment::{Segment, read_preamble};
 use crate::state::segments::SegmentState;
 use arqon_proto::planted::{self, Bug};
 
@@ -19,7 +19,7 @@ impl Opener<'_> {
         &self,
         manifest: &mut Manifest,
         mark: Mark,
-        walked: &mut Walked,
+        walked: &mut ScanResult,
         recovery: &Recovery,
         leftover: &[String],
         vote: &Option<Bytes>,
@@ -129,7 +129,7 @@ impl Opener<'_> {
         file.sync()?;
         self.disk.rename(&temporary, &old.path())?;
         self.disk.sync_dir(&self.dir)?;
-        let slot = read_front(file.as_ref())?.slot;
+        let slot = read_preamble(file.as_ref())?.slot;
         Ok(Segment::opened(&self.dir, old.header.clone(), file, slot))
     }
 }

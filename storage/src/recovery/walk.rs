@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arqon_proto::{DecodeError, Header, Offset, RaftIndex, limits};
 
-use super::{Bounds, Opener, SMALL_SIZE_MAX, SegmentFile, Stop, Walked};
+use super::{Bounds, Opener, SMALL_SIZE_MAX, ScanResult, SegmentFile, Stop};
 use crate::damage::{Cursor, Damage, Hole};
 use crate::disk::{self, is_unreadable, join};
 use crate::error::OpenError;
@@ -19,7 +19,7 @@ use crate::state::segments::SegmentState;
 
 impl Opener<'_> {
     /// Follows the chain through the segments.
-    pub(super) fn walk(&self, bounds: &Bounds<'_>, found: Vec<SegmentFile>) -> Result<Walked, OpenError> {
+    pub(super) fn walk(&self, bounds: &Bounds<'_>, found: Vec<SegmentFile>) -> Result<ScanResult, OpenError> {
         let manifest = bounds.manifest;
         let start = index_after(manifest.purged);
         let mut end = Cursor {
@@ -29,7 +29,7 @@ impl Opener<'_> {
             chain: manifest.start_chain,
             term: manifest.purged.map_or(0, |purged| purged.term.0),
         };
-        let mut walked = Walked {
+        let mut walked = ScanResult {
             segments: VecDeque::new(),
             stop: Stop::Zeroes,
             stop_location: "the log start".to_owned(),
@@ -92,7 +92,7 @@ impl Opener<'_> {
         bounds: &Bounds<'_>,
         next: Option<&SegmentHeader>,
         end: &mut Cursor,
-        walked: &mut Walked,
+        walked: &mut ScanResult,
     ) -> Result<(SegmentState, Stop), OpenError> {
         let anchor = bounds.anchor(next);
         let Bounds { manifest, mark, .. } = bounds;
@@ -268,7 +268,7 @@ fn skipped_range(path: &str, header: &SegmentHeader, from: &Cursor, resume_at: &
         last: RaftIndex(resume_at.index - 1),
         first_offset: Offset(from.offset),
         next_offset: Offset(resume_at.offset),
-        place: format!("{path} byte {}", from.at),
+        location: format!("{path} byte {}", from.at),
         reason: match stop {
             Stop::Bad(reason) => reason.clone(),
             Stop::Sealed | Stop::Zeroes | Stop::Newer(_) => "the data is zeroed".to_owned(),
@@ -279,7 +279,7 @@ fn skipped_range(path: &str, header: &SegmentHeader, from: &Cursor, resume_at: &
     }
 }
 
-impl Walked {
+impl ScanResult {
     /// The gap between the end of the scan and the segment `next`, if all of its entries may be skipped.
     fn hole_before(&self, dir: &str, end: &Cursor, next: &SegmentHeader, bounds: &Bounds<'_>) -> Option<Damage> {
         let is_after = next.base_index.0 > end.index
@@ -298,7 +298,7 @@ impl Walked {
             last: RaftIndex(next.base_index.0 - 1),
             first_offset: Offset(end.offset),
             next_offset: next.base_offset,
-            place: format!("{} {}", dir, self.stop_location),
+            location: format!("{} {}", dir, self.stop_location),
             reason,
             chain_before: end.chain,
             chain_after: next.chain,

@@ -158,7 +158,7 @@ fn fill_pool(store: &Store, log: &Log) {
 fn run(recycled: bool) -> (MemoryDisk, Store, Log, Vec<Files>) {
     let disk = MemoryDisk::new();
     let mut past = Vec::new();
-    let (store, log) = open_on(Arc::new(disk.again()), Backend::Plain).unwrap();
+    let (store, log) = open_on(Arc::new(disk.for_new_process()), Backend::Plain).unwrap();
     if recycled {
         fill_pool(&store, &log);
     }
@@ -201,7 +201,7 @@ fn scenario(name: &'static str, files: Files, past: Vec<Files>) -> Scenario {
     assert!(!inspection_finds_damage(&disk), "{name}: an inspection finds damage where there is none");
     let inspection = inspect_on(&disk).unwrap();
     let marked = inspection.logs[0].marked_next_index.unwrap();
-    let (store, log) = open_on(Arc::new(disk.again()), Backend::Plain).unwrap();
+    let (store, log) = open_on(Arc::new(disk.for_new_process()), Backend::Plain).unwrap();
     let purged = log.purged();
     let start = purged.map_or(0, |purged| purged.index.0 + 1);
     let read = read_entries(&log, start, usize::MAX);
@@ -414,7 +414,7 @@ impl Medium {
         match self {
             Self::Memory => {
                 let disk = memory_of(files);
-                (Arc::new(disk.again()), Arc::new(disk.again()), None)
+                (Arc::new(disk.for_new_process()), Arc::new(disk.for_new_process()), None)
             }
             Self::Real(_) => {
                 let dir = tempfile::tempdir().unwrap();
@@ -655,7 +655,7 @@ fn bit_flip_in_any_file_causes_no_wrong_read_or_silent_loss() {
 #[test]
 fn damaged_placed_file_never_yields_a_wrong_value() {
     let disk = MemoryDisk::new();
-    let open = |disk: &MemoryDisk| Store::open_on(Arc::new(disk.again()), identity(), small_options());
+    let open = |disk: &MemoryDisk| Store::open_on(Arc::new(disk.for_new_process()), identity(), small_options());
     let store = open(&disk).unwrap();
     assert_eq!(store.placed().unwrap(), ReplicaId(0));
     store.set_placed(ReplicaId(0x0102_0304_0506)).unwrap();

@@ -88,7 +88,7 @@ fn close_waits_for_an_open_in_progress() {
         let calls = Arc::<Mutex<Vec<&'static str>>>::default();
         let blocked = (blocked, log_dir());
         let gate = Mutex::new(gate);
-        let disk = GatedDisk { disk: memory.again(), blocked, arrived, gate, calls: Arc::clone(&calls) };
+        let disk = GatedDisk { disk: memory.for_new_process(), blocked, arrived, gate, calls: Arc::clone(&calls) };
         let store = Store::open_on(Arc::new(disk), identity(), one_thread()).unwrap();
         let other = store.clone();
         let opening = thread::spawn(move || other.open_log(GROUP, REPLICA).map(drop));
@@ -108,7 +108,7 @@ fn close_waits_for_an_open_in_progress() {
         let last = calls.lock().unwrap().last().copied();
         assert_eq!(last, Some("unlock"), "the directory is unlocked only after the last change");
 
-        let (_store, log, recovery) = open_on(Arc::new(memory.again()), one_thread()).unwrap();
+        let (_store, log, recovery) = open_on(Arc::new(memory.for_new_process()), one_thread()).unwrap();
         assert!(!recovery.created, "the earlier open completed");
         append_many(&log, 1, 3, 100);
         assert_eq!(next_index(&log), 3);

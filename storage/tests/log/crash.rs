@@ -348,7 +348,7 @@ impl BlockFile for SyncSkippingBlockFile {
 
 fn open(disk: &MemoryDisk, skipped: SkippedSync, names: &Names) -> Result<(Store, Log), OpenError> {
     let options = arqon_storage::Options { thread_count: 1, ..small_options() };
-    let disk = SyncSkippingDisk(disk.again(), skipped, Arc::clone(names));
+    let disk = SyncSkippingDisk(disk.for_new_process(), skipped, Arc::clone(names));
     let store = Store::open_on(Arc::new(disk), identity(), options)?;
     let (log, _) = store.open_log(GROUP, REPLICA)?;
     Ok((store, log))
@@ -381,11 +381,11 @@ struct PowerCut {
 fn check_power_cut(cut: PowerCut, skipped: SkippedSync) -> Result<usize, String> {
     let (disk, seed) = (MemoryDisk::new(), cut.seed);
     let (history, _) = run(&disk, Some(cut.at), skipped, &Names::default());
-    let mut disk = disk.cut_where(cut.unsynced, seed);
+    let mut disk = disk.cut_with(cut.unsynced, seed);
     if seed % 2 == 1 {
         disk.power_off_at(disk.operation_count() + seed / 2 % 24);
         drop(open(&disk, skipped, &Names::default()));
-        disk = disk.cut_where(cut.unsynced, seed ^ 0x5555);
+        disk = disk.cut_with(cut.unsynced, seed ^ 0x5555);
     }
     check_recovery(&history, disk, skipped, seed).map_err(|reason| format!("{cut:?}: {reason}"))?;
     Ok(history.acknowledged_count)
@@ -461,7 +461,7 @@ fn power_cut_during_recovery_loses_nothing() {
         let first = MemoryDisk::new();
         let (history, _) = run(&first, Some(at), SkippedSync::None, &Names::default());
         let outcome = |number: usize| [Unsynced::Lost, Unsynced::Torn, Unsynced::Any, Unsynced::Kept][number % 4];
-        let first = first.cut_where(outcome(number), at);
+        let first = first.cut_with(outcome(number), at);
         let whole = MemoryDisk::copy_of(&first);
         let before = whole.operation_count();
         drop(open(&whole, SkippedSync::None, &Names::default()).expect("the log opens after a power cut"));
@@ -469,7 +469,7 @@ fn power_cut_during_recovery_loses_nothing() {
             let disk = MemoryDisk::copy_of(&first);
             disk.power_off_at(before + again);
             drop(open(&disk, SkippedSync::None, &Names::default()));
-            let found = disk.cut_where(outcome(number + 1 + again as usize), at + again);
+            let found = disk.cut_with(outcome(number + 1 + again as usize), at + again);
             check_recovery(&history, found, SkippedSync::None, at).unwrap_or_else(|reason| {
                 panic!("power cut at operation {at}, and again at operation {again} of recovery: {reason}")
             });

@@ -92,7 +92,7 @@ fn reads_continue_after_damaged_records() {
     let read_count = store.metrics().damaged_read_count.load(std::sync::atomic::Ordering::Relaxed);
     assert_eq!(read_count, 2, "both reads that hit the damage are counted");
 
-    let log = inspect_on(&disk.again()).unwrap().logs.remove(0);
+    let log = inspect_on(&disk.for_new_process()).unwrap().logs.remove(0);
     let lines: Vec<_> = log.segments[0].batches().collect();
     assert!(
         matches!(&lines[1], BatchInspection::DamagedRecords { at, .. } if *at == (DATA_AT + 1_028) as u64),
@@ -167,7 +167,7 @@ fn a_failing_disk_poisons_the_log_and_loses_nothing_acknowledged() {
     for (operation, kind) in errors {
         for skip in 0..6 {
             let memory = MemoryDisk::new();
-            let disk = FaultyDisk::new(Arc::new(memory.again()));
+            let disk = FaultyDisk::new(Arc::new(memory.for_new_process()));
             let (store, log, _) = open_on(Arc::new(disk.clone()), one_thread()).unwrap();
             append_many(&log, 1, 5, 700);
             disk.fail(operation, skip, kind);
@@ -198,7 +198,8 @@ fn a_failing_disk_poisons_the_log_and_loses_nothing_acknowledged() {
             disk.heal();
             drop((store, log, disk));
 
-            let (_store, log, _) = open_on(Arc::new(FaultyDisk::new(Arc::new(memory.again()))), one_thread()).unwrap();
+            let (_store, log, _) =
+                open_on(Arc::new(FaultyDisk::new(Arc::new(memory.for_new_process()))), one_thread()).unwrap();
             assert!(next_index(&log) >= acknowledged, "{case}: acknowledged entries are lost");
             append_many(&log, 1, 3, 100);
         }
@@ -212,12 +213,12 @@ fn a_failing_disk_poisons_the_log_and_loses_nothing_acknowledged() {
 fn tail_is_rewritten_after_a_failed_sync() {
     for marker in [true, false] {
         let memory = MemoryDisk::new();
-        let disk = FaultyDisk::new(Arc::new(memory.again()));
+        let disk = FaultyDisk::new(Arc::new(memory.for_new_process()));
         let (store, log, _) = open_on(Arc::new(disk.clone()), one_thread()).unwrap();
         append_many(&log, 1, 2, 100);
         disk.fail(Operation::Sync, 0, ErrorKind::Other);
         if !marker {
-            disk.fail_too(Operation::Name, 0, ErrorKind::ReadOnlyFilesystem);
+            disk.add_failure(Operation::Name, 0, ErrorKind::ReadOnlyFilesystem);
         }
         let waiting = append(&log, vec![data(1, 2, 1, 100, 0)]);
         let error = waiting.recv().unwrap().unwrap_err();
@@ -228,7 +229,7 @@ fn tail_is_rewritten_after_a_failed_sync() {
         assert_eq!(files(&memory, "rewrite").len(), usize::from(marker));
         memory.lose_unsynced();
 
-        let store = Store::open_on(Arc::new(memory.again()), identity(), small_options()).unwrap();
+        let store = Store::open_on(Arc::new(memory.for_new_process()), identity(), small_options()).unwrap();
         let (log, recovery) = store.open_log(GROUP, REPLICA).unwrap();
         assert_eq!((recovery.rewritten, recovery.unmarked_count), (marker, 1));
         let kept = next_index(&log);

@@ -61,7 +61,7 @@ fn append_entries(log: &Log, term: u64, count: u64) {
 
 /// Writes the fixture.
 fn write(disk: &MemoryDisk) {
-    let store = store_on(Arc::new(disk.again()), Backend::Plain).unwrap();
+    let store = store_on(Arc::new(disk.for_new_process()), Backend::Plain).unwrap();
     let logs = GROUPS.map(|group| store.open_log(group, REPLICA_OF_ALL).unwrap().0);
     for log in logs.iter().filter(|log| log.group() != EMPTY) {
         append_entries(log, 1, 50);
@@ -313,7 +313,7 @@ fn a_newer_version_of_any_file_is_refused_by_name_and_nothing_is_touched() {
         put(&disk, &files);
         disk.set_bytes(&path, &bytes).unwrap();
         let before: Vec<_> = paths_on(&disk, ".").into_iter().map(|path| (disk.bytes(&path).unwrap(), path)).collect();
-        let opened = store_on(Arc::new(disk.again()), Backend::Plain).and_then(|store| {
+        let opened = store_on(Arc::new(disk.for_new_process()), Backend::Plain).and_then(|store| {
             let (group, replica) =
                 path.strip_prefix("logs/").unwrap().split('/').next().unwrap().split_once('-').unwrap();
             let (group, replica) = (group.parse().unwrap(), replica.parse().unwrap());

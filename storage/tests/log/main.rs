@@ -15,8 +15,6 @@ mod many_logs;
 mod model;
 mod recycle;
 mod repair;
-#[path = "../../../testing/support/skip.rs"]
-mod skip;
 mod space;
 mod support;
 mod unreadable;

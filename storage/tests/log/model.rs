@@ -301,7 +301,7 @@ impl<'a> Machine<'a> {
     }
 
     fn open(&mut self) {
-        self.faults = self.memory.as_ref().map(|disk| FaultyDisk::new(Arc::new(disk.again())));
+        self.faults = self.memory.as_ref().map(|disk| FaultyDisk::new(Arc::new(disk.for_new_process())));
         let disk = self.faults.clone().map_or_else(|| self.fixture.disk(), |disk| Arc::new(disk) as _);
         let store = Store::open_on(disk, identity(), self.fixture.options.clone()).unwrap();
         let (log, _) = store.open_log(GROUP, REPLICA).unwrap();

@@ -31,7 +31,7 @@ fn fixtures() -> Vec<Fixture> {
 }
 
 fn open_on(disk: &MemoryDisk) -> (Store, Log) {
-    let (store, log, _) = crate::support::open_on(Arc::new(disk.again()), options()).unwrap();
+    let (store, log, _) = crate::support::open_on(Arc::new(disk.for_new_process()), options()).unwrap();
     (store, log)
 }
 
@@ -242,7 +242,7 @@ fn interrupted_roll_into_a_recycled_file_leaves_the_log_unchanged() {
     for operation in [Operation::Write, Operation::Sync, Operation::Name, Operation::SyncDir] {
         for (skip, seed) in (0..6).flat_map(|skip| (0..8).map(move |seed| (skip, seed))) {
             let memory = MemoryDisk::new();
-            let disk = FaultyDisk::new(Arc::new(memory.again()));
+            let disk = FaultyDisk::new(Arc::new(memory.for_new_process()));
             let store = Store::open_on(Arc::new(disk.clone()), identity(), options()).unwrap();
             let (log, _) = store.open_log(GROUP, REPLICA).unwrap();
             fill_pool(&store, &log, 1);
@@ -314,7 +314,7 @@ fn startup_empties_the_pool_and_inspection_ignores_it() {
 #[test]
 fn pool_is_emptied_before_low_space_rejects_writes() {
     let memory = MemoryDisk::new();
-    let disk = FaultyDisk::new(Arc::new(memory.again()));
+    let disk = FaultyDisk::new(Arc::new(memory.for_new_process()));
     let options = Options { reserve_size_max: 1 << 20, reserve_percent_max: 10, ..options() };
     let total_size = 100 << 20;
     disk.set_space(Some(DiskSpace { free_size: total_size, total_size }));

@@ -130,7 +130,7 @@ fn entries_after_a_bad_header_are_served() {
     let (_store, log, recovery) = open(&disk);
     let damage = &recovery.damaged[0];
     assert_eq!((damage.first.0, damage.last.0, damage.first_offset.0, damage.next_offset.0), (1, 1, 1, 2));
-    assert!(damage.place.contains(&format!("byte {}", DATA_AT + ENTRY_SIZE)), "{damage:?}");
+    assert!(damage.location.contains(&format!("byte {}", DATA_AT + ENTRY_SIZE)), "{damage:?}");
     assert_eq!(check(&log, "one header"), [1]);
     let error = log.read_data(Offset(1), RaftIndex(9), 1).unwrap_err();
     assert!(matches!(error, ReadError::Damaged { first: Offset(1), last: Offset(1), .. }), "{error}");
@@ -143,7 +143,7 @@ fn entries_after_damage_found_by_a_reader_are_served() {
     for header in [false, true] {
         let disk = closed();
         let options = || Options { index_step: 1 << 20, recent_size_max: 1, ..small_options() };
-        let store = Store::open_on(Arc::new(disk.again()), identity(), options()).unwrap();
+        let store = Store::open_on(Arc::new(disk.for_new_process()), identity(), options()).unwrap();
         let (log, _) = store.open_log(GROUP, REPLICA).unwrap();
         let path = &files(&disk, ".seg")[1];
         let mut bytes = disk.bytes(path).unwrap();
@@ -339,7 +339,7 @@ fn a_failed_repair_changes_nothing() {
     let mut bytes = memory.bytes(path).unwrap();
     bytes[DATA_AT + 20] ^= 4;
     memory.set_bytes(path, &bytes).unwrap();
-    let disk = FaultyDisk::new(Arc::new(memory.again()));
+    let disk = FaultyDisk::new(Arc::new(memory.for_new_process()));
     let (_store, log, recovery) = open_on(Arc::new(disk.clone()), one_thread()).unwrap();
     let damage = &recovery.damaged[0];
     for operation in [Operation::Write, Operation::Sync, Operation::Name] {
@@ -384,7 +384,7 @@ fn scrubber_finds_unread_damage() {
     }
     let lost: Vec<u64> = vec![2, segment_base(&segments[1]) + 5, segment_base(newest) + 1];
     let options = Options { scrub_rate_max: 1 << 30, ..small_options() };
-    let store = Store::open_on(Arc::new(disk.again()), identity(), options).unwrap();
+    let store = Store::open_on(Arc::new(disk.for_new_process()), identity(), options).unwrap();
     let (log, recovery) = store.open_log(GROUP, REPLICA).unwrap();
     assert_eq!(recovery.damaged, [], "opening a log does not check record payloads");
     let begin = std::time::Instant::now();

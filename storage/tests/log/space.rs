@@ -13,7 +13,7 @@ const CAPACITY: u64 = 4 << 20;
 /// A quarter of the disk is reserved.
 fn open_on(disk: &MemoryDisk) -> (Store, Log) {
     let options = Options { reserve_percent_max: 25, segment_size_max: 256 << 10, ..small_options() };
-    let (store, log, _) = crate::support::open_on(Arc::new(disk.again()), options).unwrap();
+    let (store, log, _) = crate::support::open_on(Arc::new(disk.for_new_process()), options).unwrap();
     (store, log)
 }
 
@@ -49,7 +49,7 @@ fn writer_that_respects_the_reserve_never_fills_the_disk() {
     assert!(count > 200, "only {count} entries fitted");
     let space = store.space();
     assert!(space.state == SpaceState::Low && space.free_size > space.reserve_size / 4, "{space:?}");
-    assert!(space.takes_entries(true), "a follower accepts what its leader admitted");
+    assert!(space.accepts_entries(true), "a follower accepts what its leader admitted");
 
     disk.set_capacity(Some(2 * CAPACITY));
     wait_for_state(&store, SpaceState::Enough);
@@ -79,7 +79,7 @@ fn purging_brings_the_space_back_without_a_restart() {
 #[test]
 fn nothing_is_filled_ahead_while_space_is_low() {
     let memory = MemoryDisk::new();
-    let disk = FaultyDisk::new(Arc::new(memory.again()));
+    let disk = FaultyDisk::new(Arc::new(memory.for_new_process()));
     disk.set_space(Some(DiskSpace { free_size: 1 << 20, total_size: 1 << 30 }));
     let store = Store::open_on(Arc::new(disk.clone()), identity(), small_options()).unwrap();
     let (log, _) = store.open_log(GROUP, REPLICA).unwrap();

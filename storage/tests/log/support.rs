@@ -51,7 +51,7 @@ pub fn open_on(disk: Arc<dyn Disk>, options: Options) -> Result<(Store, Log, Rec
 
 /// Opens as a restarted process would, without the previous lock.
 pub fn try_open(disk: &MemoryDisk) -> Result<(Store, Log, Recovery), OpenError> {
-    open_on(Arc::new(disk.again()), one_thread())
+    open_on(Arc::new(disk.for_new_process()), one_thread())
 }
 
 pub fn open(disk: &MemoryDisk) -> (Store, Log, Recovery) {
@@ -121,13 +121,13 @@ impl Fixture {
     /// Whether io_uring can be used here; reports a skipped test if not.
     pub fn has_uring() -> bool {
         let opened = Self::real(Backend::Uring).try_store().map(drop);
-        opened.inspect_err(|error| crate::skip::skip(&format!("tests of io_uring: {error}"))).is_ok()
+        opened.inspect_err(|error| arqon_test_support::skip(&format!("tests of io_uring: {error}"))).is_ok()
     }
 
     pub fn disk(&self) -> Arc<dyn Disk> {
         match &self.medium {
             // A restarted process does not hold the previous lock.
-            Medium::Memory(disk) => Arc::new(disk.again()),
+            Medium::Memory(disk) => Arc::new(disk.for_new_process()),
             Medium::Real(dir) => {
                 let disk = RealDisk::create(dir.path()).unwrap();
                 Arc::new(disk.with_direct_writes(self.options.direct_writes))

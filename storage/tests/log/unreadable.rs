@@ -80,7 +80,7 @@ fn is_damage(error: &io::Error) -> bool {
 fn bad_sector_is_reported_as_damage_and_rewritten() {
     for (sectors, opened_before) in [(vec![1], true), (vec![1], false), (vec![0, 3, 4], true), (vec![1, 4], false)] {
         let memory = closed();
-        let disk = FaultyDisk::new(Arc::new(memory.again()));
+        let disk = FaultyDisk::new(Arc::new(memory.for_new_process()));
         let path = files(&memory, ".seg").remove(1);
         let corrupt = || {
             for sector in &sectors {
@@ -127,7 +127,7 @@ fn bad_sector_is_reported_as_damage_and_rewritten() {
 #[test]
 fn the_scrubber_finds_a_bad_sector() {
     let memory = closed();
-    let disk = FaultyDisk::new(Arc::new(memory.again()));
+    let disk = FaultyDisk::new(Arc::new(memory.for_new_process()));
     disk.make_unreadable(&files(&memory, ".seg")[1], BATCHES_AT + 8_192..BATCHES_AT + 12_288);
     let options = Options { scrub_rate_max: 1 << 30, ..one_thread() };
     let store = Store::open_on(Arc::new(disk), identity(), options).unwrap();
@@ -148,7 +148,7 @@ fn the_scrubber_finds_a_bad_sector() {
 fn segment_with_an_unreadable_header_is_rewritten() {
     let memory = closed();
     let segments = files(&memory, ".seg");
-    let disk = FaultyDisk::new(Arc::new(memory.again()));
+    let disk = FaultyDisk::new(Arc::new(memory.for_new_process()));
     disk.make_unreadable(&segments[1], 0..4_096);
     let (store, log, recovery) = open_on(Arc::new(disk), one_thread()).unwrap();
     assert_eq!(recovery.damaged.len(), 1, "{recovery:?}");
@@ -156,7 +156,7 @@ fn segment_with_an_unreadable_header_is_rewritten() {
     assert_eq!(readable(&log, 0..COUNT).len() as u64, COUNT);
     close(store, log);
 
-    let disk = FaultyDisk::new(Arc::new(memory.again()));
+    let disk = FaultyDisk::new(Arc::new(memory.for_new_process()));
     disk.make_unreadable(segments.last().unwrap(), 0..4_096);
     let store = Store::open_on(Arc::new(disk), identity(), one_thread()).unwrap();
     let error = store.open_log(GROUP, REPLICA).err().expect("it cannot be opened");
@@ -242,7 +242,7 @@ fn truncation_next_to_damage_does_not_read_it() {
 fn entries_appended_after_a_damaged_end_are_served() {
     let memory = closed();
     let options = Options { index_step: 64 << 10, recent_size_max: 1, ..one_thread() };
-    let store = Store::open_on(Arc::new(memory.again()), identity(), options).unwrap();
+    let store = Store::open_on(Arc::new(memory.for_new_process()), identity(), options).unwrap();
     let (log, _) = store.open_log(GROUP, REPLICA).unwrap();
     flip_header(&memory, COUNT - 1);
     assert!(readable(&log, COUNT - 1..COUNT).is_empty());
@@ -266,7 +266,7 @@ fn damage_before_the_log_start_does_not_affect_reads() {
         ..one_thread()
     };
     let open = || {
-        let store = Store::open_on(Arc::new(memory.again()), identity(), large.clone()).unwrap();
+        let store = Store::open_on(Arc::new(memory.for_new_process()), identity(), large.clone()).unwrap();
         let (log, _) = store.open_log(GROUP, REPLICA).unwrap();
         (store, log)
     };
@@ -319,7 +319,7 @@ fn lost_files_are_removed_with_their_entries() {
 #[test]
 fn a_checkpoint_that_cannot_be_read_is_damaged() {
     let memory = MemoryDisk::new();
-    let disk = FaultyDisk::new(Arc::new(memory.again()));
+    let disk = FaultyDisk::new(Arc::new(memory.for_new_process()));
     let (store, log, _) = open_on(Arc::new(disk.clone()), one_thread()).unwrap();
     append_many(&log, 1, 5, SIZE);
     for index in [2, 4] {

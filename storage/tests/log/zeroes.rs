@@ -27,7 +27,7 @@ fn options() -> Options {
 }
 
 fn open(disk: &MemoryDisk) -> (Store, Log, Recovery) {
-    open_on(Arc::new(disk.again()), options()).unwrap()
+    open_on(Arc::new(disk.for_new_process()), options()).unwrap()
 }
 
 fn term(index: u64) -> u64 {

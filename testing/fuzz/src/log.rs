@@ -64,7 +64,7 @@ fn open(disk: &MemoryDisk) -> Result<(Store, Log), OpenError> {
         ..Options::default()
     };
     let identity = Identity { cluster: "fuzz".to_owned(), node: NodeId(1) };
-    let store = Store::open_on(Arc::new(disk.again()), identity, options)?;
+    let store = Store::open_on(Arc::new(disk.for_new_process()), identity, options)?;
     let (log, _) = store.open_log(GROUP, REPLICA)?;
     Ok((store, log))
 }

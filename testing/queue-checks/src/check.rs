@@ -18,7 +18,7 @@ pub(crate) use replays::REPLAYED_VERSION;
 
 /// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Broken {
+pub struct Violation {
     /// One of [`RULES`].
     pub rule: &'static str,
     /// The partition of the jobs topic.
@@ -29,7 +29,7 @@ pub struct Broken {
     pub what: String,
 }
 
-impl Broken {
+impl Violation {
     fn new(rule: &'static str, (partition, offset): JobRef, what: impl Into<String>) -> Self {
         debug_assert!(RULES.iter().any(|(name, _)| *name == rule), "{rule} is not in RULES");
         Self { rule, partition, offset: Some(offset), what: what.into() }
@@ -62,7 +62,7 @@ pub const RULES: [(&str, &str); 22] = [
     ("no-convergence", "the final read of jobs and results did not complete"),
 ];
 
-type Check = fn(&History<'_>) -> Vec<Broken>;
+type Check = fn(&History<'_>) -> Vec<Violation>;
 
 const CHECKS: [Check; 8] = [
     one_result::check,
@@ -77,10 +77,10 @@ const CHECKS: [Check; 8] = [
 
 /// Returns the violations in one queue's history. `events` must be in time order.
 #[must_use]
-pub fn check(events: &[Event]) -> Vec<Broken> {
+pub fn check(events: &[Event]) -> Vec<Violation> {
     if !events.iter().any(|event| event.fact == Fact::Closed) {
         let what = "the final read of jobs and results timed out".to_owned();
-        return vec![Broken { rule: "no-convergence", partition: 0, offset: None, what }];
+        return vec![Violation { rule: "no-convergence", partition: 0, offset: None, what }];
     }
     let history = History::new(events);
     CHECKS.iter().flat_map(|check| check(&history)).collect()
@@ -90,7 +90,7 @@ pub fn check(events: &[Event]) -> Vec<Broken> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Outcome, Wish};
+    use crate::{JobOptions, Outcome};
 
     pub(super) const SECOND: u64 = 1_000_000_000;
 
@@ -100,10 +100,10 @@ mod tests {
     }
 
     /// A job is published at `offset`, and the final read finds it there.
-    pub(super) fn published(second: u64, offset: u64, wish: Wish) -> Vec<Event> {
+    pub(super) fn published(second: u64, offset: u64, options: JobOptions) -> Vec<Event> {
         let job = 100 + offset;
         vec![
-            at(second, job, Fact::Publishes { job, wish }),
+            at(second, job, Fact::Publishes { job, options }),
             at(second, job, Fact::Published { job, offset, known: None }),
             at(900, 1, stored(offset, offset)),
         ]
@@ -142,6 +142,6 @@ mod tests {
 
     #[test]
     fn a_history_without_a_final_read_fails() {
-        assert_eq!(check(&published(1, 0, Wish::default()))[0].rule, "no-convergence");
+        assert_eq!(check(&published(1, 0, JobOptions::default()))[0].rule, "no-convergence");
     }
 }

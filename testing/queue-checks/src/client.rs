@@ -81,16 +81,16 @@ pub struct Setup {
     /// Mean time between two batches of one submitter.
     pub pace: Duration,
     /// How long the remaining work may go without progress once submission has stopped.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// Records an event: the client id, the partition and the fact.
     pub note: Arc<dyn Fn(u64, u32, Fact) + Send + Sync>,
 }
 
 /// Signals the clients to stop submitting jobs.
 #[derive(Clone, Default)]
-pub struct Ending(Arc<AtomicBool>);
+pub struct StopFlag(Arc<AtomicBool>);
 
-impl Ending {
+impl StopFlag {
     /// Sets the flag. Clients start no new work.
     pub fn set(&self) {
         self.0.store(true, Relaxed);
@@ -107,9 +107,9 @@ struct Shared {
     jobs: String,
     results: String,
     /// Set when submission stops.
-    ending: Ending,
+    stop_flag: StopFlag,
     /// Set when all jobs have finished.
-    over: Ending,
+    over: StopFlag,
     next_client: AtomicU64,
     next_job: AtomicU64,
     next_id: AtomicU64,
@@ -144,7 +144,7 @@ impl Shared {
     /// Sleeps for a random time, or until submission stops.
     async fn pause(&self, random: &mut StdRng, ms: std::ops::Range<u64>) {
         let mut left = Duration::from_millis(random.random_range(ms));
-        while !left.is_zero() && !self.ending.is_set() {
+        while !left.is_zero() && !self.stop_flag.is_set() {
             let step = left.min(RETRY_DELAY);
             sleep(step).await;
             left -= step;
@@ -174,7 +174,7 @@ impl Shared {
 
 /// Creates the topics, retrying until that succeeds.
 pub async fn set_up(setup: &Setup) {
-    let shared = Shared::new(setup.clone(), Ending::default());
+    let shared = Shared::new(setup.clone(), StopFlag::default());
     let mut random = StdRng::seed_from_u64(setup.seed);
     let config = wire::TopicConfig {
         name: shared.jobs.clone(),
@@ -196,9 +196,9 @@ pub async fn set_up(setup: &Setup) {
     }
 }
 
-/// Runs all clients until `ending` is set, waits until every job has finished, and reads all jobs and results.
-pub async fn run(setup: Setup, ending: Ending) {
-    let shared = Arc::new(Shared::new(setup, ending));
+/// Runs all clients until `stop_flag` is set, waits until every job has finished, and reads all jobs and results.
+pub async fn run(setup: Setup, stop_flag: StopFlag) {
+    let shared = Arc::new(Shared::new(setup, stop_flag));
     let mut random = StdRng::seed_from_u64(shared.setup.seed);
     let mut fork = || StdRng::seed_from_u64(random.random());
     let (mut producers, mut workers) = (JoinSet::new(), JoinSet::new());
@@ -239,7 +239,7 @@ pub async fn run(setup: Setup, ending: Ending) {
 }
 
 impl Shared {
-    fn new(setup: Setup, ending: Ending) -> Self {
+    fn new(setup: Setup, stop_flag: StopFlag) -> Self {
         let (jobs, results) = (format!("{}.jobs", setup.name), format!("{}.results", setup.name));
         let to_cancel = (0..setup.partitions).map(|_| Mutex::default()).collect();
         let counter = || AtomicU64::new(1);
@@ -247,8 +247,8 @@ impl Shared {
             setup,
             jobs,
             results,
-            ending,
-            over: Ending::default(),
+            stop_flag,
+            over: StopFlag::default(),
             next_client: counter(),
             next_job: counter(),
             next_id: counter(),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// A job's options.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Wish {
+pub struct JobOptions {
     /// Minimum time from the write to the first delivery; 0 for no delay.
     pub delay_ms: u64,
     /// Time after the write at which the job expires if it has not started; 0 for never.
@@ -38,7 +38,11 @@ pub enum Outcome {
 #[serde(rename_all = "kebab-case", tag = "fact")]
 pub enum Fact {
     /// A job is about to be published. Its value is unique within the topic.
-    Publishes { job: u64, wish: Wish },
+    Publishes {
+        job: u64,
+        #[serde(rename = "wish")]
+        options: JobOptions,
+    },
     /// The job was stored at `offset`. `known` is the offset of an earlier job with the same id.
     Published { job: u64, offset: u64, known: Option<u64> },
     /// A worker of `version` requests jobs. A `candidate` accepts only replayed jobs.

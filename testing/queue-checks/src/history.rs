@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::{Event, Fact, Outcome, Wish};
+use crate::{Event, Fact, JobOptions, Outcome};
 
 /// Tolerated error of a trusted clock. The harness sets all clocks, and a node that compares its clock with its peers'
 /// is off by at most a second.
@@ -30,7 +30,7 @@ pub(crate) struct JobResult {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Job {
     pub value: Option<u64>,
-    pub wish: Wish,
+    pub options: JobOptions,
     /// The dead letter that it retries.
     pub letter: Option<u64>,
     /// Lower bound and, if known, upper bound of its write time.
@@ -102,7 +102,7 @@ impl<'a> History<'a> {
         let (mut asked, mut handled) = (HashMap::new(), HashMap::new());
         for event in self.events {
             match &event.fact {
-                Fact::Publishes { job, wish } => drop(published.insert(*job, (event.at_ns, wish))),
+                Fact::Publishes { job, options } => drop(published.insert(*job, (event.at_ns, options))),
                 Fact::Published { job, .. } => drop(answered.insert(*job, event.at_ns)),
                 Fact::Handles { letters, retry: true } => {
                     letters
@@ -127,16 +127,16 @@ impl<'a> History<'a> {
             }
             known.value = job;
             known.letter = letter;
-            let Some((asked_ns, wish)) = job.and_then(|job| published.get(&job)) else { continue };
-            known.wish = (*wish).clone();
+            let Some((asked_ns, options)) = job.and_then(|job| published.get(&job)) else { continue };
+            known.options = (*options).clone();
             known.written_ns = (*asked_ns, job.and_then(|job| answered.get(&job).copied()));
             if let Some(letter) = letter {
                 // The delay and id apply only to the original job, not to its retry.
-                (known.wish.delay_ms, known.wish.id) = (0, None);
+                (known.options.delay_ms, known.options.id) = (0, None);
                 let job_ref = (event.partition, letter);
                 known.written_ns = (asked.get(&job_ref).copied().unwrap_or(0), handled.get(&job_ref).copied());
             }
-            if let Some(id) = known.wish.id.clone() {
+            if let Some(id) = known.options.id.clone() {
                 known.other = Some(*ids.entry((event.partition, id)).or_insert(first)).filter(|other| *other != first);
             }
         }
@@ -214,7 +214,7 @@ impl Job {
 
     /// The earliest time at which it may expire, in ns.
     pub fn expires_ns(&self) -> Option<u64> {
-        let lasts_ns = self.wish.ttl_ms * NANOS_PER_MS;
+        let lasts_ns = self.options.ttl_ms * NANOS_PER_MS;
         (lasts_ns > 0).then(|| (self.written_ns.0 + lasts_ns).saturating_sub(CLOCK_ERROR_NS))
     }
 }

@@ -16,7 +16,7 @@ mod fact;
 mod history;
 mod payload;
 
-pub use check::{Broken, RULES, check};
-pub use client::{Ending, Kind, Setup, run, set_up};
+pub use check::{RULES, Violation, check};
+pub use client::{Kind, Setup, StopFlag, run, set_up};
 pub use deadline::ProgressDeadline;
-pub use fact::{Event, Fact, Outcome, Wish};
+pub use fact::{Event, Fact, JobOptions, Outcome};

@@ -186,7 +186,7 @@ fn run_one(one: &OneArgs) -> ExitCode {
         Ok(text) => println!("{text}"),
         Err(error) => eprintln!("cannot serialize the report: {error}"),
     }
-    let code = u8::from(!report.broken.is_empty());
+    let code = u8::from(!report.violation.is_empty());
     // Exit without running destructors: machines that are still up need a running world to shut down.
     std::process::exit(i32::from(code))
 }
@@ -214,7 +214,7 @@ fn run_many(args: &RunArgs) -> ExitCode {
     let progress = Progress::new(args.from, runner.count, Instant::now());
     let totals = runner.run(|report| {
         print_report(report, args.json, &arguments);
-        if let Some(line) = progress.add(report.seed, !report.broken.is_empty(), Instant::now()) {
+        if let Some(line) = progress.add(report.seed, !report.violation.is_empty(), Instant::now()) {
             eprintln!("{line}");
         }
     });
@@ -286,12 +286,12 @@ fn print_report(report: &Report, as_json: bool, arguments: &[String]) {
             Ok(text) => println!("{text}"),
             Err(error) => eprintln!("cannot serialize the report: {error}"),
         }
-    } else if !report.broken.is_empty() {
+    } else if !report.violation.is_empty() {
         println!("seed {} failed:", report.seed);
-        for (name, what) in report.broken.iter().take(5) {
+        for (name, what) in report.violation.iter().take(5) {
             println!("  {name}: {what}");
         }
-        let differs = report.broken.iter().any(|(name, _)| name == "same-run-twice");
+        let differs = report.violation.iter().any(|(name, _)| name == "same-run-twice");
         let how = if differs { "--seeds 1 --twice" } else { "--trace" };
         println!("  replay: arqon-sim run --from {} {how} {}", report.seed, arguments.join(" "));
     }

@@ -74,7 +74,7 @@ pub struct Observations {
     /// The values that the consumer group read, if the run has one.
     pub seen_by_group: Option<BTreeSet<u64>>,
     /// Histories of the queue checks, by topic.
-    pub queues: Vec<(String, Vec<arqon_promises::Event>)>,
+    pub queues: Vec<(String, Vec<arqon_queue_checks::Event>)>,
     /// Liveness failures: steps that timed out after all faults were healed.
     pub late: Vec<String>,
 }
@@ -108,7 +108,7 @@ const OTHERS: [&str; 3] = ["no-panic", "run-ends", "same-run-twice"];
 /// The names of all rules.
 #[cfg(test)]
 pub fn names() -> impl Iterator<Item = &'static str> {
-    let promises = arqon_promises::RULES.iter().map(|(name, _)| *name);
+    let promises = arqon_queue_checks::RULES.iter().map(|(name, _)| *name);
     INVARIANTS.iter().map(|(name, _)| *name).chain(promises).chain(OTHERS)
 }
 
@@ -361,14 +361,14 @@ mod tests {
 
     #[test]
     fn detects_violated_queue_guarantees() {
-        let with = |last: arqon_promises::Fact| {
-            let event = |fact| arqon_promises::Event { at_ns: 1, client: 1, partition: 0, fact };
-            let stands = arqon_promises::Fact::Stands { offset: 0, job: Some(1), first: 0, letter: None };
+        let with = |last: arqon_queue_checks::Fact| {
+            let event = |fact| arqon_queue_checks::Event { at_ns: 1, client: 1, partition: 0, fact };
+            let stands = arqon_queue_checks::Fact::Stands { offset: 0, job: Some(1), first: 0, letter: None };
             let events = vec![event(stands), event(last)];
             violations(|observations| observations.queues.push(("sim.promised.jobs".to_owned(), events)))
         };
-        assert_eq!(with(arqon_promises::Fact::Closed), ["no-result"]);
-        assert_eq!(with(arqon_promises::Fact::Cancels { offset: 0 }), ["no-convergence"]);
+        assert_eq!(with(arqon_queue_checks::Fact::Closed), ["no-result"]);
+        assert_eq!(with(arqon_queue_checks::Fact::Cancels { offset: 0 }), ["no-convergence"]);
     }
 
     #[test]

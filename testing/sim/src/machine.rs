@@ -254,7 +254,7 @@ async fn run(config: Config, options: Options, disk: Arc<dyn Disk>, shared: Arc<
         Err(error) => return fail(&error),
     };
     let started = match Listeners::bind(&addresses) {
-        Ok(listeners) => Node::start_over(config, listeners, Clock::default(), store).await,
+        Ok(listeners) => Node::start_with_store(config, listeners, Clock::default(), store).await,
         Err(error) => Err(error),
     };
     match started {

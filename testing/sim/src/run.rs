@@ -9,8 +9,8 @@ use std::{
     time::Duration,
 };
 
-use arqon_promises::Kind as QueueKind;
 use arqon_proto::wire;
+use arqon_queue_checks::Kind as QueueKind;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -108,7 +108,7 @@ pub struct Report {
     /// Time from healing until the last partition accepted a write, in ms.
     pub resumed_ms: u64,
     /// Violations, as (rule, description).
-    pub broken: Vec<(String, String)>,
+    pub violation: Vec<(String, String)>,
 }
 
 static PANIC_COUNT: AtomicU64 = AtomicU64::new(0);
@@ -629,14 +629,14 @@ impl Run {
         let trim_history = self.trim_history.lock().unwrap_or_else(PoisonError::into_inner).clone();
         self.observations.trims.insert(TopicPartition { topic: TRIMMED.to_owned(), partition: 0 }, trim_history);
         self.observations.corrupted = self.faults.corrupted.iter().map(|index| *index as u64 + 1).collect();
-        let mut broken: Vec<(String, String)> =
+        let mut violation: Vec<(String, String)> =
             invariants::check_all(&self.observations).into_iter().map(|(name, what)| (name.to_owned(), what)).collect();
         if PANIC_COUNT.load(Relaxed) > 0 {
             let text = FIRST_PANIC.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            broken.insert(0, ("no-panic".to_owned(), text));
+            violation.insert(0, ("no-panic".to_owned(), text));
         }
-        broken.truncate(VIOLATION_COUNT_MAX);
-        for (name, what) in &broken {
+        violation.truncate(VIOLATION_COUNT_MAX);
+        for (name, what) in &violation {
             trace::event(&format!("violation: {name}: {what}"));
         }
         let mut faults = BTreeMap::new();
@@ -658,7 +658,7 @@ impl Run {
             completed_count: count(|fact| matches!(fact, Fact::Completed(_))),
             delivered_count: system::with_network(|network| network.delivered_count),
             resumed_ms: self.resumed_ms,
-            broken,
+            violation,
         }
     }
 }

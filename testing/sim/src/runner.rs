@@ -62,7 +62,7 @@ pub struct Totals {
 impl Totals {
     fn add(&mut self, report: &Report) {
         self.count += 1;
-        self.failed.extend((!report.broken.is_empty()).then_some(report.seed));
+        self.failed.extend((!report.violation.is_empty()).then_some(report.seed));
         self.simulated_ms += report.simulated_ms;
         self.cpu_ms += report.cpu_ms;
         self.fault_count += report.faults.values().sum::<u64>();
@@ -100,7 +100,7 @@ impl Runner {
                 }
                 let report = self.run_seed(self.from + number);
                 on_report(&report);
-                has_failed.fetch_or(!report.broken.is_empty(), Relaxed);
+                has_failed.fetch_or(!report.violation.is_empty(), Relaxed);
                 totals.lock().unwrap_or_else(PoisonError::into_inner).add(&report);
             }
         };
@@ -121,7 +121,7 @@ impl Runner {
                     "two runs differ: {:016x} after {} events, {:016x} after {}",
                     report.hash, report.event_count, again.hash, again.event_count
                 );
-                report.broken.insert(0, ("same-run-twice".to_owned(), text));
+                report.violation.insert(0, ("same-run-twice".to_owned(), text));
             }
         }
         report
@@ -130,7 +130,7 @@ impl Runner {
     fn run_once(&self, seed: u64) -> Report {
         self.try_run(seed).unwrap_or_else(|reason| Report {
             seed,
-            broken: vec![("run-ends".to_owned(), reason)],
+            violation: vec![("run-ends".to_owned(), reason)],
             ..Report::default()
         })
     }

@@ -34,14 +34,14 @@ fn tracing_does_not_change_a_run() {
 fn acknowledged_writes_survive_power_loss_on_all_nodes() {
     let report = run(14, &["--faults", "PowerOfAll"]);
     assert!(report.faults.contains_key("Power"), "{report:?}");
-    assert!(report.broken.is_empty(), "{:?}", report.broken);
+    assert!(report.violation.is_empty(), "{:?}", report.violation);
 }
 
 /// Positive control: with disks that ignore syncs, the simulation must report lost acknowledged writes.
 #[test]
 fn disks_that_ignore_syncs_are_detected() {
     let caught = (1..=5).map(|seed| run(seed, &["--faults", "PowerOfAll", "--lying-disks"]));
-    let names: Vec<String> = caught.flat_map(|report| report.broken).map(|(name, _)| name).collect();
+    let names: Vec<String> = caught.flat_map(|report| report.violation).map(|(name, _)| name).collect();
     assert!(names.iter().any(|name| name == "acked-is-never-lost"), "{names:?}");
 }
 
@@ -49,7 +49,7 @@ fn disks_that_ignore_syncs_are_detected() {
 fn a_cluster_grows_and_shrinks_under_load() {
     let report = run(15, &["--faults", "Members", "--length=20s"]);
     assert!(report.faults.get("Members").is_some_and(|count| *count >= 2), "{report:?}");
-    assert!(report.broken.is_empty(), "{:?}", report.broken);
+    assert!(report.violation.is_empty(), "{:?}", report.violation);
 }
 
 /// Clients do not notice a replica that fails to open, because the others keep serving. The readiness check at the end
@@ -58,7 +58,7 @@ fn a_cluster_grows_and_shrinks_under_load() {
 fn replicas_recover_from_zeroed_old_entries() {
     let report = run(22, &["--faults", "Hole", "--length=20s"]);
     assert!(report.faults.get("Hole").is_some_and(|count| *count >= 2), "{report:?}");
-    assert!(report.broken.is_empty(), "{:?}", report.broken);
+    assert!(report.violation.is_empty(), "{:?}", report.violation);
 }
 
 /// A seed may no longer trigger its bug. `testing/sim/found.jsonl` names the regression tests that do.
@@ -70,7 +70,7 @@ fn seeds_that_found_bugs_now_pass() {
     let reports: Vec<Report> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert!(!reports.is_empty() && reports.len() <= 4, "{text}");
     for report in &reports {
-        assert!(report.acked_count > 0 && report.broken.is_empty(), "seed {}: {:?}", report.seed, report.broken);
+        assert!(report.acked_count > 0 && report.violation.is_empty(), "seed {}: {:?}", report.seed, report.violation);
     }
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

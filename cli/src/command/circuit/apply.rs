@@ -53,7 +53,7 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
         let (name, edges) = (circuit.name.clone(), circuit.edges.clone());
         let request = ApplyCircuitRequest { name, edges, ..Default::default() };
         let plan =
-            Plan::new(&mut control, request, &plans).await.map_err(|status| rejected(source, circuit, status))?;
+            Plan::dry_run(&mut control, request, &plans).await.map_err(|status| rejected(source, circuit, status))?;
         plans.push(plan);
     }
     for (plan, (source, circuit)) in plans.iter().zip(&circuits) {

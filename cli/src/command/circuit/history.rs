@@ -34,8 +34,8 @@ pub async fn history(args: HistoryArgs) -> Result<(), Failure> {
         let all: Vec<Value> = revisions.iter().rev().map(document).collect();
         return output::json(&json!({ "circuit": args.circuit, "revisions": all }));
     }
-    let befores = std::iter::once(None).chain(revisions.iter().map(Some));
-    let pairs: Vec<_> = befores.zip(&revisions).collect();
+    let predecessors = std::iter::once(None).chain(revisions.iter().map(Some));
+    let pairs: Vec<_> = predecessors.zip(&revisions).collect();
     pairs.into_iter().rev().flat_map(|(before, after)| lines(before, after)).try_for_each(output::line)
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use arqon_expressions::{Expression, Wants};
+use arqon_expressions::{Expression, ResultType};
 use arqon_proto::{
     NameError, check_schema, check_tenant, check_topic,
     wire::{EdgeJobOptions, EdgeSpec},
@@ -245,7 +245,7 @@ fn check(source: &Source, edge: &Edge) -> Result<(), Failure> {
 }
 
 /// Checks one field. If it is an expression, returns the type that it must evaluate to.
-fn check_field(edge: &Edge, field: &str, value: &Text) -> Result<Option<Wants>, String> {
+fn check_field(edge: &Edge, field: &str, value: &Text) -> Result<Option<ResultType>, String> {
     let value = &*value.value;
     if value.trim().is_empty() {
         return Err("the value is empty; provide one or remove the line".to_owned());
@@ -269,14 +269,14 @@ fn check_field(edge: &Edge, field: &str, value: &Text) -> Result<Option<Wants>, 
         "start" => one_of(&["latest", "earliest"]),
         // The server checks them, and names the field.
         "job_options" | "order" | "priority" | "delay" | "ttl" | "job_id" => Ok(None),
-        "when" => Ok(Some(Wants::Bool)),
-        "key" => Ok(Some(Wants::Key)),
-        _ => Ok(Some(Wants::Any)),
+        "when" => Ok(Some(ResultType::Bool)),
+        "key" => Ok(Some(ResultType::Key)),
+        _ => Ok(Some(ResultType::Any)),
     }
 }
 
 /// Compiles an expression. An error is located at the offending character in the file, if that can be determined.
-fn check_expression(source: &Source, value: &Text, wants: Wants) -> Result<(), (Location, String)> {
+fn check_expression(source: &Source, value: &Text, wants: ResultType) -> Result<(), (Location, String)> {
     let Err(error) = Expression::compile(value.value.trim_end(), wants) else { return Ok(()) };
     let at = Location { line: error.line.into(), column: error.column.into() };
     let found = span(value).and_then(|span| source.location_within(span, &value.value, at));

@@ -1,4 +1,4 @@
-//! Computes the changes that applying a circuit would make.
+//! Plans a circuit change with a dry run on the server, prints it as a diff, and applies it.
 
 use arqon_proto::wire::{ApplyCircuitRequest, ApplyCircuitResponse, Circuit, EdgeSpec};
 use serde_json::{Value, json};
@@ -90,7 +90,11 @@ impl Plan {
     ///
     /// # Errors
     /// The server rejects the change.
-    pub async fn new(control: &mut Control, request: ApplyCircuitRequest, earlier: &[Self]) -> Result<Self, Status> {
+    pub async fn dry_run(
+        control: &mut Control,
+        request: ApplyCircuitRequest,
+        earlier: &[Self],
+    ) -> Result<Self, Status> {
         let circuit =
             |plan: &Self| Circuit { name: plan.name().into(), edges: plan.after.clone(), ..Default::default() };
         let earlier = earlier.iter().map(circuit).collect();
@@ -103,10 +107,10 @@ impl Plan {
                 "the server is too old for job options on edges; upgrade the cluster",
             ));
         }
-        Ok(Self::of(request, response))
+        Ok(Self::from_response(request, response))
     }
 
-    fn of(request: ApplyCircuitRequest, response: ApplyCircuitResponse) -> Self {
+    fn from_response(request: ApplyCircuitRequest, response: ApplyCircuitResponse) -> Self {
         let ApplyCircuitResponse { circuit, before, mut warnings } = response;
         let after = circuit.map_or_else(Vec::new, |circuit| circuit.edges);
         let paused = before.iter().flat_map(|before| &before.paused);
@@ -135,7 +139,7 @@ impl Plan {
             Some(before) if self.is_empty() => {
                 output::line(format_args!("{name}: unchanged, revision {}", before.revision))?;
             }
-            Some(before) => output::line(format_args!("{name}: changes to revision {}", before.revision))?,
+            Some(before) => output::line(format_args!("{name}: changes from current revision {}", before.revision))?,
             None => output::line(format_args!("{name}: new"))?,
         }
         self.changes().iter().flat_map(Change::lines).try_for_each(|line| output::line(format_args!("  {line}")))?;
@@ -213,7 +217,7 @@ mod tests {
         let before = Circuit { name: "x".into(), revision: 7, edges: vec![edge("one", "b", "")], ..Default::default() };
         let request = ApplyCircuitRequest { name: "x".into(), ..Default::default() };
         let response = |before| ApplyCircuitResponse { before, ..Default::default() };
-        let expected = |before| Plan::of(request.clone(), response(before)).request.expected_revision;
+        let expected = |before| Plan::from_response(request.clone(), response(before)).request.expected_revision;
         assert_eq!((expected(None), expected(Some(before))), (Some(0), Some(7)));
     }
 }

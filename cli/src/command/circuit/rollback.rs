@@ -31,7 +31,7 @@ pub struct RollbackArgs {
 pub async fn rollback(args: RollbackArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let request = ApplyCircuitRequest { name: args.circuit, rollback_to: args.to, ..Default::default() };
-    let plan = Plan::new(&mut control, request, &[]).await?;
+    let plan = Plan::dry_run(&mut control, request, &[]).await?;
     if !args.json {
         plan.print()?;
     }

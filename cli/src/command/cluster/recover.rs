@@ -56,7 +56,7 @@ pub async fn recover(args: RecoverArgs) -> Result<(), Failure> {
         )));
     }
     let is_keeper = recovery.is_keeper();
-    recovery.carry_out().await.map_err(Failure::failed)?;
+    recovery.execute().await.map_err(Failure::failed)?;
     if args.json {
         return output::json(&document);
     }

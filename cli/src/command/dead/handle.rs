@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use arqon_proto::{limits::LETTER_COUNT_MAX, wire};
+use arqon_proto::{limits::DEAD_LETTER_COUNT_MAX, wire};
 use serde_json::json;
 
 use super::{Selection, entry};
@@ -35,8 +35,8 @@ pub async fn handle(args: HandleArgs, retry: bool) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let letters = entry::open(&args.connect, &mut control, &args.topic).await?;
     let (mut selected, mut count): (BTreeMap<u32, Vec<u64>>, u64) = (BTreeMap::new(), 0);
-    let chosen = args.selection.read(letters, |letter| {
-        selected.entry(letter.0.partition).or_default().push(letter.0.offset);
+    let chosen = args.selection.read(letters, |dead_letter| {
+        selected.entry(dead_letter.0.partition).or_default().push(dead_letter.0.offset);
         count += 1;
         Ok(())
     });
@@ -48,7 +48,7 @@ pub async fn handle(args: HandleArgs, retry: bool) -> Result<(), Failure> {
     }
     let mut done = 0;
     for (partition, offsets) in selected {
-        for offsets in offsets.chunks(LETTER_COUNT_MAX) {
+        for offsets in offsets.chunks(DEAD_LETTER_COUNT_MAX) {
             let request = wire::HandleDeadLettersRequest {
                 topic: args.topic.clone(),
                 partition,

@@ -33,14 +33,14 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let letters = entry::open(&args.connect, &mut control, &args.topic).await?;
     let mut rows = Vec::new();
-    let listed = args.selection.read(letters, |letter| {
+    let listed = args.selection.read(letters, |dead_letter| {
         if args.json {
-            let mut document = event_document(&letter.0);
-            document["job"] = json!(letter.job());
+            let mut document = event_document(&dead_letter.0);
+            document["job"] = json!(dead_letter.job());
             return output::json(&document);
         }
-        let reason: String = letter.last_reason().chars().take(REASON_SIZE).collect();
-        rows.push(vec![letter.position(), format_time(letter.0.time_ms), letter.job(), reason]);
+        let reason: String = dead_letter.last_reason().chars().take(REASON_SIZE).collect();
+        rows.push(vec![dead_letter.position(), format_time(dead_letter.0.time_ms), dead_letter.job(), reason]);
         Ok(())
     });
     listed.await?;

@@ -61,30 +61,30 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     let partitions = vec![wire::DeadLetters { partition, log_start: offset, end: offset + 1, handled: Vec::new() }];
     let client = args.connect.client().await?;
     let mut one = DeadLetters::new(client.clone(), wire::ListDeadLettersResponse { topic, partitions });
-    let letter = one.next().await?.map(DeadLetterEvent).ok_or_else(missing)?;
-    let retry_job = match letter.job().parse::<trace::EventPosition>() {
+    let dead_letter = one.next().await?.map(DeadLetterEvent).ok_or_else(missing)?;
+    let retry_job = match dead_letter.job().parse::<trace::EventPosition>() {
         Ok(job) if !is_open => {
-            let position = trace::EventPosition { topic: letter.0.topic.to_string(), partition, offset };
-            let found = find_retry(&client, &DeadLetter { position, time_ms: letter.0.time_ms }, &job).await;
+            let position = trace::EventPosition { topic: dead_letter.0.topic.to_string(), partition, offset };
+            let found = find_retry(&client, &DeadLetter { position, time_ms: dead_letter.0.time_ms }, &job).await;
             found.inspect_err(|error| eprintln!("arqon: cannot find its retry: {error}")).ok().flatten()
         }
         _ => None,
     };
     if args.json {
-        let mut document = event_document(&letter.0);
-        (document["job"], document["open"]) = (json!(letter.job()), json!(is_open));
+        let mut document = event_document(&dead_letter.0);
+        (document["job"], document["open"]) = (json!(dead_letter.job()), json!(is_open));
         document["retried_as"] = json!(retry_job.map(|job| job.to_string()));
         return output::json(&document);
     }
     let state = if is_open { "open" } else { "retried or dropped" };
-    output::line(format_args!("{}: {state}, since {}", letter.position(), format_time(letter.0.time_ms)))?;
-    output::line(format_args!("job: {}", letter.job()))?;
+    output::line(format_args!("{}: {state}, since {}", dead_letter.position(), format_time(dead_letter.0.time_ms)))?;
+    output::line(format_args!("job: {}", dead_letter.job()))?;
     if let Some(retry_job) = retry_job {
         output::line(format_args!("retried as {retry_job}"))?;
     }
-    if !letter.0.key.is_empty() {
-        output::line(format_args!("key: {}", printable(&letter.0.key).1))?;
+    if !dead_letter.0.key.is_empty() {
+        output::line(format_args!("key: {}", printable(&dead_letter.0.key).1))?;
     }
-    letter.reason().split("; ").try_for_each(|reason| output::line(format_args!("reason: {reason}")))?;
-    output::line(format_args!("payload: {}", printable(&letter.0.payload).1))
+    dead_letter.reason().split("; ").try_for_each(|reason| output::line(format_args!("reason: {reason}")))?;
+    output::line(format_args!("payload: {}", printable(&dead_letter.0.payload).1))
 }

@@ -65,8 +65,8 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
         output::line(format_args!("group {}: {}", group.group, progress(group, result)))?;
         group.reasons.iter().try_for_each(|reason| output::line(format_args!("  an attempt failed: {reason}")))?;
     }
-    if let Some(letter) = &retry.letter {
-        output::line(format_args!("dead letter: {letter}"))?;
+    if let Some(dead_letter) = &retry.dead_letter {
+        output::line(format_args!("dead letter: {dead_letter}"))?;
     }
     if let Some(retry_job) = &retry.retry_job {
         output::line(format_args!("retried as {retry_job}"))?;
@@ -81,16 +81,16 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
 /// The dead letter and the retry of a dead-lettered job.
 #[derive(Default)]
 struct Retry {
-    letter: Option<EventPosition>,
+    dead_letter: Option<EventPosition>,
     retry_job: Option<EventPosition>,
 }
 
 impl Retry {
     /// Keeps the dead letter even if the search for the retry fails.
     async fn find(&mut self, client: &Client, job: &EventPosition) -> Result<(), Failure> {
-        let Some(letter) = find_dead_letter(client, job).await? else { return Ok(()) };
-        self.letter = Some(letter.position.clone());
-        self.retry_job = find_retry(client, &letter, job).await?;
+        let Some(dead_letter) = find_dead_letter(client, job).await? else { return Ok(()) };
+        self.dead_letter = Some(dead_letter.position.clone());
+        self.retry_job = find_retry(client, &dead_letter, job).await?;
         Ok(())
     }
 }
@@ -183,7 +183,7 @@ fn document(job: &JobDescription, result: Option<&Event>, retry: &Retry) -> Valu
         "job_id": if job.job_id.is_empty() { Value::Null } else { json!(job.job_id) },
         "groups": groups,
         "outcome": result.map(|result| result.outcome().as_str()),
-        "dead_letter": retry.letter.as_ref().map(ToString::to_string),
+        "dead_letter": retry.dead_letter.as_ref().map(ToString::to_string),
         "retried_as": retry.retry_job.as_ref().map(ToString::to_string),
         "error": result.and_then(Event::job_error),
         "result": result.map_or(Value::Null, event_document),

@@ -128,17 +128,17 @@ impl Report {
             headers,
             payload: &event.payload,
         };
-        let judgement = policy
-            .try_judge(&event.tenant_id, &input_event)
+        let evaluation = policy
+            .try_evaluate(&event.tenant_id, &input_event)
             .map_err(|error| Failure::failed(error).at(format_args!("event {}/{}", event.partition, event.offset)))?;
-        let verdict = verdict_name(&judgement.verdict);
+        let verdict = verdict_name(&evaluation.verdict);
         *self.counts.entry(verdict).or_default() += 1;
-        if judgement.verdict != Verdict::Allow && self.examples.len() < EXAMPLE_COUNT {
+        if evaluation.verdict != Verdict::Allow && self.examples.len() < EXAMPLE_COUNT {
             self.examples.push(json!({
                 "partition": event.partition,
                 "offset": event.offset,
                 "verdict": verdict,
-                "reasons": judgement.reasons,
+                "reasons": evaluation.reasons,
             }));
         }
         Ok(())

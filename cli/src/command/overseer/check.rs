@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use arqon_overseer::{Judgement, Policy, Settings, Verdict};
+use arqon_overseer::{Evaluation, Policy, Settings, Verdict};
 use serde_json::json;
 
 use super::{InputKind, lines::lines, verdict_name};
@@ -48,14 +48,14 @@ pub fn check(args: &CheckArgs) -> Result<(), Failure> {
     for line in lines(&text) {
         let parsed = line.read();
         payload_count += usize::from(!parsed.is_event);
-        let judgement = match &policy {
+        let evaluation = match &policy {
             Ok(policy) => policy
-                .try_judge(&parsed.tenant, &parsed.event())
+                .try_evaluate(&parsed.tenant, &parsed.event())
                 .map_err(|error| Failure::failed(error).at(format_args!("line {}", line.number)))?,
-            Err(reason) => Judgement { verdict: Verdict::Block, reasons: vec![reason.clone()], fuel: 0 },
+            Err(reason) => Evaluation { verdict: Verdict::Block, reasons: vec![reason.clone()], fuel: 0 },
         };
-        counts[verdict_index(&judgement.verdict)] += 1;
-        if args.json { print_document(line.number, &judgement)? } else { print(line.number, &judgement)? }
+        counts[verdict_index(&evaluation.verdict)] += 1;
+        if args.json { print_document(line.number, &evaluation)? } else { print(line.number, &evaluation)? }
     }
     let [allowed, redacted, blocked, quarantined] = counts;
     let read = match (payload_count, counts.iter().sum::<usize>()) {
@@ -86,21 +86,21 @@ fn verdict_index(verdict: &Verdict) -> usize {
     }
 }
 
-fn print_document(number: usize, judgement: &Judgement) -> Result<(), Failure> {
-    let verdict = verdict_name(&judgement.verdict);
-    let mut document = json!({"line": number, "verdict": verdict, "reasons": judgement.reasons});
-    if let Verdict::Redact(payload) = &judgement.verdict {
+fn print_document(number: usize, evaluation: &Evaluation) -> Result<(), Failure> {
+    let verdict = verdict_name(&evaluation.verdict);
+    let mut document = json!({"line": number, "verdict": verdict, "reasons": evaluation.reasons});
+    if let Verdict::Redact(payload) = &evaluation.verdict {
         let (name, text) = printable(payload);
         document[name] = json!(text);
     }
     output::json(&document)
 }
 
-fn print(number: usize, judgement: &Judgement) -> Result<(), Failure> {
-    let mut details = judgement.reasons.join("; ");
-    if let Verdict::Redact(payload) = &judgement.verdict {
+fn print(number: usize, evaluation: &Evaluation) -> Result<(), Failure> {
+    let mut details = evaluation.reasons.join("; ");
+    if let Verdict::Redact(payload) = &evaluation.verdict {
         let between = if details.is_empty() { "" } else { "; " };
         details = format!("{details}{between}{}", printable(payload).1);
     }
-    output::line(format!("{number}  {}  {details}", verdict_name(&judgement.verdict)).trim_end())
+    output::line(format!("{number}  {}  {details}", verdict_name(&evaluation.verdict)).trim_end())
 }

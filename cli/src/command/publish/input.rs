@@ -144,7 +144,7 @@ impl Input {
         if self.number == 0 {
             (self.mark, line) = read_mark(&mut self.reader).await.map_err(unreadable)?;
         }
-        let is_there = match self.mark {
+        let has_line = match self.mark {
             Some(ByteOrderMark::Utf16Le) => self.utf_16_line(&mut line, u16::from_le_bytes).await?,
             Some(ByteOrderMark::Utf16Be) => self.utf_16_line(&mut line, u16::from_be_bytes).await?,
             _ => {
@@ -153,7 +153,7 @@ impl Input {
                 limited.read_until(b'\n', &mut line).await.map_err(unreadable)? > 0
             }
         };
-        if !is_there && line.is_empty() {
+        if !has_line && line.is_empty() {
             return Ok(None);
         }
         self.number += 1;

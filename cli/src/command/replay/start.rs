@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use arqon_admin::CLOCK_SKEW_MS;
 use arqon_admin::replay::{Replay, list_operators, live_versions, publish_times, resolve_operator, waiting_reason};
-use arqon_expressions::{Expression, Wants};
+use arqon_expressions::{Expression, ResultType};
 use arqon_proto::quantity::parse_size;
 use arqon_proto::wire::{self, replay_point};
 use arqon_sdk::{Client, From};
@@ -80,7 +80,7 @@ fn to_wire(point: Point) -> wire::ReplayPoint {
 
 fn parse_filter(text: &str) -> Result<String, String> {
     if !text.is_empty() {
-        Expression::compile(text, Wants::Bool).map_err(|error| error.to_string())?;
+        Expression::compile(text, ResultType::Bool).map_err(|error| error.to_string())?;
     }
     Ok(text.to_owned())
 }

@@ -128,7 +128,7 @@ fn text(replay: &Replay, current: Option<Throughput>, now: SystemTime) -> String
     if let Some(left) = throughput.seconds_left(replay) {
         lines.push(format!("  about {} left", format_duration(Duration::from_secs(left))));
     }
-    if replay.is_cut_short() {
+    if replay.has_trimmed_jobs() {
         lines.push("  incomplete: retention removed some of its jobs; use a larger --hold-bytes".to_owned());
     }
     if !replay.has_ended() {

@@ -140,7 +140,7 @@ async fn complete(job: &Job, settings: &JobSettings, result: NewEvent) -> Result
         result.schema(settings.args.result_schema.clone()).key(job.event.key.clone()).event_type(EventType::JobResult);
     match job.complete(&settings.results_topic, result).await {
         Err(error) if error.code() == Some(ErrorCode::PolicyBlocked) => {
-            Ok(Err(Failed::Command(format!("the result is refused: {error}"))))
+            Ok(Err(Failed::Command(format!("the result was rejected: {error}"))))
         }
         completed => completed
             .map(|completed| Ok(if completed.duplicate { Settled::Duplicate } else { Settled::Stored(outcome) })),

@@ -83,7 +83,7 @@ pub async fn backup(client: &Client, options: &BackupOptions, progress: Progress
     damaged.iter().for_each(|damaged| progress(Progress::RewritingSegment(damaged.problem.clone())));
 
     // From here on, the manifest identifies this topic and the current state of its partitions.
-    manifest.identify(&topic);
+    manifest.record_topic_identity(&topic);
     for (partition, &span) in (0..).zip(&spans).filter(|_| topic.class == TopicClass::Jobs.name()) {
         match source.cancelled(partition, span).await? {
             Some(offsets) => manifest.add_cancelled(partition, offsets),

@@ -193,7 +193,7 @@ impl Manifest {
     }
 
     /// Records the topic's ID, if the cluster reports one, and its recovery counts. See [`Manifest::id_matches`].
-    pub(super) fn identify(&mut self, topic: &wire::TopicDescription) {
+    pub(super) fn record_topic_identity(&mut self, topic: &wire::TopicDescription) {
         if !topic.topic_id.is_empty() {
             self.topic_id = hex(&topic.topic_id);
             self.version = VERSION;
@@ -203,7 +203,7 @@ impl Manifest {
         }
     }
 
-    /// Records cancelled jobs, in addition to those that the topic has dropped since an earlier run.
+    /// Adds the offsets of cancelled jobs. Those from earlier runs are kept, since the topic may no longer list them.
     pub(super) fn add_cancelled(&mut self, partition: u32, offsets: Vec<u64>) {
         self.partitions[partition as usize].cancelled.extend(offsets);
     }
@@ -407,12 +407,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let with_id = |id: &'static [u8]| wire::TopicDescription { topic_id: id.into(), ..topic(1) };
         let mut by_name = manifest(Vec::new());
-        by_name.identify(&topic(1));
+        by_name.record_topic_identity(&topic(1));
         assert_eq!(by_name.version, VERSION_WITHOUT_TOPIC_ID, "older binaries can still continue it");
         assert!(by_name.id_matches(&with_id(b"first")));
         by_name.store(folder.path()).unwrap();
         let mut known = Manifest::read(folder.path()).unwrap().unwrap();
-        known.identify(&with_id(b"first"));
+        known.record_topic_identity(&with_id(b"first"));
         known.store(folder.path()).unwrap();
         let known = Manifest::read(folder.path()).unwrap().unwrap();
         assert_eq!(known.version, VERSION);

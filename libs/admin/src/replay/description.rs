@@ -86,7 +86,7 @@ impl Replay {
     }
 
     /// Whether retention removed some of its jobs before they were replayed.
-    pub fn is_cut_short(&self) -> bool {
+    pub fn has_trimmed_jobs(&self) -> bool {
         self.state.parts.iter().any(|part| part.cut_short)
     }
 

@@ -143,7 +143,7 @@ pub(super) async fn compare(
 
 /// Why jobs are absent from the comparison without being counted as missing.
 fn incomplete(replay: &Replay) -> Option<String> {
-    if replay.is_cut_short() {
+    if replay.has_trimmed_jobs() {
         return Some("the replay is incomplete: retention removed some of its jobs".to_owned());
     }
     let is_partial = replay.state.phase() != ReplayPhase::Done && !replay.selects_all_jobs();
@@ -191,7 +191,7 @@ fn caveats(
                  {baseline_operator} that accept replays"
             ),
         ),
-        (replay.is_cut_short(), "the replay is incomplete: retention removed some of its jobs".to_owned()),
+        (replay.has_trimmed_jobs(), "the replay is incomplete: retention removed some of its jobs".to_owned()),
     ];
     caveats.into_iter().filter_map(|(applies, caveat)| applies.then_some(caveat)).collect()
 }

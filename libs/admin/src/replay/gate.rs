@@ -1,7 +1,7 @@
 //! Decides whether the figures of a comparison allow a promotion.
 
 use arqon_compare::Summary;
-use arqon_expressions::{Event, Expression, Wants};
+use arqon_expressions::{Event, Expression, ResultType};
 use serde_json::{Map, Value};
 
 use crate::Error;
@@ -84,7 +84,7 @@ impl Gate<'_> {
 /// The condition is not a valid boolean expression.
 fn is_true(condition: &str, figures: &[(&'static str, f64)]) -> Result<bool, Error> {
     let named = |problem: &dyn std::fmt::Display| Error::invalid_argument(format!("--if: {problem}"));
-    let expression = Expression::compile(condition, Wants::Bool).map_err(|error| named(&error))?;
+    let expression = Expression::compile(condition, ResultType::Bool).map_err(|error| named(&error))?;
     // Counts are integers in an expression.
     let number = |figure: f64| if figure.fract() == 0.0 { Value::from(figure as i64) } else { Value::from(figure) };
     let data: Map<String, Value> = figures.iter().map(|(name, figure)| ((*name).to_owned(), number(*figure))).collect();

@@ -116,9 +116,9 @@ impl<'a> OriginalResults<'a> {
             // If the baseline ran another version than the original, every difference between the two would count as
             // noise.
             baseline_mismatch_count +=
-                usize::from(baseline_version != Some(&cause.operator_version) && comparison.forget_again(job));
+                usize::from(baseline_version != Some(&cause.operator_version) && comparison.forget_baseline(job));
             match comparison.put_old(job, &outcome_of(event)) {
-                Err(arqon_compare::Error::Twice(_)) => Ok(false),
+                Err(arqon_compare::Error::Duplicate(_)) => Ok(false),
                 Err(error) => Err(error),
                 Ok(()) => {
                     own.extend(is_own(cause).then_some(job));

@@ -1,4 +1,7 @@
 //! Promotes a replayed version, so that it receives the live jobs instead of the retired versions.
+//!
+//! The comparison is checked only here, in the client. The server requires the admin permission and a live worker of
+//! the new version, but does not repeat these checks.
 
 use arqon_compare::RuleWarning;
 use arqon_proto::wire;
@@ -49,7 +52,7 @@ pub async fn promote(
     compared.summary.rule_warnings.iter().for_each(|warning| progress(Progress::Warning(warning.to_string())));
     let operator = compared.replay.operator();
     let blocked = |reason: String| Error::failed(format!("cannot promote {operator}: {reason}"));
-    if let Some(reason) = block_reason(&compared, &options)? {
+    if let Some(reason) = promotion_blocker(&compared, &options)? {
         return Err(blocked(reason));
     }
     let request = control.request(wire::ListPromotionsRequest { topic: compared.replay.spec.source.clone() });
@@ -94,12 +97,12 @@ async fn submit(control: &mut Control, promotion: wire::Promotion, undo: bool) -
     Ok(control.client().promote_operator(request).await?.into_inner().promotion.unwrap_or_default())
 }
 
-/// The reason why the promotion is blocked, if it is.
-fn block_reason(Diff { replay, summary, .. }: &Diff, options: &PromoteOptions) -> Result<Option<String>, Error> {
+/// The reason why the promotion is blocked, if it is: the replay is incomplete, or its comparison fails the [`Gate`].
+fn promotion_blocker(Diff { replay, summary, .. }: &Diff, options: &PromoteOptions) -> Result<Option<String>, Error> {
     if !replay.has_ended() {
         return Ok(Some("its replay is not done".to_owned()));
     }
-    if replay.is_cut_short() {
+    if replay.has_trimmed_jobs() {
         return Ok(Some("its replay is incomplete: retention removed some of its jobs".to_owned()));
     }
     let is_cancelled = replay.state.phase() == wire::ReplayPhase::Cancelled;
@@ -124,10 +127,12 @@ fn not_compared_warning(compared: &Diff) -> Option<String> {
 /// path.
 fn noise_warning(compared: &Diff) -> Option<String> {
     let noise = &compared.summary.noise;
+    // Differences that exceed a rule's limit are reported as changes, even in a noisy path.
+    let changed_jobs = |path: &str| compared.summary.paths.iter().find(|at| at.path == path).map_or(0, |at| at.jobs);
     let paths: Vec<_> = noise
         .paths
         .iter()
-        .filter(|path| path.new_jobs > 0)
+        .filter(|path| path.new_jobs > changed_jobs(&path.noise.path))
         .map(|path| format!("{:?}", path.noise.path))
         .take(10)
         .collect();

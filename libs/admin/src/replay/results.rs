@@ -50,7 +50,7 @@ pub(super) async fn add_replayed(
         insert_name(&mut replayed.operators, &cause.operator_id);
         let put = match side {
             Side::New => comparison.put_new(job, &outcome),
-            Side::Baseline => comparison.put_again(job, &outcome),
+            Side::Baseline => comparison.put_baseline(job, &outcome),
         };
         put.map(|()| true)
     })

@@ -24,22 +24,22 @@ pub async fn find_dead_letter(client: &Client, job: &EventPosition) -> Result<Op
     caused_by(client, job, (&topic, job.partition % partition_count), 0).await
 }
 
-/// Finds the job that retrying `letter` created. It is in the same partition as the original `job`.
+/// Finds the job that retrying `dead_letter` created. It is in the same partition as the original `job`.
 ///
 /// # Errors
 /// The jobs topic or its dead-letter topic cannot be read.
 pub async fn find_retry(
     client: &Client,
-    letter: &DeadLetter,
+    dead_letter: &DeadLetter,
     job: &EventPosition,
 ) -> Result<Option<EventPosition>, Error> {
     // An open dead letter has no retry, which saves a scan of the jobs. A Shield cannot list dead letters.
     let letters = client.dead_letters(&job.topic).await;
-    if letters.is_ok_and(|letters| letters.is_open(letter.position.partition, letter.position.offset)) {
+    if letters.is_ok_and(|letters| letters.is_open(dead_letter.position.partition, dead_letter.position.offset)) {
         return Ok(None);
     }
-    let since_ms = letter.time_ms.saturating_sub(CLOCK_SKEW_MS);
-    Ok(caused_by(client, &letter.position, (&job.topic, job.partition), since_ms).await?.map(|job| job.position))
+    let since_ms = dead_letter.time_ms.saturating_sub(CLOCK_SKEW_MS);
+    Ok(caused_by(client, &dead_letter.position, (&job.topic, job.partition), since_ms).await?.map(|job| job.position))
 }
 
 /// The first event of a partition whose cause is `cause`. The leader filters the batches.

@@ -111,7 +111,7 @@ async fn dead_letter_effect(client: &Client, cause: &Event, results: &[Event]) -
         Some(job) if TopicClass::of(&cause.position.topic) == TopicClass::Dead => {
             find_retry(client, &DeadLetter { position: cause.position.clone(), time_ms: cause.time_ms }, &job).await?
         }
-        _ if is_dead => find_dead_letter(client, &cause.position).await?.map(|letter| letter.position),
+        _ if is_dead => find_dead_letter(client, &cause.position).await?.map(|dead_letter| dead_letter.position),
         _ => None,
     };
     match position {

@@ -30,7 +30,7 @@ fn compared(rules: &str, jobs: &[(Option<Outcome>, Option<Outcome>, Option<Outco
     let jobs = || jobs.iter().zip(0..).map(|(outcomes, offset)| (job(offset), outcomes));
     for (job, (_, new, baseline)) in jobs() {
         new.iter().for_each(|new| comparison.put_new(job, new).unwrap());
-        baseline.iter().for_each(|baseline| comparison.put_again(job, baseline).unwrap());
+        baseline.iter().for_each(|baseline| comparison.put_baseline(job, baseline).unwrap());
     }
     for (job, (old, ..)) in jobs() {
         old.iter().for_each(|old| comparison.put_old(job, old).unwrap());

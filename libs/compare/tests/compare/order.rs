@@ -24,7 +24,7 @@ fn summary(jobs: &[(Job, Outcomes)], orders: [&[usize]; 3]) -> String {
     }
     for index in orders[1] {
         let (job, (_, _, baseline)) = &jobs[*index];
-        baseline.iter().for_each(|baseline| comparison.put_again(*job, baseline).unwrap());
+        baseline.iter().for_each(|baseline| comparison.put_baseline(*job, baseline).unwrap());
     }
     for index in orders[2] {
         let (job, (old, ..)) = &jobs[*index];

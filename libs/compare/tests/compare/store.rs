@@ -10,12 +10,12 @@ use super::*;
 fn duplicate_and_late_outcomes_are_rejected() {
     let mut comparison = Comparison::with_file(Rules::default(), Cursor::new(Vec::new()));
     comparison.put_new(job(1), &succeeded("1")).unwrap();
-    assert!(matches!(comparison.put_new(job(1), &succeeded("2")), Err(Error::Twice(twice)) if twice == job(1)));
-    comparison.put_again(job(1), &succeeded("1")).unwrap();
+    assert!(matches!(comparison.put_new(job(1), &succeeded("2")), Err(Error::Duplicate(twice)) if twice == job(1)));
+    comparison.put_baseline(job(1), &succeeded("1")).unwrap();
     comparison.put_old(job(1), &succeeded("1")).unwrap();
     comparison.put_old(job(2), &succeeded("1")).unwrap();
     for offset in [1, 2] {
-        assert!(matches!(comparison.put_old(job(offset), &succeeded("1")), Err(Error::Twice(_))));
+        assert!(matches!(comparison.put_old(job(offset), &succeeded("1")), Err(Error::Duplicate(_))));
     }
     assert!(matches!(comparison.put_new(job(3), &succeeded("1")), Err(Error::OutOfOrder(_))));
     let counts = comparison.finish().unwrap().counts;

@@ -1,6 +1,6 @@
-use arqon_expressions::{Expression, Wants};
+use arqon_expressions::{Expression, ResultType};
 
-fn compile_error(source: &str, wants: Wants) -> String {
+fn compile_error(source: &str, wants: ResultType) -> String {
     Expression::compile(source, wants).expect_err(source).to_string()
 }
 
@@ -47,16 +47,16 @@ fn errors_are_reported_at_compile_time() {
         ("event.offset", "line 1, column 1: the expression returns an int, expected a bool"),
     ];
     for (source, expected) in cases {
-        assert_eq!(compile_error(source, Wants::Bool), expected, "{source}");
+        assert_eq!(compile_error(source, ResultType::Bool), expected, "{source}");
     }
     let fields = "id, topic, partition, offset, time, schema, key, key_bytes, headers, payload";
     assert_eq!(
-        compile_error("event.name", Wants::Any),
+        compile_error("event.name", ResultType::Any),
         format!("line 1, column 6: event has no field \"name\"; its fields are {fields}")
     );
     assert_eq!(
-        compile_error("event", Wants::Any),
+        compile_error("event", ResultType::Any),
         format!("line 1, column 1: event cannot be used as a value; select one of its fields: {fields}")
     );
-    assert!(compile_error("[1]", Wants::Key).contains("expected a key"));
+    assert!(compile_error("[1]", ResultType::Key).contains("expected a key"));
 }

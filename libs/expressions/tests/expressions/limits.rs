@@ -1,6 +1,6 @@
 use std::thread;
 
-use arqon_expressions::{Event, Expression, Wants};
+use arqon_expressions::{Event, Expression, ResultType};
 
 use crate::payload;
 
@@ -34,7 +34,7 @@ fn long_and_deep_sources_are_rejected() {
     for (source, expected) in cases {
         let error = on_a_small_stack({
             let source = source.clone();
-            move || Expression::compile(&source, Wants::Any).unwrap_err()
+            move || Expression::compile(&source, ResultType::Any).unwrap_err()
         });
         assert_eq!(error.reason, expected, "{}", &source[..40]);
     }

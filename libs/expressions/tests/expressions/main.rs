@@ -7,7 +7,7 @@ mod numbers;
 mod random;
 mod results;
 
-use arqon_expressions::{Event, Expression, Failure, Wants};
+use arqon_expressions::{EvalError, Event, Expression, ResultType};
 
 /// A sample order.
 const ORDER: &[u8] = br#"{
@@ -30,8 +30,8 @@ fn order() -> Event<'static> {
     }
 }
 
-fn payload(source: &str, event: &Event<'_>) -> Result<String, Failure> {
-    let expression = Expression::compile(source, Wants::Any).unwrap_or_else(|error| panic!("{source}: {error}"));
+fn payload(source: &str, event: &Event<'_>) -> Result<String, EvalError> {
+    let expression = Expression::compile(source, ResultType::Any).unwrap_or_else(|error| panic!("{source}: {error}"));
     let payload = expression.run(event)?.to_payload()?;
     Ok(String::from_utf8(payload.to_vec()).unwrap())
 }

@@ -1,4 +1,4 @@
-use arqon_expressions::{Event, Expression, Wants};
+use arqon_expressions::{Event, Expression, ResultType};
 
 use crate::payload;
 
@@ -73,14 +73,14 @@ fn large_integers_are_compared_and_computed_without_rounding() {
     }
     assert_eq!(run("data.c + 1", &data).unwrap_err(), "the result is out of range");
     let event = Event { payload: data.as_bytes(), ..Default::default() };
-    let key = Expression::compile("data.b", Wants::Key).unwrap().run(&event).unwrap().to_key().unwrap();
+    let key = Expression::compile("data.b", ResultType::Key).unwrap().run(&event).unwrap().to_key().unwrap();
     assert_eq!(key, "18446744073709551617");
 }
 
 #[test]
 fn the_first_language_version_still_rounds() {
     let event = Event { payload: b"[10.0,18446744073709551617]", ..Default::default() };
-    let exact = Expression::compile("data", Wants::Any).unwrap();
+    let exact = Expression::compile("data", ResultType::Any).unwrap();
     let rounding = exact.clone().with_rounded_numbers();
     assert_eq!(rounding.run(&event).unwrap().to_payload().unwrap(), "[10,18446744073709552000]");
     assert_eq!(exact.run(&event).unwrap().to_payload().unwrap(), event.payload);

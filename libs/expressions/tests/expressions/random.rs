@@ -3,7 +3,7 @@
 
 use std::thread;
 
-use arqon_expressions::{Event, Expression, Wants};
+use arqon_expressions::{Event, Expression, ResultType};
 
 /// Reads a number from the environment, or returns `default`.
 fn setting(name: &str, default: u64) -> u64 {
@@ -56,7 +56,7 @@ fn expand(random: &mut Random, shapes: &str, leaves: &str, depth: u32) -> String
 }
 
 fn run(source: &str, payload: &str) -> String {
-    let wants = [Wants::Bool, Wants::Any, Wants::Key][source.len() % 3];
+    let wants = [ResultType::Bool, ResultType::Any, ResultType::Key][source.len() % 3];
     let expression = match Expression::compile(source, wants) {
         Ok(expression) => expression,
         Err(error) => return error.to_string(),

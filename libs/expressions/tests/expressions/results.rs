@@ -1,10 +1,11 @@
-use arqon_expressions::{Event, Expression, Wants};
+use arqon_expressions::{Event, Expression, ResultType};
 
 use crate::{order, payload};
 
 #[test]
 fn filters_match_on_event_content() {
-    let matches = |source| Expression::compile(source, Wants::Bool).unwrap().run(&order()).unwrap().to_bool().unwrap();
+    let matches =
+        |source| Expression::compile(source, ResultType::Bool).unwrap().run(&order()).unwrap().to_bool().unwrap();
     for source in [
         "data.paid && data.price >= 10",
         "data.price > 9.99 && data.price < 10.01",
@@ -57,7 +58,7 @@ fn results_are_encoded_as_payloads() {
 
 #[test]
 fn results_are_encoded_as_keys() {
-    let key = |source| Expression::compile(source, Wants::Key).unwrap().run(&order()).unwrap().to_key();
+    let key = |source| Expression::compile(source, ResultType::Key).unwrap().run(&order()).unwrap().to_key();
     assert_eq!(key("data.customer").unwrap(), "ada");
     assert_eq!(key("data.id").unwrap(), "7");
     assert_eq!(key("data.paid").unwrap(), "true");

@@ -190,14 +190,14 @@ fn keys_are_valid_for_a_day_after_being_fetched() {
     let late = provider.sign(json!({"sub": "ada", "exp": NOW + 2 * day}));
     assert!(verifier.verify(&late, NOW + day).is_ok());
     let stale = verifier.verify(&late, NOW + day + 1).unwrap_err();
-    assert_eq!(stale, TokenError::KeysAway(provider.url.into()));
-    assert_eq!(verifier.to_ask_again(&late, &stale), Some(provider.url));
+    assert_eq!(stale, TokenError::IssuerKeysStale(provider.url.into()));
+    assert_eq!(verifier.issuer_to_refresh(&late, &stale), Some(provider.url));
     let newer = Provider::new(provider.url, "new").sign(json!({"sub": "ada"}));
     let unknown = verifier.verify(&newer, NOW).unwrap_err();
-    assert_eq!((&unknown, verifier.to_ask_again(&newer, &unknown)), (&TokenError::UnknownKey, Some(provider.url)));
+    assert_eq!((&unknown, verifier.issuer_to_refresh(&newer, &unknown)), (&TokenError::UnknownKey, Some(provider.url)));
     let bad = provider.sign(json!({"sub": "ada", "exp": NOW}));
     let expired = verifier.verify(&bad, NOW).unwrap_err();
-    assert_eq!((&expired, verifier.to_ask_again(&bad, &expired)), (&TokenError::Expired, None));
+    assert_eq!((&expired, verifier.issuer_to_refresh(&bad, &expired)), (&TokenError::Expired, None));
 }
 
 #[test]

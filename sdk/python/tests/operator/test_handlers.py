@@ -73,7 +73,7 @@ def test_nan_in_a_result_is_rejected(bus: BusClient, jobs: str, serve: Serve) ->
 
     serve(handle)
     for publishes in (True, False):
-        assert "the result is refused: payload is not valid JSON" in error_of(bus, jobs, {"publishes": publishes})
+        assert "the result was rejected: payload is not valid JSON" in error_of(bus, jobs, {"publishes": publishes})
 
 
 def test_schema_mismatch_fails_without_reaching_the_handler(bus: BusClient, jobs: str, serve: Serve) -> None:
@@ -81,7 +81,7 @@ def test_schema_mismatch_fails_without_reaching_the_handler(bus: BusClient, jobs
     assert bus.submit(jobs, {}, schema="test.job.v1").result().json() == {}
     assert bus.submit(jobs, {}).result().json() == {}
     assert error_of(bus, jobs, {}, schema="test.job.v2") == (
-        "the job has the schema test.job.v2, this operator takes test.job.v1"
+        "the job has schema test.job.v2, but this operator expects test.job.v1"
     )
 
 
@@ -130,7 +130,7 @@ def test_return_value_is_the_result_if_none_was_published(bus: BusClient, jobs: 
         result = bus.submit(jobs, {"value": name}).result()
         assert (result.payload, result.schema) == (payload, "arqonbus.generic.result.v1")
     assert error_of(bus, jobs, {"value": "none"}) == "the handler returned nothing and published no result"
-    assert "the result is refused" in error_of(bus, jobs, {"value": "odd"})
+    assert "the result was rejected" in error_of(bus, jobs, {"value": "odd"})
 
 
 def test_returned_number_is_encoded_as_json(bus: BusClient, jobs: str, serve: Serve) -> None:
@@ -140,7 +140,7 @@ def test_returned_number_is_encoded_as_json(bus: BusClient, jobs: str, serve: Se
     points = bus.map(jobs, [{"value": value} for value in range(len(values))])
     assert [point.json() for point in points] == [1.5, 7, True] * 2
     for value in range(len(values), len(values) + len(unencodable)):
-        assert "the result is refused" in error_of(bus, jobs, {"value": value})
+        assert "the result was rejected" in error_of(bus, jobs, {"value": value})
 
 
 def test_a_handler_that_raises_gives_an_error(

@@ -34,18 +34,19 @@ pub(crate) enum EpochSource {
     },
 }
 
+/// The result of [`request_epoch`].
 pub(super) struct AssignedEpoch {
     pub(super) epoch: u32,
     /// Assigned by the broker, which can then also determine what was written under it.
     pub(super) by_broker: bool,
 }
 
-/// Requests an epoch from the leader. For older servers, falls back to a clock-derived epoch above `before`.
+/// Requests an epoch from the leader. For older servers, falls back to a clock-derived epoch above `previous_epoch`.
 pub(super) async fn request_epoch(
     connection: &Connection,
     target: &Target,
     id: [u8; 16],
-    before: u32,
+    previous_epoch: u32,
     deadline: Instant,
 ) -> Result<AssignedEpoch, Error> {
     let Target::Leader { topic, partition } = target else { return Err(Error::unexpected("the leader")) };
@@ -55,7 +56,7 @@ pub(super) async fn request_epoch(
         (Body::Produced(produced), _) => Ok(AssignedEpoch { epoch: produced.producer_epoch, by_broker: true }),
         (Body::Error(error), _) if error.code() == ErrorCode::ValidationError && error.field != "producer_id" => {
             let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-            let epoch = u32::try_from(now.as_secs()).unwrap_or(u32::MAX).max(before.saturating_add(1));
+            let epoch = u32::try_from(now.as_secs()).unwrap_or(u32::MAX).max(previous_epoch.saturating_add(1));
             Ok(AssignedEpoch { epoch, by_broker: false })
         }
         (Body::Error(error), _) => Err(error.into()),

@@ -14,7 +14,7 @@ pub(crate) trait BatchWaiter: Send {
     fn resolved(self: Box<Self>, outcome: Result<wire::Produced, Error>);
 
     /// The batch timed out with an unknown outcome. Returns whether to keep retrying it.
-    fn maybe_written(&mut self, _payload: &Payload, _error: Error) -> bool {
+    fn on_unknown_outcome(&mut self, _payload: &Payload, _error: Error) -> bool {
         false
     }
 
@@ -32,8 +32,8 @@ pub(crate) trait BatchWaiter: Send {
 
 /// The bytes of one batch.
 pub(crate) enum Payload {
-    /// Encoded by the caller. `safe` says whether the Spine deduplicates it.
-    Encoded { bytes: Bytes, safe: bool },
+    /// Encoded by the caller. `is_idempotent` says whether the Spine deduplicates it.
+    Encoded { bytes: Bytes, is_idempotent: bool },
     /// Numbered and encoded when it is sent.
     Batch(Batch),
 }

@@ -50,7 +50,7 @@ impl InFlight {
                 None => self.fail(index, &error),
             },
             Some(ErrorCode::PartitionsAdded) if is_sequenced => {
-                (slot.state, slot.maybe_written) = (State::Returned, false);
+                (slot.state, slot.maybe_written) = (State::NeedsRepartition, false);
                 self.is_superseded = true;
             }
             // The current epoch has ended, and the batch is not in it.
@@ -77,11 +77,11 @@ impl InFlight {
             Some(ErrorCode::OutOfOrder | ErrorCode::UnknownProducer) if slot.maybe_written => {
                 self.fail(index, &unknown_outcome(&error));
             }
-            Some(ErrorCode::ProducerFenced) if is_sequenced => self.fenced(index, &error),
+            Some(ErrorCode::ProducerFenced) if is_sequenced => self.on_fenced(index, &error),
             // The leader's history does not reach back that far. That does not matter for a batch sent only once.
             Some(ErrorCode::UnknownOutcome) if is_inconclusive(&error) => {
                 if is_sequenced && !slot.maybe_written {
-                    self.fenced(index, &error);
+                    self.on_fenced(index, &error);
                 } else {
                     self.fail(index, &error);
                 }
@@ -91,14 +91,14 @@ impl InFlight {
     }
 
     /// Handles a batch that was rejected because a newer epoch fenced the current one.
-    pub(super) fn fenced(&mut self, index: usize, error: &Error) {
+    pub(super) fn on_fenced(&mut self, index: usize, error: &Error) {
         let Some(sequencing) = &mut self.sequencing else { return };
         let slot = &mut self.slots[index];
         // Older servers do not check whether an earlier attempt was written.
         let is_certain = !slot.maybe_written || self.has_assigned_epoch;
         slot.maybe_written &= !is_certain;
         if sequencing.epoch_source == (EpochSource::Broker { stops_when_fenced: true }) {
-            self.fenced = Some(error.clone());
+            self.terminal_error = Some(error.clone());
             return self.fail_all(error);
         }
         // Another writer uses the id, even if it was random: for example this producer's next layout.
@@ -112,8 +112,8 @@ impl InFlight {
     }
 
     pub(super) fn fail_or_retry(&mut self, index: usize, error: &Error) {
-        let safe = match &self.slots[index].payload {
-            Payload::Encoded { safe, .. } => *safe,
+        let is_idempotent = match &self.slots[index].payload {
+            Payload::Encoded { is_idempotent, .. } => *is_idempotent,
             Payload::Batch(_) => self.sequencing.is_some(),
         };
         let slot = &mut self.slots[index];
@@ -130,7 +130,7 @@ impl InFlight {
             RetryClass::Fatal => self.fail(index, error),
             RetryClass::Unknown => {
                 (slot.maybe_written, slot.is_unresolvable) = (true, false);
-                if safe {
+                if is_idempotent {
                     slot.state = State::Waiting;
                 } else {
                     self.fail(index, &unknown_outcome(error));

@@ -23,6 +23,7 @@ use crate::{
     },
 };
 
+/// The cached metadata of one topic.
 #[derive(Default)]
 pub(super) struct TopicSlot {
     description: OnceCell<Arc<wire::TopicDescription>>,

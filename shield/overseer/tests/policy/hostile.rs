@@ -1,6 +1,6 @@
 //! A misbehaving module blocks the event with a reason, and cannot crash the host.
 
-use arqon_overseer::{Event, Judgement, Policy, Settings, Verdict};
+use arqon_overseer::{Evaluation, Event, Policy, Settings, Verdict};
 
 /// Uses little fuel, so that infinite loops are stopped quickly.
 fn policy(module: &str) -> Result<Policy, String> {
@@ -59,7 +59,7 @@ fn transform(start: &str) -> String {
     )
 }
 
-fn evaluate(policy: &Policy, payload: &str) -> Judgement {
+fn evaluate(policy: &Policy, payload: &str) -> Evaluation {
     policy.evaluate("acme", &Event { topic: "jobs", payload: payload.as_bytes(), ..Event::default() })
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use arqon_overseer::{Event, Input, Judgement, Policy, Settings, Verdict};
+use arqon_overseer::{Evaluation, Event, Input, Policy, Settings, Verdict};
 
 static PULSE_LIMITS: LazyLock<Policy> = LazyLock::new(|| {
     let settings = Settings { input: Input::Payload, ..Settings::default() };
@@ -11,7 +11,7 @@ static PULSE_LIMITS: LazyLock<Policy> = LazyLock::new(|| {
 static PROMPTS: LazyLock<Policy> =
     LazyLock::new(|| Policy::new(include_bytes!("../policies/prompts.wasm"), &Settings::default()).unwrap());
 
-fn evaluate(policy: &Policy, payload: &str) -> Judgement {
+fn evaluate(policy: &Policy, payload: &str) -> Evaluation {
     policy.evaluate("acme", &Event { topic: "jobs", payload: payload.as_bytes(), ..Event::default() })
 }
 
@@ -29,7 +29,7 @@ fn a_deny_rule_blocks_with_its_reasons() {
 #[test]
 fn redaction_keeps_number_precision() {
     let payload = r#"{"prompt":"my card 4111 1111 1111 1111 please","size":3,"seed":123456789012345678901234567890}"#;
-    let Judgement { verdict: Verdict::Redact(payload), .. } = evaluate(&PROMPTS, payload) else {
+    let Evaluation { verdict: Verdict::Redact(payload), .. } = evaluate(&PROMPTS, payload) else {
         panic!("not redacted")
     };
     let payload = String::from_utf8(payload).unwrap();

@@ -2,12 +2,12 @@
 
 use std::sync::LazyLock;
 
-use arqon_overseer::{Event, Judgement, Policy, Settings, Verdict};
+use arqon_overseer::{Evaluation, Event, Policy, Settings, Verdict};
 
 static MASK: LazyLock<Policy> =
     LazyLock::new(|| Policy::new(include_bytes!("../policies/mask.wasm"), &Settings::default()).unwrap());
 
-fn evaluate(payload: &str) -> Judgement {
+fn evaluate(payload: &str) -> Evaluation {
     let headers = vec![("traceparent", "00-1"), ("empty", "")];
     let event = Event { topic: "prompts", key: b"ada", headers, payload: payload.as_bytes(), ..Event::default() };
     MASK.evaluate("acme", &event)

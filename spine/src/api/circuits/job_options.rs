@@ -4,7 +4,7 @@ use arqon_proto::{FORMAT_OUTCOMES, TopicClass, wire::EdgeSpec};
 
 use crate::{
     error::{Error, invalid},
-    metadata::{MetadataState, derives},
+    metadata::{MetadataState, is_broker_edge},
     partition::JobOptions,
 };
 
@@ -18,12 +18,12 @@ pub(super) fn check(state: &MetadataState, tenant: &str, edge: &EdgeSpec) -> Res
     };
     JobOptions::compile(options).map_err(|(field, problem)| reject(field, problem))?;
     let to = state.topic(tenant, &edge.to);
-    if !derives(edge) || to.is_some_and(|to| to.config.class != TopicClass::Jobs.name()) {
+    if !is_broker_edge(edge) || to.is_some_and(|to| to.config.class != TopicClass::Jobs.name()) {
         let problem = format!("edge {:?} has job options, but its target {:?} is not a jobs topic", edge.name, edge.to);
         return Err(invalid(&format!("edges.{}.to", edge.name), problem));
     }
     match JobOptions::fields_with(options, "keep").first() {
-        Some(field) if is_of_class(state, tenant, &edge.from, TopicClass::Results) => Err(reject(
+        Some(field) if topic_has_class(state, tenant, &edge.from, TopicClass::Results) => Err(reject(
             field,
             format!("results do not carry the options of their jobs, so there is nothing to keep; {SET}"),
         )),
@@ -35,8 +35,8 @@ const SET: &str = "set them on the edge, as in `order: key` and `priority: high`
 
 /// A warning if an edge between queues drops options without the manifest saying so.
 pub(super) fn warning(state: &MetadataState, tenant: &str, edge: &EdgeSpec) -> Option<String> {
-    let is_from = |class| is_of_class(state, tenant, &edge.from, class);
-    if !derives(edge) || !is_of_class(state, tenant, &edge.to, TopicClass::Jobs) {
+    let source_has_class = |class| topic_has_class(state, tenant, &edge.from, class);
+    if !is_broker_edge(edge) || !topic_has_class(state, tenant, &edge.to, TopicClass::Jobs) {
         return None;
     }
     let options = edge.job.clone().unwrap_or_default();
@@ -46,14 +46,14 @@ pub(super) fn warning(state: &MetadataState, tenant: &str, edge: &EdgeSpec) -> O
         return None;
     }
     let (name, dropped) = (&edge.name, dropped.join(", "));
-    if is_from(TopicClass::Jobs) || is_from(TopicClass::Dead) {
+    if source_has_class(TopicClass::Jobs) || source_has_class(TopicClass::Dead) {
         return Some(format!(
             "edge {name:?} drops these options of the jobs in {:?}: {dropped}; add `job_options: keep` to keep them, or \
              `job_options: drop` to confirm",
             edge.from
         ));
     }
-    is_from(TopicClass::Results).then(|| {
+    source_has_class(TopicClass::Results).then(|| {
         format!(
             "edge {name:?}: results do not carry the options of their jobs, so the jobs in {:?} get no {dropped}; {SET}, or add \
              `job_options: drop` to confirm",
@@ -62,6 +62,6 @@ pub(super) fn warning(state: &MetadataState, tenant: &str, edge: &EdgeSpec) -> O
     })
 }
 
-fn is_of_class(state: &MetadataState, tenant: &str, topic: &str, class: TopicClass) -> bool {
+fn topic_has_class(state: &MetadataState, tenant: &str, topic: &str, class: TopicClass) -> bool {
     state.topic(tenant, topic).is_some_and(|topic| topic.config.class == class.name())
 }

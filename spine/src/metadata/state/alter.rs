@@ -12,7 +12,7 @@ use std::sync::Arc;
 use arqon_proto::{FORMAT_IDENTITY, SYSTEM_TENANT, TopicClass, limits, wire};
 
 use super::{MetadataState, PARTITION_TOTAL_MAX, Topic, dead_topic};
-use crate::error::{Error, Why, error, invalid, not_found};
+use crate::error::{Error, ErrorKind, error, invalid, not_found};
 
 impl MetadataState {
     pub(super) fn alter_topic(&mut self, command: &wire::AlterTopicCommand) -> Result<Arc<Topic>, Error> {
@@ -30,11 +30,11 @@ impl MetadataState {
         }
         let mut growing = Vec::new();
         if config.partitions > topic.config.partitions {
-            growing = self.growing_with(&config, command.empty)?;
-            let staying = self.nodes.iter().filter(|info| !info.leaving).count();
-            if let Some(topic) = growing.iter().find(|topic| topic.config.replication as usize > staying) {
+            growing = self.topics_to_grow(&config, command.empty)?;
+            let active_node_count = self.nodes.iter().filter(|info| !info.leaving).count();
+            if let Some(topic) = growing.iter().find(|topic| topic.config.replication as usize > active_node_count) {
                 let problem = format!(
-                    "topic {:?} has {} replicas per partition, but only {staying} nodes are available",
+                    "topic {:?} has {} replicas per partition, but only {active_node_count} nodes are available",
                     topic.config.name, topic.config.replication
                 );
                 return Err(invalid("partitions", problem));
@@ -62,13 +62,13 @@ impl MetadataState {
         let topic = self.topic(tenant, name).ok_or_else(|| not_found("topic", name))?;
         if topic.id != id {
             let message = format!("topic {name:?} was deleted and re-created in the meantime");
-            return Err(error(Why::NotFound, message).about(name));
+            return Err(error(ErrorKind::NotFound, message).about(name));
         }
         Ok(topic.clone())
     }
 
     /// The topic whose partition count is being increased, and the topics that must grow with it.
-    fn growing_with(&self, config: &wire::TopicConfig, empty: bool) -> Result<Vec<Arc<Topic>>, Error> {
+    fn topics_to_grow(&self, config: &wire::TopicConfig, empty: bool) -> Result<Vec<Arc<Topic>>, Error> {
         let (tenant, name) = (&config.tenant, &config.name);
         let own = self.topic(tenant, name).ok_or_else(|| not_found("topic", name))?.clone();
         // Targets of circuits, once there are any, are rejected here as well.
@@ -228,7 +228,7 @@ mod tests {
     fn only_an_empty_jobs_topic_can_grow_and_its_companions_grow_too() {
         let mut state = with_topics(&["a.jobs"]);
         let error = alter(&mut state, "a.jobs", |c| c.partitions = Some(3)).unwrap_err();
-        assert_eq!((error.why, error.field.as_str()), (Why::Invalid, "partitions"));
+        assert_eq!((error.kind, error.field.as_str()), (ErrorKind::Invalid, "partitions"));
         alter(&mut state, "a.jobs", |c| (c.partitions, c.empty) = (Some(3), true)).unwrap();
         for name in ["a.jobs", "a.results", "a.jobs.dead"] {
             let topic = state.topic("acme", name).unwrap();
@@ -255,7 +255,7 @@ mod tests {
         run(&mut state, Command::UnsafeRecovery(recovery)).unwrap();
         let before = state.clone();
         let error = alter(&mut state, "a.jobs", |c| (c.partitions, c.empty) = (Some(3), true)).unwrap_err();
-        assert_eq!((error.why, error.field.as_str()), (Why::Invalid, "partitions"));
+        assert_eq!((error.kind, error.field.as_str()), (ErrorKind::Invalid, "partitions"));
         assert!(error.message.contains("\"a.results\" has 3 replicas"), "{}", error.message);
         assert_eq!(state, before);
     }
@@ -288,12 +288,12 @@ mod tests {
         ];
         for (name, change, field) in cases {
             let error = alter(&mut state, name, change).expect_err(field);
-            assert_eq!((error.why, error.field.as_str()), (Why::Invalid, field), "{name}");
+            assert_eq!((error.kind, error.field.as_str()), (ErrorKind::Invalid, field), "{name}");
             assert!(!error.message.contains('\n'));
         }
         let other = alter(&mut state, "a.events", |c| c.topic_id += 1).unwrap_err();
-        assert_eq!(other.why, Why::NotFound);
-        assert_eq!(alter(&mut state, "nothing", |_| {}).unwrap_err().why, Why::NotFound);
+        assert_eq!(other.kind, ErrorKind::NotFound);
+        assert_eq!(alter(&mut state, "nothing", |_| {}).unwrap_err().kind, ErrorKind::NotFound);
         assert_eq!(state, before);
     }
 }

@@ -7,7 +7,7 @@ use arqon_proto::{CONSUMER_TOPIC, FORMAT_CIRCUITS, FORMAT_IDENTITY, SYSTEM_TENAN
 use bytes::Bytes;
 
 use super::MetadataState;
-use crate::error::{Error, Why, error, invalid};
+use crate::error::{Error, ErrorKind, error, invalid};
 
 /// Number of partitions that coordinate consumer groups. Changing it would map groups to other partitions, so only a
 /// new cluster may use a different value.
@@ -31,7 +31,7 @@ impl MetadataState {
         }
         let message = "the cluster upgrade is not finished; run `arqon cluster finish-upgrade` once all nodes run this \
              version";
-        Err(error(Why::UpgradeUnfinished, message))
+        Err(error(ErrorKind::UpgradeUnfinished, message))
     }
 
     /// Whether any topic other than the internal ones was ever created.
@@ -42,7 +42,7 @@ impl MetadataState {
 
     pub(super) fn raise_format(&mut self, format: u32) -> Result<(), Error> {
         if self.nodes.is_empty() {
-            return Err(error(Why::Overloaded, "the cluster is not bootstrapped yet"));
+            return Err(error(ErrorKind::Overloaded, "the cluster is not bootstrapped yet"));
         }
         if format <= self.format() {
             return Err(invalid("format", format!("the cluster already has format {}", self.format())));

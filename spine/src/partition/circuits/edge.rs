@@ -17,7 +17,7 @@ use super::{
 use crate::{
     error::Error,
     partition::Derived,
-    state::{self, Before},
+    state::{self, Predecessor},
 };
 
 /// The edge stops after an expression fails on this many consecutive events.
@@ -30,6 +30,7 @@ const RATE_SPAN: Duration = Duration::from_secs(5);
 /// Identifies an outlet: whether it is for failed events, and its partition.
 pub(super) type OutletKey = (bool, u32);
 
+/// A running circuit edge on one source partition.
 pub(super) struct Edge {
     id: u64,
     /// Rules with the offset from which each applies, in ascending order.
@@ -237,7 +238,7 @@ impl Edge {
     }
 
     /// Hands out all batches that are due, each with its outlet and its number.
-    pub(super) fn send(&mut self, now: Instant, mut send: impl FnMut((OutletKey, u64), &Outlet, Before, Batch)) {
+    pub(super) fn send(&mut self, now: Instant, mut send: impl FnMut((OutletKey, u64), &Outlet, Predecessor, Batch)) {
         if self.is_over() {
             return;
         }

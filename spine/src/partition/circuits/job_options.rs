@@ -3,7 +3,7 @@
 //! They become job headers, which the target's leader stamps as it does for a client. Times are absolute and count from
 //! the source event, so a second computation gives the same headers.
 
-use arqon_expressions::{Expression, Type, Value, Wants};
+use arqon_expressions::{Expression, ResultType, Type, Value};
 use arqon_proto::{
     DUE_HEADER, EXPIRES_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER, PRIORITY_HEADER, job_stamp_of, limits,
     quantity::parse_span,
@@ -18,6 +18,7 @@ const HIGH: i32 = 5;
 /// Compiled job options.
 pub(crate) struct JobOptions(Vec<(Field, Setting)>);
 
+/// A job option that an edge can set.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Field {
     Order,
@@ -27,6 +28,7 @@ enum Field {
     Id,
 }
 
+/// Where the value of a job option comes from.
 enum Setting {
     /// Copy the option from the source event.
     Keep,
@@ -62,7 +64,7 @@ impl Field {
     /// Parses a value other than `keep` and `drop`.
     fn parse(self, text: &str) -> Result<Setting, String> {
         let expression = |literals: &str| {
-            let compiled = Expression::compile(text, Wants::Any).map(Setting::Computed);
+            let compiled = Expression::compile(text, ResultType::Any).map(Setting::Computed);
             compiled.map_err(|refusal| format!("{text:?} is not keep, drop, {literals}or an expression ({refusal})"))
         };
         match (self, text) {
@@ -84,7 +86,7 @@ impl Field {
                 Err(_) => expression("a duration such as 90s "),
             },
             (Self::Id, _) => {
-                Expression::compile(text, Wants::Key).map(Setting::Computed).map_err(|refusal| refusal.to_string())
+                Expression::compile(text, ResultType::Key).map(Setting::Computed).map_err(|refusal| refusal.to_string())
             }
         }
     }

@@ -15,9 +15,9 @@ use prost::Message;
 use tokio::time::Instant;
 
 use crate::{
-    error::{Error, Why},
+    error::{Error, ErrorKind},
     partition::Derived,
-    state::{Before, Misplaced},
+    state::{OutOfSequence, Predecessor},
 };
 
 /// Limits for one batch.
@@ -60,10 +60,11 @@ struct Sent {
     next: u64,
 }
 
+/// An edge's send buffer and retry state for one target partition.
 pub(super) struct Outlet {
     pub target: wire::EdgeTarget,
     pub partition: u32,
-    before: Before,
+    before: Predecessor,
     waiting: VecDeque<Output>,
     waiting_size: usize,
     /// In-flight batches, in order. They cover the first outputs in `waiting`.
@@ -84,7 +85,7 @@ impl Outlet {
         Self {
             target,
             partition,
-            before: Before { previous: cursor, is_first: true },
+            before: Predecessor { previous: cursor, is_first: true },
             waiting: VecDeque::new(),
             waiting_size: 0,
             sent: VecDeque::new(),
@@ -151,7 +152,7 @@ impl Outlet {
     }
 
     /// The next batch and its number. `None` if there is nothing to send, too many are in flight, or during backoff.
-    pub(super) fn next_batch(&mut self, source: &StampSource, now: Instant) -> Option<(u64, Before, Batch)> {
+    pub(super) fn next_batch(&mut self, source: &StampSource, now: Instant) -> Option<(u64, Predecessor, Batch)> {
         // Clear an expired backoff: the outlet may now be waiting only for a response.
         self.retry_at = self.retry_at.filter(|at| *at > now);
         let sent_count = self.sent_count();
@@ -188,7 +189,7 @@ impl Outlet {
         let mut batch = builder.build(Compression::None, None);
         debug_assert!(batch.header.batch_size() + stamps.len() <= limits::BATCH_SIZE_MAX);
         batch.set_stamps(stamps.into());
-        let before = self.sent.back().map_or(self.before, |last| Before { previous: last.next, is_first: false });
+        let before = self.sent.back().map_or(self.before, |last| Predecessor { previous: last.next, is_first: false });
         let number = self.next_number;
         self.next_number += 1;
         self.sent.push_back(Sent { number, count, size, next });
@@ -208,17 +209,17 @@ impl Outlet {
         self.sent.truncate(index);
         let cause = match response {
             // This one was rejected because an earlier batch is late or failed. That batch's response has the cause.
-            Ok(Derived::Not(Misplaced::Lost(_))) | Err(_) if index > 0 => {
+            Ok(Derived::Rejected(OutOfSequence::Lost(_))) | Err(_) if index > 0 => {
                 self.retry_at = Some(now + RETRY_MIN);
                 return Next::Continue;
             }
-            Ok(Derived::Not(Misplaced::Known(next))) => {
+            Ok(Derived::Rejected(OutOfSequence::Known(next))) => {
                 self.sent.clear();
                 return self.acknowledge_to(next);
             }
-            Ok(Derived::Not(Misplaced::Lost(_))) => return Next::Restart,
-            Ok(Derived::Not(Misplaced::Closed)) => return Next::End,
-            Ok(Derived::Not(Misplaced::Differs(next))) => {
+            Ok(Derived::Rejected(OutOfSequence::Lost(_))) => return Next::Restart,
+            Ok(Derived::Rejected(OutOfSequence::Closed)) => return Next::End,
+            Ok(Derived::Rejected(OutOfSequence::Differs(next))) => {
                 let (topic, partition) = (&self.target.topic, self.partition);
                 return Next::Stop(format!(
                     "{topic}/{partition} has an event made of offset {}, of which none is made now",
@@ -235,7 +236,7 @@ impl Outlet {
         };
         self.retry_at = Some(now + self.retry_delay);
         // Do not report short outages such as a leader change.
-        if self.retry_delay > RETRY_MIN * 8 || cause.why == Why::TopicFull {
+        if self.retry_delay > RETRY_MIN * 8 || cause.kind == ErrorKind::TopicFull {
             self.problem = Some(cause.message);
         }
         self.retry_delay = (self.retry_delay * 2).min(RETRY_MAX);
@@ -258,7 +259,7 @@ impl Outlet {
         {
             self.waiting_size -= output.record.encoded_size();
         }
-        self.before = Before { previous: next.max(self.before.previous), is_first: false };
+        self.before = Predecessor { previous: next.max(self.before.previous), is_first: false };
         (self.retry_at, self.retry_delay, self.problem) = (None, RETRY_MIN, None);
         Next::Continue
     }
@@ -279,7 +280,7 @@ mod tests {
         outlet
     }
 
-    fn send(outlet: &mut Outlet) -> Option<(u64, Before, u32)> {
+    fn send(outlet: &mut Outlet) -> Option<(u64, Predecessor, u32)> {
         let batch = outlet.next_batch(&StampSource { edge_id: 1, ..Default::default() }, Instant::now());
         batch.map(|(number, before, batch)| (number, before, batch.header.record_count))
     }
@@ -288,8 +289,8 @@ mod tests {
         outlet.push(Output { offset, revision: 1, hops: 1, record: Record::default() });
     }
 
-    fn after(previous: u64) -> Before {
-        Before { previous, is_first: false }
+    fn after(previous: u64) -> Predecessor {
+        Predecessor { previous, is_first: false }
     }
 
     const WRITTEN: Result<Derived, Error> = Ok(Derived::Written(Offset(0)));
@@ -297,7 +298,7 @@ mod tests {
     #[test]
     fn pipelined_batches_name_their_predecessor() {
         let mut outlet = outlet(&[5, 7]);
-        assert_eq!(send(&mut outlet), Some((0, Before { previous: 3, is_first: true }, 2)));
+        assert_eq!(send(&mut outlet), Some((0, Predecessor { previous: 3, is_first: true }, 2)));
         push(&mut outlet, 9);
         assert_eq!(send(&mut outlet), None, "it is not known yet what the target has");
         assert_eq!(outlet.on_response(0, WRITTEN, Instant::now()), Next::Continue);
@@ -318,9 +319,9 @@ mod tests {
     fn outputs_that_the_target_has_are_not_resent() {
         let mut outlet = outlet(&[5, 7, 9]);
         send(&mut outlet);
-        outlet.on_response(0, Ok(Derived::Not(Misplaced::Known(8))), Instant::now());
+        outlet.on_response(0, Ok(Derived::Rejected(OutOfSequence::Known(8))), Instant::now());
         assert_eq!(send(&mut outlet), Some((1, after(8), 1)));
-        assert_eq!(outlet.on_response(1, Ok(Derived::Not(Misplaced::Lost(2))), Instant::now()), Next::Restart);
+        assert_eq!(outlet.on_response(1, Ok(Derived::Rejected(OutOfSequence::Lost(2))), Instant::now()), Next::Restart);
     }
 
     /// Regression: a backoff expired while a response was pending, and the outlet kept asking for an immediate wakeup.
@@ -339,7 +340,7 @@ mod tests {
     fn outputs_that_the_target_has_are_not_buffered() {
         let mut outlet = outlet(&[5, 7]);
         send(&mut outlet);
-        outlet.on_response(0, Ok(Derived::Not(Misplaced::Known(90))), Instant::now());
+        outlet.on_response(0, Ok(Derived::Rejected(OutOfSequence::Known(90))), Instant::now());
         push(&mut outlet, 9);
         push(&mut outlet, 89);
         assert_eq!(send(&mut outlet), None);
@@ -353,15 +354,15 @@ mod tests {
         send(&mut outlet);
         push(&mut outlet, 11);
         let blocked = [0, 2].map(|record| wire::BlockedRecord { record, ..Default::default() }).to_vec();
-        let cause = Err(error(Why::Blocked(blocked), ""));
+        let cause = Err(error(ErrorKind::Blocked(blocked), ""));
         assert_eq!((outlet.on_response(0, cause, Instant::now()), outlet.blocked_count), (Next::Continue, 2));
         assert_eq!((outlet.first_offset(), outlet.load().0), (Some(7), 2));
-        assert_eq!(send(&mut outlet), Some((1, Before { previous: 3, is_first: true }, 2)));
+        assert_eq!(send(&mut outlet), Some((1, Predecessor { previous: 3, is_first: true }, 2)));
     }
 
     #[test]
     fn batches_after_a_rejected_one_are_resent_with_it() {
-        let cause = || Err(error(Why::Overloaded, "full"));
+        let cause = || Err(error(ErrorKind::Overloaded, "full"));
         let mut outlet = outlet(&[5]);
         send(&mut outlet);
         outlet.on_response(0, WRITTEN, Instant::now());
@@ -369,7 +370,10 @@ mod tests {
         send(&mut outlet);
         push(&mut outlet, 7);
         send(&mut outlet);
-        assert_eq!(outlet.on_response(2, Ok(Derived::Not(Misplaced::Lost(6))), Instant::now()), Next::Continue);
+        assert_eq!(
+            outlet.on_response(2, Ok(Derived::Rejected(OutOfSequence::Lost(6))), Instant::now()),
+            Next::Continue
+        );
         outlet.on_response(1, cause(), Instant::now());
         assert_eq!(send(&mut outlet), None);
         outlet.retry_at = None;

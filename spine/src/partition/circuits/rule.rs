@@ -1,6 +1,6 @@
 //! Applies one edge definition to one event. Deterministic on every node: it uses no clocks or randomness.
 
-use arqon_expressions::{Expression, Refusal, Wants};
+use arqon_expressions::{CompileError, Expression, ResultType};
 use arqon_proto::{EventType, Outcome, Record, TopicClass, is_job_header, partition_of, wire::EdgeDefinition};
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
@@ -57,7 +57,7 @@ pub(super) enum Transformed {
 impl Rule {
     /// # Errors
     /// An expression is not supported by this version, because a newer version wrote it.
-    pub(super) fn compile(definition: &EdgeDefinition) -> Result<Self, Refusal> {
+    pub(super) fn compile(definition: &EdgeDefinition) -> Result<Self, CompileError> {
         let compile = |source: &str, wants| match source {
             "" => Ok(None),
             source if definition.language < 2 => {
@@ -67,17 +67,17 @@ impl Rule {
         };
         if definition.language > LANGUAGE {
             let reason = format!("version {} of expressions is newer than this program", definition.language);
-            return Err(Refusal { line: 1, column: 1, reason });
+            return Err(CompileError { line: 1, column: 1, reason });
         }
         let target = definition.target.as_ref().map_or("", |target| &target.topic);
         let job = definition.job.as_ref().map(JobOptions::compile).transpose();
         let job =
-            job.map_err(|(field, problem)| Refusal { line: 1, column: 1, reason: format!("{field}: {problem}") })?;
+            job.map_err(|(field, problem)| CompileError { line: 1, column: 1, reason: format!("{field}: {problem}") })?;
         Ok(Self {
             job,
-            when: compile(&definition.when, Wants::Bool)?,
-            map: compile(&definition.map, Wants::Any)?,
-            key: compile(&definition.key, Wants::Key)?,
+            when: compile(&definition.when, ResultType::Bool)?,
+            map: compile(&definition.map, ResultType::Any)?,
+            key: compile(&definition.key, ResultType::Key)?,
             results: match definition.results.as_str() {
                 "all" => Results::All,
                 "failed" => Results::Failed,
@@ -108,7 +108,7 @@ impl Rule {
     }
 
     fn derive(&self, edge_id: u64, event: &SourceEvent<'_>) -> Result<Option<(u32, Record)>, String> {
-        let named = |field: &'static str| move |failure: arqon_expressions::Failure| format!("{field}: {failure}");
+        let named = |field: &'static str| move |failure: arqon_expressions::EvalError| format!("{field}: {failure}");
         let input = &event.input;
         if let Some(when) = &self.when
             && !when.run(input).and_then(|value| value.to_bool()).map_err(named("when"))?

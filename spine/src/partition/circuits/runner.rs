@@ -32,7 +32,7 @@ use crate::{
         log::read_ahead::{PendingRead, read_jobs},
         term::Leading,
     },
-    state::Misplaced,
+    state::OutOfSequence,
 };
 
 /// How long the committed cursor may lag behind the outputs.
@@ -53,6 +53,7 @@ const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 /// Identifies the batch that a response is for: edge id, run, outlet and batch number.
 type BatchId = (u64, u64, (OutletKey, u64));
 
+/// Reads source events, passes them to the edges and commits the edges' cursors.
 pub(super) struct Runner {
     source: Source,
     replica: Arc<Replica>,
@@ -262,7 +263,9 @@ impl Runner {
             self.replica.class == TopicClass::Results && self.replica.machine.lock().state.format() < FORMAT_OUTCOMES
         };
         let response = match response {
-            Ok(Derived::Not(Misplaced::Differs(next))) if may_differ() => Ok(Derived::Not(Misplaced::Known(next))),
+            Ok(Derived::Rejected(OutOfSequence::Differs(next))) if may_differ() => {
+                Ok(Derived::Rejected(OutOfSequence::Known(next)))
+            }
             response => response,
         };
         let Some(edge) = self.edges.get_mut(&id).filter(|edge| edge.run == run) else { return };

@@ -15,7 +15,7 @@ use crate::{
         error::{overloaded, unknown_outcome},
         log::{NotProposed, PolicyGate, Submission, SubmitQueue, job_stamps},
     },
-    state::{Before, Misplaced, Rejection},
+    state::{OutOfSequence, Predecessor, Rejection},
 };
 
 /// How long an out-of-order batch waits for its predecessor.
@@ -27,7 +27,7 @@ pub enum Derived {
     /// The outputs were written, starting at this offset.
     Written(Offset),
     /// The outputs are out of sequence and were not written.
-    Not(Misplaced),
+    Rejected(OutOfSequence),
 }
 
 /// Accepts the outputs of the edges that target this partition.
@@ -46,7 +46,7 @@ impl EdgeSink {
     ///
     /// # Errors
     /// As for any other write. An error does not say whether the outputs were in sequence.
-    pub(crate) async fn write(&self, before: Before, mut batch: Batch) -> Result<Derived, Error> {
+    pub(crate) async fn write(&self, before: Predecessor, mut batch: Batch) -> Result<Derived, Error> {
         let replica = &self.replica;
         let started = Instant::now();
         replica.require_leader()?;
@@ -55,7 +55,7 @@ impl EdgeSink {
         job_stamps::stamp_job_options(replica, &mut batch, &mut stamps)?;
         let stamps = Arc::new(stamps);
         if !replica.services.is_edge_open(stamps.sources[0].edge_id)? {
-            return Ok(Derived::Not(Misplaced::Closed));
+            return Ok(Derived::Rejected(OutOfSequence::Closed));
         }
         let batch = self.policies.evaluate_outputs(batch).await?;
         let (mut readable, mut edge_batches) = (replica.group.readable(), self.submissions.watch_edge_batches());
@@ -65,9 +65,15 @@ impl EdgeSink {
             let size = batch.header.batch_size();
             self.submissions.reserve(size)?;
             let (reply, proposed) = oneshot::channel();
-            let (stamps, derived) = (Some(stamps.clone()), Some(before));
-            let submission =
-                Submission::Data { batch: batch.clone(), stamps, partition_count: 0, evaluation: None, derived, reply };
+            let (stamps, predecessor) = (Some(stamps.clone()), Some(before));
+            let submission = Submission::Data {
+                batch: batch.clone(),
+                stamps,
+                partition_count: 0,
+                evaluation: None,
+                predecessor,
+                reply,
+            };
             self.submissions.try_push(size, submission)?;
             match proposed.await.map_err(|_| unknown_outcome("the partition is shutting down"))? {
                 Ok(proposed) => {
@@ -76,13 +82,13 @@ impl EdgeSink {
                     return Ok(Derived::Written(applied.base_offset));
                 }
                 // This batch may have overtaken its predecessor.
-                Err(NotProposed::Rejected(Rejection::Misplaced(Misplaced::Lost(_))))
+                Err(NotProposed::Rejected(Rejection::OutOfSequence(OutOfSequence::Lost(_))))
                     if !before.is_first && Instant::now() < started + REORDER_TIMEOUT =>
                 {
                     // Either way it is tried again.
                     let _ = timeout_at(started + REORDER_TIMEOUT, edge_batches.changed()).await;
                 }
-                Err(NotProposed::Rejected(Rejection::Misplaced(misplaced))) => return Ok(Derived::Not(misplaced)),
+                Err(NotProposed::Rejected(Rejection::OutOfSequence(reason))) => return Ok(Derived::Rejected(reason)),
                 // The in-flight entry that they depend on is either applied soon or lost when this term ends.
                 Err(NotProposed::Rejected(Rejection::InFlight)) => {
                     replica.require_leader()?;

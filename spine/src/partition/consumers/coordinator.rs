@@ -19,7 +19,7 @@ use super::{
     live_group::{LiveGroup, Poll, Reply, Waiter, in_use},
 };
 use crate::{
-    error::{Why, error, invalid},
+    error::{ErrorKind, error, invalid},
     partition::{Replica, error::overloaded, term::Leading},
     state::{GroupKey, MemberId, QueueOutcome},
 };
@@ -33,6 +33,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 /// Longest poll. Shorter than the timeout of requests between nodes.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
+/// A request to the coordinator task.
 pub(super) enum Request {
     Sync { request: Box<wire::SyncConsumerRequest>, reply: Reply<wire::ConsumerAssignment> },
     Change { request: wire::ChangeConsumersRequest, reply: Reply<u32> },
@@ -155,7 +156,7 @@ impl<'a> Coordinator<'a> {
         let rejection = match group {
             None => {
                 let message = format!("group {:?} of {} does not exist", named.name, named.topic);
-                Some(error(Why::NotFound, message).about(named.name.clone()))
+                Some(error(ErrorKind::NotFound, message).about(named.name.clone()))
             }
             Some(_) if request.force => None,
             group => in_use(group),
@@ -220,11 +221,11 @@ impl<'a> Coordinator<'a> {
     /// Deletes groups that have had no members for a week or whose topic was deleted.
     fn delete_unused(&mut self) {
         let services = &self.replica.services;
-        let now_ms = if services.clock_is_sound() { services.now_ms() } else { 0 };
+        let now_ms = if services.is_clock_trusted() { services.now_ms() } else { 0 };
         let shared = self.replica.machine.lock();
         for (key, group) in shared.state.consumers().iter().filter(|(_, group)| group.members().len() == 0) {
             let is_old = group.empty_since_ms.saturating_add(limits::CONSUMER_GROUP_EXPIRY_MS) < now_ms;
-            if is_old || services.is_topic_gone(&key.tenant, &group.topic, &key.topic_id) {
+            if is_old || services.is_topic_deleted(&key.tenant, &group.topic, &key.topic_id) {
                 self.groups.entry(key.clone()).or_default().forget(key, &group.topic);
                 self.changing.insert(key.clone());
             }

@@ -19,6 +19,7 @@ use crate::{
 
 pub(super) type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
+/// A member's session timeout and its current deadline.
 struct Session {
     length: Duration,
     ends_at: Instant,
@@ -44,6 +45,7 @@ pub(super) enum Waiter {
     Change { count: u32, reply: Reply<u32> },
 }
 
+/// The part of a consumer group's state that is not replicated.
 #[derive(Default)]
 pub(super) struct LiveGroup {
     /// The topic's partition count, as reported by the members' nodes.

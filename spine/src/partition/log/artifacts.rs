@@ -74,8 +74,8 @@ impl ArtifactRetention {
         };
         // With a wrong clock, everything could look old.
         let (now_ms, _) = self.replica.services.times_ms();
-        let recent_ms = now_ms.saturating_sub(limits::ARTIFACT_KEPT_MS_MIN);
-        self.replica.services.clock_is_sound().then_some(referenced_ms.min(recent_ms))
+        let recent_ms = now_ms.saturating_sub(limits::ARTIFACT_RETENTION_MS_MIN);
+        self.replica.services.is_clock_trusted().then_some(referenced_ms.min(recent_ms))
     }
 
     /// Raises the floor to the first artifact uploaded at or after `time_ms`.

@@ -19,7 +19,7 @@ use arqon_storage::ReadError;
 use tokio::sync::Mutex;
 
 use crate::{
-    error::{Error, Why, error},
+    error::{Error, ErrorKind, error},
     partition::{Replica, error::unknown_outcome},
     state::Rejection,
 };
@@ -48,7 +48,7 @@ impl DuplicateCheck {
             Rejection::Duplicate(_) | Rejection::Fenced { .. } => self.compare_with_log(sent, cause).await,
             other => self.replica.rejection_error(other),
         };
-        if !matches!(response.why, Why::OutOfOrder | Why::ProducerFenced | Why::UnknownProducer) {
+        if !matches!(response.kind, ErrorKind::OutOfOrder | ErrorKind::ProducerFenced | ErrorKind::UnknownProducer) {
             return response;
         }
         match self.replica.confirm_leader().await {
@@ -65,12 +65,12 @@ impl DuplicateCheck {
             None => Ok(Vec::new()),
         };
         let policies = self.replica.services.policies(&self.replica.topic.tenant, &self.replica.topic.name);
-        let has_policy = policies.is_some_and(|bound| bound.deciding.is_some());
+        let has_policy = policies.is_some_and(|bound| bound.enforcing.is_some());
         match stored_batches.and_then(|stored_batches| same_events(sent, &stored_batches, has_policy)) {
             Ok(known) if !known.is_empty() => self.replica.rejection_error(Rejection::Duplicate(known)),
             Ok(_) if matches!(rejection, Rejection::Fenced { .. }) => self.replica.rejection_error(rejection),
             Ok(_) => error(
-                Why::UnknownProducer,
+                ErrorKind::UnknownProducer,
                 format_args!(
                     "{} stores other events under this producer's sequence numbers; start a new epoch",
                     self.replica.name()
@@ -97,7 +97,7 @@ impl DuplicateCheck {
             while let Some(batch) = batches.pop() {
                 match position_of(header, &batch.header) {
                     Position::Unrelated => {}
-                    Position::Before => return Ok(found),
+                    Position::Predecessor => return Ok(found),
                     Position::Overlapping => found.insert(0, batch),
                 }
             }
@@ -131,7 +131,7 @@ impl DuplicateCheck {
             let read = if log.is_recent(next) {
                 log.read_data(next, anywhere, STEP_SIZE)
             } else {
-                let reading = self.replica.services.ahead().read(log, next, anywhere, STEP_SIZE);
+                let reading = self.replica.services.read_ahead().read(log, next, anywhere, STEP_SIZE);
                 reading.await.map_err(|_| Inconclusive("the node is shutting down".to_owned()))?
             };
             let batches = read.map_err(|cause| self.unreadable(cause))?;
@@ -160,7 +160,7 @@ enum Position {
     /// It has some of the wanted sequences.
     Overlapping,
     /// From the same producer, and older than all wanted sequences.
-    Before,
+    Predecessor,
 }
 
 fn position_of(wanted: &Header, stored: &Header) -> Position {
@@ -169,7 +169,7 @@ fn position_of(wanted: &Header, stored: &Header) -> Position {
         return Position::Unrelated;
     }
     if stored.producer_epoch < wanted.producer_epoch || end(stored) <= wanted.base_sequence {
-        return Position::Before;
+        return Position::Predecessor;
     }
     if stored.base_sequence >= end(wanted) { Position::Unrelated } else { Position::Overlapping }
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::read_ahead::{self, ChunkKey};
 use crate::{
-    error::{Error, Why, error, invalid},
+    error::{Error, ErrorKind, error, invalid},
     partition::Replica,
 };
 
@@ -117,7 +117,7 @@ impl Reader {
         // A lagging replica must not reject an offset that exists on the leader.
         if offset > readable.next_offset && !request.any_replica {
             return Err(error(
-                Why::OutOfRange { log_start: log_start.0 },
+                ErrorKind::OutOfRange { log_start: log_start.0 },
                 format_args!(
                     "{} ends at offset {}, so offset {offset} is out of range",
                     self.replica.name(),
@@ -147,7 +147,8 @@ impl Reader {
         through: RaftIndex,
         end: Offset,
     ) -> Result<Result<Vec<Batch>, ReadError>, Error> {
-        let (log, cache, group) = (self.replica.group.log(), self.replica.services.ahead(), self.replica.group.id());
+        let (log, cache, group) =
+            (self.replica.group.log(), self.replica.services.read_ahead(), self.replica.group.id());
         let key = ChunkKey { group, offset };
         let reading = cache.take(key).unwrap_or_else(|| cache.read(log, offset, through, size_max));
         let mut batches = match reading.await.map_err(|_| self.replica.not_leader())? {

@@ -1,4 +1,6 @@
 //! Retention holds: queue groups, circuit edges, jobs and artifacts that keep retention from passing an offset.
+//!
+//! Replays also hold records, but only up to a size limit, so they are listed separately ([`Holds::replay_holds`]).
 
 use std::sync::Arc;
 
@@ -7,7 +9,8 @@ use arqon_proto::{Offset, TopicClass, wire};
 use super::ArtifactRetention;
 use crate::partition::{Replica, replay::Replay};
 
-/// A retention hold. It keeps records regardless of the age and size limits.
+/// A retention hold. It keeps records past the age and size limits, except that [`HoldKind::Unworked`] blocks only
+/// size retention.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Hold {
     pub kind: HoldKind,
@@ -28,7 +31,8 @@ pub(super) enum HoldKind {
     Scheduled,
     /// Artifacts that jobs or results reference, or may still reference.
     Artifacts,
-    /// Jobs that no group has seen yet. They block only size retention; age retention and trims can drop them.
+    /// Jobs in a partition that has no queue group yet (*unworked*, as in `--unworked-jobs`). They block only size
+    /// retention; age retention and trims can drop them.
     Unworked,
 }
 
@@ -106,7 +110,7 @@ impl Holds {
     }
 
     /// All retention holds on this partition, except those of replays.
-    fn all(&self) -> Vec<Hold> {
+    fn non_replay_holds(&self) -> Vec<Hold> {
         let shared = self.replica.machine.lock();
         let queue = |(group, queue): (&str, &crate::state::Queue)| Hold {
             kind: HoldKind::Queue,
@@ -118,10 +122,10 @@ impl Holds {
             name: format!("{}/{}", edge.definition().circuit, edge.definition().edge),
             floor: Offset(edge.cursor()),
         };
-        // Replays have a separate mechanism: see `of_replays`.
+        // Replays have a separate mechanism: see `replay_holds`.
         let live = shared.state.live_queues();
         let mut all_holds: Vec<_> = live.map(queue).collect();
-        let is_unworked = all_holds.is_empty();
+        let has_no_groups = all_holds.is_empty();
         all_holds.extend(shared.state.edges().iter().map(edge));
         let scheduled = shared.state.jobs().floor().map(Offset);
         all_holds.extend(scheduled.map(|floor| Hold { kind: HoldKind::Scheduled, name: String::new(), floor }));
@@ -130,7 +134,7 @@ impl Holds {
             |floor| Hold { kind: HoldKind::Artifacts, name: self.replica.topic.artifacts_of.clone(), floor };
         all_holds.extend(self.artifacts.floor().map(artifacts));
         let settings = self.replica.settings();
-        if is_unworked
+        if has_no_groups
             && self.replica.class == TopicClass::Jobs
             && settings.keeps_unworked
             && settings.retention_bytes > 0
@@ -140,23 +144,23 @@ impl Holds {
         all_holds
     }
 
-    /// The hold with the lowest floor.
+    /// The hold with the lowest floor, ignoring replays.
     pub(super) fn lowest(&self) -> Option<Hold> {
-        self.all().into_iter().min_by_key(|hold| hold.floor)
+        self.non_replay_holds().into_iter().min_by_key(|hold| hold.floor)
     }
 
     /// The hold with the lowest floor among those that also block age retention and trims.
-    pub(super) fn lowest_strict(&self) -> Option<Hold> {
-        self.all().into_iter().filter(|hold| hold.kind != HoldKind::Unworked).min_by_key(|hold| hold.floor)
+    pub(super) fn lowest_blocking_trim(&self) -> Option<Hold> {
+        self.non_replay_holds().into_iter().filter(|hold| hold.kind != HoldKind::Unworked).min_by_key(|hold| hold.floor)
     }
 
     /// Whether size retention may run, that is, there is no [`HoldKind::Unworked`] hold.
     pub(super) fn allow_size_retention(&self) -> bool {
-        self.all().iter().all(|hold| hold.kind != HoldKind::Unworked)
+        self.non_replay_holds().iter().all(|hold| hold.kind != HoldKind::Unworked)
     }
 
     /// The first offset that each replay still needs.
-    pub(super) fn of_replays(&self) -> Vec<(Replay, Offset)> {
+    pub(super) fn replay_holds(&self) -> Vec<(Replay, Offset)> {
         let replays = self.replica.replays.borrow().running.clone();
         let shared = self.replica.machine.lock();
         let hold = |state: &Arc<wire::ReplayState>| {
@@ -167,6 +171,7 @@ impl Holds {
         replays.iter().filter_map(hold).collect()
     }
 
+    /// All holds, including those of replays, each with the records and bytes that it retains.
     pub(crate) fn statuses(&self, committed: u64) -> Vec<wire::RetentionHolder> {
         let log = self.replica.group.log();
         let status = |kind: &str, name: String, floor: Offset| wire::RetentionHolder {
@@ -176,9 +181,9 @@ impl Holds {
             size: if floor.0 < committed { log.size_from(floor) } else { 0 },
             name,
         };
-        let holds_any = |hold: &Hold| hold.kind != HoldKind::Unworked || hold.floor.0 < committed;
-        let all_holds = self.all().into_iter().filter(holds_any);
-        let replays = self.of_replays().into_iter();
+        let is_reported = |hold: &Hold| hold.kind != HoldKind::Unworked || hold.floor.0 < committed;
+        let all_holds = self.non_replay_holds().into_iter().filter(is_reported);
+        let replays = self.replay_holds().into_iter();
         let replays = replays
             .map(|(replay, floor)| status("replay", replay.spec().name.clone(), floor.max(self.replica.log_start())));
         all_holds.map(|hold| status(hold.kind.name(), hold.name, hold.floor)).chain(replays).collect()

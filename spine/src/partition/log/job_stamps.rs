@@ -9,7 +9,7 @@ use prost::Message;
 
 use super::stamps::put_stamps;
 use crate::{
-    error::{Error, Why, bad_batch, error, invalid},
+    error::{Error, ErrorKind, bad_batch, error, invalid},
     partition::Replica,
 };
 
@@ -134,7 +134,7 @@ fn check_scheduled_count<'a>(replica: &Replica, mut jobs: impl Iterator<Item = &
             replica.name(),
             limits::SCHEDULED_COUNT_MAX
         );
-        return Err(error(Why::TopicFull, message).about(replica.topic.name.clone()).retry_after(FULL_RETRY_MS));
+        return Err(error(ErrorKind::TopicFull, message).about(replica.topic.name.clone()).retry_after(FULL_RETRY_MS));
     }
     Ok(())
 }
@@ -161,8 +161,8 @@ fn check_artifact(replica: &Replica, name: &ArtifactName) -> Result<(), BadJobHe
         ));
     }
     let age_ms = replica.services.now_ms().saturating_sub(name.time_ms);
-    if age_ms > limits::ARTIFACT_NAMED_MS_MAX {
-        let (hours, hours_max) = (age_ms / 3_600_000, limits::ARTIFACT_NAMED_MS_MAX / 3_600_000);
+    if age_ms > limits::ARTIFACT_REFERENCE_MS_MAX {
+        let (hours, hours_max) = (age_ms / 3_600_000, limits::ARTIFACT_REFERENCE_MS_MAX / 3_600_000);
         return bad(format!(
             "references {name}, which was uploaded {hours} hours ago and may have been deleted; upload it again \
              and reference it within {hours_max} hours"

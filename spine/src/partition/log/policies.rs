@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    Batch, Judged, TopicClass, limits, policy_mark,
+    Batch, BatchVerdict, TopicClass, limits, policy_fingerprint,
     wire::{PolicyState, Verdicts},
 };
 use tokio::task::JoinHandle;
@@ -31,7 +31,7 @@ pub(crate) enum Author {
 /// A policy evaluation in progress.
 pub(crate) struct Evaluation {
     policy: Arc<PolicyState>,
-    judged: JoinHandle<Judged>,
+    verdict: JoinHandle<BatchVerdict>,
 }
 
 /// Applies the topic's policies to the batches that are written to this partition.
@@ -46,22 +46,27 @@ impl PolicyGate {
     }
 
     /// Starts evaluating the topic's policies on a batch, unless there are none or a Shield has already done so.
-    /// `judged_by` identifies the policy that the Shield evaluated.
-    pub(super) fn start(&self, batch: &Batch, author: Author, judged_by: &str) -> Option<Evaluation> {
+    /// `evaluated_policy` identifies the policy that the Shield evaluated.
+    pub(super) fn start(&self, batch: &Batch, author: Author, evaluated_policy: &str) -> Option<Evaluation> {
         if author == Author::Broker && self.replica.class != TopicClass::Jobs {
             return None;
         }
-        let BoundPolicies { deciding, watching } =
+        let BoundPolicies { enforcing, shadowing } =
             self.replica.services.policies(&self.replica.topic.tenant, &self.replica.topic.name)?;
-        if let Some(policy) = watching {
-            self.replica.services.watch(policy, self.replica.topic.clone(), self.replica.partition, batch.clone());
+        if let Some(policy) = shadowing {
+            self.replica.services.evaluate_shadow(
+                policy,
+                self.replica.topic.clone(),
+                self.replica.partition,
+                batch.clone(),
+            );
         }
-        let policy = deciding?;
-        if !judged_by.is_empty() && judged_by == policy_mark(&policy) {
+        let policy = enforcing?;
+        if !evaluated_policy.is_empty() && evaluated_policy == policy_fingerprint(&policy) {
             return None;
         }
-        let evaluation = self.replica.services.judge(policy.clone(), self.replica.topic.clone(), batch.clone());
-        Some(Evaluation { policy, judged: tokio::spawn(evaluation) })
+        let evaluation = self.replica.services.evaluate(policy.clone(), self.replica.topic.clone(), batch.clone());
+        Some(Evaluation { policy, verdict: tokio::spawn(evaluation) })
     }
 
     /// Waits for the evaluation and returns the batch to write.
@@ -69,19 +74,19 @@ impl PolicyGate {
     /// # Errors
     /// POLICY_BLOCKED with the offending events; OVERLOADED if the policy engine is busy or failed.
     pub(super) async fn finish(&self, evaluation: Evaluation, batch: Batch) -> Result<(Batch, Vec<Verdicts>), Error> {
-        let Evaluation { policy, judged } = evaluation;
-        let judged = judged.await.unwrap_or_else(|error| {
+        let Evaluation { policy, verdict } = evaluation;
+        let verdict = verdict.await.unwrap_or_else(|error| {
             tracing::error!(tenant = policy.tenant, policy = policy.name, %error, "the policy engine failed");
-            Judged::engine_failed("the evaluation ended unexpectedly")
+            BatchVerdict::engine_failed("the evaluation ended unexpectedly")
         });
-        let refusal = judged.refusal(&policy.name);
-        let verdicts = judged.verdicts.into_iter();
+        let refusal = verdict.refusal(&policy.name);
+        let verdicts = verdict.verdicts.into_iter();
         let verdicts: Vec<_> = verdicts.map(|verdicts| self.with_location(verdicts)).collect();
         if let Some(refusal) = refusal {
-            self.replica.services.tell_verdicts(&self.replica.topic.tenant, verdicts);
+            self.replica.services.record_verdicts(&self.replica.topic.tenant, verdicts);
             return Err(refusal.into());
         }
-        let Some(mut changed) = judged.batch else { return Ok((batch, verdicts)) };
+        let Some(mut changed) = verdict.batch else { return Ok((batch, verdicts)) };
         changed.set_stamps(batch.stamps);
         if changed.header.batch_size() > limits::BATCH_SIZE_MAX {
             let message = format!(
@@ -101,9 +106,9 @@ impl PolicyGate {
         let replica = &self.replica;
         let Some(evaluation) = self.start(&batch, Author::Edge, "") else { return Ok(batch) };
         match self.finish(evaluation, batch.clone()).await {
-            Ok((judged, verdicts)) => {
-                replica.services.tell_verdicts(&replica.topic.tenant, verdicts);
-                Ok(judged)
+            Ok((verdict, verdicts)) => {
+                replica.services.record_verdicts(&replica.topic.tenant, verdicts);
+                Ok(verdict)
             }
             Err(refusal) => Err(self.quarantine.store(&batch, refusal).await),
         }

@@ -70,8 +70,10 @@ impl Writer {
         self.submissions.reserve(size)?;
         let partition_count = request.partition_count;
         let evaluation = self.context.policies.start(&batch, author, &request.judged_by);
-        self.submissions
-            .try_push(size, Submission::Data { batch, stamps, partition_count, evaluation, derived: None, reply })?;
+        self.submissions.try_push(
+            size,
+            Submission::Data { batch, stamps, partition_count, evaluation, predecessor: None, reply },
+        )?;
         Ok(submitted)
     }
 

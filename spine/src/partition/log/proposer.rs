@@ -1,5 +1,5 @@
-//! The proposer task: the only one that proposes to the partition's Raft group. It checks, admits and proposes entries
-//! in order.
+//! The proposer task: checks, admits and proposes entries in order. It is the only caller of the Raft group's
+//! `propose`; other tasks, such as the queue task, propose by sending it a [`Submission`].
 
 use std::sync::Arc;
 
@@ -14,11 +14,12 @@ use super::{
     submit::{Counters, Proposed},
 };
 use crate::{
-    error::{Error, Why, error},
+    error::{Error, ErrorKind, error},
     partition::{Replica, error::overloaded},
-    state::{Admission, Before, InFlight, PartitionState, Rejection},
+    state::{Admission, InFlight, PartitionState, Predecessor, Rejection},
 };
 
+/// The proposer task's state.
 pub(crate) struct Proposer {
     replica: Arc<Replica>,
     counters: Arc<Counters>,
@@ -48,13 +49,13 @@ impl Proposer {
             };
             match submission {
                 None => return,
-                Some(Submission::Data { batch, stamps, partition_count, evaluation, derived, reply }) => {
+                Some(Submission::Data { batch, stamps, partition_count, evaluation, predecessor, reply }) => {
                     let size = batch.header.batch_size();
                     let proposed = match evaluation {
                         Some(evaluation) => {
                             self.propose_after_policy(evaluation, batch, stamps.as_deref(), partition_count).await
                         }
-                        None => self.propose_batch(batch, stamps.as_deref(), partition_count, derived, None).await,
+                        None => self.propose_batch(batch, stamps.as_deref(), partition_count, predecessor, None).await,
                     };
                     self.counters.release(size);
                     // The caller may have stopped waiting.
@@ -83,55 +84,64 @@ impl Proposer {
         let first_offset = Some(proposed.base_offset.0);
         let verdicts =
             verdicts.into_iter().map(|batch_verdicts| wire::Verdicts { first_offset, ..batch_verdicts }).collect();
-        self.replica.services.tell_verdicts(&self.replica.topic.tenant, verdicts);
+        self.replica.services.record_verdicts(&self.replica.topic.tenant, verdicts);
         Ok(proposed)
     }
 
     /// Proposes a batch, unless it is `blocked` or fails admission.
+    ///
+    /// `predecessor` is set only for the outputs of a circuit edge, and says which outputs must already be in the log.
+    /// `blocked` is the error from the policy evaluation, if any.
     async fn propose_batch(
         &self,
         mut batch: Batch,
         stamps: Option<&Stamps>,
         partition_count: u32,
-        derived: Option<Before>,
+        predecessor: Option<Predecessor>,
         blocked: Option<Error>,
     ) -> Result<Proposed, NotProposed> {
         let term = self.replica.require_leader().map_err(NotProposed::Failed)?;
-        let derived = derived.zip(stamps);
-        // A rewritten job either frees space or was already accepted.
+        let edge_outputs = predecessor.zip(stamps);
+        // The scheduler rewrites a job by appending a copy of it (`queue/scheduler.rs`). The copy is exempt from the
+        // topic's size limit, because it either lets retention free space or is a job that was already accepted.
         let is_rewritten =
             stamps.is_some_and(|stamps| stamps.iter().any(|stamp| stamp.job.is_some_and(|job| job.origin.is_some())));
         let check_limits = || match is_rewritten {
-            true => self.size_limits.check_disks(),
-            false => self.size_limits.check_write(batch.header.batch_size()),
+            true => self.size_limits.disk_rejection(),
+            false => self.size_limits.write_rejection(batch.header.batch_size()),
         };
         let failure = self.check_partition_count(partition_count).err().or_else(check_limits).or(blocked);
         if let Some(failure) = failure {
             // A producer that retries a stored batch must still learn that it is a duplicate.
-            let check = |state: &PartitionState, in_flight: &mut InFlight| match derived {
-                Some((before, stamps)) => in_flight.check_derived(state, stamps, before),
+            let check = |state: &PartitionState, in_flight: &mut InFlight| match edge_outputs {
+                Some((predecessor, stamps)) => in_flight.check_derived(state, stamps, predecessor),
                 None => in_flight.check(state, &batch.header, stamps),
             };
-            let known = |rejection: &Rejection| {
+            let takes_precedence = |rejection: &Rejection| {
                 matches!(
                     rejection,
-                    Rejection::Duplicate(_) | Rejection::InFlight | Rejection::Fenced { .. } | Rejection::Misplaced(_)
+                    Rejection::Duplicate(_)
+                        | Rejection::InFlight
+                        | Rejection::Fenced { .. }
+                        | Rejection::OutOfSequence(_)
                 )
             };
             return Err(match self.replica.with_in_flight(term, check) {
-                Err(rejection) if known(&rejection) => NotProposed::Rejected(rejection),
+                Err(rejection) if takes_precedence(&rejection) => NotProposed::Rejected(rejection),
                 _ => NotProposed::Failed(failure),
             });
         }
         let admit = |state: &PartitionState, in_flight: &mut InFlight| {
             let now_ms = self.replica.services.now_ms();
-            match derived {
-                Some((before, stamps)) => in_flight.admit_derived(state, &batch.header, stamps, before, now_ms),
+            match edge_outputs {
+                Some((predecessor, stamps)) => {
+                    in_flight.admit_derived(state, &batch.header, stamps, predecessor, now_ms)
+                }
                 None => in_flight.admit(state, &batch.header, stamps, now_ms),
             }
         };
         let admission = self.replica.with_in_flight(term, admit).map_err(NotProposed::Rejected)?;
-        if derived.is_some() {
+        if edge_outputs.is_some() {
             self.counters.edge_batch_count.send_modify(|count| *count += 1);
         }
         batch.header.time_ms = admission.time_ms;
@@ -157,12 +167,12 @@ impl Proposer {
             return Ok(());
         }
         let applied = self.replica.machine.lock().state.partition_count();
-        let known = self.proposed_partition_count.max(applied);
-        if partition_count < known {
-            let message = format_args!("topic {} now has {known} partitions", self.replica.topic.name);
-            return Err(error(Why::PartitionsAdded, message).about("partition_count"));
+        let current_count = self.proposed_partition_count.max(applied);
+        if partition_count < current_count {
+            let message = format_args!("topic {} now has {current_count} partitions", self.replica.topic.name);
+            return Err(error(ErrorKind::PartitionsAdded, message).about("partition_count"));
         }
-        if partition_count > known {
+        if partition_count > current_count {
             return Err(overloaded(format_args!(
                 "{} has not applied the new partition count yet; retry shortly",
                 self.replica.name()

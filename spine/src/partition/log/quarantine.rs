@@ -28,7 +28,7 @@ struct RecentEvents {
 
 impl RecentEvents {
     /// The events in `blocked` that are not quarantined yet, and their hashes.
-    fn new_among(
+    fn not_yet_quarantined(
         &self,
         batch: &Batch,
         blocked: &[BlockedRecord],
@@ -73,7 +73,7 @@ impl Quarantine {
         if !rejection.blocked().iter().any(|blocked| blocked.quarantined) {
             return rejection;
         }
-        let (new, hashes) = match self.recent().new_among(batch, rejection.blocked()) {
+        let (new, hashes) = match self.recent().not_yet_quarantined(batch, rejection.blocked()) {
             Ok(new) => new,
             Err(cause) => return bad_batch(&cause),
         };

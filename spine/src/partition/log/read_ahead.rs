@@ -38,6 +38,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// A pending disk read. The receiver returns an error when the node is stopping.
 pub(crate) type PendingRead = oneshot::Receiver<Result<Vec<Batch>, ReadError>>;
 
+/// A read that waits for a read-ahead thread.
 struct ReadTask {
     read: Box<dyn FnOnce() + Send>,
     log: Log,
@@ -60,13 +61,13 @@ struct Chunk {
 
 /// The read-ahead cache and reader threads, shared by all partitions of a node.
 #[derive(Debug)]
-pub struct Ahead {
+pub struct ReadAhead {
     chunks: Mutex<VecDeque<Chunk>>,
     /// Channel to the reader threads, which exit when it is dropped. `None`: callers read inline.
     tasks: Option<mpsc::Sender<ReadTask>>,
 }
 
-impl Ahead {
+impl ReadAhead {
     /// Starts the reader threads if `has_threads` is set. Otherwise reads run on the caller's thread.
     ///
     /// # Errors
@@ -231,7 +232,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_chunk_is_taken_once_and_the_oldest_is_evicted() {
-        let ahead = Ahead::start(true).unwrap();
+        let ahead = ReadAhead::start(true).unwrap();
         for offset in 0..=CHUNK_COUNT_MAX as u64 {
             let (read, reading) = read_task(|| Ok(Vec::new()));
             read();

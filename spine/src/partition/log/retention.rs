@@ -21,7 +21,7 @@ use tokio::{
 
 use super::{Holds, SubmitQueue, WeakSubmitQueue};
 use crate::{
-    error::{Error, Why, error, invalid},
+    error::{Error, ErrorKind, error, invalid},
     partition::Replica,
 };
 
@@ -38,6 +38,7 @@ pub enum TrimBefore {
     TimeMs(u64),
 }
 
+/// Advances the log start of one partition, and trims the local log to it.
 pub(crate) struct Retention {
     replica: Arc<Replica>,
     holds: Arc<Holds>,
@@ -49,7 +50,8 @@ impl Retention {
         Self { replica, holds, dropped_unworked: AtomicU64::new(0) }
     }
 
-    /// Jobs dropped by age or size retention before any group had seen a job, while this replica led.
+    /// Number of *unworked* jobs that age or size retention dropped while this replica led: jobs in a partition that
+    /// had no queue group yet. The term is that of `--unworked-jobs`.
     pub(crate) fn dropped_unworked(&self) -> u64 {
         self.dropped_unworked.load(Relaxed)
     }
@@ -101,10 +103,8 @@ impl Retention {
         let replica = &self.replica;
         let term = replica.require_leader()?;
         let before = self.trim_offset(before)?;
-        let log = replica.group.log();
         let log_start = replica.log_start();
-        // A size limit of 0 selects all segments that end at or before the offset.
-        let point = log.retention_point(0, None, Some(0), before).filter(|(_, offset)| *offset > log_start);
+        let point = self.segment_boundary_at_or_before(before).filter(|(_, offset)| *offset > log_start);
         let Some((position, offset)) = point.filter(|_| !only_check) else { return Ok(log_start) };
         let start = wire::LogStart { term: position.term.0, index: position.index.0, offset: offset.0 };
         self.propose_start(submissions, term, start).await?;
@@ -113,6 +113,13 @@ impl Retention {
         Ok(offset)
     }
 
+    /// The last committed segment boundary at or before `offset`, as a trim position and the resulting log start.
+    fn segment_boundary_at_or_before(&self, offset: Offset) -> Option<(LogPosition, Offset)> {
+        // A size limit of 0 makes every segment eligible, so only `offset` limits the result.
+        self.replica.group.log().retention_point(0, None, Some(0), offset)
+    }
+
+    /// Resolves `before` to an offset, and checks that it is committed and that no hold blocks the trim.
     fn trim_offset(&self, before: TrimBefore) -> Result<Offset, Error> {
         let readable = *self.replica.group.readable().borrow();
         let before = match (before, readable.index) {
@@ -129,9 +136,9 @@ impl Retention {
                 self.replica.name(),
                 readable.next_offset
             );
-            return Err(error(Why::OutOfRange { log_start: self.replica.log_start().0 }, message).about("before"));
+            return Err(error(ErrorKind::OutOfRange { log_start: self.replica.log_start().0 }, message).about("before"));
         }
-        match self.holds.lowest_strict() {
+        match self.holds.lowest_blocking_trim() {
             Some(hold) if hold.floor < before => {
                 let (name, remedy) = (self.replica.name(), hold.remedy(&self.replica.topic.name));
                 let message = format!("{name} cannot be trimmed to {before}: it is held by {hold}; {remedy}");
@@ -147,19 +154,19 @@ impl Retention {
         let limit = |value: u64| (value > 0).then_some(value);
         let settings = self.replica.settings();
         // With a wrong clock, everything could look old.
-        let age_ms = limit(settings.retention_ms).filter(|_| self.replica.services.clock_is_sound());
+        let age_ms = limit(settings.retention_ms).filter(|_| self.replica.services.is_clock_trusted());
         let size = limit(settings.retention_bytes).filter(|_| self.holds.allow_size_retention());
-        let floor = self.holds.lowest_strict().map_or(Offset(u64::MAX), |hold| hold.floor);
+        let floor = self.holds.lowest_blocking_trim().map_or(Offset(u64::MAX), |hold| hold.floor);
         let point = self.replica.group.log().retention_point(self.replica.services.now_ms(), age_ms, size, floor);
         let Some((position, offset)) = point.and_then(|point| self.limit_to_replay_holds(point)) else { return };
         let start = wire::LogStart { term: position.term.0, index: position.index.0, offset: offset.0 };
-        let known = *self.replica.machine.log_start().borrow();
-        if known.is_some_and(|known| known.index >= start.index) {
+        let applied_start = *self.replica.machine.log_start().borrow();
+        if applied_start.is_some_and(|applied_start| applied_start.index >= start.index) {
             return;
         }
-        let (log_start, is_unworked) = (self.replica.log_start(), self.is_unworked());
+        let (log_start, has_no_groups) = (self.replica.log_start(), self.has_no_groups());
         match self.propose_start(&submissions, term, start).await {
-            Ok(()) if is_unworked => self.count_dropped(offset.0.saturating_sub(log_start.0)),
+            Ok(()) if has_no_groups => self.count_dropped(offset.0.saturating_sub(log_start.0)),
             Ok(()) => {}
             // The next round retries.
             Err(cause) => {
@@ -170,7 +177,7 @@ impl Retention {
 
     /// Moves the trim position `point` back to keep what replays need, up to the limit on what they may retain.
     fn limit_to_replay_holds(&self, point: (LogPosition, Offset)) -> Option<(LogPosition, Offset)> {
-        let holds = self.holds.of_replays();
+        let holds = self.holds.replay_holds();
         let Some(floor) = holds.iter().map(|(_, floor)| *floor).min().filter(|floor| *floor < point.1) else {
             return Some(point);
         };
@@ -178,13 +185,13 @@ impl Retention {
             (self.replica.group.log(), holds.iter().map(|(replay, _)| replay.spec().hold_bytes).max().unwrap_or(0));
         let kept = log.size_from(point.1);
         if log.size_from(floor) - kept <= size_max {
-            return log.retention_point(0, None, Some(0), floor);
+            return self.segment_boundary_at_or_before(floor);
         }
         log.retention_point(0, None, Some(kept + size_max), point.1)
     }
 
-    /// Whether this is a jobs partition from which no group has seen a job.
-    fn is_unworked(&self) -> bool {
+    /// Whether this is a jobs partition that has no queue group yet.
+    fn has_no_groups(&self) -> bool {
         self.replica.class == TopicClass::Jobs && self.replica.machine.lock().state.queues().next().is_none()
     }
 

@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 
 use super::Holds;
 use crate::{
-    error::{Error, Why, error},
+    error::{Error, ErrorKind, error},
     partition::Replica,
 };
 
@@ -32,6 +32,7 @@ const CHECK_INTERVAL_SIZE: u64 = 1 << 20;
 /// or space is freed.
 const RETRY_AFTER_MS: u32 = 500;
 
+/// Checks writes against the topic's size limit and the replicas' free disk space.
 pub(crate) struct SizeLimits {
     replica: Arc<Replica>,
     holds: Arc<Holds>,
@@ -48,29 +49,29 @@ impl SizeLimits {
     }
 
     /// Waits until more data has been written or rejected. Used by the one task that can free space ahead of time.
-    pub(crate) async fn grown(&self) {
+    pub(crate) async fn wait_for_growth(&self) {
         self.checked.notified().await;
     }
 
     /// The error to return if `size` more bytes cannot be written now. Cheap except for one call per MiB.
-    pub(super) fn check_write(&self, size: usize) -> Option<Error> {
+    pub(super) fn write_rejection(&self, size: usize) -> Option<Error> {
         let since = self.size_since.fetch_add(size as u64, Relaxed) + size as u64;
         if since < CHECK_INTERVAL_SIZE && !self.is_full.load(Relaxed) {
-            return self.check_disks();
+            return self.disk_rejection();
         }
         self.checked.notify_one();
-        self.check_now()
+        self.current_rejection()
     }
 
     /// Inspects the log and returns the error for new writes if it is full.
-    pub(crate) fn check_now(&self) -> Option<Error> {
+    pub(crate) fn current_rejection(&self) -> Option<Error> {
         self.size_since.store(0, Relaxed);
-        let full = self.check_topic();
+        let full = self.topic_size_rejection();
         self.is_full.store(full.is_some(), Relaxed);
-        full.or_else(|| self.check_disks())
+        full.or_else(|| self.disk_rejection())
     }
 
-    fn check_topic(&self) -> Option<Error> {
+    fn topic_size_rejection(&self) -> Option<Error> {
         let limit = self.replica.settings().retention_bytes;
         if limit == 0 {
             return None;
@@ -87,18 +88,18 @@ impl SizeLimits {
             self.replica.name(),
             hold.remedy(&self.replica.topic.name)
         );
-        Some(error(Why::TopicFull, message).about(self.replica.topic.name.clone()).retry_after(RETRY_AFTER_MS))
+        Some(error(ErrorKind::TopicFull, message).about(self.replica.topic.name.clone()).retry_after(RETRY_AFTER_MS))
     }
 
     /// The error for new writes if the disks of the replicas are nearly full.
-    pub(super) fn check_disks(&self) -> Option<Error> {
+    pub(super) fn disk_rejection(&self) -> Option<Error> {
         // System topics stay writable as long as control entries do. Without heartbeats, all operators would lose
         // their leases.
         if self.replica.class == TopicClass::System {
             return None;
         }
-        let reason = self.replica.services.storage_refusal(&self.replica.status.borrow().voters)?;
+        let reason = self.replica.services.storage_rejection(&self.replica.status.borrow().voters)?;
         let message = format_args!("{} is rejecting writes: {reason}", self.replica.name());
-        Some(error(Why::StorageFull, message).retry_after(RETRY_AFTER_MS))
+        Some(error(ErrorKind::StorageFull, message).retry_after(RETRY_AFTER_MS))
     }
 }

@@ -16,7 +16,7 @@ use super::policies::Evaluation;
 use crate::{
     error::Error,
     partition::{Replica, error::overloaded, metrics::add},
-    state::{Before, Rejection},
+    state::{Predecessor, Rejection},
 };
 
 /// Maximum number of batches and control entries queued for the proposer.
@@ -33,7 +33,7 @@ pub(crate) enum Submission {
         /// The policy evaluation in progress, if any.
         evaluation: Option<Evaluation>,
         /// For a batch from a circuit edge: what the edge expects to precede it.
-        derived: Option<Before>,
+        predecessor: Option<Predecessor>,
         reply: oneshot::Sender<Result<Proposed, NotProposed>>,
     },
     /// Queue commands that are valid only in `term`.

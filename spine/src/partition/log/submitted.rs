@@ -11,7 +11,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use super::{NotProposed, PolicyGate, duplicates::DuplicateCheck, submit::Proposed};
 use crate::{
-    error::{Error, Why},
+    error::{Error, ErrorKind},
     partition::{
         Replica,
         error::{overloaded, unknown_outcome},
@@ -52,9 +52,9 @@ impl Submitted {
         let replica = self.context.replica.clone();
         let result = self.wait().await;
         if let Err(cause) = &result {
-            match cause.why {
-                Why::Duplicate(_) => add(&replica.metrics.duplicate_count, 1),
-                Why::Overloaded => add(&replica.metrics.overloaded_count, 1),
+            match cause.kind {
+                ErrorKind::Duplicate(_) => add(&replica.metrics.duplicate_count, 1),
+                ErrorKind::Overloaded => add(&replica.metrics.overloaded_count, 1),
                 _ => {}
             }
         }

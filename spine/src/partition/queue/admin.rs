@@ -14,6 +14,7 @@ use crate::{
     partition::Replica,
 };
 
+/// Queued requests to delete, pause or resume groups.
 pub(super) struct AdminRequests<'a> {
     replica: &'a Replica,
     deleting: VecDeque<DeleteGroup>,

@@ -25,7 +25,7 @@ use super::{
     timers::{Timers, millis},
 };
 use crate::{
-    error::{Error, Why, error},
+    error::{Error, ErrorKind, error},
     partition::{Replica, error::overloaded, log::records::read_job_stamp},
     state::ranges_of,
 };
@@ -136,7 +136,7 @@ impl<'a> Cancellations<'a> {
         if offset < log_start || first >= end {
             let message =
                 format_args!("no such job: {} has jobs from offset {log_start} to {end}", self.replica.name());
-            return Plan::Reject(error(Why::OutOfRange { log_start }, message));
+            return Plan::Reject(error(ErrorKind::OutOfRange { log_start }, message));
         }
         // Read this before taking the state lock, because the log has its own lock.
         let due_ms = read_job_stamp(self.replica, offset).map_or(0, |stamp| stamp.due_ms);

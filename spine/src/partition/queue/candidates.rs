@@ -16,21 +16,21 @@ pub(super) struct Candidate {
     /// Number of started attempts, including this one.
     pub started: u32,
     /// It was held back for its key, and is now unblocked.
-    pub is_free: bool,
+    pub is_unblocked: bool,
     /// Its latest attempt ended with the death of its worker.
     pub is_suspect: bool,
 }
 
 impl Candidate {
-    pub(super) fn first_attempt(offset: u64, is_free: bool) -> Self {
-        Self { offset, attempt: 1, started: 1, is_free, is_suspect: false }
+    pub(super) fn first_attempt(offset: u64, is_unblocked: bool) -> Self {
+        Self { offset, attempt: 1, started: 1, is_unblocked, is_suspect: false }
     }
 
     /// The next attempt of a pending job.
     pub(super) fn retry(queue: &Queue, offset: u64) -> Option<Self> {
         let pending = queue.pending().get(&offset)?;
         let (attempt, started) = (pending.attempt + 1, pending.started() + 1);
-        Some(Self { offset, attempt, started, is_free: false, is_suspect: pending.history.crashes() > 0 })
+        Some(Self { offset, attempt, started, is_unblocked: false, is_suspect: pending.history.crashes() > 0 })
     }
 }
 

@@ -6,7 +6,7 @@ use arqon_proto::{
 };
 
 use crate::{
-    error::{Error, Why, error},
+    error::{Error, ErrorKind, error},
     partition::{Replica, error::overloaded},
 };
 
@@ -45,12 +45,12 @@ pub(super) async fn write_leased(
 ) -> Result<wire::Produced, Error> {
     let topic = &claims.results_topic;
     let count = replica.services.partition_count(&replica.topic.tenant, topic).filter(|count| *count > 0);
-    let count =
-        count.ok_or_else(|| error(Why::NotFound, format_args!("topic {topic} does not exist")).about(topic.clone()))?;
+    let count = count
+        .ok_or_else(|| error(ErrorKind::NotFound, format_args!("topic {topic} does not exist")).about(topic.clone()))?;
     let keys = replica.services.lease_keys();
     let key = keys.last().ok_or_else(|| overloaded("the cluster has no lease key yet"))?;
     let mut builder = BatchBuilder::new();
-    builder.push(record).map_err(|cause| error(Why::Internal, cause))?;
+    builder.push(record).map_err(|cause| error(ErrorKind::Internal, cause))?;
     let request = wire::Produce {
         topic: topic.clone(),
         partition: partition % count,

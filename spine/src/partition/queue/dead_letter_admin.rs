@@ -1,4 +1,4 @@
-//! Retrying and dropping dead letters. A dead letter is *open* until it is retried or dropped.
+//! Retrying and dropping dead letters. A dead letter is *open* until it is retried or dropped, then *handled*.
 //!
 //! A retry creates a new job in the original job's partition, with the dead letter as its source. The queue accepts
 //! one job per dead letter, just as a results topic accepts one result per job, so retries are idempotent.
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use arqon_proto::{
     DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FORMAT_JOBS, JOB_ID_HEADER, Record, TopicClass, decode_stamps,
-    limits::LETTER_COUNT_MAX,
+    limits::DEAD_LETTER_COUNT_MAX,
     wire::{self, DeadLetters, HandleDeadLettersResponse, LeaseClaims, OffsetRange},
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -19,12 +19,12 @@ use super::{
     dead_letter_writer::REASON_HEADER,
 };
 use crate::{
-    error::{Error, Why, error, invalid},
+    error::{Error, ErrorKind, error, invalid},
     partition::{
         Replica,
         log::{
             SubmitQueue,
-            records::{batch_with, read_record},
+            records::{read_batch_containing, read_record},
         },
     },
     state::{push_range, ranges_of},
@@ -56,7 +56,7 @@ impl DeadLetterAdmin {
         let replica = &self.replica;
         self.require_dead_letter_leader()?;
         let mut handled: Vec<OffsetRange> = Vec::new();
-        for offset in replica.machine.lock().state.jobs().parked() {
+        for offset in replica.machine.lock().state.jobs().handled_dead_letters() {
             push_range(&mut handled, offset, 1, 0);
         }
         Ok(DeadLetters {
@@ -80,10 +80,10 @@ impl DeadLetterAdmin {
         let replica = &self.replica;
         let term = self.require_dead_letter_leader()?;
         replica.require_format(FORMAT_JOBS)?;
-        if offsets.len() > LETTER_COUNT_MAX {
+        if offsets.len() > DEAD_LETTER_COUNT_MAX {
             return Err(invalid(
                 "offsets",
-                format_args!("{} offsets were given, the limit is {LETTER_COUNT_MAX}", offsets.len()),
+                format_args!("{} offsets were given, the limit is {DEAD_LETTER_COUNT_MAX}", offsets.len()),
             ));
         }
         let _guard = self.handling.lock().await;
@@ -93,7 +93,7 @@ impl DeadLetterAdmin {
         open.dedup();
         {
             let shared = replica.machine.lock();
-            open.retain(|offset| !shared.state.jobs().is_parked(*offset));
+            open.retain(|offset| !shared.state.jobs().handled_dead_letters().contains(*offset));
         }
         let jobs = match jobs_topic {
             None => Vec::new(),
@@ -122,19 +122,19 @@ impl DeadLetterAdmin {
 
     /// Creates a job from a dead letter. Returns its offset, or `None` if the job already existed.
     async fn retry(&self, offset: u64, topic: &str) -> Result<Option<u64>, Error> {
-        let batch = batch_with(&self.replica, offset)?;
-        let stamps =
-            decode_stamps(&batch.stamps, batch.header.record_count).map_err(|cause| error(Why::Internal, cause))?;
+        let batch = read_batch_containing(&self.replica, offset)?;
+        let stamps = decode_stamps(&batch.stamps, batch.header.record_count)
+            .map_err(|cause| error(ErrorKind::Internal, cause))?;
         let stamp = stamps.as_ref().and_then(|stamps| stamps.at(offset - batch.header.base_offset.0));
         let (partition, hops) = stamp.map_or((0, 0), |stamp| (stamp.source.partition, stamp.source.hops));
-        let letter = read_record(&self.replica, offset)?;
+        let dead_letter = read_record(&self.replica, offset)?;
         let headers =
-            letter.headers.into_iter().filter(|(name, _)| !ORIGINAL_ONLY_HEADERS.contains(&&**name)).collect();
-        let record = Record { id: self.retry_id(offset), headers, ..letter };
+            dead_letter.headers.into_iter().filter(|(name, _)| !ORIGINAL_ONLY_HEADERS.contains(&&**name)).collect();
+        let record = Record { id: self.retry_id(offset), headers, ..dead_letter };
         let claims = LeaseClaims { hops, ..claims(&self.replica, "", 0, offset, 0, topic.to_owned()) };
         match write_leased(&self.replica, &claims, partition, &record, wire::Outcome::Unspecified).await {
             Ok(produced) => Ok(Some(produced.base_offset)),
-            Err(Error { why: Why::Duplicate(_), .. }) => Ok(None),
+            Err(Error { kind: ErrorKind::Duplicate(_), .. }) => Ok(None),
             Err(cause) => Err(cause),
         }
     }

@@ -18,7 +18,7 @@ use serde_json::value::RawValue;
 
 use super::claims::{claims, write_leased};
 use crate::{
-    error::{Error, Why},
+    error::{Error, ErrorKind},
     partition::{Replica, log::records::read_record, replay::Replay},
     state::REPLAY_GROUP,
 };
@@ -109,8 +109,8 @@ impl DeadLetterWriter<'_> {
                 let reason = self.reason(job);
                 if replay.is_none() {
                     let dead_topic = format!("{}.dead", self.replica.topic.name);
-                    let letter = self.dead_record(job, &record, &reason);
-                    self.write(job, (&dead_topic, ""), &letter, Outcome::Unspecified).await?;
+                    let dead_letter = self.dead_record(job, &record, &reason);
+                    self.write(job, (&dead_topic, ""), &dead_letter, Outcome::Unspecified).await?;
                 }
                 (Outcome::DeadLettered, format!("DEAD_LETTERED: {reason}"))
             }
@@ -217,7 +217,7 @@ impl DeadLetterWriter<'_> {
         let claims = wire::LeaseClaims { first, replay_id: replay_id.to_owned(), cancelled: cancels, ..claims };
         match write_leased(self.replica, &claims, self.replica.partition.0, record, outcome).await {
             // An earlier attempt, or for a result the worker itself, wrote it first.
-            Err(Error { why: Why::Duplicate(known), .. }) => Ok(known.iter().any(|known| known.cancelled)),
+            Err(Error { kind: ErrorKind::Duplicate(known), .. }) => Ok(known.iter().any(|known| known.cancelled)),
             Err(cause) => Err(cause),
             Ok(_) => Ok(cancels),
         }

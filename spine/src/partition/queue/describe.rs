@@ -6,7 +6,7 @@ use arqon_proto::{
 };
 
 use crate::{
-    error::{Error, Why, error},
+    error::{Error, ErrorKind, error},
     partition::{
         Replica,
         log::records::{read_job_stamp, read_record},
@@ -19,7 +19,7 @@ pub(super) fn describe(replica: &Replica, first: u64) -> Result<JobDescription, 
     let end = replica.group.readable().borrow().next_offset.0;
     if first >= end {
         let message = format_args!("no such job: {} ends at offset {end}", replica.name());
-        return Err(error(Why::OutOfRange { log_start: replica.log_start().0 }, message));
+        return Err(error(ErrorKind::OutOfRange { log_start: replica.log_start().0 }, message));
     }
     // A scheduled job that was rewritten when it became due is still the same job.
     let origin = read_job_stamp(replica, first).and_then(|stamp| stamp.origin);
@@ -36,7 +36,7 @@ pub(super) fn describe(replica: &Replica, first: u64) -> Result<JobDescription, 
     }
     let stamp = read_job_stamp(replica, current).unwrap_or_default();
     if !stamp.id.is_empty() {
-        let other = replica.machine.lock().state.jobs().with_id(&stamp.id).filter(|other| *other != first);
+        let other = replica.machine.lock().state.jobs().offset_of_id(&stamp.id).filter(|other| *other != first);
         // Only the first submission of a job id counts as a job.
         if let Some(other) = other.filter(|_| stamp.origin.is_none()) {
             return describe(replica, other);

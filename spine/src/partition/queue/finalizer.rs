@@ -23,6 +23,7 @@ const BATCH_COUNT_MAX: usize = 64;
 /// Retry delay after dead-lettering a job fails.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// Tracks ended jobs from the write of their results until their removal from the queue.
 #[derive(Default)]
 pub(super) struct Finalizer {
     pub(super) running: Option<BoxFuture<'static, Vec<(EndedJob, Finalized)>>>,

@@ -24,7 +24,7 @@ use super::{
     waiting::WorkerQueue,
 };
 use crate::{
-    error::{Error, Why, error, invalid},
+    error::{Error, ErrorKind, error, invalid},
     partition::{
         Replica,
         error::overloaded,
@@ -160,15 +160,15 @@ impl<'a> Grants<'a> {
     }
 
     /// Serves a group's waiting workers while jobs and space last. Removes the served and rejected workers.
-    pub(super) fn of_group(
+    pub(super) fn grant_live_jobs(
         &mut self,
         group: &str,
         worker_queue: &mut WorkerQueue,
         group_timers: &mut GroupTimers,
     ) -> Vec<(u64, WorkRequest, Result<Granted, Error>)> {
         let replays = self.replica.replays.borrow().clone();
-        let takes_live = |waiting: &WorkRequest| waiting.takes_live(&replays);
-        let mut next = next_of(worker_queue, 0, takes_live);
+        let accepts_live_jobs = |waiting: &WorkRequest| waiting.accepts_live_jobs(&replays);
+        let mut next = next_of(worker_queue, 0, accepts_live_jobs);
         let (is_paused, is_known) = {
             let shared = self.replica.machine.lock();
             (shared.state.jobs().is_paused(group), shared.state.queue(group).is_some())
@@ -203,7 +203,7 @@ impl<'a> Grants<'a> {
             && let Some(ticket) = next
             && let Some(waiting) = worker_queue.remove(&ticket)
         {
-            next = next_of(worker_queue, ticket, takes_live);
+            next = next_of(worker_queue, ticket, accepts_live_jobs);
             if !waiting.is_wanted() {
                 out.push((ticket, waiting, Err(self.replica.not_leader())));
                 continue;
@@ -233,7 +233,7 @@ impl<'a> Grants<'a> {
 
     /// Grants a replay's jobs to the workers in `worker_queue` that run its operator: at most `job_count_max`
     /// jobs, of which at most `new_count_max` are first deliveries.
-    pub(super) fn of_replay(
+    pub(super) fn grant_replay_jobs(
         &mut self,
         replay: &Replay,
         worker_queue: &mut WorkerQueue,
@@ -241,7 +241,7 @@ impl<'a> Grants<'a> {
         job_count_max: usize,
         new_count_max: usize,
     ) -> Vec<(u64, WorkRequest, Result<Granted, Error>)> {
-        let accepts_replay = |waiting: &WorkRequest| waiting.takes_replay(replay.spec()) && waiting.is_wanted();
+        let accepts_replay = |waiting: &WorkRequest| waiting.accepts_replay_jobs(replay.spec()) && waiting.is_wanted();
         let mut next_ticket = next_of(worker_queue, 0, accepts_replay);
         let (mut out, mut left) = (Vec::new(), job_count_max);
         if next_ticket.is_none() || left == 0 {
@@ -308,7 +308,7 @@ impl<'a> Grants<'a> {
         // Use only loaded batches; do not wait for the disk.
         let end = self.replay_jobs.end().clamp(from, replay.end.max(from));
         // Take the whole range, since it is not known how many of the jobs the replay selects.
-        let (fresh, _) = candidates::fresh(jobs, Jobs::default().rows(), queue, (from, end), usize::MAX);
+        let (fresh, _) = candidates::fresh(jobs, Jobs::default().by_priority(), queue, (from, end), usize::MAX);
         let Some(queue) = queue else {
             let (queue_id, start) = (self.new_queue_id(), Some(replay.first));
             let free_count = limits::OUTSTANDING_COUNT_MAX.min(new_count_max);
@@ -348,7 +348,7 @@ impl<'a> Grants<'a> {
                 rest.push(known.batch.clone());
             }
             let more = (*size_max).clamp(READ_SIZE, AHEAD_SIZE_MAX).saturating_sub(size);
-            let cache = self.replica.services.ahead();
+            let cache = self.replica.services.read_ahead();
             let reading = read_ahead::read_more(rest, log, Offset(end), through, more);
             cache.keep(ChunkKey { group: self.replica.group.id(), offset }, size + more, reading);
         }
@@ -371,7 +371,7 @@ impl<'a> Grants<'a> {
             let free = free.map(|offset| Candidate::first_attempt(offset, true));
             let redeliveries = group_timers.ready.iter().filter_map(next).chain(free).take(wanted_count).collect();
             let from = log_start.max(group_timers.scanned);
-            let (fresh, scanned) = candidates::fresh(jobs, jobs.rows(), Some(queue), (from, end), wanted_count);
+            let (fresh, scanned) = candidates::fresh(jobs, jobs.by_priority(), Some(queue), (from, end), wanted_count);
             group_timers.scanned = scanned;
             let free_count = limits::OUTSTANDING_COUNT_MAX.saturating_sub(queue.outstanding_count());
             let floor = queue.floor();
@@ -383,7 +383,7 @@ impl<'a> Grants<'a> {
         self.new_group_count += 1;
         let queue_id = self.new_queue_id();
         let format = shared.state.format();
-        let (fresh, _) = candidates::fresh(jobs, jobs.rows(), None, (log_start, end), wanted_count);
+        let (fresh, _) = candidates::fresh(jobs, jobs.by_priority(), None, (log_start, end), wanted_count);
         Some(Candidates {
             queue_id: if format >= FORMAT_IDENTITY { queue_id } else { 0 },
             start: (format >= FORMAT_JOBS).then_some(log_start),
@@ -441,7 +441,7 @@ impl<'a> Grants<'a> {
             let GrantStamp { expires_ms, order, .. } = grant_stamp;
             if let Some(replay) = replay
                 && job.attempt == 1
-                && !job.is_free
+                && !job.is_unblocked
                 && !self.replay_jobs.is_wanted(self.replica, replay, batch, offset)
             {
                 candidates.skip_first();
@@ -477,8 +477,8 @@ impl<'a> Grants<'a> {
                 batches.insert(base, known.clone());
             }
             if order > 0 {
-                self.keep_busy(group, order);
-                ordered.extend((job.attempt == 1 && !job.is_free).then_some(OrderedJob { offset, order }));
+                self.mark_key_busy(group, order);
+                ordered.extend((job.attempt == 1 && !job.is_unblocked).then_some(OrderedJob { offset, order }));
             }
             jobs.push((job, grant_stamp));
             candidates.take_first();
@@ -518,7 +518,7 @@ impl<'a> Grants<'a> {
 
     /// Whether the job with this ordering key can be granted now.
     fn eligibility(&mut self, group: &str, job: Candidate, order: u64) -> Eligibility {
-        if order == 0 || job.is_free || job.attempt > 1 {
+        if order == 0 || job.is_unblocked || job.attempt > 1 {
             return Eligibility::Now;
         }
         let is_busy = self.busy.get(group).is_some_and(|busy| busy.contains(&order)) || {
@@ -526,7 +526,7 @@ impl<'a> Grants<'a> {
             shared.state.queue(group).is_some_and(|queue| queue.order().is_busy(order))
         };
         if is_busy {
-            self.keep_busy(group, order);
+            self.mark_key_busy(group, order);
             return Eligibility::Held;
         }
         Eligibility::Now
@@ -540,7 +540,7 @@ impl<'a> Grants<'a> {
         now < HELD_COUNT_MAX && before + now < limits::HELD_COUNT_MAX
     }
 
-    fn keep_busy(&mut self, group: &str, order: u64) {
+    fn mark_key_busy(&mut self, group: &str, order: u64) {
         match self.busy.get_mut(group) {
             Some(busy) => _ = busy.insert(order),
             None => _ = self.busy.insert(group.to_owned(), BTreeSet::from([order])),
@@ -579,7 +579,10 @@ impl<'a> Grants<'a> {
             }
         }
         self.loaded(offset).cloned().ok_or_else(|| {
-            error(Why::Internal, format_args!("the log of {} does not contain offset {offset}", self.replica.name()))
+            error(
+                ErrorKind::Internal,
+                format_args!("the log of {} does not contain offset {offset}", self.replica.name()),
+            )
         })
     }
 }
@@ -599,7 +602,7 @@ pub(super) fn expired() -> wire::JobEnd {
 /// failure: the code that needs the jobs retries the read and reports the error.
 pub(super) async fn preload(replica: &Replica, offset: Offset) -> Vec<Batch> {
     let (log, readable) = (replica.group.log(), *replica.group.readable().borrow());
-    let cache = replica.services.ahead().take(ChunkKey { group: replica.group.id(), offset });
+    let cache = replica.services.read_ahead().take(ChunkKey { group: replica.group.id(), offset });
     let reading = match (cache, readable.index) {
         (Some(reading), _) => reading,
         (None, Some(through)) if offset < readable.next_offset && !log.is_recent(offset) => {

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{
-    FORMAT_JOBS, RequestName, TopicClass, check_tenant, limits,
+    FORMAT_JOBS, TopicClass, WorkRequestId, check_tenant, limits,
     wire::{self, JobDescription, JobState, WorkReplays},
 };
 use tokio::{
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     error::{Error, invalid},
-    operators::Gone,
+    operators::DeadInstance,
     partition::{
         Replica,
         error::{overloaded, unknown_outcome},
@@ -45,6 +45,7 @@ pub struct Operator {
     pub operator_type: String,
 }
 
+/// Sends requests to the partition's queue task and awaits the responses.
 pub(crate) struct QueueHandle {
     replica: Arc<Replica>,
     requests: mpsc::Sender<Request>,
@@ -67,8 +68,8 @@ impl QueueHandle {
         self.require_queue()?;
         check_tenant("group", &request.group).map_err(|cause| invalid("group", cause))?;
         check_tenant("worker", &request.worker).map_err(|cause| invalid("worker", cause))?;
-        let name = RequestName(request.request);
-        if request.jobs_max == 0 && !name.is_again() {
+        let name = WorkRequestId(request.request);
+        if request.jobs_max == 0 && !name.is_retry() {
             return Err(invalid("jobs_max", "request at least one job"));
         }
         let lease_ms = match request.lease_ms {
@@ -226,9 +227,9 @@ impl QueueHandle {
 
     /// Revokes all leases of an expired operator instance. Does nothing on a follower, because the leader's node sees
     /// the expiry itself.
-    pub(crate) async fn expire_operator(&self, gone: &Gone) {
+    pub(crate) async fn expire_operator(&self, dead: &DeadInstance) {
         if self.replica.leading_term().is_some() {
-            let request = Request::ExpireOperator(gone.clone());
+            let request = Request::ExpireOperator(dead.clone());
             // The task is gone only when the partition shuts down; the next leader knows the operator too.
             let _ = self.requests.send(request).await;
         }

@@ -7,6 +7,7 @@ use arqon_proto::{Batch, Offset, StampIndex, StampView};
 /// A batch smaller than this many bytes is sent whole, even if the worker gets only some of its jobs.
 const WHOLE_SIZE_MAX: usize = 4 << 10;
 
+/// A batch of jobs and the index of its stamps.
 pub(super) struct JobBatch {
     pub batch: Batch,
     /// Decoded lazily, because many batches are read but never inspected.
@@ -49,7 +50,7 @@ impl JobBatch {
         let before = |offset| jobs.partition_point(|job| *job < offset);
         let own = &jobs[before(header.base_offset)..before(header.next_offset())];
         let is_few = own.len() * 2 <= header.record_count as usize && header.batch_size() > WHOLE_SIZE_MAX;
-        let parts = is_few.then(|| self.batch.parts(own.iter().copied(), self.stamps()));
+        let parts = is_few.then(|| self.batch.slices(own.iter().copied(), self.stamps()));
         parts.flatten().unwrap_or_else(|| vec![self.batch.clone()])
     }
 

@@ -323,7 +323,7 @@ impl QueueLeader<'_> {
         for (group, worker_queue) in by_group.iter_mut() {
             let mut no_timers = GroupTimers::default();
             let group_timers = self.timers.by_group.get_mut(group).unwrap_or(&mut no_timers);
-            for (ticket, waiting, granted) in grants.of_group(group, worker_queue, group_timers) {
+            for (ticket, waiting, granted) in grants.grant_live_jobs(group, worker_queue, group_timers) {
                 polls.remove(ticket);
                 group_of.remove(&ticket);
                 match granted {

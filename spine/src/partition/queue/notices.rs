@@ -27,6 +27,7 @@ pub(super) struct Notice {
     pub(super) expires_at: Instant,
 }
 
+/// One worker's undelivered cancellation notices and its open polls.
 #[derive(Default)]
 struct Mailbox {
     undelivered: Vec<(LeaseRef, Instant)>,
@@ -46,6 +47,7 @@ impl Mailbox {
     }
 }
 
+/// Cancellation notices, by worker.
 #[derive(Default)]
 pub(super) struct Notices {
     mailboxes: BTreeMap<Recipient, Mailbox>,

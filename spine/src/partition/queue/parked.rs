@@ -18,55 +18,56 @@ const OWN_ENTRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of offsets scanned per group and entry.
 const SCAN_COUNT_MAX: usize = 10_000;
 
+/// Adds the commands that move groups past parked offsets.
 pub(super) struct ParkedSkipper<'a> {
     replica: &'a Replica,
     /// Earliest time for an entry whose only purpose is to skip parked offsets.
-    pass_at: Option<Instant>,
+    next_own_entry_at: Option<Instant>,
 }
 
 impl<'a> ParkedSkipper<'a> {
     pub(super) fn new(replica: &'a Replica) -> Self {
-        Self { replica, pass_at: None }
+        Self { replica, next_own_entry_at: None }
     }
 
     /// When the next entry for this purpose alone is allowed, if that is after `now`.
     pub(super) fn next_wake(&self, now: Instant) -> Option<Instant> {
-        self.pass_at.filter(|at| *at > now)
+        self.next_own_entry_at.filter(|at| *at > now)
     }
 
     /// Must be called before grants are added to the entry.
     pub(super) fn add_to(&mut self, entry: &mut Entry, now: Instant) {
-        let is_alone = entry.is_empty();
-        if is_alone && self.pass_at.is_some_and(|at| now < at) {
+        let is_only_purpose = entry.is_empty();
+        if is_only_purpose && self.next_own_entry_at.is_some_and(|at| now < at) {
             return;
         }
         let shared = self.replica.machine.lock();
         let jobs = shared.state.jobs();
         let mut has_more = false;
-        for (group, queue) in shared.state.live_queues().filter(|(_, queue)| is_free(jobs, queue, queue.floor())) {
+        for (group, queue) in shared.state.live_queues().filter(|(_, queue)| is_skippable(jobs, queue, queue.floor())) {
             if queue.floor() < queue.next() {
                 // Jobs cancelled while another group held them are still in their priority queues.
                 let passed = iter_from(jobs.parked(), queue.floor()).take_while(|offset| *offset < queue.next());
                 let left = passed
                     .take(SCAN_COUNT_MAX)
-                    .filter(|offset| is_free(jobs, queue, *offset) && !queue.is_settled(*offset));
+                    .filter(|offset| is_skippable(jobs, queue, *offset) && !queue.is_settled(*offset));
                 entry.jobs().handled.extend(ranges_of(left.map(|offset| (offset, 0))));
                 continue;
             }
-            let has_priority = |offset| jobs.rows().values().any(|offsets| offsets.contains(offset));
+            let has_priority = |offset| jobs.by_priority().values().any(|offsets| offsets.contains(offset));
             let next = (queue.floor()..).take(SCAN_COUNT_MAX);
-            let count = next.take_while(|offset| has_priority(*offset) || is_free(jobs, queue, *offset)).count();
+            let count = next.take_while(|offset| has_priority(*offset) || is_skippable(jobs, queue, *offset)).count();
             has_more |= count == SCAN_COUNT_MAX;
             let pass = QueuePass { end: queue.floor() + count as u64, start: queue.floor(), queue_id: queue.id() };
             entry.add_internal(group, Command::Pass(pass));
         }
-        if is_alone && !entry.is_empty() && !has_more {
-            self.pass_at = Some(now + OWN_ENTRY_INTERVAL);
+        if is_only_purpose && !entry.is_empty() && !has_more {
+            self.next_own_entry_at = Some(now + OWN_ENTRY_INTERVAL);
         }
     }
 }
 
 /// Whether the offset is parked and its job is neither outstanding nor being withdrawn.
-fn is_free(jobs: &Jobs, queue: &Queue, offset: u64) -> bool {
+fn is_skippable(jobs: &Jobs, queue: &Queue, offset: u64) -> bool {
     jobs.is_parked(offset) && !jobs.withdrawn().contains_key(&offset) && !queue.is_outstanding(offset)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use arqon_expressions::{Expression, Refusal, Wants};
+use arqon_expressions::{CompileError, Expression, ResultType};
 use arqon_proto::{Batch, DecodeError, RecordCursor};
 
 use crate::partition::{Replica, circuits::Source, replay::Replay};
@@ -19,9 +19,9 @@ pub(super) struct ReplayJobs {
 
 impl ReplayJobs {
     /// Compiles the replay's filter, if it has one. No jobs are loaded yet.
-    pub(super) fn new(replay: &Replay) -> Result<Self, Refusal> {
+    pub(super) fn new(replay: &Replay) -> Result<Self, CompileError> {
         let filter = &replay.spec().filter;
-        let filter = if filter.is_empty() { None } else { Some(Expression::compile(filter, Wants::Bool)?) };
+        let filter = if filter.is_empty() { None } else { Some(Expression::compile(filter, ResultType::Bool)?) };
         Ok(Self { filter, ..Self::default() })
     }
 

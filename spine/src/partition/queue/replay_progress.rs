@@ -26,11 +26,12 @@ pub(crate) async fn report(replica: Arc<Replica>) {
             }
         }
         for state in &running {
-            let Some(part) = Replay::new(state, replica.partition.0).and_then(|replay| unreported(&replica, &replay))
+            let Some(part) =
+                Replay::new(state, replica.partition.0).and_then(|replay| unreported_progress(&replica, &replay))
             else {
                 continue;
             };
-            let reported = replica.services.tell_replay(state.clone(), part).await;
+            let reported = replica.services.report_replay_progress(state.clone(), part).await;
             if let Err(cause) = reported {
                 tracing::debug!(
                     partition = replica.name(),
@@ -46,7 +47,7 @@ pub(crate) async fn report(replica: Arc<Replica>) {
 }
 
 /// The replay's progress, if the metadata needs an update.
-fn unreported(replica: &Replica, replay: &Replay) -> Option<wire::ReplayPart> {
+fn unreported_progress(replica: &Replica, replay: &Replay) -> Option<wire::ReplayPart> {
     let partition = replica.partition.0;
     let known = replay.state.parts.iter().find(|part| part.partition == partition);
     if known.is_some_and(|known| known.done) {

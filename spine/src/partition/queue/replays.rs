@@ -17,7 +17,7 @@ use crate::{
     partition::{
         Replays, Replica,
         log::read_ahead::PendingRead,
-        replay::{Replay, number_of},
+        replay::{Replay, replay_number},
     },
     state::{REPLAY_GROUP, ranges_of},
 };
@@ -30,7 +30,7 @@ const SCAN_PAUSE: Duration = Duration::from_millis(1);
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 const RATE_STEP: Duration = Duration::from_millis(250);
 /// After this long without live work, a replay has the queue to itself.
-const ALONE_AFTER: Duration = Duration::from_secs(1);
+const LIVE_IDLE_AFTER: Duration = Duration::from_secs(1);
 /// Read at a time for a replay, in bytes.
 const READ_SIZE: usize = 256 << 10;
 /// Pause after the log could not be read.
@@ -51,6 +51,7 @@ pub(super) struct ReplayDelivery<'a> {
     jobs_end: u64,
 }
 
+/// A replay's rate limiter and loaded jobs.
 struct RunningReplay {
     replay: Replay,
     /// Token bucket: the jobs that the rate limit allows, and since when more have been accruing.
@@ -70,8 +71,8 @@ impl RunningReplay {
     }
 
     /// How many jobs may be granted now, and how many of them as first attempts. The job limit does not count retries.
-    fn allowance(&mut self, job_count: u64, is_alone: bool, now: Instant) -> (usize, usize) {
-        let rate = self.replay.rate(is_alone);
+    fn allowance(&mut self, job_count: u64, is_live_idle: bool, now: Instant) -> (usize, usize) {
+        let rate = self.replay.rate(is_live_idle);
         if self.rate == 0.0 {
             (self.allowed, self.since) = (0.0, now);
         }
@@ -133,7 +134,7 @@ impl<'a> ReplayDelivery<'a> {
         let is_over = |number| number < known.next_number && known.running.iter().all(|state| state.number != number);
         let shared = self.replica.machine.lock();
         let groups = shared.state.queues().map(|(group, _)| group).filter(|group| group.starts_with(REPLAY_GROUP));
-        for group in groups.filter(|group| number_of(group).is_none_or(is_over)) {
+        for group in groups.filter(|group| replay_number(group).is_none_or(is_over)) {
             entry.add_internal(group, Command::Delete(wire::QueueDelete {}));
         }
         drop(shared);
@@ -182,13 +183,13 @@ impl<'a> ReplayDelivery<'a> {
     }
 
     /// Whether there has been no live work for a while.
-    fn is_alone(&mut self, serves_live: bool, jobs_end: u64, now: Instant) -> bool {
+    fn is_live_idle(&mut self, serves_live: bool, jobs_end: u64, now: Instant) -> bool {
         let has_grown = self.jobs_end > 0 && jobs_end > self.jobs_end;
         self.jobs_end = jobs_end;
         if serves_live || has_grown {
             self.live_at = Some(now);
         }
-        self.live_at.is_none_or(|at| now.duration_since(at) >= ALONE_AFTER)
+        self.live_at.is_none_or(|at| now.duration_since(at) >= LIVE_IDLE_AFTER)
     }
 
     /// Waits for the read in progress, or forever if there is none.
@@ -228,7 +229,7 @@ impl<'a> ReplayDelivery<'a> {
     ) -> Vec<(u64, Assignment)> {
         let replica = self.replica;
         let (now, mut out) = (Instant::now(), Vec::new());
-        let is_alone = self.is_alone(serves_live, replica.group.readable().borrow().next_offset.0, now);
+        let is_live_idle = self.is_live_idle(serves_live, replica.group.readable().borrow().next_offset.0, now);
         let Self { running, reading, retry_at, .. } = self;
         retry_at.take_if(|at| *at <= now);
         let mut first_served = None;
@@ -239,7 +240,7 @@ impl<'a> ReplayDelivery<'a> {
                 let queue = shared.state.queue(&group);
                 queue.map_or((0, first, first), |queue| (queue.job_count(), queue.floor(), queue.next()))
             };
-            let (mut left, mut new_left) = running.allowance(job_count, is_alone, now);
+            let (mut left, mut new_left) = running.allowance(job_count, is_live_idle, now);
             // Wait until the loss of trimmed jobs is recorded. Advancing now would hide it.
             if floor < replica.log_start().0 && !running.replay.is_cut_short {
                 continue;
@@ -249,7 +250,7 @@ impl<'a> ReplayDelivery<'a> {
             grants.replay_jobs = std::mem::take(&mut running.replay_jobs);
             for (name, worker_queue) in workers.iter_mut() {
                 for (ticket, waiting, granted) in
-                    grants.of_replay(&running.replay, worker_queue, group_timers, left, new_left)
+                    grants.grant_replay_jobs(&running.replay, worker_queue, group_timers, left, new_left)
                 {
                     match granted {
                         Ok(granted) => {
@@ -272,7 +273,7 @@ impl<'a> ReplayDelivery<'a> {
             if is_used_up && reading.is_none() && retry_at.is_none() {
                 let (log, through) = (replica.group.log(), replica.group.readable().borrow().index);
                 let read =
-                    |through| replica.services.ahead().read(log, Offset(group_timers.scanned), through, READ_SIZE);
+                    |through| replica.services.read_ahead().read(log, Offset(group_timers.scanned), through, READ_SIZE);
                 *reading = through.map(|through| (running.replay.state.number, read(through)));
             }
         }

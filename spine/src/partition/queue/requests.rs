@@ -11,7 +11,7 @@ use tokio::{sync::oneshot, time::Instant};
 use super::{notices::Recipient, receipts::Receipt};
 use crate::{
     error::Error,
-    operators::Gone,
+    operators::DeadInstance,
     partition::{Replays, Replica},
     state::{LeaseOwner, PartitionState, Queue, ranges_of},
 };
@@ -41,15 +41,15 @@ impl WorkRequest {
     }
 
     /// Whether it gets live jobs.
-    pub(super) fn takes_live(&self, replays: &Replays) -> bool {
+    pub(super) fn accepts_live_jobs(&self, replays: &Replays) -> bool {
         let waits = self.replays == WorkReplays::Only;
         self.operator
             .as_ref()
-            .is_none_or(|(kind, version)| replays.takes_live(kind, &self.owner.operator_id, version, waits))
+            .is_none_or(|(kind, version)| replays.accepts_live_jobs(kind, &self.owner.operator_id, version, waits))
     }
 
     /// Whether it gets the jobs of a replay.
-    pub(super) fn takes_replay(&self, spec: &wire::ReplaySpec) -> bool {
+    pub(super) fn accepts_replay_jobs(&self, spec: &wire::ReplaySpec) -> bool {
         let is_target = |(kind, version): &(String, String)| spec.is_for(kind, &self.owner.operator_id, version);
         self.replays != WorkReplays::None && self.operator.as_ref().is_some_and(is_target)
     }
@@ -77,6 +77,7 @@ pub(super) fn leased(replica: &Replica, leases: Vec<wire::Lease>, queue_id: u64)
     }
 }
 
+/// What a [`Settle`] request does with its leases.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum SettleKind {
     Ack,
@@ -106,7 +107,7 @@ pub(crate) enum Request {
     Cancel(Cancel),
     /// Answered with the worker's leases that were cancelled. Dropped when this replica does not lead.
     PollNotices(Recipient, oneshot::Sender<Vec<wire::LeaseRef>>),
-    ExpireOperator(Gone),
+    ExpireOperator(DeadInstance),
     /// A connection over which workers reported prefetched jobs has closed.
     Disconnected(u64),
     /// Stop granting jobs. Answered once no grant is in flight.
@@ -128,6 +129,7 @@ pub(crate) struct Cancel {
     pub(super) reply: oneshot::Sender<Result<bool, Error>>,
 }
 
+/// A request to delete a queue group.
 pub(crate) struct DeleteGroup {
     pub(super) group: String,
     pub(super) force: bool,
@@ -136,6 +138,7 @@ pub(crate) struct DeleteGroup {
     pub(super) reply: oneshot::Sender<Result<bool, Error>>,
 }
 
+/// A request to ack, nack or renew leases.
 pub(crate) struct Settle {
     pub(super) kind: SettleKind,
     pub(super) group: String,

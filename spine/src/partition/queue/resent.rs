@@ -1,33 +1,33 @@
 //! Work requests that are retried because the response was lost. The jobs in the lost response are revoked and
-//! redelivered. This also works across leader changes, because each lease records the name of its request.
+//! redelivered. This also works across leader changes, because each lease records the id of its request.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use arqon_proto::RequestName;
+use arqon_proto::WorkRequestId;
 use tokio::time::Instant;
 
 use super::{timers::Timers, waiting::WaitingWorkers};
 use crate::{partition::Replica, state::LeaseOwner};
 
-/// Requests retried since the last entry, keyed by the common part of their names.
+/// Requests retried since the last entry, keyed by their base id, which all retries of a request share.
 #[derive(Default)]
 pub(super) struct ResentRequests(BTreeMap<u64, Arc<LeaseOwner>>);
 
 impl ResentRequests {
     pub(super) fn add(&mut self, owner: &Arc<LeaseOwner>) {
-        if !owner.request.is_again() {
+        if !owner.request.is_retry() {
             return;
         }
-        let latest = self.0.entry(owner.request.common()).or_insert_with(|| owner.clone());
+        let latest = self.0.entry(owner.request.base_id()).or_insert_with(|| owner.clone());
         if latest.request.0 < owner.request.0 {
             *latest = owner.clone();
         }
     }
 
     /// Whether `owner` belongs to a request that its worker has abandoned.
-    fn has(&self, owner: &LeaseOwner) -> bool {
-        let RequestName(name) = owner.request;
-        let latest = self.0.get(&owner.request.common());
+    fn is_abandoned(&self, owner: &LeaseOwner) -> bool {
+        let WorkRequestId(name) = owner.request;
+        let latest = self.0.get(&owner.request.base_id());
         latest.is_some_and(|latest| latest.worker == owner.worker && name < latest.request.0)
     }
 
@@ -47,7 +47,7 @@ impl ResentRequests {
         remove_abandoned(workers, &resent);
         let shared = replica.machine.lock();
         for (group, queue) in shared.state.queues() {
-            let mut lost = queue.leases().iter().filter(|(.., lease)| resent.has(&lease.owner)).peekable();
+            let mut lost = queue.leases().iter().filter(|(.., lease)| resent.is_abandoned(&lease.owner)).peekable();
             if lost.peek().is_some() {
                 let group_timers = timers.by_group.entry(group.to_owned()).or_default();
                 lost.for_each(|(first, end, _)| group_timers.revoke(first, end, now));
@@ -59,6 +59,7 @@ impl ResentRequests {
 /// Removes abandoned requests that are still waiting, since their responses would be lost too.
 fn remove_abandoned(workers: &mut WaitingWorkers, resent: &ResentRequests) {
     let waiting = workers.by_group.values().flatten();
-    let abandoned: Vec<_> = waiting.filter(|(_, waiting)| resent.has(&waiting.owner)).map(|(at, _)| *at).collect();
+    let abandoned: Vec<_> =
+        waiting.filter(|(_, waiting)| resent.is_abandoned(&waiting.owner)).map(|(at, _)| *at).collect();
     abandoned.into_iter().for_each(|ticket| drop(workers.remove(ticket)));
 }

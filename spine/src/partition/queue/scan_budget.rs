@@ -7,6 +7,7 @@ use tokio::time::Instant;
 const JOB_COUNT_MAX: usize = 5_000;
 const TIME_MAX: Duration = Duration::from_millis(2);
 
+/// The time and job count that replays have spent scanning for the current entry.
 pub(super) struct ScanBudget {
     started_at: Instant,
     /// Jobs scanned so far.

@@ -16,10 +16,10 @@ use tokio::{
 };
 
 use crate::{
-    error::{Error, Why, error},
+    error::{Error, ErrorKind, error},
     partition::{
         Replica,
-        log::{NotProposed, SizeLimits, Submission, records::batch_with, stamps::put_stamps},
+        log::{NotProposed, SizeLimits, Submission, records::read_batch_containing, stamps::put_stamps},
         term::Leading,
     },
 };
@@ -94,7 +94,7 @@ impl Scheduler {
                 tokio::select! {
                     biased;
                     _ = scheduled.changed() => {}
-                    () = self.size_limits.grown() => {}
+                    () = self.size_limits.wait_for_growth() => {}
                     () = sleep(pause) => {}
                 }
                 continue;
@@ -111,7 +111,7 @@ impl Scheduler {
                         "cannot rewrite scheduled jobs; will retry"
                     );
                     sleep(RETRY_DELAY).await;
-                    if cause.why == Why::UnknownOutcome && self.leading.barrier().await.is_err() {
+                    if cause.kind == ErrorKind::UnknownOutcome && self.leading.barrier().await.is_err() {
                         sleep(RETRY_DELAY).await;
                     }
                 }
@@ -129,7 +129,7 @@ impl Scheduler {
     fn jobs_blocking_retention(&mut self, now_ms: u64) -> Vec<u64> {
         let settings = self.replica.settings();
         let half = |limit: u64| (limit > 0).then_some(limit / 2);
-        let age_ms = half(settings.retention_ms).filter(|_| self.replica.services.clock_is_sound());
+        let age_ms = half(settings.retention_ms).filter(|_| self.replica.services.is_clock_trusted());
         let size = half(settings.retention_bytes);
         let (log, end) = (self.replica.group.log(), self.replica.group.readable().borrow().next_offset.0);
         let Some((_, wanted)) = log.retention_point(now_ms, age_ms, size, Offset(u64::MAX)) else { return Vec::new() };
@@ -141,8 +141,10 @@ impl Scheduler {
         let jobs = shared.state.jobs();
         // Rewriting gains nothing if a group holds an earlier offset or the log is mostly scheduled jobs.
         let is_held = shared.state.live_queues().any(|(_, queue)| queue.floor() < first);
-        let are_all = end.saturating_sub(first) <= jobs.scheduled_count() as u64;
-        if is_held || are_all || !self.rewritten.are_at_most_half(log_size, |offsets| jobs.scheduled_count_in(offsets))
+        let are_all_scheduled = end.saturating_sub(first) <= jobs.scheduled_count() as u64;
+        if is_held
+            || are_all_scheduled
+            || !self.rewritten.are_at_most_half(log_size, |offsets| jobs.scheduled_count_in(offsets))
         {
             return Vec::new();
         }
@@ -169,7 +171,8 @@ impl Scheduler {
         let (size, count) = (batch.header.batch_size(), u64::from(batch.header.record_count));
         self.leading.submissions().reserve(size)?;
         let (reply, proposed) = oneshot::channel();
-        let submission = Submission::Data { batch, stamps, partition_count: 0, evaluation: None, derived: None, reply };
+        let submission =
+            Submission::Data { batch, stamps, partition_count: 0, evaluation: None, predecessor: None, reply };
         self.leading.submissions().push(size, submission).await?;
         match proposed.await.map_err(|_| self.replica.not_leader())? {
             Ok(proposed) => {
@@ -191,9 +194,9 @@ impl Scheduler {
         while let Some((first, _)) = wanted.peek().copied()
             && size < limits::BATCH_SIZE_MAX
         {
-            let batch = batch_with(&self.replica, first)?;
+            let batch = read_batch_containing(&self.replica, first)?;
             let (base, end) = (batch.header.base_offset.0, batch.header.next_offset().0);
-            let unreadable = |cause| error(Why::Internal, cause);
+            let unreadable = |cause| error(ErrorKind::Internal, cause);
             let stamps = StampIndex::new(&batch.stamps, batch.header.record_count).map_err(unreadable)?;
             let (mut records, mut next) = (RecordCursor::new(&batch).map_err(unreadable)?, base);
             while let Some((offset, index)) = wanted.next_if(|(offset, _)| *offset < end) {

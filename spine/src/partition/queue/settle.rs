@@ -15,6 +15,7 @@ use crate::{
     partition::{Replica, term::Leading},
 };
 
+/// Queued acks, nacks and renewals, in arrival order.
 pub(super) struct Settlements<'a> {
     replica: &'a Replica,
     queued: VecDeque<Settle>,
@@ -81,7 +82,7 @@ impl<'a> Settlements<'a> {
             }
             if let (SettleKind::Renew { unstarted, .. }, Some(queue)) = (&settle.kind, queue) {
                 let group_timers = timers.by_group.entry(settle.group.clone()).or_default();
-                for (first, end, lease) in ranges.iter().flat_map(|range| queue.leased_of(range)) {
+                for (first, end, lease) in ranges.iter().flat_map(|range| queue.leased_within(range)) {
                     group_timers.leases.set(first, end, now + millis(lease.owner.lease_ms));
                 }
                 group_timers.record_report(queue, &ranges, unstarted, settle.connection);

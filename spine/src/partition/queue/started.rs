@@ -11,6 +11,7 @@
 
 use crate::state::Ranges;
 
+/// Which of a group's leased jobs are started and which are only prefetched.
 #[derive(Debug, Default)]
 pub(super) struct StartedJobs {
     started: Ranges<()>,
@@ -48,7 +49,7 @@ impl StartedJobs {
     }
 
     /// The ranges of unstarted jobs that were reported over `connection`.
-    pub(super) fn prefetched_over(&self, connection: u64) -> impl Iterator<Item = (u64, u64)> {
+    pub(super) fn prefetched_on_connection(&self, connection: u64) -> impl Iterator<Item = (u64, u64)> {
         self.unstarted.iter().filter(move |(.., by)| **by == connection).map(|(first, end, _)| (first, end))
     }
 

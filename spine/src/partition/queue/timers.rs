@@ -19,7 +19,7 @@ use super::{
     started::StartedJobs,
 };
 use crate::{
-    operators::Gone,
+    operators::DeadInstance,
     partition::{Replica, metrics::add},
     state::{Pending, Queue, push_range, ranges_of},
 };
@@ -72,13 +72,13 @@ impl<'a> Timers<'a> {
     }
 
     /// Expires the leases of an operator instance now.
-    pub(super) fn revoke_operator(&mut self, gone: &Gone) {
+    pub(super) fn revoke_operator(&mut self, dead: &DeadInstance) {
         let now = Instant::now();
         let shared = self.replica.machine.lock();
         for (group, queue) in shared.state.queues() {
             let Some(group_timers) = self.by_group.get_mut(group) else { continue };
             let own =
-                queue.leases().iter().filter(|(.., lease)| gone.held(&lease.owner.operator_id, &lease.owner.worker));
+                queue.leases().iter().filter(|(.., lease)| dead.held(&lease.owner.operator_id, &lease.owner.worker));
             own.for_each(|(first, end, _)| group_timers.leases.set(first, end, now));
         }
     }
@@ -101,7 +101,7 @@ impl<'a> Timers<'a> {
             return;
         };
         let group_timers = self.by_group.entry(lost.group.clone()).or_default();
-        for (first, end, _) in lost.ranges.iter().flat_map(|range| queue.leased_of(range)) {
+        for (first, end, _) in lost.ranges.iter().flat_map(|range| queue.leased_within(range)) {
             group_timers.revoke(first, end, now);
         }
     }
@@ -195,7 +195,7 @@ impl<'a> Timers<'a> {
             Command::Renew(_) => {
                 let shared = replica.machine.lock();
                 // A later command of the same entry may have ended some.
-                let leases = shared.state.queue(group).into_iter().flat_map(|queue| queue.leased_of(range));
+                let leases = shared.state.queue(group).into_iter().flat_map(|queue| queue.leased_within(range));
                 for (first, end, lease) in leases {
                     group_timers.leases.set(first, end, now + millis(lease.owner.lease_ms));
                 }
@@ -272,7 +272,7 @@ impl GroupTimers {
             self.started.mark_started(range.first, range.first + u64::from(range.count));
         }
         for range in ranges_of(unstarted) {
-            queue.leased_of(&range).for_each(|(first, end, _)| self.started.mark_unstarted(first, end, connection));
+            queue.leased_within(&range).for_each(|(first, end, _)| self.started.mark_unstarted(first, end, connection));
         }
     }
 
@@ -287,9 +287,9 @@ impl GroupTimers {
     /// Like `revoke`, for jobs prefetched over a connection that has closed. Only workers that name their requests
     /// keep the same connection while they work.
     fn revoke_connection(&mut self, queue: &Queue, connection: u64, now: Instant) {
-        let held: Vec<_> = self.started.prefetched_over(connection).collect();
+        let held: Vec<_> = self.started.prefetched_on_connection(connection).collect();
         let leases = held.into_iter().flat_map(|(first, end)| queue.leases().within(first, end));
-        for (first, end, _) in leases.filter(|(.., lease)| lease.owner.request.common() > 0) {
+        for (first, end, _) in leases.filter(|(.., lease)| lease.owner.request.base_id() > 0) {
             self.revoke(first, end, now);
         }
     }

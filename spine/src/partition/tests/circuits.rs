@@ -9,7 +9,7 @@ use super::{
     cluster::*,
     failover::{move_leader, send},
 };
-use crate::partition::{EdgeFacts, Edges, Facts, Partition};
+use crate::partition::{EdgeSettings, Edges, Partition, PartitionSpec};
 
 const EDGE: u64 = 1;
 
@@ -18,8 +18,8 @@ fn target(topic: &str) -> Option<wire::EdgeTarget> {
 }
 
 /// An edge that turns each event into a job.
-pub fn edge() -> EdgeFacts {
-    EdgeFacts {
+pub fn edge() -> EdgeSettings {
+    EdgeSettings {
         id: EDGE,
         definition: wire::EdgeDefinition {
             revision: 1,
@@ -39,8 +39,8 @@ pub fn edge() -> EdgeFacts {
 }
 
 /// Sets the edges on all replicas of the source.
-pub fn configure(cluster: &Cluster, edges: Vec<EdgeFacts>) {
-    let facts = Facts { edges: Arc::new(Edges { next_id: EDGE + 1, edges }), ..facts(topic(EVENTS)) };
+pub fn configure(cluster: &Cluster, edges: Vec<EdgeSettings>) {
+    let facts = PartitionSpec { edges: Arc::new(Edges { next_id: EDGE + 1, edges }), ..facts(topic(EVENTS)) };
     for replica in cluster.replicas(EVENTS) {
         replica.configure(&facts);
     }
@@ -122,7 +122,7 @@ async fn a_resumed_edge_processes_the_events_written_while_it_was_paused() {
     configure(&cluster, vec![edge()]);
     send(&cluster.shared, 0).await;
     derived(&cluster, 2).await;
-    configure(&cluster, vec![EdgeFacts { is_paused: true, ..edge() }]);
+    configure(&cluster, vec![EdgeSettings { is_paused: true, ..edge() }]);
     send(&cluster.shared, 1).await;
     cursor(&cluster.leader(EVENTS).await, 2).await;
     assert_eq!(derived(&cluster, 2).await, events(0..2));

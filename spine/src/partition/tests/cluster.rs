@@ -10,8 +10,8 @@ use std::{
 };
 
 use arqon_proto::{
-    Batch, BatchBuilder, CONSUMER_TOPIC, Compression, DecodeError, GroupId, Judged, LeaseKey, NodeId, PartitionId,
-    ProducerStamp, Record, ReplicaId, SYSTEM_TENANT, TopicClass, records, wire, wire::ErrorCode,
+    Batch, BatchBuilder, BatchVerdict, CONSUMER_TOPIC, Compression, DecodeError, GroupId, LeaseKey, NodeId,
+    PartitionId, ProducerStamp, Record, ReplicaId, SYSTEM_TENANT, TopicClass, records, wire, wire::ErrorCode,
 };
 use arqon_raft::{GroupSpec, Host, HostOptions};
 use arqon_storage::{Identity, Options, Store};
@@ -20,10 +20,10 @@ use futures_util::future::{BoxFuture, select_all};
 use tokio::net::TcpListener;
 
 use crate::{
-    error::{Error, Why, error},
+    error::{Error, ErrorKind, error},
     metadata::BoundPolicies,
-    partition::{Ahead, Derived, Facts, Partition, PartitionMetrics, Services},
-    state::Before,
+    partition::{Derived, Partition, PartitionMetrics, PartitionSpec, ReadAhead, Services},
+    state::Predecessor,
 };
 
 pub const JOBS: &str = "a.jobs";
@@ -42,7 +42,7 @@ pub struct Shared {
     pub clock_uncertainty_ms: AtomicU64,
     /// Number of upcoming routed writes that succeed but report an unknown outcome, as if the response were lost.
     pub lost_response_count: AtomicU64,
-    pub ahead: Ahead,
+    pub read_ahead: ReadAhead,
     /// Whether disks are nearly full.
     pub is_disk_low: AtomicBool,
     /// Whether clocks are wrong.
@@ -107,11 +107,11 @@ impl Services for Shared {
         Box::pin(async move {
             let leader = replicas.iter().find(|(_, partition)| partition.replica().leading_term().is_some());
             let Some((_, leader)) = leader else {
-                return Err(error(Why::NotLeader(None), ""));
+                return Err(error(ErrorKind::NotLeader(None), ""));
             };
             let produced = leader.produce(request, batch).await;
             if is_lost {
-                return Err(error(Why::UnknownOutcome, ""));
+                return Err(error(ErrorKind::UnknownOutcome, ""));
             }
             produced
         })
@@ -126,14 +126,14 @@ impl Services for Shared {
         tenant: String,
         target: wire::EdgeTarget,
         partition: u32,
-        before: Before,
+        before: Predecessor,
         batch: Batch,
     ) -> BoxFuture<'static, Result<Derived, Error>> {
         assert_eq!((&tenant[..], partition), (TENANT, 0));
         let replicas = self.partitions.lock().unwrap()[&target.topic].clone();
         Box::pin(async move {
             let leader = replicas.iter().find(|(_, partition)| partition.replica().leading_term().is_some());
-            let not_leader = || error(Why::NotLeader(None), "");
+            let not_leader = || error(ErrorKind::NotLeader(None), "");
             leader.ok_or_else(not_leader)?.1.derive(before, batch).await
         })
     }
@@ -147,20 +147,20 @@ impl Services for Shared {
         self.now_ms.load(Ordering::Relaxed)
     }
 
-    fn ahead(&self) -> &Ahead {
-        &self.ahead
+    fn read_ahead(&self) -> &ReadAhead {
+        &self.read_ahead
     }
 
-    fn storage_refusal(&self, nodes: &[NodeId]) -> Option<String> {
+    fn storage_rejection(&self, nodes: &[NodeId]) -> Option<String> {
         assert!(!nodes.is_empty(), "a leader knows its voters");
         self.is_disk_low.load(Ordering::Relaxed).then(|| "the disk is nearly full".to_owned())
     }
 
-    fn is_topic_gone(&self, _tenant: &str, topic: &str, _topic_id: &[u8]) -> bool {
+    fn is_topic_deleted(&self, _tenant: &str, topic: &str, _topic_id: &[u8]) -> bool {
         !self.partitions.lock().unwrap().contains_key(topic)
     }
 
-    fn tell_replay(
+    fn report_replay_progress(
         &self,
         _replay: Arc<wire::ReplayState>,
         part: wire::ReplayPart,
@@ -182,7 +182,7 @@ impl Services for Shared {
             leader.map(|(_, leader)| leader.full_status().artifacts_ms)
         };
         let reported: Option<Vec<u64>> = [JOBS, RESULTS, DEAD].into_iter().map(first_ms).collect();
-        let no_leader = || error(Why::Overloaded, "");
+        let no_leader = || error(ErrorKind::Overloaded, "");
         let first_ms =
             reported.ok_or_else(no_leader).map(|reported| reported.into_iter().filter(|time_ms| *time_ms > 0).min());
         Box::pin(async { first_ms })
@@ -192,16 +192,16 @@ impl Services for Shared {
         None
     }
 
-    fn judge(
+    fn evaluate(
         &self,
         _policy: Arc<wire::PolicyState>,
         _topic: Arc<wire::TopicConfig>,
         _batch: Batch,
-    ) -> BoxFuture<'static, Judged> {
+    ) -> BoxFuture<'static, BatchVerdict> {
         unreachable!("there are no policies")
     }
 
-    fn watch(
+    fn evaluate_shadow(
         &self,
         _policy: Arc<wire::PolicyState>,
         _topic: Arc<wire::TopicConfig>,
@@ -210,9 +210,9 @@ impl Services for Shared {
     ) {
     }
 
-    fn tell_verdicts(&self, _tenant: &str, _verdicts: Vec<wire::Verdicts>) {}
+    fn record_verdicts(&self, _tenant: &str, _verdicts: Vec<wire::Verdicts>) {}
 
-    fn clock_is_sound(&self) -> bool {
+    fn is_clock_trusted(&self) -> bool {
         !self.is_clock_wrong.load(Ordering::Relaxed)
     }
 }
@@ -235,7 +235,7 @@ impl Cluster {
             now_ms: AtomicU64::new(1_000_000),
             clock_uncertainty_ms: AtomicU64::new(0),
             lost_response_count: AtomicU64::new(0),
-            ahead: Ahead::start(true).unwrap(),
+            read_ahead: ReadAhead::start(true).unwrap(),
             is_disk_low: AtomicBool::new(false),
             is_clock_wrong: AtomicBool::new(false),
             closed_edges: Mutex::default(),
@@ -308,8 +308,8 @@ impl Cluster {
 }
 
 /// The metadata of a topic with one partition.
-pub fn facts(topic: wire::TopicConfig) -> Facts {
-    Facts {
+pub fn facts(topic: wire::TopicConfig) -> PartitionSpec {
+    PartitionSpec {
         topic: Arc::new(topic),
         topic_id: Bytes::from_static(b"0123456789abcdef"),
         partition_count: 1,

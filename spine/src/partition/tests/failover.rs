@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{
-    NodeId, RequestName, Resender, wire,
+    NodeId, RetryLayer, WorkRequestId, wire,
     wire::{ErrorCode, list_offsets::At},
 };
 use tokio::time::{sleep, timeout};
@@ -119,12 +119,13 @@ async fn a_new_leader_redelivers_the_jobs_of_a_lost_response() {
     let cluster = Cluster::start(3).await;
     let jobs = cluster.leader(JOBS).await;
     put_jobs(&jobs, 2).await;
-    let name = RequestName::new(u64::MAX);
-    let asked = |name: RequestName| wire::Work { request: name.0, ..work(1, 20_000) };
+    let name = WorkRequestId::new(u64::MAX);
+    let asked = |name: WorkRequestId| wire::Work { request: name.0, ..work(1, 20_000) };
     let (lost, _) = jobs.work(asked(name), None).await.unwrap();
     let others = take(&jobs, 1).await;
     let next = move_leader(&cluster, JOBS).await;
-    let again = timeout(TIMEOUT, next.work(asked(name.again(Resender::ToNode)), None)).await.unwrap().unwrap().0.leases;
+    let again =
+        timeout(TIMEOUT, next.work(asked(name.next_retry(RetryLayer::ToNode)), None)).await.unwrap().unwrap().0.leases;
     assert_eq!((again[0].offset, again[0].attempt, again[0].begun), (lost.leases[0].offset, 2, 1));
     assert_eq!(next.ack(ack(&lost.leases)).await.unwrap().lost.len(), 1);
     assert!(next.ack(ack(&others)).await.unwrap().lost.is_empty());

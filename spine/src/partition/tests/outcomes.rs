@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     error::Error,
-    partition::{Edges, Facts, Partition},
+    partition::{Edges, Partition, PartitionSpec},
 };
 
 /// Publishes a job and writes its result as a client does.
@@ -72,7 +72,7 @@ async fn a_client_can_state_only_succeeded_or_failed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outcomes_are_not_stored_before_the_upgrade_is_finished() {
     let cluster = Cluster::start(1).await;
-    cluster.leader(RESULTS).await.configure(&Facts { format: FORMAT_OUTCOMES - 1, ..facts(topic(RESULTS)) });
+    cluster.leader(RESULTS).await.configure(&PartitionSpec { format: FORMAT_OUTCOMES - 1, ..facts(topic(RESULTS)) });
     answer(&cluster, "result", &[2]).await.unwrap();
     assert_eq!(stamped(&cluster).await, [(0, Outcome::Unspecified)]);
 }
@@ -110,7 +110,7 @@ async fn a_circuit_passes_exactly_the_results_that_succeeded() {
     let mut edge = edge();
     edge.definition.target = Some(wire::EdgeTarget { topic: EVENTS.into(), partition_count: 1, ..Default::default() });
     let edges = Arc::new(Edges { next_id: edge.id + 1, edges: vec![edge] });
-    cluster.leader(RESULTS).await.configure(&Facts { edges, ..facts(topic(RESULTS)) });
+    cluster.leader(RESULTS).await.configure(&PartitionSpec { edges, ..facts(topic(RESULTS)) });
 
     let events = cluster.leader(EVENTS).await;
     wait_for_records(&events, 3).await;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use arqon_proto::{
-    Batch, BatchBuilder, Compression, DecodeError, Record, RequestName, Resender, decode_stamps, limits, records,
+    Batch, BatchBuilder, Compression, DecodeError, Record, RetryLayer, WorkRequestId, decode_stamps, limits, records,
     wire::{self, ErrorCode, Lease, LeaseRef},
 };
 use tokio::time::{Instant, timeout};
@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 use super::cluster::*;
 use crate::{
     error::Error,
-    operators::{Gone, OperatorKey},
+    operators::{DeadInstance, OperatorKey},
     partition::{Operator, Partition},
 };
 
@@ -22,7 +22,7 @@ impl Partition {
         request: wire::Work,
         operator: Option<Operator>,
     ) -> Result<(wire::Leased, Vec<Batch>), Error> {
-        let (leased, batches, receipt) = self.hand_out(request, operator).await?;
+        let (leased, batches, receipt) = self.lease_jobs(request, operator).await?;
         receipt.confirm();
         Ok((leased, batches))
     }
@@ -73,9 +73,9 @@ pub async fn result_of(results: &Partition, lease: &Lease) -> Result<wire::Produ
 }
 
 /// The expiry of an operator's only instance.
-pub fn gone(operator_id: &str) -> Gone {
+pub fn gone(operator_id: &str) -> DeadInstance {
     let (operator_id, instance) = (operator_id.to_owned(), String::new());
-    Gone { key: OperatorKey { tenant: TENANT.into(), operator_id, instance }, others: Vec::new() }
+    DeadInstance { key: OperatorKey { tenant: TENANT.into(), operator_id, instance }, others: Vec::new() }
 }
 
 fn offsets(leases: &[Lease]) -> Vec<(u64, u32)> {
@@ -307,31 +307,31 @@ async fn jobs_that_never_reached_their_worker_are_redelivered_immediately() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put_jobs(&jobs, 3).await;
-    let named = |name: RequestName| wire::Work { request: name.0, ..work(3, 20_000) };
+    let named = |name: WorkRequestId| wire::Work { request: name.0, ..work(3, 20_000) };
     let take = async |request| timeout(TIMEOUT, jobs.work(request, None)).await.unwrap().unwrap().0.leases;
     let summary = |leases: &[Lease]| leases.iter().map(|lease| (lease.attempt, lease.begun)).collect::<Vec<_>>();
 
     // The connection ended before the answer was sent.
-    drop(timeout(TIMEOUT, jobs.hand_out(work(3, 20_000), None)).await.unwrap().unwrap());
-    let first = RequestName::new(1);
+    drop(timeout(TIMEOUT, jobs.lease_jobs(work(3, 20_000), None)).await.unwrap().unwrap());
+    let first = WorkRequestId::new(1);
     let lost = take(named(first)).await;
     assert_eq!(summary(&lost), [(2, 1); 3]);
 
     // The connection closed while the response was in transit.
-    let again = first.again(Resender::ToNode);
+    let again = first.next_retry(RetryLayer::ToNode);
     let held = take(named(again)).await;
     assert_eq!(summary(&held), [(3, 1); 3]);
     assert_eq!(jobs.ack(ack(&lost)).await.unwrap().lost.len(), 3, "no job has two leases");
     // Neither another worker's resent request nor a delayed one revokes these leases.
-    for other in [RequestName::new(1 << 40).again(Resender::Worker), first.again(Resender::ToNode)] {
+    for other in [WorkRequestId::new(1 << 40).next_retry(RetryLayer::Worker), first.next_retry(RetryLayer::ToNode)] {
         assert!(jobs.work(wire::Work { wait_ms: 0, ..named(other) }, None).await.unwrap().0.leases.is_empty());
     }
     assert!(jobs.ack(ack(&held[..1])).await.unwrap().lost.is_empty());
 
     // The worker abandons the request.
-    let release = wire::Work { jobs_max: 0, ..named(first.last(Resender::ToNode)) };
+    let release = wire::Work { jobs_max: 0, ..named(first.max_retry_id(RetryLayer::ToNode)) };
     assert!(take(release).await.is_empty());
-    let held = take(named(RequestName::new(2 << 40))).await;
+    let held = take(named(WorkRequestId::new(2 << 40))).await;
     assert_eq!(summary(&held), [(4, 1); 2]);
 
     // One job has started. The other is only prefetched when the worker's connection closes.
@@ -351,11 +351,11 @@ async fn a_draining_node_stops_granting_and_rejects_waiting_workers() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put_jobs(&jobs, 1).await;
-    let undelivered = timeout(TIMEOUT, jobs.hand_out(work(1, 20_000), None)).await.unwrap().unwrap();
+    let undelivered = timeout(TIMEOUT, jobs.lease_jobs(work(1, 20_000), None)).await.unwrap().unwrap();
     let mut waiting = Box::pin(jobs.work(work(1, 30_000), None));
     assert!(futures_util::poll!(&mut waiting).is_pending());
     drop(undelivered);
-    timeout(TIMEOUT, jobs.withhold_jobs()).await.unwrap();
+    timeout(TIMEOUT, jobs.stop_leasing()).await.unwrap();
     let failure = timeout(TIMEOUT, waiting).await.unwrap().unwrap_err();
     assert_eq!((failure.code(), failure.to_wire().leader_address.as_str()), (ErrorCode::NotLeader, ""));
     assert_eq!(code(jobs.work(work(1, 0), None).await), ErrorCode::NotLeader);

@@ -14,7 +14,7 @@ use super::{
     queue::{ack, nack, put_jobs, result_of, work},
     retention::fill,
 };
-use crate::partition::{Facts, Operator, Partition, Replays, TrimBefore};
+use crate::partition::{Operator, Partition, PartitionSpec, Replays, TrimBefore};
 
 fn replay(first: u64, end: u64, change: impl FnOnce(&mut wire::ReplaySpec)) -> Arc<ReplayState> {
     let mut spec = wire::ReplaySpec {
@@ -31,11 +31,11 @@ fn replay(first: u64, end: u64, change: impl FnOnce(&mut wire::ReplaySpec)) -> A
     Arc::new(ReplayState { number: 7, spec: Some(spec), ..Default::default() })
 }
 
-fn with(replays: Replays) -> Facts {
-    Facts { replays: Arc::new(replays), ..facts(topic(JOBS)) }
+fn with(replays: Replays) -> PartitionSpec {
+    PartitionSpec { replays: Arc::new(replays), ..facts(topic(JOBS)) }
 }
 
-fn running(replay: Arc<ReplayState>) -> Facts {
+fn running(replay: Arc<ReplayState>) -> PartitionSpec {
     with(Replays { next_number: 100, running: vec![replay], promotions: Vec::new() })
 }
 

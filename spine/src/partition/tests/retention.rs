@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     error::Error,
-    partition::{Facts, Partition, TrimBefore},
+    partition::{Partition, PartitionSpec, TrimBefore},
 };
 
 /// Writes `count` incompressible records of 100 kB, to fill segments.
@@ -141,7 +141,7 @@ async fn unworked_jobs_block_size_retention() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     let by_age = wire::TopicConfig { retention_ms: 3_600_000, ..topic(JOBS) };
-    let keeping = Facts { keeps_unworked: true, ..facts(by_age) };
+    let keeping = PartitionSpec { keeps_unworked: true, ..facts(by_age) };
     jobs.configure(&keeping);
     let mut written = 0;
     let failure = loop {
@@ -177,7 +177,7 @@ async fn unworked_jobs_block_size_retention() {
     let end = jobs.status().committed;
     assert!(jobs.trim(TrimBefore::Offset(Offset(end)), false).await.unwrap().0 > start);
     assert_eq!(jobs.full_status().dropped_unworked, start, "an explicit trim is not counted");
-    jobs.configure(&Facts { keeps_unworked: false, ..keeping });
+    jobs.configure(&PartitionSpec { keeps_unworked: false, ..keeping });
     fill(&jobs, JOBS, 30).await;
 }
 

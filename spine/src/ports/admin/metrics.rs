@@ -24,7 +24,7 @@ use crate::{
     cluster::Health,
     config::certificates::Certificates,
     operators::Operators,
-    panics::contained_now,
+    panics::catch_panic_sync,
     partition::PartitionMetrics,
     ports::client::metrics::Metrics,
     routing::{Router, halted::halted_partitions},
@@ -70,7 +70,7 @@ impl fmt::Debug for MetricSources {
 
 impl Collector for MetricSources {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
-        let mut out = Out(encoder);
+        let mut out = MetricWriter(encoder);
         out.storage(self)?;
         out.partitions(&self.partitions)?;
         out.positions(self)?;
@@ -87,9 +87,10 @@ const BUCKET_POWERS: RangeInclusive<u32> = 4..=26;
 
 type PartitionLabels = [(&'static str, String); 3];
 
-struct Out<'a>(DescriptorEncoder<'a>);
+/// Writes metrics to the Prometheus encoder.
+struct MetricWriter<'a>(DescriptorEncoder<'a>);
 
-impl Out<'_> {
+impl MetricWriter<'_> {
     fn counter(&mut self, name: &str, help: &str, value: &AtomicU64) -> fmt::Result {
         let counter = ConstCounter::new(value.load(Ordering::Relaxed));
         counter.encode(self.0.encode_descriptor(name, help, None, MetricType::Counter)?)
@@ -166,9 +167,10 @@ impl Out<'_> {
             "Free disk space below which new records are rejected",
             size(space.reserve_size),
         )?;
+        let help = "Expiry time of this node's TLS certificate, in Unix seconds; no value without TLS";
+        let expiry = self.0.encode_descriptor("certificate_expiry_timestamp_seconds", help, None, MetricType::Gauge)?;
         if let Some(expires_at) = node.certificates.as_ref().and_then(|certificates| certificates.expires_at()) {
-            let help = "Expiry time of this node's TLS certificate, in Unix seconds";
-            self.gauge("certificate_expiry_timestamp_seconds", help, size(expires_at))?;
+            ConstGauge::new(size(expires_at)).encode(expiry)?;
         }
         self.gauge(
             "token_keys_lacking",
@@ -259,7 +261,7 @@ impl Out<'_> {
                     ("topic", topic.name.clone()),
                     ("partition", partition.partition().to_string()),
                 ];
-                Some((labels, contained_now(|| Ok(partition.status())).ok()?))
+                Some((labels, catch_panic_sync(|| Ok(partition.status())).ok()?))
             })
             .collect();
         type Read = fn(&wire::PartitionStatus) -> u64;

@@ -1,4 +1,6 @@
 //! Maps each request frame that needs no flow control to its operation in `api/`.
+//!
+//! `Produce`, `Fetch`, `Work` and `DescribeTopic` are handled in `requests.rs` and never get here.
 
 use arqon_proto::{Need, wire};
 use wire::frame::Body;
@@ -36,6 +38,7 @@ pub(super) async fn dispatch(
         Body::ReportVerdicts(request) => api.policies.report_verdicts(session, request).map(Body::VerdictsTaken),
         Body::WatchIdentity(request) => api.tokens.watch_identity(session, request).await.map(Body::Identity),
         other => {
+            // Authorize before rejecting, so that a client without the permission learns nothing more.
             if let Some(need) = Need::of(&other) {
                 authorize(session, &need)?;
             }

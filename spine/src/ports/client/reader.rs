@@ -60,6 +60,7 @@ pub(super) struct Received {
     pub memory: Option<OwnedSemaphorePermit>,
 }
 
+/// Reads frames from one connection, within the memory budget.
 pub(super) struct FrameReader {
     stream: Reader,
     buffer: FrameBuffer,

@@ -19,8 +19,8 @@ use super::{
 };
 use crate::{
     api::{Credentials, WorkerConnection},
-    error::{Error, Why, error, invalid},
-    panics::{contained, contained_now},
+    error::{Error, ErrorKind, error, invalid},
+    panics::{catch_panic, catch_panic_sync},
     partition::{Partition, Receipt},
 };
 
@@ -36,6 +36,7 @@ const DECODED_FACTOR: usize = 8;
 
 type Response = Result<Reply, Error>;
 
+/// A successful response, before it is queued for the writer.
 struct Reply {
     body: Body,
     batches: Vec<Batch>,
@@ -62,6 +63,7 @@ pub(super) struct Requests {
     shared: Arc<Shared>,
 }
 
+/// Session state that all of its in-flight requests share.
 struct Shared {
     port: Arc<ClientPort>,
     credentials: Credentials,
@@ -195,7 +197,7 @@ impl Requests {
         let (shared, is_work) = (shared.clone(), matches!(request, Body::Work(_)));
         tokio::spawn(async move {
             let responding = async {
-                let response = contained(shared.handle(request)).await;
+                let response = catch_panic(shared.handle(request)).await;
                 drop(received);
                 Box::pin(shared.respond(ticket, response)).await;
             };
@@ -255,7 +257,7 @@ impl Shared {
         let (records, session) = (&self.port.api.records, self.credentials.session());
         if body.is_empty() && !request.producer_id.is_empty() {
             let opened =
-                contained_now(|| records.open_producer(&session, &request)).map(Body::Produced).map(Reply::plain);
+                catch_panic_sync(|| records.open_producer(&session, &request)).map(Body::Produced).map(Reply::plain);
             return self.respond(ticket, opened).await;
         }
         self.port.metrics.received_size.inc_by(body.len() as u64);
@@ -263,11 +265,11 @@ impl Shared {
             // Only a Shield is trusted to have evaluated policies.
             request.judged_by.clear();
         }
-        match contained_now(|| records.produce(&session, request, body)) {
+        match catch_panic_sync(|| records.produce(&session, request, body)) {
             Ok(submitted) => {
                 tokio::spawn(async move {
                     let response =
-                        contained(submitted.outcome()).await.map(|produced| Reply::plain(Body::Produced(produced)));
+                        catch_panic(submitted.outcome()).await.map(|produced| Reply::plain(Body::Produced(produced)));
                     drop(received);
                     // Tens of thousands of these futures may be pending, so box the response step to keep them small.
                     Box::pin(self.respond(ticket, response)).await;
@@ -312,7 +314,7 @@ impl Shared {
                 return Box::pin(self.reply_with_quota(&lock, &partition, &request, fetched, batches)).await;
             }
         }
-        let (fetched, batches) = partition.fetch(self.sized(&request)).await?;
+        let (fetched, batches) = partition.fetch(self.with_capped_size(&request)).await?;
         if batches.is_empty() {
             return Ok(Reply::plain(Body::Fetched(fetched)));
         }
@@ -330,12 +332,12 @@ impl Shared {
         partition: &Partition,
         request: &wire::Fetch,
     ) -> Result<(wire::Fetched, Vec<Batch>), Error> {
-        let now = wire::Fetch { wait_ms: 0, ..self.sized(request) };
+        let now = wire::Fetch { wait_ms: 0, ..self.with_capped_size(request) };
         Box::pin(partition.fetch(now)).await
     }
 
     // Caps the fetch size at the memory likely to be available.
-    fn sized(&self, request: &wire::Fetch) -> wire::Fetch {
+    fn with_capped_size(&self, request: &wire::Fetch) -> wire::Fetch {
         let size = match request.bytes_max as usize {
             0 => limits::FETCH_SIZE_MAX,
             size => size,
@@ -359,8 +361,8 @@ impl Shared {
         }
         drop(batches);
         let quota = self.acquire_quota(lock, size, memory_size).await;
-        let again = wire::Fetch { wait_ms: 0, bytes_max: size as u32, ..request.clone() };
-        let (fetched, batches) = partition.fetch(again).await?;
+        let refetch = wire::Fetch { wait_ms: 0, bytes_max: size as u32, ..request.clone() };
+        let (fetched, batches) = partition.fetch(refetch).await?;
         Ok(Reply { body: Body::Fetched(fetched), batches, quota: Some(quota), receipt: None })
     }
 
@@ -373,7 +375,7 @@ impl Shared {
         let (partition, operator) = self.port.api.jobs.admit_worker(&session, &request)?;
         // A client that does not read gets no more jobs.
         drop(self.share.lock_responses().await);
-        let (leased, batches, receipt) = partition.hand_out(request, operator).await?;
+        let (leased, batches, receipt) = partition.lease_jobs(request, operator).await?;
         Ok(Reply { body: Body::Leased(leased), batches, quota: None, receipt: Some(receipt) })
     }
 
@@ -413,7 +415,7 @@ impl Shared {
         let head = match encode_frame_of(self.client, &frame, size) {
             Ok(head) => head,
             Err(cause) => {
-                let error = error(Why::Internal, format!("the response does not fit in a frame: {cause}"));
+                let error = error(ErrorKind::Internal, format!("the response does not fit in a frame: {cause}"));
                 return self.send_small(ticket.request_id, Body::Error(error.into())).await;
             }
         };
@@ -439,7 +441,7 @@ impl Shared {
 
 /// OVERLOADED, with a short retry delay.
 pub(super) fn overloaded(message: impl std::fmt::Display) -> Error {
-    error(Why::Overloaded, message).retry_after(RETRY_AFTER_MS)
+    error(ErrorKind::Overloaded, message).retry_after(RETRY_AFTER_MS)
 }
 
 fn size_of(batches: &[Batch]) -> usize {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use arqon_proto::limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+/// Limits the number of connections, with separate pools for clients and Shields.
 pub(super) struct Slots {
     clients: Arc<Semaphore>,
     shields: Arc<Semaphore>,

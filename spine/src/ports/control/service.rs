@@ -50,6 +50,7 @@ fn status(error: impl Into<wire::Error>) -> Status {
     status
 }
 
+/// The gRPC service of the control port.
 pub(super) struct Control {
     pub api: Arc<Api>,
     pub identity: Arc<Identity>,

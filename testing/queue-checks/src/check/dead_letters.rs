@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Broken;
+use super::Violation;
 use crate::{Fact, history::History};
 
-pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
+pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
     let mut jobs = BTreeMap::<_, Vec<u64>>::new();
     for ((partition, first), job) in &history.jobs {
         if let Some(letter) = job.letter {
@@ -15,7 +15,7 @@ pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
     let twice = jobs.iter().filter(|(_, jobs)| jobs.len() > 1);
     let mut violations: Vec<_> = twice
         .map(|(letter, jobs)| {
-            Broken::new("letter-twice", *letter, format!("the dead letter became the jobs at {jobs:?}"))
+            Violation::new("letter-twice", *letter, format!("the dead letter became the jobs at {jobs:?}"))
         })
         .collect();
     let (mut tried, mut dropped) = (BTreeSet::new(), BTreeSet::new());
@@ -28,19 +28,19 @@ pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
         }
     }
     let forgotten = tried.difference(&dropped).filter(|letter| !jobs.contains_key(letter));
-    violations.extend(forgotten.map(|letter| Broken::new("letter-forgotten", *letter, "the retry created no job")));
+    violations.extend(forgotten.map(|letter| Violation::new("letter-forgotten", *letter, "the retry created no job")));
     violations
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::tests::*;
-    use crate::{Event, Fact, Outcome, Wish};
+    use crate::{Event, Fact, JobOptions, Outcome};
 
     #[test]
     fn a_retried_dead_letter_becomes_one_job() {
         let with = |job_refs: &[u64]| {
-            let mut events = published(1, 0, Wish::default());
+            let mut events = published(1, 0, JobOptions::default());
             events.push(result(0, Outcome::Dead));
             events.push(at(5, 9, Fact::Handles { letters: vec![3], retry: true }));
             events.push(at(6, 9, Fact::Handled { letters: vec![3], retry: true }));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Broken;
+use super::Violation;
 use crate::{
     Outcome,
     client::ATTEMPT_COUNT_MAX,
@@ -17,7 +17,7 @@ fn done_ns(job: &Job, tries: u32) -> u64 {
     end_times.into_iter().flatten().min().unwrap_or(u64::MAX)
 }
 
-pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
+pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
     let mut tries = BTreeMap::<JobRef, u32>::new();
     for delivery in history.deliveries.iter().filter(|delivery| delivery.replay.is_empty()) {
         let most = tries.entry(delivery.job_ref).or_default();
@@ -26,9 +26,9 @@ pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
     let mut by_key = BTreeMap::<(u32, &str), Vec<(u64, u64)>>::new();
     for ((partition, _), job) in history.jobs.iter().filter(|(_, job)| !job.is_duplicate()) {
         // A delayed job joins its key's order only when it falls due.
-        let Some((key, last)) = job.wish.key.as_deref().zip(job.offsets.last().copied()) else { continue };
-        let is_queued =
-            job.wish.delay_ms == 0 || history.deliveries.iter().any(|delivery| delivery.job_ref == (*partition, last));
+        let Some((key, last)) = job.options.key.as_deref().zip(job.offsets.last().copied()) else { continue };
+        let is_queued = job.options.delay_ms == 0
+            || history.deliveries.iter().any(|delivery| delivery.job_ref == (*partition, last));
         if is_queued {
             by_key
                 .entry((*partition, key))
@@ -57,7 +57,7 @@ pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
             delivery.attempt,
             if done_ns == u64::MAX { "never done".to_owned() } else { format!("done at {done_ns} ns at the earliest") }
         );
-        Some(Broken::new("key-order", delivery.job_ref, what))
+        Some(Violation::new("key-order", delivery.job_ref, what))
     });
     early.collect()
 }
@@ -65,12 +65,12 @@ pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
 #[cfg(test)]
 mod tests {
     use super::super::tests::*;
-    use crate::{Outcome, Wish};
+    use crate::{JobOptions, Outcome};
 
     #[test]
     fn the_next_job_of_a_key_waits() {
         let with = |second, other_key: &str| {
-            let of = |key: &str| Wish { key: Some(key.into()), ..Wish::default() };
+            let of = |key: &str| JobOptions { key: Some(key.into()), ..JobOptions::default() };
             let jobs = published(1, 0, of("a")).into_iter().chain(published(1, 1, of(other_key)));
             let work = taken(2, 5, 0).into_iter().chain([settled(6, 5, 0)]).chain(taken(second, 6, 1));
             violations(jobs.chain(work).chain([settled(9, 6, 1), result(0, Outcome::Done), result(1, Outcome::Done)]))

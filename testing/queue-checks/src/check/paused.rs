@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::Broken;
+use super::Violation;
 use crate::{Fact, history::History};
 
 /// Returns the intervals, in ns, during which the partition's queue was certainly paused.
@@ -29,7 +29,7 @@ fn pauses(history: &History<'_>, partition: u32) -> Vec<(u64, u64)> {
     out
 }
 
-pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
+pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut known = HashMap::new();
     for delivery in history.deliveries.iter().filter(|delivery| delivery.replay.is_empty()) {
@@ -42,7 +42,7 @@ pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
                  {since} to {until} ns",
                 delivery.client, delivery.asked_ns, delivery.at_ns
             );
-            violations.push(Broken::new("leased-while-paused", delivery.job_ref, what));
+            violations.push(Violation::new("leased-while-paused", delivery.job_ref, what));
         }
     }
     violations
@@ -51,12 +51,12 @@ pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
 #[cfg(test)]
 mod tests {
     use super::super::tests::*;
-    use crate::{Fact, Outcome, Wish};
+    use crate::{Fact, JobOptions, Outcome};
 
     #[test]
     fn a_paused_queue_grants_no_leases() {
         let with = |second, is_answered: bool| {
-            let mut events = published(1, 0, Wish::default());
+            let mut events = published(1, 0, JobOptions::default());
             events.push(at(2, 9, Fact::Pauses { paused: false }));
             events.extend(is_answered.then(|| at(3, 9, Fact::Paused { paused: false })));
             events.extend([at(4, 9, Fact::Pauses { paused: true }), at(5, 9, Fact::Paused { paused: true })]);

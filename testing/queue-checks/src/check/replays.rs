@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Broken;
+use super::Violation;
 use crate::{Fact, history::History};
 
 /// The operator version that replays target. Live workers run version 1.
 pub(crate) const REPLAYED_VERSION: u32 = 2;
 
-pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
+pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
     let (mut ranges, mut ended) = (BTreeMap::new(), BTreeSet::new());
     for event in history.events {
         match &event.fact {
@@ -34,14 +34,14 @@ pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
         if !is_right {
             let of = if is_live { "the live queue" } else { delivery.replay };
             let what = format!("client {} of version {} leased the job from {of}", delivery.client, delivery.version);
-            violations.push(Broken::new("replay-strayed", delivery.job_ref, what));
+            violations.push(Violation::new("replay-strayed", delivery.job_ref, what));
         }
     }
     for (job_ref, job) in &history.jobs {
         for result in &job.results {
             let is_live = result.replay.is_empty();
             if is_live != result.topic_is_live || !(is_live || is_in(&result.replay, *job_ref)) {
-                violations.push(Broken::new(
+                violations.push(Violation::new(
                     "replay-strayed",
                     *job_ref,
                     format!("{result:?} is in the wrong topic or outside the replay's range"),
@@ -51,7 +51,7 @@ pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
     }
     for ((replay, partition), range) in &ranges {
         if !ended.contains(replay) {
-            violations.push(Broken::new(
+            violations.push(Violation::new(
                 "replay-endless",
                 (*partition, range.start),
                 format!("{replay} did not finish"),
@@ -62,12 +62,12 @@ pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
         for (job_ref, job) in jobs.filter(|(_, job)| !job.is_duplicate()) {
             match job.results.iter().filter(|result| result.replay == *replay).count() {
                 1 => {}
-                0 => violations.push(Broken::new(
+                0 => violations.push(Violation::new(
                     "replay-left-out",
                     *job_ref,
                     format!("{replay} has no result for the job"),
                 )),
-                count => violations.push(Broken::new(
+                count => violations.push(Violation::new(
                     "replay-twice",
                     *job_ref,
                     format!("{replay} has {count} results for the job"),
@@ -81,7 +81,7 @@ pub(super) fn check(history: &History<'_>) -> Vec<Broken> {
 #[cfg(test)]
 mod tests {
     use super::super::tests::*;
-    use crate::{Event, Fact, Outcome, Wish};
+    use crate::{Event, Fact, JobOptions, Outcome};
 
     fn replayed(first: u64, topic_is_live: bool) -> Event {
         let (job, replay) = (Some(100 + first), "again@7".to_owned());
@@ -90,7 +90,7 @@ mod tests {
 
     fn with(more: Vec<Event>) -> Vec<&'static str> {
         let live = [result(0, Outcome::Done), result(1, Outcome::Done), result(2, Outcome::Done)];
-        let jobs = (0..3).flat_map(|offset| published(1, offset, Wish::default())).chain(live);
+        let jobs = (0..3).flat_map(|offset| published(1, offset, JobOptions::default())).chain(live);
         let replay = "again@7".to_owned();
         violations(jobs.chain([at(5, 9, Fact::Replays { replay, first: 0, end: 2 })]).chain(more))
     }

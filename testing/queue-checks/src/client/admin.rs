@@ -19,7 +19,7 @@ pub(super) async fn pause(shared: Arc<Shared>, mut random: StdRng) {
     let client = shared.new_client();
     // An empty name means all groups.
     let group = if random.random() { GROUP } else { "" };
-    while !shared.ending.is_set() {
+    while !shared.stop_flag.is_set() {
         shared.pause(&mut random, 2_000..9_000).await;
         for paused in [true, false] {
             while !set(&shared, &mut random, client, group, paused).await {
@@ -48,7 +48,7 @@ async fn set(shared: &Shared, random: &mut StdRng, client: u64, group: &str, pau
 /// Retries or drops dead letters until submission stops.
 pub(super) async fn retry_dead_letters(shared: Arc<Shared>, mut random: StdRng) {
     let client = shared.new_client();
-    while !shared.ending.is_set() {
+    while !shared.stop_flag.is_set() {
         shared.pause(&mut random, 500..4_000).await;
         let request = wire::ListDeadLettersRequest { topic: shared.jobs.clone() };
         let listed = shared
@@ -63,7 +63,7 @@ pub(super) async fn retry_dead_letters(shared: Arc<Shared>, mut random: StdRng) 
             // Repeat the request after a failure, and sometimes after a success to test idempotence.
             for _ in 0..random.random_range(1..=2) {
                 while !handle(&shared, &mut random, (client, known.partition), &letters, retry).await
-                    && !shared.ending.is_set()
+                    && !shared.stop_flag.is_set()
                 {
                     sleep(RETRY_DELAY).await;
                 }

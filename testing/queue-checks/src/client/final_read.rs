@@ -92,7 +92,7 @@ impl Reader {
 pub(super) async fn close(shared: &Arc<Shared>) {
     let Some(connection) = shared.connect() else { return };
     let client = shared.new_client();
-    let mut deadline = ProgressDeadline::new(shared.setup.patience);
+    let mut deadline = ProgressDeadline::new(shared.setup.timeout);
     let mut topics = vec![shared.jobs.clone(), shared.results.clone()];
     topics.extend(shared.has_replays.load(Relaxed).then(|| format!("{}.replays.results", shared.setup.name)));
     let mut all: Vec<Vec<Reader>> = (0..shared.setup.partitions)

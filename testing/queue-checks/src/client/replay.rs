@@ -62,7 +62,7 @@ pub(super) async fn replay(shared: Arc<Shared>, mut random: StdRng) {
     let client = shared.new_client();
     for number in 1.. {
         shared.pause(&mut random, 2_000..8_000).await;
-        if number > 1 && shared.ending.is_set() {
+        if number > 1 && shared.stop_flag.is_set() {
             return;
         }
         let name = format!("again-{number}");
@@ -87,8 +87,8 @@ pub(super) async fn replay(shared: Arc<Shared>, mut random: StdRng) {
                     .for_each(|partition| shared.note(client, partition, Fact::ReplayEnds { replay: id.clone() }));
                 break;
             }
-            if shared.ending.is_set() {
-                let deadline = deadline.get_or_insert_with(|| ProgressDeadline::new(shared.setup.patience));
+            if shared.stop_flag.is_set() {
+                let deadline = deadline.get_or_insert_with(|| ProgressDeadline::new(shared.setup.timeout));
                 deadline.observe(progress);
                 if deadline.is_expired() {
                     return;
@@ -114,7 +114,7 @@ async fn start(shared: &Shared, random: &mut StdRng, name: &str) -> Option<wire:
         version: REPLAYED_VERSION.to_string(),
         ..Default::default()
     };
-    let deadline = Instant::now() + shared.setup.patience;
+    let deadline = Instant::now() + shared.setup.timeout;
     loop {
         let request = wire::StartReplayRequest { spec: Some(spec.clone()), ..Default::default() };
         let started =
@@ -132,7 +132,7 @@ async fn start(shared: &Shared, random: &mut StdRng, name: &str) -> Option<wire:
             Ok(_) => {}
             Err(status) => tracing::debug!("cannot start {name}: {}", status.message()),
         }
-        if Instant::now() > deadline && shared.ending.is_set() {
+        if Instant::now() > deadline && shared.stop_flag.is_set() {
             return None;
         }
         sleep(RETRY_DELAY).await;

@@ -15,7 +15,7 @@ use rand::{RngExt, rngs::StdRng};
 use tokio::time::sleep;
 
 use super::{Kind, RETRY_DELAY, Shared};
-use crate::{Fact, Wish, payload};
+use crate::{Fact, JobOptions, payload};
 
 const BATCH_COUNT_MAX: usize = 3;
 /// Delays and TTLs that elapse during the test, in ms.
@@ -30,52 +30,52 @@ fn percent(random: &mut StdRng, percent: u32) -> bool {
     random.random_range(0..100) < percent
 }
 
-fn wish(shared: &Shared, random: &mut StdRng) -> Wish {
-    let mut wish = Wish::default();
+fn options(shared: &Shared, random: &mut StdRng) -> JobOptions {
+    let mut options = JobOptions::default();
     if percent(random, 20) {
         // Each id is used by two consecutive jobs, possibly from different clients.
-        wish.id = Some(format!("id-{}", shared.next_id.fetch_add(1, Relaxed) / 2));
+        options.id = Some(format!("id-{}", shared.next_id.fetch_add(1, Relaxed) / 2));
     }
     if percent(random, 25) {
-        wish.key = Some(format!("key-{}", random.random_range(0..KEY_COUNT)));
+        options.key = Some(format!("key-{}", random.random_range(0..KEY_COUNT)));
     } else if percent(random, 20) {
-        wish.priority = random.random_range(-9..=9);
+        options.priority = random.random_range(-9..=9);
     }
     if shared.setup.kind == Kind::Jobs {
-        wish.delay_ms = match random.random_range(0..100) {
+        options.delay_ms = match random.random_range(0..100) {
             0..20 => random.random_range(DELAY_MS),
             20..24 => random.random_range(FAR_MS),
             _ => 0,
         };
-        wish.ttl_ms = match random.random_range(0..100) {
+        options.ttl_ms = match random.random_range(0..100) {
             0..12 => random.random_range(TTL_MS),
             12..20 => random.random_range(FAR_MS),
             _ => 0,
         };
     }
-    wish
+    options
 }
 
 /// Encodes job options as headers.
-fn headers(wish: &Wish, random: &mut StdRng) -> Vec<(String, String)> {
+fn headers(options: &JobOptions, random: &mut StdRng) -> Vec<(String, String)> {
     let mut headers = Vec::new();
     let mut put = |name: &str, value: String| headers.push((name.to_owned(), value));
-    if wish.delay_ms > 0 && percent(random, 50) {
+    if options.delay_ms > 0 && percent(random, 50) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        put(DUE_HEADER, (now.as_millis() as u64 + wish.delay_ms).to_string());
-    } else if wish.delay_ms > 0 {
-        put(DELAY_HEADER, wish.delay_ms.to_string());
+        put(DUE_HEADER, (now.as_millis() as u64 + options.delay_ms).to_string());
+    } else if options.delay_ms > 0 {
+        put(DELAY_HEADER, options.delay_ms.to_string());
     }
-    if wish.ttl_ms > 0 {
-        put(TTL_HEADER, wish.ttl_ms.to_string());
+    if options.ttl_ms > 0 {
+        put(TTL_HEADER, options.ttl_ms.to_string());
     }
-    if wish.priority != 0 {
-        put(PRIORITY_HEADER, wish.priority.to_string());
+    if options.priority != 0 {
+        put(PRIORITY_HEADER, options.priority.to_string());
     }
-    if let Some(id) = &wish.id {
+    if let Some(id) = &options.id {
         put(JOB_ID_HEADER, id.clone());
     }
-    if wish.key.is_some() {
+    if options.key.is_some() {
         put(IN_ORDER_HEADER, "key".to_owned());
     }
     headers
@@ -86,7 +86,7 @@ pub(super) async fn submit(shared: Arc<Shared>, partition: u32, mut random: StdR
     let client = shared.new_client();
     let Some(connection) = shared.connect() else { return };
     let pace_ms = shared.setup.pace.as_millis() as u64;
-    while !shared.ending.is_set() {
+    while !shared.stop_flag.is_set() {
         publish(&shared, &connection, client, partition, &mut random).await;
         shared.pause(&mut random, 1..2 * pace_ms).await;
     }
@@ -96,17 +96,17 @@ async fn publish(shared: &Shared, connection: &Client, client: u64, partition: u
     let mut builder = BatchBuilder::new();
     let mut jobs = Vec::new();
     for _ in 0..random.random_range(1..=BATCH_COUNT_MAX) {
-        let (job, wish) = (shared.next_job.fetch_add(1, Relaxed), wish(shared, random));
+        let (job, options) = (shared.next_job.fetch_add(1, Relaxed), options(shared, random));
         let record = Record {
             id: random.random(),
-            key: wish.key.clone().unwrap_or_default().into(),
-            headers: headers(&wish, random),
+            key: options.key.clone().unwrap_or_default().into(),
+            headers: headers(&options, random),
             payload: payload::of_job(job).into(),
             ..Default::default()
         };
         // A small record always fits in the batch.
         let _ = builder.push(&record);
-        shared.note(client, partition, Fact::Publishes { job, wish });
+        shared.note(client, partition, Fact::Publishes { job, options });
         jobs.push(job);
     }
     let mut batch = BytesMut::new();
@@ -135,7 +135,7 @@ async fn publish(shared: &Shared, connection: &Client, client: u64, partition: u
 pub(super) async fn cancel(shared: Arc<Shared>, partition: u32, mut random: StdRng) {
     let client = shared.new_client();
     let Some(connection) = shared.connect() else { return };
-    while !shared.ending.is_set() {
+    while !shared.stop_flag.is_set() {
         shared.pause(&mut random, 1..1_500).await;
         let next = {
             let mut to_cancel = shared.to_cancel(partition);
@@ -145,7 +145,7 @@ pub(super) async fn cancel(shared: Arc<Shared>, partition: u32, mut random: StdR
         let Some(offset) = next else { continue };
         // Sometimes cancel twice, to test idempotence.
         for _ in 0..random.random_range(1..=2) {
-            while !cancel_one(&shared, &connection, client, partition, offset).await && !shared.ending.is_set() {
+            while !cancel_one(&shared, &connection, client, partition, offset).await && !shared.stop_flag.is_set() {
                 sleep(RETRY_DELAY).await;
             }
         }
@@ -179,8 +179,14 @@ mod tests {
     #[test]
     fn job_options_are_encoded_as_headers() {
         let mut random = StdRng::seed_from_u64(1);
-        let wish = Wish { ttl_ms: 5, priority: -3, id: Some("x".into()), key: Some("a".into()), ..Wish::default() };
-        let headers = headers(&wish, &mut random);
+        let options = JobOptions {
+            ttl_ms: 5,
+            priority: -3,
+            id: Some("x".into()),
+            key: Some("a".into()),
+            ..JobOptions::default()
+        };
+        let headers = headers(&options, &mut random);
         let names: Vec<_> = headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         assert_eq!(names, [(TTL_HEADER, "5"), (PRIORITY_HEADER, "-3"), (JOB_ID_HEADER, "x"), (IN_ORDER_HEADER, "key")]);
     }

@@ -3,9 +3,9 @@
 use crate::invariants::Observations;
 
 pub fn check(observations: &Observations) -> Vec<(&'static str, String)> {
-    let of_topic = |(topic, events): &(String, Vec<arqon_promises::Event>)| {
-        let violations = arqon_promises::check(events).into_iter();
-        let describe = |violation: arqon_promises::Broken| {
+    let of_topic = |(topic, events): &(String, Vec<arqon_queue_checks::Event>)| {
+        let violations = arqon_queue_checks::check(events).into_iter();
+        let describe = |violation: arqon_queue_checks::Violation| {
             let offset = violation.offset.map(|offset| format!("@{offset}")).unwrap_or_default();
             (violation.rule, format!("{topic}/{}{offset}: {}", violation.partition, violation.what))
         };

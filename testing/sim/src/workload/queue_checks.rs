@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_promises::{Ending, Event, Fact, Kind, Setup};
+use arqon_queue_checks::{Event, Fact, Kind, Setup, StopFlag};
 use tonic::transport::Endpoint;
 
 use crate::{cluster::Access, random::Random, system::now_ns, trace, world::World};
@@ -23,7 +23,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub struct Queue {
     setup: Setup,
-    ending: Ending,
+    stop_flag: StopFlag,
     /// The clients' history.
     events: Arc<Mutex<Vec<Event>>>,
     /// Set when the final read is complete.
@@ -57,29 +57,29 @@ impl Queue {
             bearer: access.bearer(),
             seed: random.next(),
             pace: PACE,
-            patience: TIMEOUT,
+            timeout: TIMEOUT,
             note: Arc::new(note),
         };
-        Self { setup, ending: Ending::default(), events, is_over: Arc::default() }
+        Self { setup, stop_flag: StopFlag::default(), events, is_over: Arc::default() }
     }
 
     /// Creates its topics, retrying until that succeeds.
     pub async fn set_up(self) {
-        arqon_promises::set_up(&self.setup).await;
+        arqon_queue_checks::set_up(&self.setup).await;
     }
 
     /// Starts its clients.
     pub fn start(&self, world: &mut World, host: crate::system::HostId) {
-        let Self { setup, ending, is_over, .. } = self.clone();
+        let Self { setup, stop_flag, is_over, .. } = self.clone();
         world.spawn(host, async move {
-            arqon_promises::run(setup, ending).await;
+            arqon_queue_checks::run(setup, stop_flag).await;
             is_over.store(true, Relaxed);
         });
     }
 
     /// Stops the submission of new jobs.
     pub fn end(&self) {
-        self.ending.set();
+        self.stop_flag.set();
     }
 
     /// Returns the topic name and the history.

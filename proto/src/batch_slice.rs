@@ -16,11 +16,13 @@ struct Run {
 }
 
 impl Batch {
-    /// Returns batches with the records at `offsets` (ascending) and few others. They share this batch's bytes and are
-    /// smaller in total. `stamps` are this batch's stamps. Returns `None` if slicing needs a copy or saves little, or
-    /// if the batch does not contain the records.
+    /// Slices out the records at `offsets` (ascending) without copying them. Nearby records share a slice, which then
+    /// includes the records between them. `stamps` must be the index of this batch's stamps.
+    ///
+    /// Returns `None` if the batch is compressed or not a data batch, if an offset is not in it, or if the slices would
+    /// hold more than half of its record bytes.
     #[must_use]
-    pub fn parts(&self, offsets: impl IntoIterator<Item = Offset>, stamps: Option<&StampIndex>) -> Option<Vec<Self>> {
+    pub fn slices(&self, offsets: impl IntoIterator<Item = Offset>, stamps: Option<&StampIndex>) -> Option<Vec<Self>> {
         let is_plain = self.header.kind == BatchKind::Data && self.header.compression == Compression::None;
         if !is_plain || stamps.is_none() != self.stamps.is_empty() {
             return None;
@@ -77,7 +79,7 @@ mod tests {
     use crate::{BatchBuilder, ProducerStamp, Record, decode_stamps, encode_stamps, wire::StampSource};
 
     /// Slices a batch with offsets 100 to 119, whose payloads and causes count from 0.
-    fn parts(offsets: &[u64]) -> Option<Vec<Batch>> {
+    fn slices(offsets: &[u64]) -> Option<Vec<Batch>> {
         let mut builder = BatchBuilder::new();
         for number in 0..20 {
             builder.push(&Record { payload: vec![number; 1_000].into(), ..Record::default() }).unwrap();
@@ -87,13 +89,13 @@ mod tests {
         batch.header.base_offset = Offset(100);
         let source = |number| StampSource { topic: format!("{}.jobs", number % 2), ..Default::default() };
         batch.set_stamps(encode_stamps((0..20).map(|number| (source(number), number, 1))));
-        batch.parts(offsets.iter().copied().map(Offset), StampIndex::new(&batch.stamps, 20).unwrap().as_ref())
+        batch.slices(offsets.iter().copied().map(Offset), StampIndex::new(&batch.stamps, 20).unwrap().as_ref())
     }
 
     #[test]
-    fn parts_hold_their_records_with_sequences_and_stamps() {
+    fn slices_hold_their_records_with_sequences_and_stamps() {
         let mut held = Vec::new();
-        for part in parts(&[102, 104, 111, 119]).unwrap() {
+        for part in slices(&[102, 104, 111, 119]).unwrap() {
             let mut encoded = BytesMut::new();
             part.encode_into(&mut encoded);
             let read = Batch::split_from(&mut encoded.freeze()).unwrap();
@@ -111,10 +113,10 @@ mod tests {
     }
 
     #[test]
-    fn no_parts_for_invalid_offsets_or_for_most_of_the_batch() {
+    fn no_slices_for_invalid_offsets_or_for_most_of_the_batch() {
         let most: Vec<_> = (100..115).collect();
         for offsets in [&[99][..], &[103, 120], &[105, 103], &most] {
-            assert!(parts(offsets).is_none(), "{offsets:?}");
+            assert!(slices(offsets).is_none(), "{offsets:?}");
         }
     }
 }

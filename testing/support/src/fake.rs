@@ -1,9 +1,6 @@
 //! An in-memory broker that speaks the client protocol over TCP and WebSocket, with fault injection. It implements the
 //! rules that clients can observe: sequence numbers, leases, one result per job, and leaders.
-#![allow(dead_code, reason = "each crate's tests use a different subset")]
 
-#[path = "../../../testing/support/loopback.rs"]
-mod loopback;
 mod state;
 
 use std::{
@@ -84,7 +81,7 @@ impl Bus {
     pub async fn start(node_count: usize) -> Self {
         let shared = Arc::new(Shared { state: Mutex::default(), changed: Notify::new(), faults: Mutex::default() });
         let mut bus = Self { shared, nodes: Vec::new(), addresses: Vec::new() };
-        let host = loopback::own_loopback();
+        let host = crate::own_loopback();
         for index in 0..node_count {
             let listener = TcpListener::bind((host, 0)).await.unwrap();
             let address = listener.local_addr().unwrap();

@@ -6,7 +6,7 @@ use crate::wire::{self, frame::Body};
 /// A required permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need<'a> {
-    /// Any valid token.
+    /// Any valid token passes this table. The handler in the Spine may require more; see the comment on each row.
     Token,
     /// This verb on this topic.
     Topic(Verb, &'a str),
@@ -91,13 +91,17 @@ needs! {
         Some(spec) => Need::Topic(Verb::Admin, &spec.source),
         None => Need::Token,
     },
-    // Requests that name a replay need the same permission on its topic, which the Spine looks up.
+    // The handler lists only replays of topics on which the token has `AnyOfTopic`.
     ListReplaysRequest(_request) => Need::Token,
+    // The handler requires `AnyOfTopic` on the replay's source topic.
     DescribeReplayRequest(_request) => Need::Token,
+    // The handler requires `admin` on the replay's source topic.
     ChangeReplayRequest(_request) => Need::Token,
+    // The handler requires `admin` on the promotion's topic.
     PromoteOperatorRequest(_request) => Need::Token,
+    // The handler lists only promotions of topics on which the token has `AnyOfTopic`.
     ListPromotionsRequest(_request) => Need::Token,
-    // The responses are filtered by the token's permissions.
+    // The handlers of these two filter the response by the token's permissions.
     ListTopicsRequest(_request) => Need::Token,
     ClusterStatusRequest(_request) => Need::Token,
     ListOperatorsRequest(_request) => Need::Operators,
@@ -107,12 +111,13 @@ needs! {
     MovePartitionRequest(_request) => Need::Cluster,
     TransferLeaderRequest(_request) => Need::Cluster,
     FinishUpgradeRequest(_request) => Need::Cluster,
-    // Applying a circuit also requires permission for what its edges read and write.
+    // Applying a circuit also requires `subscribe` on the source and `publish` on the target of each edge.
     ApplyCircuitRequest(request) => Need::Topic(Verb::Admin, &request.name),
     DescribeCircuitRequest(request) => Need::Inspect(&request.name),
     DeleteCircuitRequest(request) => Need::Topic(Verb::Admin, &request.name),
     PauseCircuitRequest(request) => Need::Topic(Verb::Admin, &request.name),
     ResumeCircuitRequest(request) => Need::Topic(Verb::Admin, &request.name),
+    // The handler lists only circuits on which the token has `Inspect`.
     ListCircuitsRequest(_request) => Need::Token,
     AddPolicyRequest(_request) => POLICIES,
     RemovePolicyRequest(_request) => POLICIES,
@@ -120,7 +125,7 @@ needs! {
     UnbindPolicyRequest(_request) => POLICIES,
     ListPoliciesRequest(_request) => Need::Inspect("policies"),
     GetPolicyRequest(_request) => Need::Inspect("policies"),
-    // Which tokens a client may revoke depends on the tenant, so the Spine checks it.
+    // The handlers of these three require the admin role in the tenant concerned, or `admin:cluster`.
     RevokeTokensRequest(_request) => Need::Token,
     RestoreTokensRequest(_request) => Need::Token,
     ListRevocationsRequest(_request) => Need::Token,

@@ -1,8 +1,4 @@
 //! An in-process cluster, and a client that sends raw frames.
-#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
-
-#[path = "../../../testing/support/loopback.rs"]
-mod loopback;
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -21,7 +17,6 @@ use arqon_spine::{
 use arqon_storage::{FaultyDisk, Identity, RealDisk, Store};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
-use loopback::own_loopback;
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -32,8 +27,10 @@ use tokio::{
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint};
 use wire::{control_client::ControlClient, frame::Body};
 
+use crate::own_loopback;
+
 /// Timeout for anything that a test waits for; generous enough for a heavily loaded machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Cluster {
     pub nodes: Vec<Option<Node>>,
@@ -196,7 +193,7 @@ impl Cluster {
             });
             async move {
                 match store {
-                    Some(store) => Node::start_over(config, bound, clock, store).await,
+                    Some(store) => Node::start_with_store(config, bound, clock, store).await,
                     None => Node::start_with_clock(config, bound, clock).await,
                 }
             }
@@ -342,7 +339,7 @@ impl Cluster {
     /// The node that leads a partition, as an index.
     pub async fn leader_of(&self, via: usize, topic: &str, partition: usize) -> usize {
         let mut client = self.connect(via, &self.admin()).await;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let description = client.describe(topic).await.unwrap();
             let leader = description.partitions[partition].leader_node as usize;
@@ -385,7 +382,7 @@ pub fn authorized<T>(message: T, token: &str) -> tonic::Request<T> {
 
 /// Polls until `condition` holds.
 pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition().await {
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
         sleep(Duration::from_millis(20)).await;
@@ -463,7 +460,7 @@ impl Client {
                 return Some((frame.request_id, response));
             }
             let read =
-                timeout(PATIENCE, self.stream.read_buf(&mut self.buffer)).await.expect("a response before the timeout");
+                timeout(TIMEOUT, self.stream.read_buf(&mut self.buffer)).await.expect("a response before the timeout");
             if read.unwrap_or(0) == 0 {
                 return None;
             }

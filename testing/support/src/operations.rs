@@ -1,11 +1,10 @@
 //! Every operation, and the tokens that allow it. Node and Shield tests share this table.
-#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use arqon_proto::wire::{self, control_client::ControlClient, frame::Body};
 use futures_util::future::BoxFuture;
 use tonic::{Code, Status, transport::Channel};
 
-use crate::support::{Cluster, authorized, batch};
+use crate::cluster::{Cluster, authorized, batch};
 
 /// A token with the role `admin` and no permissions.
 const ROLE: &str = "role admin";

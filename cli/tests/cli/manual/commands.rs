@@ -1,0 +1,127 @@
+//! Runs the `sh` blocks of the start page and the guides: each page as one script, against a new cluster.
+
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use super::{pages_in, read, root};
+use crate::replays::{CANDIDATE, pictures, worker};
+use crate::running::{Cluster, succeed};
+
+/// A reader's working directory and cluster.
+struct Reader {
+    cluster: Cluster,
+    folder: TempDir,
+}
+
+impl Reader {
+    fn new() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        symlink(root().join("examples"), folder.path().join("examples")).unwrap();
+        Self { cluster: Cluster::start(1, &folder.path().join("data")), folder }
+    }
+
+    /// Runs `script` and returns what it printed. Stops the commands that it leaves in the background.
+    fn shell(&self, script: &str) -> String {
+        let binary = Path::new(env!("CARGO_BIN_EXE_arqon"));
+        let path = format!("{}:{}", binary.parent().unwrap().display(), std::env::var("PATH").unwrap());
+        let script = format!("trap 'jobs -p | xargs -r kill; wait' EXIT\n{script}");
+        let mut shell = Command::new("bash");
+        shell.args(["-exo", "pipefail", "-c", &script]).current_dir(self.folder.path()).env("PATH", path);
+        for (name, value) in self.cluster.arqon(&[]).get_envs() {
+            match value {
+                Some(value) => shell.env(name, value),
+                None => shell.env_remove(name),
+            };
+        }
+        succeed(&mut shell, b"")
+    }
+
+    /// Runs the page's `sh` blocks, and checks that they print each of `expected`. A block that follows a line such as
+    /// "`orders.yaml`:" is saved under that name first.
+    fn follow(&self, page: &str, expected: &[&str]) {
+        let text = read(page);
+        let parts: Vec<_> = text.split("```").collect();
+        let mut script = String::new();
+        for pair in parts.chunks_exact(2) {
+            let (language, block) = pair[1].split_once('\n').unwrap();
+            let caption = pair[0].trim_end().lines().last().unwrap_or_default();
+            if language == "sh" {
+                script += block;
+            } else if let Some(name) = caption.strip_prefix('`').and_then(|rest| rest.strip_suffix("`:")) {
+                fs::write(self.folder.path().join(name), block).unwrap();
+            }
+        }
+        let output = self.shell(&script);
+        assert!(expected.iter().all(|text| output.contains(text)), "{page} printed:\n{output}");
+    }
+}
+
+#[test]
+fn start() {
+    Reader::new().follow("docs/start.md", &["hello", "ADA", "GRACE"]);
+}
+
+#[test]
+fn queues() {
+    Reader::new().follow("docs/guides/queues.md", &["ADA", "out of stock"]);
+}
+
+#[test]
+fn circuits() {
+    let printed = [r#"{"id":7,"gross":144}"#, r#"{"job_id":"7","features":[0.25,0.5]}"#, "input.audio/0/0"];
+    Reader::new().follow("docs/guides/circuits.md", &printed);
+}
+
+#[test]
+fn artifacts() {
+    let reader = Reader::new();
+    File::create(reader.folder.path().join("sound.wav")).unwrap().set_len(3 << 20).unwrap();
+    reader.follow("docs/guides/artifacts.md", &[]);
+    let result = reader.shell("cmp sound.wav copy.wav; arqon consume demo.results --from earliest --limit 1 --json");
+    assert!(result.contains("arqonbus-artifacts"), "{result}");
+}
+
+#[test]
+fn policies() {
+    let reader = Reader::new();
+    let policies = root().join("shield/overseer/tests/policies");
+    // These stand in for the output of `opa build`.
+    reader.shell(&format!(
+        r#"cp {policies:?}/pulse_limits.wasm policy.wasm; tar czf pulse_limits.tar.gz policy.wasm; cp policy.wasm stricter.wasm
+        echo '{{"device": "speaker", "volts": 1, "amperes": 0.1, "seconds": 1}}' >pulses.jsonl"#
+    ));
+    reader.follow("docs/guides/policies.md", &[r#""verdict":"ALLOW""#, r#""policy":"pulse_limits""#]);
+}
+
+#[test]
+fn operators() {
+    Reader::new().follow("docs/guides/operators.md", &["ADA"]);
+}
+
+#[test]
+fn replay() {
+    let reader = Reader::new();
+    let (cluster, folder) = (&reader.cluster, reader.folder.path());
+    reader.shell("arqon topic create genesis.jobs; touch compare.toml");
+    let _workers = [worker(cluster, folder, "1", ""), worker(cluster, folder, "2", CANDIDATE)];
+    succeed(&mut cluster.arqon(&["publish", "genesis.jobs", "--wait"]), pictures().repeat(25).as_bytes());
+    reader.follow("docs/guides/replay.md", &["100 jobs", "genesis@2"]);
+}
+
+/// Commands that run until they are stopped are in indented blocks. Other tests run them: `tour`, `replays`, `languages`
+/// and those of the Python and browser SDKs.
+#[test]
+fn no_other_command_is_left_out() {
+    let endless = ["arqon up", "arqon operator http", "arqon operator grpc"];
+    for page in pages_in(&root().join("docs/guides")).iter().filter(|page| !page.ends_with("browser.md")) {
+        let text = fs::read_to_string(page).unwrap();
+        let prose = text.split("```").step_by(2).flat_map(str::lines);
+        for command in prose.filter_map(|line| line.strip_prefix("    ")).filter(|line| line.contains("arqon ")) {
+            assert!(endless.iter().any(|known| command.starts_with(known)), "{}: {command}", page.display());
+        }
+    }
+}

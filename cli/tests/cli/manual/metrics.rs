@@ -1,0 +1,81 @@
+//! Generates the metrics reference from what a node, a Shield and a shim export.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use super::check_generated;
+use crate::running::{Cluster, eventually, run, succeed};
+
+/// Sends an HTTP request followed by `more`, and reads until the server closes the connection.
+fn exchange(address: &str, path: &str, headers: &str, more: &[u8]) -> String {
+    let mut stream = TcpStream::connect(address).unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\n{headers}\r\n").unwrap();
+    let mut response = vec![0];
+    stream.read_exact(&mut response).unwrap();
+    stream.write_all(more).unwrap();
+    // The server may reset the connection after its response.
+    let _ = stream.read_to_end(&mut response);
+    String::from_utf8_lossy(&response).into_owned()
+}
+
+fn scrape(address: &str) -> String {
+    exchange(address, "/metrics", "Connection: close\r\n", b"")
+}
+
+/// Appends a table of the metrics in `text`, which is in the OpenMetrics format.
+fn append_table(page: &mut String, heading: &str, text: &str) {
+    let comments = |kind: &str| -> BTreeMap<_, _> {
+        text.lines().filter_map(|line| line.strip_prefix(kind)?.split_once(' ')).collect()
+    };
+    write!(page, "\n## {heading}\n\n| Metric | Type | Labels | Meaning |\n|---|---|---|---|\n").unwrap();
+    let helps = comments("# HELP ");
+    for (family, kind) in comments("# TYPE ") {
+        let name = match kind {
+            "counter" => format!("{family}_total"),
+            "info" => format!("{family}_info"),
+            _ => family.to_owned(),
+        };
+        let samples = text.lines().filter_map(|line| line.strip_prefix(&format!("{name}{{")));
+        let pairs = samples.flat_map(|sample| sample.split("\","));
+        let labels: BTreeSet<_> = pairs.map(|pair| format!("`{}`", pair.split_once('=').unwrap().0)).collect();
+        let labels = Vec::from_iter(labels).join(", ");
+        writeln!(page, "| `{name}` | {kind} | {labels} | {} |", helps[family]).unwrap();
+    }
+}
+
+#[test]
+fn the_metrics_reference_is_current() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, folder.path());
+    let config = |file: &str| std::fs::read_to_string(folder.path().join(file)).unwrap();
+    let node: arqon_spine::Config = toml::from_str(&config("node-1.toml")).unwrap();
+    let shield: arqon_shield::Config = toml::from_str(&config("shield.toml")).unwrap();
+
+    // A metric with labels is exported only once it has a sample, so cause one of each.
+    succeed(&mut cluster.arqon(&["topic", "create", "a.jobs"]), b"");
+    succeed(&mut cluster.arqon(&["publish", "a.jobs"]), b"job\n");
+    succeed(&mut cluster.arqon(&["work", "a.jobs", "--group", "g", "--limit", "1", "--exec", "cat"]), b"");
+    for server in [cluster.text("server"), format!("ws://{}", shield.listen)] {
+        assert!(!run(&mut cluster.arqon(&["consume", "missing", "--server", &server]), b"").status.success());
+    }
+    let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
+                   Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Protocol: arqonbus.v1\r\n";
+    let empty_text_message = [0x81, 0x80, 0, 0, 0, 0];
+    exchange(&shield.listen, "/v1/ws", &format!("{upgrade}Authorization: Bearer wrong\r\n"), b"");
+    let authorized = format!("{upgrade}Authorization: Bearer {}\r\n", cluster.text("token"));
+    exchange(&shield.listen, "/v1/ws", &authorized, &empty_text_message);
+    let has_samples = |text: String| ["closed_total{", "handshakes_total{"].iter().all(|name| text.contains(name));
+    eventually("counting both connections", Duration::from_secs(30), || has_samples(scrape(&shield.admin)));
+
+    let mut page =
+        "\nEach process serves `/metrics` on its admin port. A metric with labels appears once it has a value.\n"
+            .to_owned();
+    append_table(&mut page, "Node", &scrape(&node.listen.admin));
+    append_table(&mut page, "Shield", &scrape(&shield.admin));
+    append_table(&mut page, "Shims and Rust operators", &arqon_operators::Metrics::default().text());
+    check_generated("metrics", "Metrics", "the output of `/metrics`", &page);
+    cluster.stop();
+}

@@ -1,0 +1,98 @@
+//! Generates the reference pages for the command line, the limits and the error codes.
+
+use std::collections::HashMap;
+use std::fmt::Write;
+
+use super::{check_generated, documented, read};
+use crate::running::{arqon, succeed};
+
+/// Appends the help of `command` and of its subcommands.
+fn append_help(page: &mut String, command: &[&str]) {
+    let help = succeed(arqon(command).arg("--help").env_clear(), b"");
+    let text: Vec<_> = help.lines().map(str::trim_end).collect();
+    let level = "#".repeat(command.len().max(1) + 1);
+    write!(page, "\n{level} {}\n\n```text\n{}\n```\n", [&["arqon"], command].concat().join(" "), text.join("\n"))
+        .unwrap();
+    let listed = text.iter().skip_while(|line| **line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    // Continuation lines are indented further.
+    let names = listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    for name in names.filter(|name| !["", "help"].contains(name)) {
+        append_help(page, &[command, &[name]].concat());
+    }
+}
+
+#[test]
+fn the_command_line_reference_is_current() {
+    let mut page = String::new();
+    append_help(&mut page, &[]);
+    check_generated("cli", "Command line reference", "`arqon --help`", &page);
+}
+
+/// Evaluates the arithmetic that `limits.rs` uses. Shifts must be alone or in parentheses.
+fn evaluate(expression: &str, constants: &HashMap<&str, u64>) -> u64 {
+    let value = |text: &str| evaluate(text.trim_matches([' ', '(', ')']), constants);
+    if let Some((left, right)) = expression.split_once(" + ") {
+        value(left) + value(right)
+    } else if let Some((left, right)) = expression.rsplit_once(" - ") {
+        value(left) - value(right)
+    } else if let Some((left, right)) = expression.split_once(" << ") {
+        value(left) << value(right)
+    } else if let Some((left, right)) = expression.split_once(" * ") {
+        value(left) * value(right)
+    } else {
+        expression.replace('_', "").parse().unwrap_or_else(|_| constants[expression])
+    }
+}
+
+/// `value` in the largest unit that divides it. The constant's name says what it measures.
+fn with_unit(name: &str, value: u64) -> String {
+    let has = |word: &str| name.split('_').any(|part| part == word);
+    let units: &[(u64, &str)] = if has("MS") {
+        &[(86_400_000, " d"), (3_600_000, " h"), (60_000, " min"), (1_000, " s"), (1, " ms")]
+    } else if has("SECONDS") {
+        &[(86_400, " d"), (1, " s")]
+    } else if has("SIZE") || has("RATE") || (has("TOTAL") && !has("REQUESTS")) {
+        &[(1 << 30, " GiB"), (1 << 20, " MiB"), (1 << 10, " KiB"), (1, " bytes")]
+    } else {
+        &[(1, "")]
+    };
+    let (size, unit) = units.iter().find(|(size, _)| value.is_multiple_of(*size)).unwrap();
+    format!("{}{unit}", value / size)
+}
+
+#[test]
+fn the_limits_reference_is_current() {
+    let source = read("proto/src/limits.rs");
+    let mut constants = HashMap::new();
+    let mut page = "\nThese limits are fixed. See also the [configuration](configuration.md) and a node's\n\
+                    [capacity](../operating/operations.md#capacity).\n\n| Name | Value | Applies to |\n|---|--:|---|\n"
+        .to_owned();
+    for (line, doc) in documented(&source) {
+        let Some((name, rest)) = line.strip_prefix("pub const ").and_then(|rest| rest.split_once(':')) else {
+            continue;
+        };
+        let value = evaluate(rest.split_once(" = ").unwrap().1.trim_end_matches(';'), &constants);
+        constants.insert(name, value);
+        let doc = doc.replace(", in milliseconds", "").replace(", in seconds", "").replace(", in bytes.", ".");
+        writeln!(page, "| `{name}` | {} | {doc} |", with_unit(name, value)).unwrap();
+    }
+    assert_eq!(constants["RECORD_SIZE_MAX"], arqon_proto::limits::RECORD_SIZE_MAX as u64);
+    check_generated("limits", "Limits", "`proto/src/limits.rs`", &page);
+}
+
+#[test]
+fn the_error_code_reference_is_current() {
+    let source = read("proto/proto/arqonbus/v1/frame.proto").replace("// ", "/// ");
+    let codes = source.split_once("enum ErrorCode {").unwrap().1.split_once("\n}").unwrap().0;
+    let mut page = "\nSDK errors, `arqon` messages and [`Error` frames](protocol.md#errors) carry these codes.\n\n\
+                    | Code | Number | Meaning |\n|---|--:|---|\n"
+        .to_owned();
+    for (line, doc) in documented(codes) {
+        let Some((name, number)) = line.strip_prefix("ERROR_CODE_").and_then(|rest| rest.split_once(" = ")) else {
+            continue;
+        };
+        assert!(!doc.is_empty(), "{name} has no comment above it");
+        writeln!(page, "| `{name}` | {} | {doc} |", number.trim_end_matches(';')).unwrap();
+    }
+    check_generated("errors", "Error codes", "`frame.proto`", &page);
+}

@@ -1,0 +1,15 @@
+//! What the tests of several crates share.
+
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+#[cfg(feature = "cluster")]
+pub mod cluster;
+#[cfg(feature = "fake")]
+pub mod fake;
+mod loopback;
+#[cfg(feature = "cluster")]
+pub mod operations;
+mod skip;
+
+pub use loopback::own_loopback;
+pub use skip::skip;
