@@ -92,7 +92,7 @@ mod tests {
         OutputFile::create(&link).unwrap().commit_with(b"two").unwrap();
         assert_eq!((fs::read(&file).unwrap(), mode(&file), link.is_symlink()), (b"two".to_vec(), 0o640, true));
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2, "no temporary file is left");
-        assert!(replace_secret(folder.path(), b"").unwrap_err().to_string().contains("folder"));
+        assert!(replace_secret(folder.path(), b"").unwrap_err().to_string().contains("directory"));
     }
 
     #[test]

@@ -586,7 +586,7 @@ async fn a_session_continues_with_a_renewed_token() {
     let hello = |token| Body::Hello(wire::Hello { version: 1, token, ..Default::default() });
     let others =
         [gateway.token_for("other", &["subscribe:*"], 600), gateway.token_of("eve", "acme", &["subscribe:*"], 600)];
-    for (token, whose) in others.into_iter().zip(["another tenant", "another subject"]) {
+    for (token, whose) in others.into_iter().zip(["different tenant", "different subject"]) {
         send(&mut socket, 1, hello(token)).await;
         let refused = error_response(&mut socket).await;
         assert_eq!((refused.code(), refused.field.as_str()), (ErrorCode::AuthenticationFailed, "token"));

@@ -122,7 +122,7 @@ fn a_circuit_changes_while_events_flow() {
     assert!(reported.contains("warning: edge \"large\" has begun"), "{reported}");
 
     let error = fail(&mut cluster.arqon(&["circuit", "rollback", "orders", "--to", "9"]), b"", 1);
-    assert!(error.contains("no revision 9; there are 1 to 3"), "{error}");
+    assert!(error.contains("no revision 9; the stored revisions are 1 to 3"), "{error}");
     let reported = succeed(&mut cluster.arqon(&["circuit", "rollback", "orders", "--to", "1"]), b"");
     assert!(reported.contains("revision 4"), "{reported}");
     let history = succeed(&mut cluster.arqon(&["circuit", "history", "orders"]), b"");

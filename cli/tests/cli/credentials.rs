@@ -82,7 +82,7 @@ fn an_invalid_or_world_readable_token_file_is_reported() {
     fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
     let output = run(&mut list(&path), b"");
     let reported = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.success() && reported.contains("every user") && reported.contains(&path), "{reported}");
+    assert!(output.status.success() && reported.contains("world-readable") && reported.contains(&path), "{reported}");
     let signing = data.join("token.pem");
     fs::set_permissions(&signing, Permissions::from_mode(0o644)).unwrap();
     let who = ["--tenant", "local", "--subject", "ada"];

@@ -70,7 +70,9 @@ fn append_table(page: &mut String, heading: &str, file: &str, example: &dyn Debu
         }
         let is_optional = all_optional || attribute.starts_with("default") || kind.starts_with("Option<");
         let default = if is_optional { default_of(example, key) } else { "required".to_owned() };
-        writeln!(page, "| `{key}` | {default} | {doc} |").unwrap();
+        // Do not repeat what the second column says.
+        let doc = if default.is_empty() { &doc } else { doc.split(" Default: ").next().unwrap() };
+        writeln!(page, "| `{key}` | {default} | {} |", doc.trim_end_matches(" Required.")).unwrap();
     }
 }
 
