@@ -316,7 +316,9 @@ async fn proposals_keep_the_order_in_which_they_were_submitted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proposals_on_a_follower_or_in_a_stale_term_are_rejected_unwritten() {
     let cluster = Cluster::start(3).await;
-    cluster.publish(1).await;
+    // The broker proposes only in terms in which it has led. A follower that is still appending entries of the term
+    // takes the proposal, and reports the rejection only as its outcome.
+    cluster.converge(cluster.publish(1).await.index).await;
     let (leader_id, leader, status) = loop {
         let (id, leader) = cluster.leader().await;
         let status = leader.group.status();

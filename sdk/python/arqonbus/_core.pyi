@@ -61,6 +61,9 @@ def sockets() -> dict[int, int]:
     matches.
     """
 
+def prepare_finalization() -> None:
+    """Stops other threads from running Python code below Rust frames. Call it last at exit."""
+
 def flush_before_exit(timeout: float) -> None:
     """Flushes and closes all producers, and reports losses on stderr. The caller must end the process."""
 

@@ -182,6 +182,10 @@ class Connection:
 _open: weakref.WeakSet[Connection] = weakref.WeakSet()
 
 
+# `atexit` functions run in reverse order, so this one runs after `close_all`.
+atexit.register(_core.prepare_finalization)
+
+
 @atexit.register
 def close_all() -> None:
     """Gives sent events time to be written at exit, even if the client was never closed."""

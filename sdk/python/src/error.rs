@@ -3,17 +3,16 @@
 use arqon_sdk::Error;
 use pyo3::{prelude::*, sync::PyOnceLock};
 
+use crate::finalization::call_python;
+
 static ERROR_OF: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
 fn exception(py: Python<'_>, message: &str, code: &str, retryable: bool, field: &str, after: Option<f64>) -> PyErr {
-    let error_of = ERROR_OF.get_or_try_init(py, || {
-        let errors = py.import("arqonbus.errors")?;
-        errors.getattr("error_of").map(Bound::unbind)
+    let created = call_python(|| {
+        let error_of = ERROR_OF.import(py, "arqonbus.errors", "error_of")?;
+        error_of.call1((message, code, retryable, field, after))
     });
-    match error_of.and_then(|error_of| error_of.bind(py).call1((message, code, retryable, field, after))) {
-        Ok(exception) => PyErr::from_value(exception),
-        Err(error) => error,
-    }
+    created.map_or_else(|error| error, PyErr::from_value)
 }
 
 /// The Python exception for `error`.

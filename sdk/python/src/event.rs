@@ -16,7 +16,7 @@ use pyo3::{
     types::{PyBytes, PyDict},
 };
 
-use crate::{artifacts::artifact_of, error, pending::seconds_of};
+use crate::{artifacts::artifact_of, error, finalization::call_python, pending::seconds_of};
 
 const TYPE_PREFIX: &str = "EVENT_TYPE_";
 
@@ -248,7 +248,7 @@ impl Event {
             text(&cause.edge),
             (cause.circuit_revision > 0).then_some(cause.circuit_revision),
         );
-        py.import("arqonbus.event")?.call_method1("Cause", fields).map(Some)
+        call_python(|| py.import("arqonbus.event")?.call_method1("Cause", fields).map(Some))
     }
 
     #[getter]
@@ -286,11 +286,11 @@ impl Event {
     fn json(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         static LOADS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         let loads = LOADS.get_or_try_init(py, || py.import("json")?.getattr("loads").map(Bound::unbind))?;
-        loads.call1(py, (self.payload(py),))
+        call_python(|| loads.call1(py, (self.payload(py),)))
     }
 
     fn array<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        py.import("arqonbus.arrays")?.call_method1("decode", (self.payload(py), self.headers()))
+        call_python(|| py.import("arqonbus.arrays")?.call_method1("decode", (self.payload(py), self.headers())))
     }
 
     fn __repr__(&self) -> String {

@@ -16,6 +16,7 @@ mod consumer;
 mod error;
 mod event;
 mod exit;
+mod finalization;
 mod group;
 mod handle;
 mod job;
@@ -49,6 +50,7 @@ mod _core {
         error::forked,
         event::{Event, NewEvent},
         exit::{flush_before_exit, flush_on_sigterm},
+        finalization::prepare_finalization,
         group::GroupConsumer,
         handle::{JobHandle, JobState},
         job::{Job, ack_all},

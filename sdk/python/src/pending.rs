@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::{
     error,
+    finalization::call_python,
     mailbox::{Mailbox, Outcome},
     process::{Process, ProcessLocal},
 };
@@ -152,7 +153,7 @@ pub async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option
 fn is_main_thread(py: Python<'_>) -> PyResult<bool> {
     static THREADING: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
     let threading = THREADING.get_or_try_init(py, || py.import("threading").map(Bound::unbind))?.bind(py);
-    Ok(threading.call_method0("current_thread")?.is(threading.call_method0("main_thread")?))
+    call_python(|| Ok(threading.call_method0("current_thread")?.is(threading.call_method0("main_thread")?)))
 }
 
 /// Converts seconds from Python to a duration.

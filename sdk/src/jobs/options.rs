@@ -145,9 +145,9 @@ mod tests {
             (job().delay(Duration::MAX), "arqonbus-delay-ms is "),
             (job().delay(Duration::from_secs(400 * 86_400)), "arqonbus-delay-ms is more than a year ahead"),
             (job().due(SystemTime::now() + Duration::from_secs(400 * 86_400)), "arqonbus-due-ms is more than a year"),
-            (job().priority(10), "arqonbus-priority is \"10\", no number from -9 to 9"),
+            (job().priority(10), "arqonbus-priority is \"10\"; expected a number from -9 to 9"),
             (job().job_id(""), "arqonbus-job-id has 0 bytes"),
-            (job().in_order(), "arqonbus-in-order asks for the order of its key, and it has none"),
+            (job().in_order(), "arqonbus-in-order requests ordering by key, but the job has no key"),
         ] {
             let error = invalid.check_job_options().unwrap_err().to_string();
             assert!(error.starts_with(part), "{error}");

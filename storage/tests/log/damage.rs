@@ -214,7 +214,9 @@ fn tail_is_rewritten_after_a_failed_sync() {
     for marker in [true, false] {
         let memory = MemoryDisk::new();
         let disk = FaultyDisk::new(Arc::new(memory.for_new_process()));
-        let (store, log, _) = open_on(Arc::new(disk.clone()), one_thread()).unwrap();
+        // Otherwise the background sync of the durable mark could get the injected failure.
+        let options = arqon_storage::Options { mark_delay_ms: 60_000, ..one_thread() };
+        let (store, log, _) = open_on(Arc::new(disk.clone()), options).unwrap();
         append_many(&log, 1, 2, 100);
         disk.fail(Operation::Sync, 0, ErrorKind::Other);
         if !marker {

@@ -206,3 +206,19 @@ def test_an_idle_operator_stops_while_the_bus_is_down(node: LocalBus) -> None:
             thread.submit(bus.stop).result(timeout=30)
         finally:
             node.start()
+
+
+def test_daemon_threads_that_call_the_sdk_do_not_abort_the_exit(script: Start, jobs: str) -> None:
+    """Each thread is almost always in Python code that Rust has called, which is where finalization ends it."""
+    program = """
+bus = operator(lambda bus, job: list(range(1000)))
+bus.start()
+result = bus.submit(JOBS, {}).result()
+def decode():
+    while True:
+        result.json()
+for _ in range(4):
+    threading.Thread(target=decode, daemon=True).start()
+"""
+    process = script(PRELUDE + program, jobs)
+    assert (process.communicate(timeout=30), process.returncode) == (("", ""), 0)
