@@ -318,7 +318,7 @@ async fn proposals_on_a_follower_or_in_a_stale_term_are_rejected_unwritten() {
     let cluster = Cluster::start(3).await;
     // The broker proposes only in terms in which it has led. A follower that is still appending entries of the term
     // takes the proposal, and reports the rejection only as its outcome.
-    cluster.converge(cluster.publish(1).await.index).await;
+    cluster.converge(cluster.publish(1).await.position.index).await;
     let (leader_id, leader, status) = loop {
         let (id, leader) = cluster.leader().await;
         let status = leader.group.status();

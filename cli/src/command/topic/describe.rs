@@ -80,7 +80,7 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
             ]
         })
         .collect();
-    output::table(&["PARTITION", "LEADER", "NODES", "START", "END", "BYTES", "QUEUES", "RETENTION HELD BY"], &rows)?;
+    output::table(&["PARTITION", "LEADER", "NODES", "START", "END", "BYTES", "GROUPS", "RETENTION HELD BY"], &rows)?;
     for partition in &unresponsive {
         let is_local = status.partitions.iter().any(|replica| replica.partition == *partition);
         let stale = if is_local { "; its figures are from a replica and may be stale" } else { "" };
