@@ -17,7 +17,7 @@ use crate::Failure;
 /// Subcommands of `arqon dead`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum DeadCommand {
-    /// List the unresolved dead letters of a jobs topic, oldest first in each partition
+    /// List the open dead letters of a jobs topic, oldest first in each partition
     #[command(after_help = "Examples:\n  arqon dead list demo.jobs\n  \
         arqon dead list demo.jobs --where 'event.headers[\"arqonbus-dead-reason\"].contains(\"timed out\")' --json\n\n\
         The arqonbus-dead-reason header says why a job was dead-lettered.")]
@@ -28,7 +28,7 @@ pub enum DeadCommand {
     /// Resubmit dead letters as new jobs
     #[command(
         after_help = "Examples:\n  arqon dead retry demo.jobs\n  arqon dead retry demo.jobs --where 'data.price < 100' --limit 10 --yes\n\n\
-        Each dead dead_letter becomes exactly one new job with its attempt count reset, even if the command is\n\
+        Each dead letter becomes exactly one new job with its attempt count reset, even if the command is\n\
         run repeatedly. Asks for confirmation when run in a terminal."
     )]
     Retry(HandleArgs),

@@ -22,7 +22,7 @@ use crate::time::parse_duration;
 use crate::{Failure, output};
 use idle::IdleTimer;
 use job::{JobSettings, Outcome, run_job};
-pub(super) use result_artifacts::add_to_result;
+pub(super) use result_artifacts::attach_to_result_if_in_job;
 use stop::{Signals, Stop};
 
 /// How long shutdown waits for jobs to be requeued. They are redelivered in any case.

@@ -20,8 +20,8 @@ pub struct WorkerOptions {
     pub worker: String,
     /// The registered operator (worker service) that this worker belongs to.
     pub operator_id: Option<String>,
-    /// Maximum number of jobs held at once. Above 1, several lease requests may be in flight and jobs arrive in no
-    /// particular order.
+    /// Maximum number of jobs held at once, running or prefetched. Above 1, several lease requests may be in flight and
+    /// jobs arrive in no particular order.
     pub parallelism: usize,
     /// Lease duration. A job that is neither settled nor renewed within it is redelivered to another worker.
     pub lease: Duration,

@@ -4,6 +4,7 @@
 //!   a quorum responds             checked every second, through the metadata leader
 //!   it is a cluster member        under its local node id and metadata replica id
 //!   its replicas have caught up   with everything committed when it started, and replacement replicas are voters
+//!   it can serve                  not shutting down, no failed task or replica, not at its connection limit
 //! ```
 //!
 //! A rolling restart or disk replacement can therefore move to the next node as soon as the previous one is ready. A

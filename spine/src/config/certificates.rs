@@ -135,7 +135,8 @@ impl Certificates {
         state.warned = warning;
     }
 
-    /// Why peers would reject a node started at `now` with these certificates, although they accept `running`.
+    /// Why a restart with these files would fail: the certificate is invalid at `now`, or peers would reject it although
+    /// they accept the one in use, `running`.
     pub(crate) fn rejection(&self, now: u64, running: Option<&Self>) -> Option<String> {
         let loaded = &self.lock().loaded;
         let expired = loaded.validity.and_then(|validity| validity.refusal(now));

@@ -6,7 +6,7 @@
 //!
 //!   Delivery                                           Leases
 //!   waiting.rs         waiting workers, by group       settle.rs     acks, nacks and renewals
-//!   grants.rs          assigns jobs to workers         timers.rs     lease expiry and retry delays
+//!   grants.rs          assigns jobs to workers         timers.rs     lease expiry, retry delays, job metrics
 //!   candidates.rs      the next jobs of a group        deadlines.rs  deadline maps
 //!   job_batch.rs       batches read for grants         started.rs    started and unstarted jobs
 //!   parked.rs          skips undeliverable offsets     receipts.rs   responses that were not delivered

@@ -6,7 +6,7 @@ use arqon_sdk::{Artifact, Client};
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 
-use crate::command::work::add_to_result;
+use crate::command::work::attach_to_result_if_in_job;
 use crate::connect::Connect;
 use crate::signals::StopSignals;
 use crate::{Failure, output};
@@ -45,7 +45,7 @@ pub async fn put(args: PutArgs) -> Result<(), Failure> {
         artifact = put => artifact?,
         () = signals.wait() => return Err(Failure::failed("stopped by a signal; no artifact was created")),
     };
-    add_to_result(&artifact)?;
+    attach_to_result_if_in_job(&artifact)?;
     if args.json {
         let (name, digest) = (artifact.to_string(), artifact.sha256());
         return output::json(&json!({ "artifact": name, "sha256": digest, "time_ms": artifact.time_ms }));

@@ -58,6 +58,7 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
         |at: &wire::DeadLetters| at.partition == partition && (at.log_start..at.end).contains(&offset);
     let handled = partitions.into_iter().find(contains_offset).ok_or_else(missing)?.handled;
     let is_open = !handled.iter().any(|range| (range.first..range.first + u64::from(range.count)).contains(&offset));
+    // Read only this offset. `handled` is empty so that a retried or dropped dead letter is shown too.
     let partitions = vec![wire::DeadLetters { partition, log_start: offset, end: offset + 1, handled: Vec::new() }];
     let client = args.connect.client().await?;
     let mut one = DeadLetters::new(client.clone(), wire::ListDeadLettersResponse { topic, partitions });

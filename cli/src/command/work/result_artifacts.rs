@@ -48,7 +48,7 @@ impl ResultArtifacts {
 ///
 /// # Errors
 /// The file cannot be written.
-pub(in crate::command) fn add_to_result(artifact: &Artifact) -> Result<(), Failure> {
+pub(in crate::command) fn attach_to_result_if_in_job(artifact: &Artifact) -> Result<(), Failure> {
     let Some(path) = std::env::var_os(VARIABLE).filter(|path| !path.is_empty()) else { return Ok(()) };
     let written = OpenOptions::new().append(true).open(path).and_then(|mut file| {
         // Use a single write, because other processes may append concurrently.
