@@ -368,8 +368,9 @@ class OperatorMixin(OperatorBase):
         The application's own signal handlers still run. With `signals=False`, or outside the main thread, signals
         do not stop the operator.
         """
+        signals_before = stop_handlers.total
         run = run_blocking(self._operator.open(blocking, seconds(drain)))
-        with run.signals(signals):
+        with run.signals(signals, signals_before):
             self._serve(run, signals)
         run.check()
 
@@ -491,11 +492,12 @@ class AsyncOperatorMixin(OperatorBase):
         By default SIGINT and SIGTERM stop it only if it is awaited in the task of `asyncio.run`. In any other task,
         as with `create_task` or `gather`, it leaves signals to the application unless `signals=True`.
         """
+        signals_before = stop_handlers.total
         run = await self._operator.open(self._wait, seconds(drain))
         handlers: set[asyncio.Task[None]] = set()
         takers = [asyncio.create_task(self._take(run, *worker, handlers)) for worker in run.workers]
         try:
-            with run.signals(is_main_task() if signals is None else signals):
+            with run.signals(is_main_task() if signals is None else signals, signals_before):
                 await self._wait(run.shutdown.wait())
         finally:
             for _, worker in run.workers:

@@ -124,6 +124,6 @@ class Run:
         if self.shutdown.has_failed:
             raise TimedOut("a handler is still running after its job_timeout; restart this process", "TIMED_OUT")
 
-    def signals(self, is_wanted: bool) -> AbstractContextManager[None]:
+    def signals(self, is_wanted: bool, total_before: int) -> AbstractContextManager[None]:
         """Inside this block SIGINT and SIGTERM stop the run, if `is_wanted` and this is the main thread."""
-        return stop_handlers.stopping(self.shutdown) if is_wanted and is_main_thread() else nullcontext()
+        return stop_handlers.stopping(self.shutdown, total_before) if is_wanted and is_main_thread() else nullcontext()

@@ -62,18 +62,26 @@ class StopHandlers:
     def __init__(self) -> None:
         self.count = 0
         """The number of signals received that would have ended the process."""
+        self.total = 0
+        """The number of stop signals handled so far. It is never reset."""
         self._shutdowns: list[_core.Shutdown] = []
         self._replaced: dict[int, Any] = {}
         self._wakeup: int | None = None
 
     @contextmanager
-    def stopping(self, shutdown: _core.Shutdown) -> Iterator[None]:
-        """Begins `shutdown` on a stop signal inside this block. Must be called in the main thread."""
+    def stopping(self, shutdown: _core.Shutdown, total_before: int) -> Iterator[None]:
+        """Begins `shutdown` on a stop signal inside this block. Must be called in the main thread.
+
+        `total_before` is the value of `total` before the operator was opened. A signal that another operator has
+        handled since then stops this one too.
+        """
         self._uninstall()
         self._shutdowns.append(shutdown)
         self.count = 0
         try:
             self._install()
+            if self.total != total_before:
+                shutdown.begin()
             yield
         finally:
             # The list is empty in a child forked inside the block.
@@ -113,6 +121,7 @@ class StopHandlers:
             signal.set_wakeup_fd(current)
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
+        self.total += 1
         for shutdown in self._shutdowns:
             shutdown.begin()
         replaced = self._replaced[number]

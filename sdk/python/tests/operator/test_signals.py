@@ -222,3 +222,21 @@ for _ in range(4):
 """
     process = script(PRELUDE + program, jobs)
     assert (process.communicate(timeout=30), process.returncode) == (("", ""), 0)
+
+
+def test_a_signal_also_stops_an_operator_that_is_still_starting(script: Start, jobs: str) -> None:
+    program = """
+async def main():
+    first, second = await async_operator(), await async_operator()
+    running = asyncio.create_task(first.run_forever(signals=True))
+    while signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        await asyncio.sleep(0)
+    starting = asyncio.create_task(second.run_forever(signals=True))
+    # The second operator now waits for the broker.
+    await asyncio.sleep(0)
+    signal.raise_signal(signal.SIGTERM)
+    await asyncio.gather(running, starting)
+asyncio.run(main())
+"""
+    process = script(PRELUDE + program, jobs)
+    assert (process.communicate(timeout=30), process.returncode) == (("", ""), 0)
