@@ -1,7 +1,7 @@
 //! Compares the results of an old and a new version of an operator.
 //!
 //! ```text
-//! put_new, put_again -> file          rules
+//! put_new, put_baseline -> file       rules
 //!                        |              |
 //! put_old ---------------+-> compared by schema and path -> differences -+-> summary -> terminal, markdown,
 //!                                                            noise ------+              junit, html

@@ -9,12 +9,12 @@
 //! ```
 //!
 //! ```
-//! use arqon_expressions::{Event, Expression, Wants};
+//! use arqon_expressions::{Event, Expression, ResultType};
 //!
 //! let event = Event { topic: "orders", payload: br#"{"price": 10, "city": "Paris"}"#, ..Default::default() };
-//! let when = Expression::compile("data.price >= 5 && event.topic == 'orders'", Wants::Bool)?;
+//! let when = Expression::compile("data.price >= 5 && event.topic == 'orders'", ResultType::Bool)?;
 //! assert!(when.run(&event)?.to_bool()?);
-//! let map = Expression::compile("{'gross': data.price * 1.25, 'to': data.city}", Wants::Any)?;
+//! let map = Expression::compile("{'gross': data.price * 1.25, 'to': data.city}", ResultType::Any)?;
 //! assert_eq!(map.run(&event)?.to_payload()?, r#"{"gross":12.5,"to":"Paris"}"#);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```

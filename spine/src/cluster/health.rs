@@ -57,7 +57,7 @@ pub(crate) struct Health {
     others: Mutex<HashMap<NodeId, PeerHealth>>,
     is_skewed: AtomicBool,
     correction_ms: AtomicI64,
-    /// See [`ClockAssessment::other_ms`](crate::clock::Judgement::other_ms).
+    /// See [`ClockAssessment::other_ms`](crate::clock::ClockAssessment::other_ms).
     other_ms: AtomicI64,
     /// The trusted time at the last clock check, minus the time then elapsed since `started`, in ms since 1970.
     base_ms: AtomicU64,
