@@ -1,6 +1,5 @@
 //! Integration tests of Raft groups, on real logs and sockets.
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
-#![expect(clippy::disallowed_methods, reason = "these tests are not simulated, and pick random addresses")]
 
 mod concurrent_repair;
 mod groups;
