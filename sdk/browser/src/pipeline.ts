@@ -79,7 +79,7 @@ export class Pipeline {
   private renumbers = false;
   /** The sequence number of a batch that failed with an unknown outcome. */
   private unknownSequence: number | undefined;
-  /** Partitions were added to the topic. Nothing new is sent, and the unwritten events can be taken back. */
+  /** Partitions were added to the topic. Nothing new is sent, and the unwritten events can be repartitioned. */
   private isSuperseded = false;
   private isPaused = false;
   private isScheduled = false;
@@ -90,7 +90,7 @@ export class Pipeline {
     private readonly topic: string,
     readonly partition: number,
     private readonly partitionCount: number,
-    /** Called when partitions were added, and again when all unwritten events can be taken back. */
+    /** Called when partitions were added, and again when all unwritten events can be repartitioned. */
     private readonly onSuperseded: () => void,
   ) {}
 

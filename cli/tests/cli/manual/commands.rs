@@ -112,8 +112,8 @@ fn replay() {
     reader.follow("docs/guides/replay.md", &["100 jobs", "genesis@2"]);
 }
 
-/// Commands that run until they are stopped are in indented blocks. Other tests run them: `tour`, `replays`, `languages`
-/// and those of the Python and browser SDKs.
+/// Commands that run until they are stopped are in indented blocks, which this module does not run. Neither does it run
+/// the browser guide, `opa build`, or commands in tables.
 #[test]
 fn no_other_command_is_left_out() {
     let endless = ["arqon up", "arqon operator http", "arqon operator grpc"];
