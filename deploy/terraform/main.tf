@@ -27,7 +27,7 @@ module "environment" {
 
 locals {
   directory   = "${path.module}/../../${var.stage}"
-  value_files = concat(sort(fileset(local.directory, "operators/*.yaml")), ["values.yaml"])
+  value_files = concat(sort(fileset(local.directory, "operators/*.{yaml,yml}")), ["values.yaml"])
   versions = flatten([
     for name in local.value_files : [
       for key, operator in try(yamldecode(file("${local.directory}/${name}")).operators, {}) :

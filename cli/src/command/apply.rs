@@ -147,12 +147,12 @@ fn print(plan: &Plan) -> Result<(), Failure> {
         plan.unlisted.iter().try_for_each(|id| output::line(format_args!("  {id}")))?;
     }
     plan.warnings.iter().try_for_each(|warning| output::line(format_args!("warning: {warning}")))?;
-    let place = format!("tenant {} on cluster {}", plan.tenant, plan.cluster);
+    let target = format!("tenant {} on cluster {}", plan.tenant, plan.cluster);
     if plan.steps.is_empty() {
-        return output::line(format_args!("{place}: no changes"));
+        return output::line(format_args!("{target}: no changes"));
     }
     let [created, changed, deleted] = [Verb::Create, Verb::Change, Verb::Delete].map(|verb| count(plan, verb));
-    output::line(format_args!("{place}: {created} to create, {changed} to change, {deleted} to delete"))
+    output::line(format_args!("{target}: {created} to create, {changed} to change, {deleted} to delete"))
 }
 
 fn document(plan: &Plan, is_dry_run: bool) -> Value {

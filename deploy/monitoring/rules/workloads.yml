@@ -15,6 +15,7 @@ groups:
         expr: |
           max by (arqon_cluster, tenant, topic, group) (arqon_queue_oldest_ready_age_seconds and arqon_queue_paused == 0) > 300
           and sum by (arqon_cluster, tenant, topic, group) (arqon_queue_running_jobs) == 0
+          unless on (arqon_cluster, tenant) (arqon_quota_used{quota="running_jobs"} >= arqon_quota_limit{quota="running_jobs"})
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -106,6 +107,14 @@ groups:
         annotations:
           summary: The {{ $labels.quota }} quota keeps rejecting or slowing down tenant {{ $labels.tenant }}
           runbook_url: docs/operating/runbook.md#arqonquotaexceeded
+
+      - alert: ArqonAuditRecordsPending
+        expr: max by (arqon_cluster, instance) (arqon_audit_pending_records) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} cannot store its audit records
+          runbook_url: docs/operating/runbook.md#arqonauditrecordspending
 
       - alert: ArqonOperatorDown
         expr: up{job="arqonbus-operator"} == 0

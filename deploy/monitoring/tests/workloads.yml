@@ -62,6 +62,16 @@ tests:
       - {series: 'arqon_queue_paused{tenant="acme", topic="a.jobs", group="g", partition="0"}', values: 1x60}
     alert_rule_test:
       - {alertname: ArqonQueueStalled, eval_time: 15m, exp_alerts: []}
+  - name: ArqonQueueStalled is quiet when other queues use up the running_jobs quota
+    interval: 1m
+    input_series:
+      - {series: 'arqon_queue_oldest_ready_age_seconds{tenant="acme", topic="a.jobs", group="g", partition="0"}', values: 400x60}
+      - {series: 'arqon_queue_running_jobs{tenant="acme", topic="a.jobs", group="g", partition="0"}', values: 0x60}
+      - {series: 'arqon_queue_paused{tenant="acme", topic="a.jobs", group="g", partition="0"}', values: 0x60}
+      - {series: 'arqon_quota_used{tenant="acme", quota="running_jobs"}', values: 8x60}
+      - {series: 'arqon_quota_limit{tenant="acme", quota="running_jobs"}', values: 8x60}
+    alert_rule_test:
+      - {alertname: ArqonQueueStalled, eval_time: 15m, exp_alerts: []}
   - name: ArqonQueueStalled is quiet for busy workers
     interval: 1m
     input_series:
@@ -288,6 +298,25 @@ tests:
       - {series: 'arqon_quota_exceeded_total{tenant="acme", quota="stored_bytes"}', values: 9x60}
     alert_rule_test:
       - {alertname: ArqonQuotaExceeded, eval_time: 20m, exp_alerts: []}
+
+  - name: ArqonAuditRecordsPending fires
+    interval: 1m
+    input_series:
+      - {series: 'arqon_audit_pending_records{instance="bus1"}', values: 3x60}
+    alert_rule_test:
+      - alertname: ArqonAuditRecordsPending
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: bus1}
+            exp_annotations:
+              summary: Node bus1 cannot store its audit records
+              runbook_url: docs/operating/runbook.md#arqonauditrecordspending
+  - name: ArqonAuditRecordsPending is quiet when healthy
+    interval: 1m
+    input_series:
+      - {series: 'arqon_audit_pending_records{instance="bus1"}', values: 0x10 3 0x49}
+    alert_rule_test:
+      - {alertname: ArqonAuditRecordsPending, eval_time: 15m, exp_alerts: []}
 
   - name: ArqonOperatorDown fires
     interval: 1m

@@ -1,4 +1,4 @@
-//! The way of an operator version to production: load tests, approvals, and its figures against its SLO.
+//! The lifecycle of an operator version: load tests, approvals, and its results compared with its SLO.
 //!
 //! ```text
 //!   records.rs    reads and changes what the cluster records about a version

@@ -5,7 +5,7 @@
 //!           + pending jobs whose retry is due
 //! ```
 //!
-//! These are operations on compressed bitmaps, so a backlog of millions takes microseconds.
+//! These are operations on compressed bitmaps, so no job is read.
 
 use std::{
     collections::BTreeMap,

@@ -109,7 +109,7 @@ impl ClientQuota {
         }
     }
 
-    /// Admits a batch. `may_be_job_output` tells whether a running job might need this write to succeed.
+    /// Admits a batch. `may_be_job_output` returns whether a running job might need this write to succeed.
     ///
     /// # Errors
     /// QUOTA_EXCEEDED for stored bytes or a rate.
@@ -138,7 +138,7 @@ impl ClientQuota {
         })
     }
 
-    /// Takes back the charge for a batch that was not submitted.
+    /// Refunds the charge for a batch that was not submitted.
     pub(crate) fn refund(&self, charge: Charge) {
         self.tenant.refund(charge);
     }

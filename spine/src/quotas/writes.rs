@@ -235,7 +235,7 @@ impl Tenant {
         Ok((!delay.is_zero()).then(|| now + delay.min(DELAY_MAX)))
     }
 
-    /// Takes back the charge for a batch that was not written.
+    /// Refunds the charge for a batch that was not written.
     pub(super) fn refund(&self, charge: Charge) {
         let mut state = lock(&self.writes.state);
         for ((bucket, count), amount) in state.buckets.iter_mut().zip(&self.writes.published).zip(charge.amounts) {

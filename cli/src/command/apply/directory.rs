@@ -10,7 +10,7 @@ use crate::command::circuit::manifest::API_VERSION;
 use crate::command::circuit::source::Source;
 use crate::files::file_failed;
 
-/// Stops the search of a directory that cannot be meant, such as `/`.
+/// Limits the search of a directory that was given by mistake, such as `/`.
 const ENTRY_COUNT_MAX: usize = 100_000;
 
 /// The files named by `paths`, and the manifests below those that are directories, in the order of their names.

@@ -60,7 +60,7 @@ fn keys(kind: Kind, section: &str) -> &'static [&'static str] {
     }
 }
 
-/// The keys that contain others. The first stands for the document.
+/// The keys that contain others. The first is the document itself.
 const SECTIONS: [&str; 6] = ["", "metadata", "spec", "budget", "slo", "load_test"];
 
 #[derive(Debug)]

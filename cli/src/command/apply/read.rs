@@ -84,6 +84,11 @@ impl Files {
         Ok(())
     }
 
+    /// Whether a file declares the object without this key.
+    pub fn omits(&self, id: &Id, key: &str) -> bool {
+        self.origins.get(id).is_some_and(|(document, _)| !document.has(key))
+    }
+
     /// An error about an object, located at `field` if the object is in a file. `field` is a key or the broker's name
     /// for it.
     pub fn failure(&self, id: &Id, field: &str, problem: impl Display) -> Failure {

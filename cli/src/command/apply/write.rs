@@ -44,7 +44,7 @@ pub fn topic(topic: &Topic) -> Fields {
     ])
 }
 
-/// `module` stands for the module: a path or a hash.
+/// `module` identifies the module by a path or a hash.
 pub fn policy(policy: &wire::PolicyState, module: String) -> Fields {
     let input = if policy.input() == wire::PolicyInput::Payload { "payload" } else { "event" };
     present([("module", Some(module)), ("entrypoint", non_empty(&policy.entrypoint)), ("input", non_empty(input))])

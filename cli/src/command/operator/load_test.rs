@@ -41,7 +41,7 @@ pub struct LoadTestArgs {
     /// Jobs per second [default: unlimited, or 500 while live jobs arrive]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Sample payloads, one a line, to run if the queue has no past jobs
+    /// Sample payloads, one per line, to run if the queue has no past jobs
     #[arg(long, value_name = "FILE")]
     jobs: Option<PathBuf>,
     /// Schema name of the samples, e.g. example.job.v1
@@ -121,7 +121,7 @@ fn read_samples(path: &Path) -> Result<Vec<Bytes>, Failure> {
     match samples.len() {
         1..=limits::SAMPLE_COUNT_MAX => Ok(samples),
         count => Err(invalid(format!(
-            "the file has {count} samples; write 1 to {} payloads, one a line",
+            "the file has {count} samples; write 1 to {} payloads, one per line",
             limits::SAMPLE_COUNT_MAX
         ))),
     }

@@ -6,7 +6,7 @@ use arqon_proto::wire;
 use arqon_sdk::{Client, From, Job};
 use tokio::time::{Instant, sleep_until};
 
-use super::WorkArgs;
+use super::{WorkArgs, operator::ReplayMode};
 use crate::Failure;
 
 /// The queue counts as empty after this long without a job.
@@ -74,7 +74,8 @@ async fn remaining(args: &WorkArgs, partition_count: u32) -> Result<Option<Strin
         return Ok(Some("a partition without a leader".to_owned()));
     }
     let ready: u64 = leaders.iter().map(|leader| ready_count(leader, &args.group)).sum();
-    if let Some(limit) = running_jobs_quota.filter(|_| ready > 0) {
+    let takes_live_jobs = !matches!(args.replays, Some(ReplayMode::Only));
+    if let Some(limit) = running_jobs_quota.filter(|_| takes_live_jobs && ready > 0) {
         return Ok(Some(format!("{ready} ready jobs; the tenant's running_jobs quota is {limit}")));
     }
     let queues = leaders.iter().flat_map(|leader| &leader.queues);

@@ -82,8 +82,8 @@ pub async fn find_queue(
     match &control.client().list_operator_versions(request).await?.into_inner().queues[..] {
         [queue] => Ok(WorkerSearch::Found(queue.clone())),
         [] => Ok(WorkerSearch::Missing(format!(
-            "{operator} is running, but accepts replays from no queue that the token may read; set replays = \"also\" in its configuration \
-             (`arqon work`: --replays also), or name its queue with --topic"
+            "{operator} is running, but takes no replays from any queue that the token may read; set \
+             replays = \"also\" in its configuration (`arqon work`: --replays also), or name its queue with --topic"
         ))),
         queues => {
             Err(Error::invalid_argument(format!("{operator} serves {}; choose one with --topic", queues.join(", "))))

@@ -103,6 +103,12 @@ impl Planner<'_> {
             );
             return Err(self.files.failure(&id, "partitions", problem));
         }
+        // A default must not delete events. A retention of 0 is unlimited.
+        if self.files.omits(&id, "retention") && (old.retention_ms == 0 || old.retention_ms > new.retention_ms) {
+            let problem = "retention is omitted, and its default would delete events that the topic keeps now; state the \
+                           retention that you want (`arqon export` writes the current one)";
+            return Err(self.files.failure(&id, "retention", problem));
+        }
         fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {
             (old != new).then_some(new)
         }
