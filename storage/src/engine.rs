@@ -98,7 +98,7 @@ impl Engine {
             Some(rings) => rings.into_iter().map(|ring| Writer::new(Some(ring))).collect(),
             None => (0..thread_count.max(1)).map(|_| Writer::new(None)).collect(),
         };
-        let run_queue = RunQueue::new(writers.map_err(failed)?.into_iter());
+        let run_queue = RunQueue::new(writers.map_err(failed)?.into_iter(), thread_count);
         let metrics = Arc::<Metrics>::default();
         let recent = RecentTotal::new(Arc::clone(&metrics), options.recent_size_max, options.recent_total_max);
         let space = SpaceWatch::new(Arc::clone(&metrics));

@@ -30,7 +30,7 @@ pub struct Options {
     pub backend: Backend,
     /// Use direct I/O for batch writes and bulk reads, if the file system supports it.
     pub direct_writes: bool,
-    /// Capacity of a log's first segment. It doubles with each new segment.
+    /// Capacity of a log's first segment. Each new segment is eight times as large.
     pub segment_size_first: u64,
     /// Capacity at which segments stop growing.
     pub segment_size_max: u64,
@@ -45,8 +45,8 @@ pub struct Options {
     pub pending_size_max: usize,
     /// Maximum size of one log's flush group (one write and one fdatasync).
     pub flush_size_max: usize,
-    /// Bytes zero-filled when a segment is created, and the initial step of zero-filling ahead of appends. The step
-    /// grows for a busy log.
+    /// The initial step of zero-filling ahead of appends. The step grows for a busy log. A new segment starts with this
+    /// many zeroes, but at most 64 KiB.
     pub fill_size: u64,
     /// Limit on bytes zero-filled per second across all logs. Above it, appends extend the file instead.
     pub fill_rate_max: u64,
@@ -71,6 +71,9 @@ pub struct Options {
 /// See [`Options::index_step`].
 pub(crate) const INDEX_STEP: u64 = 64 << 10;
 
+/// See [`Options::segment_size_first`]. A new segment holds up its log for four syncs, so a busy log should need few.
+pub(crate) const SEGMENT_GROWTH: u64 = 8;
+
 impl Default for Options {
     fn default() -> Self {
         Self {
@@ -90,7 +93,7 @@ impl Default for Options {
             reserve_percent_max: limits::DISK_RESERVE_PERCENT_MAX,
             scrub_rate_max: limits::SCRUB_RATE_MAX,
             mark_delay_ms: 100,
-            thread_count: 4,
+            thread_count: 6,
         }
     }
 }

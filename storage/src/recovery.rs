@@ -53,6 +53,7 @@ use crate::layout::{
     BlockType, MANIFEST_FILE, Manifest, Mark, REWRITE_FILE, SEGMENT_DATA_AT, SegmentHeader, VOTE_FILE, log_dir,
     parse_file_name, unseal,
 };
+use crate::options::SEGMENT_GROWTH;
 use crate::position::{LogPosition, index_after};
 use crate::recent::RecentEntries;
 use crate::segment::read_preamble;
@@ -258,7 +259,8 @@ pub(crate) fn recover(
     let marked = walked.segments.back().map(|tail| Arc::clone(&tail.segment));
     let tail_open = !sealed && !walked.segments.is_empty();
     let options = &engine.options;
-    let next_capacity = marked.as_ref().map_or(options.segment_size_first, |tail| tail.header.capacity * 2);
+    let next_capacity =
+        marked.as_ref().map_or(options.segment_size_first, |tail| tail.header.capacity * SEGMENT_GROWTH);
     let next_capacity = next_capacity.min(options.segment_size_max);
     let state = State {
         extent: Extent::new(manifest.purged, manifest.start_offset, walked.last, &walked.end),

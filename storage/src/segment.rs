@@ -25,7 +25,9 @@ const CHUNK_SIZE_MIN: usize = 256 << 10;
 /// If a log uses up one zero-fill step within this time, the next step is larger.
 const FILL_STEP_TIME: Duration = Duration::from_millis(100);
 /// Largest zero-fill step, in bytes.
-const FILL_STEP_MAX: u64 = 8 << 20;
+const FILL_STEP_MAX: u64 = 1 << 20;
+/// Zeroes in a new segment, at most. The log's appends wait while they are written.
+const FILL_SIZE_FIRST: u64 = 64 << 10;
 
 /// A segment that exists, or that a queued roll will create before anything is written to it.
 ///
@@ -139,7 +141,7 @@ impl Segment {
         let file = disk.create(&fresh)?;
         file.write_at(&[Bytes::from(front)], 0)?;
         let (blocks, fill_blocks) = (disk.open_blocks(&fresh)?, disk.open_blocks(&fresh)?);
-        let end = blocks::round_up(SEGMENT_DATA_AT + fill_size).min(self.header.capacity);
+        let end = blocks::round_up(SEGMENT_DATA_AT + fill_size.min(FILL_SIZE_FIRST)).min(self.header.capacity);
         let mut at = SEGMENT_DATA_AT;
         while at < end {
             let zeroes = blocks::zeroes(end - at)?;
@@ -303,13 +305,16 @@ impl Segment {
     /// Whether few zero bytes follow `end` and there is room for more.
     pub fn wants_fill(&self, end: u64, ahead_min: u64) -> bool {
         let fill = self.lock_fill();
-        let ahead = (fill.step / 2).max(ahead_min);
+        // The replicas of a log are at the same position. A random distance keeps them from filling at the same time.
+        let ahead = fill.step.max(ahead_min) / 2 + self.header.incarnation % fill.step.max(1);
         fill.allowed && !fill.running && fill.durable_end < self.header.capacity && fill.durable_end < end + ahead
     }
 
     /// Zero-fills past the written data: at least `size_min` bytes, and more for a busier log. Durable on return.
     /// Returns the number of bytes written.
-    pub fn fill(&self, size_min: u64) -> io::Result<u64> {
+    ///
+    /// A write that extends a file blocks all other writes to it, so the zeroes are written `write_size` at a time.
+    pub fn fill(&self, size_min: u64, write_size: u64) -> io::Result<u64> {
         let (blocks, from, to) = {
             let mut fill = self.lock_fill();
             let from = fill.durable_end.max(fill.reserved_end);
@@ -323,7 +328,7 @@ impl Segment {
             (fill.running, fill.has_waiter) = (true, false);
             (blocks, from, blocks::round_up(from + fill.step).min(end))
         };
-        let result = self.write_zeroes(blocks.as_ref(), from, to);
+        let result = self.write_zeroes(blocks.as_ref(), from, to, blocks::round_up(write_size));
         let mut fill = self.lock_fill();
         fill.running = false;
         self.filled.notify_all();
@@ -332,7 +337,7 @@ impl Segment {
         Ok(end - from)
     }
 
-    fn write_zeroes(&self, blocks: &dyn BlockFile, from: u64, to: u64) -> io::Result<u64> {
+    fn write_zeroes(&self, blocks: &dyn BlockFile, from: u64, to: u64, write_size: u64) -> io::Result<u64> {
         let mut at = from;
         let mut result = Ok(());
         while at < to && result.is_ok() {
@@ -344,7 +349,7 @@ impl Segment {
                 }
                 fill.writing = true;
             }
-            result = blocks::zeroes(to - at).and_then(|zeroes| {
+            result = blocks::zeroes(write_size.min(to - at)).and_then(|zeroes| {
                 at += zeroes.len() as u64;
                 blocks.write(zeroes, at - zeroes.len() as u64)
             });

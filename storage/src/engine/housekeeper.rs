@@ -123,7 +123,8 @@ impl Engine {
         if now < *next_fill_at || core.lock().gate.poisoned().is_some() || self.space().state != SpaceState::Enough {
             return;
         }
-        match segment.fill(self.options.fill_size) {
+        let write_size = core.lock().history.fill_write_size();
+        match segment.fill(self.options.fill_size, write_size) {
             Ok(size) => {
                 let pause = Duration::from_secs_f64(size as f64 / self.options.fill_rate_max.max(1) as f64);
                 *next_fill_at = now + pause;

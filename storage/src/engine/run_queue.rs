@@ -20,6 +20,8 @@ pub(super) struct RunQueue {
     operations: VecDeque<Arc<LogCore>>,
     /// Operations in progress.
     running_count: usize,
+    /// Limit on those, so that slow operations leave threads for flush rounds.
+    running_count_max: usize,
     /// Inline flushes are disabled until this time.
     inline_flush_paused_until: Option<Instant>,
     /// Free writers: one for each round that can start now.
@@ -41,9 +43,14 @@ pub(super) enum Work {
 
 impl RunQueue {
     /// Takes one writer per concurrent flush round.
-    pub fn new(writers: impl Iterator<Item = Writer>) -> Self {
+    pub fn new(writers: impl Iterator<Item = Writer>, thread_count: usize) -> Self {
         let writers: Vec<_> = writers.map(Box::new).collect();
-        Self { writer_count: writers.len(), writers, ..Self::default() }
+        let running_count_max = (thread_count - thread_count / 3).max(1);
+        Self { writer_count: writers.len(), writers, running_count_max, ..Self::default() }
+    }
+
+    fn can_start_operation(&self) -> bool {
+        !self.operations.is_empty() && self.running_count < self.running_count_max
     }
 
     pub fn take(&mut self, round_log_count_max: usize) -> Option<Work> {
@@ -52,6 +59,9 @@ impl RunQueue {
         {
             let count = self.rounds.len().min(round_log_count_max);
             return Some(Work::Round(self.rounds.drain(..count).collect(), writer));
+        }
+        if !self.can_start_operation() {
+            return None;
         }
         let core = self.operations.pop_front()?;
         self.running_count += 1;
@@ -79,7 +89,7 @@ impl RunQueue {
 
     /// Whether to wake a thread: there is work, and no wakeup is already pending.
     fn should_wake(&mut self) -> bool {
-        let work = !self.operations.is_empty() || !self.rounds.is_empty() && !self.writers.is_empty();
+        let work = self.can_start_operation() || !self.rounds.is_empty() && !self.writers.is_empty();
         let should_wake = work && self.waking_count == 0 && self.idle_count > 0;
         self.waking_count += usize::from(should_wake);
         should_wake

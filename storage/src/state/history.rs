@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 /// Logs whose typical group is larger than this skip zero-fill: writing every byte twice would cost more than syncing
 /// a growing file.
 const FILL_GROUP_SIZE_MAX: usize = 128 << 10;
+/// Smallest write of zeroes, in bytes.
+const FILL_WRITE_SIZE_MIN: usize = 32 << 10;
 /// Divisor of the exponential moving average of group sizes.
 const GROUP_SIZE_SHARE: usize = 8;
 
@@ -38,5 +40,10 @@ impl FlushHistory {
     /// Whether groups are small enough for zero-fill to pay off.
     pub fn wants_fill(&self) -> bool {
         self.group_size < FILL_GROUP_SIZE_MAX
+    }
+
+    /// The size of one write of zeroes. A group that waits for it waits about as long as its own flush takes.
+    pub fn fill_write_size(&self) -> u64 {
+        self.group_size.max(FILL_WRITE_SIZE_MIN) as u64
     }
 }

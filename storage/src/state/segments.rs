@@ -10,6 +10,7 @@ use crate::damage::Cursor;
 use crate::disk::blocks;
 use crate::index::IndexPoint;
 use crate::layout::SEGMENT_DATA_AT;
+use crate::options::SEGMENT_GROWTH;
 use crate::position::LogPosition;
 use crate::segment::Segment;
 
@@ -84,10 +85,10 @@ impl Segments {
         tail.is_some_and(|tail| tail.end + size <= tail.segment.header.capacity)
     }
 
-    /// The capacity of the next segment, whose first batch has `size` bytes. Capacities double up to `size_max`.
+    /// The capacity of the next segment, whose first batch has `size` bytes. Capacities grow up to `size_max`.
     pub fn take_capacity(&mut self, size: u64, size_max: u64) -> u64 {
         let capacity = blocks::round_up(self.next_capacity.max(SEGMENT_DATA_AT + size));
-        self.next_capacity = (self.next_capacity * 2).min(size_max).max(self.next_capacity);
+        self.next_capacity = (self.next_capacity * SEGMENT_GROWTH).min(size_max).max(self.next_capacity);
         capacity
     }
 
