@@ -110,7 +110,8 @@ pub use record::{
     check_each_record, check_records, records,
 };
 pub use stamp::{
-    StampIndex, StampView, decode_job_stamps, decode_stamps, encode_job_stamps, encode_stamps, may_have_causes,
+    StampIndex, StampView, cause_offsets, decode_job_stamps, decode_stamps, encode_job_stamps, encode_stamps,
+    may_have_causes,
 };
 #[cfg(feature = "tls")]
 pub use tls::{TlsError, TlsIdentity, TlsValidity, tls_client, tls_server};

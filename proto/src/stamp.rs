@@ -128,6 +128,18 @@ pub fn may_have_causes(mut bytes: &[u8]) -> bool {
     false
 }
 
+/// The original offset of each record's cause, without decoding the sources. Ends at the first malformed field.
+pub fn cause_offsets(mut bytes: &[u8]) -> impl Iterator<Item = u64> {
+    std::iter::from_fn(move || {
+        loop {
+            if let Field::Stamp(stamp) = Field::take(&mut bytes)? {
+                let stamp = Stamp::decode(stamp).ok()?;
+                return Some(stamp.first.unwrap_or(stamp.offset));
+            }
+        }
+    })
+}
+
 /// A field of [`Stamps`], not decoded.
 enum Field<'a> {
     Source(&'a [u8]),

@@ -24,6 +24,7 @@ use openraft::{
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::{
+    apply_delay::ApplyDelay,
     blocking::run_blocking,
     damage::{REPAIR_TIMEOUT, Repairs},
     liveness::Liveness,
@@ -103,6 +104,7 @@ struct Inner {
     replica: ReplicaId,
     raft: Raft,
     liveness: Arc<Liveness>,
+    apply_delay: ApplyDelay,
     halt: HaltState,
     log: Log,
     repairs: Arc<Repairs>,
@@ -160,7 +162,13 @@ impl Group {
     pub(crate) fn new(
         id: GroupId,
         replica: ReplicaId,
-        (raft, liveness, appended, repairs): (Raft, Arc<Liveness>, Arc<Appended>, Arc<Repairs>),
+        (raft, liveness, apply_delay, appended, repairs): (
+            Raft,
+            Arc<Liveness>,
+            ApplyDelay,
+            Arc<Appended>,
+            Arc<Repairs>,
+        ),
         log: Log,
         readable: watch::Receiver<Readable>,
         blank: Box<dyn StateMachine>,
@@ -184,6 +192,7 @@ impl Group {
                 replica,
                 raft,
                 liveness,
+                apply_delay,
                 halt,
                 log,
                 repairs,
@@ -220,6 +229,16 @@ impl Group {
 
     pub(crate) fn liveness(&self) -> &Liveness {
         &self.inner.liveness
+    }
+
+    pub(crate) fn apply_delay(&self) -> &ApplyDelay {
+        &self.inner.apply_delay
+    }
+
+    /// Call for each read that a follower may serve. It then applies entries as soon as it learns of their commit,
+    /// instead of in batches.
+    pub fn note_follower_read(&self) {
+        self.inner.apply_delay.note_read();
     }
 
     /// Shuts down Raft on this replica.

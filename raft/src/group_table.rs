@@ -7,7 +7,7 @@ use std::{
 
 use arqon_proto::{GroupId, NodeId, ReplicaId, wire};
 
-use crate::{group::Group, machine::Raft};
+use crate::group::Group;
 
 pub(crate) enum Replica {
     Running(Group),
@@ -33,13 +33,13 @@ impl GroupTable {
         self.groups.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The Raft handle of a local replica, or the error to return to the peer.
-    pub(crate) fn raft(&self, group: GroupId, replica: u64) -> Result<Raft, wire::PeerError> {
+    /// A local replica, or the error to return to the peer.
+    pub(crate) fn get(&self, group: GroupId, replica: u64) -> Result<Group, wire::PeerError> {
         use wire::peer_error::Code;
         let error = |code: Code, message: String| wire::PeerError { code: code.into(), message };
         let groups = self.read();
         match groups.get(&group) {
-            Some(Replica::Running(running)) if running.replica().0 == replica => Ok(running.raft().clone()),
+            Some(Replica::Running(running)) if running.replica().0 == replica => Ok(running.clone()),
             Some(Replica::Quarantined { replica: id, reason }) if id.0 == replica => {
                 Err(error(Code::Quarantined, reason.clone()))
             }

@@ -24,6 +24,7 @@ use tokio::{
 };
 
 use crate::{
+    apply_delay::ApplyDelay,
     blocking::run_blocking,
     catch_up::catch_up,
     config::raft_config,
@@ -86,8 +87,8 @@ pub struct GroupSpec {
     /// Initial voters of a new group and their nodes; all of them must get the same set. Empty for a replica that
     /// joins an existing group, because the leader adds it.
     pub initial: Vec<(ReplicaId, NodeId)>,
-    /// The nodes that hold the group's replicas now. They stand in for the voters until the replica has applied a
-    /// membership entry, which damage at the start of its log can prevent.
+    /// The nodes that hold the group's replicas now. They are assumed to be the voters until the replica has applied
+    /// a membership entry, which damage at the start of its log can prevent.
     pub nodes: BTreeSet<NodeId>,
     /// Whether the replica may start with an empty log. A replica that once had a log may have voted and acknowledged
     /// entries, so it is quarantined if that log is missing.
@@ -312,8 +313,8 @@ impl Host {
                 }
             })?;
             self.lock_open_failures().forget((group, replica));
-            let handle =
-                Group::new(group, replica, (raft.clone(), liveness, appended, repairs), log, readable, blank, halt);
+            let parts = (raft.clone(), liveness, ApplyDelay::new(commit_delay_max), appended, repairs);
+            let handle = Group::new(group, replica, parts, log, readable, blank, halt);
             let running = Replica::Running(handle.clone());
             self.shared.groups.write().insert(group, running);
             if let Some(reason) = registered.abandon_reason() {

@@ -18,13 +18,16 @@
 //! | node-wide tasks | `server`, `network`, `heartbeat`, `repair` |
 //! | node-wide state | `shared`, `group_table`, `peer` (with the peer table) |
 //! | one replica | `membership`, `group`, `offline`, `catch_up`, `machine`, `store`, `damage`, `liveness` |
-//! | basics | `types`, `config`, `clock`, `commit_delay`, `blocking`, `supervisor`, `panic_guard` |
+//! | batching | `commit_delay`, `apply_delay`, `coalesce` |
+//! | basics | `types`, `runtime`, `config`, `clock`, `blocking`, `supervisor`, `panic_guard` |
 //!
 //! No other crate uses openraft. Its version is pinned, and `config.rs` asserts the safety-critical settings.
 
+mod apply_delay;
 mod blocking;
 mod catch_up;
 mod clock;
+mod coalesce;
 mod commit_delay;
 mod config;
 mod damage;
@@ -41,6 +44,7 @@ mod open_failures;
 mod panic_guard;
 mod peer;
 mod repair;
+mod runtime;
 mod server;
 mod shared;
 mod store;
@@ -52,6 +56,7 @@ mod fixtures;
 #[cfg(test)]
 mod openraft_suite;
 
+pub use coalesce::Coalescer;
 pub use damage::DamageSummary;
 pub use group::{Checkpoint, Group, Proposal, ProposeError, Status};
 pub use host::{ForwardError, GroupSpec, Host, HostOptions, OpenError};

@@ -32,7 +32,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     commit_delay::CommitDelay,
     liveness::Liveness,
-    peer::{Failure, framed::Body, table::Peer},
+    peer::{Failure, framed::Body, pipeline::Pipeline, table::Peer},
     repair,
     shared::Shared,
     types::{
@@ -268,27 +268,20 @@ impl RaftNetworkV2<TypeConfig> for Client {
             return Box::pin(std::future::ready(Ok(answer)));
         }
         let session = NEXT_SESSION.fetch_add(1, Relaxed);
-        let responses = CommitDelay::new(input, this.commit_delay_max)
-            .then(move |rpc| async move {
-                let (message, body) = append_frame(rpc);
-                this.peer.bulk.submit(this.frame(message, session), body).await
-            })
-            .map(move |submitted| async move {
-                let answer = match submitted {
-                    Ok(pending) => pending.answer(APPEND_TIMEOUT).await,
-                    Err(failure) => Err(failure),
-                };
-                match answer {
-                    Ok((message, _)) => stream_result(message),
-                    Err(failure) => {
-                        if matches!(failure, Failure::TimedOut) {
-                            this.peer.bulk.reset();
-                        }
-                        Err(this.rpc_error(&failure, RPCTypes::AppendEntries, APPEND_TIMEOUT))
+        let sent = CommitDelay::new(input, this.commit_delay_max).then(move |rpc| {
+            let (message, body) = append_frame(rpc);
+            this.peer.bulk.submit(this.frame(message, session), body)
+        });
+        let responses = Pipeline::new(Box::pin(sent), PIPELINE_DEPTH, APPEND_TIMEOUT)
+            .map(move |answer| match answer {
+                Ok((message, _)) => stream_result(message),
+                Err(failure) => {
+                    if matches!(failure, Failure::TimedOut) {
+                        this.peer.bulk.reset();
                     }
+                    Err(this.rpc_error(&failure, RPCTypes::AppendEntries, APPEND_TIMEOUT))
                 }
             })
-            .buffered(PIPELINE_DEPTH)
             .scan(false, |has_failed, result| {
                 let item = (!*has_failed).then_some(result);
                 *has_failed = matches!(&item, Some(Err(_) | Ok(Err(_))));

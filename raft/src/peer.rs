@@ -13,6 +13,7 @@
 pub(crate) mod framed;
 mod handshake;
 pub(crate) mod outgoing;
+pub(crate) mod pipeline;
 pub(crate) mod table;
 pub(crate) mod tls;
 

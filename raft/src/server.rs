@@ -2,33 +2,24 @@
 
 mod rpc;
 
-use std::{
-    collections::{HashMap, VecDeque},
-    io,
-    net::IpAddr,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::HashMap, io, net::IpAddr, sync::Arc, time::Duration};
 
 use arqon_proto::{
     Batch, BatchKind, GroupId, NodeId, limits,
     wire::{self, PeerFrame, peer_error::Code, peer_frame::Body as Message},
 };
 use bytes::{Bytes, BytesMut};
-use futures_util::{StreamExt, stream};
-use openraft::{
-    EntryPayload,
-    raft::{AppendEntriesRequest, StreamAppendError},
-};
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use openraft::{EntryPayload, raft::AppendEntriesRequest};
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::{Semaphore, mpsc},
+    sync::Semaphore,
     time::timeout,
 };
 
 use crate::{
+    coalesce::Coalescer,
     heartbeat,
-    machine::Raft,
     peer::{
         Dialler,
         framed::{Body, FrameReader, FrameWriter},
@@ -36,17 +27,16 @@ use crate::{
     },
     repair,
     shared::Shared,
-    types::{LogId, TypeConfig, from_wire_log_id, from_wire_vote, into_entry, wire_log_id, wire_vote},
+    types::{TypeConfig, from_wire_log_id, from_wire_vote, into_entry},
 };
 
-/// Maximum queued responses.
-const RESPONSE_COUNT_MAX: usize = 1024;
-/// Maximum concurrent unary requests per connection.
+/// Maximum unanswered appends per connection.
+const APPEND_COUNT_MAX: usize = 16_384;
+/// Maximum other unanswered requests per connection.
 const CONCURRENT_MAX: usize = 512;
-/// Maximum unanswered appends of one session passed to openraft.
-const SESSION_DEPTH_MAX: usize = 256;
 
-type Responses = mpsc::Sender<(PeerFrame, Body)>;
+/// The request id, message and body of a response.
+type Response = (u64, Message, Body);
 
 /// Accepts peer connections until the host stops. Each one holds one of `permits`.
 pub(crate) async fn run(shared: Arc<Shared>, listener: TcpListener, permits: Arc<Semaphore>) {
@@ -105,57 +95,38 @@ async fn serve(shared: Arc<Shared>, stream: TcpStream, from: IpAddr) -> io::Resu
     let (mut reader, writer, dialler) = accepted?;
     tracing::debug!(node = dialler.node.0, version = dialler.version, "peer authenticated");
     shared.peers.record_dialler(dialler.node);
-    let (responses, queue) = mpsc::channel(RESPONSE_COUNT_MAX);
-    let mut connection = Connection {
-        shared,
-        dialler,
-        responses,
-        sessions: HashMap::new(),
-        snapshots: HashMap::new(),
-        permits: Arc::new(Semaphore::new(CONCURRENT_MAX)),
-    };
-    tokio::select! {
-        result = write_responses(writer, queue) => result,
-        result = async {
-            while let Some((frame, body)) = reader.next().await? {
-                connection.dispatch(frame, body).await?;
+    let (appends, others) = Default::default();
+    let mut connection = Connection { shared, dialler, writer, appends, others, snapshots: HashMap::new() };
+    let mut coalescer = Coalescer::default();
+    loop {
+        let has_capacity = connection.appends.len() < APPEND_COUNT_MAX && connection.others.len() < CONCURRENT_MAX;
+        tokio::select! {
+            biased;
+            response = connection.next_response() => {
+                connection.push(response)?;
+                coalescer.gather().await;
+                coalescer.wrote(1 + connection.push_ready()?);
+                connection.writer.flush().await?;
             }
-            Ok(())
-        } => result,
-    }
-}
-
-async fn write_responses(
-    mut writer: FrameWriter<tls::Writer>,
-    mut queue: mpsc::Receiver<(PeerFrame, Body)>,
-) -> io::Result<()> {
-    while let Some((frame, body)) = queue.recv().await {
-        writer.push(&frame, &body)?;
-        while !writer.is_full()
-            && let Ok((frame, body)) = queue.try_recv()
-        {
-            writer.push(&frame, &body)?;
+            frame = reader.next(), if has_capacity => match frame? {
+                Some((frame, body)) => connection.dispatch(frame, body)?,
+                None => return Ok(()),
+            },
         }
-        writer.flush().await?;
     }
-    Ok(())
-}
-
-struct Session {
-    id: u64,
-    /// `None` if the session ended because the disk is full; its remaining appends are rejected.
-    requests: Option<mpsc::Sender<(u64, AppendEntriesRequest<TypeConfig>)>>,
 }
 
 struct Connection {
     shared: Arc<Shared>,
     dialler: Dialler,
-    responses: Responses,
-    /// The running append session of each group.
-    sessions: HashMap<u64, Session>,
+    writer: FrameWriter<tls::Writer>,
+    /// Appends run in the connection's own task. They are first polled in the order in which they arrived, which is
+    /// the order in which they reach their group.
+    appends: FuturesUnordered<BoxFuture<'static, Response>>,
+    /// Every other request has a task, which completes even if the connection ends.
+    others: FuturesUnordered<BoxFuture<'static, Response>>,
     /// Partially received snapshots, by group.
     snapshots: HashMap<u64, BytesMut>,
-    permits: Arc<Semaphore>,
 }
 
 fn malformed(what: &'static str) -> io::Error {
@@ -182,41 +153,84 @@ fn storage_full(shared: &Shared, append: &AppendEntriesRequest<TypeConfig>) -> O
     (!space.accepts_entries(has_data)).then(|| error_message(Code::StorageFull, text()))
 }
 
-async fn reply(responses: &Responses, request_id: u64, message: Message, body: Body) {
-    let frame = PeerFrame { request_id, body: Some(message), ..Default::default() };
-    // The connection may have closed, in which case the peer treats the outcome as unknown.
-    responses.send((frame, body)).await.ok();
-}
-
 impl Connection {
-    async fn dispatch(&mut self, frame: PeerFrame, body: Bytes) -> io::Result<()> {
-        let (group, replica) = (frame.group, frame.target_replica);
-        let (request_id, session) = (frame.request_id, frame.session);
-        let message = frame.body.ok_or_else(|| malformed("frame"))?;
-        if let Message::Append(append) = &message
-            && session != 0
-        {
-            let request = append_request(append, body)?;
-            return self.session_append(group, replica, session, request_id, request).await;
+    /// Waits for any request to be answered.
+    async fn next_response(&mut self) -> Response {
+        tokio::select! {
+            biased;
+            Some(response) = self.appends.next() => response,
+            Some(response) = self.others.next() => response,
+            else => std::future::pending().await,
         }
+    }
+
+    fn push(&mut self, (request_id, message, body): Response) -> io::Result<()> {
+        self.writer.push(&PeerFrame { request_id, body: Some(message), ..Default::default() }, &body)
+    }
+
+    /// Queues the responses that are ready, up to the size of one write, and returns their number.
+    fn push_ready(&mut self) -> io::Result<usize> {
+        let mut count = 0;
+        while !self.writer.is_full()
+            && let Some(response) = self.next_response().now_or_never()
+        {
+            self.push(response)?;
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    fn respond(&mut self, request_id: u64, message: Message) {
+        self.others.push(std::future::ready((request_id, message, Body::EMPTY)).boxed());
+    }
+
+    fn dispatch(&mut self, frame: PeerFrame, body: Bytes) -> io::Result<()> {
+        let (group, replica, request_id) = (GroupId(frame.group), frame.target_replica, frame.request_id);
+        let message = frame.body.ok_or_else(|| malformed("frame"))?;
         let body = match &message {
-            Message::Snapshot(part) if part.size > 0 => match self.add_snapshot_chunk(group, part, &body)? {
+            Message::Append(append) => return self.append(group, replica, request_id, append, body),
+            Message::Snapshot(part) if part.size > 0 => match self.add_snapshot_chunk(group.0, part, &body)? {
                 Some(whole) => whole,
                 None => {
-                    let next = Message::SnapshotReply(wire::SnapshotReply::default());
-                    reply(&self.responses, request_id, next, Body::EMPTY).await;
+                    self.respond(request_id, Message::SnapshotReply(wire::SnapshotReply::default()));
                     return Ok(());
                 }
             },
             _ => body,
         };
-        let permit = self.permits.clone().acquire_owned().await.map_err(io::Error::other)?;
-        let (shared, responses, node) = (self.shared.clone(), self.responses.clone(), self.dialler.node);
-        tokio::spawn(async move {
-            let (message, body) = handle(&shared, node, GroupId(group), replica, message, body).await;
-            reply(&responses, request_id, message, body).await;
-            drop(permit);
+        let (shared, node) = (self.shared.clone(), self.dialler.node);
+        let task = tokio::spawn(async move { handle(&shared, node, group, replica, message, body).await });
+        let response = task.map(move |ended| match ended {
+            Ok((message, body)) => (request_id, message, body),
+            Err(error) => (request_id, error_message(Code::Failed, error.to_string()), Body::EMPTY),
         });
+        self.others.push(response.boxed());
+        Ok(())
+    }
+
+    /// Passes an append to its group. After one that fails, those already sent behind it do not fit the log, so they
+    /// fail too, and the leader ignores their replies.
+    fn append(
+        &mut self,
+        group: GroupId,
+        replica: u64,
+        request_id: u64,
+        append: &wire::AppendEntries,
+        body: Bytes,
+    ) -> io::Result<()> {
+        let size = body.len();
+        let mut request = append_request(append, body)?;
+        match (self.shared.groups.get(group, replica), storage_full(&self.shared, &request)) {
+            (Err(error), _) => self.respond(request_id, Message::Error(error)),
+            (_, Some(rejection)) => self.respond(request_id, rejection),
+            (Ok(group), None) => {
+                group.apply_delay().filter(&mut request, size);
+                self.appends.push(Box::pin(async move {
+                    let reply = rpc::append(group.raft(), request).await;
+                    (request_id, reply.unwrap_or_else(|error| error_message(Code::Stopped, error)), Body::EMPTY)
+                }));
+            }
+        }
         Ok(())
     }
 
@@ -241,89 +255,6 @@ impl Connection {
         }
         Ok(self.snapshots.remove(&group).map(BytesMut::freeze))
     }
-
-    async fn session_append(
-        &mut self,
-        group: u64,
-        replica: u64,
-        session: u64,
-        request_id: u64,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> io::Result<()> {
-        if self.sessions.get(&group).is_none_or(|running| running.id != session) {
-            let raft = match self.shared.groups.raft(GroupId(group), replica) {
-                Ok(raft) => raft,
-                Err(error) => {
-                    reply(&self.responses, request_id, Message::Error(error), Body::EMPTY).await;
-                    return Ok(());
-                }
-            };
-            let (requests, queue) = mpsc::channel(SESSION_DEPTH_MAX);
-            tokio::spawn(run_session(raft, queue, self.responses.clone()));
-            self.sessions.insert(group, Session { id: session, requests: Some(requests) });
-        }
-        let Some(running) = self.sessions.get_mut(&group) else { return Ok(()) };
-        let full = storage_full(&self.shared, &request);
-        if full.is_some() {
-            running.requests = None;
-        }
-        let Some(requests) = &running.requests else {
-            let message = full.unwrap_or_else(|| {
-                error_message(Code::StorageFull, "an earlier append was rejected because the disk is full")
-            });
-            reply(&self.responses, request_id, message, Body::EMPTY).await;
-            return Ok(());
-        };
-        if requests.send((request_id, request)).await.is_err() {
-            // The session ended with an error that was or will be reported to its leader.
-            reply(&self.responses, request_id, error_message(Code::Stopped, "append session has ended"), Body::EMPTY)
-                .await;
-        }
-        Ok(())
-    }
-}
-
-/// Feeds one leader's appends to openraft in order and answers them in order.
-async fn run_session(raft: Raft, queue: mpsc::Receiver<(u64, AppendEntriesRequest<TypeConfig>)>, responses: Responses) {
-    let order = Arc::new(std::sync::Mutex::new(VecDeque::new()));
-    let ids = order.clone();
-    let requests = stream::unfold(queue, move |mut queue| {
-        let ids = ids.clone();
-        async move {
-            let (id, request) = queue.recv().await?;
-            ids.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push_back(id);
-            Some((request, queue))
-        }
-    });
-    let mut results = std::pin::pin!(raft.stream_append(Box::pin(requests)));
-    while let Some(result) = results.next().await {
-        let Some(id) = order.lock().unwrap_or_else(std::sync::PoisonError::into_inner).pop_front() else { return };
-        let (message, has_failed) = match result {
-            Ok(Ok(matching)) => (append_reply(matching), false),
-            Ok(Err(error)) => (append_error(error), true),
-            Err(fatal) => (error_message(Code::Stopped, fatal.to_string()), true),
-        };
-        reply(&responses, id, message, Body::EMPTY).await;
-        if has_failed {
-            return;
-        }
-    }
-}
-
-fn append_reply(matching: Option<LogId>) -> Message {
-    let result = match matching {
-        Some(id) => wire::append_reply::Result::Matching(wire_log_id(&id)),
-        None => wire::append_reply::Result::MatchingNone(true),
-    };
-    Message::AppendReply(wire::AppendReply { result: Some(result) })
-}
-
-fn append_error(error: StreamAppendError<TypeConfig>) -> Message {
-    let result = match error {
-        StreamAppendError::Conflict(id) => wire::append_reply::Result::Conflict(wire_log_id(&id)),
-        StreamAppendError::HigherVote(vote) => wire::append_reply::Result::HigherVote(wire_vote(&vote)),
-    };
-    Message::AppendReply(wire::AppendReply { result: Some(result) })
 }
 
 fn append_request(append: &wire::AppendEntries, mut body: Bytes) -> io::Result<AppendEntriesRequest<TypeConfig>> {
@@ -366,22 +297,16 @@ async fn handle(
     if let Some(answer) = heartbeat::handle(shared, group, replica, &message) {
         return (answer, Body::EMPTY);
     }
-    let raft = match shared.groups.raft(group, replica) {
-        Ok(raft) => raft,
+    let group = match shared.groups.get(group, replica) {
+        Ok(group) => group,
         Err(error) => return (Message::Error(error), Body::EMPTY),
     };
+    let raft = group.raft();
     let answer = match message {
-        Message::Append(append) => match append_request(&append, body) {
-            Ok(request) => match storage_full(shared, &request) {
-                Some(full) => Ok(full),
-                None => rpc::append(&raft, request).await,
-            },
-            Err(error) => Err(error.to_string()),
-        },
-        Message::Vote(request) => rpc::vote(&raft, request, false).await,
-        Message::PreVote(request) => rpc::vote(&raft, request, true).await,
-        Message::Snapshot(request) => rpc::snapshot(&raft, request, body).await,
-        Message::TransferLeader(request) => rpc::transfer(&raft, request).await,
+        Message::Vote(request) => rpc::vote(raft, request, false).await,
+        Message::PreVote(request) => rpc::vote(raft, request, true).await,
+        Message::Snapshot(request) => rpc::snapshot(raft, request, body).await,
+        Message::TransferLeader(request) => rpc::transfer(raft, request).await,
         _ => Err("message is not a request".into()),
     };
     (answer.unwrap_or_else(|error| error_message(Code::Failed, error)), Body::EMPTY)

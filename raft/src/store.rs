@@ -442,7 +442,7 @@ mod tests {
 
     use arqon_proto::{BatchBuilder, Compression, GroupId, NodeId, Record, ReplicaId, Term};
     use arqon_storage::{Identity, MemoryDisk, Options, Store};
-    use openraft::{EntryPayload, async_runtime::oneshot::Oneshot, impls::TokioRuntime};
+    use openraft::{EntryPayload, async_runtime::oneshot::Oneshot};
 
     use super::*;
     use crate::types::CommittedLeaderId;
@@ -463,7 +463,7 @@ mod tests {
 
     /// Appends and returns the flush notification that openraft waits for.
     async fn append(store: &mut LogStore, entries: Vec<Entry>) -> impl Future<Output = io::Result<()>> + use<> {
-        type Channel = <TokioRuntime as openraft::AsyncRuntime>::Oneshot;
+        type Channel = <crate::runtime::Runtime as openraft::AsyncRuntime>::Oneshot;
         let (flushed, notification) = <Channel as Oneshot>::channel();
         RaftLogStorage::append(store, entries, IOFlushed::signal(flushed)).await.unwrap();
         async { notification.await.unwrap() }

@@ -2,7 +2,9 @@
 
 use std::{
     collections::HashMap,
+    pin::Pin,
     sync::{Arc, Mutex, PoisonError, atomic::AtomicU64, atomic::Ordering::Relaxed},
+    task::{Context, Poll},
     time::Duration,
 };
 
@@ -19,7 +21,7 @@ use super::{
     framed::{Body, FrameReader, FrameWriter},
     tls,
 };
-use crate::supervisor::Supervisor;
+use crate::{coalesce::Coalescer, supervisor::Supervisor};
 
 /// Requests waiting to be written; further ones wait.
 const QUEUE_COUNT_MAX: usize = 1024;
@@ -29,7 +31,7 @@ const IN_FLIGHT_SIZE_MAX: usize = 32 << 20;
 const WAITING_COUNT_SWEEP: usize = 4096;
 const BACKOFF_MS_MIN: u64 = 25;
 
-type Response = Result<(Message, Bytes), Failure>;
+pub(crate) type Response = Result<(Message, Bytes), Failure>;
 
 struct Request {
     frame: PeerFrame,
@@ -64,11 +66,16 @@ pub(crate) struct Pending {
 
 impl Pending {
     pub(crate) async fn answer(self, rpc_timeout: Duration) -> Response {
-        match timeout(rpc_timeout, self.reply).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err(Failure::Unreachable("connection was closed".into())),
-            Err(_) => Err(Failure::TimedOut),
-        }
+        timeout(rpc_timeout, self).await.unwrap_or(Err(Failure::TimedOut))
+    }
+}
+
+impl Future for Pending {
+    type Output = Response;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Response> {
+        let closed = |_| Err(Failure::Unreachable("connection was closed".into()));
+        Pin::new(&mut self.reply).poll(cx).map(|reply| reply.unwrap_or_else(closed))
     }
 }
 
@@ -215,26 +222,23 @@ async fn run_connection(link: Link, requests: &mut mpsc::Receiver<Request>, rese
         }
     };
     let writing = async {
+        let mut coalescer = Coalescer::default();
         loop {
-            let request = match requests.try_recv() {
-                Ok(request) => request,
-                Err(mpsc::error::TryRecvError::Disconnected) => return None,
-                Err(mpsc::error::TryRecvError::Empty) => {
-                    if let Err(error) = writer.flush().await {
+            let mut next = Some(requests.recv().await?);
+            coalescer.gather().await;
+            let mut count = 0;
+            while let Some(request) = next {
+                if !request.reply.is_closed() {
+                    waiting.insert(request.frame.request_id, request.reply);
+                    if let Err(error) = writer.push(&request.frame, &request.body) {
                         return Some(error.to_string());
                     }
-                    requests.recv().await?
+                    count += 1;
                 }
-            };
-            if request.reply.is_closed() {
-                continue;
+                next = if writer.is_full() { None } else { requests.try_recv().ok() };
             }
-            waiting.insert(request.frame.request_id, request.reply);
-            let mut written = writer.push(&request.frame, &request.body);
-            if writer.is_full() {
-                written = written.and(writer.flush().await);
-            }
-            if let Err(error) = written {
+            coalescer.wrote(count);
+            if let Err(error) = writer.flush().await {
                 return Some(error.to_string());
             }
         }

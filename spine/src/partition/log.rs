@@ -12,6 +12,7 @@
 //!   proposer.rs      the task that admits and proposes     size_limits.rs  topic and disk size limits
 //!   submitted.rs     waits for the outcome of a batch      duplicates.rs   compares a retried batch with the log
 //!   failed_results.rs  counts failures by operator version
+//!   result_index.rs    finds the results of given jobs
 //! ```
 
 mod artifacts;
@@ -27,6 +28,7 @@ mod proposer;
 mod quarantine;
 pub(super) mod read_ahead;
 pub(super) mod records;
+mod result_index;
 mod retention;
 mod size_limits;
 pub(super) mod stamps;

@@ -2,12 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arqon_proto::{Batch, Offset, RaftIndex, decode_stamps, limits, wire, wire::list_offsets::At};
+use arqon_proto::{Batch, Offset, RaftIndex, limits, wire, wire::list_offsets::At};
 use arqon_raft::Readable;
 use arqon_storage::ReadError;
 use tokio::time::Instant;
 
-use super::read_ahead::{self, ChunkKey};
+use super::{
+    read_ahead::{self, ChunkKey},
+    result_index::ResultIndex,
+};
 use crate::{
     error::{Error, ErrorKind, error, invalid},
     partition::Replica,
@@ -16,11 +19,12 @@ use crate::{
 /// Serves the reads of consumers.
 pub(crate) struct Reader {
     replica: Arc<Replica>,
+    results: ResultIndex,
 }
 
 impl Reader {
     pub(crate) fn new(replica: Arc<Replica>) -> Self {
-        Self { replica }
+        Self { replica, results: ResultIndex::default() }
     }
 
     /// Reads data batches from an offset on, waiting at the tail for up to `wait_ms`.
@@ -31,6 +35,10 @@ impl Reader {
     pub(crate) async fn fetch(&self, mut request: wire::Fetch) -> Result<(wire::Fetched, Vec<Batch>), Error> {
         let replica = &self.replica;
         let term = if request.any_replica { None } else { Some(replica.require_leader()?) };
+        if request.any_replica {
+            replica.group.note_follower_read();
+        }
+        request.jobs.sort_unstable();
         let mut is_confirmed = false;
         if request.linearizable {
             replica.confirm_leader().await?;
@@ -49,11 +57,14 @@ impl Reader {
                 is_confirmed = true;
                 continue;
             }
+            // An offset below the log start must be reported, even if the index could skip past it.
+            if !request.jobs.is_empty() && Offset(request.offset) >= replica.log_start() {
+                request.offset = self.results.skip(request.offset, now.next_offset.0, &request.jobs);
+            }
             match self.read(&request, now).await? {
                 Some((fetched, batches)) if !request.jobs.is_empty() => {
                     let next = batches.last().map_or(request.offset, |batch| batch.header.next_offset().0);
-                    let wanted: Vec<_> =
-                        batches.into_iter().filter(|batch| has_result_of_any(batch, &request.jobs)).collect();
+                    let wanted = self.results.filter(batches, &request.jobs);
                     if !wanted.is_empty() || Instant::now() >= deadline {
                         return Ok((wire::Fetched { next, ..fetched }, wanted));
                     }
@@ -173,10 +184,4 @@ impl Reader {
             next: 0,
         }
     }
-}
-
-/// Whether a batch contains the result of a job published at one of the offsets in `jobs`.
-fn has_result_of_any(batch: &Batch, jobs: &[u64]) -> bool {
-    let stamps = decode_stamps(&batch.stamps, batch.header.record_count).ok().flatten();
-    stamps.is_some_and(|stamps| stamps.iter().any(|stamp| jobs.contains(&stamp.first.unwrap_or(stamp.offset))))
 }

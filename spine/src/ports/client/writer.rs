@@ -3,6 +3,7 @@
 use std::{io, io::IoSlice, sync::Arc, time::Duration};
 
 use arqon_proto::{Batch, Gather, encode_frame, wire};
+use arqon_raft::Coalescer;
 use bytes::Bytes;
 use tokio::{
     io::{AsyncWrite, AsyncWriteExt},
@@ -110,7 +111,12 @@ pub(super) async fn run(
     let mut waiting = Vec::with_capacity(GATHER_COUNT_MAX);
     let mut gather = Gather::default();
     let mut held = Vec::new();
-    while queue.recv_many(&mut waiting, GATHER_COUNT_MAX).await > 0 {
+    let mut coalescer = Coalescer::default();
+    while let Some(first) = queue.recv().await {
+        coalescer.gather().await;
+        waiting.push(first);
+        waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(GATHER_COUNT_MAX - 1));
+        coalescer.wrote(waiting.len());
         let mut responses = waiting.drain(..).peekable();
         while let Some(response) = responses.next() {
             gather.copy(&response.head);

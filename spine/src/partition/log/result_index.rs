@@ -1,0 +1,141 @@
+//! A sparse index from jobs to their results, so that waiting for a result does not scan the results log.
+//!
+//! A client knows only roughly where a job's result can start, and asks again whenever it awaits more jobs. The index
+//! divides the offsets that fetches have scanned into zones, each with the lowest and highest job that has a result in
+//! it. Results are written nearly in job order, so a later fetch skips almost every zone. The index is a cache of
+//! committed data, and is neither replicated nor stored.
+
+use std::{
+    collections::BTreeMap,
+    ops::RangeInclusive,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use arqon_proto::{Batch, cause_offsets};
+
+/// A zone takes no more batches once it has this many records or batches.
+const ZONE_RECORD_COUNT: u64 = 512;
+const ZONE_BATCH_COUNT: u32 = 16;
+/// Beyond this many zones, the oldest are dropped.
+const ZONE_COUNT_MAX: usize = 4_096;
+
+/// The zones of one partition, by first offset. They do not overlap.
+#[derive(Default)]
+pub(super) struct ResultIndex(Mutex<BTreeMap<u64, Zone>>);
+
+struct Zone {
+    end: u64,
+    batch_count: u32,
+    /// Includes every job with a result in the zone.
+    jobs: RangeInclusive<u64>,
+}
+
+impl ResultIndex {
+    fn zones(&self) -> MutexGuard<'_, BTreeMap<u64, Zone>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Advances `offset`, at most to `end`, past results that are known not to belong to `jobs`, which is sorted.
+    pub(super) fn skip(&self, mut offset: u64, end: u64, jobs: &[u64]) -> u64 {
+        let zones = self.zones();
+        let Some((first, _)) = zones.range(..=offset).next_back() else { return offset };
+        for (start, zone) in zones.range(first..) {
+            let lowest = jobs.get(jobs.partition_point(|job| job < zone.jobs.start()));
+            if *start > offset || zone.end > end || lowest.is_some_and(|job| zone.jobs.contains(job)) {
+                break;
+            }
+            offset = offset.max(zone.end);
+        }
+        offset
+    }
+
+    /// Indexes `batches`, and returns those with a result of one of `jobs`, which is sorted.
+    pub(super) fn filter(&self, mut batches: Vec<Batch>, jobs: &[u64]) -> Vec<Batch> {
+        batches.retain(|batch| {
+            let (mut lowest, mut highest, mut is_wanted) = (u64::MAX, 0, false);
+            for job in cause_offsets(&batch.stamps) {
+                (lowest, highest) = (lowest.min(job), highest.max(job));
+                is_wanted = is_wanted || jobs.binary_search(&job).is_ok();
+            }
+            self.add(batch.header.base_offset.0, batch.header.next_offset().0, lowest..=highest);
+            is_wanted
+        });
+        batches
+    }
+
+    fn add(&self, start: u64, end: u64, jobs: RangeInclusive<u64>) {
+        let mut zones = self.zones();
+        match zones.range_mut(..=start).next_back() {
+            Some((_, zone)) if zone.end > start => {}
+            Some((first, zone))
+                if zone.end == start && start - first < ZONE_RECORD_COUNT && zone.batch_count < ZONE_BATCH_COUNT =>
+            {
+                let jobs = *zone.jobs.start().min(jobs.start())..=*zone.jobs.end().max(jobs.end());
+                *zone = Zone { end, batch_count: zone.batch_count + 1, jobs };
+            }
+            _ => {
+                zones.insert(start, Zone { end, batch_count: 1, jobs });
+                if zones.len() > ZONE_COUNT_MAX {
+                    zones.pop_first();
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use arqon_proto::{BatchBuilder, Compression, Offset, Record, encode_stamps, wire::StampSource};
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
+
+    use super::*;
+
+    /// One batch for each list of jobs, from offset 0.
+    fn log(batches: &[Vec<u64>]) -> Vec<Batch> {
+        let source = StampSource { topic: "a.jobs".into(), ..Default::default() };
+        let mut offset = Offset(0);
+        let batch = |jobs: &Vec<u64>| {
+            let mut builder = BatchBuilder::new();
+            jobs.iter().for_each(|_| builder.push(&Record::default()).unwrap());
+            let mut batch = builder.build(Compression::None, None);
+            batch.set_stamps(encode_stamps(jobs.iter().map(|job| (source.clone(), *job, 1))));
+            batch.header.base_offset = offset;
+            offset = batch.header.next_offset();
+            batch
+        };
+        batches.iter().map(batch).collect()
+    }
+
+    #[test]
+    fn a_second_search_skips_to_the_zone_of_the_result() {
+        let log = log(&(0..1_000).map(|job| vec![job]).collect::<Vec<_>>());
+        let index = ResultIndex::default();
+        assert_eq!(index.skip(0, 1_000, &[900]), 0);
+        let found = index.filter(log, &[900]);
+        assert_eq!(found.iter().map(|batch| batch.header.base_offset.0).collect::<Vec<_>>(), [900]);
+        assert_eq!(index.skip(3, 1_000, &[900]), 896);
+        assert_eq!(index.skip(3, 1_000, &[5_000]), 1_000);
+        assert_eq!(index.skip(3, 500, &[5_000]), 496, "a reader sees only what it knows to be committed");
+    }
+
+    #[test]
+    fn no_result_is_skipped_whatever_was_scanned() {
+        let mut random = StdRng::seed_from_u64(33);
+        let jobs: Vec<Vec<u64>> = (0..400)
+            .map(|batch| (0..random.random_range(1..4)).map(|_| batch * 3 + random.random_range(0..40)).collect())
+            .collect();
+        let (log, results, index) = (log(&jobs), jobs.concat(), ResultIndex::default());
+        let mut skipped_count = 0;
+        for _ in 0..300 {
+            let from = random.random_range(0..log.len());
+            index.filter(log[from..].iter().take(random.random_range(1..20)).cloned().collect(), &[0]);
+            let mut wanted = [random.random_range(0..1_300), random.random_range(0..1_300)];
+            wanted.sort_unstable();
+            let offset = random.random_range(0..results.len());
+            let skipped = &results[offset..index.skip(offset as u64, results.len() as u64, &wanted) as usize];
+            assert!(skipped.iter().all(|job| !wanted.contains(job)), "{wanted:?} from {offset}");
+            skipped_count += skipped.len();
+        }
+        assert!(skipped_count > 10_000, "{skipped_count}");
+    }
+}
