@@ -5,3 +5,4 @@ pub(crate) mod handle;
 pub(crate) mod options;
 mod outcome;
 pub(crate) mod results;
+mod waiters;

@@ -31,6 +31,10 @@ pub const POOLED_BUFFER_SIZE_MAX: usize = 2 << 20;
 pub const EAGER_DEPTH: usize = 2;
 /// In-flight batches per producer above which all further batches linger.
 pub const EAGER_COUNT_MAX: usize = 5;
+/// In-flight batches per producer from which a batch that is not full may wait beyond its linger.
+pub const HOLD_COUNT_MIN: usize = 32;
+/// Limit on that wait.
+pub const HOLD_TIME_MAX: Duration = Duration::from_secs(1);
 /// Connect timeout when asking one of several servers for fresher leader metadata.
 pub const FALLBACK_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval for checking batch timeouts.

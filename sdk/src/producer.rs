@@ -3,6 +3,7 @@
 //! ```text
 //!   layout.rs        chooses an event's partition, and repartitions when the topic gains partitions
 //!   accumulator.rs   collects the events of one partition into batches
+//!   congestion.rs    holds small batches back while the brokers are overloaded
 //!   pipeline.rs      moves the batches of one partition into its in-flight window
 //!   in_flight.rs     assigns sequence numbers, sends and retries
 //!   delivery.rs      reports a batch's outcome to the senders of its events
@@ -13,6 +14,7 @@
 
 mod accumulator;
 mod buffer_pool;
+mod congestion;
 mod dedup;
 pub(crate) mod delivery;
 mod in_flight;
@@ -55,7 +57,8 @@ use crate::{
 pub struct ProducerOptions {
     /// How long an event may wait for its batch to fill while other batches are in flight; at most 5 ms. With nothing
     /// in flight, an event is sent immediately. With one batch of its partition in flight, the next is sent as soon as
-    /// the sending task yields.
+    /// the sending task yields. While 32 or more batches are in flight and queue at the brokers, events wait longer, so
+    /// that batches grow.
     pub linger: Duration,
     /// Maximum batch size in bytes. A batch is sent earlier, at 256 KiB, unless the in-flight limit is reached.
     pub batch_size: usize,

@@ -1,12 +1,15 @@
 //! The submitter's handle to a job: inspect it, await its result or cancel it.
 
-use std::{fmt, future::Future, sync::Arc, time::Duration};
+use std::{fmt, future::Future, ops::ControlFlow, sync::Arc, time::Duration};
 
 use arqon_proto::wire;
 use tokio::{sync::OnceCell, time::sleep};
 use wire::{ErrorCode, JobDescription, JobState, frame::Body};
 
-use super::results::{Results, ResultsPartition, is_result_of};
+use super::{
+    results::{Results, ResultsPartition, Wait},
+    waiters::{detached, is_result_of},
+};
 use crate::{
     error::Error,
     event::Event,
@@ -50,6 +53,15 @@ pub struct JobHandle {
     time_ms: u64,
     /// Topic metadata from the first lookup, kept because the topic may be re-created under the same name.
     description: Arc<OnceCell<Arc<wire::TopicDescription>>>,
+}
+
+/// Where to look for a job's result.
+struct Search {
+    source: ResultsPartition,
+    /// The job's original offset.
+    offset: u64,
+    /// The result is not before this offset.
+    start: u64,
 }
 
 /// How a job ended.
@@ -139,59 +151,59 @@ impl JobHandle {
     /// Only permanent errors: `TOPIC_RECREATED`, no permission to read the results, or `OFFSET_OUT_OF_RANGE` if nothing
     /// was published at this offset.
     pub async fn result(&self) -> Result<JobOutcome, Error> {
-        let (mut offset, mut is_finished) = (self.offset, false);
-        if self.time_ms == 0 {
-            let known = self.with_retries(|| self.describe()).await?;
-            (offset, is_finished) = (known.offset, has_ended(&known));
-        }
-        let source = self.with_retries(|| self.results_partition()).await?;
-        let Some(source) = source else {
-            while !is_finished {
-                sleep(STATUS_POLL_INTERVAL_MIN).await;
-                is_finished = has_ended(&self.with_retries(|| self.describe()).await?);
-            }
-            return Ok(JobOutcome::Settled);
+        // A client may hold a million of these futures, so each step that needs much memory is boxed.
+        let (mut wait, search) = match Box::pin(self.begin_wait()).await? {
+            ControlFlow::Continue(waiting) => waiting,
+            ControlFlow::Break(outcome) => return Ok(outcome),
         };
-        let start = self.with_retries(|| self.start(&source, offset)).await?;
-        if is_finished {
-            return self.ended(&source, offset, start, start).await;
-        }
-        let (results, jobs) = (&self.results, self.described().await?);
-        let mut found = results.wait(&self.router, &source, jobs, offset, start);
         let mut pause = STATUS_POLL_INTERVAL_MIN;
         loop {
             let poll_due = async {
                 sleep(pause).await;
-                results.status_permit().await
+                Box::pin(self.results.status_permit(&search.source)).await
             };
             let status_permit = tokio::select! {
                 biased;
-                result = &mut found => {
-                    return result.unwrap_or(Err(Error::Closed)).map(|result| JobOutcome::Result(Box::new(result)));
-                }
+                result = &mut wait.result => return result.unwrap_or(Err(Error::Closed)).map(JobOutcome::Result),
                 status_permit = poll_due => status_permit,
             };
             pause = (pause * 2).min(STATUS_POLL_INTERVAL_MAX);
-            let known = self.with_retries(|| self.describe()).await?;
+            let is_finished = has_ended(&Box::pin(self.with_retries(|| self.describe())).await?);
             drop(status_permit);
-            if has_ended(&known)
-                && let Some(scanned_to) = results.scanned_to(&source, jobs, offset)
-            {
-                return self.ended(&source, offset, start, scanned_to).await;
+            if is_finished && let Some(searched_to) = wait.searched_to() {
+                return Box::pin(self.ended(&search, searched_to)).await;
             }
         }
     }
 
-    /// The outcome of a job that is known to be finished. Its result, if any, is stored after `scanned_to`.
-    async fn ended(
-        &self,
-        source: &ResultsPartition,
-        offset: u64,
-        start: u64,
-        scanned_to: u64,
-    ) -> Result<JobOutcome, Error> {
-        Ok(match self.with_retries(|| self.find(source, offset, scanned_to)).await? {
-            (Some(result), _) => JobOutcome::Result(Box::new(result)),
+    /// Registers a wait for the result, or returns the outcome if there is nothing to wait for in a results topic.
+    async fn begin_wait(&self) -> Result<ControlFlow<JobOutcome, (Wait, Search)>, Error> {
+        let (mut offset, mut is_finished) = (self.offset, false);
+        if self.time_ms == 0 {
+            let known = Box::pin(self.with_retries(|| self.describe())).await?;
+            (offset, is_finished) = (known.offset, has_ended(&known));
+        }
+        let Some(source) = self.with_retries(|| self.results_partition()).await? else {
+            while !is_finished {
+                sleep(STATUS_POLL_INTERVAL_MIN).await;
+                is_finished = has_ended(&Box::pin(self.with_retries(|| self.describe())).await?);
+            }
+            return Ok(ControlFlow::Break(JobOutcome::Settled));
+        };
+        let start = self.with_retries(|| self.start(&source, offset)).await?;
+        let search = Search { source, offset, start };
+        if is_finished {
+            return Box::pin(self.ended(&search, start)).await.map(ControlFlow::Break);
+        }
+        let wait = self.results.wait(&self.router, &search.source, self.described().await?, offset, start);
+        Ok(ControlFlow::Continue((wait, search)))
+    }
+
+    /// The outcome of a job that is known to be finished. Its result, if any, is stored after `searched_to`.
+    async fn ended(&self, search: &Search, searched_to: u64) -> Result<JobOutcome, Error> {
+        let Search { ref source, offset, start } = *search;
+        Ok(match self.with_retries(|| self.find(source, offset, searched_to)).await? {
+            (Some(result), _) => JobOutcome::Result(detached(result)),
             // If the log now starts at or after `start`, retention may have deleted the result.
             (None, log_start) if log_start == 0 || start > log_start => JobOutcome::Settled,
             _ => JobOutcome::Gone,
@@ -225,7 +237,7 @@ impl JobHandle {
     /// The offset at which the search for the result starts: shortly before the job was written, if that time is known.
     async fn start(&self, source: &ResultsPartition, offset: u64) -> Result<u64, Error> {
         let written_ms = match self.time_ms {
-            0 => self.written_ms(offset).await,
+            0 => Box::pin(self.written_ms(offset)).await,
             written_ms => written_ms,
         };
         let from_ms = written_ms.saturating_sub(limits::CLOCK_SKEW_MAX.as_millis() as u64);
@@ -246,7 +258,7 @@ impl JobHandle {
     }
 
     async fn described(&self) -> Result<&Arc<wire::TopicDescription>, Error> {
-        self.description.get_or_try_init(|| self.router.describe_with_retries(&self.topic)).await
+        self.description.get_or_try_init(|| Box::pin(self.router.describe_with_retries(&self.topic))).await
     }
 
     /// The expected topic id and the partition's recovery count.
@@ -261,7 +273,10 @@ impl JobHandle {
         if name.is_empty() {
             return Ok(None);
         }
-        let topic = self.router.describe_with_retries(name).await?;
+        let topic = match self.router.cached_topic(name) {
+            Some(topic) => topic,
+            None => Box::pin(self.router.describe_with_retries(name)).await?,
+        };
         Ok(Some(ResultsPartition {
             topic: name.as_str().into(),
             partition: self.partition,

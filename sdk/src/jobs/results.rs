@@ -6,8 +6,8 @@
 //!   JobHandle::result ──┘
 //! ```
 //!
-//! A fetch lists the jobs that were awaited when it was sent. A new waiter during a long poll triggers another fetch
-//! immediately, so long poll timeouts are used only when no waiter has been added for a while.
+//! `waiters.rs` decides what each fetch asks for. A waiter that is added during a long poll ends that poll, so long poll
+//! timeouts are used only when no waiter has been added for a while.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -19,15 +19,15 @@ use arqon_proto::{DecodeError, wire};
 use bytes::Bytes;
 use tokio::{
     sync::{AcquireError, Notify, Semaphore, SemaphorePermit, oneshot},
-    time::sleep,
+    time::{Instant, sleep},
 };
 use wire::ErrorCode;
 
+use super::waiters::{Key, Round, Waiters};
 use crate::{
     consumer::offsets::{ExpectedTopic, From, list_offsets},
     error::Error,
     event::{Event, Events, Origin},
-    limits,
     transport::{
         fetch::{fetch_bytes, split_batches},
         retry::Backoff,
@@ -37,15 +37,20 @@ use crate::{
 
 /// Concurrent job status requests per client while it awaits results. Each makes a server read a record.
 const STATUS_REQUEST_COUNT_MAX: usize = 4;
+/// While results arrive, a status request waits this long for its turn. Few of those jobs will end without a result.
+const STATUS_PAUSE: Duration = Duration::from_millis(20);
+/// Results count as arriving for this long after the last one.
+const ARRIVING_TIME: Duration = Duration::from_secs(1);
 /// Fetch size in bytes, unless a single batch is larger.
 const FETCH_SIZE: u32 = 1 << 20;
 /// Initial long-poll time. Short, because more waiters may be added soon.
 const WAIT_MIN: Duration = Duration::from_millis(250);
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// Waiters that are added within this time share one request.
+/// A long poll may go on for this long after a waiter was added. Waiters that are added meanwhile share the next fetch.
 const GATHER_TIME: Duration = Duration::from_millis(5);
-/// An offset looked up for a timestamp is reused for timestamps up to this much later.
-const OFFSET_REUSE_MS: u64 = 10_000;
+/// Offsets are looked up for multiples of this time, and this many are remembered.
+const OFFSET_STEP_MS: u64 = 5_000;
+const OFFSET_COUNT_MAX: usize = 64;
 
 /// One partition of a results topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -54,13 +59,6 @@ pub(crate) struct ResultsPartition {
     pub(crate) partition: u32,
     pub(crate) topic_id: Bytes,
     pub(crate) recoveries: u32,
-}
-
-/// A job's original offset, and its topic's name and id. Its partition number is that of the results partition.
-type Key = (u64, (String, Bytes));
-
-fn key(jobs: &wire::TopicDescription, offset: u64) -> Key {
-    (offset, (jobs.topic.clone(), jobs.topic_id.clone()))
 }
 
 /// All partitions whose results a client waits for.
@@ -81,35 +79,40 @@ impl Default for Results {
 struct PartitionWaiters {
     state: Mutex<State>,
     waiter_added: Notify,
+    /// By time in ms since the Unix epoch: the first offset written at or after it.
+    time_offsets: Mutex<BTreeMap<u64, u64>>,
+    /// Held during a lookup, so that all who need the same offset share one request.
+    lookup: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
 struct State {
-    jobs: BTreeMap<Key, AwaitedJob>,
+    waiters: Waiters,
     /// Whether the reader task is running.
     has_reader: bool,
-    /// The last offset lookup: a time in ms since the Unix epoch, and the first offset written at or after it.
-    time_offset: Option<(u64, u64)>,
+    /// When a waiter last got its result.
+    delivered_at: Option<Instant>,
 }
 
-struct AwaitedJob {
-    /// The topic of the job.
-    jobs: Arc<wire::TopicDescription>,
-    /// The results before this offset have been scanned.
-    next: u64,
-    callers: Vec<oneshot::Sender<Result<Event, Error>>>,
+/// A wait for one job's result. Dropping it cancels the wait.
+pub(crate) struct Wait {
+    partition: Arc<PartitionWaiters>,
+    key: Key,
+    pub(crate) result: oneshot::Receiver<Result<Box<Event>, Error>>,
 }
 
-/// The start offset and job filter of one fetch.
-struct Round {
-    from: u64,
-    /// Empty: all results.
-    jobs: Vec<u64>,
+impl Wait {
+    /// The offset up to which results were searched; `None` once the result is found.
+    pub(crate) fn searched_to(&self) -> Option<u64> {
+        self.partition.state().waiters.searched_to(self.key)
+    }
 }
 
-impl Round {
-    fn covers(&self, offset: u64, awaited: &AwaitedJob) -> bool {
-        awaited.next >= self.from && (self.jobs.is_empty() || self.jobs.binary_search(&offset).is_ok())
+impl Drop for Wait {
+    fn drop(&mut self) {
+        if !self.result.is_terminated() {
+            self.partition.state().waiters.remove(self.key);
+        }
     }
 }
 
@@ -121,18 +124,6 @@ pub(crate) struct Found {
     pub(crate) next: u64,
     pub(crate) end: u64,
     pub(crate) log_start: u64,
-}
-
-/// The original offset of a result's job; `None` for the result of a replay.
-fn job_of(result: &Event) -> Option<u64> {
-    let cause = result.cause.as_ref().filter(|cause| cause.replay_id.is_empty())?;
-    Some(cause.first_offset.unwrap_or(cause.offset))
-}
-
-/// Whether `result` belongs to that job. Results outlive their queue, and a re-created queue reuses offsets.
-pub(crate) fn is_result_of(result: &Event, jobs: &wire::TopicDescription, offset: u64) -> bool {
-    job_of(result) == Some(offset)
-        && result.cause.as_ref().is_some_and(|cause| jobs.is_named_by(&cause.topic, &cause.topic_id))
 }
 
 impl ResultsPartition {
@@ -174,7 +165,7 @@ impl ResultsPartition {
 }
 
 impl Results {
-    /// Waits for a job's result at or after offset `from`. Dropping the receiver cancels the wait.
+    /// Waits for a job's result at or after offset `from`.
     pub(crate) fn wait(
         &self,
         router: &Arc<Router>,
@@ -182,39 +173,28 @@ impl Results {
         jobs: &Arc<wire::TopicDescription>,
         offset: u64,
         from: u64,
-    ) -> oneshot::Receiver<Result<Event, Error>> {
-        let (sender, receiver) = oneshot::channel();
-        let waiters = self.waiters(source);
-        let mut state = waiters.state();
-        let awaited = state.jobs.entry(key(jobs, offset)).or_insert_with(|| AwaitedJob {
-            jobs: jobs.clone(),
-            next: from,
-            callers: Vec::new(),
-        });
-        awaited.callers.push(sender);
+    ) -> Wait {
+        let (reply, result) = oneshot::channel();
+        let partition = self.waiters(source);
+        let mut state = partition.state();
+        let key = state.waiters.add(jobs.clone(), offset, from, reply);
         let has_reader = std::mem::replace(&mut state.has_reader, true);
         drop(state);
         if has_reader {
-            waiters.waiter_added.notify_one();
+            partition.waiter_added.notify_one();
         } else {
-            tokio::spawn(waiters.read(router.clone(), source.clone()));
+            tokio::spawn(partition.clone().read(router.clone(), source.clone()));
         }
-        receiver
+        Wait { partition, key, result }
     }
 
-    /// Acquires a permit for a job status request.
-    pub(crate) async fn status_permit(&self) -> Result<SemaphorePermit<'_>, AcquireError> {
-        self.status_permits.acquire().await
-    }
-
-    /// The offset up to which results were scanned for a job; `None` once its result is found.
-    pub(crate) fn scanned_to(
-        &self,
-        source: &ResultsPartition,
-        jobs: &wire::TopicDescription,
-        offset: u64,
-    ) -> Option<u64> {
-        self.waiters(source).state().jobs.get(&key(jobs, offset)).map(|awaited| awaited.next)
+    /// Acquires a permit for a status request about a job of `source`.
+    pub(crate) async fn status_permit(&self, source: &ResultsPartition) -> Result<SemaphorePermit<'_>, AcquireError> {
+        let permit = self.status_permits.acquire().await?;
+        if self.waiters(source).state().delivered_at.is_some_and(|at| at.elapsed() < ARRIVING_TIME) {
+            sleep(STATUS_PAUSE).await;
+        }
+        Ok(permit)
     }
 
     /// The offset of the first result written at or after `time_ms`, or a somewhat earlier one.
@@ -224,16 +204,24 @@ impl Results {
         source: &ResultsPartition,
         time_ms: u64,
     ) -> Result<u64, Error> {
-        let waiters = self.waiters(source);
-        let known = waiters.state().time_offset;
-        if let Some((known_ms, offset)) = known
-            && (known_ms..known_ms + OFFSET_REUSE_MS).contains(&time_ms)
-        {
+        let (partition, time_ms) = (self.waiters(source), time_ms - time_ms % OFFSET_STEP_MS);
+        let offsets = || partition.time_offsets.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = || offsets().get(&time_ms).copied();
+        if let Some(offset) = known() {
+            return Ok(offset);
+        }
+        let _lookup = partition.lookup.lock().await;
+        if let Some(offset) = known() {
             return Ok(offset);
         }
         let expected = ExpectedTopic { topic_id: source.topic_id.clone(), recoveries: source.recoveries };
-        let offset = list_offsets(router, &source.topic, source.partition, From::Time(time_ms), None, expected).await?;
-        waiters.state().time_offset = Some((time_ms, offset));
+        let lookup = list_offsets(router, &source.topic, source.partition, From::Time(time_ms), None, expected);
+        let offset = Box::pin(lookup).await?;
+        let mut offsets = offsets();
+        if offsets.len() == OFFSET_COUNT_MAX {
+            offsets.pop_first();
+        }
+        offsets.insert(time_ms, offset);
         Ok(offset)
     }
 
@@ -254,94 +242,53 @@ impl PartitionWaiters {
 
     /// Fetches results until no waiter is left.
     async fn read(self: Arc<Self>, router: Arc<Router>, source: ResultsPartition) {
-        let (mut wait, mut poll_wait, mut backoff) = (Duration::ZERO, WAIT_MIN, Backoff::new(&router.options));
+        let (mut is_at_end, mut poll_wait, mut backoff) = (false, WAIT_MIN, Backoff::new(&router.options));
         while let Some(round) = self.next_round() {
-            let fetch = source.fetch(&router, round.from, round.jobs.clone(), wait, false);
+            let wait = if is_at_end && round.is_complete { poll_wait } else { Duration::ZERO };
             let found = tokio::select! {
-                found = fetch => found,
+                found = source.fetch(&router, round.from, round.jobs.clone(), wait, false) => found,
                 // Only long polls are interrupted for a new waiter; otherwise a stream of new waiters would starve all.
-                () = self.wait_for_uncovered(&round), if !wait.is_zero() => {
-                    (wait, poll_wait) = (Duration::ZERO, WAIT_MIN);
-                    sleep(GATHER_TIME).await;
+                () = self.gather_after(&round), if !wait.is_zero() => {
+                    (is_at_end, poll_wait) = (false, WAIT_MIN);
                     continue;
                 }
             };
-            if !wait.is_zero() {
-                poll_wait = (poll_wait * 2).min(WAIT_MAX);
-            }
             match found {
                 Ok(found) => {
                     backoff.reset();
-                    let is_at_end = found.next >= found.end || found.next == round.from;
-                    wait = if is_at_end { poll_wait } else { Duration::ZERO };
-                    self.take(&round, found);
+                    is_at_end = found.next >= found.end || found.next == round.from;
+                    let mut state = self.state();
+                    if state.waiters.finish_round(&round, found.results, found.next) > 0 {
+                        (state.delivered_at, poll_wait) = (Some(Instant::now()), WAIT_MIN);
+                    } else if !wait.is_zero() {
+                        poll_wait = (poll_wait * 2).min(WAIT_MAX);
+                    }
                 }
                 // Results that retention deleted in the meantime cannot be found.
                 Err(Error::Server { code: ErrorCode::OffsetOutOfRange, details, .. })
                     if details.log_start > round.from =>
                 {
-                    self.skip_to(details.log_start);
+                    self.state().waiters.skip_to(details.log_start);
                 }
                 Err(error) if error.is_transient() => sleep(backoff.after(&error)).await,
-                Err(error) => self.fail(&error),
+                Err(error) => self.state().waiters.fail(&error),
             }
         }
     }
 
-    /// Resolves when a job is awaited that `round` does not cover.
-    async fn wait_for_uncovered(&self, round: &Round) {
-        loop {
+    /// Resolves shortly after a waiter is added that `round` does not know.
+    async fn gather_after(&self, round: &Round) {
+        while !self.state().waiters.has_grown_since(round) {
             self.waiter_added.notified().await;
-            if self.state().jobs.iter().any(|((offset, _), awaited)| !round.covers(*offset, awaited)) {
-                return;
-            }
         }
+        sleep(GATHER_TIME).await;
     }
 
-    /// The next fetch; `None` if no waiter is left.
+    /// The next fetch. `None` ends the reader task.
     fn next_round(&self) -> Option<Round> {
         let mut state = self.state();
-        state.jobs.retain(|_, awaited| {
-            awaited.callers.retain(|caller| !caller.is_closed());
-            !awaited.callers.is_empty()
-        });
-        let from = state.jobs.values().map(|awaited| awaited.next).min();
-        state.has_reader = from.is_some();
-        let mut jobs: Vec<u64> = Vec::new();
-        if state.jobs.len() <= limits::FILTERED_JOB_COUNT_MAX {
-            jobs.extend(state.jobs.keys().map(|(offset, _)| offset));
-            jobs.dedup();
-        }
-        Some(Round { from: from?, jobs })
-    }
-
-    fn take(&self, round: &Round, found: Found) {
-        let mut state = self.state();
-        for result in found.results {
-            let Some(offset) = job_of(&result) else { continue };
-            let keys_at_offset = (offset, Default::default())..(offset.saturating_add(1), Default::default());
-            let answered =
-                state.jobs.extract_if(keys_at_offset, |_, awaited| is_result_of(&result, &awaited.jobs, offset));
-            for caller in answered.flat_map(|(_, awaited)| awaited.callers) {
-                // The waiter may have been dropped.
-                let _ = caller.send(Ok(result.clone()));
-            }
-        }
-        for ((offset, _), awaited) in &mut state.jobs {
-            if round.covers(*offset, awaited) {
-                awaited.next = awaited.next.max(found.next);
-            }
-        }
-    }
-
-    fn skip_to(&self, log_start: u64) {
-        self.state().jobs.values_mut().for_each(|awaited| awaited.next = awaited.next.max(log_start));
-    }
-
-    fn fail(&self, error: &Error) {
-        let jobs = std::mem::take(&mut self.state().jobs);
-        for caller in jobs.into_values().flat_map(|awaited| awaited.callers) {
-            let _ = caller.send(Err(error.clone()));
-        }
+        let round = state.waiters.next_round();
+        state.has_reader = round.is_some();
+        round
     }
 }

@@ -10,12 +10,16 @@ use std::{
 };
 
 use arqon_proto::{Batch, BatchBuilder, Compression, RecordParts, wire};
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::{
+    sync::{Notify, Semaphore},
+    time::Instant,
+};
 use uuid::Uuid;
 
 use super::{
     ProducerOptions,
     buffer_pool::BufferPool,
+    congestion::Hold,
     dedup::{DedupCache, wait_for},
     delivery::{Delivery, Outcome},
     in_flight::{BatchWaiter, Item, Payload},
@@ -127,6 +131,8 @@ pub(super) struct OpenBatch {
     /// The id generated for the first record without one. Later generated ids count up from it.
     first_id: u128,
     linger_end: Instant,
+    /// Set once the linger has ended, if the batch is to wait longer.
+    hold: Option<Arc<Hold>>,
     /// Send as soon as possible, regardless of size and age.
     send_now: bool,
 }
@@ -275,14 +281,14 @@ fn drop_resolved(unresolved: &mut VecDeque<Arc<Outcome>>) {
 impl BatchSource for Accumulator {
     type Batch = OpenBatch;
 
-    fn next(&mut self, in_flight: usize) -> Option<OpenBatch> {
+    fn next(&mut self, in_flight: usize, driver: &Arc<Notify>) -> Option<OpenBatch> {
         if self.layout.is_paused() {
             return None;
         }
         let is_eager = self.may_be_eager(in_flight);
         let next = self.full.pop_front().or_else(|| {
-            let open = self.open.as_ref()?;
-            let send_now = open.send_now || is_eager || open.linger_end <= Instant::now();
+            let open = self.open.as_mut()?;
+            let send_now = open.send_now || is_eager || open.has_waited(driver);
             let is_full = open.builder.size() >= self.shared.options.batch_size.min(limits::BATCH_SIZE);
             if send_now { self.take_open(is_full) } else { None }
         });
@@ -298,6 +304,7 @@ impl BatchSource for Accumulator {
         let shared = resolver.shared.clone();
         let size = builder.size();
         let batch = builder.build(shared.options.compression, None);
+        let sent_at = Instant::now();
         let is_chosen = shared.options.partition.is_some();
         Item {
             produce: wire::Produce {
@@ -308,14 +315,15 @@ impl BatchSource for Accumulator {
                 ..Default::default()
             },
             payload: Payload::Batch(batch),
-            deadline: Instant::now() + shared.request_timeout,
+            deadline: sent_at + shared.request_timeout,
             buffer_pool: Some(shared.buffer_pool.clone()),
-            waiter: Box::new(SentBatch { layout, resolver, size }),
+            waiter: Box::new(SentBatch { layout, resolver, size, sent_at }),
         }
     }
 
     fn linger_deadline(&self) -> Option<Instant> {
-        self.open.as_ref().map(|open| open.linger_end).filter(|_| !self.layout.is_paused())
+        let open = self.open.as_ref().filter(|_| !self.layout.is_paused())?;
+        Some(open.hold.as_ref().map_or(open.linger_end, |hold| hold.end()))
     }
 
     fn is_empty(&self) -> bool {
@@ -334,6 +342,7 @@ impl OpenBatch {
             // Clear the low bits, so that counting up through a batch never carries.
             first_id: Uuid::now_v7().as_u128() & !(arqon_proto::limits::BATCH_RECORD_COUNT_MAX as u128 - 1),
             linger_end: Instant::now() + shared.options.linger,
+            hold: None,
             send_now: false,
         }
     }
@@ -344,6 +353,17 @@ impl OpenBatch {
         let id = id.unwrap_or_else(|| (self.first_id + u128::from(index)).to_be_bytes());
         let fits = self.builder.append(&RecordParts { id, ..*record });
         fits.then(|| Delivery::new(self.resolver.outcome.event_ref(index)))
+    }
+
+    /// Whether the batch has waited long enough for more events. Otherwise `driver` may be woken early.
+    fn has_waited(&mut self, driver: &Arc<Notify>) -> bool {
+        if self.hold.is_none() {
+            if Instant::now() < self.linger_end {
+                return false;
+            }
+            self.hold = self.layout.congestion.hold(self.layout.in_flight(), driver);
+        }
+        self.hold.as_ref().is_none_or(|hold| hold.is_over())
     }
 
     pub(super) fn size(&self) -> usize {
@@ -375,6 +395,7 @@ struct SentBatch {
     resolver: Resolver,
     /// The buffer space it holds, unless already released.
     size: usize,
+    sent_at: Instant,
 }
 
 impl SentBatch {
@@ -384,6 +405,7 @@ impl SentBatch {
         if size > 0 {
             self.resolver.shared.buffer_space.add_permits(size);
             self.layout.batch_resolved();
+            self.layout.congestion.resolved(self.sent_at.elapsed(), self.layout.in_flight());
         }
     }
 }
@@ -432,7 +454,7 @@ impl BatchWaiter for SentBatch {
     }
 
     fn needs_repartition(self: Box<Self>, batch: Batch) {
-        let Self { layout, resolver, size } = *self;
+        let Self { layout, resolver, size, .. } = *self;
         if size == 0 {
             // A batch reported as unknown has released its buffer space, so the buffer may briefly exceed its limit.
             resolver.shared.buffer_space.forget_permits(batch.header.records_size_plain as usize);
@@ -459,12 +481,12 @@ mod tests {
         };
         let size = |batch: Option<OpenBatch>| batch.map(|open| open.builder.record_count());
         assert!(send(&mut accumulator) == SendAt::Now);
-        assert_eq!(size(accumulator.next(0)), Some(1));
+        assert_eq!(size(accumulator.next(0, &Arc::default())), Some(1));
         assert!((0..4).all(|_| send(&mut accumulator) == SendAt::Soon));
-        assert_eq!(size(accumulator.next(1)), Some(4));
+        assert_eq!(size(accumulator.next(1, &Arc::default())), Some(4));
         assert!(send(&mut accumulator) == SendAt::Later);
-        assert_eq!(size(accumulator.next(2)), None);
+        assert_eq!(size(accumulator.next(2, &Arc::default())), None);
         // One of the two in-flight batches was acknowledged.
-        assert_eq!(size(accumulator.next(1)), Some(1));
+        assert_eq!(size(accumulator.next(1, &Arc::default())), Some(1));
     }
 }

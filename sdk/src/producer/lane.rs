@@ -9,7 +9,7 @@ use std::{
 use arqon_proto::{Batch, Header, wire};
 use bytes::Bytes;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
+    sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot},
     time::Instant,
 };
 use wire::{ErrorCode, frame::Body};
@@ -45,7 +45,7 @@ struct Queue {
 impl BatchSource for Queue {
     type Batch = Item;
 
-    fn next(&mut self, _in_flight: usize) -> Option<Item> {
+    fn next(&mut self, _in_flight: usize, _driver: &Arc<Notify>) -> Option<Item> {
         self.items.pop_front().map(|(item, _permit)| item)
     }
 

@@ -25,6 +25,7 @@ use tokio::{
 
 use super::{
     accumulator::{Accumulator, OpenBatch, Shared, UnwrittenBatch},
+    congestion::Congestion,
     in_flight::{EpochSource, InFlight, Sequencing},
     lane::tick,
     pipeline::{PipelineHandle, SendAt},
@@ -43,6 +44,7 @@ use crate::{
 pub(super) struct Layout {
     pub(super) partition_count: u32,
     pub(super) round_robin: RoundRobin,
+    pub(super) congestion: Congestion,
     /// Batches that are sent and not resolved.
     in_flight: AtomicUsize,
     /// The total number of batches sent.
@@ -59,6 +61,7 @@ impl Layout {
         Self {
             partition_count,
             round_robin: RoundRobin::new(partition_count, sticky_time),
+            congestion: Congestion::default(),
             in_flight: AtomicUsize::new(0),
             sent_count: AtomicU64::new(0),
             is_paused: AtomicBool::new(is_paused),

@@ -42,8 +42,8 @@ pub(crate) trait BatchSource: Send + 'static {
     /// A batch that is not finished.
     type Batch;
 
-    /// The next batch to send, given `in_flight` batches in flight.
-    fn next(&mut self, in_flight: usize) -> Option<Self::Batch>;
+    /// The next batch to send, given `in_flight` batches in flight. Notifying `driver` causes another call.
+    fn next(&mut self, in_flight: usize, driver: &Arc<Notify>) -> Option<Self::Batch>;
 
     /// Finishes a batch. May be slow, because the source is not locked meanwhile.
     fn finish(batch: Self::Batch) -> Item;
@@ -62,7 +62,7 @@ pub(crate) struct Pipeline<S> {
     input: Mutex<Vec<Input>>,
     futures: Mutex<Vec<BoxFuture<'static, Input>>>,
     kick_count: AtomicUsize,
-    driver: Notify,
+    driver: Arc<Notify>,
     /// How often the driver of a busy pipeline checks for timeouts.
     tick: Duration,
 }
@@ -122,7 +122,7 @@ impl<S: BatchSource> PipelineHandle<S> {
                 input: Mutex::default(),
                 futures: Mutex::default(),
                 kick_count: AtomicUsize::new(0),
-                driver: Notify::new(),
+                driver: Arc::default(),
                 tick,
             }
         });
@@ -177,7 +177,7 @@ impl<S: BatchSource> Pipeline<S> {
         in_flight.pump();
         while in_flight.has_capacity() {
             let mut front = lock(&self.front);
-            let Some(batch) = front.source.next(in_flight.len()) else { break };
+            let Some(batch) = front.source.next(in_flight.len(), &self.driver) else { break };
             drop(front);
             in_flight.push(S::finish(batch));
         }
