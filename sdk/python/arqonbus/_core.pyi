@@ -499,6 +499,18 @@ class JobHandle:
         """Waits for the result. Returns `settled` or `gone` if there is none."""
 
 @final
+class Submitter:
+    """Submits jobs in order and awaits their results, until it is dropped."""
+
+    def __new__(cls, client: Client, producer: Producer, mailbox: Mailbox) -> Submitter: ...
+    def submit(self, number: int, job: NewEvent) -> None:
+        """The mailbox gets a pair: what `JobHandle.result` returns, and whether the job already existed."""
+    def flush(self) -> None:
+        """Passes the submitted jobs to the producer now, instead of within 5 ms."""
+    def handles(self) -> Pending[list[JobHandle]]:
+        """Waits until all jobs submitted so far are stored, and returns those that have not ended."""
+
+@final
 class Presence:
     """A registered operator. Rust sends its heartbeats, independently of the GIL."""
 

@@ -99,6 +99,9 @@ class JobOptions(EventOptions, total=False):
 
 def new_event(payload: Payload = b"", **options: Unpack[JobOptions]) -> _core.NewEvent:
     """Builds an event or job for `publish_many`, or a result with options for a handler to return."""
+    if type(payload) is dict and not options:
+        # The usual job or result is no array, and needs none of the checks below.
+        return _core.NewEvent(json_of(payload))
     payload = arrays.from_tensor(payload)
     content = encoded(payload)
     if headers := arrays.headers_for(payload, len(content), options.pop("headers", None)):

@@ -12,11 +12,11 @@ import time
 from abc import ABC, abstractmethod
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence, Sized
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cached_property
 from hashlib import sha256
 from types import TracebackType
-from typing import Any, NamedTuple, Protocol, Self
+from typing import Any, NamedTuple, Protocol, Self, cast
 
 from . import _core
 from .connection import logger
@@ -133,8 +133,6 @@ class SweepJob:
     job_id: str = ""
     repeats: int = 0
     """Jobs of earlier sweeps that had this id, and failed or ran on another operator version."""
-    receipt: _core.Receipt | None = None
-    handle: _core.JobHandle | None = field(default=None, repr=False)
 
 
 class CancelCounts(NamedTuple):
@@ -167,7 +165,6 @@ class SweepBase(ABC):
         options: JobOptions,
     ) -> None:
         """Use `BusClient.map`. The first jobs are submitted here."""
-        self._waiting: dict[int, SweepJob] = {}
         for option in ("job_id", "event_id"):
             if option in options:
                 raise Invalid(
@@ -181,14 +178,16 @@ class SweepBase(ABC):
         self._operator_version = operator_version
         self.operator_versions: Counter[str] = Counter()
         """How many of the successful results so far each operator version has produced."""
-        self._core, self._producer = core, producer
         self._parameters: Iterator[Mapping[str, Any]] | None = iter(parameters)
-        self._numbers, self._tickets = itertools.count(), itertools.count()
+        self._waiting: dict[int, SweepJob] = {}
         self._occurrences: Counter[str] = Counter()
         self._in_flight_max = under_way
         self._mailbox = _core.Mailbox()
+        self._submitter = _core.Submitter(core, producer, self._mailbox)
+        """Dropping it with the sweep stops the wait for results. The jobs keep running."""
         self._ready: deque[tuple[int, _core.Outcome]] = deque()
-        self._points: dict[int, SweepPoint] = {}
+        self._points: list[SweepPoint | None] = []
+        """By number. `None` until the job has ended."""
         self._arrived: list[SweepPoint] = []
         self._is_cancelled = False
         self._fatal_error: BusError | None = None
@@ -201,26 +200,27 @@ class SweepBase(ABC):
     async def _wait_readable(self, mailbox: _core.Mailbox) -> None:
         """Waits until `mailbox` has an outcome."""
 
-    def __del__(self) -> None:
-        """Stops waiting for results. The jobs keep running."""
-        for ticket, job in self._waiting.items():
-            if job.handle is not None:
-                self._mailbox.cancel(ticket)
-
     # One job
 
     def _submit_more(self) -> None:
+        try:
+            self._take_parameters()
+        finally:
+            self._submitter.flush()
+
+    def _take_parameters(self) -> None:
         while self._parameters is not None and len(self._waiting) < self._in_flight_max:
             try:
                 parameters = next(self._parameters)
             except StopIteration:
                 self._parameters = None
                 return
-            if not isinstance(parameters, Mapping):
+            if not isinstance(parameters, dict) and not isinstance(parameters, Mapping):
                 given = f"parameters must be dicts, not {type(parameters).__name__}"
                 self._fatal_error = Invalid(given, "INVALID", field="parameters")
                 raise self._fatal_error
-            job = SweepJob(next(self._numbers), parameters)
+            job = SweepJob(len(self._points), parameters)
+            self._points.append(None)
             try:
                 if self._name is not None:
                     job.job_id = self._job_id(self._name, parameters)
@@ -239,43 +239,22 @@ class SweepBase(ABC):
         options = self._options.copy()
         if job.job_id:
             options["job_id"] = f"{job.job_id}/{job.repeats}"
-        job.receipt = job.handle = None
-        self._start(job, self._producer.publish(new_event(job.parameters, **options)))
-
-    def _start(self, job: SweepJob, pending: _core.Pending[Any]) -> None:
-        ticket = next(self._tickets)
-        self._waiting[ticket] = job
-        outcome = pending.start(self._mailbox, ticket)
-        if outcome is not None:
-            self._ready.append((ticket, outcome))
+        self._submitter.submit(job.number, new_event(job.parameters, **options))
+        self._waiting[job.number] = job
 
     def _on_outcome(self, job: SweepJob, outcome: _core.Outcome) -> None:
-        """Advances a job after its previous operation has finished."""
-        if job.handle is None:
-            try:
-                receipt = outcome.get()
-            except Invalid as problem:
-                self._end(job, None, problem)
-            except BusError as problem:
-                if not problem.retryable and problem.code != "UNKNOWN_OUTCOME":
-                    raise
-                # A long outage. Resending is safe: an identical event from this client is deduplicated.
-                self._submit(job)
-            else:
-                assert isinstance(receipt, _core.Receipt)
-                job.receipt = receipt
-                job.handle = self._core.job(receipt.topic, receipt.partition, receipt.offset, receipt.time_ms)
-                self._start(job, job.handle.result())
+        """Ends a job, or submits it again if an earlier sweep left an outdated result."""
+        try:
+            ended, is_from_earlier_sweep = cast("tuple[_core.Event | str, bool]", outcome.get())
+        except Invalid as problem:
+            self._end(job, None, problem)
             return
-        ended = outcome.get()
-        assert isinstance(ended, _core.Event | str)
         error: BusError | None = None
         try:
             version = result_of(ended).operator_version
             is_outdated = self._operator_version not in (None, version)
         except (JobFailed, NoResult) as problem:
             error, is_outdated = problem, problem.code != "SETTLED"
-        is_from_earlier_sweep = job.receipt is not None and job.receipt.duplicate
         if job.job_id and is_from_earlier_sweep and is_outdated and not self._is_cancelled:
             job.repeats += 1
             self._submit(job)
@@ -301,8 +280,8 @@ class SweepBase(ABC):
         point = SweepPoint(job.number, job.parameters, result, error)
         self._points[job.number] = point
         self._arrived.append(point)
-        if error is None and point.operator_version is not None:
-            self._count_version(point.operator_version)
+        if error is None and (version := point.operator_version) is not None:
+            self._count_version(version)
         self._line.count += 1
         self._line.failed += error is not None
         if self._bar is not None:
@@ -327,9 +306,9 @@ class SweepBase(ABC):
             if not self._ready:
                 await self._wait_readable(self._mailbox)
         while self._ready:
-            ticket, outcome = self._ready.popleft()
+            number, outcome = self._ready.popleft()
             try:
-                self._on_outcome(self._waiting.pop(ticket), outcome)
+                self._on_outcome(self._waiting.pop(number), outcome)
             except BusError as problem:
                 self._fatal_error = problem
                 raise
@@ -348,29 +327,30 @@ class SweepBase(ABC):
             self._line.clear()
         return True
 
-    async def _point(self, number: int) -> SweepPoint | None:
-        await self._wait(lambda: number in self._points)
-        return self._points.get(number)
+    def _known_point(self, number: int) -> SweepPoint | None:
+        return self._points[number] if number < len(self._points) else None
 
-    async def _arrival(self, count: int) -> SweepPoint | None:
-        is_ready = await self._wait(lambda: len(self._arrived) > count)
-        return self._arrived[count] if is_ready else None
+    def _known_arrival(self, count: int) -> SweepPoint | None:
+        return self._arrived[count] if count < len(self._arrived) else None
+
+    async def _await_point(self, known: Callable[[int], SweepPoint | None], index: int) -> SweepPoint | None:
+        """Waits until `known(index)` has a point. Returns `None` if it never will."""
+        await self._wait(lambda: known(index) is not None)
+        return known(index)
 
     async def _rows(self) -> list[dict[str, Any]]:
         await self._wait(lambda: False)
-        points = [self._points[number] for number in sorted(self._points)]
+        points = [point for point in self._points if point is not None]
         if len(self.operator_versions) > 1:
             return [{"operator_version": point.operator_version} | point.row() for point in points]
         return [point.row() for point in points]
 
     async def _cancel(self) -> CancelCounts:
         self._parameters, self._is_cancelled = None, True
-        while any(job.handle is None for job in self._waiting.values()):
-            await self._advance()
-        jobs = list(self._waiting.values())
+        (jobs,) = await self._all([self._submitter.handles()])
         cancelled, running = 0, 0
         for first in range(0, len(jobs), CANCEL_BATCH_SIZE):
-            handles = [job.handle for job in jobs[first : first + CANCEL_BATCH_SIZE] if job.handle is not None]
+            handles = jobs[first : first + CANCEL_BATCH_SIZE]
             states = await self._all([handle.describe() for handle in handles])
             waiting = [handle for handle, state in zip(handles, states, strict=True) if state.state in NOT_STARTED]
             # A job that can no longer be cancelled is already done.
@@ -432,20 +412,20 @@ class Sweep(SweepBase):
         with self._interrupts:
             return await super()._wait(is_ready)
 
-    def __iter__(self) -> Iterator[SweepPoint]:
-        for number in itertools.count():
-            point = run_blocking(self._point(number))
+    def _iterate(self, known: Callable[[int], SweepPoint | None]) -> Iterator[SweepPoint]:
+        for index in itertools.count():
+            # A wait installs a signal handler, which costs more than all other work for a job.
+            point = known(index) or run_blocking(self._await_point(known, index))
             if point is None:
                 return
             yield point
 
+    def __iter__(self) -> Iterator[SweepPoint]:
+        return self._iterate(self._known_point)
+
     def as_completed(self) -> Iterator[SweepPoint]:
         """Yields the points in completion order."""
-        for count in itertools.count():
-            point = run_blocking(self._arrival(count))
-            if point is None:
-                return
-            yield point
+        return self._iterate(self._known_arrival)
 
     def rows(self) -> list[dict[str, Any]]:
         """Waits for all jobs and returns one dict per job: see `SweepPoint.row`.
@@ -495,19 +475,18 @@ class AsyncSweep(SweepBase):
             # Another task may already have received the result that this one needs.
             return len(self._arrived) > known or await super()._advance()
 
-    async def __aiter__(self) -> AsyncIterator[SweepPoint]:
-        for number in itertools.count():
-            point = await self._point(number)
+    async def _iterate(self, known: Callable[[int], SweepPoint | None]) -> AsyncIterator[SweepPoint]:
+        for index in itertools.count():
+            point = known(index) or await self._await_point(known, index)
             if point is None:
                 return
             yield point
 
-    async def as_completed(self) -> AsyncIterator[SweepPoint]:
-        for count in itertools.count():
-            point = await self._arrival(count)
-            if point is None:
-                return
-            yield point
+    def __aiter__(self) -> AsyncIterator[SweepPoint]:
+        return self._iterate(self._known_point)
+
+    def as_completed(self) -> AsyncIterator[SweepPoint]:
+        return self._iterate(self._known_arrival)
 
     async def rows(self) -> list[dict[str, Any]]:
         return await self._rows()

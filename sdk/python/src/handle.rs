@@ -8,11 +8,28 @@ use crate::{error, event::Event, pending::Pending, process::ProcessLocal};
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct JobHandle(ProcessLocal<arqon_sdk::JobHandle>);
 
+/// A job's result, or why it has none.
 #[derive(IntoPyObject)]
 #[expect(clippy::large_enum_variant, reason = "it is turned into a Python value at once")]
-enum Ended {
+pub enum Ended {
     Result(Event),
     Without(&'static str),
+}
+
+impl From<JobOutcome> for Ended {
+    fn from(outcome: JobOutcome) -> Self {
+        match outcome {
+            JobOutcome::Result(result) => Self::Result((*result).into()),
+            JobOutcome::Settled => Self::Without("settled"),
+            JobOutcome::Gone => Self::Without("gone"),
+        }
+    }
+}
+
+impl From<arqon_sdk::JobHandle> for JobHandle {
+    fn from(job: arqon_sdk::JobHandle) -> Self {
+        Self(ProcessLocal::new(job))
+    }
 }
 
 impl JobHandle {
@@ -28,7 +45,7 @@ impl JobHandle {
         client
             .job_at(topic, partition, offset)
             .map_err(|failed| Python::attach(|py| error::exception_for(py, &failed)))?;
-        Ok(Self(ProcessLocal::new(client.job(&receipt))))
+        Ok(client.job(&receipt).into())
     }
 }
 
@@ -46,13 +63,7 @@ impl JobHandle {
 
     fn result(&self) -> PyResult<Pending> {
         let job = self.0.get()?.clone();
-        Ok(Pending::new(async move {
-            Ok(match job.result().await? {
-                JobOutcome::Result(result) => Ended::Result((*result).into()),
-                JobOutcome::Settled => Ended::Without("settled"),
-                JobOutcome::Gone => Ended::Without("gone"),
-            })
-        }))
+        Ok(Pending::new(async move { job.result().await.map(Ended::from) }))
     }
 }
 

@@ -36,6 +36,7 @@ mod rigs;
 mod shutdown;
 mod sockets;
 mod streams;
+mod submitter;
 mod token;
 mod topic;
 mod worker;
@@ -70,6 +71,7 @@ mod _core {
         shutdown::Shutdown,
         sockets::sockets,
         streams::{StreamReader, StreamWriter, read_streams, write_stream},
+        submitter::Submitter,
         token::TokenCalls,
         topic::Topic,
         worker::Worker,

@@ -44,9 +44,12 @@ impl Shared {
 
     fn deliver(&self, number: u64, outcome: Result<ToPython, Error>) {
         let mut state = self.state();
-        if state.running.remove(&number).is_none() {
-            return;
+        if state.running.remove(&number).is_some() {
+            self.push(&mut state, number, outcome);
         }
+    }
+
+    fn push(&self, state: &mut State, number: u64, outcome: Result<ToPython, Error>) {
         state.done.push((number, outcome));
         if state.done.len() == 1 {
             // If the socket is full, a wakeup is already pending.
@@ -55,7 +58,20 @@ impl Shared {
     }
 }
 
+/// Adds outcomes to a mailbox, for a task that runs many operations itself.
+pub struct Poster(Arc<Shared>);
+
+impl Poster {
+    pub fn post(&self, number: u64, outcome: Result<ToPython, Error>) {
+        self.0.push(&mut self.0.state(), number, outcome);
+    }
+}
+
 impl Mailbox {
+    pub fn poster(&self) -> PyResult<Poster> {
+        Ok(Poster(self.shared.get()?.clone()))
+    }
+
     /// Starts `work`, and returns its outcome if that is ready immediately.
     pub fn start(&self, number: u64, mut work: Work) -> PyResult<Option<Outcome>> {
         let (shared, runtime) = (self.shared.get()?, &Process::current().runtime);

@@ -9,7 +9,7 @@ use std::{
 
 use arqon_sdk::Error;
 use futures_util::{
-    FutureExt, TryFutureExt,
+    FutureExt,
     future::{BoxFuture, Either, select},
 };
 use pyo3::{IntoPyObjectExt, prelude::*, sync::PyOnceLock};
@@ -42,14 +42,7 @@ impl Pending {
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        let to_python = |value: T| -> ToPython { Box::new(|py| value.into_py_any(py)) };
-        let work = work.map_ok(to_python).or_else(|error| async move {
-            if matches!(error, Error::Closed) && Process::current().buffers.is_exiting() {
-                // The final flush has closed the producers. The application must not react to that in its last milliseconds.
-                std::future::pending::<()>().await;
-            }
-            Err(error)
-        });
+        let work = work.then(outcome_for_python);
         Self { work: Mutex::new(Some(ProcessLocal::new(work.boxed()))) }
     }
 
@@ -98,6 +91,18 @@ impl Pending {
     fn start(&self, mailbox: &Mailbox, number: u64) -> PyResult<Option<Outcome>> {
         mailbox.start(number, self.take()?)
     }
+}
+
+/// Prepares an operation's outcome for a Python thread.
+pub async fn outcome_for_python<T>(outcome: Result<T, Error>) -> Result<ToPython, Error>
+where
+    T: for<'py> IntoPyObject<'py> + Send + 'static,
+{
+    if matches!(outcome, Err(Error::Closed)) && Process::current().buffers.is_exiting() {
+        // The final flush has closed the producers. The application must not react to that in its last milliseconds.
+        std::future::pending::<()>().await;
+    }
+    outcome.map(|value| -> ToPython { Box::new(|py| value.into_py_any(py)) })
 }
 
 /// Runs `work` in this thread without holding the GIL. Returns `None` if it takes longer than `limit`.

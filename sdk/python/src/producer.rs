@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Timeout for flushing a producer that was dropped without being closed.
-const DROP_FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
+pub const DROP_FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct Producer(ProcessLocal<Arc<arqon_sdk::Producer>>);
@@ -28,6 +28,10 @@ impl Producer {
         let producer = Arc::new(producer);
         Process::current().buffers.add(&producer);
         Self(ProcessLocal::new(producer))
+    }
+
+    pub fn inner(&self) -> PyResult<&arqon_sdk::Producer> {
+        Ok(self.0.get()?)
     }
 }
 

@@ -39,7 +39,7 @@ use crate::{
 /// Grace period for a timed-out handler to return before the process is shut down.
 const TIMEOUT_GRACE: Duration = Duration::from_secs(5);
 /// Results that arrive within this time are published together.
-const LINGER: Duration = Duration::from_millis(2);
+const LINGER: Duration = Duration::from_millis(4);
 /// Maximum results to take from the queue at once.
 const RESULT_COUNT_MAX: usize = 1_024;
 

@@ -1,0 +1,164 @@
+//! Submits the jobs of a sweep in batches, and awaits all their results in one task.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use arqon_sdk::{Error, NewEvent, Receipt};
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{BoxFuture, ready},
+    stream::FuturesUnordered,
+};
+use pyo3::prelude::*;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::sleep,
+};
+
+use crate::{
+    client::Client,
+    event,
+    handle::{Ended, JobHandle},
+    mailbox::{Mailbox, Poster},
+    pending::{Pending, outcome_for_python, within},
+    process::{Process, ProcessLocal},
+    producer::{DROP_FLUSH_TIMEOUT, Producer},
+};
+
+/// Jobs are sent after this time even without a flush, in case the source of the next job blocks.
+const LINGER: Duration = Duration::from_millis(5);
+
+/// A job's number, and its receipt once it is stored.
+type Storing = BoxFuture<'static, (u64, Result<Receipt, Error>)>;
+
+/// Dropping it ends the wait for results. Jobs that were flushed are still written.
+#[pyclass(frozen, module = "arqonbus._core")]
+pub struct Submitter(ProcessLocal<Arc<Shared>>);
+
+struct Shared {
+    producer: arqon_sdk::Producer,
+    unsent: Mutex<Vec<(u64, NewEvent)>>,
+    /// The sweep limits the number of jobs, and so the length of this queue.
+    requests: mpsc::UnboundedSender<Request>,
+}
+
+enum Request {
+    Await(Vec<Storing>),
+    Handles(oneshot::Sender<Vec<arqon_sdk::JobHandle>>),
+}
+
+impl Shared {
+    /// Passes the unsent jobs to the producer. Holds the lock meanwhile, which keeps them in order.
+    fn flush(&self) {
+        let _runtime = Process::current().runtime.enter();
+        let mut unsent = self.unsent.lock().unwrap_or_else(PoisonError::into_inner);
+        let start = |(number, job)| {
+            let mut storing = store(self.producer.clone(), job).map(move |receipt| (number, receipt)).boxed();
+            (&mut storing).now_or_never().map_or(storing, |done| ready(done).boxed())
+        };
+        if !unsent.is_empty() {
+            self.request(Request::Await(unsent.drain(..).map(start).collect()));
+        }
+    }
+
+    fn request(&self, request: Request) {
+        // The task ends early only with the runtime, as the process exits.
+        let _ = self.requests.send(request);
+    }
+}
+
+#[pymethods]
+impl Submitter {
+    #[new]
+    fn new(client: &Client, producer: &Producer, mailbox: &Mailbox) -> PyResult<Self> {
+        let (requests, queue) = mpsc::unbounded_channel();
+        Process::current().runtime.spawn(await_results(client.inner()?.clone(), mailbox.poster()?, queue));
+        let shared = Shared { producer: producer.inner()?.clone(), unsent: Mutex::default(), requests };
+        Ok(Self(ProcessLocal::new(Arc::new(shared))))
+    }
+
+    fn submit(&self, number: u64, job: &event::NewEvent) -> PyResult<()> {
+        let shared = self.0.get()?;
+        let mut unsent = shared.unsent.lock().unwrap_or_else(PoisonError::into_inner);
+        unsent.push((number, job.event().clone()));
+        if unsent.len() == 1 {
+            let shared = shared.clone();
+            Process::current().runtime.spawn(async move {
+                sleep(LINGER).await;
+                tokio::task::coop::unconstrained(async { shared.flush() }).await;
+            });
+        }
+        Ok(())
+    }
+
+    fn flush(&self) -> PyResult<()> {
+        self.0.get()?.flush();
+        Ok(())
+    }
+
+    fn handles(&self) -> PyResult<Pending> {
+        let (shared, (reply, handles)) = (self.0.get()?, oneshot::channel());
+        shared.flush();
+        shared.request(Request::Handles(reply));
+        Ok(Pending::new(async move {
+            Ok(handles.await.map_err(|_| Error::Closed)?.into_iter().map(JobHandle::from).collect::<Vec<_>>())
+        }))
+    }
+}
+
+/// Writes a job, through an outage of any length. Resending is safe, because the producer deduplicates an identical
+/// event.
+async fn store(producer: arqon_sdk::Producer, job: NewEvent) -> Result<Receipt, Error> {
+    loop {
+        // Boxed, so that this future is small while it waits for the receipt.
+        let receipt = async { Box::pin(producer.send(job.clone())).await?.await };
+        match receipt.await {
+            Err(error) if error.is_transient() => {}
+            receipt => return receipt,
+        }
+    }
+}
+
+/// Posts each job's outcome to the mailbox, until the submitter is dropped.
+async fn await_results(client: arqon_sdk::Client, mailbox: Poster, mut requests: mpsc::UnboundedReceiver<Request>) {
+    let (mut storing, mut awaiting) = (FuturesUnordered::<Storing>::new(), FuturesUnordered::new());
+    let (mut handles, mut handle_requests) = (BTreeMap::new(), Vec::new());
+    loop {
+        let ended = tokio::select! {
+            biased;
+            request = requests.recv() => {
+                match request {
+                    Some(Request::Await(jobs)) => storing.extend(jobs),
+                    Some(Request::Handles(reply)) => handle_requests.push(reply),
+                    None => break,
+                }
+                None
+            }
+            Some((number, receipt)) = storing.next() => match receipt {
+                Ok(receipt) => {
+                    let (job, is_duplicate) = (client.job(&receipt), receipt.is_duplicate());
+                    handles.insert(number, job.clone());
+                    let outcome = move |ended| (Ended::from(ended), is_duplicate);
+                    awaiting.push(async move { (number, job.result().await.map(outcome)) });
+                    None
+                }
+                Err(error) => Some((number, Err(error))),
+            },
+            Some(ended) = awaiting.next() => Some(ended),
+        };
+        if let Some((number, outcome)) = ended {
+            handles.remove(&number);
+            mailbox.post(number, outcome_for_python(outcome).await);
+        }
+        if storing.is_empty() {
+            // The caller may have stopped waiting.
+            handle_requests.drain(..).for_each(|reply| drop(reply.send(handles.values().cloned().collect())));
+        }
+    }
+    drop(awaiting);
+    // Some jobs may still wait for buffer space.
+    within(DROP_FLUSH_TIMEOUT, storing.for_each(|_| ready(()))).await;
+}
