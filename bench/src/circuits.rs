@@ -22,13 +22,15 @@ use crate::{
     cpu,
     load::{self, Measured, Pace, Publish},
     local::{connect, temporary_directory},
-    nats::{self, NatsBinary, Servers, Sync, Transport, blocking},
+    nats::{self, NatsBinary, Servers, Transport},
     payload::Payloads,
+    process::blocking,
     report::median,
     scale::{
         process::rss_anon_mib,
         table::{Line, Lines, Table, Target},
     },
+    sync::Sync,
 };
 
 const NODE_COUNT: usize = 3;

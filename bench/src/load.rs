@@ -1,5 +1,7 @@
 //! Load generators. Each function runs one round of one case and returns its measurements.
 
+mod jobs;
+
 use std::{
     collections::VecDeque,
     sync::{
@@ -12,13 +14,14 @@ use std::{
 use arqon_sdk::{
     Client, Consumer, ConsumerOptions, Delivery, Durability, From, NewEvent, Producer, ProducerOptions, Receipt,
 };
-use futures_util::FutureExt;
+use futures_util::{FutureExt, TryStreamExt, stream::FuturesUnordered};
 use hdrhistogram::Histogram;
 use tokio::{
     sync::mpsc,
     time::{Instant, MissedTickBehavior, interval, timeout},
 };
 
+pub use self::jobs::submit_and_await;
 use crate::payload::Payloads;
 
 /// Maximum payload bytes per round, so that the disk does not fill up.
@@ -172,26 +175,36 @@ fn take_ready(waiting: &mut VecDeque<(Instant, Delivery)>, latencies: &mut Laten
     Ok(())
 }
 
-/// Publishes one message at a time, waiting for each acknowledgement.
+/// Publishes one message at a time to each of the first `partitions` partitions, waiting for each acknowledgement. So
+/// every message is a Raft entry of its own.
 ///
 /// # Errors
 /// A message was not acknowledged.
 pub async fn publish_one_at_a_time(
     client: &Client,
     topic: &str,
+    partitions: u32,
     payloads: &Payloads,
     time: Duration,
 ) -> Result<Measured, String> {
-    let producer = producer(client, topic, Duration::ZERO).await?;
-    let mut latencies = Latencies::new();
-    let begin = Instant::now();
-    let mut count = 0;
-    while begin.elapsed() < time {
+    let mut producers = Vec::new();
+    for partition in 0..partitions {
+        let options = ProducerOptions { linger: Duration::ZERO, partition: Some(partition), ..Default::default() };
+        producers.push(client.producer(topic, options).await.map_err(|error| error.to_string())?);
+    }
+    let publish = async |producer: Producer, index| {
         let sent = Instant::now();
-        let event = NewEvent::new(payloads.make(count));
-        acknowledged(producer.send(event).await.map_err(|error| error.to_string())?).await?;
-        latencies.record(sent.elapsed());
-        count += 1;
+        let delivery = producer.send(NewEvent::new(payloads.make(index))).await.map_err(|error| error.to_string())?;
+        acknowledged(delivery).await.map(|()| (producer, sent.elapsed()))
+    };
+    let (mut latencies, mut count, begin) = (Latencies::new(), u64::from(partitions), Instant::now());
+    let mut waiting: FuturesUnordered<_> = producers.into_iter().zip(0..).map(|(one, at)| publish(one, at)).collect();
+    while let Some((producer, latency)) = waiting.try_next().await? {
+        latencies.record(latency);
+        if begin.elapsed() < time {
+            waiting.push(publish(producer, count));
+            count += 1;
+        }
     }
     Ok(latencies.measured(count, begin.elapsed().as_secs_f64()))
 }

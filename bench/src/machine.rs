@@ -1,7 +1,7 @@
 //! The command line and hardware that every report states.
 
 /// Options that name local paths. They are omitted from the reported command.
-const PATH_OPTIONS: [&str; 3] = ["--arqon", "--nats-server", "--dir"];
+const PATH_OPTIONS: [&str; 5] = ["--arqon", "--nats-server", "--kafka-libs", "--dir", "--python"];
 
 /// The last two lines of a text report.
 pub fn footer() -> String {

@@ -2,9 +2,9 @@
 //!
 //! | command | measures |
 //! |---|---|
-//! | `self` | a local cluster of 1 or 3 nodes, compared with the raw disk (module `local`) |
-//! | `nats` | the same workloads on ArqonBus and NATS JetStream |
-//! | `builds` | the same workloads on two ArqonBus binaries |
+//! | `self` | a local cluster of 1 or 3 nodes compared with the raw disk, or the user's cluster (module `local`) |
+//! | `nats`, `kafka` | the same workloads on ArqonBus and on NATS JetStream or Kafka (module `compare`) |
+//! | `builds`, `backends` | the same workloads on two ArqonBus binaries, or with and without io_uring |
 //! | `circuits` | circuits, compared with a NATS client that copies one stream to another |
 //! | `queue` | job options, scheduled jobs and replays |
 //! | `shield` | the cost of policy evaluation |
@@ -13,16 +13,20 @@
 //! | `rounds` | ways to fsync many files |
 //! | `scale` | many partitions, restarts, catch-up readers and misbehaving clients |
 //!
-//! The commands share `load` (load generators), `payload`, `cpu`, `disk`, `machine` and `report`.
+//! The commands share `load` (load generators), `payload`, `cpu`, `disk`, `machine`, `process`, `topics` and
+//! `report`.
 
 mod circuits;
+mod compare;
 mod cpu;
 mod disk;
+mod kafka;
 mod load;
 mod local;
 mod machine;
 mod nats;
 mod payload;
+mod process;
 mod python;
 mod queue;
 mod quotas;
@@ -30,6 +34,8 @@ mod report;
 mod rounds;
 mod scale;
 mod shield;
+mod sync;
+mod topics;
 
 use std::process::ExitCode;
 
@@ -46,7 +52,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Measure throughput, latency and CPU of a local cluster, compared with the raw disk
+    /// Measure throughput, latency and CPU of a local cluster, or of your own with --servers
     #[command(name = "self")]
     Local(local::LocalArgs),
     /// Compare ways to fsync writes to many files
@@ -54,7 +60,9 @@ enum Command {
     /// Measure scaling with partition count, log size and misbehaving clients
     Scale(scale::ScaleArgs),
     /// Compare ArqonBus with NATS JetStream
-    Nats(nats::NatsArgs),
+    Nats(compare::NatsArgs),
+    /// Compare ArqonBus with Apache Kafka
+    Kafka(compare::KafkaArgs),
     /// Measure throughput, latency and idle cost of circuits
     Circuits(circuits::CircuitsArgs),
     /// Measure job options, scheduled jobs and the effect of replays on live jobs
@@ -66,7 +74,9 @@ enum Command {
     /// Compare the Python SDK with the Rust SDK and nats-py
     Python(python::PythonArgs),
     /// Compare two ArqonBus binaries
-    Builds(nats::BuildsArgs),
+    Builds(compare::BuildsArgs),
+    /// Compare the io_uring backend with the plain one, which most containers get
+    Backends(compare::BackendsArgs),
 }
 
 impl Command {
@@ -77,7 +87,8 @@ impl Command {
                 let as_json = args.json;
                 local::run(args).await.map(|report| if as_json { report.json() } else { report.table() })
             }
-            Self::Nats(args) => nats::run(args).await,
+            Self::Nats(args) => compare::nats(args).await,
+            Self::Kafka(args) => compare::kafka(args).await,
             Self::Circuits(args) => {
                 let as_json = args.json;
                 circuits::run(args).await.map(|table| if as_json { table.json() } else { table.table() })
@@ -98,7 +109,8 @@ impl Command {
                 let as_json = args.json;
                 python::run(args).await.map(|table| if as_json { table.json() } else { table.table() })
             }
-            Self::Builds(args) => nats::builds(args).await,
+            Self::Builds(args) => compare::builds(args).await,
+            Self::Backends(args) => compare::backends(args).await,
             Self::Rounds(args) => {
                 let as_json = args.json;
                 rounds::run(args).await.map(|rounds| if as_json { rounds.json() } else { rounds.table() })

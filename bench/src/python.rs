@@ -6,6 +6,7 @@
 //! | `send` | single sends without waiting, compared with nats-py's `publish_async` |
 //! | `work` | leasing and acknowledging jobs, compared with a nats-py pull consumer |
 //! | `handler` | an operator's CPU time per job with a trivial handler |
+//! | `map` | `bus.map` of trivial jobs, with a Python operator in another process |
 
 use std::{
     path::{Path, PathBuf},
@@ -17,16 +18,19 @@ use arqon_sdk::{Client, NewEvent, ProducerOptions, TopicOptions};
 use tokio::process::Command;
 
 use crate::{
+    cpu,
     local::{connect, temporary_directory},
-    nats::{NatsBinary, Servers, Sync, Transport, blocking},
+    nats::{NatsBinary, Servers, Transport},
+    process::blocking,
     report::median,
     scale::table::{Line, Lines, Table, Target},
+    sync::Sync,
 };
 
 const PROGRAM: &str = include_str!("python/client.py");
 const BATCH: u64 = 1_000;
 const SIZE: usize = 1_024;
-const CASES: [&str; 4] = ["batches", "send", "work", "handler"];
+const CASES: [&str; 5] = ["batches", "send", "work", "handler", "map"];
 
 /// Arguments of `python`.
 #[derive(Clone, Debug, clap::Args)]
@@ -34,7 +38,7 @@ const CASES: [&str; 4] = ["batches", "send", "work", "handler"];
     arqon-bench python --python venv/bin/python\n\n\
     docs/bench/method.md explains the results.")]
 pub struct PythonArgs {
-    /// Run only these cases: batches, send, work, handler
+    /// Run only these cases: batches, send, work, handler, map
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = CASES)]
     cases: Vec<String>,
     /// Events or jobs per round and client, in thousands
@@ -104,6 +108,9 @@ pub async fn run(args: PythonArgs) -> Result<Table, String> {
     if wants("handler") {
         bench.handler().await?;
     }
+    if wants("map") {
+        bench.map().await?;
+    }
     Ok(Table::new(bench.lines.into_lines()))
 }
 
@@ -154,6 +161,27 @@ impl Bench<'_> {
         Ok(())
     }
 
+    async fn map(&mut self) -> Result<(), String> {
+        let (pids, count, mut rounds) = (self.cluster.pids(), self.count as f64, Vec::new());
+        for round in 0..self.args.rounds {
+            let before = cpu::seconds(&pids)?;
+            let [seconds, client_seconds, size] = self.python_figures("map", round).await?;
+            let node_seconds = cpu::seconds(&pids)? - before;
+            rounds.push([count / seconds, node_seconds / count * 1e6, client_seconds / count * 1e6, size / count]);
+        }
+        let figures = [
+            ("jobs", "1/s"),
+            ("node CPU per job", "us"),
+            ("client CPU per job", "us"),
+            ("client memory per point", "B"),
+        ];
+        for (index, (figure, unit)) in figures.into_iter().enumerate() {
+            let values: Vec<f64> = rounds.iter().map(|round| round[index]).collect();
+            self.lines.push(Line::new("map", figure, median(&values), unit));
+        }
+        Ok(())
+    }
+
     /// Reports both rates and the median per-round ratio, which is less noisy than the ratio of the medians.
     fn compare(&mut self, case: &str, other: &str, target: Target, own: &[f64], others: &[f64]) {
         let rate = |seconds: &[f64]| self.count as f64 / median(seconds);
@@ -168,8 +196,13 @@ impl Bench<'_> {
 
     /// Runs one case of the Python script and returns its duration in seconds.
     async fn python(&self, case: &str, round: u32) -> Result<f64, String> {
+        self.python_figures(case, round).await.map(|[seconds]| seconds)
+    }
+
+    /// Runs one case of the Python script and returns the numbers that it prints.
+    async fn python_figures<const N: usize>(&self, case: &str, round: u32) -> Result<[f64; N], String> {
         let topic = match case {
-            "work" | "handler" => format!("{case}{round}.jobs"),
+            "work" | "handler" | "map" => format!("{case}{round}.jobs"),
             "batches" | "send" => format!("{case}{round}.events"),
             _ => format!("{case}{round}"),
         };
@@ -181,9 +214,10 @@ impl Bench<'_> {
         }
         let python = self.args.python.display();
         let output = command.output().await.map_err(|error| format!("--python {python}: {error}"))?;
-        let printed = String::from_utf8_lossy(&output.stdout).trim().parse();
-        match printed {
-            Ok(seconds) if output.status.success() => Ok(seconds),
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let numbers: Option<Vec<f64>> = printed.split_whitespace().map(|word| word.parse().ok()).collect();
+        match numbers.and_then(|numbers| numbers.try_into().ok()) {
+            Some(numbers) if output.status.success() => Ok(numbers),
             _ => {
                 let errors = String::from_utf8_lossy(&output.stderr);
                 let last = errors.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no error output");

@@ -11,18 +11,18 @@ use crate::{disk::Disk, load::Measured};
 pub struct Round {
     /// Client-side measurements.
     pub measured: Measured,
-    /// CPU time of all nodes during the round, in seconds.
-    pub cpu_seconds: f64,
+    /// CPU time of all nodes during the round, in seconds, if they run on this machine.
+    pub cpu_seconds: Option<f64>,
 }
 
 /// One case: each figure is the median of its rounds.
 #[derive(Clone, Debug, Serialize)]
 pub struct Case {
-    /// `publish`, `publish-one-at-a-time`, `fetch` or `publish-to-consume`.
+    /// For example `publish` or `fetch`.
     pub name: &'static str,
     /// Payload size in bytes.
     pub size: usize,
-    /// Number of nodes.
+    /// Number of nodes; with `--servers`, of replicas.
     pub nodes: u32,
     /// Messages per round.
     pub messages: u64,
@@ -34,26 +34,27 @@ pub struct Case {
     pub p50_us: Option<f64>,
     /// 99th percentile in microseconds.
     pub p99_us: Option<f64>,
-    /// CPU seconds of all nodes per million messages.
-    pub cpu_s_per_million: f64,
+    /// CPU seconds of all nodes per million messages, if they run on this machine.
+    pub cpu_s_per_million: Option<f64>,
     /// Durability guarantee of an acknowledgement.
     pub durability: &'static str,
-    /// For `publish`, MB/s divided by the disk's. For the latency cases, p50 divided by the disk's 4 KiB p50.
+    /// For `publish` and `publish-keyed`, MB/s divided by the disk's. For the latency cases, p50 divided by the disk's 4 KiB p50.
     pub ratio_to_disk: Option<f64>,
 }
 
 impl Case {
     /// The medians of `rounds`.
-    pub fn new(name: &'static str, size: usize, nodes: u32, rounds: &[Round], disk: &Disk) -> Self {
+    pub fn new(name: &'static str, size: usize, nodes: u32, rounds: &[Round], disk: Option<&Disk>) -> Self {
         let of = |figure: fn(&Round) -> f64| median(&rounds.iter().map(figure).collect::<Vec<_>>());
         let msgs_per_s = of(|round| round.measured.messages as f64 / round.measured.seconds);
         let mb_per_s = msgs_per_s * size as f64 / 1e6;
         let (p50, p99) = (of(|round| round.measured.p50_us), of(|round| round.measured.p99_us));
-        let ratio_to_disk = match name {
-            "publish" => Some(mb_per_s / disk.mb_per_s),
-            "fetch" => None,
+        let ratio_to_disk = disk.and_then(|disk| match name {
+            "publish" | "publish-keyed" => Some(mb_per_s / disk.mb_per_s),
+            "fetch" | "submit-and-await" => None,
             _ => Some(p50 / disk.p50_us),
-        };
+        });
+        let cpu = |round: &Round| Some(round.cpu_seconds? * 1e6 / round.measured.messages.max(1) as f64);
         Self {
             name,
             size,
@@ -63,7 +64,7 @@ impl Case {
             mb_per_s,
             p50_us: (p50 > 0.0).then_some(p50),
             p99_us: (p99 > 0.0).then_some(p99),
-            cpu_s_per_million: of(|round| round.cpu_seconds * 1e6 / (round.measured.messages.max(1)) as f64),
+            cpu_s_per_million: rounds.iter().map(cpu).collect::<Option<Vec<_>>>().map(|all| median(&all)),
             durability: "majority-fsync",
             ratio_to_disk,
         }
@@ -74,7 +75,7 @@ impl Case {
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     cases: Vec<Case>,
-    disk: Disk,
+    disk: Option<Disk>,
     kernel: String,
     cpus: usize,
     date: String,
@@ -86,7 +87,7 @@ pub struct Report {
 
 impl Report {
     /// Creates a report with the current date and machine details.
-    pub fn new(cases: Vec<Case>, disk: Disk, window: u32, linger: Duration, rounds: u32) -> Self {
+    pub fn new(cases: Vec<Case>, disk: Option<Disk>, window: u32, linger: Duration, rounds: u32) -> Self {
         let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
         Self {
             cases,
@@ -116,7 +117,7 @@ impl Report {
             |value: Option<f64>, digits: usize| value.map_or("-".to_owned(), |value| format!("{value:.digits$}"));
         for case in &self.cases {
             lines.push(format!(
-                "{:<22} {:>6} {:>5} {:>10.0} {:>8.1} {:>10} {:>10} {:>9.2} {:>7}",
+                "{:<22} {:>6} {:>5} {:>10.0} {:>8.1} {:>10} {:>10} {:>9} {:>7}",
                 case.name,
                 case.size,
                 case.nodes,
@@ -124,21 +125,22 @@ impl Report {
                 case.mb_per_s,
                 optional(case.p50_us, 0),
                 optional(case.p99_us, 0),
-                case.cpu_s_per_million,
+                optional(case.cpu_s_per_million, 2),
                 optional(case.ratio_to_disk, 2)
             ));
         }
-        let disk = &self.disk;
-        lines.push(format!(
-            "raw disk: 1 MiB write + fdatasync {:.0} MB/s; 4 KiB write + fdatasync p50 {:.0} us (rounds \
+        lines.push(self.disk.map_or("the hardware below is the client's".to_owned(), |disk| {
+            format!(
+                "raw disk: 1 MiB write + fdatasync {:.0} MB/s; 4 KiB write + fdatasync p50 {:.0} us (rounds \
              {:.0} to {:.0}), p99 {:.0} us{}",
-            disk.mb_per_s,
-            disk.p50_us,
-            disk.p50_us_min,
-            disk.p50_us_max,
-            disk.p99_us,
-            if disk.tmpfs { " (tmpfs, not a disk)" } else { "" }
-        ));
+                disk.mb_per_s,
+                disk.p50_us,
+                disk.p50_us_min,
+                disk.p50_us_max,
+                disk.p99_us,
+                if disk.tmpfs { " (tmpfs, not a disk)" } else { "" }
+            )
+        }));
         lines.push(format!(
             "majority-fsync, no compression, window {}, linger {} ms, median of {} rounds; {}\n{}",
             self.window,
@@ -189,7 +191,7 @@ mod tests {
     use super::*;
 
     fn round(messages: u64, seconds: f64, p50_us: f64) -> Round {
-        Round { measured: Measured { messages, seconds, p50_us, p99_us: p50_us * 2.0 }, cpu_seconds: 0.5 }
+        Round { measured: Measured { messages, seconds, p50_us, p99_us: p50_us * 2.0 }, cpu_seconds: Some(0.5) }
     }
 
     const DISK: Disk =
@@ -198,19 +200,19 @@ mod tests {
     #[test]
     fn a_case_reports_medians_and_its_ratio_to_the_disk() {
         let rounds = [round(1_000, 1.0, 10.0), round(500_000, 1.0, 400.0), round(3_000_000, 1.0, 900.0)];
-        let publish = Case::new("publish", 100, 3, &rounds, &DISK);
+        let publish = Case::new("publish", 100, 3, &rounds, Some(&DISK));
         assert_eq!((publish.msgs_per_s, publish.mb_per_s, publish.ratio_to_disk), (500_000.0, 50.0, Some(0.5)));
-        assert_eq!((publish.p50_us, publish.cpu_s_per_million), (Some(400.0), 1.0));
-        let single = Case::new("publish-one-at-a-time", 100, 3, &rounds, &DISK);
+        assert_eq!((publish.p50_us, publish.cpu_s_per_million), (Some(400.0), Some(1.0)));
+        let single = Case::new("publish-one-at-a-time", 100, 3, &rounds, Some(&DISK));
         assert_eq!(single.ratio_to_disk, Some(2.0));
-        let fetch = Case::new("fetch", 100, 3, &[round(10, 1.0, 0.0)], &DISK);
+        let fetch = Case::new("fetch", 100, 3, &[round(10, 1.0, 0.0)], Some(&DISK));
         assert_eq!((fetch.p50_us, fetch.ratio_to_disk), (None, None));
     }
 
     #[test]
     fn json_contains_the_documented_fields() {
-        let case = Case::new("publish", 128, 1, &[round(10, 1.0, 5.0)], &DISK);
-        let report = Report::new(vec![case], DISK, 500, Duration::from_millis(1), 3);
+        let case = Case::new("publish", 128, 1, &[round(10, 1.0, 5.0)], Some(&DISK));
+        let report = Report::new(vec![case], Some(DISK), 500, Duration::from_millis(1), 3);
         let document: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
         for field in ["cases", "disk", "kernel", "cpus", "date"] {
             assert!(!document[field].is_null(), "{field}");

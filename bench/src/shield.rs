@@ -21,9 +21,9 @@ use arqon_sdk::{Client, NewEvent, Options, ProducerOptions};
 use tokio::{process::Command, task::JoinHandle};
 
 use crate::{
+    compare::{ArqonBus, Build},
     load::{self, Measured, Pace, Publish},
     local::temporary_directory,
-    nats::ArqonBus,
     payload::Payloads,
     report::median,
     scale::{
@@ -90,8 +90,13 @@ pub async fn run(args: ShieldArgs) -> Result<Table, String> {
     let wants = |case: &str| args.cases.is_empty() || args.cases.iter().any(|wanted| wanted == case);
     let arqon = find_arqon(args.arqon.clone()).await.map_err(text)?;
     let temporary = temporary_directory(args.dir.as_deref())?;
-    let bus = ArqonBus::start("arqon", arqon.clone(), &temporary.path().join("arqon"), args.nodes.into(), !args.direct)
-        .await?;
+    let bus = ArqonBus::start(
+        Build::new("arqon", arqon.clone()),
+        &temporary.path().join("arqon"),
+        args.nodes.into(),
+        !args.direct,
+    )
+    .await?;
     let cluster = bus.cluster();
     for topic in ["plain", "checked"] {
         cluster.create_topic(topic, 3).await.map_err(text)?;

@@ -89,6 +89,8 @@ pub struct Options<'a> {
     pub faketime: Option<PathBuf>,
     /// Whether the nodes use TLS.
     pub tls: bool,
+    /// Whether the nodes write without io_uring.
+    pub plain_io: bool,
 }
 
 /// One node.
@@ -127,6 +129,19 @@ impl Cluster {
     /// # Errors
     /// The binary cannot be run, its configuration is unusable, or a node does not start.
     pub async fn start(arqon: PathBuf, dir: &Path, node_count: u32) -> Result<Self, Error> {
+        Self::start_with_backend(arqon, dir, node_count, false).await
+    }
+
+    /// Like [`Cluster::start`]. With `plain_io`, the nodes write without io_uring.
+    ///
+    /// # Errors
+    /// As [`Cluster::start`].
+    pub async fn start_with_backend(
+        arqon: PathBuf,
+        dir: &Path,
+        node_count: u32,
+        plain_io: bool,
+    ) -> Result<Self, Error> {
         let options = Options {
             arqon,
             binary: PathBuf::new(),
@@ -137,6 +152,7 @@ impl Cluster {
             claim: None,
             faketime: None,
             tls: false,
+            plain_io,
         };
         Self::start_on(&options).await
     }
@@ -186,6 +202,7 @@ impl Cluster {
                 hosts: hosts.clone(),
                 data: disk.data(),
                 tls: options.tls,
+                plain_io: options.plain_io,
             };
             let (config, listen) = config::relocate(dir, *number, &placement)?;
             nodes.push(Node {

@@ -359,6 +359,7 @@ impl Attempt {
             disk,
             claim: guard.map(ClaimGuard::claim),
             tls: self.choice.faults.contains(&Fault::ForeignCa),
+            plain_io: false,
             faketime: self.machine.faketime().filter(|_| has_clock).map(Path::to_owned),
         };
         let mut cluster = Cluster::start_on(&options).await.map_err(|error| error.to_string())?;

@@ -30,7 +30,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const SEND_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Creates a consumer and returns its name and leader.
-fn create_consumer(control: &mut Connection, stream: &str, config: Value) -> Result<(String, String), String> {
+pub(super) fn create_consumer(
+    control: &mut Connection,
+    stream: &str,
+    config: Value,
+) -> Result<(String, String), String> {
     let name = config["name"].as_str().unwrap_or_default().to_owned();
     let body = json!({ "stream_name": stream, "action": "create", "config": config });
     let mut response = control.api(&format!("CONSUMER.CREATE.{stream}.{name}"), &body)?;
@@ -45,7 +49,7 @@ fn create_consumer(control: &mut Connection, stream: &str, config: Value) -> Res
     Ok((name, response["cluster"]["leader"].as_str().unwrap_or_default().to_owned()))
 }
 
-fn consumer_config(ack: &str, replicas: usize) -> Value {
+pub(super) fn consumer_config(ack: &str, replicas: usize) -> Value {
     let name = format!("c{:08x}", rand::random::<u32>());
     json!({
         "name": name, "ack_policy": ack, "deliver_policy": "all", "replay_policy": "instant",

@@ -4,6 +4,7 @@
 
 use std::{
     collections::HashMap,
+    sync::atomic::{AtomicU64, Ordering::SeqCst},
     time::{Duration, Instant},
 };
 
@@ -41,9 +42,20 @@ pub fn fill(servers: &Servers, leader: &str, subject: &str, payloads: &Payloads,
 /// A message is missing, corrupt or dropped as a duplicate, or an acknowledgement is not confirmed.
 pub fn relay(
     servers: &Servers,
-    (from, to): (&str, &str),
+    streams: (&str, &str),
     payloads: &Payloads,
     count: u64,
+    window: u64,
+) -> Result<Measured, String> {
+    copy(servers, streams, payloads, &AtomicU64::new(count), window)
+}
+
+/// Like [`relay`], for `total` messages. Another thread may lower that number until it sends the last message.
+pub(super) fn copy(
+    servers: &Servers,
+    (from, to): (&str, &str),
+    payloads: &Payloads,
+    total: &AtomicU64,
     window: u64,
 ) -> Result<Measured, String> {
     let mut control = servers.connect("", Transport::Tcp)?;
@@ -52,12 +64,13 @@ pub fn relay(
     let mut pull = Pull::new(&connection, from, &consumer, window);
     let taken = format!("{}.t.", connection.inbox()).into_bytes();
     let confirmation = format!("{}.a.", connection.inbox()).into_bytes();
-    let mut received = Verifier::in_any_order(count);
+    let mut received = Verifier::in_any_order(total.load(SeqCst));
     // The source's ack subject for each copy in flight.
     let mut in_flight: HashMap<u64, Vec<u8>> = HashMap::new();
     let mut confirmed = 0;
     let begin = Instant::now();
-    while confirmed < count {
+    while confirmed < total.load(SeqCst) {
+        let count = total.load(SeqCst);
         if begin.elapsed() > TIMEOUT {
             return Err(format!("NATS: copied only {confirmed} of {count} messages in {} s", TIMEOUT.as_secs()));
         }
@@ -96,7 +109,7 @@ pub fn relay(
             Ok(())
         })?;
     }
-    let seconds = begin.elapsed().as_secs_f64();
+    let (count, seconds) = (confirmed, begin.elapsed().as_secs_f64());
     control.api(&format!("CONSUMER.DELETE.{from}.{consumer}"), &serde_json::Value::Null)?;
     let stored = control.stream_messages(to)?;
     if stored != count {

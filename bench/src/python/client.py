@@ -1,4 +1,4 @@
-"""The Python side of `arqon-bench python`: runs CASE COUNT NAME and prints the elapsed seconds.
+"""The Python side of `arqon-bench python`: runs CASE COUNT NAME and prints its figures, the elapsed seconds first.
 
 Reads the ArqonBus address and token from ARQON_SERVER and ARQON_TOKEN, and the NATS address from NATS_URL.
 """
@@ -6,8 +6,10 @@ Reads the ArqonBus address and token from ARQON_SERVER and ARQON_TOKEN, and the 
 import asyncio
 import itertools
 import os
+import subprocess
 import sys
 import time
+from pathlib import Path
 from resource import RUSAGE_SELF, getrusage
 
 PAYLOAD = bytes(range(256)) * 4
@@ -89,6 +91,42 @@ def handler(count: int, topic: str) -> float:
     return (used[1] - used[0]) / (count - count // 10) * count
 
 
+def resident_size() -> int:
+    return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+
+def doubler(count: int, topic: str) -> float:
+    """The operator of `sweep`. It runs until its standard input is closed."""
+    from arqonbus import BusClient
+
+    with BusClient.connect() as bus:
+        bus.register_operator("bench", "generic")
+        bus.subscribe(topic, lambda bus, job: {"y": 2 * job.payload["x"]})
+        bus.start()
+        print(flush=True)
+        sys.stdin.read()
+    return 0.0
+
+
+def sweep(count: int, topic: str) -> str:
+    """Return the elapsed seconds, the CPU seconds, and the bytes that the sweep holds beyond its parameters."""
+    from arqonbus import BusClient
+
+    with BusClient.connect() as bus:
+        bus.create_topic(topic)
+        command = [sys.executable, __file__, "doubler", "0", topic]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as operator:
+            assert operator.stdout is not None and operator.stdout.readline(), "the operator did not start"
+            parameters = [{"x": number} for number in range(count)]
+            began, cpu_before, size_before = time.perf_counter(), cpu_seconds(), resident_size()
+            points = bus.map(topic, parameters, progress=False)
+            for number, point in enumerate(points):
+                assert point.json() == {"y": 2 * number}
+            figures = time.perf_counter() - began, cpu_seconds() - cpu_before, resident_size() - size_before
+            operator.communicate()
+    return " ".join(map(str, figures))
+
+
 async def nats_send(count: int, stream: str) -> float:
     import nats
 
@@ -135,6 +173,8 @@ CASES = {
     "send": send,
     "work": work,
     "handler": handler,
+    "map": sweep,
+    "doubler": doubler,
     "nats-send": lambda count, name: asyncio.run(nats_send(count, name)),
     "nats-work": lambda count, name: asyncio.run(nats_work(count, name)),
 }

@@ -12,10 +12,12 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use super::{Bench, NODE_COUNT, SIZE, features::IDLE_TIMEOUT, text};
 use crate::{
     load::acknowledged,
-    nats::{NatsBinary, Servers, Sync, blocking, run_scheduled},
+    nats::{NatsBinary, Servers, run_scheduled},
     payload::Payloads,
+    process::blocking,
     report::median,
     scale::table::Line,
+    sync::Sync,
 };
 
 const CASE: &str = "later";

@@ -17,6 +17,8 @@ pub(super) struct Placement {
     pub data: PathBuf,
     /// Whether to use TLS.
     pub tls: bool,
+    /// Whether to write without io_uring.
+    pub plain_io: bool,
 }
 
 /// A node's listen addresses.
@@ -49,6 +51,10 @@ fn move_to(config: &mut Table, number: u64, placement: &Placement) -> Option<()>
     config.insert("data".to_owned(), Value::String(placement.data.to_str()?.to_owned()));
     if placement.tls {
         certificates::configure(config, false);
+    }
+    if placement.plain_io {
+        let storage = config.entry("storage").or_insert_with(|| Table::new().into()).as_table_mut()?;
+        storage.insert("backend".to_owned(), "plain".into());
     }
     if let Some(hosts) = &placement.hosts {
         // Outside dev mode, a node needs certificates to listen on anything but loopback.
@@ -108,8 +114,12 @@ peer = "127.0.0.1:21"
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(format!("node-{number}.toml")), TEXT).unwrap();
         let hosts = Some(vec!["10.0.0.1".to_owned(), "10.0.0.2".to_owned()]);
-        let (path, listen) =
-            relocate(dir.path(), number, &Placement { members, hosts, data: "/disk/data".into(), tls: false }).unwrap();
+        let (path, listen) = relocate(
+            dir.path(),
+            number,
+            &Placement { members, hosts, data: "/disk/data".into(), tls: false, plain_io: false },
+        )
+        .unwrap();
         assert_eq!(listen.admin, format!("10.0.0.{number}:13"));
         toml::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
     }
@@ -128,8 +138,12 @@ peer = "127.0.0.1:21"
     fn invalid_config_error_names_the_file() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("node-1.toml"), "node = 1\n").unwrap();
-        let error =
-            relocate(dir.path(), 1, &Placement { members: 1, hosts: None, data: "d".into(), tls: false }).unwrap_err();
+        let error = relocate(
+            dir.path(),
+            1,
+            &Placement { members: 1, hosts: None, data: "d".into(), tls: false, plain_io: false },
+        )
+        .unwrap_err();
         assert!(error.to_string().contains("node-1.toml"), "{error}");
     }
 }

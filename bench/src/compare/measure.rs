@@ -21,7 +21,7 @@ pub struct SideRound {
     pub measured: Measured,
     /// CPU time of the servers under test, in seconds.
     pub server_seconds: f64,
-    /// CPU time of the benchmark process, in seconds.
+    /// CPU time of the clients, in seconds.
     pub client_seconds: f64,
     /// CPU time of the other sides' idle servers, in seconds.
     pub idle_seconds: f64,
@@ -34,6 +34,7 @@ pub struct SideRound {
 /// Resource counters at the start of a round.
 pub struct UsageMeter<'a> {
     busy: &'a [u32],
+    clients: &'a [u32],
     idle: &'a [u32],
     server_seconds: f64,
     client_seconds: f64,
@@ -41,20 +42,21 @@ pub struct UsageMeter<'a> {
 }
 
 impl<'a> UsageMeter<'a> {
-    /// Starts measuring the servers under test (`busy`) and the idle ones.
+    /// Starts measuring the servers under test (`busy`), their clients and the idle servers.
     ///
     /// # Errors
     /// A process has exited.
-    pub fn new(busy: &'a [u32], idle: &'a [u32]) -> Result<Self, String> {
+    pub fn new(busy: &'a [u32], clients: &'a [u32], idle: &'a [u32]) -> Result<Self, String> {
         for pid in busy {
             // Reset the peak RSS. Where this is not permitted, the peak covers the whole run.
             let _ = std::fs::write(format!("/proc/{pid}/clear_refs"), "5");
         }
         Ok(Self {
             busy,
+            clients,
             idle,
             server_seconds: cpu::seconds(busy)?,
-            client_seconds: cpu::seconds(&[std::process::id()])?,
+            client_seconds: cpu::seconds(clients)?,
             idle_seconds: cpu::seconds(idle)?,
         })
     }
@@ -67,7 +69,7 @@ impl<'a> UsageMeter<'a> {
         Ok(SideRound {
             measured,
             server_seconds: cpu::seconds(self.busy)? - self.server_seconds,
-            client_seconds: cpu::seconds(&[std::process::id()])? - self.client_seconds,
+            client_seconds: cpu::seconds(self.clients)? - self.client_seconds,
             idle_seconds: cpu::seconds(self.idle)? - self.idle_seconds,
             memory_size: self.busy.iter().map(|pid| peak_size(*pid)).sum::<Result<u64, String>>()?,
             disk_size: 0,

@@ -1,4 +1,4 @@
-//! `arqon-bench builds`: compares two ArqonBus binaries, case by case.
+//! `arqon-bench builds` compares two ArqonBus binaries, and `arqon-bench backends` two I/O backends, case by case.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use arqon_jepsen::{find_arqon, parse_time};
 use serde::Serialize;
 
 use super::{
-    LoadArgs, Plan, Report,
+    Build, LoadArgs, Plan, Report,
     cases::{self, Case},
     measure::SideRound,
     report::{Comparison, Figures, figures_header, figures_line},
@@ -31,6 +31,26 @@ pub struct BuildsArgs {
     /// The arqon binary to compare [default: next to arqon-bench, or else built with cargo]
     #[arg(long, value_name = "FILE")]
     after: Option<PathBuf>,
+    #[command(flatten)]
+    run: PairArgs,
+}
+
+/// Arguments of `backends`.
+#[derive(Clone, Debug, clap::Args)]
+#[command(after_help = "Example:\n  arqon-bench backends --cases publish-r3-1024,keyed-p100\n\n\
+    The ratios are plain / default. The default is io_uring where the kernel allows it (see `arqon doctor`).\n\
+    In the JSON output, the default is `before` and the plain backend `after`.")]
+pub struct BackendsArgs {
+    /// Path to the arqon binary [default: next to arqon-bench, or else built with cargo]
+    #[arg(long, value_name = "FILE")]
+    arqon: Option<PathBuf>,
+    #[command(flatten)]
+    run: PairArgs,
+}
+
+/// Options shared by `builds` and `backends`.
+#[derive(Clone, Debug, clap::Args)]
+struct PairArgs {
     /// Run only the cases whose name contains one of these strings
     #[arg(long, value_name = "PART,...", value_delimiter = ',')]
     cases: Vec<String>,
@@ -98,22 +118,34 @@ fn ratio(before: &[SideRound], after: &[SideRound], figure: fn(&SideRound) -> f6
     }
 }
 
-/// Runs the selected cases and returns the report.
+/// Compares two binaries and returns the report.
 ///
 /// # Errors
 /// A case failed. A run that fails verification reports no figures.
 pub async fn builds(args: BuildsArgs) -> Result<String, String> {
-    let chosen = cases::chosen(&args.cases)?;
+    let chosen = cases::chosen(&args.run.cases, None)?;
     if !args.before.is_file() {
         return Err(format!("--before {}: no such file", args.before.display()));
     }
-    let after = find_arqon(args.after.clone()).await.map_err(|error| error.to_string())?;
+    let after = find_arqon(args.after).await.map_err(|error| error.to_string())?;
+    run(&args.run, &chosen, [Build::new("before", args.before), Build::new("after", after)]).await
+}
+
+/// Compares the default backend with the plain one and returns the report.
+///
+/// # Errors
+/// As [`builds`].
+pub async fn backends(args: BackendsArgs) -> Result<String, String> {
+    let chosen = cases::chosen(&args.run.cases, None)?;
+    let arqon = find_arqon(args.arqon).await.map_err(|error| error.to_string())?;
+    let plain = Build { name: "plain", arqon: arqon.clone(), plain_io: true };
+    run(&args.run, &chosen, [Build::new("default", arqon), plain]).await
+}
+
+async fn run(args: &PairArgs, chosen: &[Case], programs: [Build; 2]) -> Result<String, String> {
     let temporary = temporary_directory(args.load.dir.as_deref())?;
-    let plan = Plan::new(args.time, args.rounds);
-    let load = args.load.of(plan);
-    let mut report =
-        Report::new(String::new(), plan.rounds, plan.round_time.as_secs_f64(), args.load.linger.as_secs_f64() * 1e3);
-    let programs = [("before", args.before.clone()), ("after", after)];
+    let load = args.load.of(Plan::new(args.time, args.rounds));
+    let mut report = Report::new(&load);
     let mut pairs = Vec::new();
     for nodes in [3, 1] {
         let cases_for_size: Vec<&Case> = chosen.iter().filter(|case| case.nodes == nodes).collect();
@@ -136,7 +168,7 @@ pub async fn builds(args: BuildsArgs) -> Result<String, String> {
         // Free the disk space for the next cluster. Leftovers are removed with the temporary directory.
         let _ = std::fs::remove_dir_all(&dir);
     }
-    Ok(if args.json { json(&pairs, &report) } else { table(&pairs, &report) })
+    Ok(if args.json { json(&pairs, &report) } else { table(&pairs, &programs, &report) })
 }
 
 fn json(pairs: &[Pair], report: &Report) -> String {
@@ -157,11 +189,11 @@ fn json(pairs: &[Pair], report: &Report) -> String {
     serde_json::to_string(&document).expect("a report always serializes")
 }
 
-fn table(pairs: &[Pair], report: &Report) -> String {
+fn table(pairs: &[Pair], [before, after]: &[Build; 2], report: &Report) -> String {
     let mut lines = vec![figures_header()];
     for pair in pairs {
-        lines.push(figures_line(pair.name, "before", &pair.before));
-        lines.push(figures_line(pair.name, "after", &pair.after));
+        lines.push(figures_line(pair.name, before.name, &pair.before));
+        lines.push(figures_line(pair.name, after.name, &pair.after));
         lines.extend(pair.targets.iter().map(ToString::to_string));
     }
     lines.push(report.footer());

@@ -19,6 +19,7 @@ use super::cases::Setting;
 use crate::{
     load::{self, Latencies, Measured, Verifier},
     payload::Payloads,
+    topics::Topics,
 };
 
 /// Timeout for the Shield to report that it is ready.
@@ -26,11 +27,29 @@ const SHIELD_START_TIMEOUT: Duration = Duration::from_secs(20);
 /// A round fails if no job arrives for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// What an ArqonBus side runs.
+#[derive(Clone)]
+pub struct Build {
+    /// Label in reports.
+    pub name: &'static str,
+    /// The `arqon` binary.
+    pub arqon: PathBuf,
+    /// Whether the nodes write without io_uring.
+    pub plain_io: bool,
+}
+
+impl Build {
+    /// `arqon` with its default backend.
+    pub fn new(name: &'static str, arqon: PathBuf) -> Self {
+        Self { name, arqon, plain_io: false }
+    }
+}
+
 /// A running cluster with a connected client.
 pub struct ArqonBus {
     name: &'static str,
     cluster: Cluster,
-    arqon: PathBuf,
+    topics: Topics,
     data: PathBuf,
     client: Client,
     shield: Option<Shield>,
@@ -47,25 +66,21 @@ fn text(error: impl std::fmt::Display) -> String {
 }
 
 impl ArqonBus {
-    /// Starts `nodes` nodes with their data under `dir`, and optionally a Shield. Reports label this side `name`.
+    /// Starts `nodes` nodes with their data under `dir`, and optionally a Shield.
     ///
     /// # Errors
     /// A server fails to start.
-    pub async fn start(
-        name: &'static str,
-        arqon: PathBuf,
-        dir: &Path,
-        nodes: usize,
-        with_shield: bool,
-    ) -> Result<Self, String> {
-        let cluster = Cluster::start(arqon.clone(), dir, nodes as u32).await.map_err(text)?;
+    pub async fn start(build: Build, dir: &Path, nodes: usize, with_shield: bool) -> Result<Self, String> {
+        let Build { name, arqon, plain_io } = build;
+        let cluster = Cluster::start_with_backend(arqon.clone(), dir, nodes as u32, plain_io).await.map_err(text)?;
         let data = newest_cluster(dir)?;
         let client = connect(cluster.server(), cluster.token()).await?;
         let shield = match with_shield {
             true => Some(Shield::start(&arqon, &data, &cluster).await?),
             false => None,
         };
-        Ok(Self { name, cluster, arqon, data, client, shield })
+        let topics = Topics { arqon, servers: cluster.server().to_owned(), token: Some(cluster.token().to_owned()) };
+        Ok(Self { name, cluster, topics, data, client, shield })
     }
 
     /// Label in reports.
@@ -103,30 +118,9 @@ impl ArqonBus {
         }
     }
 
-    /// Creates a topic with one partition.
-    ///
-    /// # Errors
-    /// The control plane rejects the request.
-    pub async fn create_topic(&self, topic: &str) -> Result<(), String> {
-        if !topic.ends_with(".jobs") {
-            return self.cluster.create_topic(topic, 1).await.map_err(text);
-        }
-        let first = self.cluster.server().split(',').next().unwrap_or_default();
-        let mut command = Command::new(&self.arqon);
-        command.args(["topic", "create", topic]).env("ARQON_SERVER", first).env("ARQON_TOKEN", self.cluster.token());
-        let output = command.stdin(Stdio::null()).kill_on_drop(true).output().await.map_err(text)?;
-        if output.status.success() {
-            return Ok(());
-        }
-        Err(format!("cannot create topic {topic}: {}", String::from_utf8_lossy(&output.stderr).trim()))
-    }
-
-    /// Deletes a topic and its data.
-    ///
-    /// # Errors
-    /// The control plane rejects the request.
-    pub async fn delete_topic(&self, topic: &str) -> Result<(), String> {
-        self.cluster.delete_topic(topic).await.map_err(text)
+    /// Creates and deletes topics.
+    pub fn topics(&self) -> &Topics {
+        &self.topics
     }
 }
 

@@ -1,15 +1,16 @@
 //! Medians and ratios, as a table and as JSON.
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::{
-    cases::{Case, Setting, Target, Work},
+    cases::{Case, Peer, Setting, Target, Work},
     measure::SideRound,
-    server::Sync,
+    testbed::Load,
 };
 use crate::{
     machine,
     report::{date_now, median},
+    sync::Sync,
 };
 
 /// One side of one case: each figure is the median of the rounds.
@@ -78,7 +79,7 @@ fn spread(values: &[f64]) -> [f64; 2] {
 pub struct Comparison {
     /// The metric.
     pub what: &'static str,
-    /// ArqonBus / NATS, or after / before.
+    /// ArqonBus / the other system, or after / before.
     pub ratio: f64,
     /// The threshold, for example `at least 5x`.
     pub target: String,
@@ -92,45 +93,67 @@ impl std::fmt::Display for Comparison {
     }
 }
 
-/// One case, compared with one NATS sync mode.
+/// One case, compared with one sync mode of another system.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
     /// The case's name.
     pub name: String,
-    /// `default` or `always`.
-    pub nats_sync: &'static str,
     /// Payload size in bytes.
     pub size: usize,
     /// Nodes on each side.
     pub nodes: usize,
     /// ArqonBus.
     pub arqon: Option<Figures>,
-    /// NATS.
-    pub nats: Figures,
+    /// The other system.
+    #[serde(flatten)]
+    pub other: Other,
     /// The main ratio: throughput, or median latency.
     pub ratio: Option<f64>,
     /// All ratios.
     pub targets: Vec<Comparison>,
 }
 
+/// The figures of another system. In JSON, they are the fields `nats_sync` and `nats`, or `kafka_sync` and `kafka`.
+#[derive(Clone, Debug)]
+pub struct Other {
+    pub peer: Peer,
+    pub sync: Sync,
+    pub figures: Figures,
+}
+
+impl Serialize for Other {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        use serde::ser::SerializeMap;
+        let mut fields = serializer.serialize_map(Some(2))?;
+        fields.serialize_entry(&format!("{}_sync", self.peer.name()), self.sync.name())?;
+        fields.serialize_entry(self.peer.name(), &self.figures)?;
+        fields.end()
+    }
+}
+
 impl Row {
     /// Compares the two sides.
-    pub fn new(case: &Case, sync: Sync, target: Target, arqon: Option<Figures>, nats: Figures) -> Self {
-        let targets = arqon.as_ref().map(|arqon| comparisons(case, target, arqon, &nats)).unwrap_or_default();
+    pub fn new(
+        case: &Case,
+        (peer, sync): (Peer, Sync),
+        target: Target,
+        arqon: Option<Figures>,
+        figures: Figures,
+    ) -> Self {
+        let targets = arqon.as_ref().map(|arqon| comparisons(case, target, arqon, &figures)).unwrap_or_default();
         Self {
             name: case.name.to_owned(),
-            nats_sync: sync.name(),
             size: case.size,
             nodes: case.nodes,
             ratio: targets.first().map(|comparison| comparison.ratio),
             arqon,
-            nats,
+            other: Other { peer, sync, figures },
             targets,
         }
     }
 }
 
-fn comparisons(case: &Case, target: Target, arqon: &Figures, nats: &Figures) -> Vec<Comparison> {
+fn comparisons(case: &Case, target: Target, arqon: &Figures, theirs: &Figures) -> Vec<Comparison> {
     let part = |own: Option<f64>, other: Option<f64>| own.unwrap_or(f64::NAN) / other.unwrap_or(f64::NAN);
     let at_most = |what, ratio: f64, limit: f64| Comparison {
         what,
@@ -140,16 +163,16 @@ fn comparisons(case: &Case, target: Target, arqon: &Figures, nats: &Figures) -> 
     };
     match target {
         Target::Times(times) => {
-            let ratio = arqon.msgs_per_s / nats.msgs_per_s;
+            let ratio = arqon.msgs_per_s / theirs.msgs_per_s;
             let throughput =
                 Comparison { what: "throughput", ratio, target: format!("at least {times}x"), met: ratio >= times };
-            let cpu = arqon.cpu_s_per_million / nats.cpu_s_per_million;
+            let cpu = arqon.cpu_s_per_million / theirs.cpu_s_per_million;
             let below = Comparison { what: "server CPU", ratio: cpu, target: "below 1x".into(), met: cpu < 1.0 };
             vec![throughput, below]
         }
         Target::Latency(p50, p99) => {
-            let mut out = vec![at_most("p50", part(arqon.p50_us, nats.p50_us), p50)];
-            out.extend(p99.map(|p99| at_most("p99", part(arqon.p99_us, nats.p99_us), p99)));
+            let mut out = vec![at_most("p50", part(arqon.p50_us, theirs.p50_us), p50)];
+            out.extend(p99.map(|p99| at_most("p99", part(arqon.p99_us, theirs.p99_us), p99)));
             debug_assert!(matches!(case.work, Work::OneAtATime | Work::Consume));
             out
         }
@@ -161,7 +184,7 @@ fn comparisons(case: &Case, target: Target, arqon: &Figures, nats: &Figures) -> 
 pub struct Trial {
     /// The case's name.
     pub case: &'static str,
-    /// `arqon`, `nats default` or `nats always`.
+    /// For example `arqon` or `nats default`.
     pub side: String,
     /// Description of the setting.
     pub setting: String,
@@ -204,8 +227,11 @@ pub struct Report {
     pub date: String,
     /// Version of arqon.
     pub arqon_version: &'static str,
-    /// Version of nats-server.
-    pub nats_version: String,
+    /// The other system and its version. In JSON, the field `nats_version` or `kafka_version`.
+    #[serde(flatten, serialize_with = "version_field")]
+    pub peer: Option<(Peer, String)>,
+    /// MB per second that three writers append to the disk together, with an fdatasync after each MiB.
+    pub disk_mb_per_s: f64,
     /// Rounds of each case.
     pub rounds: u32,
     /// Duration of a round of one side, in seconds.
@@ -216,9 +242,13 @@ pub struct Report {
     pub compression: &'static str,
 }
 
+fn version_field<S: Serializer>(peer: &Option<(Peer, String)>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(peer.iter().map(|(peer, version)| (format!("{}_version", peer.name()), version)))
+}
+
 impl Report {
     /// Creates a report with the current date and machine details.
-    pub fn new(nats_version: String, rounds: u32, round_s: f64, linger_ms: f64) -> Self {
+    pub fn new(load: &Load) -> Self {
         Self {
             cases: Vec::new(),
             tries: Vec::new(),
@@ -227,10 +257,11 @@ impl Report {
             cpus: std::thread::available_parallelism().map_or(0, usize::from),
             date: date_now(),
             arqon_version: env!("CARGO_PKG_VERSION"),
-            nats_version,
-            rounds,
-            round_s,
-            linger_ms,
+            peer: None,
+            disk_mb_per_s: 0.0,
+            rounds: load.plan.rounds,
+            round_s: load.plan.round_time.as_secs_f64(),
+            linger_ms: load.linger.as_secs_f64() * 1e3,
             compression: "none",
         }
     }
@@ -247,11 +278,22 @@ impl Report {
             if let Some(arqon) = &row.arqon {
                 lines.push(figures_line(&row.name, "arqon", arqon));
             }
-            lines.push(figures_line(&row.name, &format!("nats {}", row.nats_sync), &row.nats));
+            let Other { peer, sync, figures } = &row.other;
+            lines.push(figures_line(&row.name, &format!("{} {}", peer.name(), sync.name()), figures));
             lines.extend(row.targets.iter().map(ToString::to_string));
         }
-        lines.push(format!("nats-server {}, {}", self.nats_version, self.footer()));
+        lines.push(format!("raw disk: three writers append {:.0} MB/s with an fdatasync per MiB", self.disk_mb_per_s));
+        lines.push(format!("{}, {}", self.peer_version(), self.footer()));
         lines.join("\n")
+    }
+
+    /// The other system's server and version.
+    pub fn peer_version(&self) -> String {
+        match &self.peer {
+            Some((Peer::Nats, version)) => format!("nats-server {version}"),
+            Some((Peer::Kafka, version)) => format!("Kafka {version}"),
+            None => String::new(),
+        }
     }
 
     /// Describes the settings, command and hardware.
@@ -271,7 +313,7 @@ impl Report {
 /// The header for [`figures_line`].
 pub fn figures_header() -> String {
     format!(
-        "{:<27} {:<12} {:>9} {:>7} {:>8} {:>8} {:>7} {:>7} {:>6}  {}",
+        "{:<27} {:<13} {:>9} {:>7} {:>8} {:>8} {:>7} {:>7} {:>6}  {}",
         "case", "side", "msg/s", "MB/s", "p50 us", "p99 us", "CPU s/M", "client", "MB", "setting; spread"
     )
 }
@@ -280,7 +322,7 @@ pub fn figures_header() -> String {
 pub fn figures_line(name: &str, side: &str, figures: &Figures) -> String {
     let optional = |value: Option<f64>| value.map_or("-".to_owned(), |value| format!("{value:.0}"));
     format!(
-        "{:<27} {:<12} {:>9.0} {:>7.1} {:>8} {:>8} {:>7.2} {:>7.2} {:>6.0}  {}; {:.0} to {:.0} msg/s",
+        "{:<27} {:<13} {:>9.0} {:>7.1} {:>8} {:>8} {:>7.2} {:>7.2} {:>6.0}  {}; {:.0} to {:.0} msg/s",
         name,
         side,
         figures.msgs_per_s,
@@ -299,7 +341,10 @@ pub fn figures_line(name: &str, side: &str, figures: &Figures) -> String {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::{load::Measured, nats::cases::CASES};
+    use crate::{
+        compare::{Plan, cases::CASES},
+        load::Measured,
+    };
 
     pub fn side_round(messages: u64, p50_us: f64) -> SideRound {
         SideRound {
@@ -316,9 +361,10 @@ pub mod tests {
         let case = &CASES[0];
         let own = Figures::new(case, "fsync on a majority", "sdk".into(), &[side_round(1_000_000, 100.0)]);
         let nats = Figures::new(case, "page cache", "windowed".into(), &[side_round(50_000, 400.0)]);
-        let mut report = Report::new("2.15.1".into(), 5, 6.0, 1.0);
-        for (sync, target) in case.against {
-            report.cases.push(Row::new(case, *sync, *target, Some(own.clone()), nats.clone()));
+        let load = Load { plan: Plan::quick(), linger: std::time::Duration::from_millis(1), rate: 1, seed: 1 };
+        let mut report = Report { peer: Some((Peer::Nats, "2.15.1".into())), ..Report::new(&load) };
+        for (sync, target) in case.against(Peer::Nats) {
+            report.cases.push(Row::new(case, (Peer::Nats, *sync), *target, Some(own.clone()), nats.clone()));
         }
         report
     }
@@ -345,7 +391,13 @@ pub mod tests {
         let case = &CASES[3];
         let figures = |p50| Figures::new(case, "d", "c".into(), &[side_round(10, p50)]);
         for (own, is_met) in [(100.0, true), (126.0, false)] {
-            let row = Row::new(case, Sync::Default, case.against[0].1, Some(figures(own)), figures(100.0));
+            let row = Row::new(
+                case,
+                (Peer::Nats, Sync::Default),
+                case.against(Peer::Nats)[0].1,
+                Some(figures(own)),
+                figures(100.0),
+            );
             assert_eq!((row.targets.len(), row.targets[0].met), (1, is_met));
         }
     }
@@ -359,6 +411,7 @@ pub mod tests {
             assert!(!case["arqon"][field].is_null() && !case["nats"][field].is_null(), "{field}");
         }
         assert_eq!((case["name"].as_str(), case["ratio"].as_f64()), (Some("publish-r3-128"), Some(20.0)));
+        assert_eq!((&case["nats_sync"], &document["nats_version"]), (&"default".into(), &"2.15.1".into()));
         assert!(report.table().contains("throughput: 20.00x\n"), "{}", report.table());
     }
 }

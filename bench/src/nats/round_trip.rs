@@ -1,0 +1,89 @@
+//! Submit and await on JetStream: a worker copies each job to a results stream, which the submitter reads.
+
+use std::{
+    collections::HashMap,
+    sync::atomic::{AtomicU64, Ordering},
+    time::{Duration, Instant},
+};
+
+use super::{
+    client::Transport,
+    read::{Pull, consumer_config, create_consumer, position},
+    relay::copy,
+    server::Servers,
+    wire,
+};
+use crate::{
+    load::{Latencies, Measured, Verifier},
+    payload::Payloads,
+};
+
+/// Parameters of a submit-and-await round.
+pub struct RoundTrip<'a> {
+    /// The streams of jobs and of results.
+    pub streams: (&'a str, &'a str),
+    /// The leader of the jobs stream, where the submitter connects.
+    pub leader: &'a str,
+    /// Payload generator.
+    pub payloads: &'a Payloads,
+    /// Maximum number of jobs without a result.
+    pub window: u64,
+    /// Duration of the round.
+    pub time: Duration,
+    /// Maximum number of jobs.
+    pub count_max: u64,
+}
+
+/// Runs a submitter and a worker, and measures the time from a job's submission to its result.
+///
+/// # Errors
+/// A job or result is missing, corrupt, duplicated or unacknowledged.
+pub fn round_trip(servers: &Servers, work: &RoundTrip<'_>) -> Result<Measured, String> {
+    let total = AtomicU64::new(work.count_max);
+    std::thread::scope(|scope| {
+        let worker = scope.spawn(|| copy(servers, work.streams, work.payloads, &total, work.window));
+        let measured = submit(servers, work, &total);
+        worker.join().unwrap_or_else(|_| Err("the worker thread panicked".into())).and(measured)
+    })
+}
+
+/// Submits jobs until the time is up. Lowers `total` to their number before it sends the last one.
+fn submit(servers: &Servers, work: &RoundTrip<'_>, total: &AtomicU64) -> Result<Measured, String> {
+    let (jobs, results) = work.streams;
+    let mut connection = servers.connect(work.leader, Transport::Tcp)?;
+    let (consumer, _) = create_consumer(&mut connection, results, consumer_config("none", 1))?;
+    let mut pull = Pull::new(&connection, results, &consumer, work.window);
+    let stored = format!("{}.s", connection.inbox()).into_bytes();
+    let (mut received, mut latencies) = (Verifier::in_any_order(work.count_max), Latencies::new());
+    let (mut sent_at, mut sent) = (HashMap::new(), 0);
+    let begin = Instant::now();
+    while received.count() < total.load(Ordering::SeqCst) {
+        while sent < total.load(Ordering::SeqCst) && sent - received.count() < work.window {
+            let now = Instant::now();
+            if now - begin >= work.time {
+                total.store(sent + 1, Ordering::SeqCst);
+            }
+            let out = connection.out();
+            wire::push_publish(out, jobs.as_bytes(), &stored, work.payloads.size());
+            work.payloads.append(sent, out);
+            out.extend_from_slice(b"\r\n");
+            sent_at.insert(sent, now);
+            sent += 1;
+        }
+        pull.top_up(connection.out());
+        connection.flush()?;
+        connection.receive()?;
+        connection.take(|message, _| {
+            if message.subject == stored {
+                if !message.payload.starts_with(b"{\"stream\"") {
+                    return Err(format!("NATS rejected a job: {}", String::from_utf8_lossy(message.payload)));
+                }
+            } else if pull.on_message(&message)? {
+                let index = received.verify_payload(work.payloads, message.payload, 0, || position(message.reply))?;
+                latencies.record(sent_at.remove(&index).ok_or("NATS sent the result of an unknown job")?.elapsed());
+            }
+            Ok(())
+        })?;
+    }
+    Ok(latencies.measured(sent, begin.elapsed().as_secs_f64()))
+}
