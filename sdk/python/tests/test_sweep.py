@@ -83,6 +83,37 @@ def test_repeated_sweep_runs_only_jobs_without_a_result(bus: BusClient, jobs: st
         assert worked == []
 
 
+def test_thousands_of_jobs_in_flight_each_get_their_result(bus: BusClient, jobs: str) -> None:
+    with squares(bus, jobs):
+        points = bus.map(jobs, numbers(1_500), under_way=1_200)
+        assert [point.json()["square"] for point in points] == [number**2 for number in range(1_500)]
+
+
+def test_jobs_are_written_if_the_program_exits_without_waiting(start: Start, bus: BusClient, jobs: str) -> None:
+    program = f"""
+from arqonbus import BusClient
+with BusClient.connect() as bus:
+    bus.map({jobs!r}, [{{"number": number}} for number in range(50)])
+"""
+    with start(program) as process:
+        assert process.wait(30) == 0
+    with bus.worker(jobs, parallelism=50) as worker:
+        leased = [worker.next(timeout=10) for _ in range(50)]
+        assert [job and job.json() for job in leased] == numbers(50)
+
+
+def test_a_blocked_generator_does_not_hold_back_earlier_jobs(bus: BusClient, jobs: str) -> None:
+    with bus.worker(jobs) as worker:
+
+        def after_the_first_has_run() -> Iterator[dict[str, Any]]:
+            yield {"number": 0}
+            job = worker.next(timeout=10)
+            assert job is not None
+            job.complete({"square": 0})
+
+        assert bus.map(jobs, after_the_first_has_run()).rows() == [{"number": 0, "square": 0, "error": None}]
+
+
 def test_cancel_drops_unstarted_jobs_and_the_sweep_can_be_repeated(bus: BusClient, jobs: str) -> None:
     sweep = bus.map(jobs, numbers(30), under_way=20, name="cancelled")
     with bus.worker(jobs, parallelism=1) as worker:

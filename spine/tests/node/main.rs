@@ -22,6 +22,7 @@ mod policies;
 mod producers;
 mod providers;
 mod ready;
+mod results;
 mod revocation;
 mod rotation;
 mod shields;
