@@ -2,7 +2,8 @@
 //!
 //! Each append carries the commit index of the one before, so a follower would apply entry by entry, at the cost of two
 //! task switches each. Nothing waits for a partition follower to apply entries, unless a client reads from it. So the
-//! follower ignores most commit indexes. This is safe, because any later one covers them.
+//! follower withholds most commit indexes from openraft. This is safe, because any later one covers them. The log
+//! still records each one: recovery can skip and repair a damaged entry only if it is known to be committed.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -12,7 +13,7 @@ use std::{
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
-use crate::types::TypeConfig;
+use crate::types::{LogId, TypeConfig};
 
 /// A commit index is used once this many entries or bytes have arrived since the last one, or after the delay.
 const ENTRY_COUNT_MAX: usize = 64;
@@ -20,7 +21,7 @@ const SIZE_MAX: usize = 256 << 10;
 /// After a read from this replica, every commit index is used for this long. Longer than any long poll.
 const READ_TIME: Duration = Duration::from_millis(2 * arqon_proto::limits::POLL_WAIT_MS_MAX as u64);
 
-/// The commit indexes that one replica has ignored.
+/// The commit indexes that one replica has withheld.
 pub(crate) struct ApplyDelay {
     delay_max: Duration,
     state: Mutex<State>,
@@ -49,8 +50,8 @@ impl ApplyDelay {
         self.lock().read_at = Some(Instant::now());
     }
 
-    /// Removes the commit index from an append of `size` bytes, if it can wait.
-    pub(crate) fn filter(&self, append: &mut AppendEntriesRequest<TypeConfig>, size: usize) {
+    /// Takes the commit index out of an append of `size` bytes, if it can wait. It is before the append's last entry.
+    pub(crate) fn withhold(&self, append: &mut AppendEntriesRequest<TypeConfig>, size: usize) -> Option<LogId> {
         // The leader sends another commit index only if it has yet to commit one of these entries.
         let is_followed = append.entries.last().is_some_and(|last| Some(last.log_id) > append.leader_commit);
         let now = Instant::now();
@@ -62,10 +63,10 @@ impl ApplyDelay {
             || state.size >= SIZE_MAX
             || state.read_at.is_some_and(|at| now - at < READ_TIME);
         if is_followed && !is_due {
-            append.leader_commit = None;
-        } else {
-            *state = State { read_at: state.read_at, ..State::default() };
+            return append.leader_commit.take();
         }
+        *state = State { read_at: state.read_at, ..State::default() };
+        None
     }
 }
 
@@ -74,7 +75,7 @@ mod tests {
     use openraft::EntryPayload;
 
     use super::*;
-    use crate::types::{CommittedLeaderId, Entry, LogId, Vote};
+    use crate::types::{CommittedLeaderId, Entry, Vote};
 
     const LONG: Duration = Duration::from_secs(3_600);
 
@@ -87,8 +88,9 @@ mod tests {
             entries: (prev + 1..=last).map(|index| Entry { log_id: id(index), payload: EntryPayload::Blank }).collect(),
             leader_commit: Some(id(commit)),
         };
-        delay.filter(&mut append, size);
-        append.leader_commit.is_some()
+        let withheld = delay.withhold(&mut append, size);
+        assert_eq!(withheld.xor(append.leader_commit), Some(id(commit)));
+        withheld.is_none()
     }
 
     #[test]

@@ -224,9 +224,9 @@ impl Connection {
             (Err(error), _) => self.respond(request_id, Message::Error(error)),
             (_, Some(rejection)) => self.respond(request_id, rejection),
             (Ok(group), None) => {
-                group.apply_delay().filter(&mut request, size);
+                let withheld = group.apply_delay().withhold(&mut request, size);
                 self.appends.push(Box::pin(async move {
-                    let reply = rpc::append(group.raft(), request).await;
+                    let reply = rpc::append(&group, request, withheld).await;
                     (request_id, reply.unwrap_or_else(|error| error_message(Code::Stopped, error)), Body::EMPTY)
                 }));
             }

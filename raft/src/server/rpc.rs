@@ -5,10 +5,11 @@ use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
 
 use crate::{
+    group::Group,
     machine::Raft,
     types::{
-        Snapshot, SnapshotMeta, StoredMembership, TypeConfig, from_wire_log_id, from_wire_membership, from_wire_vote,
-        wire_log_id, wire_vote,
+        LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, from_wire_log_id, from_wire_membership,
+        from_wire_vote, position, wire_log_id, wire_vote,
     },
 };
 
@@ -18,13 +19,20 @@ fn vote_of(vote: Option<&wire::Vote>) -> Result<crate::types::Vote, String> {
     vote.and_then(from_wire_vote).ok_or_else(|| "vote is malformed".to_owned())
 }
 
-pub(crate) async fn append(raft: &Raft, request: AppendEntriesRequest<TypeConfig>) -> Response {
+/// `withheld` is the commit index that was taken out of `request` (see `apply_delay.rs`).
+pub(crate) async fn append(
+    group: &Group,
+    request: AppendEntriesRequest<TypeConfig>,
+    withheld: Option<LogId>,
+) -> Response {
     use wire::append_reply::Result as Reply;
     let prev = request.prev_log_id;
     let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-    let response = raft.append_entries(request).await.map_err(|error| error.to_string())?;
-    let matching =
-        |id: Option<crate::types::LogId>| id.map_or(Reply::MatchingNone(true), |id| Reply::Matching(wire_log_id(&id)));
+    let response = group.raft().append_entries(request).await.map_err(|error| error.to_string())?;
+    if let (AppendEntriesResponse::Success, Some(committed)) = (&response, withheld) {
+        group.log().save_committed(position(&committed));
+    }
+    let matching = |id: Option<LogId>| id.map_or(Reply::MatchingNone(true), |id| Reply::Matching(wire_log_id(&id)));
     let result = match response {
         AppendEntriesResponse::Success => matching(last),
         AppendEntriesResponse::PartialSuccess(id) => matching(id),
