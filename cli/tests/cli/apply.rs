@@ -95,7 +95,7 @@ fn an_omitted_retention_does_not_shorten_an_existing_one() {
     site.declare(&[("Topic", "long", "{retention: 90d}"), ("Topic", "short", "{retention: 1d}")]);
     site.apply("");
     site.declare(&[("Topic", "long", "{partitions: 1}")]);
-    let error = fail(&mut site.arqon("apply -f bus"), b"", 2);
+    let error = fail(&mut site.arqon("apply -f bus"), b"", 1);
     assert!(error.contains("topic long: retention is omitted"), "{error}");
     site.declare(&[("Topic", "long", "{retention: 7d}"), ("Topic", "short", "{partitions: 1}")]);
     assert_eq!(steps(&site.apply("")), ["change topic long", "change topic short"]);
