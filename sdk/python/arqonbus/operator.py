@@ -124,6 +124,10 @@ class Operator:
 
     def subscribe(self, topic: str, handler: Callable[[Any, Any], Any], options: SubscribeOptions) -> None:
         """Sets the topic's handler, even if the operator is already running."""
+        # Not an error, because released versions accept any option.
+        for name in sorted(options.keys() - SubscribeOptions.__optional_keys__):
+            advice = "; use register_operator(resource_limits={'max_parallel_jobs': N})" * (name == "parallelism")
+            logger.warning("subscribe: unknown option %s is ignored%s", name, advice)
         self.results_topics.add(topic.removesuffix(".jobs") + ".results")
         self.subscriptions[topic] = handler, options
         if self.run is None:

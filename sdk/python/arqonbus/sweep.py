@@ -32,6 +32,10 @@ NAME_SIZE_MAX = 900
 """Limit on a sweep's name in bytes. The name is part of its job ids."""
 QUIET_SECONDS = 0.1
 """The progress line is drawn after this delay."""
+REPEAT_NOTE = (
+    "Jobs that were already submitted may still run, and would run again if you repeat this sweep. "
+    "A sweep with a `name` runs each job once."
+)
 NOT_STARTED = {"scheduled", "waiting", "retrying"}
 FINISHED = {"done", "gone"}
 
@@ -310,6 +314,8 @@ class SweepBase(ABC):
             try:
                 self._on_outcome(self._waiting.pop(number), outcome)
             except BusError as problem:
+                if self._name is None:
+                    problem.add_note(REPEAT_NOTE)
                 self._fatal_error = problem
                 raise
         return True

@@ -254,6 +254,15 @@ def test_missing_permission_ends_the_run(node: LocalBus, data: Path) -> None:
             run(own)
 
 
+def test_a_sweep_that_may_not_read_results_says_that_its_jobs_may_run(node: LocalBus, data: Path) -> None:
+    with node.connect() as bus:
+        bus.create_topic("unread.jobs")
+    names = ["--tenant", "local", "--subject", "test", "--permission", "publish:unread.jobs"]
+    token = arqon(node, "token", "--key", str(data / "token.pem"), *names)
+    with BusClient.connect(node.url, token=token) as own, pytest.raises(AccessDenied, match="may still run"):
+        own.map("unread.jobs", [{}]).rows()
+
+
 def test_a_missing_topic_ends_the_run(node: LocalBus) -> None:
     with node.connect() as bus:
         bus.register_operator("test-1")

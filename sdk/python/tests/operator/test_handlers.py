@@ -336,3 +336,11 @@ def test_a_handler_that_is_not_safe_sees_only_replays_that_allow_effects(
             subprocess.run([local_bus.program, *arguments], env=environment, check=True, timeout=60)
         candidate.stop()
     assert seen == [True]
+
+
+def test_an_unknown_option_is_reported(local_bus: LocalBus, jobs: str, caplog: pytest.LogCaptureFixture) -> None:
+    with local_bus.connect() as bus:
+        bus.subscribe(jobs, lambda _, job: {}, lease=5, job_timout=1, parallelism=8)  # type: ignore[call-arg]
+    misspelled, misplaced = caplog.messages
+    assert misspelled == "subscribe: unknown option job_timout is ignored"
+    assert "max_parallel_jobs" in misplaced
