@@ -220,6 +220,9 @@ impl<'a> Bench<'a> {
     async fn warm_up(&self) -> Result<u32, String> {
         let warm = Payloads::new(self.args.seed, 1024);
         let work = Publish::at(Pace { time: WARM_UP_TIME, ..self.pace }, &warm, 1024);
+        // Jobs need every permission, so a missing one ends the run here.
+        let jobs = async |topic: &str| load::submit_and_await(&self.client, topic, &warm, self.pace, 1).await;
+        self.with_topic("jobs", jobs).await?;
         self.with_topic("events", async |topic: &str| {
             load::publish(&self.client, topic, &work).await?;
             let description = self.client.describe_topic(topic).await.map_err(|error| error.to_string())?;
