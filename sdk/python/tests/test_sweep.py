@@ -97,9 +97,8 @@ with BusClient.connect() as bus:
 """
     with start(program) as process:
         assert process.wait(30) == 0
-    with bus.worker(jobs, parallelism=50) as worker:
-        leased = [worker.next(timeout=10) for _ in range(50)]
-        assert [job and job.json() for job in leased] == numbers(50)
+    with bus.consume(jobs, start="earliest", stop_at_end=True) as stored:
+        assert [job.json() for job in stored] == numbers(50)
 
 
 def test_a_blocked_generator_does_not_hold_back_earlier_jobs(bus: BusClient, jobs: str) -> None:
