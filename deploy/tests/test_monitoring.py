@@ -214,7 +214,7 @@ class Deployment(ExitStack):
             self.arqon(f"topic create {topic} --partitions 1")
         (self.directory / "circuit.yaml").write_text(CIRCUIT)
         self.arqon("circuit apply --file circuit.yaml")
-        self.arqon("quota set --partitions 100 --stored-bytes 1GiB --publish-events 10000")
+        self.arqon("quota set --partitions 100 --stored-bytes 1GiB --publish-events 10000 --running-jobs 1000")
         self.arqon("operator approve embed@1.0 --stage staging --slo-success 99.9% --slo-latency 2s")
         self.arqon("publish idle.jobs", stdin="waits\n")
         self.arqon("publish broken.jobs", stdin="fails\n")
