@@ -8,6 +8,7 @@ mod mpsc;
 mod watch;
 
 use std::{
+    cell::Cell,
     future::{Future, Ready, ready},
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -21,6 +22,11 @@ use openraft::{AsyncRuntime, Instant as _, impls::TokioRuntime};
 const SLEEP_MIN: Duration = Duration::from_micros(2);
 
 type Instant = <TokioRuntime as AsyncRuntime>::Instant;
+
+thread_local! {
+    /// The deadline of the last sleep that ended early.
+    static SKIPPED: Cell<Option<Instant>> = const { Cell::new(None) };
+}
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -52,9 +58,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn sleep_until(deadline: Instant) -> Self::Sleep {
-        let now = Instant::now();
-        // A deadline that has passed goes to tokio, whose timer makes a looping task yield.
-        match now < deadline && deadline < now + SLEEP_MIN {
+        match may_skip(Instant::now(), deadline) {
             true => Either::Left(ready(())),
             false => Either::Right(TokioRuntime::sleep_until(deadline)),
         }
@@ -83,6 +87,12 @@ impl AsyncRuntime for Runtime {
     fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
         self.0.block_on(future)
     }
+}
+
+/// Whether a sleep may end at once. A loop must not spin, so a deadline that has passed goes to tokio, whose timer makes
+/// the task yield. So does one that was just skipped: openraft's tick loop asks again for a deadline it has not reached.
+fn may_skip(now: Instant, deadline: Instant) -> bool {
+    now < deadline && deadline < now + SLEEP_MIN && SKIPPED.replace(Some(deadline)) != Some(deadline)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -119,6 +129,15 @@ mod tests {
         Tests::test_watch_wait_loop_pattern().await;
         Tests::test_watch_multiple_receivers().await;
         Tests::test_watch_subscribe().await;
+    }
+
+    #[test]
+    fn a_short_sleep_is_skipped_only_once() {
+        let now = Instant::now();
+        let deadline = now + SLEEP_MIN / 2;
+        assert!(may_skip(now, deadline));
+        assert!(!may_skip(now, deadline));
+        assert!(!may_skip(now, now) && !may_skip(now, now + SLEEP_MIN));
     }
 
     /// A lost wakeup hangs this test.

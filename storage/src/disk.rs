@@ -10,6 +10,7 @@ pub(crate) mod faulty;
 pub(crate) mod limits;
 pub(crate) mod memory;
 pub(crate) mod real;
+mod reclaim;
 pub(crate) mod ring;
 
 use std::io;
@@ -87,11 +88,16 @@ pub trait Disk: Send + Sync + 'static {
     /// A failure of the disk.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a file.
+    /// Removes a file. Its space may become free later: see [`Disk::free_removed`].
     ///
     /// # Errors
     /// `NotFound`, or a failure of the disk.
     fn remove(&self, path: &str) -> io::Result<()>;
+
+    /// Frees the space of removed files now, even if that delays writes. Returns whether there was any.
+    fn free_removed(&self) -> bool {
+        false
+    }
 
     /// Creates a directory unless it exists.
     ///

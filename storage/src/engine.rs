@@ -158,12 +158,15 @@ impl Engine {
         self.space.now(&self.options)
     }
 
-    /// Queries free disk space, and deletes the spare files if it is low.
+    /// Queries free disk space, and frees spare and removed files if it is low.
     pub fn refresh_space(&self) {
         let before = self.space().state;
         self.space.refresh(self.disk.as_ref());
-        if !self.space().allows_spares() && self.files.clear(self.disk.as_ref(), None) {
-            self.space.refresh(self.disk.as_ref());
+        if !self.space().allows_spares() {
+            let had_spares = self.files.clear(self.disk.as_ref(), None);
+            if self.disk.free_removed() || had_spares {
+                self.space.refresh(self.disk.as_ref());
+            }
         }
         let now = self.space();
         if now.state != before {

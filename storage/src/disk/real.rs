@@ -18,6 +18,7 @@ use rustix::fs::{AtFlags, FlockOperation, OFlags, StatxFlags, flock, fstatfs, st
 use super::blocks::{self, READ_SIZE_MAX, ReadBuffer};
 use super::descriptors::{CachedFile, Charge, Descriptor, Descriptors};
 use super::limits::ProcessLimits;
+use super::reclaim::{self, Reclaimer};
 use super::{BLOCK_SIZE, BlockFile, Disk, DiskSpace, File};
 use arqon_proto::planted::{self, Bug};
 
@@ -34,6 +35,7 @@ pub struct RealDisk {
     /// The lock file. Also used for disk flushes, because it always exists and is never dirty.
     lock: Mutex<Option<Arc<fs::File>>>,
     descriptors: Arc<Descriptors>,
+    reclaimer: Arc<Reclaimer>,
 }
 
 impl RealDisk {
@@ -62,7 +64,8 @@ impl RealDisk {
     #[must_use]
     pub fn read_only(root: &Path) -> Self {
         let descriptors = Descriptors::new(ProcessLimits::NONE);
-        Self { root: root.to_owned(), read_only: true, direct: false, lock: Mutex::new(None), descriptors }
+        let reclaimer = Reclaimer::new(ProcessLimits::NONE.file_count);
+        Self { root: root.to_owned(), read_only: true, direct: false, lock: Mutex::new(None), descriptors, reclaimer }
     }
 
     /// Enables or disables direct I/O for batch writes. Enabled by default.
@@ -74,7 +77,7 @@ impl RealDisk {
     /// Keeps open files and mappings within `limits`. Without this call there is no limit.
     #[must_use]
     pub fn with_limits(self, limits: ProcessLimits) -> Self {
-        Self { descriptors: Descriptors::new(limits), ..self }
+        Self { descriptors: Descriptors::new(limits), reclaimer: Reclaimer::new(limits.file_count), ..self }
     }
 
     fn file(&self, path: PathBuf, options: &fs::OpenOptions) -> io::Result<Arc<dyn File>> {
@@ -151,7 +154,18 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        self.descriptors.remove(&self.change(path)?)
+        let path = self.change(path)?;
+        let is_large = fs::symlink_metadata(&path).is_ok_and(|file| file.is_file() && file.len() > reclaim::STEP_SIZE);
+        let kept_open = is_large.then(|| fs::File::options().write(true).open(&path).ok()).flatten();
+        self.descriptors.remove(&path)?;
+        if let Some(file) = kept_open {
+            self.reclaimer.add(self.descriptors.count(file));
+        }
+        Ok(())
+    }
+
+    fn free_removed(&self) -> bool {
+        self.reclaimer.finish()
     }
 
     fn create_dir(&self, path: &str) -> io::Result<()> {
@@ -271,7 +285,7 @@ impl RealFile {
         let Some(charges) = self.file.descriptors.reserve_map(capacity) else { return Ok(None) };
         let open = self.file.get()?;
         let size = usize::try_from(capacity).map_err(io::Error::other)?;
-        // SAFETY: the file is never shrunk, and `view` returns only ranges that are inside the file at that time. Such
+        // SAFETY: a mapped file is not shrunk, and `view` returns only ranges that are inside the file at that time. Such
         // a range is never written again (the contract of `view`: batches are written once, and a truncation continues
         // in a new file), so the memory behind a shared slice does not change. A file is recycled only when no such
         // slice is left (see `users`), and then gets a new mapping. Memory past the end of the file is never read.
