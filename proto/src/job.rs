@@ -8,11 +8,20 @@
 //!   arqonbus-priority     -9 to 9; higher runs first
 //!   arqonbus-job-id       deduplication id: one job per id
 //!   arqonbus-in-order     key: run after earlier jobs with the same key
+//!   arqonbus-needs        labels that its worker must have, separated by commas
+//!   arqonbus-fairness-key jobs with different values take turns
+//!   arqonbus-after        deliver once other jobs have ended: see join.rs
+//!   arqonbus-after-timeout-ms  deliver after this long even if they have not; default: a year
 //! ```
 //!
 //! Durations are in milliseconds, times in milliseconds since 1970. The leader converts the options to a [`JobStamp`].
 
-use crate::{RecordRef, limits, wire::JobStamp};
+use crate::{
+    RecordRef,
+    labels::{LARGE_PAYLOAD_LABEL, canonical, check_label, labels_in},
+    limits,
+    wire::JobStamp,
+};
 
 /// Prefix of these headers and of others that the bus sets.
 const PREFIX: &str = "arqonbus-";
@@ -38,8 +47,37 @@ pub const IN_ORDER_HEADER: &str = "arqonbus-in-order";
 /// the job had one, `job_id`.
 pub const DEAD_SCHEMA: &str = "arqonbus.dead.v1";
 
-const HEADERS: [&str; 7] =
-    [DELAY_HEADER, DUE_HEADER, TTL_HEADER, EXPIRES_HEADER, PRIORITY_HEADER, JOB_ID_HEADER, IN_ORDER_HEADER];
+/// See the table above.
+pub const NEEDS_HEADER: &str = "arqonbus-needs";
+/// See the table above.
+pub const FAIRNESS_KEY_HEADER: &str = "arqonbus-fairness-key";
+/// See the table above.
+pub const AFTER_HEADER: &str = "arqonbus-after";
+/// See the table above.
+pub const AFTER_TIMEOUT_HEADER: &str = "arqonbus-after-timeout-ms";
+/// Starts the names of the headers that list the jobs of a join.
+pub(crate) const AFTER_JOBS_PREFIX: &str = "arqonbus-after-jobs-";
+/// The name of the schedule that submitted a job.
+pub const SCHEDULE_HEADER: &str = "arqonbus-schedule";
+/// The time that matched the schedule's cron expression, in milliseconds since 1970.
+pub const SCHEDULE_TIME_HEADER: &str = "arqonbus-schedule-ms";
+/// Marks a job or result whose payload is stored as an artifact, and names that artifact. Such a job needs
+/// [`LARGE_PAYLOAD_LABEL`].
+pub const LARGE_PAYLOAD_HEADER: &str = "arqonbus-large-payload";
+
+const HEADERS: [&str; 11] = [
+    DELAY_HEADER,
+    DUE_HEADER,
+    TTL_HEADER,
+    EXPIRES_HEADER,
+    PRIORITY_HEADER,
+    JOB_ID_HEADER,
+    IN_ORDER_HEADER,
+    NEEDS_HEADER,
+    FAIRNESS_KEY_HEADER,
+    AFTER_HEADER,
+    AFTER_TIMEOUT_HEADER,
+];
 
 /// An invalid job option header.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -54,7 +92,19 @@ pub struct BadJobHeader {
 /// Whether a header is an option of this job only, and so does not apply to events derived from it.
 #[must_use]
 pub fn is_job_header(name: &str) -> bool {
-    name.starts_with(PREFIX) && HEADERS.contains(&name)
+    name.starts_with(PREFIX) && (HEADERS.contains(&name) || name.starts_with(AFTER_JOBS_PREFIX))
+}
+
+/// The hash that represents a job's key, if it has one. Never 0, which marks an unordered job in a stamp.
+#[must_use]
+pub fn key_hash(key: &[u8]) -> Option<u64> {
+    (!key.is_empty()).then(|| xxhash_rust::xxh3::xxh3_64(key).max(1))
+}
+
+/// The hash that represents a fairness key. Never 0.
+#[must_use]
+pub fn share_of(fairness_key: &str) -> u32 {
+    (xxhash_rust::xxh3::xxh3_64(fairness_key.as_bytes()) as u32).max(1)
 }
 
 /// The digest that represents a producer-assigned job id.
@@ -81,13 +131,15 @@ pub fn job_stamp_of<'a>(
     now_ms: u64,
 ) -> Result<Option<JobStamp>, BadJobHeader> {
     let mut stamp = JobStamp::default();
+    let (mut needs, mut join_timeout_ms) = (Vec::new(), None);
     for (name, value) in headers.filter(|(name, _)| name.starts_with(PREFIX)) {
+        needs.extend((name == LARGE_PAYLOAD_HEADER).then_some(LARGE_PAYLOAD_LABEL));
         let Some(header) = HEADERS.into_iter().find(|known| *known == name) else { continue };
         let bad = |problem: String| BadJobHeader { header, problem };
         let ms = || {
             let ms =
                 value.parse::<u64>().map_err(|_| bad(format!("is {value:?}; expected a number of milliseconds")))?;
-            let from_now = if matches!(header, DELAY_HEADER | TTL_HEADER) { ms } else { ms.saturating_sub(now_ms) };
+            let from_now = if matches!(header, DUE_HEADER | EXPIRES_HEADER) { ms.saturating_sub(now_ms) } else { ms };
             let max = limits::JOB_DELAY_MS_MAX;
             if from_now > max {
                 return Err(bad(format!("is more than a year ahead: {from_now} ms, the limit is {max} ms")));
@@ -113,17 +165,40 @@ pub fn job_stamp_of<'a>(
                 }
                 stamp.id = job_id_stamp(value).to_vec().into();
             }
+            NEEDS_HEADER => {
+                needs.extend(labels_in(value));
+                if needs.len() > limits::NEEDS_COUNT_MAX {
+                    return Err(bad(format!("has {} labels, the limit is {}", needs.len(), limits::NEEDS_COUNT_MAX)));
+                }
+                labels_in(value).try_for_each(check_label).map_err(bad)?;
+            }
+            FAIRNESS_KEY_HEADER if value.is_empty() => return Err(bad("is empty".to_owned())),
+            FAIRNESS_KEY_HEADER => stamp.share = share_of(value),
+            AFTER_HEADER => stamp.join = true,
+            AFTER_TIMEOUT_HEADER => join_timeout_ms = Some(ms()?),
             _ => {
                 if value != "key" {
                     return Err(bad(format!("is {value:?}; the only supported value is \"key\"")));
                 }
-                if key.is_empty() {
-                    return Err(bad("requests ordering by key, but the job has no key".to_owned()));
-                }
-                // 0 is reserved for unordered jobs.
-                stamp.order = xxhash_rust::xxh3::xxh3_64(key).max(1);
+                let no_key = || bad("requests ordering by key, but the job has no key".to_owned());
+                stamp.order = key_hash(key).ok_or_else(no_key)?;
             }
         }
+    }
+    if stamp.join {
+        if stamp.due_ms > 0 {
+            return Err(BadJobHeader { header: AFTER_HEADER, problem: "cannot be combined with a delay".to_owned() });
+        }
+        stamp.due_ms = now_ms + join_timeout_ms.unwrap_or(limits::JOB_DELAY_MS_MAX);
+    } else if join_timeout_ms.is_some() {
+        return Err(BadJobHeader { header: AFTER_TIMEOUT_HEADER, problem: format!("needs the header {AFTER_HEADER}") });
+    }
+    if !needs.is_empty() {
+        stamp.needs = canonical(needs.into_iter());
+    }
+    if stamp.order > 0 {
+        // Taking turns would reorder the jobs of one key.
+        stamp.share = 0;
     }
     if stamp.due_ms <= now_ms {
         stamp.due_ms = 0;

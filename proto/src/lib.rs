@@ -9,6 +9,8 @@
 //!   frame_buffer.rs      splits a byte stream into frames
 //!   gather.rs            buffers outgoing frames
 //!   job.rs               job options
+//!   join.rs              the jobs that a follow-up job waits for
+//!   labels.rs            what jobs need and workers have
 //!   outcome.rs           how a job ended, derived from its result
 //!   artifact.rs          artifact names, and references to them in jobs
 //!   lease.rs             the MAC'd lease token of a job
@@ -45,6 +47,8 @@ mod frame_buffer;
 mod gather;
 mod ids;
 mod job;
+mod join;
+mod labels;
 #[cfg(feature = "server")]
 mod lease;
 #[cfg(feature = "control")]
@@ -89,9 +93,13 @@ pub use frame_buffer::FrameBuffer;
 pub use gather::Gather;
 pub use ids::{GroupId, NodeId, Offset, PartitionId, RaftIndex, ReplicaId, Term, partition_of};
 pub use job::{
-    BadJobHeader, DEAD_SCHEMA, DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER,
-    PRIORITY_HEADER, RESTORED_ID_PREFIX, TTL_HEADER, is_job_header, job_id_stamp, job_stamp, job_stamp_of,
+    AFTER_HEADER, AFTER_TIMEOUT_HEADER, BadJobHeader, DEAD_SCHEMA, DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER,
+    FAIRNESS_KEY_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER, LARGE_PAYLOAD_HEADER, NEEDS_HEADER, PRIORITY_HEADER,
+    RESTORED_ID_PREFIX, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER, TTL_HEADER, is_job_header, job_id_stamp, job_stamp,
+    job_stamp_of, key_hash, share_of,
 };
+pub use join::JoinedJobs;
+pub use labels::{LARGE_PAYLOAD_LABEL, check_label, labels_in};
 #[cfg(feature = "server")]
 pub use lease::{LEASE_KEY_SIZE, LeaseKey, LeaseRejected};
 pub use name::{NameError, TopicClass, check_schema, check_tenant, check_topic, results_topic_of};
@@ -125,6 +133,6 @@ pub use token::{
 pub use verdicts::VerdictSums;
 pub use version::{
     CLIENT_VERSIONS, FORMAT_ARTIFACTS, FORMAT_CIRCUITS, FORMAT_IDENTITY, FORMAT_JOBS, FORMAT_NEWEST, FORMAT_OUTCOMES,
-    FORMAT_POLICIES, FORMAT_QUOTAS, FORMAT_RIGS, PEER_VERSIONS, VersionRange,
+    FORMAT_POLICIES, FORMAT_QUOTAS, FORMAT_RIGS, FORMAT_SCHEDULES, PEER_VERSIONS, VersionRange,
 };
 pub use work_request_id::{RetryLayer, WorkRequestId};

@@ -76,6 +76,40 @@ pub const SCHEDULED_COUNT_MAX: usize = 2_000_000;
 pub const HELD_COUNT_MAX: usize = 1_000_000;
 /// Jobs that were cancelled or have expired, and whose results are still to be written.
 pub const WITHDRAWN_COUNT_MAX: usize = 10_000;
+/// A label of a job or worker.
+pub const LABEL_SIZE_MAX: usize = 64;
+/// Labels that one job needs.
+pub const NEEDS_COUNT_MAX: usize = 8;
+/// Labels of one worker.
+pub const WORKER_LABEL_COUNT_MAX: usize = 64;
+/// Different sets of needs among the retained jobs of a partition.
+pub const ROUTE_COUNT_MAX: usize = 1_024;
+/// Combinations of needs, priority and fairness key among the retained jobs of a partition. Further keys share a turn.
+pub const LANE_COUNT_MAX: usize = 16_384;
+/// Jobs that a queue group skips because their keys are at a limit. Later jobs wait behind them.
+pub const THROTTLED_COUNT_MAX: usize = 1_000_000;
+/// Longest period of a rate limit, in milliseconds.
+pub const RATE_PERIOD_MS_MAX: u32 = 86_400_000;
+/// Jobs that one join waits for.
+pub const JOINED_COUNT_MAX: usize = 200_000;
+/// Waiting joins per partition.
+pub const JOIN_COUNT_MAX: usize = 100_000;
+/// Schedules of one tenant.
+pub const SCHEDULE_COUNT_MAX: usize = 1_000;
+/// One schedule with its payload and headers.
+pub const SCHEDULE_SIZE_MAX: usize = 64 << 10;
+/// Schedules of all tenants combined, since every node keeps them in memory.
+pub const SCHEDULE_SIZE_TOTAL: usize = 32 << 20;
+/// Missed firings that a schedule makes up.
+pub const CATCH_UP_COUNT_MAX: usize = 1_000;
+/// The log of one attempt of a job. Further output is dropped.
+pub const JOB_LOG_SIZE_MAX: usize = 1 << 20;
+/// Log output in one request.
+pub const JOB_LOG_PART_SIZE_MAX: usize = 64 << 10;
+/// The message of a progress report. A longer one is shortened.
+pub const PROGRESS_MESSAGE_SIZE_MAX: usize = 1 << 10;
+/// Jobs in one page of a listing.
+pub const JOB_LIST_COUNT_MAX: u32 = 1_000;
 /// Dead letters in one request.
 pub const DEAD_LETTER_COUNT_MAX: usize = 1_000;
 /// Artifacts referenced by one job or result.

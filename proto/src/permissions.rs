@@ -67,6 +67,18 @@ needs! {
     // A client that may publish jobs may also inspect and cancel them.
     DescribeJob(request) => Need::AnyOfTopic(&request.topic),
     CancelJob(request) => Need::Topic(Verb::Publish, &request.topic),
+    // Keys, errors and logs need `Read` on the topic or its results, and a filter expression on the topic.
+    ListJobs(request) => Need::AnyOfTopic(&request.topic),
+    ReadJobLog(request) => Need::AnyOfTopic(&request.topic),
+    ReportJob(request) => Need::Group(Verb::Subscribe, &request.topic, &request.group),
+    ConfigureQueue(request) => Need::Topic(Verb::Admin, &request.topic),
+    // The handler requires `admin` on the topic of an existing schedule, and `publish` on the topic of one that is set.
+    ChangeSchedule(request) => match &request.change {
+        Some(wire::change_schedule::Change::Set(schedule)) => Need::Topic(Verb::Admin, &schedule.topic),
+        _ => Need::Token,
+    },
+    // The handler lists only schedules of topics on which the token has `AnyOfTopic`.
+    ListSchedules(_request) => Need::Token,
     // The handler also requires `execute` on the operator's type.
     Fire(request) => Need::Group(Verb::Subscribe, &request.topic, &request.group),
     ReportPulse(request) => Need::Group(Verb::Subscribe, &request.topic, &request.group),
@@ -180,6 +192,12 @@ impl<'a> Need<'a> {
             Body::ConsumerSync(request) => request.need(),
             Body::DescribeJob(request) => request.need(),
             Body::CancelJob(request) => request.need(),
+            Body::ListJobs(request) => request.need(),
+            Body::ReadJobLog(request) => request.need(),
+            Body::ReportJob(request) => request.need(),
+            Body::ConfigureQueue(request) => request.need(),
+            Body::ChangeSchedule(request) => request.need(),
+            Body::ListSchedules(request) => request.need(),
             Body::DescribeTopic(request) => request.need(),
             Body::CreateTopic(request) => request.need(),
             Body::PauseQueue(request) => request.need(),
@@ -206,6 +224,10 @@ impl<'a> Need<'a> {
             | Body::Settled(_)
             | Body::OffsetsListed(_)
             | Body::JobDescription(_)
+            | Body::JobList(_)
+            | Body::JobLog(_)
+            | Body::JobReported(_)
+            | Body::ScheduleList(_)
             | Body::QueuePaused(_)
             | Body::DeadLettersListed(_)
             | Body::DeadLettersHandled(_)

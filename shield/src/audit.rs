@@ -18,6 +18,8 @@ pub(crate) async fn report_refusal(client: &Client, request: Body, rejection: &w
         request,
         Body::CreateTopic(_)
             | Body::PauseQueue(_)
+            | Body::ConfigureQueue(_)
+            | Body::ChangeSchedule(_)
             | Body::HandleDeadLetters(_)
             | Body::CancelJob(_)
             | Body::ChangeBudget(wire::ChangeBudget { change: Some(_), .. })

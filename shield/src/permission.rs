@@ -11,6 +11,9 @@ use wire::{ErrorCode, frame::Body};
 pub(crate) fn check(session: &Session, request: &Body) -> Result<(), wire::Error> {
     if let Body::CreateTopic(_)
     | Body::PauseQueue(_)
+    | Body::ConfigureQueue(_)
+    | Body::ChangeSchedule(_)
+    | Body::ListSchedules(_)
     | Body::ListDeadLetters(_)
     | Body::HandleDeadLetters(_)
     | Body::ChangeBudget(wire::ChangeBudget { change: Some(_), .. })

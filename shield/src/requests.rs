@@ -177,6 +177,7 @@ impl Requests {
                 | Body::Work(_)
                 | Body::ConsumerSync(_)
                 | Body::WatchStop(_)
+                | Body::ReadJobLog(_)
                 | Body::Renew(wire::Renew { wait_ms: 1.., .. })
         ) {
             return self.handle_poll(request_id, body).await;
@@ -274,7 +275,8 @@ impl Requests {
         let is_produce = matches!(body, Body::Produce(_));
         let record_count = if is_produce { Header::decode(payload).map_or(0, |header| header.record_count) } else { 0 };
         self.charge_rate(record_count.saturating_add(1))?;
-        let is_settlement = matches!(body, Body::Ack(_) | Body::Nack(_) | Body::Renew(_) | Body::ReportPulse(_));
+        let is_settlement =
+            matches!(body, Body::Ack(_) | Body::Nack(_) | Body::Renew(_) | Body::ReportPulse(_) | Body::ReportJob(_));
         let previous = self.previous.as_ref().filter(|_| is_settlement);
         if previous.is_none_or(|previous| permission::check(previous, body).is_err()) {
             permission::check(&self.session, body)?;

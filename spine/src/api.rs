@@ -10,6 +10,7 @@ mod audit;
 mod circuits;
 mod cluster;
 mod groups;
+mod job_listing;
 mod jobs;
 mod lifecycle;
 mod listing;
@@ -20,6 +21,7 @@ mod quotas;
 mod records;
 mod replays;
 mod rigs;
+mod schedules;
 mod tokens;
 mod topics;
 
@@ -67,7 +69,9 @@ pub(crate) struct Api {
     pub topics: topics::TopicApi,
     pub records: records::RecordApi,
     pub jobs: jobs::JobApi,
+    pub job_listing: job_listing::JobListingApi,
     pub queues: queues::QueueApi,
+    pub schedules: schedules::ScheduleApi,
     pub rigs: rigs::RigApi,
     pub groups: groups::GroupApi,
     pub circuits: circuits::CircuitApi,
@@ -121,7 +125,9 @@ impl Api {
                 operators: operators.clone(),
                 access,
             },
+            job_listing: job_listing::JobListingApi { router: router.clone() },
             queues: queues::QueueApi { router: router.clone() },
+            schedules: schedules::ScheduleApi { router: router.clone(), health: health.clone() },
             groups: groups::GroupApi { router: router.clone(), statuses: statuses.clone() },
             circuits: circuits::CircuitApi {
                 router: router.clone(),

@@ -21,6 +21,7 @@
 //!   metadata    the cluster-wide Raft group and its state machine: nodes, topics, placement
 //!   state       the pure state machine of a partition
 //!   peer        typed requests to other nodes
+//!   cron        cron expressions in a time zone
 //!   capacity, panics, error, config, extensions, clock
 //! ```
 //!
@@ -33,6 +34,7 @@ mod capacity;
 mod clock;
 mod cluster;
 mod config;
+mod cron;
 mod dry_run;
 mod error;
 mod extensions;

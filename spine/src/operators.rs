@@ -67,6 +67,8 @@ struct Entry {
     confirmed_stop: u64,
     last_seen: Instant,
     last_heartbeat_ms: u64,
+    /// As of the last heartbeat.
+    running_jobs: u32,
     // Topics for which it has asked this node for replay jobs.
     replay_topics: BTreeSet<String>,
 }
@@ -120,7 +122,7 @@ impl Operators {
                 HEARTBEAT_SCHEMA => {
                     if let Ok(heartbeat) = wire::OperatorHeartbeat::decode(record.payload) {
                         let key = OperatorKey { tenant, operator_id, instance: heartbeat.instance };
-                        left.extend(self.heartbeat(&key, heartbeat.leaving, seen));
+                        left.extend(self.heartbeat(&key, (heartbeat.leaving, heartbeat.running_jobs), seen));
                     }
                 }
                 _ => {}
@@ -150,19 +152,26 @@ impl Operators {
             confirmed_stop: 0,
             last_seen: seen.at,
             last_heartbeat_ms: seen.time_ms,
+            running_jobs: 0,
             replay_topics: BTreeSet::new(),
         };
         entries.insert(key, entry);
     }
 
     // Returns the instance if it was live and has just left.
-    fn heartbeat(&self, key: &OperatorKey, leaving: bool, seen: Observation) -> Option<DeadInstance> {
+    fn heartbeat(
+        &self,
+        key: &OperatorKey,
+        (leaving, running_jobs): (bool, u32),
+        seen: Observation,
+    ) -> Option<DeadInstance> {
         let mut entries = self.lock();
         let entry = entries.get_mut(key)?;
         let was_live = entry.live;
         (entry.live, entry.has_left) = (seen.is_fresh && !leaving, leaving);
         entry.last_seen = entry.last_seen.max(seen.at);
         entry.last_heartbeat_ms = seen.time_ms;
+        entry.running_jobs = running_jobs;
         (was_live && leaving).then(|| retire(&mut entries, key.clone()))
     }
 
@@ -291,6 +300,7 @@ impl Operators {
                 registration: Some(entry.registration.clone()),
                 live: entry.live,
                 last_heartbeat_ms: entry.last_heartbeat_ms,
+                running_jobs: if entry.live { entry.running_jobs } else { 0 },
             })
             .collect();
         drop(entries);

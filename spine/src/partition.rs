@@ -39,6 +39,13 @@ mod term;
 #[expect(clippy::disallowed_types, reason = "the tests assert the error codes that clients receive")]
 mod tests;
 
+use self::{
+    log::{Submitter, result_search},
+    queue::{Joins, ScheduleRunner, release_joins},
+};
+use arqon_proto::Session;
+use futures_util::future::join3;
+use roaring::RoaringTreemap;
 use std::sync::{Arc, Mutex};
 
 use arqon_proto::{Batch, GroupId, Offset, PartitionId, TopicClass, wire};
@@ -54,7 +61,7 @@ pub(crate) use self::{
     circuits::{JobOptions, LANGUAGE},
     depths::QueueDepth,
     metrics::{RUN_TIME_BOUNDS_MS, VersionCounters, VersionLabels},
-    queue::{Clearance, WorkReply},
+    queue::{Clearance, JobQuery, SCAN_TIME_MAX, WorkReply, job_of},
 };
 pub use self::{
     circuits::Derived,
@@ -68,7 +75,7 @@ pub use self::{
 use self::{
     circuits::{Circuits, EdgeSink},
     consumers::ConsumerGroups,
-    log::{ArtifactRetention, Author, Holds, PolicyGate, Proposer, Reader, Retention, SizeLimits, SubmitQueue, Writer},
+    log::{ArtifactRetention, Holds, PolicyGate, Proposer, Reader, Retention, SizeLimits, SubmitQueue, Writer},
     metadata_sync::MetadataSync,
     queue::{DeadLetterAdmin, QueueHandle, Scheduler, replay_progress},
     replica::Replica,
@@ -114,21 +121,37 @@ impl Parts {
         let consumer_groups = Arc::new(ConsumerGroups::new(replica.clone()));
         let circuits = Circuits::new(replica.clone());
         let (submissions, submitted) = SubmitQueue::new(replica.clone());
-        let (queue, requests) = QueueHandle::new(replica.clone());
+        let joins = Arc::new(Joins::default());
+        let (queue, requests) = QueueHandle::new(replica.clone(), joins.clone());
         let (closing, closed) = watch::channel(false);
 
         let proposer = Proposer::new(replica.clone(), &submissions, size_limits.clone(), policies.clone());
         let leader_tasks = term::in_each_term(replica.clone(), submissions.downgrade(), closed.clone(), {
-            let (replica, size_limits) = (replica.clone(), size_limits.clone());
+            let (replica, size_limits, policies) = (replica.clone(), size_limits.clone(), policies.clone());
             let (circuits, consumer_groups) = (circuits.clone(), consumer_groups.clone());
             move |leading| {
                 let circuits = circuits.clone().run(leading.clone());
                 let consumers = consumer_groups.clone().run(leading.clone());
-                let scheduler = Scheduler::new(replica.clone(), leading.clone(), size_limits.clone()).run();
+                let jobs = (replica.class == TopicClass::Jobs).then(|| {
+                    let scheduler = || Scheduler::new(replica.clone(), leading.clone(), size_limits.clone());
+                    let writer = Writer::new(replica.clone(), leading.submissions().clone(), policies.clone());
+                    let schedules = ScheduleRunner { replica: replica.clone(), leading: leading.clone(), writer };
+                    let joins = release_joins(replica.clone(), joins.clone(), scheduler());
+                    Box::pin(join3(scheduler().run(), joins, schedules.run()))
+                });
                 let replays = replay_progress::report(replica.clone());
                 let artifacts = artifacts.clone().run();
                 let metadata = MetadataSync::new(replica.clone(), leading).run();
-                Box::pin(join5(join(metadata, artifacts), circuits, consumers, scheduler, replays).map(drop))
+                Box::pin(
+                    join5(
+                        join(metadata, artifacts),
+                        circuits,
+                        consumers,
+                        futures_util::future::OptionFuture::from(jobs),
+                        replays,
+                    )
+                    .map(drop),
+                )
             }
         });
         let mut tasks = vec![
@@ -257,13 +280,13 @@ impl Partition {
 impl Partition {
     /// Writes a batch on behalf of the broker itself and waits for the outcome.
     pub async fn produce(&self, request: wire::Produce, batch: Batch) -> Result<wire::Produced, Error> {
-        self.parts.writer.submit(Author::Broker, request, batch)?.outcome().await
+        self.parts.writer.submit(Submitter::Broker, request, batch)?.outcome().await
     }
 
     /// Validates a client's batch and queues it. The caller must have authorized the client and checked that it is
     /// trusted to set `judged_by`.
-    pub fn submit(&self, request: wire::Produce, batch: Batch) -> Result<Submitted, Error> {
-        self.parts.writer.submit(Author::Client, request, batch)
+    pub fn submit(&self, session: Option<&Session>, request: wire::Produce, batch: Batch) -> Result<Submitted, Error> {
+        self.parts.writer.submit(Submitter::Client(session), request, batch)
     }
 
     /// Assigns an epoch to a starting or restarting producer. The caller must have checked write permission.
@@ -337,6 +360,44 @@ impl Partition {
     /// Cancels a job.
     pub async fn cancel_job(&self, request: &wire::CancelJob) -> Result<wire::JobDescription, Error> {
         self.parts.queue.cancel_job(request).await
+    }
+
+    /// Stores the progress or log output of a running job.
+    pub(crate) async fn report_job(&self, request: Box<wire::ReportJob>) -> Result<wire::JobReported, Error> {
+        // The topic's size limit does not apply: a full queue must not keep its workers from finishing.
+        self.parts.size_limits.disk_rejection().map_or(Ok(()), Err)?;
+        self.parts.queue.report(request).await
+    }
+
+    /// Reads the progress and log output of a job, with long polling.
+    pub(crate) async fn read_job_log(&self, request: &wire::ReadJobLog) -> Result<wire::JobLog, Error> {
+        self.parts.queue.read_log(request).await
+    }
+
+    /// Validates a request for a page of jobs.
+    pub(crate) fn query_jobs<'a>(&'a self, request: &'a wire::ListJobs) -> Result<JobQuery<'a>, Error> {
+        self.parts.queue.query(request)
+    }
+
+    /// Searches this partition of a results topic.
+    pub(crate) async fn find_results(&self, request: &wire::FindResultsRequest) -> Result<wire::FoundResults, Error> {
+        result_search::find(self.replica(), request).await
+    }
+
+    /// Those of these jobs, by original offset, that have not ended.
+    pub(crate) async fn open_jobs(&self, offsets: RoaringTreemap) -> Result<RoaringTreemap, Error> {
+        self.parts.queue.open_jobs(offsets).await
+    }
+
+    /// The last firing of each schedule.
+    pub(crate) fn schedule_states(&self) -> Result<Vec<wire::ScheduleState>, Error> {
+        self.replica().require_leader()?;
+        Ok(self.replica().machine.lock().state.jobs().firings().encode())
+    }
+
+    /// The topic id and recovery count by which results name this partition.
+    pub(crate) fn identity(&self) -> (bytes::Bytes, u32) {
+        (self.replica().topic_id.clone(), self.replica().settings().recoveries)
     }
 
     /// Deletes a queue group, and returns whether it existed.

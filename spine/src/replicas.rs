@@ -280,6 +280,8 @@ impl Replicas {
                     recoveries: placement.recoveries,
                     keeps_unworked: topic.keeps_unworked,
                     format: state.format(),
+                    queue: topic.queue,
+                    schedules: if index == 0 { topic.schedules.clone() } else { Arc::default() },
                     edges: edges.get(&topic.id).unwrap_or(&no_edges).clone(),
                     replays: replays.get(&topic.id).unwrap_or(&no_replays).clone(),
                 };

@@ -27,10 +27,12 @@ use crate::{
     metadata::{ExpectedTopic, MetadataGroup, Topic},
     panics::catch_panic,
     partition::Partition,
-    peer::{call, rpc_error},
+    peer::{call, call_all, requests::RefreshMetadata, rpc_error},
     replicas::Replicas,
 };
 
+/// How long a metadata change waits for the other nodes to apply it.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for finding a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -214,6 +216,12 @@ impl Router {
                 response => return response,
             }
         }
+    }
+
+    /// Waits until this node, and for a limited time the others, have applied the metadata that is committed now.
+    pub(crate) async fn propagate_metadata(&self) {
+        self.metadata.refresh().await;
+        call_all::<RefreshMetadata>(PROPAGATION_TIMEOUT, &self.host, self.others(), &()).await;
     }
 
     /// Executes a request on the local replica of its partition.

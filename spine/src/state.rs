@@ -8,6 +8,9 @@
 //!   derived.rs     progress of the circuit edges that write to this partition
 //!   consumers.rs   consumer groups: members, partition assignments and offsets
 //!   jobs.rs        scheduled, prioritized and withdrawn jobs, and job ids
+//!   lanes.rs       jobs by their needs and fairness key
+//!   firings.rs     the last firing of each schedule
+//!   report_zones.rs  the entries that hold the progress and logs of jobs
 //!   artifacts.rs   age of the artifacts that jobs and results reference
 //!   rig.rs         exclusive queues: who has the hardware, fired jobs, the budget
 //!   order.rs       jobs that wait for earlier jobs with the same key
@@ -26,11 +29,13 @@ mod artifacts;
 mod consumers;
 mod derived;
 mod edges;
+mod firings;
 #[cfg(test)]
 pub(crate) mod fixtures;
 mod history;
 mod in_flight;
 mod jobs;
+mod lanes;
 mod machine;
 mod offsets;
 mod order;
@@ -39,6 +44,7 @@ mod producer_table;
 mod producers;
 mod queue;
 mod ranges;
+mod report_zones;
 mod results;
 mod rig;
 #[cfg(test)]
@@ -58,9 +64,12 @@ pub(crate) use edges::{Edge, Edges, is_newer};
 pub(crate) use history::{REASON_SIZE_MAX, truncated};
 pub(crate) use in_flight::{Admission, InFlight};
 pub(crate) use jobs::{Jobs, iter_from};
+pub(crate) use lanes::LaneKey;
 pub(crate) use machine::PartitionMachine;
+pub(crate) use offsets::{to_bytes, to_offsets};
 pub(crate) use queue::{LeaseOwner, Pending, Queue, REPLAY_GROUP, push_range, ranges_of};
 pub(crate) use ranges::Ranges;
+use report_zones::ReportZones;
 pub(crate) use rig::Rig;
 
 use artifacts::Artifacts;
@@ -160,6 +169,7 @@ pub(crate) struct PartitionState {
     jobs: Jobs,
     artifacts: Artifacts,
     rig: Rig,
+    report_zones: ReportZones,
     /// 0 until the format is first raised.
     format: u32,
 }
@@ -190,6 +200,7 @@ impl PartitionState {
                     self.jobs.trim(start.offset);
                     self.artifacts.trim(start.offset);
                     self.rig.trim(start.offset);
+                    self.report_zones.trim(start.index);
                 }
                 for command in &record.queue {
                     if let Some(Command::RaiseFormat(raise)) = &command.command {
@@ -204,7 +215,11 @@ impl PartitionState {
                 let kept = self.log_start.map_or(0, |start| start.offset);
                 self.edges.apply(&record, kept, batch.header.base_offset.0);
                 self.derived.close(&record.closed_edges);
-                let command = record.jobs.take().unwrap_or_default();
+                let mut command = record.jobs.take().unwrap_or_default();
+                for report in command.reports.drain(..) {
+                    self.report_zones.record(report.first, batch.header.index.0);
+                    self.queues.record_report(report);
+                }
                 let handled =
                     command.handled.iter().flat_map(|range| range.first..range.first + u64::from(range.count));
                 self.queues.withdraw(handled);
@@ -271,6 +286,25 @@ impl PartitionState {
     /// State of the jobs that need special handling, such as scheduled, prioritized and withdrawn ones.
     pub(crate) fn jobs(&self) -> &Jobs {
         &self.jobs
+    }
+
+    /// Whether the job that was published at `first` has ended, in whichever way. If it gets a result, that is stored.
+    pub(crate) fn has_ended(&self, first: u64) -> bool {
+        let offset = self.jobs.current_offset(first);
+        if self.jobs.is_scheduled(offset) || self.jobs.withdrawn().contains_key(&offset) {
+            return false;
+        }
+        if self.jobs.is_parked(offset) {
+            // Other groups pass over a job that is cancelled while one has it, before its result is written.
+            return self.live_queues().all(|(_, queue)| !queue.is_outstanding(offset));
+        }
+        self.log_start.is_some_and(|start| offset < start.offset)
+            || self.live_queues().any(|(_, queue)| queue.is_settled(offset))
+    }
+
+    /// Where the progress and logs of jobs are stored.
+    pub(crate) fn report_zones(&self) -> &ReportZones {
+        &self.report_zones
     }
 
     /// Age of the artifacts that records in this partition reference.
@@ -362,6 +396,7 @@ impl PartitionState {
             jobs: self.jobs.encode(),
             artifacts: self.artifacts.encode(),
             rig: self.rig.encode(),
+            report_zones: self.report_zones.encode(),
         };
         let mut out = state.encode_to_vec();
         if !planted::has(Bug::SequencesNotInCheckpoint) {
@@ -388,6 +423,7 @@ impl PartitionState {
             derived: Derived::decode(state.derived, &state.closed_edges)?,
             consumers: Consumers::decode(state.consumers)?,
             jobs: state.jobs.map_or_else(|| Ok(Jobs::default()), Jobs::decode)?,
+            report_zones: ReportZones::decode(state.report_zones),
             artifacts: Artifacts::decode(state.artifacts),
             rig: Rig::decode(state.rig.unwrap_or_default())?,
             format: state.format,

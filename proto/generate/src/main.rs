@@ -17,7 +17,8 @@ use std::{
 
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
-const FILES: [&str; 9] = ["event", "identity", "policy", "quota", "lifecycle", "log", "frame", "peer", "control"];
+const FILES: [&str; 10] =
+    ["event", "identity", "jobs", "policy", "quota", "lifecycle", "log", "frame", "peer", "control"];
 const OUTPUTS: [&str; 4] = ["client.rs", "control.rs", "descriptors.bin", "operator.rs"];
 /// The messages that clients need. Their dependencies are included too.
 const CLIENT_MESSAGES: [&str; 7] =
@@ -54,8 +55,12 @@ fn generate(proto: &Path) -> Result<[Vec<u8>; 4], Box<dyn Error>> {
 fn code(messages: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let out = tempfile::tempdir()?;
     // Box the largest variants: thousands of the smaller frames may be queued.
-    let large = ["consumer_sync", "fire", "rig", "stop_status"].map(|name| format!(".arqonbus.v1.Frame.body.{name}"));
+    let large = ["consumer_sync", "fire", "rig", "stop_status", "list_jobs", "report_job", "change_schedule"];
+    let large = large.map(|name| format!(".arqonbus.v1.Frame.body.{name}"));
     let builder = tonic_prost_build::configure().out_dir(out.path()).bytes(".");
+    // Likewise the rare fields of messages that are numerous, or among the largest frames.
+    let rare = ["JobStamp.firing", "TopicDescription.queue"].map(|name| format!("{PACKAGE}{name}"));
+    let builder = rare.iter().fold(builder, tonic_prost_build::Builder::boxed);
     large.iter().fold(builder, tonic_prost_build::Builder::boxed).compile_fds(messages)?;
     Ok(fs::read_to_string(out.path().join("arqonbus.v1.rs"))?)
 }

@@ -211,6 +211,191 @@ pub struct IssuerState {
     #[prost(message, optional, tag = "2")]
     pub keys: ::core::option::Option<IssuerKeys>,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueSettings {
+    #[prost(uint32, tag = "1")]
+    pub concurrency: u32,
+    #[prost(message, optional, tag = "2")]
+    pub rate: ::core::option::Option<Rate>,
+    #[prost(uint32, tag = "3")]
+    pub key_concurrency: u32,
+    #[prost(message, optional, tag = "4")]
+    pub key_rate: ::core::option::Option<Rate>,
+    #[prost(bool, tag = "5")]
+    pub fair: bool,
+    #[prost(bool, tag = "6")]
+    pub large_payloads: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Rate {
+    #[prost(uint32, tag = "1")]
+    pub count: u32,
+    #[prost(uint32, tag = "2")]
+    pub period_ms: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueSettingsChange {
+    #[prost(uint32, optional, tag = "1")]
+    pub concurrency: ::core::option::Option<u32>,
+    #[prost(message, optional, tag = "2")]
+    pub rate: ::core::option::Option<Rate>,
+    #[prost(uint32, optional, tag = "3")]
+    pub key_concurrency: ::core::option::Option<u32>,
+    #[prost(message, optional, tag = "4")]
+    pub key_rate: ::core::option::Option<Rate>,
+    #[prost(bool, optional, tag = "5")]
+    pub fair: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "6")]
+    pub large_payloads: ::core::option::Option<bool>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Schedule {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub cron: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub zone: ::prost::alloc::string::String,
+    #[prost(enumeration = "ScheduleOverlap", tag = "5")]
+    pub overlap: i32,
+    #[prost(enumeration = "ScheduleCatchUp", tag = "6")]
+    pub catch_up: i32,
+    #[prost(bytes = "bytes", tag = "7")]
+    pub payload: ::prost::bytes::Bytes,
+    #[prost(string, tag = "8")]
+    pub schema: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "9")]
+    pub headers: ::prost::alloc::vec::Vec<JobHeader>,
+    #[prost(bool, tag = "10")]
+    pub paused: bool,
+    #[prost(uint64, tag = "11")]
+    pub since_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobHeader {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScheduleFiring {
+    #[prost(string, tag = "1")]
+    pub schedule: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScheduleState {
+    #[prost(string, tag = "1")]
+    pub schedule: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+    #[prost(uint64, optional, tag = "3")]
+    pub job: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "4")]
+    pub job_time_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub job_count: u64,
+    #[prost(uint64, tag = "6")]
+    pub skipped_count: u64,
+    #[prost(string, tag = "7")]
+    pub skip_reason: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Progress {
+    #[prost(uint64, tag = "1")]
+    pub done: u64,
+    #[prost(uint64, tag = "2")]
+    pub total: u64,
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobReport {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(uint64, tag = "3")]
+    pub first: u64,
+    #[prost(uint32, tag = "4")]
+    pub attempt: u32,
+    #[prost(string, tag = "5")]
+    pub worker: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "7")]
+    pub log_end: u32,
+    #[prost(bool, tag = "8")]
+    pub log_full: bool,
+    #[prost(message, optional, tag = "9")]
+    pub progress: ::core::option::Option<Progress>,
+    #[prost(uint64, tag = "10")]
+    pub time_ms: u64,
+    #[prost(uint32, tag = "11")]
+    pub delivery: u32,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ScheduleOverlap {
+    Skip = 0,
+    Wait = 1,
+    Allow = 2,
+}
+impl ScheduleOverlap {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Skip => "SCHEDULE_OVERLAP_SKIP",
+            Self::Wait => "SCHEDULE_OVERLAP_WAIT",
+            Self::Allow => "SCHEDULE_OVERLAP_ALLOW",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SCHEDULE_OVERLAP_SKIP" => Some(Self::Skip),
+            "SCHEDULE_OVERLAP_WAIT" => Some(Self::Wait),
+            "SCHEDULE_OVERLAP_ALLOW" => Some(Self::Allow),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ScheduleCatchUp {
+    Latest = 0,
+    All = 1,
+    None = 2,
+}
+impl ScheduleCatchUp {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Latest => "SCHEDULE_CATCH_UP_LATEST",
+            Self::All => "SCHEDULE_CATCH_UP_ALL",
+            Self::None => "SCHEDULE_CATCH_UP_NONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SCHEDULE_CATCH_UP_LATEST" => Some(Self::Latest),
+            "SCHEDULE_CATCH_UP_ALL" => Some(Self::All),
+            "SCHEDULE_CATCH_UP_NONE" => Some(Self::None),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PolicyState {
     #[prost(string, tag = "1")]
@@ -404,6 +589,14 @@ pub struct JobStamp {
     pub origin: ::core::option::Option<JobOrigin>,
     #[prost(uint64, tag = "7")]
     pub artifacts_ms: u64,
+    #[prost(string, tag = "8")]
+    pub needs: ::prost::alloc::string::String,
+    #[prost(fixed32, tag = "9")]
+    pub share: u32,
+    #[prost(bool, tag = "10")]
+    pub join: bool,
+    #[prost(message, optional, boxed, tag = "11")]
+    pub firing: ::core::option::Option<::prost::alloc::boxed::Box<ScheduleFiring>>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobOrigin {
@@ -636,7 +829,7 @@ pub struct Frame {
     pub request_id: u64,
     #[prost(
         oneof = "frame::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 34, 35, 36, 37, 41, 42, 38, 39, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 60"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 34, 35, 36, 37, 41, 42, 38, 39, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70"
     )]
     pub body: ::core::option::Option<frame::Body>,
 }
@@ -744,6 +937,26 @@ pub mod frame {
         StopStatus(::prost::alloc::boxed::Box<super::StopStatus>),
         #[prost(message, tag = "60")]
         ReportRefusal(super::ReportRefusal),
+        #[prost(message, tag = "61")]
+        ListJobs(::prost::alloc::boxed::Box<super::ListJobs>),
+        #[prost(message, tag = "62")]
+        JobList(super::JobList),
+        #[prost(message, tag = "63")]
+        ReportJob(::prost::alloc::boxed::Box<super::ReportJob>),
+        #[prost(message, tag = "64")]
+        JobReported(super::JobReported),
+        #[prost(message, tag = "65")]
+        ReadJobLog(super::ReadJobLog),
+        #[prost(message, tag = "66")]
+        JobLog(super::JobLog),
+        #[prost(message, tag = "67")]
+        ConfigureQueue(super::ConfigureQueue),
+        #[prost(message, tag = "68")]
+        ChangeSchedule(::prost::alloc::boxed::Box<super::ChangeSchedule>),
+        #[prost(message, tag = "69")]
+        ListSchedules(super::ListSchedules),
+        #[prost(message, tag = "70")]
+        ScheduleList(super::ScheduleList),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1061,6 +1274,8 @@ pub struct TopicDescription {
     pub identified: bool,
     #[prost(bool, tag = "16")]
     pub exclusive: bool,
+    #[prost(message, optional, boxed, tag = "17")]
+    pub queue: ::core::option::Option<::prost::alloc::boxed::Box<QueueSettings>>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionDescription {
@@ -1105,6 +1320,8 @@ pub struct Work {
     pub request: u64,
     #[prost(bool, tag = "13")]
     pub isolates: bool,
+    #[prost(string, repeated, tag = "14")]
+    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Leased {
@@ -1340,6 +1557,10 @@ pub struct JobDescription {
     pub cancelled: bool,
     #[prost(message, optional, tag = "20")]
     pub cancelled_jobs: ::core::option::Option<CancelledJobs>,
+    #[prost(string, repeated, tag = "11")]
+    pub needs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "12")]
+    pub wait: ::core::option::Option<JobWait>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelledJobs {
@@ -1362,6 +1583,192 @@ pub struct JobProgress {
     pub awaits_release: bool,
     #[prost(bool, tag = "7")]
     pub awaits_key: bool,
+    #[prost(message, optional, tag = "8")]
+    pub progress: ::core::option::Option<Progress>,
+    #[prost(uint64, tag = "9")]
+    pub progress_ms: u64,
+    #[prost(message, optional, tag = "10")]
+    pub wait: ::core::option::Option<JobWait>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobWait {
+    #[prost(enumeration = "WaitReason", tag = "1")]
+    pub reason: i32,
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListJobs {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(enumeration = "JobState", repeated, tag = "3")]
+    pub states: ::prost::alloc::vec::Vec<i32>,
+    #[prost(enumeration = "Outcome", repeated, tag = "4")]
+    pub outcomes: ::prost::alloc::vec::Vec<i32>,
+    #[prost(string, tag = "5")]
+    pub job_id: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    pub key: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(string, tag = "7")]
+    pub worker: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "8")]
+    pub since_ms: u64,
+    #[prost(uint64, tag = "9")]
+    pub until_ms: u64,
+    #[prost(string, tag = "10")]
+    pub filter: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "11")]
+    pub limit: u32,
+    #[prost(uint64, optional, tag = "12")]
+    pub cursor: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct JobList {
+    #[prost(message, repeated, tag = "1")]
+    pub jobs: ::prost::alloc::vec::Vec<JobSummary>,
+    #[prost(uint64, optional, tag = "2")]
+    pub cursor: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobSummary {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(enumeration = "JobState", tag = "3")]
+    pub state: i32,
+    #[prost(string, tag = "4")]
+    pub job_id: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "6")]
+    pub time_ms: u64,
+    #[prost(uint32, tag = "7")]
+    pub attempt: u32,
+    #[prost(string, tag = "8")]
+    pub worker: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "9")]
+    pub progress: ::core::option::Option<Progress>,
+    #[prost(message, optional, tag = "10")]
+    pub result: ::core::option::Option<ResultSummary>,
+    #[prost(uint64, tag = "11")]
+    pub current_offset: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResultSummary {
+    #[prost(uint64, tag = "1")]
+    pub job: u64,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(enumeration = "Outcome", tag = "3")]
+    pub outcome: i32,
+    #[prost(uint64, tag = "4")]
+    pub time_ms: u64,
+    #[prost(uint32, tag = "5")]
+    pub attempt: u32,
+    #[prost(string, tag = "6")]
+    pub operator_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub operator_version: ::prost::alloc::string::String,
+    #[prost(string, tag = "8")]
+    pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportJob {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(string, tag = "3")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub queue_id: u64,
+    #[prost(message, optional, tag = "5")]
+    pub lease: ::core::option::Option<LeaseRef>,
+    #[prost(message, optional, tag = "6")]
+    pub progress: ::core::option::Option<Progress>,
+    #[prost(string, tag = "7")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "8")]
+    pub log_start: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobReported {
+    #[prost(bool, tag = "1")]
+    pub log_full: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadJobLog {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+    #[prost(uint64, tag = "4")]
+    pub cursor: u64,
+    #[prost(uint32, tag = "5")]
+    pub wait_ms: u32,
+    #[prost(string, tag = "6")]
+    pub replay_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct JobLog {
+    #[prost(message, repeated, tag = "1")]
+    pub reports: ::prost::alloc::vec::Vec<JobReport>,
+    #[prost(uint64, tag = "2")]
+    pub cursor: u64,
+    #[prost(bool, tag = "3")]
+    pub at_end: bool,
+    #[prost(bool, tag = "4")]
+    pub ended: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfigureQueue {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub change: ::core::option::Option<QueueSettingsChange>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeSchedule {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(oneof = "change_schedule::Change", tags = "2, 3, 4")]
+    pub change: ::core::option::Option<change_schedule::Change>,
+}
+/// Nested message and enum types in `ChangeSchedule`.
+pub mod change_schedule {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "2")]
+        Set(super::Schedule),
+        #[prost(bool, tag = "3")]
+        Paused(bool),
+        #[prost(bool, tag = "4")]
+        Delete(bool),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSchedules {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScheduleList {
+    #[prost(message, repeated, tag = "1")]
+    pub schedules: ::prost::alloc::vec::Vec<ScheduleStatus>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScheduleStatus {
+    #[prost(message, optional, tag = "1")]
+    pub schedule: ::core::option::Option<Schedule>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub next_ms: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, optional, tag = "3")]
+    pub state: ::core::option::Option<ScheduleState>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Settled {
@@ -1689,6 +2096,62 @@ impl JobState {
         }
     }
 }
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum WaitReason {
+    Unspecified = 0,
+    Delay = 1,
+    Join = 2,
+    Paused = 3,
+    NoWorkers = 4,
+    NoMatchingWorker = 5,
+    KeyOrder = 6,
+    KeyLimit = 7,
+    QueueLimit = 8,
+    Quota = 9,
+    RetryDelay = 10,
+    WorkersBusy = 11,
+}
+impl WaitReason {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "WAIT_REASON_UNSPECIFIED",
+            Self::Delay => "WAIT_REASON_DELAY",
+            Self::Join => "WAIT_REASON_JOIN",
+            Self::Paused => "WAIT_REASON_PAUSED",
+            Self::NoWorkers => "WAIT_REASON_NO_WORKERS",
+            Self::NoMatchingWorker => "WAIT_REASON_NO_MATCHING_WORKER",
+            Self::KeyOrder => "WAIT_REASON_KEY_ORDER",
+            Self::KeyLimit => "WAIT_REASON_KEY_LIMIT",
+            Self::QueueLimit => "WAIT_REASON_QUEUE_LIMIT",
+            Self::Quota => "WAIT_REASON_QUOTA",
+            Self::RetryDelay => "WAIT_REASON_RETRY_DELAY",
+            Self::WorkersBusy => "WAIT_REASON_WORKERS_BUSY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "WAIT_REASON_UNSPECIFIED" => Some(Self::Unspecified),
+            "WAIT_REASON_DELAY" => Some(Self::Delay),
+            "WAIT_REASON_JOIN" => Some(Self::Join),
+            "WAIT_REASON_PAUSED" => Some(Self::Paused),
+            "WAIT_REASON_NO_WORKERS" => Some(Self::NoWorkers),
+            "WAIT_REASON_NO_MATCHING_WORKER" => Some(Self::NoMatchingWorker),
+            "WAIT_REASON_KEY_ORDER" => Some(Self::KeyOrder),
+            "WAIT_REASON_KEY_LIMIT" => Some(Self::KeyLimit),
+            "WAIT_REASON_QUEUE_LIMIT" => Some(Self::QueueLimit),
+            "WAIT_REASON_QUOTA" => Some(Self::Quota),
+            "WAIT_REASON_RETRY_DELAY" => Some(Self::RetryDelay),
+            "WAIT_REASON_WORKERS_BUSY" => Some(Self::WorkersBusy),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OperatorRegistration {
     #[prost(string, tag = "1")]
@@ -1709,6 +2172,10 @@ pub struct OperatorRegistration {
     pub capabilities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "9")]
     pub instance: ::prost::alloc::string::String,
+    #[prost(string, tag = "10")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "11")]
+    pub pid: u32,
 }
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct ResourceLimits {

@@ -334,6 +334,19 @@ pub struct JobsCommand {
     pub handled: ::prost::alloc::vec::Vec<OffsetRange>,
     #[prost(uint64, repeated, tag = "5")]
     pub cancelled: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "6")]
+    pub reports: ::prost::alloc::vec::Vec<JobReport>,
+    #[prost(message, repeated, tag = "7")]
+    pub skipped_firings: ::prost::alloc::vec::Vec<ScheduleSkip>,
+    #[prost(string, repeated, tag = "8")]
+    pub forgotten_schedules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScheduleSkip {
+    #[prost(message, optional, tag = "1")]
+    pub firing: ::core::option::Option<ScheduleFiring>,
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Withdrawal {
@@ -606,6 +619,8 @@ pub struct QueueGrant {
     pub request: u64,
     #[prost(string, tag = "10")]
     pub operator: ::prost::alloc::string::String,
+    #[prost(bool, tag = "11")]
+    pub any_order: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueAck {
@@ -743,6 +758,17 @@ pub struct PartitionState {
     pub artifacts: ::prost::alloc::vec::Vec<NamedArtifacts>,
     #[prost(message, optional, tag = "14")]
     pub rig: ::core::option::Option<RigState>,
+    #[prost(message, repeated, tag = "15")]
+    pub report_zones: ::prost::alloc::vec::Vec<ReportZone>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportZone {
+    #[prost(uint64, tag = "1")]
+    pub zone: u64,
+    #[prost(uint64, tag = "2")]
+    pub first: u64,
+    #[prost(uint64, tag = "3")]
+    pub last: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NamedArtifacts {
@@ -773,6 +799,23 @@ pub struct JobsState {
     pub paused: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bytes = "bytes", tag = "10")]
     pub cancelled: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "11")]
+    pub lanes: ::prost::alloc::vec::Vec<LaneState>,
+    #[prost(bytes = "bytes", tag = "12")]
+    pub joins: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "13")]
+    pub schedules: ::prost::alloc::vec::Vec<ScheduleState>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LaneState {
+    #[prost(string, tag = "1")]
+    pub needs: ::prost::alloc::string::String,
+    #[prost(sint32, tag = "2")]
+    pub priority: i32,
+    #[prost(fixed32, tag = "3")]
+    pub share: u32,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub offsets: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PriorityState {
@@ -909,6 +952,10 @@ pub struct QueueState {
     pub ordered: ::prost::alloc::vec::Vec<OrderedJob>,
     #[prost(uint64, tag = "10")]
     pub job_count: u64,
+    #[prost(uint64, tag = "11")]
+    pub any_order_end: u64,
+    #[prost(message, repeated, tag = "12")]
+    pub reports: ::prost::alloc::vec::Vec<JobReport>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PriorityNext {
@@ -967,7 +1014,7 @@ pub struct PendingState {
 pub struct MetadataCommand {
     #[prost(
         oneof = "metadata_command::Command",
-        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 40, 41, 42, 43, 50, 51, 52, 53, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91"
+        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 40, 41, 42, 43, 50, 51, 52, 53, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100"
     )]
     pub command: ::core::option::Option<metadata_command::Command>,
 }
@@ -1047,6 +1094,33 @@ pub mod metadata_command {
         SetQuota(super::SetQuotaRequest),
         #[prost(message, tag = "91")]
         ChangeOperatorVersion(super::ChangeOperatorVersionCommand),
+        #[prost(message, tag = "100")]
+        Schedule(super::ScheduleCommand),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScheduleCommand {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub time_ms: u64,
+    #[prost(string, tag = "4")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(oneof = "schedule_command::Change", tags = "5, 6, 7")]
+    pub change: ::core::option::Option<schedule_command::Change>,
+}
+/// Nested message and enum types in `ScheduleCommand`.
+pub mod schedule_command {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "5")]
+        Set(super::Schedule),
+        #[prost(bool, tag = "6")]
+        Paused(bool),
+        #[prost(bool, tag = "7")]
+        Delete(bool),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1380,6 +1454,8 @@ pub struct AlterTopicCommand {
     pub empty: bool,
     #[prost(bool, optional, tag = "9")]
     pub keeps_unworked: ::core::option::Option<bool>,
+    #[prost(message, optional, tag = "10")]
+    pub queue: ::core::option::Option<QueueSettingsChange>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddLeaseKeyCommand {
@@ -1563,6 +1639,10 @@ pub struct TopicState {
     pub keeps_unworked: bool,
     #[prost(uint32, tag = "6")]
     pub first_partition_count: u32,
+    #[prost(message, optional, tag = "7")]
+    pub queue: ::core::option::Option<QueueSettings>,
+    #[prost(message, repeated, tag = "8")]
+    pub schedules: ::prost::alloc::vec::Vec<Schedule>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionPlacement {
@@ -2393,6 +2473,8 @@ pub struct OperatorStatus {
     pub live: bool,
     #[prost(uint64, tag = "3")]
     pub last_heartbeat_ms: u64,
+    #[prost(uint32, tag = "4")]
+    pub running_jobs: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddPolicyRequest {
@@ -6605,6 +6687,100 @@ pub mod pause_answer {
         #[prost(message, tag = "2")]
         Error(super::Error),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenJobsRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub offsets: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OpenJobsAnswer {
+    #[prost(oneof = "open_jobs_answer::Answer", tags = "1, 2")]
+    pub answer: ::core::option::Option<open_jobs_answer::Answer>,
+}
+/// Nested message and enum types in `OpenJobsAnswer`.
+pub mod open_jobs_answer {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(bytes, tag = "1")]
+        Offsets(::prost::bytes::Bytes),
+        #[prost(message, tag = "2")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindResultsRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(string, tag = "2")]
+    pub jobs_topic: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "4")]
+    pub recoveries: u32,
+    #[prost(uint64, repeated, tag = "5")]
+    pub jobs: ::prost::alloc::vec::Vec<u64>,
+    #[prost(enumeration = "Outcome", repeated, tag = "6")]
+    pub outcomes: ::prost::alloc::vec::Vec<i32>,
+    #[prost(uint64, tag = "7")]
+    pub before: u64,
+    #[prost(uint64, tag = "8")]
+    pub since_ms: u64,
+    #[prost(uint32, tag = "9")]
+    pub limit: u32,
+    #[prost(uint32, tag = "10")]
+    pub timeout_ms: u32,
+    #[prost(string, tag = "11")]
+    pub operator_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FindResultsAnswer {
+    #[prost(oneof = "find_results_answer::Answer", tags = "1, 2")]
+    pub answer: ::core::option::Option<find_results_answer::Answer>,
+}
+/// Nested message and enum types in `FindResultsAnswer`.
+pub mod find_results_answer {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "1")]
+        Found(super::FoundResults),
+        #[prost(message, tag = "2")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FoundResults {
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<ResultSummary>,
+    #[prost(uint64, optional, tag = "2")]
+    pub before: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScheduleStatesRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScheduleStatesAnswer {
+    #[prost(oneof = "schedule_states_answer::Answer", tags = "1, 2")]
+    pub answer: ::core::option::Option<schedule_states_answer::Answer>,
+}
+/// Nested message and enum types in `ScheduleStatesAnswer`.
+pub mod schedule_states_answer {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "1")]
+        States(super::ScheduleStates),
+        #[prost(message, tag = "2")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScheduleStates {
+    #[prost(message, repeated, tag = "1")]
+    pub states: ::prost::alloc::vec::Vec<ScheduleState>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeadLettersRequest {

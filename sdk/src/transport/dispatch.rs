@@ -12,6 +12,9 @@ use super::{
 };
 use crate::{error::Error, limits::STOP_WAIT_MS};
 
+/// How long a node scans for one page of jobs or logs.
+const SCAN_WAIT_MS: u32 = 1_000;
+
 impl Router {
     /// Sends any request except `Produce` to the server that must answer it, with retries. Produce requests must stay in
     /// order, so they go through a producer or a lane.
@@ -39,9 +42,15 @@ impl Router {
             Body::StopOperator(_) => (Target::Any, STOP_WAIT_MS, "stop or resume an operator"),
             Body::DescribeJob(ref d) => (leader(&d.topic, d.partition), 0, "describe a job of"),
             Body::CancelJob(ref c) => (leader(&c.topic, c.partition), 0, "cancel a job of"),
+            Body::ListJobs(ref l) => (leader(&l.topic, l.partition), SCAN_WAIT_MS, "list jobs of"),
+            Body::ReadJobLog(ref r) => {
+                (leader(&r.topic, r.partition), r.wait_ms.saturating_add(SCAN_WAIT_MS), "read a job's log in")
+            }
+            Body::ReportJob(ref r) => (leader(&r.topic, r.partition), 0, "report on a job of"),
+            Body::ChangeSchedule(_) | Body::ListSchedules(_) => (Target::Any, 0, "manage schedules"),
             Body::ConsumerSync(ref sync) => (Target::Any, sync.wait_ms, "sync with a consumer group"),
             Body::CreateTopic(_) => (Target::Any, 0, "create a topic"),
-            Body::PauseQueue(_) | Body::ListDeadLetters(_) | Body::HandleDeadLetters(_) => {
+            Body::PauseQueue(_) | Body::ConfigureQueue(_) | Body::ListDeadLetters(_) | Body::HandleDeadLetters(_) => {
                 (Target::Any, 0, "manage a queue")
             }
             Body::WatchPolicies(ref watch) => (Target::Any, watch.wait_ms, "watch policies"),

@@ -1,5 +1,7 @@
 //! Operations on single jobs: lease, settle, renew, describe and cancel.
 
+use crate::error::invalid;
+use arqon_proto::{check_label, limits};
 use std::{
     collections::BTreeMap,
     sync::{
@@ -65,13 +67,19 @@ impl JobApi {
     }
 
     /// Admits a request for jobs, and returns its partition and the operator that the worker acts as. The port leases
-    /// the jobs once the client can receive them.
+    /// the jobs once the client can receive them. What the operator registered is added to the request's labels.
     pub(crate) fn admit_worker(
         &self,
         session: &Session,
-        request: &wire::Work,
+        request: &mut wire::Work,
     ) -> Result<(Partition, Option<Operator>), Error> {
         self.access.authorize_worker(session, request)?;
+        let (count, count_max) = (request.labels.len(), limits::WORKER_LABEL_COUNT_MAX);
+        if count > count_max {
+            return Err(invalid("labels", format_args!("labels has {count} entries, the limit is {count_max}")));
+        }
+        let checked = request.labels.iter().try_for_each(|label| check_label(label));
+        checked.map_err(|problem| invalid("labels", format_args!("labels {problem}")))?;
         // Look up the partition first: a starting node does not know the operators yet either.
         let expected =
             ExpectedTopic { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
@@ -83,7 +91,10 @@ impl JobApi {
         if request.replays() != wire::WorkReplays::None {
             self.operators.note_replay_worker(&session.tenant, &registration, &request.topic);
         }
-        let wire::OperatorRegistration { operator_id: id, version, operator_type, .. } = registration;
+        let wire::OperatorRegistration {
+            operator_id: id, version, operator_type, hardware_profile, capabilities, ..
+        } = registration;
+        request.labels.extend(capabilities.into_iter().chain([hardware_profile]));
         Ok((partition, Some(Operator { id, version, operator_type, is_approved: true })))
     }
 
@@ -124,6 +135,15 @@ impl JobApi {
             reported_to.entry(partition.group_id()).or_insert_with(|| partition.clone());
         }
         partition.renew(request, connection.id).await
+    }
+
+    pub(crate) async fn report(
+        &self,
+        credentials: &Credentials,
+        request: Box<wire::ReportJob>,
+    ) -> Result<wire::JobReported, Error> {
+        let session = self.access.authorize_settlement(credentials, &*request)?;
+        self.router.partition(&session, &request.topic, request.partition)?.report_job(request).await
     }
 
     pub(crate) async fn describe(

@@ -1,20 +1,12 @@
 //! Setting quotas, and listing tenants with their use.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use arqon_proto::{FORMAT_QUOTAS, Need, Session, check_tenant, wire};
 use wire::metadata_command::Command;
 
 use super::{Listing, authorize, listing::has_current_metadata};
-use crate::{
-    error::Error,
-    peer::{call_all, requests::RefreshMetadata, usage::UsageRequest},
-    quotas::Quotas,
-    routing::Router,
-};
-
-/// How long a change waits for the other nodes to apply it.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::{error::Error, peer::usage::UsageRequest, quotas::Quotas, routing::Router};
 
 /// Serves client requests for quotas.
 pub(crate) struct QuotaApi {
@@ -44,8 +36,7 @@ impl QuotaApi {
         }
         let tenant = quota.tenant.clone();
         metadata.submit(Command::SetQuota(request)).await?;
-        metadata.refresh().await;
-        call_all::<RefreshMetadata>(PROPAGATION_TIMEOUT, &self.router.host, self.router.others(), &()).await;
+        self.router.propagate_metadata().await;
         let stored = metadata.published().state.quota(&tenant).cloned();
         Ok(stored.unwrap_or(wire::Quota { tenant, ..Default::default() }))
     }

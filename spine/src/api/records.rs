@@ -62,8 +62,9 @@ impl RecordApi {
             true => None,
             false => Some(quota.admit(&batch.header, || may_be_job_output(session, partition.topic()))?),
         };
-        let submitted =
-            partition.submit(request, batch).inspect_err(|_| charge.into_iter().for_each(|it| quota.refund(it)));
+        let submitted = partition
+            .submit(Some(session), request, batch)
+            .inspect_err(|_| charge.into_iter().for_each(|it| quota.refund(it)));
         Ok((submitted?, charge))
     }
 

@@ -151,6 +151,7 @@ impl TopicApi {
             partitions: request.partitions,
             empty,
             keeps_unworked: request.keeps_unworked,
+            queue: None,
         };
         self.router.metadata.submit(Command::AlterTopic(command)).await?;
         // The response must show the current settings, whichever node serves it.
@@ -167,6 +168,28 @@ impl TopicApi {
         };
         timeout(LEADERS_TIMEOUT, altered).await.ok();
         self.router.current_topic(&tenant, &name).map(|topic| self.description(&topic))
+    }
+
+    /// Changes the limits and other delivery settings of a queue.
+    ///
+    /// # Errors
+    /// TARGET_NOT_FOUND; UPGRADE_UNFINISHED; VALIDATION_ERROR naming the field.
+    pub(crate) async fn configure_queue(
+        &self,
+        session: &Session,
+        request: wire::ConfigureQueue,
+    ) -> Result<wire::TopicDescription, Error> {
+        authorize(session, &request)?;
+        let (tenant, name) = (session.tenant.clone(), request.topic);
+        self.router.metadata.refresh().await;
+        let topic_id = self.router.current_topic(&tenant, &name)?.id;
+        // An older node would ignore the change.
+        self.router.metadata.published().state.require_format(arqon_proto::FORMAT_SCHEDULES)?;
+        let queue = Some(request.change.unwrap_or_default());
+        let command = wire::AlterTopicCommand { tenant, name: name.clone(), topic_id, queue, ..Default::default() };
+        self.router.metadata.submit(Command::AlterTopic(command)).await?;
+        self.router.propagate_metadata().await;
+        self.router.current_topic(&session.tenant, &name).map(|topic| self.description(&topic))
     }
 
     /// Drops old segments of one or all partitions; see `Partition::trim`. Results are in partition order.
@@ -236,6 +259,7 @@ impl TopicApi {
             artifacts_topic: artifacts_topic.map(|topic| topic.config.name.clone()).unwrap_or_default(),
             artifacts_of: config.artifacts_of.clone(),
             exclusive: config.exclusive,
+            queue: topic.queue_settings().map(Box::new),
         }
     }
 

@@ -41,6 +41,8 @@ const CHANGES: &[(&str, Class, &[&str])] = &[
     ("DeleteGroup", Ordinary, &["/topic", "/group"]),
     ("ResetConsumerGroup", Ordinary, &["/topic", "/group"]),
     ("PauseQueue", Repair, &["/topic", "/group"]),
+    ("ConfigureQueue", Ordinary, &["/topic"]),
+    ("ChangeSchedule", Ordinary, &["/name"]),
     ("HandleDeadLetters", Ordinary, &["/topic"]),
     ("CancelJob", Cancel, &["/topic", "/partition", "/offset"]),
     ("ChangeBudget", Ordinary, &["/topic"]),
@@ -136,6 +138,8 @@ impl Classifier {
             Body::HandleDeadLetters(request) => {
                 self.of_message("HandleDeadLettersRequest", &|| request.encode_to_vec())
             }
+            Body::ConfigureQueue(request) => self.of_message("ConfigureQueue", &|| request.encode_to_vec()),
+            Body::ChangeSchedule(request) => self.of_message("ChangeSchedule", &|| request.encode_to_vec()),
             Body::CancelJob(request) => self.of_message("CancelJob", &|| request.encode_to_vec()),
             Body::ChangeBudget(request) if request.change.is_some() => {
                 self.of_message("ChangeBudget", &|| request.encode_to_vec())
@@ -197,6 +201,10 @@ mod tests {
         "Attach",
         "ConsumerSync",
         "DescribeJob",
+        "ListJobs",
+        "ListSchedules",
+        "ReadJobLog",
+        "ReportJob",
         "DescribeTopic",
         "Fetch",
         "FetchPolicy",

@@ -6,6 +6,8 @@
 mod alter;
 mod format;
 mod lease_claims;
+mod queue_settings;
+mod schedules;
 mod stops;
 mod topic_identity;
 
@@ -51,6 +53,10 @@ pub struct Topic {
     pub keeps_unworked: bool,
     /// The partition count at creation; 0 if the topic was created before this was recorded.
     pub first_partition_count: u32,
+    /// For jobs topics: limits and other delivery settings.
+    pub queue: wire::QueueSettings,
+    /// For jobs topics: the schedules that submit to it, by name.
+    pub schedules: Arc<Vec<wire::Schedule>>,
     request_id: Bytes,
 }
 
@@ -63,6 +69,11 @@ impl Topic {
         Bytes::from([self.id.to_be_bytes(), random].concat())
     }
 
+    /// The queue's settings, if any is set.
+    pub(crate) fn queue_settings(&self) -> Option<wire::QueueSettings> {
+        (self.queue != wire::QueueSettings::default()).then_some(self.queue)
+    }
+
     fn to_wire(&self) -> wire::TopicState {
         wire::TopicState {
             topic_id: self.id,
@@ -71,6 +82,8 @@ impl Topic {
             request_id: self.request_id.clone(),
             keeps_unworked: self.keeps_unworked,
             first_partition_count: self.first_partition_count,
+            queue: self.queue_settings(),
+            schedules: self.schedules.to_vec(),
         }
     }
 
@@ -83,6 +96,8 @@ impl Topic {
             is_identified: identified_from > 0 && topic.topic_id >= identified_from,
             keeps_unworked: topic.keeps_unworked,
             first_partition_count: topic.first_partition_count,
+            queue: topic.queue.unwrap_or_default(),
+            schedules: Arc::new(topic.schedules),
             request_id: topic.request_id,
         })
     }
@@ -201,6 +216,7 @@ impl MetadataState {
             Some(Command::StopOperator(stop)) => self.stop_operator(stop).map(|()| None),
             Some(Command::SetQuota(command)) => self.set_quota(command).map(|()| None),
             Some(Command::ChangeOperatorVersion(command)) => self.change_operator_version(command).map(|()| None),
+            Some(Command::Schedule(command)) => self.change_schedule(command).map(|()| None),
             None => Err(invalid("command", "the command is empty, or this version does not support it")),
         }
     }
@@ -455,6 +471,8 @@ impl MetadataState {
             keeps_unworked: self.format() >= FORMAT_IDENTITY && config.class == TopicClass::Jobs.name(),
             first_partition_count: if self.format() >= FORMAT_IDENTITY { config.partitions } else { 0 },
             config: Arc::new(config),
+            queue: wire::QueueSettings::default(),
+            schedules: Arc::default(),
             request_id: request_id.clone(),
         });
         self.next_topic += 1;

@@ -1,5 +1,11 @@
 //! What partitions need from the rest of the node, including writes to other partitions that may be led by any node.
 
+use crate::{
+    routing::{leader_requests::OpenJobs, placement},
+    state::{to_bytes, to_offsets},
+};
+use bytes::Bytes;
+use roaring::RoaringTreemap;
 use std::{
     sync::{Arc, Weak},
     time::Duration,
@@ -88,6 +94,32 @@ impl Services for NodeServices {
             let router = running(&router)?;
             let write = derive(&router, &tenant, &target, partition, before, batch);
             quotas.write_outputs(header, write, |derived| matches!(derived, Derived::Written(_))).await
+        })
+    }
+
+    fn open_jobs(
+        &self,
+        tenant: String,
+        topic: String,
+        topic_id: Bytes,
+        partition: u32,
+        offsets: &RoaringTreemap,
+    ) -> BoxFuture<'static, Result<RoaringTreemap, Error>> {
+        let (router, offsets) = (self.router.clone(), to_bytes(offsets));
+        Box::pin(async move {
+            let router = running(&router)?;
+            let state = &router.metadata.published().state;
+            // Check only the topic id, not a partition.
+            let expected = ExpectedTopic { topic_id: &topic_id, partition: u32::MAX, recoveries: 0 };
+            match state.check_expected(&tenant, &topic, expected) {
+                Err(cause) if cause.kind == ErrorKind::TopicRecreated => return Ok(RoaringTreemap::new()),
+                checked => checked?,
+            }
+            let topic = router.current_topic(&tenant, &topic)?;
+            let placement = placement(&topic, partition)?;
+            let request = wire::OpenJobsRequest { group: placement.group, offsets };
+            let open = router.call_at_leader::<OpenJobs>(placement, &request).await?;
+            to_offsets(&open, "open jobs").map_err(|cause| error(ErrorKind::Internal, cause))
         })
     }
 

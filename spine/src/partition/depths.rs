@@ -100,7 +100,7 @@ impl Depths {
 }
 
 /// The jobs that a group has yet to receive for the first time, at any priority.
-fn undelivered(jobs: &Jobs, queue: Option<&Queue>, retained: &Range<u64>) -> RoaringTreemap {
+pub(super) fn undelivered(jobs: &Jobs, queue: Option<&Queue>, retained: &Range<u64>) -> RoaringTreemap {
     let mut offsets = RoaringTreemap::new();
     offsets.insert_range(retained.start.max(queue.map_or(0, Queue::floor))..retained.end);
     if let Some(queue) = queue {

@@ -13,6 +13,8 @@
 //!   submitted.rs     waits for the outcome of a batch      duplicates.rs   compares a retried batch with the log
 //!   failed_results.rs  counts failures by operator version
 //!   result_index.rs    finds the results of given jobs
+//!   result_search.rs   finds results for listings of jobs
+//!   scan.rs            reads backwards in steps
 //! ```
 
 mod artifacts;
@@ -29,7 +31,9 @@ mod quarantine;
 pub(super) mod read_ahead;
 pub(super) mod records;
 mod result_index;
+pub(super) mod result_search;
 mod retention;
+pub(super) mod scan;
 mod size_limits;
 pub(super) mod stamps;
 mod submit;
@@ -39,6 +43,7 @@ pub(super) use self::{
     artifacts::ArtifactRetention,
     fetch::Reader,
     holds::Holds,
+    job_stamps::Submitter,
     policies::{Author, PolicyGate},
     produce::Writer,
     proposer::Proposer,

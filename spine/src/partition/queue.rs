@@ -13,6 +13,14 @@
 //!   scheduler.rs       scheduled jobs                  resent.rs     requests resent after a lost response
 //!   polling_groups.rs  warns of additional groups      claims.rs     writes under a lease, by the broker
 //!
+//!   Routing, fairness and limits                       Composition
+//!   dispatch.rs  chooses jobs out of log order         schedules.rs  submits jobs by cron expression
+//!   limits.rs    concurrency and rate limits           joins.rs      jobs that wait for other jobs
+//!
+//!   Inspection
+//!   listing.rs   pages of jobs                         reports.rs    stores progress and logs
+//!   explain.rs   why a job waits                       job_log.rs    reads them
+//!
 //!   Jobs that end without a worker's result            Replays
 //!   cancel.rs              job cancellation            replays.rs          delivery, after live jobs
 //!   notices.rs             notifies the job's worker   replay_jobs.rs      filter and sample
@@ -42,12 +50,18 @@ mod dead_letter_admin;
 mod dead_letter_writer;
 mod deadlines;
 mod describe;
+mod dispatch;
 mod entry;
+mod explain;
 mod finalizer;
 mod grants;
 mod handle;
 mod job_batch;
+mod job_log;
+mod joins;
 mod leader;
+mod limits;
+mod listing;
 mod notices;
 mod parked;
 mod polling_groups;
@@ -55,6 +69,7 @@ mod receipts;
 mod replay_jobs;
 pub(super) mod replay_progress;
 mod replays;
+mod reports;
 mod requests;
 mod resent;
 mod rig;
@@ -62,6 +77,7 @@ mod runs;
 mod samples;
 mod scan_budget;
 mod scheduler;
+mod schedules;
 mod settle;
 mod started;
 mod timers;
@@ -71,13 +87,24 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
 
-pub(super) use self::{dead_letter_admin::DeadLetterAdmin, handle::QueueHandle, scheduler::Scheduler};
+pub(super) use self::{
+    dead_letter_admin::DeadLetterAdmin,
+    handle::QueueHandle,
+    joins::{Joins, release_joins},
+    scheduler::Scheduler,
+    schedules::ScheduleRunner,
+};
 pub use self::{handle::Operator, receipts::Receipt};
 use self::{
     leader::{Exit, QueueLeader},
     requests::Request,
 };
-pub(crate) use self::{requests::WorkReply, rig::Clearance};
+pub(crate) use self::{
+    listing::{JobQuery, SCAN_TIME_MAX},
+    requests::WorkReply,
+    rig::Clearance,
+    schedules::job_of,
+};
 use super::{Replica, log::WeakSubmitQueue, term::Leading};
 
 /// The queue task: runs a [`QueueLeader`] in each term in which this replica leads, and rejects requests in between.

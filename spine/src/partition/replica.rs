@@ -37,6 +37,8 @@ pub(crate) struct Replica {
     pub edges: watch::Sender<Arc<Edges>>,
     /// Replays of this partition's jobs, and the operator versions that receive live jobs.
     pub replays: watch::Sender<Arc<Replays>>,
+    /// The schedules that submit to this partition, by name.
+    pub schedules: watch::Sender<Arc<Vec<wire::Schedule>>>,
     pub services: Arc<dyn Services>,
     pub metrics: Arc<PartitionMetrics>,
     pub depths: Depths,
@@ -52,7 +54,7 @@ impl Replica {
         metrics: Arc<PartitionMetrics>,
     ) -> Self {
         let settings = watch::Sender::new(Settings::from(&facts));
-        let PartitionSpec { topic, topic_id, edges, replays, .. } = facts;
+        let PartitionSpec { topic, topic_id, edges, replays, schedules, .. } = facts;
         let class = class_of(&topic);
         let (status, edges, replays) = (group.watch(), watch::Sender::new(edges), watch::Sender::new(replays));
         Self {
@@ -66,6 +68,7 @@ impl Replica {
             settings,
             edges,
             replays,
+            schedules: watch::Sender::new(schedules),
             services,
             metrics,
             depths: Depths::default(),
@@ -135,6 +138,7 @@ impl Replica {
             known.clone_from(&facts.edges);
             has_changed
         });
+        self.schedules.send_if_modified(|known| std::mem::replace(known, facts.schedules.clone()) != facts.schedules);
         self.replays.send_if_modified(|known| {
             let has_changed = *known != facts.replays;
             // Readers detect changes by comparing pointers.
@@ -183,7 +187,7 @@ impl Replica {
         let queues = shared.state.queues().map(|(group, queue)| wire::QueueStatus {
             group: group.to_owned(),
             floor: queue.floor(),
-            next: queue.next(),
+            next: queue.next().max(queue.floor()),
             leased: queue.leases().len() as u64,
             pending: queue.pending().len() as u64,
             held: queue.order().held().len() as u64,

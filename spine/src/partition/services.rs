@@ -1,5 +1,7 @@
 //! What a partition needs from the node that hosts it.
 
+use bytes::Bytes;
+use roaring::RoaringTreemap;
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{Batch, BatchVerdict, LeaseKey, NodeId, PartitionId, wire};
@@ -49,6 +51,16 @@ pub trait Services: Send + Sync + 'static {
         before: Predecessor,
         batch: Batch,
     ) -> BoxFuture<'static, Result<Derived, Error>>;
+
+    /// Those of `offsets` whose jobs have not ended, in a partition that any node may lead. A deleted topic has none.
+    fn open_jobs(
+        &self,
+        tenant: String,
+        topic: String,
+        topic_id: Bytes,
+        partition: u32,
+        offsets: &RoaringTreemap,
+    ) -> BoxFuture<'static, Result<RoaringTreemap, Error>>;
 
     /// A queue's access to the tenant's quota of running jobs.
     fn job_slots(&self, tenant: &str) -> QueueSlots;

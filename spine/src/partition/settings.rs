@@ -26,6 +26,10 @@ pub struct PartitionSpec {
     pub edges: Arc<Edges>,
     /// Jobs topics only: replays, and the operator versions that receive live jobs.
     pub replays: Arc<Replays>,
+    /// Jobs topics only: limits and other delivery settings.
+    pub queue: wire::QueueSettings,
+    /// The schedules that submit to this partition, by name.
+    pub schedules: Arc<Vec<wire::Schedule>>,
 }
 
 /// The edges of circuits that derive from a topic.
@@ -69,6 +73,7 @@ pub(crate) struct Settings {
     pub recoveries: u32,
     pub keeps_unworked: bool,
     pub format: u32,
+    pub queue: wire::QueueSettings,
 }
 
 impl From<&PartitionSpec> for Settings {
@@ -83,6 +88,7 @@ impl From<&PartitionSpec> for Settings {
             recoveries: facts.recoveries,
             keeps_unworked: facts.keeps_unworked,
             format: facts.format,
+            queue: facts.queue,
         }
     }
 }

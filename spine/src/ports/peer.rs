@@ -1,5 +1,6 @@
 //! The peer port's requests other than Raft's own: dispatches each kind to the component that serves it.
 
+use crate::routing::leader_requests::{FindResults, OpenJobs, ScheduleStates};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -104,6 +105,9 @@ impl PeerPort {
             Trim::KIND => self.handle_as_leader::<Trim>(request).await,
             DeleteGroup::KIND => self.handle_as_leader::<DeleteGroup>(request).await,
             PauseQueue::KIND => self.handle_as_leader::<PauseQueue>(request).await,
+            OpenJobs::KIND => self.handle_as_leader::<OpenJobs>(request).await,
+            FindResults::KIND => self.handle_as_leader::<FindResults>(request).await,
+            ScheduleStates::KIND => self.handle_as_leader::<ScheduleStates>(request).await,
             DeadLetters::KIND => self.handle_as_leader::<DeadLetters>(request).await,
             SyncConsumer::KIND => self.handle_as_leader::<SyncConsumer>(request).await,
             ChangeConsumers::KIND => self.handle_as_leader::<ChangeConsumers>(request).await,

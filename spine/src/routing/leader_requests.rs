@@ -1,6 +1,8 @@
 //! The requests that a partition leader serves, whichever node it is on. `Router::call_at_leader` sends them.
 
+use crate::state::{to_bytes, to_offsets};
 use arqon_proto::{GroupId, Offset, wire};
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use wire::{dead_letters_answer::Answer as DeadLettersAnswer, trim_request};
 
@@ -81,6 +83,14 @@ leader_requests! {
         = delete_group;
     /// Pauses or resumes a queue. The outcome is always true.
     PauseQueue = "queue-pause": PauseRequest => PauseAnswer, pause_answer::Done(bool) = pause;
+    /// Returns those of some jobs that have not ended.
+    OpenJobs = "open-jobs": OpenJobsRequest => OpenJobsAnswer, open_jobs_answer::Offsets(Bytes) = open_jobs;
+    /// Searches a results partition.
+    FindResults = "find-results": FindResultsRequest => FindResultsAnswer, find_results_answer::Found(wire::FoundResults)
+        = Partition::find_results;
+    /// Returns the last firing of each schedule.
+    ScheduleStates = "schedule-states": ScheduleStatesRequest => ScheduleStatesAnswer,
+        schedule_states_answer::States(wire::ScheduleStates) = schedule_states;
     /// Looks up an offset by time, or the first or last one.
     FindOffset = "offsets": FindOffsetRequest => FindOffsetAnswer, find_offset_answer::Offset(u64)
         = Partition::find_offset;
@@ -110,6 +120,18 @@ async fn delete_group(partition: &Partition, request: &wire::ForgetGroupRequest)
 
 async fn pause(partition: &Partition, request: &wire::PauseRequest) -> Result<bool, Error> {
     partition.pause(&request.pause.clone().unwrap_or_default()).await.map(|()| true)
+}
+
+async fn open_jobs(partition: &Partition, request: &wire::OpenJobsRequest) -> Result<Bytes, Error> {
+    let offsets = to_offsets(&request.offsets, "offsets").map_err(|cause| invalid("offsets", cause))?;
+    partition.open_jobs(offsets).await.map(|open| to_bytes(&open))
+}
+
+async fn schedule_states(
+    partition: &Partition,
+    _: &wire::ScheduleStatesRequest,
+) -> Result<wire::ScheduleStates, Error> {
+    partition.schedule_states().map(|states| wire::ScheduleStates { states })
 }
 
 /// RPC to the leader of a dead-letter partition.

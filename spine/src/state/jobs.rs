@@ -6,10 +6,14 @@
 //!                          '--withdrawn--> never delivered --its result is written--> ended
 //!   with an id      ---> parked if the queue already has a job with that id
 //!   with a priority ---> a separate queue per priority
+//!   with needs or a fairness key ---> a lane (lanes.rs)
+//!   a join          ---> scheduled for its timeout, and made due earlier by the leader
+//!   from a schedule ---> parked if that firing already has a job
 //! ```
 //!
 //! A *parked* offset is never delivered, whatever record it holds: the leader skips it when granting leases.
 
+use super::{firings::Firings, lanes::Lanes};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     ops::Range,
@@ -46,6 +50,10 @@ pub(crate) struct Jobs {
     paused: BTreeSet<String>,
     /// Jobs with a cancelled result, by both their last and their original offset.
     cancelled: RoaringTreemap,
+    lanes: Lanes,
+    /// The scheduled jobs that are joins.
+    joins: RoaringTreemap,
+    firings: Firings,
 }
 
 /// Maps between the original and current offsets of re-appended jobs.
@@ -146,12 +154,16 @@ impl Jobs {
         {
             self.parked.insert(offset);
             return Some(first);
+        } else if job.firing.as_ref().is_some_and(|firing| !self.firings.record_job(firing, offset)) {
+            self.parked.insert(offset);
+            return None;
         }
         if job.due_ms > 0 {
+            self.joins.extend(job.join.then_some(offset));
             self.scheduled.insert((job.due_ms, offset));
             self.scheduled_offsets.insert(offset);
             self.parked.insert(offset);
-        } else if job.priority != 0 {
+        } else if !self.lanes.record(offset, job) && job.priority != 0 {
             self.by_priority.entry(job.priority).or_default().insert(offset);
         }
         None
@@ -159,11 +171,13 @@ impl Jobs {
 
     fn unschedule(&mut self, due_ms: u64, offset: u64) -> bool {
         self.scheduled_offsets.remove(offset);
+        self.joins.remove(offset);
         self.scheduled.remove(&(due_ms, offset))
     }
 
     /// Applies the part of an entry that precedes its queue commands. Returns the withdrawn jobs.
     pub(super) fn apply(&mut self, command: JobsCommand) -> Vec<u64> {
+        self.firings.apply(&command);
         let mut withdrawn = Vec::new();
         for withdrawal in command.withdrawn {
             let offset = withdrawal.offset;
@@ -207,6 +221,7 @@ impl Jobs {
         self.by_priority.values_mut().for_each(|offsets| _ = offsets.remove_range(..offset));
         self.by_priority.retain(|_, offsets| !offsets.is_empty());
         self.moved.trim(offset);
+        self.lanes.trim(offset);
     }
 
     /// Records that all groups have settled the jobs below `offset`.
@@ -313,6 +328,26 @@ impl Jobs {
         &self.by_priority
     }
 
+    /// The jobs that have needs or a fairness key.
+    pub(crate) fn lanes(&self) -> &Lanes {
+        &self.lanes
+    }
+
+    /// The offsets of all scheduled jobs.
+    pub(crate) fn scheduled(&self) -> &RoaringTreemap {
+        &self.scheduled_offsets
+    }
+
+    /// The offsets of the joins that still wait.
+    pub(crate) fn joins(&self) -> &RoaringTreemap {
+        &self.joins
+    }
+
+    /// The last firing of each schedule.
+    pub(crate) fn firings(&self) -> &Firings {
+        &self.firings
+    }
+
     /// Returns `None` if the state is empty.
     pub(super) fn encode(&self) -> Option<JobsState> {
         if *self == Self::default() {
@@ -343,6 +378,9 @@ impl Jobs {
             withdrawn: self.withdrawn.values().cloned().collect(),
             paused: self.paused.iter().cloned().collect(),
             cancelled: to_bytes(&self.cancelled),
+            lanes: self.lanes.encode(),
+            joins: to_bytes(&self.joins),
+            schedules: self.firings.encode(),
         })
     }
 
@@ -378,6 +416,9 @@ impl Jobs {
         }
         jobs.paused = state.paused.into_iter().collect();
         jobs.cancelled = to_offsets(&state.cancelled, "offsets of jobs")?;
+        jobs.lanes = Lanes::decode(state.lanes)?;
+        jobs.joins = to_offsets(&state.joins, "offsets of jobs")?;
+        jobs.firings = Firings::decode(state.schedules);
         Ok(jobs)
     }
 }

@@ -98,11 +98,11 @@ fn serialize(offsets: &RoaringTreemap) -> Bytes {
 }
 
 /// Like [`serialize`], but an empty set gives no bytes.
-pub(super) fn to_bytes(offsets: &RoaringTreemap) -> Bytes {
+pub(crate) fn to_bytes(offsets: &RoaringTreemap) -> Bytes {
     if offsets.is_empty() { Bytes::new() } else { serialize(offsets) }
 }
 
-pub(super) fn to_offsets(bytes: &[u8], field: &'static str) -> Result<RoaringTreemap, DecodeError> {
+pub(crate) fn to_offsets(bytes: &[u8], field: &'static str) -> Result<RoaringTreemap, DecodeError> {
     if bytes.is_empty() {
         return Ok(RoaringTreemap::new());
     }

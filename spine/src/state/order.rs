@@ -88,6 +88,11 @@ impl Order {
         self.held.get(offset).is_some()
     }
 
+    /// Whether the job is held and ready to run.
+    pub(crate) fn is_free(&self, offset: u64) -> bool {
+        self.free.get(offset).is_some()
+    }
+
     pub(crate) fn held(&self) -> &Ranges<()> {
         &self.held
     }

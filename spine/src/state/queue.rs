@@ -14,6 +14,8 @@
 //! Each non-zero priority has its own *next* offset, which may be ahead of or behind the default one. Jobs that wait
 //! for an earlier job with the same key are skipped and tracked individually (`order.rs`).
 //!
+//! A grant with `any_order` moves no *next* offset. Until the floor has passed its jobs, all grants must be of that kind.
+//!
 //! Deleting a group removes all its state; a new group with the same name starts at the log start.
 //!
 //! A lease command carries the attempt number it refers to. A stale command has no effect and is reported as lost.
@@ -28,7 +30,7 @@ use arqon_proto::{
     DecodeError, WorkRequestId,
     lifecycle::SAMPLE_OFFSET_FIRST,
     wire::{
-        ControlRecord, JobEnd, JobEndKind, LeaseState, OffsetRange, PendingState, PriorityNext, QueueState,
+        ControlRecord, JobEnd, JobEndKind, JobReport, LeaseState, OffsetRange, PendingState, PriorityNext, QueueState,
         queue_command::Command,
     },
 };
@@ -114,6 +116,10 @@ pub(crate) struct Queue {
     order: Order,
     /// For replays: the number of jobs delivered.
     job_count: u64,
+    /// The offset after the highest job that was granted out of order.
+    any_order_end: u64,
+    /// The latest report of each outstanding job that has one, without its log.
+    reports: BTreeMap<u64, JobReport>,
 }
 
 /// The offsets as ranges of equal attempt, in the order given.
@@ -162,6 +168,8 @@ impl Queue {
             next_by_priority: BTreeMap::new(),
             order: Order::default(),
             job_count: 0,
+            any_order_end: 0,
+            reports: BTreeMap::new(),
         }
     }
 
@@ -188,6 +196,16 @@ impl Queue {
     /// For a replay: the number of distinct jobs delivered.
     pub(crate) fn job_count(&self) -> u64 {
         self.job_count
+    }
+
+    /// The offset after the highest job that was granted out of order; 0 if none was.
+    pub(crate) fn any_order_end(&self) -> u64 {
+        self.any_order_end
+    }
+
+    /// The latest report on an outstanding job, with the latest progress of that attempt.
+    pub(crate) fn report(&self, offset: u64) -> Option<&JobReport> {
+        self.reports.get(&offset)
     }
 
     /// Whether the group is done with the job.
@@ -271,6 +289,20 @@ impl Queue {
             true => push_range(lost, first, (end - first) as u32, range.attempt),
             false => self.leases.insert(first, end, &lease),
         });
+    }
+
+    /// Grants jobs for the first time without passing over any other.
+    fn grant_in_any_order(&mut self, range: &OffsetRange, owner: &Arc<LeaseOwner>, lost: &mut Vec<OffsetRange>) {
+        let lease = Lease { attempt: range.attempt, owner: owner.clone(), history: History::default() };
+        for offset in range.first..range.first + u64::from(range.count) {
+            if self.is_settled(offset) || self.is_outstanding(offset) {
+                push_range(lost, offset, 1, range.attempt);
+                continue;
+            }
+            self.order.release(offset);
+            self.leases.insert(offset, offset + 1, &lease);
+            self.any_order_end = self.any_order_end.max(offset + 1);
+        }
     }
 
     /// The first job in `from..to` that has a priority or is held for its key, and its priority.
@@ -397,6 +429,9 @@ impl Queue {
         if !self.order.is_empty() {
             self.order.end(first, end);
         }
+        if !self.reports.is_empty() {
+            self.reports.extract_if(first..end, |_, _| true).for_each(drop);
+        }
     }
 
     /// Marks the leased or pending jobs in `range` as final: they will not be retried.
@@ -425,6 +460,7 @@ impl Queue {
     ) {
         let attempt = range.attempt;
         match command {
+            Command::Grant(grant) if grant.any_order && attempt == 1 => self.grant_in_any_order(range, owner, lost),
             Command::Grant(_) => self.grant(range, owner, priorities, lost),
             Command::End(end) => self.end(range, &Arc::new(end.end.clone().unwrap_or_default()), end.hold_ms, lost),
             Command::Renew(_) => {
@@ -485,6 +521,18 @@ impl Queues {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &Queue)> {
         self.groups.iter().map(|(group, queue)| (group.as_str(), queue))
+    }
+
+    /// Keeps the log size and progress of a report, if its lease is valid.
+    pub(super) fn record_report(&mut self, report: JobReport) {
+        let queue = self.groups.get_mut(&report.group);
+        let Some(queue) = queue.filter(|queue| queue.is_leased(report.offset, report.delivery)) else { return };
+        let earlier = queue.reports.remove(&report.offset).filter(|earlier| earlier.delivery == report.delivery);
+        let (progress, time_ms) = match earlier {
+            Some(earlier) if report.progress.is_none() => (earlier.progress, earlier.time_ms),
+            _ => (report.progress, report.time_ms),
+        };
+        queue.reports.insert(report.offset, JobReport { log: String::new(), progress, time_ms, ..report });
     }
 
     /// Stops these jobs from being delivered to any group.
@@ -647,19 +695,24 @@ fn encode_queue(group: &str, queue: &Queue) -> QueueState {
         ahead: ahead.collect(),
         ordered: queue.order.encode(),
         job_count: queue.job_count,
+        any_order_end: queue.any_order_end,
+        reports: queue.reports.values().cloned().collect(),
     }
 }
 
 fn decode_queue(state: QueueState, owners: &mut HashSet<Arc<LeaseOwner>>) -> Result<Queue, DecodeError> {
     let mut queue = Queue::starting_at(state.queue_id, state.next);
     queue.job_count = state.job_count;
+    queue.any_order_end = state.any_order_end;
+    queue.reports = state.reports.into_iter().map(|report| (report.offset, report)).collect();
     queue.settled = Offsets::decode(state.floor, &state.settled, "settled jobs")?;
     queue.next_by_priority =
         state.ahead.iter().map(|priority_next| (priority_next.priority, priority_next.next)).collect();
     let check_outstanding = |queue: &Queue, offset: u64| {
         let is_free = !queue.is_outstanding(offset);
         // Those with a priority may be ahead.
-        let is_granted = offset < queue.next || queue.next_by_priority.values().any(|next| offset < *next);
+        let is_granted =
+            offset < queue.next.max(queue.any_order_end) || queue.next_by_priority.values().any(|next| offset < *next);
         if is_granted && !queue.settled.contains(offset) && is_free {
             Ok(())
         } else {

@@ -187,6 +187,7 @@ impl Action {
                 Command::CreateTopic(wire::CreateTopicCommand { config, ..Default::default() })
             }
             Self::AlterTopic(request) => Command::AlterTopic(wire::AlterTopicCommand {
+                queue: None,
                 tenant,
                 name: request.topic,
                 topic_id: 0,

@@ -140,7 +140,12 @@ mod tests {
         let spec = wire::EdgeSpec { operator: "nvm".into(), ..spec };
         let registration =
             wire::OperatorRegistration { operator_id: "x".into(), version: "1".into(), ..Default::default() };
-        let operator = wire::OperatorStatus { registration: Some(registration), live: true, last_heartbeat_ms: 0 };
+        let operator = wire::OperatorStatus {
+            running_jobs: 0,
+            registration: Some(registration),
+            live: true,
+            last_heartbeat_ms: 0,
+        };
         let edge = wire::EdgeStatus { operators: vec![operator], ..Default::default() };
         assert_eq!(row(&spec, &edge)[3], "1 nvm running");
         assert_eq!(notes(&spec, &edge), ["one: operator x 1, live"]);

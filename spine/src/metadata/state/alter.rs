@@ -7,6 +7,8 @@
 //! | partitions of jobs | increase before the first write, together with the results and dead-letter topics |
 //! | partitions of results and dead letters | only together with their jobs topic |
 
+use super::queue_settings;
+use arqon_proto::FORMAT_SCHEDULES;
 use std::sync::Arc;
 
 use arqon_proto::{FORMAT_IDENTITY, SYSTEM_TENANT, TopicClass, limits, wire};
@@ -28,6 +30,13 @@ impl MetadataState {
             }
             self.require_format(FORMAT_IDENTITY)?;
         }
+        if command.queue.is_some() {
+            self.require_format(FORMAT_SCHEDULES)?;
+            if config.class != TopicClass::Jobs.name() {
+                return Err(invalid("topic", format!("topic {name:?} is not a jobs topic")));
+            }
+        }
+        let queue = queue_settings::changed(topic.queue, command.queue.unwrap_or_default(), config.partitions)?;
         let mut growing = Vec::new();
         if config.partitions > topic.config.partitions {
             growing = self.topics_to_grow(&config, command.empty)?;
@@ -54,7 +63,7 @@ impl MetadataState {
             self.replace(companion, config);
         }
         let keeps_unworked = command.keeps_unworked.unwrap_or(topic.keeps_unworked);
-        Ok(self.replace(&Topic { keeps_unworked, ..(*topic).clone() }, config))
+        Ok(self.replace(&Topic { keeps_unworked, queue, ..(*topic).clone() }, config))
     }
 
     /// The topic with this name, if it has the expected `id`.

@@ -9,7 +9,7 @@ use arqon_proto::{
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    Author, PolicyGate, Submission, SubmitQueue, Submitted, duplicates::DuplicateCheck, job_stamps, lease_stamps,
+    PolicyGate, Submission, SubmitQueue, Submitted, Submitter, duplicates::DuplicateCheck, job_stamps, lease_stamps,
     stamps::add_stamps, submitted::OutcomeContext,
 };
 use crate::{
@@ -35,7 +35,12 @@ impl Writer {
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR for an invalid batch or lease token; OVERLOADED when the submission queue is full.
     /// Nothing was written in any of these cases.
-    pub(crate) fn submit(&self, author: Author, request: wire::Produce, mut batch: Batch) -> Result<Submitted, Error> {
+    pub(crate) fn submit(
+        &self,
+        submitter: Submitter<'_>,
+        request: wire::Produce,
+        mut batch: Batch,
+    ) -> Result<Submitted, Error> {
         let replica = &self.context.replica;
         let term = replica.require_leader()?;
         let durability =
@@ -44,7 +49,8 @@ impl Writer {
             return Err(invalid("stamps", "stamps are set by the broker; send the batch without them"));
         }
         let has_leases = !request.lease_tokens.is_empty();
-        let jobs = job_stamps::check_batch(replica, &batch, has_leases)?;
+        let author = submitter.author();
+        let jobs = job_stamps::check_batch(replica, &batch, has_leases, submitter)?;
         let outcomes = lease_stamps::outcomes_to_stamp(replica, author, &request)?;
         let stamps = match jobs {
             Some(jobs) if !has_leases && replica.class == TopicClass::Jobs => {

@@ -8,6 +8,7 @@
 use std::{
     collections::VecDeque,
     io,
+    ops::Range,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
     thread,
@@ -128,19 +129,27 @@ pub(crate) fn read_jobs(log: &Log, offset: Offset, through: RaftIndex, size_max:
 
 /// Appends about `size_max` bytes of batches from `offset` on to `loaded`. Reads in steps, so that one retained
 /// batch does not pin the memory of the entire read.
-#[expect(clippy::disallowed_methods, reason = "no thread is started under simulation, where the store has none")]
 pub(crate) fn read_more(
-    mut loaded: Vec<Batch>,
+    loaded: Vec<Batch>,
     log: &Log,
-    mut offset: Offset,
+    offset: Offset,
     through: RaftIndex,
     size_max: usize,
 ) -> PendingRead {
-    let log = log.clone();
-    let has_threads = log.store_has_threads();
-    let (read, reading) = read_task(move || {
-        let mut size = 0;
-        while size < size_max {
+    read_range(loaded, log, offset..Offset(u64::MAX), through, size_max)
+}
+
+/// Like [`read_more`], but stops with the step that reaches the end of `offsets`.
+pub(crate) fn read_range(
+    mut loaded: Vec<Batch>,
+    log: &Log,
+    offsets: Range<Offset>,
+    through: RaftIndex,
+    size_max: usize,
+) -> PendingRead {
+    start_read(log, move |log| {
+        let (mut offset, mut size) = (offsets.start, 0);
+        while size < size_max && offset < offsets.end {
             match log.read_data(offset, through, STEP_SIZE.min(size_max - size)) {
                 Ok(more) => {
                     let Some(last) = more.last() else { break };
@@ -154,7 +163,18 @@ pub(crate) fn read_more(
             }
         }
         Ok(loaded)
-    });
+    })
+}
+
+/// Reads about `size_max` bytes of entries of any kind.
+pub(crate) fn read_entries(log: &Log, range: Range<RaftIndex>, size_max: usize) -> PendingRead {
+    start_read(log, move |log| log.entries(range, size_max))
+}
+
+#[expect(clippy::disallowed_methods, reason = "no thread is started under simulation, where the store has none")]
+fn start_read(log: &Log, read: impl FnOnce(&Log) -> Result<Vec<Batch>, ReadError> + Send + 'static) -> PendingRead {
+    let (has_threads, log) = (log.store_has_threads(), log.clone());
+    let (read, reading) = read_task(move || read(&log));
     if has_threads {
         spawn_blocking(read);
     } else {

@@ -92,7 +92,7 @@ impl SizeLimits {
     }
 
     /// The error for new writes if the disks of the replicas are nearly full.
-    pub(super) fn disk_rejection(&self) -> Option<Error> {
+    pub(crate) fn disk_rejection(&self) -> Option<Error> {
         // System topics stay writable as long as control entries do. Without heartbeats, all operators would lose
         // their leases.
         if self.replica.class == TopicClass::System {

@@ -34,12 +34,39 @@ impl Candidate {
     }
 }
 
-/// A group's jobs that are still available for this entry.
-pub(super) struct Candidates {
+/// The queue that a grant is for.
+#[derive(Clone, Copy)]
+pub(super) struct Target {
+    /// 0 if queues have no ids.
     pub queue_id: u64,
     /// Start offset of the queue, if it does not exist yet.
     pub start: Option<u64>,
     pub floor: u64,
+}
+
+/// Whether the limit of its key lets a job be granted.
+pub(super) enum Admission {
+    Now,
+    /// It is no longer the first job, and will be offered again later.
+    Skipped,
+    /// Neither it nor any later job can be granted now.
+    Stop,
+}
+
+/// Offers jobs to a grant, in delivery order.
+pub(super) trait Selector {
+    /// The next job. It stays the same until it is taken or skipped.
+    fn first(&mut self) -> Option<Candidate>;
+    /// Checks the first job, for which `key` returns the hash of its key.
+    fn admit_first(&mut self, key: impl FnOnce() -> Option<u64>) -> Admission;
+    fn take_first(&mut self);
+    /// Like `take_first`, for a job that is not granted.
+    fn skip_first(&mut self);
+}
+
+/// A group's jobs that are still available for this entry.
+pub(super) struct Candidates {
+    pub target: Target,
     /// Jobs that were delivered or held back before.
     pub redeliveries: VecDeque<Candidate>,
     /// Ranges of jobs never delivered, in delivery order.
@@ -50,24 +77,27 @@ pub(super) struct Candidates {
     pub end: u64,
 }
 
-impl Candidates {
-    /// The next job. Redeliveries come first.
-    pub(super) fn first(&self) -> Option<Candidate> {
+impl Selector for Candidates {
+    /// Redeliveries come first.
+    fn first(&mut self) -> Option<Candidate> {
         let fresh = |(offset, _): &(u64, u64)| Candidate::first_attempt(*offset, false);
         let fresh = self.fresh.front().filter(|_| self.free_count > 0).map(fresh);
         // A redelivered job is already outstanding, so it needs no free slot.
         self.redeliveries.front().copied().or(fresh)
     }
 
-    pub(super) fn take_first(&mut self) {
+    fn admit_first(&mut self, _: impl FnOnce() -> Option<u64>) -> Admission {
+        Admission::Now
+    }
+
+    fn take_first(&mut self) {
         if self.redeliveries.pop_front().is_none() {
             self.skip_first();
             self.free_count -= 1;
         }
     }
 
-    /// Like `take_first`, for a job that is skipped.
-    pub(super) fn skip_first(&mut self) {
+    fn skip_first(&mut self) {
         if self.redeliveries.pop_front().is_some() {
             return;
         }
@@ -89,14 +119,14 @@ pub(super) fn fresh(
     (from, end): (u64, u64),
     wanted_count: usize,
 ) -> (VecDeque<(u64, u64)>, u64) {
-    let next = queue.map_or(from, |queue| queue.next().max(from));
+    let next = queue.map_or(from, |queue| queue.next().max(queue.floor()).max(from));
     let is_held = |offset: &u64| queue.is_some_and(|queue| queue.order().is_held(*offset));
     let mut left = wanted_count;
     let mut out = VecDeque::new();
     let take = |out: &mut VecDeque<(u64, u64)>, left: &mut usize, is_above_default: bool| {
         for (priority, offsets) in by_priority.iter().rev().filter(|(priority, _)| (**priority > 0) == is_above_default)
         {
-            let first = queue.map_or(0, |queue| queue.next_of(*priority));
+            let first = queue.map_or(0, |queue| queue.next_of(*priority).max(queue.floor()));
             let waiting = iter_from(offsets, first).take_while(|offset| *offset < end);
             // A job cancelled while a group holds it stays in its priority queue.
             let waiting = waiting.filter(|offset| !is_held(offset) && !jobs.is_parked(*offset));

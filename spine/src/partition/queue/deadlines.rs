@@ -36,6 +36,10 @@ impl<K: Ord + Copy> Deadlines<K> {
         self.at.contains_key(&key)
     }
 
+    pub(super) fn get(&self, key: K) -> Option<Instant> {
+        self.at.get(&key).copied()
+    }
+
     /// When the first key falls due.
     pub(super) fn first(&self) -> Option<Instant> {
         self.in_order.first().map(|(at, _)| *at)

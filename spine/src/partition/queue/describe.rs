@@ -46,19 +46,31 @@ pub(super) fn describe(replica: &Replica, first: u64) -> Result<JobDescription, 
         out.job_id = id.map(|(_, id)| id).unwrap_or_default();
     }
     let shared = replica.machine.lock();
-    let jobs = shared.state.jobs();
-    let is_parked = jobs.is_parked(current);
-    // A scheduled job is never delivered from the offset where it waits.
-    let seen = shared.state.live_queues().filter(|_| !jobs.is_scheduled(current));
-    out.groups = seen.map(|(group, queue)| progress(group, queue, current, is_parked)).collect();
+    out.groups = progress_in(&shared.state, current);
     out.state = state_of(&shared.state, current, &out.groups).into();
     (out.due_ms, out.expires_ms, out.priority) = (stamp.due_ms, stamp.expires_ms, stamp.priority);
+    out.needs = arqon_proto::labels_in(&stamp.needs).map(str::to_owned).collect();
     Ok(out)
+}
+
+/// Each group's progress on the job at `offset`.
+pub(super) fn progress_in(state: &PartitionState, offset: u64) -> Vec<JobProgress> {
+    let is_parked = state.jobs().is_parked(offset);
+    // A scheduled job is never delivered from the offset where it waits.
+    let seen = state.live_queues().filter(|_| !state.jobs().is_scheduled(offset));
+    seen.map(|(group, queue)| progress(group, queue, offset, is_parked)).collect()
 }
 
 /// A group's progress on the job at `offset`. `is_parked`: groups that have not received the job never will.
 fn progress(group: &str, queue: &Queue, offset: u64, is_parked: bool) -> JobProgress {
-    let out = JobProgress { group: group.to_owned(), ..Default::default() };
+    let is_latest = |report: &&arqon_proto::wire::JobReport| {
+        queue.leases().get(offset).is_none_or(|lease| lease.attempt == report.delivery)
+    };
+    let reported =
+        queue.report(offset).filter(is_latest).and_then(|report| Some((report.progress.clone()?, report.time_ms)));
+    let (progress, progress_ms) = reported.unzip();
+    let out =
+        JobProgress { group: group.to_owned(), progress, progress_ms: progress_ms.unwrap_or(0), ..Default::default() };
     if let Some(lease) = queue.leases().get(offset) {
         let reasons = lease.history.reasons().iter().map(ToString::to_string).collect();
         let (attempt, worker) = (lease.attempt.saturating_sub(lease.history.unstarted()), lease.owner.worker.clone());
@@ -80,7 +92,7 @@ fn progress(group: &str, queue: &Queue, offset: u64, is_parked: bool) -> JobProg
 }
 
 /// The job's overall state. If groups differ, active states take precedence, and it is done only if all are.
-fn state_of(state: &PartitionState, offset: u64, groups: &[JobProgress]) -> JobState {
+pub(super) fn state_of(state: &PartitionState, offset: u64, groups: &[JobProgress]) -> JobState {
     let jobs = state.jobs();
     if jobs.is_scheduled(offset) {
         return JobState::Scheduled;

@@ -1,5 +1,12 @@
 //! Assigns jobs to waiting workers. Jobs are read before they are granted, so that a grant always fits in one response.
 
+mod dispatched;
+
+use super::{
+    candidates::{Admission, Selector, Target},
+    dispatch::{self, Dispatcher},
+    limits::Limits,
+};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
@@ -54,6 +61,9 @@ const HELD_COUNT_MAX: usize = 10_000;
 /// After a replay has skipped this many jobs, its position is committed even without a grant.
 const SKIPPED_COUNT_MIN: u64 = 10_000;
 
+/// A worker's ticket and request, and its jobs or why it is rejected.
+type Served = (u64, WorkRequest, Result<Granted, Error>);
+
 /// Jobs for one worker.
 pub(super) struct Granted {
     pub leases: Vec<wire::Lease>,
@@ -65,6 +75,8 @@ pub(super) struct Granted {
     pub queue_id: u64,
     /// Start offset of the queue, if this grant creates it.
     start: Option<u64>,
+    /// Whether undelivered jobs before these stay undelivered.
+    any_order: bool,
     /// The replay that the jobs belong to; `None` for live jobs.
     pub replay: Option<wire::ReplayLease>,
 }
@@ -82,6 +94,7 @@ impl Granted {
             start: self.start,
             ordered: self.ordered.clone(),
             request: owner.request.0,
+            any_order: self.any_order,
         }
     }
 }
@@ -127,6 +140,8 @@ pub(super) struct Grants<'a> {
     // How many more jobs the tenant's quota allows, and whether it has kept a job from a waiting worker.
     pub(super) slot_count: usize,
     pub(super) lacks_slots: bool,
+    // When a limit will allow more jobs.
+    pub(super) wake_at: Option<Instant>,
 }
 
 /// What to do with the next job.
@@ -167,6 +182,7 @@ impl<'a> Grants<'a> {
             paused_groups: Vec::new(),
             slot_count: 0,
             lacks_slots: false,
+            wake_at: None,
         }
     }
 
@@ -176,7 +192,8 @@ impl<'a> Grants<'a> {
         group: &str,
         worker_queue: &mut WorkerQueue,
         group_timers: &mut GroupTimers,
-    ) -> Vec<(u64, WorkRequest, Result<Granted, Error>)> {
+        dispatchers: &mut BTreeMap<String, Dispatcher>,
+    ) -> Vec<Served> {
         let replays = self.replica.replays.borrow().clone();
         let accepts_live_jobs = |waiting: &WorkRequest| waiting.accepts_live_jobs(&replays);
         let mut next = next_of(worker_queue, 0, accepts_live_jobs);
@@ -187,8 +204,7 @@ impl<'a> Grants<'a> {
         if next.is_none() || (is_paused && is_known) || !self.may_serve(group) {
             return Vec::new();
         }
-        let wanted_count = worker_queue.values().map(|waiting| waiting.job_count_max).sum();
-        let Some(mut candidates) = self.candidates(group, group_timers, wanted_count) else {
+        let Some(target) = self.target(group) else {
             let (name, topic) = (self.replica.name(), &self.replica.topic.name);
             let message = format!(
                 "{name} has reached its limit of queue groups; remove one with `arqon group delete {topic} \
@@ -203,11 +219,18 @@ impl<'a> Grants<'a> {
         let mut out = Vec::new();
         if is_paused {
             // Normally the first grant creates the queue. Create it now, or nothing would retain the group's jobs.
-            let pass =
-                wire::QueuePass { end: candidates.floor, start: candidates.floor, queue_id: candidates.queue_id };
+            let pass = wire::QueuePass { end: target.floor, start: target.floor, queue_id: target.queue_id };
             self.skipped.passes.push((group.to_owned(), pass));
             return out;
         }
+        if let Some(limits) = self.dispatch_limits(group, target) {
+            let dispatcher = dispatchers.entry(group.to_owned()).or_default();
+            let workers = (worker_queue, accepts_live_jobs);
+            return self.grant_dispatched((group, target, limits), dispatcher, workers, group_timers);
+        }
+        dispatchers.remove(group);
+        let wanted_count = worker_queue.values().map(|waiting| waiting.job_count_max).sum();
+        let mut candidates = self.candidates((group, target), group_timers, wanted_count);
         let (size_before, beyond) = (self.size, candidates.fresh.back().map(|(_, end)| *end));
         while candidates.first().is_some()
             && self.size < GRANTED_SIZE_MAX
@@ -219,7 +242,7 @@ impl<'a> Grants<'a> {
                 out.push((ticket, waiting, Err(self.replica.not_leader())));
                 continue;
             }
-            let granted = self.serve(group, &mut candidates, waiting.job_count_max, &waiting, None);
+            let granted = self.serve((group, target), &mut candidates, waiting.job_count_max, &waiting, None);
             if granted.as_ref().is_ok_and(|granted| granted.leases.is_empty()) {
                 // None of the remaining jobs can be granted now.
                 worker_queue.insert(ticket, waiting);
@@ -251,7 +274,7 @@ impl<'a> Grants<'a> {
         group_timers: &mut GroupTimers,
         job_count_max: usize,
         new_count_max: usize,
-    ) -> Vec<(u64, WorkRequest, Result<Granted, Error>)> {
+    ) -> Vec<Served> {
         let replays = self.replica.replays.borrow().clone();
         let accepts_replay =
             |waiting: &WorkRequest| waiting.accepts_replay_jobs(replay.spec(), &replays) && waiting.is_wanted();
@@ -270,11 +293,15 @@ impl<'a> Grants<'a> {
         {
             next_ticket = next_of(worker_queue, ticket, accepts_replay);
             let count = waiting.job_count_max.min(left);
-            let granted = self.serve(&replay.group, &mut candidates, count, &waiting, Some(replay));
+            let granted =
+                self.serve((&replay.group, candidates.target), &mut candidates, count, &waiting, Some(replay));
             let granted = match granted {
                 Ok(granted) if granted.leases.is_empty() => {
+                    // The next job may need a label that only another worker has.
+                    let is_other = |other: &WorkRequest| accepts_replay(other) && other.labels != waiting.labels;
+                    next_ticket = next_of(worker_queue, ticket, is_other);
                     worker_queue.insert(ticket, waiting);
-                    break;
+                    continue;
                 }
                 Ok(granted) => granted,
                 // The live queue reports the read error if it ever reaches this job.
@@ -302,7 +329,7 @@ impl<'a> Grants<'a> {
         group_timers.scanned = next;
         let known = self.replica.machine.lock().state.queue(&replay.group).map_or(replay.first, |queue| queue.next());
         if next >= known.max(last) + SKIPPED_COUNT_MIN || (next >= replay.end && known < replay.end) {
-            let pass = wire::QueuePass { end: next, start: replay.first, queue_id: candidates.queue_id };
+            let pass = wire::QueuePass { end: next, start: replay.first, queue_id: candidates.target.queue_id };
             self.skipped.passes.push((replay.group.clone(), pass));
         }
         out
@@ -327,17 +354,9 @@ impl<'a> Grants<'a> {
         // Take the whole range, since it is not known how many of the jobs the replay selects.
         let (fresh, _) = candidates::fresh(jobs, Jobs::default().by_priority(), queue, (from, end), usize::MAX);
         let Some(queue) = queue else {
-            let (queue_id, start) = (self.new_queue_id(), Some(replay.first));
+            let target = Target { queue_id: self.new_queue_id(), start: Some(replay.first), floor: replay.first };
             let free_count = limits::OUTSTANDING_COUNT_MAX.min(new_count_max);
-            return Candidates {
-                queue_id,
-                start,
-                floor: replay.first,
-                redeliveries: VecDeque::new(),
-                fresh,
-                free_count,
-                end,
-            };
+            return Candidates { target, redeliveries: VecDeque::new(), fresh, free_count, end };
         };
         let next = |offset: &u64| Candidate::retry(queue, *offset);
         let free: Vec<_> = queue.order().free().filter(|offset| *offset >= log_start).take(new_count_max).collect();
@@ -345,7 +364,8 @@ impl<'a> Grants<'a> {
         let free_count = room.min(new_count_max - free.len());
         let free = free.into_iter().map(|offset| Candidate::first_attempt(offset, true));
         let redeliveries = group_timers.ready.range(log_start..).filter_map(next).chain(free).collect();
-        Candidates { queue_id: queue.id(), start: None, floor: queue.floor(), redeliveries, fresh, free_count, end }
+        let target = Target { queue_id: queue.id(), start: None, floor: queue.floor() };
+        Candidates { target, redeliveries, fresh, free_count, end }
     }
 
     /// Takes the jobs that were skipped instead of granted.
@@ -376,40 +396,57 @@ impl<'a> Grants<'a> {
         known.holds(offset).then_some(known)
     }
 
-    /// The jobs available to the group; `None` if adding the group would exceed the group limit.
-    fn candidates(&mut self, group: &str, group_timers: &mut GroupTimers, wanted_count: usize) -> Option<Candidates> {
+    /// The group's queue; `None` if adding the group would exceed the group limit.
+    fn target(&mut self, group: &str) -> Option<Target> {
         let log_start = self.replica.group.log().log_start().0;
         let shared = self.replica.machine.lock();
-        let end = self.readable.next_offset.0;
-        let jobs = shared.state.jobs();
         if let Some(queue) = shared.state.queue(group) {
-            let next = |offset: &u64| Candidate::retry(queue, *offset);
-            let free = queue.order().free().chain(candidates::freed(queue, group, self.commands));
-            let free = free.map(|offset| Candidate::first_attempt(offset, true));
-            let redeliveries = group_timers.ready.iter().filter_map(next).chain(free).take(wanted_count).collect();
-            let from = log_start.max(group_timers.scanned);
-            let (fresh, scanned) = candidates::fresh(jobs, jobs.by_priority(), Some(queue), (from, end), wanted_count);
-            group_timers.scanned = scanned;
-            let free_count = limits::OUTSTANDING_COUNT_MAX.saturating_sub(queue.outstanding_count());
-            let floor = queue.floor();
-            return Some(Candidates { queue_id: queue.id(), start: None, floor, redeliveries, fresh, free_count, end });
+            return Some(Target { queue_id: queue.id(), start: None, floor: queue.floor() });
         }
         if shared.state.queues().count() + self.new_group_count >= limits::QUEUE_GROUP_COUNT_MAX {
             return None;
         }
         self.new_group_count += 1;
-        let queue_id = self.new_queue_id();
         let format = shared.state.format();
-        let (fresh, _) = candidates::fresh(jobs, jobs.by_priority(), None, (log_start, end), wanted_count);
-        Some(Candidates {
-            queue_id: if format >= FORMAT_IDENTITY { queue_id } else { 0 },
+        Some(Target {
+            queue_id: if format >= FORMAT_IDENTITY { self.new_queue_id() } else { 0 },
             start: (format >= FORMAT_JOBS).then_some(log_start),
             floor: log_start,
-            redeliveries: VecDeque::new(),
-            fresh,
-            free_count: limits::OUTSTANDING_COUNT_MAX,
-            end,
         })
+    }
+
+    /// The group's limits, if its jobs cannot simply be granted in log order.
+    fn dispatch_limits(&self, group: &str, target: Target) -> Option<Limits> {
+        let limits = Limits::of(self.replica);
+        let state = &self.replica.machine.lock().state;
+        let is_needed = dispatch::is_needed(state.jobs(), state.queue(group), target.floor, &limits);
+        (is_needed && state.format() >= arqon_proto::FORMAT_SCHEDULES).then_some(limits)
+    }
+
+    /// The jobs available to the group, in log order within each priority.
+    fn candidates(
+        &self,
+        (group, target): (&str, Target),
+        group_timers: &mut GroupTimers,
+        wanted_count: usize,
+    ) -> Candidates {
+        let log_start = self.replica.group.log().log_start().0;
+        let shared = self.replica.machine.lock();
+        let (jobs, end) = (shared.state.jobs(), self.readable.next_offset.0);
+        let Some(queue) = shared.state.queue(group) else {
+            let (fresh, _) = candidates::fresh(jobs, jobs.by_priority(), None, (target.floor, end), wanted_count);
+            let free_count = limits::OUTSTANDING_COUNT_MAX;
+            return Candidates { target, redeliveries: VecDeque::new(), fresh, free_count, end };
+        };
+        let next = |offset: &u64| Candidate::retry(queue, *offset);
+        let free = queue.order().free().chain(candidates::freed(queue, group, self.commands));
+        let free = free.map(|offset| Candidate::first_attempt(offset, true));
+        let redeliveries = group_timers.ready.iter().filter_map(next).chain(free).take(wanted_count).collect();
+        let from = log_start.max(group_timers.scanned);
+        let (fresh, scanned) = candidates::fresh(jobs, jobs.by_priority(), Some(queue), (from, end), wanted_count);
+        group_timers.scanned = scanned;
+        let free_count = limits::OUTSTANDING_COUNT_MAX.saturating_sub(queue.outstanding_count());
+        Candidates { target, redeliveries, fresh, free_count, end }
     }
 
     /// A unique queue id: any other queue of the group is created by another entry or in another Raft group.
@@ -420,8 +457,8 @@ impl<'a> Grants<'a> {
 
     fn serve(
         &mut self,
-        group: &str,
-        candidates: &mut Candidates,
+        (group, target): (&str, Target),
+        candidates: &mut impl Selector,
         job_count_max: usize,
         waiting: &WorkRequest,
         replay: Option<&Replay>,
@@ -464,6 +501,9 @@ impl<'a> Grants<'a> {
                 candidates.skip_first();
                 continue;
             }
+            if replay.is_some() && !known.is_for(offset, &waiting.labels) {
+                break;
+            }
             let is_expired = replay.is_none() && expires_ms > 0 && expires_ms <= self.now_ms;
             match if is_expired { Eligibility::Expired } else { self.eligibility(group, job, order) } {
                 Eligibility::Now => {}
@@ -479,6 +519,11 @@ impl<'a> Grants<'a> {
                     candidates.skip_first();
                     continue;
                 }
+            }
+            match candidates.admit_first(|| known.key_hash(offset)) {
+                Admission::Now => {}
+                Admission::Skipped => continue,
+                Admission::Stop => break,
             }
             if jobs.len() >= self.slot_count {
                 self.lacks_slots = true;
@@ -508,7 +553,7 @@ impl<'a> Grants<'a> {
         self.allowed_count -= jobs.len();
         self.slot_count -= jobs.len();
         jobs.sort_by_key(|(job, _)| job.offset);
-        let mut claims = self.claims(group, candidates.floor, owner);
+        let mut claims = self.claims(group, target.floor, owner);
         if let Some(replay) = replay {
             claims.replay_id.clone_from(&replay.id);
             claims.results_topic.clone_from(&replay.spec().results);
@@ -535,8 +580,8 @@ impl<'a> Grants<'a> {
         let ranges = ranges_of(jobs.iter().map(|(job, _)| (job.offset, job.attempt)));
         let offsets: Vec<_> = jobs.iter().map(|(job, _)| Offset(job.offset)).collect();
         let batches = batches.values().flat_map(|known| known.parts_with(&offsets)).collect();
-        let (queue_id, start) = (candidates.queue_id, candidates.start);
-        Ok(Granted { leases, batches, ranges, ordered, queue_id, start, replay: None })
+        let Target { queue_id, start, .. } = target;
+        Ok(Granted { leases, batches, ranges, ordered, queue_id, start, any_order: false, replay: None })
     }
 
     /// Whether the job with this ordering key can be granted now.

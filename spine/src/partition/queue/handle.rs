@@ -1,5 +1,12 @@
 //! The entry point for queue requests: validates them and passes them to the queue task.
 
+use super::{JobQuery, explain::WaitingJob, job_log, joins::Joins, requests::Labels};
+use crate::partition::log::records::read_record;
+use arqon_proto::{
+    FORMAT_SCHEDULES, key_hash,
+    wire::{JobWait, WaitReason},
+};
+use roaring::RoaringTreemap;
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{
@@ -52,13 +59,14 @@ pub struct Operator {
 pub(crate) struct QueueHandle {
     replica: Arc<Replica>,
     requests: mpsc::Sender<Request>,
+    joins: Arc<Joins>,
 }
 
 impl QueueHandle {
     /// Creates the handle, and the receiver for the queue task.
-    pub(crate) fn new(replica: Arc<Replica>) -> (Self, mpsc::Receiver<Request>) {
+    pub(crate) fn new(replica: Arc<Replica>, joins: Arc<Joins>) -> (Self, mpsc::Receiver<Request>) {
         let (requests, receiver) = mpsc::channel(REQUEST_COUNT_MAX);
-        (Self { replica, requests }, receiver)
+        (Self { replica, requests, joins }, receiver)
     }
 
     /// Leases jobs to a worker, waiting up to `wait_ms` for some. The returned batches may also contain other jobs.
@@ -113,6 +121,7 @@ impl QueueHandle {
             is_approved,
             replays,
             isolates: request.isolates,
+            labels: Labels::new(request.labels),
             reply,
         };
         self.send(Request::Work { group: request.group, waiting })?;
@@ -235,7 +244,96 @@ impl QueueHandle {
                 iter_from(shared.state.jobs().cancelled(), request.offset).take(CANCELLED_PAGE_COUNT).collect();
             return Ok(JobDescription { cancelled_jobs: Some(wire::CancelledJobs { offsets }), ..Default::default() });
         }
-        describe(&self.replica, request.offset)
+        let mut job = describe(&self.replica, request.offset)?;
+        self.explain(&mut job).await;
+        Ok(job)
+    }
+
+    /// Adds why the job is not running, unless the queue task cannot answer now.
+    async fn explain(&self, job: &mut JobDescription) {
+        let (offset, is_join) = {
+            let shared = self.replica.machine.lock();
+            let offset = shared.state.jobs().current_offset(job.offset);
+            (offset, shared.state.jobs().joins().contains(offset))
+        };
+        let wait = |reason: WaitReason, message: String| Some(JobWait { reason: reason.into(), message });
+        match job.state() {
+            JobState::Scheduled if is_join => {
+                let counts = self.joins.counts(offset).map(|(open, all)| format!("{open} of the {all} jobs"));
+                job.wait = wait(
+                    WaitReason::Join,
+                    format!("{} that it follows have not ended", counts.as_deref().unwrap_or("the jobs")),
+                );
+            }
+            JobState::Scheduled => job.wait = wait(WaitReason::Delay, "it is not due yet".to_owned()),
+            JobState::Waiting | JobState::Retrying => {
+                let has_key_limit = super::limits::Limits::of(&self.replica).key.is_set();
+                let record = has_key_limit.then(|| read_record(&self.replica, offset).ok()).flatten();
+                let key = record.and_then(|record| key_hash(&record.key));
+                let (reply, response) = oneshot::channel();
+                let _ = self.send(Request::Explain(WaitingJob { offset, needs: job.needs.join(","), key }, reply));
+                for (name, wait) in response.await.unwrap_or_default() {
+                    match job.groups.iter_mut().find(|group| group.group == name) {
+                        Some(group) if !matches!(group.state(), JobState::Waiting | JobState::Retrying) => continue,
+                        Some(group) => group.wait = Some(wait.clone()),
+                        None => {}
+                    }
+                    job.wait.get_or_insert(wait);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Stores the progress or log output of a running job. See [`wire::ReportJob`].
+    ///
+    /// # Errors
+    /// LEASE_LOST; UPGRADE_UNFINISHED; otherwise as [`Self::ack`].
+    pub(crate) async fn report(&self, request: Box<wire::ReportJob>) -> Result<wire::JobReported, Error> {
+        self.require_queue()?;
+        self.replica.require_format(FORMAT_SCHEDULES)?;
+        let (size, size_max) = (request.log.len(), limits::JOB_LOG_PART_SIZE_MAX);
+        if size > size_max {
+            return Err(invalid("log", format_args!("log has {size} bytes, the limit for one request is {size_max}")));
+        }
+        let (reply, response) = oneshot::channel();
+        self.send(Request::Report(request, reply))?;
+        response.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
+    }
+
+    /// Reads the reports of a job. See [`wire::ReadJobLog`].
+    ///
+    /// # Errors
+    /// As [`Self::describe_job`].
+    pub(crate) async fn read_log(&self, request: &wire::ReadJobLog) -> Result<wire::JobLog, Error> {
+        self.require_queue()?;
+        let offset = describe(&self.replica, request.offset)?.offset;
+        job_log::read(&self.replica, &wire::ReadJobLog { offset, ..request.clone() }).await
+    }
+
+    /// Validates a request for a page of jobs.
+    ///
+    /// # Errors
+    /// NOT_LEADER; VALIDATION_ERROR naming the field.
+    pub(crate) fn query<'a>(&'a self, request: &'a wire::ListJobs) -> Result<JobQuery<'a>, Error> {
+        self.require_queue()?;
+        JobQuery::new(&self.replica, request)
+    }
+
+    /// Those of these jobs that have not ended. An offset that holds no job counts as ended.
+    ///
+    /// # Errors
+    /// NOT_LEADER.
+    pub(crate) async fn open_jobs(&self, mut offsets: RoaringTreemap) -> Result<RoaringTreemap, Error> {
+        self.replica.require_leader()?;
+        let end = || self.replica.group.readable().borrow().next_offset.0;
+        if offsets.max().is_some_and(|last| last >= end()) {
+            // A deposed leader may not know these jobs. Otherwise its stale state only reports too many as open.
+            self.replica.confirm_leader().await?;
+        }
+        offsets.remove_range(if self.replica.class == TopicClass::Jobs { end() } else { 0 }..);
+        let state = &self.replica.machine.lock().state;
+        Ok(offsets.iter().filter(|offset| !state.has_ended(*offset)).collect())
     }
 
     /// Cancels a job. See [`wire::CancelJob`].
@@ -244,8 +342,8 @@ impl QueueHandle {
     /// As [`Self::describe_job`]; OVERLOADED and UNKNOWN_OUTCOME.
     pub(crate) async fn cancel_job(&self, request: &wire::CancelJob) -> Result<JobDescription, Error> {
         // A duplicate submission of a job id refers to the original job.
-        let first =
-            self.describe_job(&wire::DescribeJob { offset: request.offset, ..Default::default() }).await?.offset;
+        self.require_queue()?;
+        let first = describe(&self.replica, request.offset)?.offset;
         let cancelled = self.end_job(first, &request.reason).await?;
         let known = describe(&self.replica, first)?;
         // The entry that settles the job may still be in flight.

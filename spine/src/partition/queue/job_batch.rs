@@ -1,5 +1,7 @@
 //! A batch of jobs read for grants: looks up each job's stamp and extracts the parts to send to a worker.
 
+use super::requests::Labels;
+use arqon_proto::{DecodeError, records};
 use std::sync::{Arc, OnceLock};
 
 use arqon_proto::{Batch, Offset, StampIndex, StampView};
@@ -12,6 +14,8 @@ pub(super) struct JobBatch {
     pub batch: Batch,
     /// Decoded lazily, because many batches are read but never inspected.
     stamps: OnceLock<Option<StampIndex>>,
+    /// The hash of each job's key. Only limits per key need them.
+    keys: OnceLock<Vec<Option<u64>>>,
 }
 
 /// The fields of a job's stamp that a grant needs.
@@ -26,7 +30,7 @@ pub(super) struct GrantStamp {
 
 impl JobBatch {
     pub(super) fn new(batch: Batch) -> Arc<Self> {
-        Arc::new(Self { batch, stamps: OnceLock::new() })
+        Arc::new(Self { batch, stamps: OnceLock::new(), keys: OnceLock::new() })
     }
 
     pub(super) fn holds(&self, offset: u64) -> bool {
@@ -42,6 +46,28 @@ impl JobBatch {
         };
         let index = offset - self.batch.header.base_offset.0;
         self.stamps().and_then(|stamps| stamps.read(index, read).ok()).unwrap_or_default()
+    }
+
+    /// Whether a worker with these labels may get the job.
+    pub(super) fn is_for(&self, offset: u64, labels: &Labels) -> bool {
+        let read = |StampView { job, .. }: StampView<'_>| job.is_none_or(|job| labels.meet(&job.needs));
+        self.stamps()
+            .and_then(|stamps| stamps.read(offset - self.batch.header.base_offset.0, read).ok())
+            .unwrap_or(true)
+    }
+
+    /// The hash of the job's key, if it has one.
+    pub(super) fn key_hash(&self, offset: u64) -> Option<u64> {
+        let hash_all = || {
+            let mut hashes = Vec::new();
+            // Invalid records are reported by the code that reads the jobs.
+            let _ = records::<DecodeError>(&self.batch, |_, record| {
+                hashes.push(arqon_proto::key_hash(record.key));
+                Ok(())
+            });
+            hashes
+        };
+        *self.keys.get_or_init(hash_all).get((offset - self.batch.header.base_offset.0) as usize)?
     }
 
     /// The parts of this batch that contain any of `jobs`, which must be in ascending order.

@@ -1,6 +1,11 @@
 //! The queue leader's event loop: takes requests, builds one control entry from all pending work, proposes it and
 //! handles its outcome.
 
+use super::{
+    dispatch::{Dispatcher, earlier},
+    explain::{self, GroupFacts, KnownWorkers, WaitingJob},
+    reports::Reports,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -73,6 +78,14 @@ pub(super) struct QueueLeader<'a> {
     spans: AttemptSpans<'a>,
     workers: WaitingWorkers,
     polling_groups: PollingGroups,
+    known_workers: KnownWorkers,
+    /// For the groups that have routing, fairness or limits.
+    dispatchers: BTreeMap<String, Dispatcher>,
+    /// When a limit will allow the waiting workers more jobs.
+    dispatch_at: Option<Instant>,
+    /// Whether the tenant's quota kept a job from a worker in the last entry.
+    lacks_slots: bool,
+    reports: Reports,
     settlements: Settlements<'a>,
     admin: AdminRequests<'a>,
     cancellations: Cancellations<'a>,
@@ -109,6 +122,11 @@ impl<'a> QueueLeader<'a> {
             spans: AttemptSpans::new(replica),
             workers: WaitingWorkers::default(),
             polling_groups: PollingGroups::default(),
+            known_workers: KnownWorkers::default(),
+            dispatchers: BTreeMap::new(),
+            dispatch_at: None,
+            lacks_slots: false,
+            reports: Reports::default(),
             settlements: Settlements::new(replica),
             admin: AdminRequests::new(replica),
             cancellations: Cancellations::new(replica),
@@ -145,6 +163,7 @@ impl<'a> QueueLeader<'a> {
         self.count_leased();
         let mut readable = self.replica.group.readable();
         let mut replays = self.replica.replays.subscribe();
+        let mut settings = self.replica.settings.subscribe();
         loop {
             if self.leading.is_over() {
                 self.await_last_entry().await;
@@ -198,6 +217,7 @@ impl<'a> QueueLeader<'a> {
                 // New jobs matter only if workers are waiting and an entry can be built.
                 _ = readable.changed(), if is_idle && self.workers.count() > 0 => {}
                 _ = replays.changed(), if is_idle => {}
+                _ = settings.changed(), if is_idle => {}
                 () = self.slots.offered(), if is_idle => {}
                 () = self.replay_delivery.read(), if is_idle => {}
                 () = tokio::time::sleep_until(wake.unwrap_or(now)), if wake.is_some() => {}
@@ -234,6 +254,9 @@ impl<'a> QueueLeader<'a> {
                     waiting.respond_empty(self.replica);
                 } else {
                     waiting.other_groups = self.polling_groups.record(self.replica, &group, &waiting);
+                    if waiting.accepts_live_jobs(&self.replica.replays.borrow()) {
+                        self.known_workers.record(&group, &waiting);
+                    }
                     self.workers.join(group, waiting);
                 }
             }
@@ -245,6 +268,8 @@ impl<'a> QueueLeader<'a> {
             Request::DeleteGroup(delete) => self.admin.push_delete(delete),
             Request::Pause(pause) => self.admin.push_pause(pause),
             Request::Cancel(cancel) => self.cancellations.push(cancel),
+            Request::Report(request, reply) => self.reports.push(request, reply),
+            Request::Explain(job, reply) => drop(reply.send(self.explain(&job))),
             Request::Rig(request, reply) => {
                 if let Some(rig) = &mut self.rig {
                     rig.push(*request, reply);
@@ -264,6 +289,25 @@ impl<'a> QueueLeader<'a> {
         }
     }
 
+    /// Why each group that may run the job is not running it. Without any group, the only answer has an empty name.
+    fn explain(&self, job: &WaitingJob) -> Vec<(String, wire::JobWait)> {
+        let state = &self.replica.machine.lock().state;
+        let live = state.live_queues().map(|(group, _)| group);
+        let mut groups: BTreeSet<&str> = live.chain(self.known_workers.groups(Instant::now())).collect();
+        groups.extend(groups.is_empty().then_some(""));
+        let explain_for = |name: &str| {
+            let facts = GroupFacts {
+                name,
+                workers: &self.known_workers,
+                timers: self.timers.by_group.get(name),
+                dispatcher: self.dispatchers.get(name),
+                lacks_slots: self.lacks_slots,
+            };
+            (name.to_owned(), explain::explain(self.replica, state, &facts, job))
+        };
+        groups.into_iter().map(explain_for).collect()
+    }
+
     /// Responds to polls that have timed out.
     fn expire_polls(&mut self, now: Instant) {
         for waiting in self.workers.remove_due(now) {
@@ -279,7 +323,7 @@ impl<'a> QueueLeader<'a> {
         }
         let retry = self.retry_at.filter(|at| *at > now);
         // Ignore timers during backpressure, since no entry can be proposed.
-        let due = if retry.is_none() { self.timers.first_deadline() } else { None };
+        let due = earlier(self.timers.first_deadline(), self.dispatch_at).filter(|_| retry.is_none());
         let replay = if self.may_grant() { self.replay_delivery.next_wake(now) } else { None };
         let pass = self.parked.next_wake(now);
         let rig = self.rig.as_ref().and_then(|rig| rig.next_wake(now));
@@ -301,6 +345,7 @@ impl<'a> QueueLeader<'a> {
         self.admin.fail_all(&error);
         let unknown = unknown_outcome("another leader took over");
         self.cancellations.fail_all(&unknown);
+        self.reports.fail_all(&unknown);
         self.rig.iter_mut().for_each(|rig| rig.fail_all(&unknown));
         self.reject_workers(&error);
     }
@@ -311,6 +356,7 @@ impl QueueLeader<'_> {
     /// Collects all pending work, if any, into one entry and proposes it.
     async fn build(&mut self, now: Instant) {
         let mut entry = Entry::default();
+        self.dispatch_at = None;
         self.admin.add_deletes(&mut entry, &self.workers);
         if !entry.waiters.is_empty() {
             // Other pending requests may concern the deleted groups, so they wait for the next entry.
@@ -321,6 +367,7 @@ impl QueueLeader<'_> {
         for offset in self.next_jobs() {
             loaded.extend(grants::preload(self.replica, offset).await);
         }
+        self.reports.add_to(self.replica, &mut entry);
         self.settlements.add_to(&mut entry, &mut self.timers, &mut self.rig, now);
         self.timers.add_expired(&mut entry, now);
         self.rig.iter_mut().for_each(|rig| rig.add_to(&mut entry, now));
@@ -333,6 +380,7 @@ impl QueueLeader<'_> {
         let slot_count = self.slots.reserve();
         let (left_count, lacks_slots) = self.add_grants(loaded, slot_count, &mut entry);
         self.slots.settle(slot_count - left_count, lacks_slots);
+        self.lacks_slots = lacks_slots;
         if !entry.is_empty() {
             self.propose(entry);
         }
@@ -360,13 +408,16 @@ impl QueueLeader<'_> {
         }
         let mut served = Vec::new();
         let WaitingWorkers { by_group, polls, group_of, .. } = &mut self.workers;
+        self.dispatchers.retain(|group, _| by_group.contains_key(group) || self.timers.by_group.contains_key(group));
         let mut groups: Vec<_> = by_group.iter_mut().collect();
         let first = groups.partition_point(|(group, _)| **group <= self.last_served);
         groups.rotate_left(first);
         for (group, worker_queue) in groups {
             let mut no_timers = GroupTimers::default();
             let group_timers = self.timers.by_group.get_mut(group).unwrap_or(&mut no_timers);
-            for (ticket, waiting, granted) in grants.grant_live_jobs(group, worker_queue, group_timers) {
+            for (ticket, waiting, granted) in
+                grants.grant_live_jobs(group, worker_queue, group_timers, &mut self.dispatchers)
+            {
                 polls.remove(ticket);
                 group_of.remove(&ticket);
                 match granted {
@@ -390,6 +441,7 @@ impl QueueLeader<'_> {
         // Grants advance past skipped jobs, so those are recorded first.
         let mut skipped = grants.take_skipped();
         let slots = (grants.slot_count, grants.lacks_slots);
+        self.dispatch_at = grants.wake_at;
         grants.read_ahead();
         let passes = std::mem::take(&mut skipped.passes);
         // A group's first grant may be the command that creates its queue.
@@ -449,6 +501,7 @@ impl QueueLeader<'_> {
         for pause in in_flight.pauses {
             let _ = pause.reply.send(Ok(()));
         }
+        self.reports.respond(Ok(()));
         self.rig.iter_mut().for_each(RigKeeper::on_applied);
         let commands = in_flight.record.queue.into_iter().zip(in_flight.waiters).zip(outcome.commands);
         for ((command, waiter), outcome) in commands {
@@ -472,6 +525,7 @@ impl QueueLeader<'_> {
                     }
                     Command::Delete(_) => {
                         self.timers.by_group.remove(&command.group);
+                        self.dispatchers.remove(&command.group);
                         self.finalizer.forget_group(&command.group);
                     }
                     _ => {}
@@ -497,6 +551,7 @@ impl QueueLeader<'_> {
             let _ = pause.reply.send(Err(error.clone()));
         }
         self.cancellations.fail_all(&error);
+        self.reports.respond(Err(&error));
         self.rig.iter_mut().for_each(|rig| rig.fail_all(&error));
         for waiter in in_flight.waiters {
             match waiter {
@@ -507,6 +562,7 @@ impl QueueLeader<'_> {
         }
         if is_backpressure {
             self.replay_delivery.rewind(&mut self.timers);
+            self.dispatchers.values_mut().for_each(Dispatcher::rewind);
             self.count_leased();
             self.retry_at = Some(Instant::now() + RETRY_PAUSE);
             return None;

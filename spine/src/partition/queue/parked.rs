@@ -55,8 +55,11 @@ impl<'a> ParkedSkipper<'a> {
                 continue;
             }
             let has_priority = |offset| jobs.by_priority().values().any(|offsets| offsets.contains(offset));
+            // Jobs that were granted out of order are settled ahead of the queue's cursor.
+            let is_passed =
+                |offset| has_priority(offset) || is_skippable(jobs, queue, offset) || queue.is_settled(offset);
             let next = (queue.floor()..).take(SCAN_COUNT_MAX);
-            let count = next.take_while(|offset| has_priority(*offset) || is_skippable(jobs, queue, *offset)).count();
+            let count = next.take_while(|offset| is_passed(*offset)).count();
             has_more |= count == SCAN_COUNT_MAX;
             let pass = QueuePass { end: queue.floor() + count as u64, start: queue.floor(), queue_id: queue.id() };
             entry.add_internal(group, Command::Pass(pass));

@@ -1,5 +1,7 @@
 //! The requests that the queue task receives.
 
+use super::{explain::WaitingJob, reports::ReportReply};
+use arqon_proto::labels_in;
 use std::sync::Arc;
 
 use arqon_proto::{
@@ -22,6 +24,22 @@ use crate::{
 
 pub(crate) type WorkReply = Result<(wire::Leased, Vec<Batch>, Receipt), Error>;
 
+/// What a worker offers, sorted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Labels(Arc<[String]>);
+
+impl Labels {
+    pub(super) fn new(mut labels: Vec<String>) -> Self {
+        labels.sort_unstable();
+        Self(labels.into())
+    }
+
+    /// Whether they include all of `needs`, as in a job's stamp.
+    pub(super) fn meet(&self, needs: &str) -> bool {
+        labels_in(needs).all(|need| self.0.binary_search_by(|label| label.as_str().cmp(need)).is_ok())
+    }
+}
+
 /// A worker's long poll for jobs.
 pub(crate) struct WorkRequest {
     pub(super) owner: Arc<LeaseOwner>,
@@ -37,6 +55,7 @@ pub(crate) struct WorkRequest {
     pub(super) other_groups: Vec<String>,
     /// Whether the worker runs jobs from a crashed worker one at a time.
     pub(super) isolates: bool,
+    pub(super) labels: Labels,
     pub(super) reply: oneshot::Sender<WorkReply>,
 }
 
@@ -116,6 +135,9 @@ pub(crate) enum Request {
     DeleteGroup(DeleteGroup),
     Pause(Pause),
     Cancel(Cancel),
+    Report(Box<wire::ReportJob>, ReportReply),
+    /// Answered with why each group is not running the job. Dropped when this replica does not lead.
+    Explain(WaitingJob, oneshot::Sender<Vec<(String, wire::JobWait)>>),
     Rig(Box<RigRequest>, RigReply),
     /// Answered with the worker's leases that were cancelled. Dropped when this replica does not lead.
     PollNotices(Recipient, oneshot::Sender<Vec<wire::LeaseRef>>),
@@ -191,7 +213,12 @@ impl Request {
             Self::Pause(pause) => drop(pause.reply.send(Err(cause))),
             Self::Cancel(cancel) => drop(cancel.reply.send(Err(cause))),
             Self::Rig(_, reply) => drop(reply.send(Err(cause))),
-            Self::PollNotices(..) | Self::ExpireOperator(_) | Self::Disconnected(_) | Self::Drain(_) => {}
+            Self::Report(_, reply) => drop(reply.send(Err(cause))),
+            Self::PollNotices(..)
+            | Self::Explain(..)
+            | Self::ExpireOperator(_)
+            | Self::Disconnected(_)
+            | Self::Drain(_) => {}
         }
     }
 }

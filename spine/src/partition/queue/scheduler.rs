@@ -7,7 +7,7 @@
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use arqon_proto::{
-    BatchBuilder, Compression, EncodedRecord, Offset, RecordCursor, StampIndex, TopicClass, encode_job_stamps, limits,
+    BatchBuilder, Compression, EncodedRecord, Offset, RecordCursor, StampIndex, encode_job_stamps, limits,
     wire::{JobOrigin, JobStamp},
 };
 use tokio::{
@@ -71,9 +71,6 @@ impl Scheduler {
     /// Runs for as long as this replica leads.
     pub(crate) async fn run(mut self) {
         let replica = self.replica.clone();
-        if replica.class != TopicClass::Jobs {
-            return;
-        }
         let mut scheduled = replica.machine.scheduled();
         loop {
             let (count, due_ms) = *scheduled.borrow_and_update();
@@ -104,18 +101,24 @@ impl Scheduler {
                 Ok(written) if !is_due => self.rewritten.0.push(written),
                 Ok(_) if replica.machine.lock().state.jobs().due(now_ms).next().is_some() => {}
                 Ok(_) => sleep_until(started_at + ENTRY_INTERVAL).await,
-                Err(cause) => {
-                    tracing::debug!(
-                        partition = replica.name(),
-                        error = cause.message,
-                        "cannot rewrite scheduled jobs; will retry"
-                    );
-                    sleep(RETRY_DELAY).await;
-                    if cause.kind == ErrorKind::UnknownOutcome && self.leading.barrier().await.is_err() {
-                        sleep(RETRY_DELAY).await;
-                    }
-                }
+                Err(cause) => self.recover_from(&cause).await,
             }
+        }
+    }
+
+    /// Makes as many of these scheduled jobs due as fit in one entry. After a failure they are still scheduled.
+    pub(super) async fn make_due(&self, jobs: &[u64]) {
+        if let Err(cause) = self.rewrite(&jobs[..jobs.len().min(ENTRY_JOB_COUNT_MAX)], true).await {
+            self.recover_from(&cause).await;
+        }
+    }
+
+    async fn recover_from(&self, cause: &Error) {
+        let partition = self.replica.name();
+        tracing::debug!(partition, error = cause.message, "cannot rewrite scheduled jobs; will retry");
+        sleep(RETRY_DELAY).await;
+        if cause.kind == ErrorKind::UnknownOutcome && self.leading.barrier().await.is_err() {
+            sleep(RETRY_DELAY).await;
         }
     }
 

@@ -127,7 +127,7 @@ async fn each_job_is_counted_once_for_the_version_that_finished_it() {
     let tokens = leases[..2].iter().map(|lease| lease.token.clone());
     let written = batch_of(["fine".to_owned(), r#"{"error": "bad input"}"#.to_owned()], None);
     for is_first in [true, false] {
-        let submitted = results.submit(with_tokens(RESULTS, tokens.clone()), written.clone()).unwrap();
+        let submitted = results.submit(None, with_tokens(RESULTS, tokens.clone()), written.clone()).unwrap();
         assert_eq!(submitted.outcome().await.is_ok(), is_first);
         jobs.ack(ack(&leases[..2])).await.unwrap();
     }

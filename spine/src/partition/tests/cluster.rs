@@ -117,6 +117,21 @@ impl Services for Shared {
         })
     }
 
+    fn open_jobs(
+        &self,
+        _tenant: String,
+        topic: String,
+        _topic_id: bytes::Bytes,
+        _partition: u32,
+        offsets: &roaring::RoaringTreemap,
+    ) -> BoxFuture<'static, Result<roaring::RoaringTreemap, Error>> {
+        let (replicas, offsets) = (self.partitions.lock().unwrap()[&topic].clone(), offsets.clone());
+        Box::pin(async move {
+            let leader = replicas.iter().find(|(_, partition)| partition.replica().leading_term().is_some());
+            leader.ok_or_else(|| error(ErrorKind::NotLeader(None), ""))?.1.open_jobs(offsets).await
+        })
+    }
+
     fn job_slots(&self, _tenant: &str) -> crate::quotas::QueueSlots {
         crate::quotas::QueueSlots::new(Arc::default())
     }
@@ -323,6 +338,8 @@ impl Cluster {
 /// The metadata of a topic with one partition.
 pub fn facts(topic: wire::TopicConfig) -> PartitionSpec {
     PartitionSpec {
+        queue: Default::default(),
+        schedules: Arc::default(),
         topic: Arc::new(topic),
         topic_id: Bytes::from_static(b"0123456789abcdef"),
         partition_count: 1,

@@ -73,7 +73,7 @@ async fn a_producer_is_fenced_only_where_nothing_was_written() {
     write(&events, batch(3, 1, &["b"])).await;
     // The next epoch overtakes a batch that is still in flight.
     let submitted = [batch(3, 2, &["c"]), batch(5, 0, &["x"]), batch(3, 2, &["c"]), batch(3, 3, &["d"])]
-        .map(|batch| events.submit(produce_to(EVENTS), batch).unwrap());
+        .map(|batch| events.submit(None, produce_to(EVENTS), batch).unwrap());
     let mut answers = Vec::new();
     for submitted in submitted {
         let outcome = submitted.outcome().await;

@@ -25,7 +25,7 @@ async fn answer(cluster: &Cluster, payload: &str, outcomes: &[i32]) -> Result<wi
     put(&jobs, [job("job", "", &[])]).await;
     let (_, lease) = take_one(&jobs).await;
     let request = wire::Produce { outcomes: outcomes.to_vec(), ..with_tokens(RESULTS, [lease.token]) };
-    results.submit(request, batch_of([payload.to_owned()], None))?.outcome().await
+    results.submit(None, request, batch_of([payload.to_owned()], None))?.outcome().await
 }
 
 async fn start() -> Cluster {

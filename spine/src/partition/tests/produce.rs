@@ -23,9 +23,9 @@ async fn pipelined_batches_are_written_in_order_and_a_resend_changes_nothing() {
     let mut submitted = Vec::new();
     for at in 0..50 {
         // Every fifth batch is sent twice while it is in flight.
-        submitted.push((at, events.submit(produce_to(EVENTS), batch(at)).unwrap()));
+        submitted.push((at, events.submit(None, produce_to(EVENTS), batch(at)).unwrap()));
         if at % 5 == 0 {
-            submitted.push((1_000 + at, events.submit(produce_to(EVENTS), batch(at)).unwrap()));
+            submitted.push((1_000 + at, events.submit(None, produce_to(EVENTS), batch(at)).unwrap()));
         }
     }
     for (at, submitted) in submitted {
@@ -182,7 +182,7 @@ async fn a_burst_gets_backpressure_and_accepted_batches_are_written() {
         builder.push(&Record { payload: vec![at; 1 << 20].into(), ..Default::default() }).unwrap();
     }
     let batch = builder.build(Compression::None, None);
-    let submitted: Vec<_> = (0..60).map(|_| events.submit(produce_to(EVENTS), batch.clone())).collect();
+    let submitted: Vec<_> = (0..60).map(|_| events.submit(None, produce_to(EVENTS), batch.clone())).collect();
     let mut written_count = 0;
     for submitted in submitted {
         let outcome = match submitted {

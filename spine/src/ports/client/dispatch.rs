@@ -24,6 +24,14 @@ pub(super) async fn dispatch(
         Body::Renew(request) => api.jobs.renew(credentials, connection, request).await.map(Body::Settled),
         Body::DescribeJob(request) => api.jobs.describe(session, request).await.map(Body::JobDescription),
         Body::CancelJob(request) => api.jobs.cancel(session, request).await.map(Body::JobDescription),
+        Body::ListJobs(request) => Box::pin(api.job_listing.list(session, *request)).await.map(Body::JobList),
+        Body::ReadJobLog(request) => api.job_listing.read_log(session, request).await.map(Body::JobLog),
+        Body::ReportJob(request) => api.jobs.report(credentials, request).await.map(Body::JobReported),
+        Body::ConfigureQueue(request) => api.topics.configure_queue(session, request).await.map(Body::TopicDescription),
+        Body::ChangeSchedule(request) => {
+            Box::pin(api.schedules.change(session, *request)).await.map(Body::ScheduleList)
+        }
+        Body::ListSchedules(request) => api.schedules.list(session, request).await.map(Body::ScheduleList),
         Body::Fire(request) => api.rigs.fire(session, *request).await.map(Box::new).map(Body::Rig),
         Body::ReportPulse(request) => api.rigs.report_pulse(credentials, request).await.map(Box::new).map(Body::Rig),
         Body::ChangeBudget(request) => api.rigs.change_budget(session, request).await.map(Box::new).map(Body::Rig),

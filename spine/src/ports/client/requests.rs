@@ -190,6 +190,7 @@ impl Requests {
                 | Body::Work(_)
                 | Body::ConsumerSync(_)
                 | Body::WatchStop(_)
+                | Body::ReadJobLog(_)
                 | Body::Renew(wire::Renew { wait_ms: 1.., .. })
         )) {
             Ok(outstanding) => outstanding,
@@ -394,13 +395,13 @@ impl Shared {
         Ok(Reply { body: Body::Fetched(fetched), batches, quota: Some(quota), receipt: None })
     }
 
-    async fn work(&self, request: wire::Work) -> Response {
+    async fn work(&self, mut request: wire::Work) -> Response {
         let session = self.credentials.session();
         if request.is_permission_check() {
             self.port.api.jobs.check_worker(&session, &request)?;
             return Ok(Reply::plain(Body::Leased(wire::Leased::default())));
         }
-        let (partition, operator) = self.port.api.jobs.admit_worker(&session, &request)?;
+        let (partition, operator) = self.port.api.jobs.admit_worker(&session, &mut request)?;
         // A client that does not read gets no more jobs.
         drop(self.share.lock_responses().await);
         let (leased, batches, receipt) = self.port.api.jobs.lease(&session, &partition, request, operator).await?;

@@ -1,0 +1,34 @@
+//! Labels, by which jobs are routed: a job *needs* some, and goes only to a worker that has them all.
+
+use std::collections::BTreeSet;
+
+use crate::limits;
+
+/// The label of workers that resolve payloads which are stored as artifacts. Such a job needs it implicitly.
+pub const LARGE_PAYLOAD_LABEL: &str = "arqonbus:large-payloads";
+
+/// Checks one label, such as `gpu` or `model=llama-3`.
+///
+/// # Errors
+/// The problem, phrased to follow the name of a field.
+pub fn check_label(label: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.:/=@+".contains(&byte);
+    if (1..=limits::LABEL_SIZE_MAX).contains(&label.len()) && label.bytes().all(is_allowed) {
+        return Ok(());
+    }
+    let shown: String = label.chars().take(limits::LABEL_SIZE_MAX + 1).collect();
+    Err(format!(
+        "has the label {shown:?}; a label is 1 to {} ASCII letters, digits and _-.:/=@+",
+        limits::LABEL_SIZE_MAX
+    ))
+}
+
+/// The labels in a list that is separated by commas.
+pub fn labels_in(list: &str) -> impl Iterator<Item = &str> {
+    list.split_terminator(',')
+}
+
+/// The labels sorted, without repetitions, and separated by commas: equal sets give equal text.
+pub(crate) fn canonical<'a>(labels: impl Iterator<Item = &'a str>) -> String {
+    labels.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(",")
+}

@@ -1,0 +1,178 @@
+//! Finds the results of one jobs topic's live jobs, for listings. The search is bounded by time, not by the log.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use arqon_proto::{
+    Batch, DecodeError, Outcome, RecordCursor, StampView, decode_stamps, limits, payload_error,
+    wire::{self, FindResultsRequest, FoundResults, ResultSummary},
+};
+use tokio::time::Instant;
+
+use super::scan::Scanner;
+use crate::{
+    error::{Error, ErrorKind, error},
+    partition::Replica,
+    state::truncated,
+};
+
+const TIMEOUT_MS_MAX: u32 = 1_000;
+const STEP_COUNT_MAX: u64 = 16_384;
+/// Bytes read at a time towards the end of the log.
+const STEP_SIZE: usize = 256 << 10;
+/// Steps in each direction from where a job's result is expected.
+const WIDENING_COUNT_MAX: usize = 16;
+const ERROR_SIZE_MAX: usize = 256;
+
+/// See [`FindResultsRequest`].
+pub(crate) async fn find(replica: &Replica, request: &FindResultsRequest) -> Result<FoundResults, Error> {
+    replica.require_leader()?;
+    let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.min(TIMEOUT_MS_MAX).into());
+    let (start, end) = (replica.log_start().0, replica.group.readable().borrow().next_offset.0);
+    let search = Search { replica, request, deadline, start, end };
+    if request.jobs.is_empty() { search.newest().await } else { search.of_jobs().await }
+}
+
+struct Search<'a> {
+    replica: &'a Replica,
+    request: &'a FindResultsRequest,
+    deadline: Instant,
+    start: u64,
+    end: u64,
+}
+
+impl Search<'_> {
+    fn is_late(&self) -> bool {
+        Instant::now() >= self.deadline
+    }
+
+    /// The newest results that have one of the outcomes.
+    async fn newest(&self) -> Result<FoundResults, Error> {
+        let request = self.request;
+        let limit = request.limit.clamp(1, limits::JOB_LIST_COUNT_MAX) as usize;
+        let (mut scanner, mut end) = (Scanner::new(self.replica, STEP_COUNT_MAX), self.end.min(request.before));
+        let is_outcome = |outcome| request.outcomes().any(|wanted| wanted == outcome);
+        let mut results = Vec::new();
+        while end > self.start {
+            let (from, batches) = scanner.read_before(self.start, end).await?;
+            for batch in batches.iter().rev() {
+                if batch.header.time_ms < request.since_ms {
+                    return Ok(FoundResults { results, before: None });
+                }
+                let may_match = |offset, stamp: &StampView<'_>| {
+                    (from..end).contains(&offset)
+                        && (stamp.outcome == wire::Outcome::Unspecified || is_outcome(stamp.outcome))
+                        && (request.operator_id.is_empty() || request.operator_id == stamp.source.operator_id)
+                };
+                let found = self.results_in(batch, may_match)?;
+                for result in found.into_iter().rev().filter(|result| is_outcome(result.outcome())) {
+                    let before = Some(result.offset);
+                    results.push(result);
+                    if results.len() == limit {
+                        return Ok(FoundResults { results, before });
+                    }
+                }
+            }
+            end = from;
+            if self.is_late() {
+                break;
+            }
+        }
+        Ok(FoundResults { results, before: (end > self.start).then_some(end) })
+    }
+
+    /// Results are written nearly in job order, so each is searched around the position that bisection gives.
+    async fn of_jobs(&self) -> Result<FoundResults, Error> {
+        let (mut missing, mut results) = (self.request.jobs.iter().copied().collect::<BTreeSet<_>>(), Vec::new());
+        while let Some(job) = missing.last().copied().filter(|_| !self.is_late()) {
+            let mut scanner = Scanner::new(self.replica, STEP_COUNT_MAX);
+            let middle = self.bisect(&scanner, job).await?;
+            let (mut low, mut high) = (middle, middle);
+            for _ in 0..WIDENING_COUNT_MAX {
+                let mut batches = Vec::new();
+                if high < self.end {
+                    batches = scanner.read_from(high, STEP_SIZE).await?;
+                    high = batches.last().map_or(self.end, |last| last.header.next_offset().0);
+                }
+                if low > self.start {
+                    let (from, earlier) = scanner.read_before(self.start, low).await?;
+                    batches.extend(earlier);
+                    low = from;
+                }
+                for batch in &batches {
+                    let found = self.results_in(batch, |_, stamp| missing.contains(&stamp.offset))?;
+                    results.extend(found.into_iter().filter(|result| missing.remove(&result.job)));
+                }
+                if low <= self.start && high >= self.end {
+                    return Ok(FoundResults { results, before: None });
+                }
+                if !missing.contains(&job) || self.is_late() {
+                    break;
+                }
+            }
+            missing.remove(&job);
+        }
+        Ok(FoundResults { results, before: None })
+    }
+
+    /// The offset of a batch at which the results pass `job`.
+    async fn bisect(&self, scanner: &Scanner<'_>, job: u64) -> Result<u64, Error> {
+        let (mut low, mut high) = (self.start, self.end);
+        while low < high {
+            let Some(batch) = scanner.read_from(low.midpoint(high), 1).await?.into_iter().next() else { break };
+            let stamps = decode_stamps(&batch.stamps, batch.header.record_count).map_err(internal)?.unwrap_or_default();
+            // A batch of other results says nothing. Recent jobs are asked for most, so look further on.
+            if stamps.iter().any(|stamp| self.is_own(&stamp) && stamp.offset >= job) {
+                high = batch.header.base_offset.0.max(low);
+            } else {
+                low = batch.header.next_offset().0;
+            }
+        }
+        Ok(low.min(self.end))
+    }
+
+    fn is_own(&self, stamp: &StampView<'_>) -> bool {
+        let (source, request) = (stamp.source, self.request);
+        (&source.topic, &source.topic_id, source.recoveries)
+            == (&request.jobs_topic, &request.topic_id, request.recoveries)
+            && source.replay_id.is_empty()
+            && source.edge_id == 0
+    }
+
+    /// The topic's results in a batch whose offset and stamp are wanted, in order.
+    fn results_in(
+        &self,
+        batch: &Batch,
+        is_wanted: impl Fn(u64, &StampView<'_>) -> bool,
+    ) -> Result<Vec<ResultSummary>, Error> {
+        let stamps = decode_stamps(&batch.stamps, batch.header.record_count).map_err(internal)?.unwrap_or_default();
+        let all = (batch.header.base_offset.0..).zip(stamps.iter());
+        let wanted: Vec<_> = all.filter(|(offset, stamp)| self.is_own(stamp) && is_wanted(*offset, stamp)).collect();
+        if wanted.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (mut records, mut next) = (RecordCursor::new(batch).map_err(internal)?, batch.header.base_offset.0);
+        let mut results = Vec::new();
+        for (offset, stamp) in wanted {
+            (next..offset).try_for_each(|_| records.skip()).map_err(internal)?;
+            next = offset + 1;
+            let Some((record, _)) = records.read().map_err(internal)? else { break };
+            let outcome = Outcome::of(stamp.outcome, record.schema, record.payload);
+            let error = (!outcome.is_success()).then(|| payload_error(record.payload)).flatten().unwrap_or_default();
+            results.push(ResultSummary {
+                job: stamp.offset,
+                offset,
+                outcome: wire::Outcome::from(outcome).into(),
+                time_ms: batch.header.time_ms,
+                attempt: stamp.attempt,
+                operator_id: stamp.source.operator_id.clone(),
+                operator_version: stamp.source.operator_version.clone(),
+                error: truncated(&error, ERROR_SIZE_MAX).to_owned(),
+            });
+        }
+        Ok(results)
+    }
+}
+
+fn internal(cause: DecodeError) -> Error {
+    error(ErrorKind::Internal, cause)
+}

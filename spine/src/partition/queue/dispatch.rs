@@ -1,0 +1,343 @@
+//! Chooses jobs where log order is not enough: with routing, fairness or limits (ADR 37).
+//!
+//! ```text
+//!   retries, and jobs that their key allows again       first, oldest first
+//!   lanes whose needs the worker meets                  by priority, then the one that was served longest ago
+//!      '-- a job whose key is at its limit --> throttled, and its lane moves on
+//! ```
+//!
+//! The grants say `any_order`, so skipping a job changes no replicated state. Everything here is the leader's own, and
+//! a new leader finds its place in each lane by passing over the jobs that are settled or outstanding.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use arqon_proto::limits;
+use tokio::time::Instant;
+
+use super::{
+    candidates::{Admission, Candidate, Selector},
+    limits::{KeyLimiter, Limits},
+    requests::Labels,
+    scan_budget::ScanBudget,
+};
+use crate::{
+    partition::Replica,
+    state::{Jobs, LaneKey, PartitionState, Queue, iter_from},
+};
+
+/// How soon to look again when the limiter can track no more keys.
+const FULL_DELAY: Duration = Duration::from_secs(1);
+
+/// Whether a group's jobs from `floor` on must be chosen here. Plain grants would pass over jobs that are undelivered,
+/// or repeat some that were granted out of order.
+pub(super) fn is_needed(jobs: &Jobs, queue: Option<&Queue>, floor: u64, limits: &Limits) -> bool {
+    *limits != Limits::default()
+        || jobs.lanes().all().max().is_some_and(|last| last >= floor)
+        || queue.is_some_and(|queue| queue.any_order_end() > floor)
+}
+
+/// What the leader remembers about one group between entries.
+#[derive(Debug, Default)]
+pub(super) struct Dispatcher {
+    cursors: BTreeMap<LaneKey, Cursor>,
+    turn_count: u64,
+    /// When the last lease was due under the queue's rate limit.
+    pub(super) last_due: Option<Instant>,
+    pub(super) keys: KeyLimiter,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Cursor {
+    /// The lane's jobs before this offset are delivered, held or throttled.
+    next: u64,
+    /// The value of `turn_count` when the lane was last served.
+    turn: u64,
+}
+
+impl Dispatcher {
+    /// Forgets which jobs were chosen, because their entry was not committed.
+    pub(super) fn rewind(&mut self) {
+        self.cursors.clear();
+        self.keys.release_all();
+    }
+}
+
+/// The state of one group, under the lock.
+struct View<'a> {
+    jobs: &'a Jobs,
+    queue: Option<&'a Queue>,
+}
+
+impl<'a> View<'a> {
+    fn new(state: &'a PartitionState, group: &str) -> Self {
+        Self { jobs: state.jobs(), queue: state.queue(group) }
+    }
+
+    /// Whether the job was never delivered or held, and is still wanted.
+    fn is_fresh(&self, offset: u64) -> bool {
+        let is_taken =
+            |queue: &Queue| queue.is_settled(offset) || queue.is_outstanding(offset) || queue.order().is_held(offset);
+        !self.jobs.is_parked(offset) && !self.queue.is_some_and(is_taken)
+    }
+
+    /// The first fresh job of a lane in `from..end`. Jobs without needs or a share form one lane for each priority.
+    fn head(&self, lane: &LaneKey, from: u64, end: u64) -> Option<u64> {
+        let (lanes, by_priority) = (self.jobs.lanes(), self.jobs.by_priority());
+        let listed = match lane {
+            LaneKey { share: 0, priority: 0, needs } if needs.is_empty() => {
+                let is_listed =
+                    |offset| lanes.all().contains(offset) || by_priority.values().any(|jobs| jobs.contains(offset));
+                return (from..end).find(|offset| !is_listed(*offset) && self.is_fresh(*offset));
+            }
+            LaneKey { share: 0, priority, needs } if needs.is_empty() => by_priority.get(priority)?,
+            _ => lanes.get(lane)?,
+        };
+        iter_from(listed, from).take_while(|offset| *offset < end).find(|offset| self.is_fresh(*offset))
+    }
+
+    /// The job as a candidate, if only a limit can keep it from being granted. `ready` has the retries that are due.
+    fn candidate(&self, offset: u64, ready: &BTreeSet<u64>) -> Option<Candidate> {
+        match self.queue {
+            Some(queue) if queue.order().is_free(offset) => Some(Candidate::first_attempt(offset, true)),
+            Some(queue) if queue.pending().get(&offset).is_some_and(|pending| pending.end.is_none()) => {
+                Candidate::retry(queue, offset).filter(|_| ready.contains(&offset))
+            }
+            _ => self.is_fresh(offset).then(|| Candidate::first_attempt(offset, false)),
+        }
+    }
+}
+
+/// A job that goes before the lanes.
+struct Urgent {
+    job: Candidate,
+    needs: Arc<str>,
+    /// Its key, if it is throttled.
+    throttled_key: Option<u64>,
+}
+
+/// The order in which lanes are served.
+type Turn = (Reverse<i32>, u64, LaneKey);
+
+/// Where the current job is.
+enum Source {
+    Urgent(usize),
+    Lane(Turn),
+}
+
+/// What a [`Round`] starts from.
+pub(super) struct RoundInput<'a> {
+    pub limits: Limits,
+    /// The offsets that may hold undelivered jobs.
+    pub offsets: std::ops::Range<u64>,
+    /// Pending jobs whose retry is due.
+    pub ready: &'a BTreeSet<u64>,
+    /// The different label sets of the waiting workers, and how many jobs they want in all.
+    pub workers: &'a [Labels],
+    pub wanted_count: usize,
+}
+
+/// One group's choice of jobs for one entry.
+pub(super) struct Round<'a> {
+    replica: &'a Replica,
+    group: &'a str,
+    dispatcher: &'a mut Dispatcher,
+    limits: Limits,
+    now: Instant,
+    end: u64,
+    urgent: VecDeque<Urgent>,
+    /// The lanes that have a fresh job, with its offset.
+    lanes: BTreeMap<Turn, u64>,
+    /// How many more leases the queue's limit allows, and how many more first deliveries its state can hold.
+    allowed_count: usize,
+    free_count: usize,
+    labels: Labels,
+    current: Option<(Candidate, Source)>,
+    current_key: Option<u64>,
+    /// Limits the time spent on jobs that turn out to be throttled.
+    scan_budget: ScanBudget,
+    wake_at: Option<Instant>,
+    /// The offset after the last job that was taken from a lane.
+    pub(super) position: Option<u64>,
+}
+
+impl<'a> Round<'a> {
+    /// The dispatcher's keys must know the current leases.
+    pub(super) fn new(
+        replica: &'a Replica,
+        group: &'a str,
+        dispatcher: &'a mut Dispatcher,
+        input: &RoundInput<'_>,
+    ) -> Self {
+        let now = Instant::now();
+        let shared = replica.machine.lock();
+        let view = View::new(&shared.state, group);
+        let leased_count = view.queue.map_or(0, |queue| queue.leases().len());
+        let mut round = Self {
+            replica,
+            group,
+            limits: input.limits,
+            now,
+            end: input.offsets.end,
+            urgent: VecDeque::new(),
+            lanes: BTreeMap::new(),
+            allowed_count: input.limits.queue.allowance(leased_count, dispatcher.last_due, now),
+            free_count: limits::OUTSTANDING_COUNT_MAX.saturating_sub(view.queue.map_or(0, Queue::outstanding_count)),
+            labels: Labels::default(),
+            current: None,
+            current_key: None,
+            scan_budget: ScanBudget::new(now),
+            wake_at: None,
+            position: None,
+            dispatcher,
+        };
+        if round.allowed_count > 0 {
+            round.dispatcher.keys.sweep(&input.limits.key, now);
+            round.find_urgent(&view, input);
+            round.find_lanes(&view, input.offsets.start);
+        }
+        round
+    }
+
+    fn find_urgent(&mut self, view: &View<'_>, input: &RoundInput<'_>) {
+        let (keys, limit) = (&mut self.dispatcher.keys, &self.limits.key);
+        let wanted = |job: Candidate, throttled_key| {
+            let needs = view.jobs.lanes().needs_of(job.offset);
+            input.workers.iter().any(|labels| labels.meet(&needs)).then_some(Urgent { job, needs, throttled_key })
+        };
+        let unblocked = view.queue.into_iter().flat_map(|queue| queue.order().free());
+        let returning = input.ready.iter().copied().chain(unblocked).filter(|offset| !keys.is_throttled(*offset));
+        let returning = returning.filter_map(|offset| view.candidate(offset, input.ready));
+        let mut urgent: Vec<_> = returning.filter_map(|job| wanted(job, None)).take(input.wanted_count).collect();
+        let mut ended = Vec::new();
+        for (key, offsets) in keys.throttled() {
+            let allowance = keys.allowance(limit, *key, self.now).min(input.wanted_count);
+            let due = keys.next_due(limit, *key, self.now).filter(|due| *due > self.now);
+            self.wake_at = earlier(self.wake_at, due);
+            let jobs = offsets.iter().filter_map(|offset| {
+                let job = view.candidate(*offset, input.ready);
+                ended.extend(job.is_none().then_some((*key, *offset)));
+                wanted(job?, Some(*key))
+            });
+            urgent.extend(jobs.take(allowance));
+        }
+        ended.into_iter().for_each(|(key, offset)| keys.release(key, offset));
+        urgent.sort_by_key(|urgent| urgent.job.offset);
+        self.urgent = urgent.into();
+    }
+
+    fn find_lanes(&mut self, view: &View<'_>, floor: u64) {
+        let plain = |priority| LaneKey { priority, ..LaneKey::default() };
+        let is_open = |offsets: &roaring::RoaringTreemap| offsets.max().is_some_and(|last| last >= floor);
+        let priorities = view.jobs.by_priority().iter().filter(|(_, offsets)| is_open(offsets));
+        let listed = view.jobs.lanes().iter().filter(|(_, offsets)| is_open(offsets)).map(|(lane, _)| lane.clone());
+        let known = std::mem::take(&mut self.dispatcher.cursors);
+        for lane in priorities.map(|(priority, _)| plain(*priority)).chain([plain(0)]).chain(listed) {
+            let cursor = known.get(&lane).copied().unwrap_or_default();
+            self.advance(view, lane, Cursor { next: cursor.next.max(floor), ..cursor });
+        }
+    }
+
+    /// Moves a lane's cursor to its next fresh job, and queues the lane if there is one.
+    fn advance(&mut self, view: &View<'_>, lane: LaneKey, cursor: Cursor) {
+        let head = view.head(&lane, cursor.next, self.end);
+        self.lanes.extend(head.map(|head| ((Reverse(lane.priority), cursor.turn, lane.clone()), head)));
+        self.dispatcher.cursors.insert(lane, Cursor { next: head.unwrap_or(self.end.max(cursor.next)), ..cursor });
+    }
+
+    /// Chooses for a worker with these labels from now on.
+    pub(super) fn set_worker(&mut self, labels: &Labels) {
+        (self.labels, self.current) = (labels.clone(), None);
+    }
+
+    /// When to choose again even if nothing else changes.
+    pub(super) fn wake_at(&self) -> Option<Instant> {
+        let due = self.limits.queue.next_due(self.dispatcher.last_due, self.now).filter(|due| *due > self.now);
+        earlier(self.wake_at, due)
+    }
+
+    fn choose(&self) -> Option<(Candidate, Source)> {
+        let has_room = |job: &Candidate| self.free_count > 0 || job.attempt > 1;
+        let urgent = self.urgent.iter().position(|urgent| has_room(&urgent.job) && self.labels.meet(&urgent.needs));
+        if let Some(index) = urgent {
+            return Some((self.urgent[index].job, Source::Urgent(index)));
+        }
+        let (turn, head) = self.lanes.iter().find(|((.., lane), _)| self.labels.meet(&lane.needs))?;
+        Some((Candidate::first_attempt(*head, false), Source::Lane(turn.clone()))).filter(|(job, _)| has_room(job))
+    }
+
+    /// Removes the current job from this round, and from the throttled jobs. Returns it.
+    fn pop(&mut self) -> Option<Candidate> {
+        let (job, source) = self.current.take()?;
+        match source {
+            Source::Urgent(index) => {
+                let key = self.urgent.remove(index).and_then(|urgent| urgent.throttled_key);
+                key.into_iter().for_each(|key| self.dispatcher.keys.release(key, job.offset));
+            }
+            Source::Lane(turn) => {
+                self.lanes.remove(&turn);
+                self.dispatcher.turn_count += 1;
+                self.position = Some(job.offset + 1);
+                let cursor = Cursor { next: job.offset + 1, turn: self.dispatcher.turn_count };
+                let replica = self.replica;
+                self.advance(&View::new(&replica.machine.lock().state, self.group), turn.2, cursor);
+            }
+        }
+        Some(job)
+    }
+}
+
+impl Selector for Round<'_> {
+    fn first(&mut self) -> Option<Candidate> {
+        if self.current.is_none() && self.allowed_count > 0 && !self.scan_budget.is_exhausted {
+            (self.current, self.current_key) = (self.choose(), None);
+        }
+        self.current.as_ref().map(|(job, _)| *job)
+    }
+
+    fn admit_first(&mut self, key: impl FnOnce() -> Option<u64>) -> Admission {
+        let Some((job, _)) = self.current.as_ref().filter(|_| self.limits.key.is_set()) else { return Admission::Now };
+        self.current_key = key();
+        let Some(key) = self.current_key else { return Admission::Now };
+        let (keys, offset) = (&self.dispatcher.keys, job.offset);
+        let was_throttled = keys.is_throttled(offset);
+        if !was_throttled && keys.is_full() {
+            self.wake_at = earlier(self.wake_at, Some(self.now + FULL_DELAY));
+            return Admission::Stop;
+        }
+        let is_next = was_throttled || !keys.throttled().contains_key(&key);
+        if is_next && keys.allowance(&self.limits.key, key, self.now) > 0 {
+            return Admission::Now;
+        }
+        self.pop();
+        self.dispatcher.keys.throttle(key, offset);
+        // The next round looks at the key's throttled jobs, and at those behind this one if time runs out here.
+        self.wake_at = Some(self.now);
+        self.scan_budget.try_scan(true, Instant::now);
+        Admission::Skipped
+    }
+
+    fn take_first(&mut self) {
+        let Some(job) = self.pop() else { return };
+        self.allowed_count -= 1;
+        self.free_count -= usize::from(job.attempt == 1);
+        let dispatcher = &mut *self.dispatcher;
+        dispatcher.last_due = self.limits.queue.next_due(dispatcher.last_due, self.now);
+        if self.limits.key.is_set() {
+            dispatcher.keys.record_lease(&self.limits.key, self.current_key, job.offset, self.now);
+        }
+    }
+
+    fn skip_first(&mut self) {
+        self.pop();
+    }
+}
+
+/// The earlier of two times that may be unset.
+pub(super) fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
+    one.into_iter().chain(other).min()
+}

@@ -1,0 +1,123 @@
+//! Says why a job is not running. Only the leader knows the workers, timers and limits that this takes.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use arqon_proto::wire::{JobWait, WaitReason};
+use tokio::time::Instant;
+
+use super::{
+    dispatch::Dispatcher,
+    limits::Limits,
+    requests::{Labels, WorkRequest},
+    timers::GroupTimers,
+};
+use crate::{
+    partition::Replica,
+    state::{PartitionState, Queue},
+};
+
+/// How long a worker may take to ask again after an empty answer.
+const REPOLL_TIME: Duration = Duration::from_secs(2);
+/// Beyond this many workers, those that are no longer asking are forgotten.
+const WORKER_COUNT_MAX: usize = 16_384;
+
+/// A job to explain.
+pub(crate) struct WaitingJob {
+    pub(super) offset: u64,
+    pub(super) needs: String,
+    /// The hash of its key.
+    pub(super) key: Option<u64>,
+}
+
+/// The workers that have asked this leader for live jobs, by group and name.
+#[derive(Default)]
+pub(super) struct KnownWorkers {
+    by_group: BTreeMap<String, BTreeMap<String, KnownWorker>>,
+    count: usize,
+}
+
+struct KnownWorker {
+    labels: Labels,
+    /// It counts as gone after this time, unless it has a lease.
+    asks_until: Instant,
+}
+
+impl KnownWorkers {
+    pub(super) fn record(&mut self, group: &str, request: &WorkRequest) {
+        let worker = KnownWorker { labels: request.labels.clone(), asks_until: request.deadline + REPOLL_TIME };
+        let name = &request.owner.worker;
+        if let Some(known) = self.by_group.get_mut(group).and_then(|workers| workers.get_mut(name)) {
+            return *known = worker;
+        }
+        if self.count >= 2 * WORKER_COUNT_MAX {
+            self.by_group.values_mut().for_each(|workers| workers.retain(|_, known| known.asks_until > request.since));
+            self.by_group.retain(|_, workers| !workers.is_empty());
+            self.count = self.by_group.values().map(BTreeMap::len).sum();
+            if self.count > WORKER_COUNT_MAX {
+                *self = Self::default();
+            }
+        }
+        self.by_group.entry(group.to_owned()).or_default().insert(name.clone(), worker);
+        self.count += 1;
+    }
+
+    /// The groups with a worker that is asking for jobs.
+    pub(super) fn groups(&self, now: Instant) -> impl Iterator<Item = &str> {
+        let is_asking = move |workers: &BTreeMap<_, KnownWorker>| workers.values().any(|known| known.asks_until > now);
+        self.by_group.iter().filter(move |(_, workers)| is_asking(workers)).map(|(group, _)| &**group)
+    }
+
+    /// The labels of a group's workers. `None` stands for one that has been busy since before this term.
+    fn labels<'a>(&'a self, group: &str, queue: Option<&Queue>, now: Instant) -> Vec<Option<&'a Labels>> {
+        let workers = self.by_group.get(group);
+        let asking = workers.into_iter().flat_map(BTreeMap::values).filter(|known| known.asks_until > now).map(Some);
+        let leases = queue.into_iter().flat_map(|queue| queue.leases().iter());
+        let busy = leases.map(|(.., lease)| workers?.get(&lease.owner.worker));
+        asking.chain(busy).map(|known| Some(&known?.labels)).collect()
+    }
+}
+
+/// What the leader knows about one group.
+pub(super) struct GroupFacts<'a> {
+    pub name: &'a str,
+    pub workers: &'a KnownWorkers,
+    pub timers: Option<&'a GroupTimers>,
+    pub dispatcher: Option<&'a Dispatcher>,
+    /// Whether the tenant's quota kept a job from a worker in the last entry.
+    pub lacks_slots: bool,
+}
+
+/// Why a group is not running a job that it has yet to finish.
+pub(super) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFacts<'_>, job: &WaitingJob) -> JobWait {
+    let (now, limits, queue) = (Instant::now(), Limits::of(replica), state.queue(group.name));
+    let workers = group.workers.labels(group.name, queue, now);
+    let leased_count = queue.map_or(0, |queue| queue.leases().len());
+    let is_key_limited = group.dispatcher.zip(job.key).is_some_and(|(dispatcher, key)| {
+        dispatcher.keys.throttled().contains_key(&key) || dispatcher.keys.allowance(&limits.key, key, now) == 0
+    });
+    let last_due = group.dispatcher.and_then(|dispatcher| dispatcher.last_due);
+    let (reason, message) = if state.jobs().is_paused(group.name) {
+        (WaitReason::Paused, format!("the queue is paused; run `arqon queue resume {}`", replica.topic.name))
+    } else if let Some(due) = group.timers.and_then(|timers| timers.delays.get(job.offset)) {
+        let seconds = due.saturating_duration_since(now).as_secs_f64();
+        (WaitReason::RetryDelay, format!("its next attempt is due in {seconds:.1} s"))
+    } else if queue.is_some_and(|queue| queue.order().is_held(job.offset) && !queue.order().is_free(job.offset)) {
+        (WaitReason::KeyOrder, "an earlier job with the same key has not ended".to_owned())
+    } else if workers.is_empty() {
+        let needs = if job.needs.is_empty() { String::new() } else { format!("; it needs {}", job.needs) };
+        (WaitReason::NoWorkers, format!("no worker is taking jobs from this queue{needs}"))
+    } else if !workers.iter().any(|labels| labels.is_none_or(|labels| labels.meet(&job.needs))) {
+        (WaitReason::NoMatchingWorker, format!("no worker has the labels that it needs: {}", job.needs))
+    } else if is_key_limited {
+        (WaitReason::KeyLimit, "its key is at the queue's concurrency or rate limit per key".to_owned())
+    } else if limits.queue.concurrency.is_some_and(|max| leased_count >= max) {
+        (WaitReason::QueueLimit, format!("the queue is at its concurrency limit, with {leased_count} running here"))
+    } else if limits.queue.allowance(leased_count, last_due, now) == 0 {
+        (WaitReason::QueueLimit, "the queue is at its rate limit".to_owned())
+    } else if group.lacks_slots {
+        (WaitReason::Quota, "the tenant is at its quota of running jobs".to_owned())
+    } else {
+        (WaitReason::WorkersBusy, format!("the workers are busy, with {leased_count} leased in this partition"))
+    };
+    JobWait { reason: reason.into(), message }
+}

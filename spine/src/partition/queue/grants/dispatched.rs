@@ -1,0 +1,78 @@
+//! Grants for a group whose jobs a [`Dispatcher`] chooses.
+
+use arqon_proto::Offset;
+
+use super::{GRANTED_SIZE_MAX, Grants, Served, next_of};
+use crate::partition::queue::{
+    candidates::Target,
+    dispatch::{Dispatcher, Round, RoundInput, earlier},
+    limits::Limits,
+    requests::{Labels, WorkRequest},
+    timers::GroupTimers,
+    waiting::WorkerQueue,
+};
+
+impl Grants<'_> {
+    /// Serves the waiting workers that `accepts` selects, each with the jobs that match its labels.
+    pub(super) fn grant_dispatched(
+        &mut self,
+        (group, target, limits): (&str, Target, Limits),
+        dispatcher: &mut Dispatcher,
+        (worker_queue, accepts): (&mut WorkerQueue, impl Fn(&WorkRequest) -> bool),
+        group_timers: &mut GroupTimers,
+    ) -> Vec<Served> {
+        if limits.key.is_set() {
+            let shared = self.replica.machine.lock();
+            let leases = shared.state.queue(group).into_iter().flat_map(|queue| queue.leases().each());
+            let leased: Vec<u64> = leases.map(|(offset, _)| offset).collect();
+            drop(shared);
+            dispatcher.keys.set_leases(&leased, |offset| self.read(offset).ok()?.key_hash(offset));
+        }
+        let waiting = || worker_queue.values().filter(|waiting| accepts(waiting));
+        let mut workers: Vec<Labels> = waiting().map(|waiting| waiting.labels.clone()).collect();
+        workers.sort_unstable();
+        workers.dedup();
+        let (replica, end) = (self.replica, self.readable.next_offset.0);
+        let input = RoundInput {
+            limits,
+            offsets: target.floor.max(replica.group.log().log_start().0)..end,
+            ready: &group_timers.ready,
+            workers: &workers,
+            wanted_count: waiting().map(|waiting| waiting.job_count_max).sum(),
+        };
+        let mut round = Round::new(replica, group, dispatcher, &input);
+        let (mut out, mut next) = (Vec::new(), 0);
+        // `workers` keeps the label sets for which there may still be a job.
+        while self.size < GRANTED_SIZE_MAX
+            && !workers.is_empty()
+            && let Some(ticket) =
+                next_of(worker_queue, next, |waiting| accepts(waiting) && workers.contains(&waiting.labels))
+            && let Some(waiting) = worker_queue.remove(&ticket)
+        {
+            next = ticket + 1;
+            if !waiting.is_wanted() {
+                out.push((ticket, waiting, Err(replica.not_leader())));
+                continue;
+            }
+            round.set_worker(&waiting.labels);
+            match self.serve((group, target), &mut round, waiting.job_count_max, &waiting, None) {
+                Ok(granted) if granted.leases.is_empty() => {
+                    workers.retain(|labels| *labels != waiting.labels);
+                    worker_queue.insert(ticket, waiting);
+                }
+                Ok(mut granted) => {
+                    granted.any_order = true;
+                    out.push((ticket, waiting, Ok(granted)));
+                }
+                Err(cause) => {
+                    out.push((ticket, waiting, Err(cause)));
+                    break;
+                }
+            }
+        }
+        self.wake_at = earlier(self.wake_at, round.wake_at());
+        // The queue's own cursor does not say where the next jobs are.
+        group_timers.read_ahead = Some(Offset(round.position.unwrap_or(end)));
+        out
+    }
+}

@@ -1,0 +1,88 @@
+//! Reads the progress reports and log output of a job from the partition's control entries.
+
+use std::time::Duration;
+
+use arqon_proto::{Batch, BatchKind, RaftIndex, limits, wire};
+use prost::Message;
+use tokio::time::{Instant, timeout_at};
+
+use super::listing::SCAN_TIME_MAX;
+use crate::{
+    error::{Error, ErrorKind, error},
+    partition::{Replica, log::read_ahead},
+    state::{PartitionState, REPLAY_GROUP},
+};
+
+/// Entries read at a time, in bytes.
+const READ_SIZE: usize = 1 << 20;
+/// A page ends once its reports have this many bytes.
+const PAGE_SIZE_MAX: usize = 256 << 10;
+
+/// Reads one page. See [`wire::ReadJobLog`].
+pub(super) async fn read(replica: &Replica, request: &wire::ReadJobLog) -> Result<wire::JobLog, Error> {
+    let wait_until = Instant::now() + Duration::from_millis(request.wait_ms.min(limits::POLL_WAIT_MS_MAX).into());
+    let replay_group = (!request.replay_id.is_empty()).then(|| format!("{REPLAY_GROUP}{}", request.replay_id));
+    let mut applied = replica.group.readable();
+    let mut page = wire::JobLog { cursor: request.cursor, ..Default::default() };
+    loop {
+        replica.require_leader()?;
+        applied.borrow_and_update();
+        let (entries, has_ended) = {
+            let state = &replica.machine.lock().state;
+            (state.report_zones().entries_of(request.offset), has_ended(state, request.offset, replay_group.as_deref()))
+        };
+        let (first, end) = entries.map_or((0, 0), |entries| (*entries.start(), *entries.end() + 1));
+        page.cursor = page.cursor.max(first);
+        let is_wanted = |report: &wire::JobReport| {
+            let is_live = !report.group.starts_with(REPLAY_GROUP);
+            report.first == request.offset && replay_group.as_ref().map_or(is_live, |group| report.group == *group)
+        };
+        scan(replica, &mut page, end, is_wanted).await?;
+        page.at_end = page.cursor >= end;
+        page.ended = page.at_end && has_ended;
+        let is_news = !page.at_end || page.ended || !page.reports.is_empty();
+        if is_news
+            || Instant::now() >= wait_until
+            || !matches!(timeout_at(wait_until, applied.changed()).await, Ok(Ok(())))
+        {
+            return Ok(page);
+        }
+    }
+}
+
+fn has_ended(state: &PartitionState, job: u64, replay_group: Option<&str>) -> bool {
+    let current = state.jobs().current_offset(job);
+    match replay_group {
+        Some(group) => state.queue(group).is_none_or(|queue| queue.is_settled(current)),
+        None => state.has_ended(job) && state.live_queues().all(|(_, queue)| !queue.is_outstanding(current)),
+    }
+}
+
+/// Adds the wanted reports from the page's cursor up to the entry `end`, until the page is full or time is up.
+async fn scan(
+    replica: &Replica,
+    page: &mut wire::JobLog,
+    end: u64,
+    is_wanted: impl Fn(&wire::JobReport) -> bool,
+) -> Result<(), Error> {
+    let (deadline, mut size) = (Instant::now() + SCAN_TIME_MAX, 0);
+    while page.cursor < end && size < PAGE_SIZE_MAX && Instant::now() < deadline {
+        let reading = read_ahead::read_entries(replica.group.log(), RaftIndex(page.cursor)..RaftIndex(end), READ_SIZE);
+        let entries = reading.await.map_err(|_| replica.not_leader())?.map_err(|cause| replica.read_error(cause))?;
+        page.cursor = entries.last().map_or(end, |last| last.header.index.0 + 1);
+        for entry in entries.iter().filter(|entry| entry.header.kind == BatchKind::Control) {
+            let has_news =
+                |report: &wire::JobReport| !report.log.is_empty() || report.progress.is_some() || report.log_full;
+            for report in reports_in(entry)?.into_iter().filter(|report| is_wanted(report) && has_news(report)) {
+                size += report.encoded_len();
+                page.reports.push(report);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn reports_in(entry: &Batch) -> Result<Vec<wire::JobReport>, Error> {
+    let record = wire::ControlRecord::decode(&entry.records[..]).map_err(|cause| error(ErrorKind::Internal, cause))?;
+    Ok(record.jobs.map(|jobs| jobs.reports).unwrap_or_default())
+}
