@@ -36,4 +36,5 @@ mod samples;
 mod topics;
 mod tour;
 mod traces;
+mod work_features;
 mod worker_shutdown;

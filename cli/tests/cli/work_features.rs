@@ -1,0 +1,1 @@
+//! `arqon work`: labels, progress, logs, batches and large payloads.
