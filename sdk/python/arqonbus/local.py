@@ -1,0 +1,221 @@
+"""A bus on this machine, for scripts, notebooks and tests. Needs Linux and the `arqon` binary.
+
+Example:
+
+    from arqonbus.local import LocalBus
+
+    local = LocalBus()  # runs until close(), or until the interpreter exits
+    bus = local.connect()
+    bus.create_topic("greetings")
+    print(local.run("topic", "list"))
+"""
+
+import atexit
+import json
+import logging
+import os
+import select
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from contextlib import suppress
+from importlib import metadata
+from types import TracebackType
+from typing import Self
+
+from .client import BusClient
+from .connection import close_all
+from .errors import BusError
+
+EXIT_TIMEOUT = 20
+
+# Stops the bus if the interpreter dies. The kernel's parent-death signal would also fire when the thread that started
+# the bus ends, and a pipe would be held open by forked children.
+_WATCHDOG = """
+import select, signal
+owner, bus = 0, 1
+if bus not in select.select([owner, bus], [], [])[0]:
+    signal.pidfd_send_signal(bus, signal.SIGTERM)
+"""
+
+
+def find_program() -> str:
+    """Returns the absolute path of the `arqon` binary.
+
+    Uses ARQON_PROGRAM if it is set, then the `arqonbus-bin` package of this interpreter, then the PATH. Raises
+    `FileNotFoundError` with instructions if there is none.
+    """
+    if chosen := os.environ.get("ARQON_PROGRAM"):
+        if found := shutil.which(chosen):
+            return os.path.abspath(found)
+        raise FileNotFoundError(f"ARQON_PROGRAM is {chosen!r}, which is not an executable file; correct or unset it")
+    candidates = []
+    with suppress(metadata.PackageNotFoundError):
+        candidates = [str(file.locate()) for file in metadata.files("arqonbus-bin") or [] if file.name == "arqon"]
+    for candidate in [*candidates, "arqon"]:
+        if found := shutil.which(candidate):
+            return os.path.abspath(found)
+    raise FileNotFoundError(
+        f"the arqon binary is not installed: run `{sys.executable} -m pip install ./deploy/wheel` in the ArqonBus "
+        "repository, install an arqonbus_bin-*.whl file, or set ARQON_PROGRAM to the path of the binary"
+    )
+
+
+class LocalBus:
+    """A local single-node bus on free ports. Its data is deleted at shutdown unless you pass a `data` directory.
+
+    It runs until `close`, the end of a `with` block, or the end of this process, even by SIGKILL. Ctrl-C and a
+    notebook's interrupt do not reach it.
+    """
+
+    url: str
+    token: str
+    """An administrator's token."""
+
+    def __init__(self, data: str | os.PathLike[str] | None = None) -> None:
+        self.program = find_program()
+        self._options = [] if data is None else ["--data", os.path.abspath(os.path.expanduser(data))]
+        self._pidfds: list[int] = []
+        self.start()
+
+    def start(self) -> None:
+        """Starts the bus again after `kill` or `close`. With a `data` directory, it keeps its data and ports."""
+        if self in _running:
+            return
+        self._watchdog: subprocess.Popen[bytes] | None = None
+        self._errors = tempfile.TemporaryFile()  # noqa: SIM115 (closed by `_release`)
+        self._process = subprocess.Popen(
+            [self.program, "up", "--nodes", "1", "--json", *self._options],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=self._errors,
+            start_new_session=True,
+        )
+        _running.add(self)
+        assert self._process.stdout is not None
+        try:
+            with self._process.stdout as output:
+                self._watchdog = _watch(self._process.pid)
+                line = output.readline()
+            if not line:
+                code = self._process.wait(EXIT_TIMEOUT)
+                raise RuntimeError(f"{self.program} up failed to start: exit code {code}: {self._release()}")
+            info = json.loads(line)
+            self.url, self.token = info["server"], info["token"]
+            self._pidfds = [os.pidfd_open(process) for process in info["pids"]]
+        except BaseException:
+            self.close()
+            raise
+
+    def connect(self, *, timeout: float = 30.0) -> BusClient:
+        return BusClient.connect(self.url, token=self.token, timeout=timeout)
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """This process's environment with the bus's address and token, for the `env` of a worker's subprocess."""
+        other_bus = {"ARQON_CA", "ARQON_CONTROL", "ARQON_TOKEN_FILE"}
+        return {name: value for name, value in os.environ.items() if name not in other_bus} | {
+            "ARQON_SERVER": self.url,
+            "ARQON_TOKEN": self.token,
+            "ARQONBUS_URL": self.url,
+            "ARQONBUS_TOKEN": self.token,
+        }
+
+    def run(self, *arguments: str | os.PathLike[str], input: str = "", timeout: float | None = None) -> str:
+        """Runs an `arqon` subcommand against this bus and returns its standard output: `run("topic", "list")`.
+
+        Raises `BusError` with the command's message if it fails, and `subprocess.TimeoutExpired` after `timeout`
+        seconds. The standard error of a command that succeeds is passed on.
+        """
+        done = subprocess.run(
+            [self.program, *arguments],
+            env=self.environment,
+            input=input,
+            capture_output=True,
+            encoding="utf-8",
+            errors="replace",
+            timeout=timeout,
+            check=False,
+        )
+        if done.returncode != 0:
+            raise BusError(done.stderr.strip() or f"arqon exited with code {done.returncode}", "COMMAND_FAILED")
+        sys.stderr.write(done.stderr)
+        return done.stdout
+
+    def kill(self) -> None:
+        """Kills all processes of the bus immediately, to simulate a machine failure."""
+        if self not in _running:
+            return
+        self._process.kill()
+        self._process.wait()
+        for pidfd in self._pidfds:
+            with suppress(ProcessLookupError):
+                signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+            # The pidfd becomes readable once the process has exited and its ports are free.
+            exited = select.poll()
+            exited.register(pidfd, select.POLLIN)
+            exited.poll()
+        self._release()
+
+    def close(self) -> None:
+        """Stops the bus, if it is running, and waits for that."""
+        if self not in _running:
+            return
+        self._process.terminate()
+        self._process.wait(EXIT_TIMEOUT)
+        if errors := self._release():
+            logging.getLogger("arqonbus").warning("the local bus reported: %s", errors)
+
+    def _release(self) -> str:
+        """Cleans up after the bus has exited. Returns the end of its standard error."""
+        _running.discard(self)
+        while self._pidfds:
+            os.close(self._pidfds.pop())
+        if self._watchdog is not None:
+            self._watchdog.kill()
+            self._watchdog.wait()
+        with self._errors as errors:
+            errors.seek(max(0, errors.seek(0, os.SEEK_END) - 4096))
+            return errors.read().decode(errors="replace").strip()
+
+    def __repr__(self) -> str:
+        return f"<LocalBus {self.url}>"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+        self.close()
+
+
+def _watch(bus: int) -> subprocess.Popen[bytes]:
+    pidfds = [os.pidfd_open(os.getpid()), os.pidfd_open(bus)]
+    try:
+        # As standard input and output, the descriptors are small enough for `select`.
+        return subprocess.Popen(
+            [sys.executable, "-I", "-S", "-c", _WATCHDOG],
+            stdin=pidfds[0],
+            stdout=pidfds[1],
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        )
+    finally:
+        for pidfd in pidfds:
+            os.close(pidfd)
+
+
+_running: set[LocalBus] = set()
+"""The buses that this process started. A forked child must not stop them."""
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_running.clear)
+
+
+@atexit.register
+def _stop_all() -> None:
+    if _running:
+        # Clients first, so that their buffered events are written.
+        close_all()
+    for local in list(_running):
+        local.close()
