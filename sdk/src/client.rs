@@ -2,8 +2,12 @@
 
 #[cfg(feature = "artifacts")]
 mod artifacts;
+mod jobs;
+pub(crate) mod joins;
 mod queues;
+pub(crate) mod retries;
 mod rigs;
+pub(crate) mod schedules;
 pub(crate) mod shared;
 mod streams;
 mod topics;
@@ -24,6 +28,7 @@ use crate::{
     credentials::Credentials,
     error::{Error, invalid_name},
     jobs::handle::JobHandle,
+    large_payload,
     options::Options,
     producer::{Producer, ProducerOptions, delivery::Receipt, lane::Submitted},
     session::Session,
@@ -96,7 +101,7 @@ impl Client {
     }
 
     fn with_router(router: Router) -> Self {
-        Self { session: Session::new(router) }
+        Self { session: Session::new(router, |router, event| Box::pin(large_payload::resolve(router, event))) }
     }
 
     /// Switches to a new token, including on open connections. In-flight requests are not interrupted.
@@ -128,7 +133,8 @@ impl Client {
     /// # Errors
     /// [`Error::Invalid`] for wrong options, or as [`Client::describe_topic`].
     pub async fn producer(&self, topic: &str, options: ProducerOptions) -> Result<Producer, Error> {
-        self.session.producer(topic, options, false).await
+        let (producer, session) = (self.session.producer(topic, options, false).await?, self.session.clone());
+        Ok(producer.with_store(Arc::new(move |topic, job| Box::pin(large_payload::store(session.clone(), topic, job)))))
     }
 
     /// A consumer that reads `topic` on its own, without a group.

@@ -1,7 +1,11 @@
-//! Jobs as their submitter sees them: options, status, results and dead letters.
+//! Jobs as their submitter sees them: options, listings, status, logs, results and dead letters.
 
 pub(crate) mod dead_letters;
+pub(crate) mod format;
 pub(crate) mod handle;
+pub(crate) mod joined;
+pub(crate) mod listing;
+pub(crate) mod log;
 pub(crate) mod options;
 mod outcome;
 pub(crate) mod results;

@@ -2,11 +2,13 @@
 //!
 //! ```text
 //!   client                        the public entry point; no other module imports it
-//!   worker  artifacts  streams    leases and runs jobs; large blobs; chunked streams
-//!   session                       the state that one client shares with those three
+//!   worker  streams               leases and runs jobs; chunked streams
+//!   large_payload                 payloads that travel as artifacts
+//!   artifacts                     large blobs
+//!   session                       the state that one client shares with the modules above
 //!   interlock                     emergency stops
 //!   producer                      batching, sequence numbers and in-order retries
-//!   jobs                          job options, status, results and dead letters
+//!   jobs                          job options, listings, status, logs, results and dead letters
 //!   consumer                      plain and group consumers, and their positions
 //!   transport                     routing, retries, connections, TCP and WebSocket
 //!   event  error  options  credentials  topic  limits  output_file
@@ -44,6 +46,7 @@ mod error;
 mod event;
 mod interlock;
 mod jobs;
+mod large_payload;
 mod limits;
 mod options;
 mod output_file;
@@ -55,10 +58,15 @@ mod transport;
 mod worker;
 
 pub use arqon_proto::provenance::{CALIBRATION_HEADER, COMMIT_HEADER, INSTRUMENT_HEADER};
-pub use arqon_proto::{Compression, EventType, Outcome, partition_of, wire, wire::Durability, wire::frame};
+pub use arqon_proto::{Compression, EventType, JoinedJobs, Outcome, partition_of, wire, wire::Durability, wire::frame};
 #[cfg(feature = "artifacts")]
 pub use artifacts::{Artifact, ArtifactReader, ArtifactWriter};
-pub use client::Client;
+pub use client::{
+    Client,
+    joins::{FollowUp, Join, JoinWriter},
+    retries::FailedJobs,
+    schedules::Schedule,
+};
 #[doc(hidden)]
 pub use client::shared::SharedConnections;
 /// Alias of [`From`] that does not shadow the standard `From` trait when imported.
@@ -77,6 +85,9 @@ pub use event::{Event, NewEvent};
 pub use jobs::{
     dead_letters::DeadLetters,
     handle::{JobHandle, JobOutcome},
+    joined::{JoinedOutcome, JoinedOutcomes},
+    listing::{JobFilter, JobPage},
+    log::JobLog,
 };
 pub use options::Options;
 #[doc(hidden)]

@@ -31,12 +31,13 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{Compression, FORMAT_JOBS, RecordParts, TopicClass, wire};
+use arqon_proto::{Compression, FORMAT_JOBS, RecordParts, TopicClass, limits::PAYLOAD_SIZE_MAX, wire};
+use futures_util::future::BoxFuture;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::timeout,
 };
-use wire::{Durability, ErrorCode};
+use wire::Durability;
 
 use self::{
     accumulator::{Added, Shared},
@@ -47,7 +48,7 @@ use self::{
 use crate::{
     error::Error,
     event::NewEvent,
-    jobs::{handle::JobHandle, options::partition_key, results::Results},
+    jobs::{format::check_format, handle::JobHandle, options::partition_key, results::Results},
     limits,
     transport::router::Router,
 };
@@ -172,7 +173,12 @@ impl From<SendError> for Error {
 #[derive(Clone)]
 pub struct Producer {
     inner: Arc<Inner>,
+    store: Option<StorePayload>,
 }
+
+/// Moves the payload of a job for a topic to an artifact. The client supplies it, because artifacts use producers.
+pub(crate) type StorePayload =
+    Arc<dyn Fn(Arc<str>, NewEvent) -> BoxFuture<'static, Result<NewEvent, Error>> + Send + Sync>;
 
 struct Inner {
     router: Arc<Router>,
@@ -218,7 +224,11 @@ impl Producer {
         }
         let holds_jobs = description.class == TopicClass::Jobs.name();
         let jobs_format = holds_jobs.then(|| AtomicU32::new(description.format));
-        Ok(Self { inner: Arc::new(Inner { router, results, layouts, jobs_format }) })
+        Ok(Self { inner: Arc::new(Inner { router, results, layouts, jobs_format }), store: None })
+    }
+
+    pub(crate) fn with_store(self, store: StorePayload) -> Self {
+        Self { store: self.takes_jobs().then_some(store), ..self }
     }
 
     fn shared(&self) -> &Arc<Shared> {
@@ -239,6 +249,8 @@ impl Producer {
 
     /// Queues an event, waiting only for buffer space. Await the [`Delivery`] to get the receipt.
     ///
+    /// On a queue with `large_payloads`, a payload above 1 MiB is first uploaded as an artifact.
+    ///
     /// The event is sent in the background and is lost if `main` returns first. Await the delivery, or call
     /// [`Producer::flush`] or [`Producer::close`] before exiting.
     ///
@@ -246,7 +258,11 @@ impl Producer {
     /// [`SendError`], containing the event, if it exceeds a limit or the producer is closed. A job with options such as
     /// [`NewEvent::delay`] is rejected with `UPGRADE_UNFINISHED` while a server might still ignore them.
     pub async fn send(&self, event: NewEvent) -> Result<Delivery, SendError> {
-        match self.queue(&event).await {
+        let queued = match event.payload.len() > PAYLOAD_SIZE_MAX {
+            true => Box::pin(async { self.queue(&self.with_payload_stored(event.clone()).await?).await }).await,
+            false => self.queue(&event).await,
+        };
+        match queued {
             Ok(delivery) => Ok(delivery),
             Err(error) => Err(SendError { error, event: Box::new(event) }),
         }
@@ -257,23 +273,33 @@ impl Producer {
     async fn check_job_options(&self, event: &NewEvent) -> Result<(), Error> {
         let Some(known) = &self.inner.jobs_format else { return Ok(()) };
         event.check_job_options()?;
-        if known.load(Ordering::Relaxed) >= FORMAT_JOBS {
+        let needed = event.job_options_format();
+        if known.load(Ordering::Relaxed) >= needed {
             return Ok(());
         }
         let format = self.inner.layouts.format().await?;
         known.store(format, Ordering::Relaxed);
-        if format >= FORMAT_JOBS {
-            return Ok(());
+        let options =
+            if needed == FORMAT_JOBS { "delay, expiry, priority, id, order" } else { "needs, fairness key, join" };
+        check_format(&format!("job options ({options}) need"), needed, format)
+    }
+
+    /// Moves a job's payload to an artifact if it exceeds the limit.
+    ///
+    /// # Errors
+    /// The queue has not opted in to large payloads, or the upload failed.
+    pub(crate) async fn with_payload_stored(&self, job: NewEvent) -> Result<NewEvent, Error> {
+        let (topic, size) = (&self.shared().topic, job.payload.len());
+        let Some(store) = self.store.as_ref().filter(|_| size > PAYLOAD_SIZE_MAX) else { return Ok(job) };
+        if !self.inner.router.describe_fresh(topic).await?.queue.as_ref().is_some_and(|queue| queue.large_payloads) {
+            let reason = format!(
+                "has {size} bytes, the limit is {PAYLOAD_SIZE_MAX}; store large data as an artifact (arqon artifact put), \
+                 or run `arqon queue set {topic} --large-payloads`"
+            );
+            return Err(Error::invalid("payload", reason));
         }
-        let reported =
-            if format == 0 { "does not report its format".to_owned() } else { format!("has format {format}") };
-        Err(Error::server(
-            ErrorCode::UpgradeUnfinished,
-            format!(
-                "job options (delay, expiry, priority, id, order) need cluster format {FORMAT_JOBS}, but this cluster {reported}: \
-                 upgrade all nodes, then run `arqon cluster finish-upgrade`"
-            ),
-        ))
+        job.check_job_options()?;
+        store(topic.clone(), job).await
     }
 
     async fn queue(&self, event: &NewEvent) -> Result<Delivery, Error> {

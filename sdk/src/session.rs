@@ -2,13 +2,17 @@
 
 use std::sync::Arc;
 
-use arqon_proto::wire;
+use arqon_proto::{JoinedJobs, wire};
 use bytes::Bytes;
 
 use crate::{
     error::{Error, invalid_name},
     interlock::Interlocks,
-    jobs::{handle::JobHandle, results::Results},
+    jobs::{
+        handle::JobHandle,
+        joined::JoinedOutcomes,
+        results::{ResolvePayload, Results},
+    },
     producer::{
         Producer, ProducerOptions,
         lane::{Lanes, Submitted},
@@ -26,8 +30,9 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn new(router: Router) -> Self {
-        Self { router: Arc::new(router), interlocks: Arc::default(), lanes: Arc::default(), results: Arc::default() }
+    pub(crate) fn new(router: Router, resolve_payload: ResolvePayload) -> Self {
+        let results = Arc::new(Results::new(resolve_payload));
+        Self { router: Arc::new(router), interlocks: Arc::default(), lanes: Arc::default(), results }
     }
 
     /// Opens a producer. With `stops_on_failure`, nothing is written after the first failed event.
@@ -50,6 +55,10 @@ impl Session {
     /// Like [`Self::submit`], on behalf of a gateway's client.
     pub(crate) async fn relay(&self, produce: wire::Produce, batch: Bytes) -> Result<Submitted, Error> {
         self.lanes.submit(&self.router, produce, batch, true).await
+    }
+
+    pub(crate) fn joined_outcomes(&self, joined: JoinedJobs) -> JoinedOutcomes {
+        JoinedOutcomes::new(self.router.clone(), self.results.clone(), joined)
     }
 
     /// A handle to a published job. `time_ms` is its append time, or 0 if unknown.

@@ -1,4 +1,4 @@
-//! Queue administration: pause, resume and dead letters.
+//! Queue administration: settings, pause, resume and dead letters.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,51 @@ use super::Client;
 use crate::{
     error::{Error, invalid_name},
     event::Event,
-    jobs::dead_letters::DeadLetters,
+    jobs::{dead_letters::DeadLetters, format::require_format_10},
     transport::router::Target,
 };
 
 impl Client {
+    /// Returns the limits and other settings of a queue.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if it is not a jobs topic, `UPGRADE_UNFINISHED`, or as [`Client::describe_topic`].
+    pub async fn queue_settings(&self, topic: &str) -> Result<wire::QueueSettings, Error> {
+        Ok(require_format_10(self.router(), topic, "a queue setting")
+            .await?
+            .queue
+            .as_deref()
+            .copied()
+            .unwrap_or_default())
+    }
+
+    /// Changes the settings that are present in `change`, and returns all settings. A concurrency of 0, or a rate with a
+    /// count of 0, removes that limit. Requires the `admin` permission on the topic.
+    ///
+    /// ```no_run
+    /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
+    /// use arqon_sdk::wire::{QueueSettingsChange, Rate};
+    /// let rate = Some(Rate { count: 10, period_ms: 1_000 });
+    /// client.configure_queue("demo.jobs", QueueSettingsChange { rate, ..Default::default() }).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// `VALIDATION_ERROR` naming the field, `AUTHORIZATION_DENIED` (also through a Shield), or as
+    /// [`Client::queue_settings`].
+    pub async fn configure_queue(
+        &self,
+        topic: &str,
+        change: wire::QueueSettingsChange,
+    ) -> Result<wire::QueueSettings, Error> {
+        require_format_10(self.router(), topic, "a queue setting").await?;
+        let request = wire::ConfigureQueue { topic: topic.into(), change: Some(change) };
+        match self.admin_request(topic, Body::ConfigureQueue(request)).await? {
+            Body::TopicDescription(described) => Ok(described.queue.as_deref().copied().unwrap_or_default()),
+            _ => Err(Error::unexpected(topic)),
+        }
+    }
+
     /// Pauses delivery of `topic` to `group`, or with `None` to all current and future groups. Workers may finish the
     /// jobs they hold, and new jobs are still accepted. Requires the `admin` permission on the topic.
     ///
@@ -98,8 +138,17 @@ impl Client {
             }
             by_partition.entry(dead_letter.partition).or_default().push(dead_letter.offset);
         }
+        self.handle_dead_letters_at(topic, &by_partition, retry).await
+    }
+
+    pub(super) async fn handle_dead_letters_at(
+        &self,
+        topic: &str,
+        by_partition: &BTreeMap<u32, Vec<u64>>,
+        retry: bool,
+    ) -> Result<u64, Error> {
         let mut count = 0;
-        for (partition, offsets) in by_partition {
+        for (&partition, offsets) in by_partition {
             for offsets in offsets.chunks(arqon_proto::limits::DEAD_LETTER_COUNT_MAX).map(<[u64]>::to_vec) {
                 let request = wire::HandleDeadLettersRequest { topic: topic.into(), partition, offsets, retry };
                 match self.admin_request(topic, Body::HandleDeadLetters(request)).await? {

@@ -1,14 +1,23 @@
 //! The submitter's handle to a job: inspect it, await its result or cancel it.
 
-use std::{fmt, future::Future, ops::ControlFlow, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    future::Future,
+    ops::ControlFlow,
+    sync::Arc,
+    time::Duration,
+};
 
-use arqon_proto::wire;
+use arqon_proto::{LARGE_PAYLOAD_HEADER, wire};
 use tokio::{sync::OnceCell, time::sleep};
 use wire::{ErrorCode, JobDescription, JobState, frame::Body};
 
 use super::{
+    format::require_format_10,
+    log::JobLog,
     results::{Results, ResultsPartition, Wait},
-    waiters::{detached, is_result_of},
+    waiters::{detached, is_result_of, job_of},
 };
 use crate::{
     error::Error,
@@ -62,6 +71,16 @@ struct Search {
     offset: u64,
     /// The result is not before this offset.
     start: u64,
+}
+
+/// What a scan of a results partition has found.
+#[derive(Default)]
+pub(super) struct Scan {
+    /// The first result of each job, by the job's original offset.
+    pub(super) results: BTreeMap<u64, Box<Event>>,
+    /// The offset at which the scan stopped.
+    pub(super) next: u64,
+    pub(super) log_start: u64,
 }
 
 /// How a job ended.
@@ -118,7 +137,8 @@ impl JobHandle {
         self.location()
     }
 
-    /// Returns the job's status: whether and why it is waiting, which worker has it, and why attempts failed.
+    /// Returns the job's status: what it needs, why it is waiting, which worker has it, its latest progress, and why
+    /// attempts failed.
     ///
     /// # Errors
     /// `OFFSET_OUT_OF_RANGE` if nothing was published at this offset, `TOPIC_RECREATED`, missing permission or timeout.
@@ -127,6 +147,16 @@ impl JobHandle {
         let (topic, partition, offset) = (self.topic.to_string(), self.partition, self.offset);
         let request = wire::DescribeJob { topic, partition, offset, topic_id, recoveries, ..Default::default() };
         self.request_job(Body::DescribeJob(request), "describe").await
+    }
+
+    /// Reads the log output and progress reports of the job's attempts. With `follow`, waits for more until the job ends.
+    ///
+    /// # Errors
+    /// Same as [`JobHandle::describe`], and `UPGRADE_UNFINISHED`.
+    pub async fn log(&self, follow: bool) -> Result<JobLog, Error> {
+        require_format_10(&self.router, &self.topic, "reading a job's log").await?;
+        let offset = self.describe().await?.offset;
+        Ok(JobLog::new(self.router.clone(), self.topic.to_string(), self.partition, offset, follow))
     }
 
     /// Cancels the job. It is not delivered again, any lease is revoked, and its result is an error that starts with
@@ -145,12 +175,23 @@ impl JobHandle {
     /// Waits for the job to finish, without a timeout and across reconnects and leader changes. If several groups
     /// process the topic, returns the first result.
     ///
-    /// All waiters of one client share one reader per partition.
+    /// A large result that was sent as an artifact is downloaded. All waiters of one client share one reader per
+    /// partition.
     ///
     /// # Errors
     /// Only permanent errors: `TOPIC_RECREATED`, no permission to read the results, or `OFFSET_OUT_OF_RANGE` if nothing
     /// was published at this offset.
     pub async fn result(&self) -> Result<JobOutcome, Error> {
+        match self.stored_outcome().await? {
+            JobOutcome::Result(result) if result.headers.contains_key(LARGE_PAYLOAD_HEADER) => {
+                let resolved = Box::pin(self.with_retries(|| self.results.resolve(&self.router, &result))).await?;
+                Ok(resolved.map_or(JobOutcome::Gone, JobOutcome::Result))
+            }
+            outcome => Ok(outcome),
+        }
+    }
+
+    async fn stored_outcome(&self) -> Result<JobOutcome, Error> {
         // A client may hold a million of these futures, so each step that needs much memory is boxed.
         let (mut wait, search) = match Box::pin(self.begin_wait()).await? {
             ControlFlow::Continue(waiting) => waiting,
@@ -202,40 +243,42 @@ impl JobHandle {
     /// The outcome of a job that is known to be finished. Its result, if any, is stored after `searched_to`.
     async fn ended(&self, search: &Search, searched_to: u64) -> Result<JobOutcome, Error> {
         let Search { ref source, offset, start } = *search;
-        Ok(match self.with_retries(|| self.find(source, offset, searched_to)).await? {
-            (Some(result), _) => JobOutcome::Result(detached(result)),
-            // If the log now starts at or after `start`, retention may have deleted the result.
-            (None, log_start) if log_start == 0 || start > log_start => JobOutcome::Settled,
-            _ => JobOutcome::Gone,
-        })
+        let mut scan = self.with_retries(|| self.find(source, [offset].into(), searched_to)).await?;
+        Ok(scan.results.remove(&offset).map_or(without_result(start, scan.log_start), JobOutcome::Result))
     }
 
-    /// Scans the results from `from` to the current end. Returns the job's result, if found, and the log start offset.
-    async fn find(&self, source: &ResultsPartition, offset: u64, from: u64) -> Result<(Option<Event>, u64), Error> {
-        let (jobs, mut next, mut end) = (self.described().await?, from, None);
-        loop {
+    /// Scans the results from `from` to the current end for those of the `wanted` jobs of this job's partition.
+    pub(super) async fn find(
+        &self,
+        source: &ResultsPartition,
+        mut wanted: BTreeSet<u64>,
+        from: u64,
+    ) -> Result<Scan, Error> {
+        let (jobs, mut scan, mut end) = (self.described().await?, Scan { next: from, ..Default::default() }, None);
+        while !wanted.is_empty() {
             // The first fetch is linearizable, so it covers every write that was acknowledged before it.
-            let scanned_to = source.fetch(&self.router, next, vec![offset], Duration::ZERO, end.is_none()).await;
-            let found = match scanned_to {
+            let (next, listed) = (scan.next, wanted.iter().copied().collect());
+            let found = match source.fetch(&self.router, next, listed, Duration::ZERO, end.is_none()).await {
                 Err(Error::Server { code: ErrorCode::OffsetOutOfRange, details, .. }) if details.log_start > next => {
-                    next = details.log_start;
+                    scan.next = details.log_start;
                     continue;
                 }
-                scanned_to => scanned_to?,
+                found => found?,
             };
-            if let Some(result) = found.results.into_iter().find(|result| is_result_of(result, jobs, offset)) {
-                return Ok((Some(result), found.log_start));
+            for result in found.results {
+                let job = job_of(&result).filter(|job| is_result_of(&result, jobs, *job) && wanted.remove(job));
+                scan.results.extend(job.map(|job| (job, detached(result))));
             }
-            let end = *end.get_or_insert(found.end);
-            if found.next >= end || found.next <= next {
-                return Ok((None, found.log_start));
+            (scan.next, scan.log_start) = (found.next, found.log_start);
+            if found.next >= *end.get_or_insert(found.end) || found.next <= next {
+                break;
             }
-            next = found.next;
         }
+        Ok(scan)
     }
 
     /// The offset at which the search for the result starts: shortly before the job was written, if that time is known.
-    async fn start(&self, source: &ResultsPartition, offset: u64) -> Result<u64, Error> {
+    pub(super) async fn start(&self, source: &ResultsPartition, offset: u64) -> Result<u64, Error> {
         let written_ms = match self.time_ms {
             0 => Box::pin(self.written_ms(offset)).await,
             written_ms => written_ms,
@@ -268,7 +311,7 @@ impl JobHandle {
     }
 
     /// Where the result will be stored; `None` if the topic has no results topic.
-    async fn results_partition(&self) -> Result<Option<ResultsPartition>, Error> {
+    pub(super) async fn results_partition(&self) -> Result<Option<ResultsPartition>, Error> {
         let name = &self.described().await?.results_topic;
         if name.is_empty() {
             return Ok(None);
@@ -307,6 +350,12 @@ impl JobHandle {
             }
         }
     }
+}
+
+/// The outcome of a finished job whose result would be at or after `start`, but was not found.
+pub(super) fn without_result(start: u64, log_start: u64) -> JobOutcome {
+    // If the log now starts at or after `start`, retention may have deleted the result.
+    if log_start == 0 || start > log_start { JobOutcome::Settled } else { JobOutcome::Gone }
 }
 
 fn has_ended(known: &JobDescription) -> bool {

@@ -1,10 +1,10 @@
-//! Job options: the [`NewEvent`] methods that set scheduling, expiry, priority, id and ordering headers.
+//! Job options: the [`NewEvent`] methods that set scheduling, expiry, priority, id, ordering and routing headers.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arqon_proto::{
-    DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER, PRIORITY_HEADER, TTL_HEADER,
-    is_job_header, job_stamp_of,
+    AFTER_HEADER, DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FAIRNESS_KEY_HEADER, FORMAT_JOBS, FORMAT_SCHEDULES,
+    IN_ORDER_HEADER, JOB_ID_HEADER, NEEDS_HEADER, PRIORITY_HEADER, TTL_HEADER, is_job_header, job_stamp_of,
 };
 
 use crate::{error::Error, event::NewEvent};
@@ -66,6 +66,33 @@ impl NewEvent {
     #[must_use]
     pub fn in_order(self) -> Self {
         self.set_job_option(IN_ORDER_HEADER, "key")
+    }
+
+    /// Delivers the job only to a worker that has all these labels, such as `gpu` or `model=llama-3`. An operator's
+    /// hardware profile and capabilities are among its labels. At most 8; requires cluster format 10.
+    #[must_use]
+    pub fn needs(mut self, labels: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+        let labels: Vec<String> = labels.into_iter().map(|label| label.as_ref().to_owned()).collect();
+        self.headers.retain(|(name, _)| name != NEEDS_HEADER);
+        match labels.last().map(String::as_str) {
+            None => self,
+            // Without the terminator, an empty last label would be dropped instead of rejected.
+            Some("") => self.header(NEEDS_HEADER, labels.join(",") + ","),
+            Some(_) => self.header(NEEDS_HEADER, labels.join(",")),
+        }
+    }
+
+    /// Jobs with different fairness keys take turns within a priority, so that one key's backlog does not delay the
+    /// others. Has no effect with [`NewEvent::in_order`]. Requires cluster format 10.
+    #[must_use]
+    pub fn fairness_key(self, key: impl Into<String>) -> Self {
+        self.set_job_option(FAIRNESS_KEY_HEADER, key.into())
+    }
+
+    /// The cluster format that the job's options need.
+    pub(crate) fn job_options_format(&self) -> u32 {
+        let is_newer = |name: &str| [NEEDS_HEADER, FAIRNESS_KEY_HEADER, AFTER_HEADER].contains(&name);
+        if self.headers.iter().any(|(name, _)| is_newer(name)) { FORMAT_SCHEDULES } else { FORMAT_JOBS }
     }
 
     fn set_job_option(mut self, header: &str, value: impl ToString) -> Self {
@@ -147,6 +174,9 @@ mod tests {
             (job().due(SystemTime::now() + Duration::from_secs(400 * 86_400)), "arqonbus-due-ms is more than a year"),
             (job().priority(10), "arqonbus-priority is \"10\"; expected a number from -9 to 9"),
             (job().job_id(""), "arqonbus-job-id has 0 bytes"),
+            (job().needs(["gpu", ""]), "arqonbus-needs has the label \"\""),
+            (job().needs(["two words"]), "arqonbus-needs has the label \"two words\""),
+            (job().fairness_key(""), "arqonbus-fairness-key is empty"),
             (job().in_order(), "arqonbus-in-order requests ordering by key, but the job has no key"),
         ] {
             let error = invalid.check_job_options().unwrap_err().to_string();

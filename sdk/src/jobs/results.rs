@@ -17,6 +17,7 @@ use std::{
 
 use arqon_proto::{DecodeError, wire};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::{
     sync::{AcquireError, Notify, Semaphore, SemaphorePermit, oneshot},
     time::{Instant, sleep},
@@ -66,13 +67,11 @@ pub(crate) struct Results {
     partitions: Mutex<HashMap<ResultsPartition, Arc<PartitionWaiters>>>,
     /// Permits for job status requests.
     status_permits: Semaphore,
+    resolve_payload: ResolvePayload,
 }
 
-impl Default for Results {
-    fn default() -> Self {
-        Self { partitions: Mutex::default(), status_permits: Semaphore::new(STATUS_REQUEST_COUNT_MAX) }
-    }
-}
+/// Downloads a payload that was sent as an artifact. The client supplies it, because artifacts are built on this module.
+pub(crate) type ResolvePayload = fn(Arc<Router>, Event) -> BoxFuture<'static, Result<Event, Error>>;
 
 /// The awaited jobs of one partition.
 #[derive(Default)]
@@ -165,6 +164,18 @@ impl ResultsPartition {
 }
 
 impl Results {
+    pub(crate) fn new(resolve_payload: ResolvePayload) -> Self {
+        Self { partitions: Mutex::default(), status_permits: Semaphore::new(STATUS_REQUEST_COUNT_MAX), resolve_payload }
+    }
+
+    /// Downloads the payload of a result that was sent as an artifact. `None` if the artifact has been deleted.
+    pub(crate) async fn resolve(&self, router: &Arc<Router>, result: &Event) -> Result<Option<Box<Event>>, Error> {
+        match (self.resolve_payload)(router.clone(), result.clone()).await {
+            Err(error) if error.code() == Some(ErrorCode::TargetNotFound) => Ok(None),
+            resolved => Ok(Some(Box::new(resolved?))),
+        }
+    }
+
     /// Waits for a job's result at or after offset `from`.
     pub(crate) fn wait(
         &self,

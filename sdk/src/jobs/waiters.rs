@@ -51,7 +51,7 @@ pub(super) struct Round {
 }
 
 /// The original offset of a result's job; `None` for the result of a replay.
-fn job_of(result: &Event) -> Option<u64> {
+pub(super) fn job_of(result: &Event) -> Option<u64> {
     let cause = result.cause.as_ref().filter(|cause| cause.replay_id.is_empty())?;
     Some(cause.first_offset.unwrap_or(cause.offset))
 }

@@ -226,6 +226,12 @@ impl Delivery {
         self.event_ref.clone()
     }
 
+    /// After the receipt: whether it comes from the retry of a batch that was already written. Such a receipt does not say
+    /// whether a job was a duplicate.
+    pub(crate) fn lost_its_response(&self) -> bool {
+        matches!(self.event_ref.outcome.known.get(), Some(Known::Resolved(Ok(produced))) if produced.time_ms == 0)
+    }
+
     /// Waits until the batch is resolved or moved.
     pub(crate) async fn settled(mut self) {
         std::future::poll_fn(|context| self.poll_known(context)).await;

@@ -1,0 +1,60 @@
+//! Listing and finding jobs.
+
+use super::Client;
+use crate::{
+    error::Error,
+    event::Event,
+    jobs::{
+        handle::JobHandle,
+        listing::{self, JobFilter, JobPage},
+    },
+    large_payload,
+};
+
+impl Client {
+    /// Lists up to `limit` (1 to 1,000) jobs of `topic`, newest first: by the time they ended if the filter has
+    /// outcomes, and otherwise by the time they were submitted or became due.
+    ///
+    /// A page scans for about one second at most. Pass its cursor to get the next page, until there is no cursor. If a
+    /// partition runs out of time, its later pages may have jobs that are newer than some already returned.
+    ///
+    /// ```no_run
+    /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
+    /// let running = arqon_sdk::JobFilter::default().state("running")?;
+    /// for job in client.list_jobs("demo.jobs", &running, 100, None).await?.jobs {
+    ///     println!("{}/{} runs on {}", job.partition, job.offset, job.worker);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] or `VALIDATION_ERROR` naming the field, `UPGRADE_UNFINISHED`, missing permission, or a timeout.
+    pub async fn list_jobs(
+        &self,
+        topic: &str,
+        filter: &JobFilter,
+        limit: u32,
+        cursor: Option<&str>,
+    ) -> Result<JobPage, Error> {
+        listing::list(self.router(), topic, filter, limit, cursor).await
+    }
+
+    /// Finds the job that was submitted with this id. A recent id is found at once. For an older or unknown id, all
+    /// retained jobs may be scanned.
+    ///
+    /// # Errors
+    /// Same as [`Client::list_jobs`].
+    pub async fn job_by_id(&self, topic: &str, job_id: &str) -> Result<Option<JobHandle>, Error> {
+        let found = listing::find(self.router(), topic, job_id).await?;
+        Ok(found.map(|job| self.session.job(topic.into(), job.partition, job.offset, 0)))
+    }
+
+    /// Downloads the payload of a job or result that was sent as an artifact because of its size. Other events are
+    /// returned unchanged. Only events from a [`crate::Consumer`] or from dead letters need this.
+    ///
+    /// # Errors
+    /// No permission to read the artifacts topic, `TARGET_NOT_FOUND` if the artifact was deleted, or a timeout.
+    pub async fn resolve_payload(&self, event: Event) -> Result<Event, Error> {
+        large_payload::resolve(self.router().clone(), event).await
+    }
+}

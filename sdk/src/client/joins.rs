@@ -1,0 +1,228 @@
+//! Fan-out and join: a set of jobs, and a follow-up job that runs when all of them have ended.
+
+use std::{collections::VecDeque, fmt, time::Duration};
+
+use arqon_proto::{AFTER_TIMEOUT_HEADER, JOB_ID_HEADER, JoinedJobs, limits};
+
+use super::Client;
+use crate::{
+    error::Error,
+    event::{Event, NewEvent},
+    jobs::{format::require_format_10, handle::JobHandle, joined::JoinedOutcomes},
+    producer::{Producer, ProducerOptions, delivery::Delivery},
+};
+
+/// Jobs that are sent but not yet acknowledged. The producer's buffer also limits their size.
+const IN_FLIGHT_COUNT_MAX: usize = 32_768;
+
+/// The job that runs once when all jobs of a set have ended, however they ended.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct FollowUp {
+    /// Its jobs topic, which may be that of the set.
+    pub topic: String,
+    /// The job. It cannot have a delay.
+    pub job: NewEvent,
+    /// Makes the join idempotent: the follow-up gets this job id, and each job without its own gets `ID/index`. Repeating
+    /// an interrupted submit then creates nothing twice. `None` means the job id of `job`, if it has one.
+    pub id: Option<String>,
+    /// Runs the follow-up after this time even if some jobs have not ended. `None` means a year.
+    pub timeout: Option<Duration>,
+}
+
+/// A submitted join.
+#[derive(Clone, Debug)]
+pub struct Join {
+    /// The jobs of the set, in the order in which they were added.
+    pub jobs: Vec<JobHandle>,
+    /// The follow-up job.
+    pub follow_up: JobHandle,
+}
+
+/// Submits a join one job at a time. Created by [`Client::join_writer`]. If it is dropped before
+/// [`JoinWriter::finish`], the added jobs still run, but there is no follow-up.
+pub struct JoinWriter {
+    client: Client,
+    producer: Producer,
+    follow_up: (Producer, NewEvent),
+    id: Option<String>,
+    /// The acknowledged jobs, and their handles.
+    joined: JoinedJobs,
+    jobs: Vec<JobHandle>,
+    in_flight: VecDeque<Delivery>,
+    /// Why a job was not stored. The set is incomplete then, and gets no follow-up.
+    failed: Option<Error>,
+}
+
+impl fmt::Debug for JoinWriter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "JoinWriter({}, {} jobs)", self.joined.topic, self.jobs.len() + self.in_flight.len())
+    }
+}
+
+impl Client {
+    /// Submits up to 200,000 `jobs` to `topic` and then, once all are acknowledged, the follow-up job. Its worker gets
+    /// their outcomes from [`Client::joined_outcomes`]. With no jobs, the follow-up runs at once.
+    ///
+    /// ```no_run
+    /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
+    /// use arqon_sdk::{FollowUp, NewEvent};
+    /// let shards = (0..100).map(|shard| NewEvent::new(format!("shard {shard}")));
+    /// let (topic, job) = ("merge.jobs".to_owned(), NewEvent::new("merge them"));
+    /// let follow_up = FollowUp { topic, job, id: Some("run-7".into()), timeout: None };
+    /// let merged = client.submit_join("embed.jobs", shards, follow_up).await?.follow_up.result().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The errors of [`Client::join_writer`] and [`Producer::submit`]. Some jobs may have been submitted by then; see
+    /// [`FollowUp::id`].
+    pub async fn submit_join(
+        &self,
+        topic: &str,
+        jobs: impl IntoIterator<Item = NewEvent>,
+        follow_up: FollowUp,
+    ) -> Result<Join, Error> {
+        let mut writer = self.join_writer(topic, follow_up).await?;
+        for job in jobs {
+            writer.add(job).await?;
+        }
+        writer.finish().await
+    }
+
+    /// Like [`Client::submit_join`], for jobs that become known one by one.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if a topic is not a jobs topic or the follow-up is invalid, `UPGRADE_UNFINISHED`, or as
+    /// [`Client::describe_topic`].
+    pub async fn join_writer(&self, topic: &str, follow_up: FollowUp) -> Result<JoinWriter, Error> {
+        let FollowUp { topic: follow_up_topic, mut job, id, timeout } = follow_up;
+        let id = id.or_else(|| id_of(&job).map(str::to_owned));
+        if let Some(id) = &id {
+            job = job.job_id(id);
+        }
+        if let Some(timeout) = timeout {
+            job = job.header(AFTER_TIMEOUT_HEADER, timeout.as_millis().to_string());
+        }
+        // A join that named an earlier topic of this name would fire at once.
+        let topic_id = self.describe_topic(topic).await?.topic_id;
+        for topic in [topic, &follow_up_topic] {
+            require_format_10(self.router(), topic, "a join").await?;
+        }
+        let joined = JoinedJobs { topic: topic.to_owned(), topic_id, jobs: Vec::new() };
+        let mut sample = NewEvent { payload: Default::default(), ..job.clone() };
+        sample.headers.extend(joined.to_headers());
+        sample.check_job_options()?;
+        sample.checked(|_| ())?;
+        let follow_up_producer = self.producer(&follow_up_topic, ProducerOptions::default()).await?;
+        let job = follow_up_producer.with_payload_stored(job).await?;
+        Ok(JoinWriter {
+            client: self.clone(),
+            producer: self.producer(topic, ProducerOptions::default()).await?,
+            follow_up: (follow_up_producer, job),
+            id,
+            joined,
+            jobs: Vec::new(),
+            in_flight: VecDeque::new(),
+            failed: None,
+        })
+    }
+
+    /// Reads the outcomes of the jobs that `follow_up` has waited for. Requires a permission on their topic, and
+    /// permission to subscribe to its results.
+    ///
+    /// ```no_run
+    /// # async fn example(client: arqon_sdk::Client, follow_up: arqon_sdk::Event) -> Result<(), arqon_sdk::Error> {
+    /// let mut outcomes = client.joined_outcomes(&follow_up)?;
+    /// while let Some(joined) = outcomes.next().await? {
+    ///     println!("{:?}: {:?}", joined.job, joined.outcome);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the event is not a follow-up job.
+    pub fn joined_outcomes(&self, follow_up: &Event) -> Result<JoinedOutcomes, Error> {
+        let joined = follow_up.joined_jobs()?.ok_or_else(|| Error::invalid("job", "is not the follow-up of a join"))?;
+        Ok(self.session.joined_outcomes(joined))
+    }
+}
+
+impl JoinWriter {
+    /// Sends a job without waiting for its acknowledgement.
+    ///
+    /// # Errors
+    /// This job is invalid or exceeds the limit of 200,000, or an earlier one was not stored. All later calls then fail.
+    pub async fn add(&mut self, job: NewEvent) -> Result<(), Error> {
+        self.failed.clone().map_or(Ok(()), Err)?;
+        self.try_add(job).await.inspect_err(|error| self.failed = Some(error.clone()))
+    }
+
+    async fn try_add(&mut self, mut job: NewEvent) -> Result<(), Error> {
+        let index = self.jobs.len() + self.in_flight.len();
+        if index == limits::JOINED_COUNT_MAX {
+            return Err(Error::invalid("jobs", format!("of one join are limited to {index}")));
+        }
+        if let Some(id) = self.id.as_ref().filter(|_| id_of(&job).is_none()) {
+            job = job.job_id(format!("{id}/{index}"));
+        }
+        if self.in_flight.len() == IN_FLIGHT_COUNT_MAX {
+            self.await_oldest().await?;
+        }
+        self.in_flight.push_back(self.producer.send(job).await?);
+        Ok(())
+    }
+
+    async fn await_oldest(&mut self) -> Result<(), Error> {
+        let Some(delivery) = self.in_flight.front_mut() else { return Ok(()) };
+        let mut receipt = (&mut *delivery).await?;
+        // The offset may be that of a duplicate, which counts as ended while the original job still runs.
+        if delivery.lost_its_response() {
+            receipt.offset = self.client.job(&receipt).describe().await?.offset;
+        }
+        self.in_flight.pop_front();
+        self.joined.jobs.push((receipt.partition, receipt.offset));
+        self.jobs.push(self.client.job(&receipt));
+        Ok(())
+    }
+
+    /// Waits until all jobs are acknowledged, and submits the follow-up.
+    ///
+    /// # Errors
+    /// A job or the follow-up was not stored.
+    pub async fn finish(mut self) -> Result<Join, Error> {
+        self.failed.take().map_or(Ok(()), Err)?;
+        while !self.in_flight.is_empty() {
+            self.await_oldest().await?;
+        }
+        let (producer, mut job) = self.follow_up;
+        job.headers.extend(self.joined.to_headers());
+        Ok(Join { jobs: self.jobs, follow_up: producer.submit(job).await? })
+    }
+}
+
+fn id_of(job: &NewEvent) -> Option<&str> {
+    job.headers.iter().find(|(name, _)| name == JOB_ID_HEADER).map(|(_, id)| id.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Bindings spawn these futures, and the compiler cannot always prove that a stream of borrows is `Send`.
+    #[expect(dead_code, reason = "it only has to compile")]
+    fn futures_are_send(client: Client, event: Event) -> impl Future<Output = Result<(), Error>> + Send {
+        async move {
+            client
+                .submit_join("a.jobs", Vec::new(), FollowUp::default())
+                .await?
+                .follow_up
+                .log(true)
+                .await?
+                .next()
+                .await?;
+            client.joined_outcomes(&event)?.next().await?;
+            client.failed_jobs("a.jobs", &Default::default()).await?.retry().await?;
+            client.job_by_id("a.jobs", "id").await.map(drop)
+        }
+    }
+}

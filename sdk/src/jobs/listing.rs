@@ -1,0 +1,262 @@
+//! Lists the jobs of a queue: asks every partition for a page, and merges the pages.
+
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use arqon_proto::{Outcome, limits, wire};
+use bytes::Bytes;
+use futures_util::{TryStreamExt, future::try_join_all, stream::FuturesUnordered};
+use wire::{JobState, JobSummary, frame::Body};
+
+use super::format::require_format_10;
+use crate::{error::Error, transport::router::Router};
+
+/// The states of a job that has not ended.
+const OPEN_STATES: [JobState; 5] =
+    [JobState::Scheduled, JobState::Waiting, JobState::Running, JobState::Retrying, JobState::Ending];
+
+/// Selects jobs for [`crate::Client::list_jobs`]. A job must match every field that is set.
+///
+/// ```
+/// use arqon_sdk::JobFilter;
+/// let filter = JobFilter { key: Some("run-7".into()), ..Default::default() }.state("failed")?.state("dead")?;
+/// # Ok::<(), arqon_sdk::Error>(())
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct JobFilter {
+    /// Any of these states.
+    pub states: Vec<JobState>,
+    /// Any of these outcomes. Cannot be combined with `states`.
+    pub outcomes: Vec<Outcome>,
+    /// The id that the job was submitted with.
+    pub job_id: Option<String>,
+    /// The job's key.
+    pub key: Option<Bytes>,
+    /// The worker or operator id that holds the job's lease. With `outcomes`: the operator id in its result.
+    pub worker: Option<String>,
+    /// Submitted at or after this time.
+    pub since: Option<SystemTime>,
+    /// Submitted before this time.
+    pub until: Option<SystemTime>,
+    /// A CEL expression over the job, as in the filter of a replay.
+    pub expression: Option<String>,
+}
+
+/// One page of a listing.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct JobPage {
+    /// Newest first. A page that ran out of time may be short or empty even though more jobs match.
+    pub jobs: Vec<JobSummary>,
+    /// Continues the listing with the same filter. `None` on the last page.
+    pub cursor: Option<String>,
+}
+
+impl JobFilter {
+    /// The names that [`JobFilter::state`] accepts.
+    pub const STATE_NAMES: [&str; 11] = [
+        "open",
+        "scheduled",
+        "waiting",
+        "running",
+        "retrying",
+        "done",
+        "succeeded",
+        "failed",
+        "cancelled",
+        "expired",
+        "dead",
+    ];
+
+    /// Adds a state or an outcome by name. `open` stands for every state but `done`.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if `name` is not in [`JobFilter::STATE_NAMES`].
+    pub fn state(mut self, name: &str) -> Result<Self, Error> {
+        match name {
+            "open" => self.states.extend(OPEN_STATES),
+            "scheduled" => self.states.push(JobState::Scheduled),
+            "waiting" => self.states.push(JobState::Waiting),
+            "running" => self.states.push(JobState::Running),
+            "retrying" => self.states.push(JobState::Retrying),
+            "done" => self.states.push(JobState::Done),
+            "dead" => self.outcomes.push(Outcome::DeadLettered),
+            _ => self.outcomes.push(Outcome::from_name(name).ok_or_else(|| {
+                Error::invalid("state", format!("is {name:?}; expected one of {}", Self::STATE_NAMES.join(", ")))
+            })?),
+        }
+        Ok(self)
+    }
+
+    /// The request for the first page of partition 0.
+    fn request(&self, topic: &str, limit: u32) -> Result<wire::ListJobs, Error> {
+        if !(1..=limits::JOB_LIST_COUNT_MAX).contains(&limit) {
+            return Err(Error::invalid("limit", format!("is {limit}; expected 1 to {}", limits::JOB_LIST_COUNT_MAX)));
+        }
+        if !self.states.is_empty() && !self.outcomes.is_empty() {
+            let reason = "mixes states (open, scheduled, waiting, running, retrying, done) with outcomes \
+                          (succeeded, failed, cancelled, expired, dead); list them separately";
+            return Err(Error::invalid("state", reason));
+        }
+        // On the wire, an empty text matches every job.
+        let text = |field: &str, value: &Option<String>| match value.as_deref() {
+            Some("") => Err(Error::invalid(field, "is empty")),
+            value => Ok(value.unwrap_or_default().to_owned()),
+        };
+        let millis = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        Ok(wire::ListJobs {
+            topic: topic.to_owned(),
+            states: self.states.iter().map(|state| (*state).into()).collect(),
+            outcomes: self.outcomes.iter().map(|outcome| wire::Outcome::from(*outcome).into()).collect(),
+            job_id: text("job_id", &self.job_id)?,
+            key: self.key.clone(),
+            worker: text("worker", &self.worker)?,
+            since_ms: self.since.map_or(0, millis),
+            until_ms: self.until.map_or(0, |until| millis(until).max(1)),
+            filter: text("expression", &self.expression)?,
+            limit,
+            ..Default::default()
+        })
+    }
+}
+
+impl JobPage {
+    /// The name of a listed job's outcome, or of its state if it has no result. One of [`JobFilter::STATE_NAMES`],
+    /// `ending` or `gone`.
+    #[must_use]
+    pub fn state_name(job: &JobSummary) -> &'static str {
+        match (job.result.as_ref().map(wire::ResultSummary::outcome), job.state()) {
+            (Some(wire::Outcome::Succeeded), _) => "succeeded",
+            (Some(wire::Outcome::Failed), _) => "failed",
+            (Some(wire::Outcome::Cancelled), _) => "cancelled",
+            (Some(wire::Outcome::Expired), _) => "expired",
+            (Some(wire::Outcome::DeadLettered), _) => "dead",
+            (_, JobState::Gone) => "gone",
+            (_, JobState::Scheduled) => "scheduled",
+            (_, JobState::Waiting) => "waiting",
+            (_, JobState::Running) => "running",
+            (_, JobState::Retrying) => "retrying",
+            (_, JobState::Ending) => "ending",
+            (_, JobState::Done) => "done",
+        }
+    }
+}
+
+/// One page of one partition.
+pub(crate) async fn partition_page(router: &Arc<Router>, request: wire::ListJobs) -> Result<wire::JobList, Error> {
+    match router.dispatch(Body::ListJobs(request.into()), &[]).await? {
+        (Body::JobList(page), _) => Ok(page),
+        _ => Err(Error::unexpected("the leader of a jobs partition")),
+    }
+}
+
+/// See [`crate::Client::list_jobs`].
+pub(crate) async fn list(
+    router: &Arc<Router>,
+    topic: &str,
+    filter: &JobFilter,
+    limit: u32,
+    cursor: Option<&str>,
+) -> Result<JobPage, Error> {
+    let request = filter.request(topic, limit)?;
+    let by_result = !request.outcomes.is_empty();
+    let partition_count = require_format_10(router, topic, "listing jobs").await?.partitions.len() as u32;
+    let positions = match cursor {
+        None => (0..partition_count).map(|partition| (partition, None)).collect(),
+        Some(cursor) => parse_cursor(cursor, by_result, partition_count)
+            .ok_or_else(|| Error::invalid("cursor", "is not from a listing of this topic with this filter"))?,
+    };
+    let pages = positions.into_iter().map(|(partition, cursor)| {
+        let request = wire::ListJobs { partition, cursor, ..request.clone() };
+        async move { Ok::<_, Error>((partition, partition_page(router, request).await?)) }
+    });
+    Ok(merge(try_join_all(pages).await?, by_result, limit as usize))
+}
+
+/// The newest job with this id in the first partition that finds one.
+pub(crate) async fn find(router: &Arc<Router>, topic: &str, job_id: &str) -> Result<Option<JobSummary>, Error> {
+    let request = JobFilter { job_id: Some(job_id.to_owned()), ..Default::default() }.request(topic, 1)?;
+    let partition_count = require_format_10(router, topic, "finding a job by id").await?.partitions.len();
+    let search = |mut request: wire::ListJobs| async move {
+        loop {
+            let mut page = partition_page(router, request.clone()).await?;
+            if !page.jobs.is_empty() || page.cursor.is_none() {
+                return Ok::<_, Error>(page.jobs.pop());
+            }
+            request.cursor = page.cursor;
+        }
+    };
+    let requests = (0..partition_count as u32).map(|partition| wire::ListJobs { partition, ..request.clone() });
+    let mut searches: FuturesUnordered<_> = requests.map(search).collect();
+    while let Some(found) = searches.try_next().await? {
+        if found.is_some() {
+            return Ok(found);
+        }
+    }
+    Ok(None)
+}
+
+/// Takes the newest `limit` jobs. A partition that ran out of time does not hold back the jobs of the others.
+fn merge(pages: Vec<(u32, wire::JobList)>, by_result: bool, limit: usize) -> JobPage {
+    // A job's time, and the cursor of a page that starts with it.
+    let position = |job: &JobSummary| match job.result.as_ref().filter(|_| by_result) {
+        Some(result) => (result.time_ms, result.offset + 1),
+        None => (job.time_ms, job.current_offset + 1),
+    };
+    let mut pages: Vec<_> =
+        pages.into_iter().map(|(partition, page)| (partition, VecDeque::from(page.jobs), page.cursor)).collect();
+    let newest = || {
+        let rests = pages.iter_mut().map(|(_, rest, _)| rest);
+        rests.max_by_key(|rest| rest.front().map(|job| position(job).0))?.pop_front()
+    };
+    let jobs = std::iter::from_fn(newest).take(limit).collect();
+    let parts = pages.iter().filter_map(|(partition, rest, cursor)| {
+        let cursor = rest.front().map(|job| position(job).1).or(*cursor)?;
+        Some(format!("{partition:x}-{cursor:x}"))
+    });
+    let parts = parts.collect::<Vec<_>>().join(".");
+    JobPage { jobs, cursor: (!parts.is_empty()).then(|| format!("{}{parts}", cursor_prefix(by_result))) }
+}
+
+/// Positions are offsets of the results topic in a listing by outcome, and of the jobs topic otherwise.
+fn cursor_prefix(by_result: bool) -> char {
+    if by_result { 'r' } else { 'j' }
+}
+
+/// The partitions that are not finished, each with its position.
+fn parse_cursor(cursor: &str, by_result: bool, partition_count: u32) -> Option<Vec<(u32, Option<u64>)>> {
+    let position = |part: &str| {
+        let (partition, offset) = part.split_once('-')?;
+        let partition = u32::from_str_radix(partition, 16).ok().filter(|partition| *partition < partition_count)?;
+        Some((partition, Some(u64::from_str_radix(offset, 16).ok()?)))
+    };
+    let positions: Vec<_> =
+        cursor.strip_prefix(cursor_prefix(by_result))?.split('.').map(position).collect::<Option<_>>()?;
+    positions.is_sorted_by(|one, next| one.0 < next.0).then_some(positions)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_merge_by_time_and_each_partition_resumes_at_its_first_job_left() {
+        let page = |jobs: &[(u64, u64)], cursor| {
+            let job = |&(current_offset, time_ms)| JobSummary { current_offset, time_ms, ..Default::default() };
+            wire::JobList { jobs: jobs.iter().map(job).collect(), cursor }
+        };
+        let pages = vec![
+            (0, page(&[(9, 90), (8, 50), (7, 40)], Some(7))),
+            (1, page(&[(3, 80)], None)),
+            (2, page(&[], Some(500))),
+            (3, page(&[(0, 10)], None)),
+        ];
+        let merged = merge(pages, false, 3);
+        assert_eq!(merged.jobs.iter().map(|job| job.time_ms).collect::<Vec<_>>(), [90, 80, 50]);
+        let cursor = merged.cursor.unwrap();
+        assert_eq!(parse_cursor(&cursor, false, 4).unwrap(), [(0, Some(8)), (2, Some(500)), (3, Some(1))]);
+        assert_eq!((parse_cursor(&cursor, true, 4), parse_cursor(&cursor, false, 3)), (None, None));
+    }
+}

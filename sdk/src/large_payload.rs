@@ -1,0 +1,127 @@
+//! Payloads above the size limit, which travel as artifacts on queues that have opted in.
+//!
+//! Such an event has an empty payload. `arqonbus-large-payload` names the artifact, and `arqonbus-artifacts` lists it
+//! so that it is retained with the event.
+
+#[cfg(feature = "artifacts")]
+pub(crate) use self::with_artifacts::{renew_artifacts, resolve, store};
+#[cfg(not(feature = "artifacts"))]
+pub(crate) use self::without_artifacts::{renew_artifacts, resolve, store};
+
+#[cfg(feature = "artifacts")]
+mod with_artifacts {
+    use std::sync::Arc;
+
+    use arqon_proto::{ARTIFACTS_HEADER, LARGE_PAYLOAD_HEADER, named_artifacts};
+    use ring::digest::{SHA256, digest};
+
+    use crate::{
+        artifacts::{Artifact, ArtifactReader, ArtifactWriter, REUSE_AGE_MS_MAX, now_ms, topic::ArtifactTopic},
+        error::Error,
+        event::{Event, NewEvent},
+        limits::LARGE_PAYLOAD_SIZE_MAX,
+        session::Session,
+        transport::router::Router,
+    };
+
+    fn check_size(size: u64) -> Result<(), Error> {
+        if size <= LARGE_PAYLOAD_SIZE_MAX {
+            return Ok(());
+        }
+        let reason = format!("has {size} bytes, the limit is {LARGE_PAYLOAD_SIZE_MAX}; attach it as an artifact");
+        Err(Error::invalid("payload", reason))
+    }
+
+    /// Moves the payload of a job for `topic` to an artifact. Equal content is uploaded once.
+    pub(crate) async fn store(session: Session, topic: Arc<str>, mut job: NewEvent) -> Result<NewEvent, Error> {
+        let payload = std::mem::take(&mut job.payload);
+        check_size(payload.len() as u64)?;
+        let artifacts = ArtifactTopic::open(&session, &topic).await?;
+        let mut sha256 = [0; 32];
+        sha256.copy_from_slice(digest(&SHA256, &payload).as_ref());
+        let artifact = match artifacts.find_sealed(&sha256, REUSE_AGE_MS_MAX).await? {
+            Some(known) => known,
+            None => {
+                let mut writer = ArtifactWriter::open(artifacts).await?;
+                writer.write(&payload).await?;
+                writer.finish().await?
+            }
+        };
+        Ok(job.header(LARGE_PAYLOAD_HEADER, artifact.to_string()).artifact(&artifact))
+    }
+
+    /// The inverse of [`store`]. Other events are returned unchanged.
+    pub(crate) async fn resolve(router: Arc<Router>, mut event: Event) -> Result<Event, Error> {
+        let Some(name) = event.headers.remove(LARGE_PAYLOAD_HEADER) else { return Ok(event) };
+        let mut reader = ArtifactReader::open(router, &name.parse::<Artifact>()?).await?;
+        check_size(reader.size())?;
+        let mut payload = Vec::with_capacity(reader.size() as usize);
+        while let Some(chunk) = reader.next().await? {
+            check_size((payload.len() + chunk.len()) as u64)?;
+            payload.extend_from_slice(&chunk);
+        }
+        let listed = event.headers.remove(ARTIFACTS_HEADER).unwrap_or_default();
+        let mut attached: Vec<_> = listed.split_whitespace().collect();
+        if let Some(index) = attached.iter().rposition(|other| *other == name) {
+            attached.remove(index);
+        }
+        if !attached.is_empty() {
+            event.headers.insert(ARTIFACTS_HEADER.to_owned(), attached.join(" "));
+        }
+        Ok(Event { payload: payload.into(), ..event })
+    }
+
+    /// Copies the artifacts of an earlier job that are too old to attach to a new one.
+    pub(crate) async fn renew_artifacts(session: &Session, topic: &str, mut job: NewEvent) -> Result<NewEvent, Error> {
+        let attached = named_artifacts(job.headers.iter().map(|(name, value)| (&**name, &**value))).unwrap_or_default();
+        for old in attached.iter().filter(|old| now_ms().saturating_sub(old.time_ms) > REUSE_AGE_MS_MAX) {
+            let artifacts = ArtifactTopic::open(session, topic).await?;
+            let new = match artifacts.find_sealed(&old.digest, REUSE_AGE_MS_MAX).await? {
+                Some(known) => known,
+                None => {
+                    let mut reader = ArtifactReader::open(session.router.clone(), old).await?;
+                    let mut writer = ArtifactWriter::open(artifacts).await?;
+                    while let Some(chunk) = reader.next().await? {
+                        writer.write(&chunk).await?;
+                    }
+                    writer.finish().await?
+                }
+            };
+            for (name, value) in &mut job.headers {
+                if name == ARTIFACTS_HEADER || name == LARGE_PAYLOAD_HEADER {
+                    *value = value.replace(&old.to_string(), &new.to_string());
+                }
+            }
+        }
+        Ok(job)
+    }
+}
+
+#[cfg(not(feature = "artifacts"))]
+mod without_artifacts {
+    use std::sync::Arc;
+
+    use crate::{
+        error::Error,
+        event::{Event, NewEvent},
+        session::Session,
+        transport::router::Router,
+    };
+
+    fn unsupported() -> Error {
+        Error::invalid("payload", "is large, which needs the `artifacts` feature of arqon-sdk")
+    }
+
+    pub(crate) async fn store(_: Session, _: Arc<str>, _: NewEvent) -> Result<NewEvent, Error> {
+        Err(unsupported())
+    }
+
+    pub(crate) async fn resolve(_: Arc<Router>, event: Event) -> Result<Event, Error> {
+        if event.headers.contains_key(arqon_proto::LARGE_PAYLOAD_HEADER) { Err(unsupported()) } else { Ok(event) }
+    }
+
+    /// The Spine rejects the job if an artifact is too old.
+    pub(crate) async fn renew_artifacts(_: &Session, _: &str, job: NewEvent) -> Result<NewEvent, Error> {
+        Ok(job)
+    }
+}
