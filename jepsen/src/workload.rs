@@ -89,6 +89,8 @@ pub enum Kind {
     Group,
     /// Jobs with delays, priorities, keys and ids, plus cancellations, pauses and retries.
     Jobs,
+    /// The same with routing, fairness, limits, joins, job logs and a schedule.
+    Composed,
     /// Replay past jobs on another version.
     Replay,
     /// An exclusive queue with dying gateways, a budget and stops.
@@ -97,7 +99,7 @@ pub enum Kind {
 
 impl Kind {
     /// All workloads.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Append,
         Self::Producers,
         Self::Queue,
@@ -107,6 +109,7 @@ impl Kind {
         Self::Circuit,
         Self::Group,
         Self::Jobs,
+        Self::Composed,
         Self::Replay,
         Self::Rig,
     ];
@@ -124,6 +127,7 @@ impl Kind {
             Self::Circuit => "circuit",
             Self::Group => "group",
             Self::Jobs => "jobs",
+            Self::Composed => "composed",
             Self::Replay => "replay",
             Self::Rig => "rig",
         }
@@ -144,6 +148,7 @@ impl Kind {
             Self::Jobs => {
                 "jobs with delays, priorities, keys and ids, plus cancellations, pauses and dead-letter retries"
             }
+            Self::Composed => "the jobs workload with routing, fairness, limits, joins, job logs and a schedule",
             Self::Replay => "replay past jobs on another version of their operator, alongside live jobs",
             Self::Rig => "an exclusive queue with a budget, stops, and gateways that die in mid-pulse",
         }
@@ -153,6 +158,7 @@ impl Kind {
     fn shared(self) -> Option<arqon_queue_checks::Kind> {
         match self {
             Self::Jobs => Some(arqon_queue_checks::Kind::Jobs),
+            Self::Composed => Some(arqon_queue_checks::Kind::Composed),
             Self::Replay => Some(arqon_queue_checks::Kind::Replay),
             Self::Rig => Some(arqon_queue_checks::Kind::Rig),
             _ => None,
@@ -177,8 +183,9 @@ const DERIVED_TOPIC: &str = "jepsen.circuit.derived";
 /// The topic of [`Kind::Group`].
 const GROUP_TOPIC: &str = "jepsen.group";
 
-/// The topics of [`Kind::Jobs`], [`Kind::Replay`] and [`Kind::Rig`].
+/// The topics of [`Kind::Jobs`], [`Kind::Composed`], [`Kind::Replay`] and [`Kind::Rig`].
 const JOB_OPTIONS_TOPIC: &str = "jepsen.promised.jobs";
+const COMPOSED_TOPIC: &str = "jepsen.composed.jobs";
 const REPLAYED_TOPIC: &str = "jepsen.replayed.jobs";
 const RIG_TOPIC: &str = "jepsen.rig.jobs";
 
@@ -223,6 +230,7 @@ impl Setup {
             Kind::Circuit => &[SOURCE_TOPIC, DERIVED_TOPIC],
             Kind::Group => &[GROUP_TOPIC],
             Kind::Jobs => &[JOB_OPTIONS_TOPIC],
+            Kind::Composed => &[COMPOSED_TOPIC],
             Kind::Replay => &[REPLAYED_TOPIC],
             Kind::Rig => &[RIG_TOPIC],
         };
@@ -446,7 +454,7 @@ impl Workload {
             Kind::Expiry => expiry::start(&shared, &control, &mut tasks)?,
             Kind::Circuit => circuit::start(&shared, &control, &mut tasks).await?,
             Kind::Group => consumers = Some(Consumers::Members(group::start(&shared, &mut tasks)?)),
-            Kind::Jobs | Kind::Replay | Kind::Rig => {}
+            Kind::Jobs | Kind::Composed | Kind::Replay | Kind::Rig => {}
         }
         Ok(Self { kind, shared, tasks, consumers })
     }

@@ -1,7 +1,7 @@
 //! The name and meaning of every anomaly.
 
 /// Names and meanings, as shown by `list` and on the results page.
-pub const ANOMALIES: [(&str, &str); 71] = [
+pub const ANOMALIES: [(&str, &str); 78] = [
     ("lost-write", "an acknowledged or previously read value, at or below the highest offset read, is missing"),
     ("unseen", "an acknowledged value lies past the end of the final read"),
     ("lost-on-node-prefix", "one replica is missing a value at the start of its log"),
@@ -47,6 +47,13 @@ pub const ANOMALIES: [(&str, &str); 71] = [
     ("replay-strayed", "a replay affected something outside its version, range or results topic"),
     ("replay-twice", "a replay has two results for one job"),
     ("replay-endless", "a replay did not finish"),
+    ("wrong-worker", "a job was leased to a worker that lacks a label that it needs"),
+    ("limit-exceeded", "more jobs were leased at once than the limit of their queue or key allows"),
+    ("join-early", "a join was leased before all of its jobs had ended"),
+    ("firing-repeated", "a schedule submitted two jobs for one firing"),
+    ("firing-missed", "a schedule that catches up left out a firing"),
+    ("log-differs", "the stored log of an attempt is not the one that was acknowledged"),
+    ("log-after-lease", "a job's log was accepted from a lease that had ended"),
     ("pulses-overlap", "two pulses used the hardware of an exclusive queue at the same time"),
     ("fired-twice", "a job that is not repeatable fired under two leases"),
     ("unknown-but-unfired", "a job ended with EFFECT_UNKNOWN although it is repeatable or cannot have fired"),

@@ -15,8 +15,16 @@ use tokio_tungstenite::{
 use wire::{ErrorCode, frame::Body};
 
 /// Frames that only nodes accept.
-const NODES_ONLY: [&str; 5] =
-    ["CreateTopic", "PauseQueueRequest", "ListDeadLettersRequest", "HandleDeadLettersRequest", "StopOperator"];
+const NODES_ONLY: [&str; 8] = [
+    "ConfigureQueue",
+    "ChangeSchedule",
+    "ListSchedules",
+    "CreateTopic",
+    "PauseQueueRequest",
+    "ListDeadLettersRequest",
+    "HandleDeadLettersRequest",
+    "StopOperator",
+];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_frame_is_allowed_to_exactly_the_expected_tokens() {

@@ -77,6 +77,7 @@ fn keep_grants_of_waiting_jobs(record: &mut wire::ControlRecord, state: &Partiti
         };
         match command {
             Some(Command::Grant(grant)) => {
+                grant.any_order |= queue.is_some_and(|queue| queue.any_order_end() > queue.floor());
                 let (first, again): (Vec<_>, Vec<_>) = grant.ranges.iter().partition(|range| range.attempt <= 1);
                 let offsets = first
                     .iter()

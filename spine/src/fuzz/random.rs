@@ -12,6 +12,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 // The parts of google/protobuf/descriptor.proto that are needed here.
 const REPEATED: u32 = 3;
 const FIXED64: u32 = 6;
+const FIXED32: u32 = 7;
 const BOOL: u32 = 8;
 const STRING: u32 = 9;
 const MESSAGE: u32 = 11;
@@ -131,6 +132,7 @@ impl Random {
         let tag = field.number;
         match (value, field.kind) {
             (Value::Number(number), FIXED64) => fixed64::encode(tag, &number, out),
+            (Value::Number(number), FIXED32) => prost::encoding::fixed32::encode(tag, &(number as u32), out),
             (Value::Number(number), SINT32) => sint32::encode(tag, &(number as i32).wrapping_sub(2), out),
             (Value::Number(number), _) => uint64::encode(tag, &number, out),
             (Value::Text(text), _) => bytes::encode(tag, &text.into_bytes(), out),

@@ -491,3 +491,40 @@ fn format_9_matches_its_fixture() {
     assert_eq!(super::replay_spec(state.replay("acme", "load").unwrap()).samples, [&b"{}"[..]]);
     assert!(state.topic(SYSTEM_TENANT, arqon_proto::AUDIT_TOPIC).is_some());
 }
+
+#[test]
+fn format_10_matches_its_fixture() {
+    let mut state = state();
+    let topic_id = state.topic("acme", "a.jobs").unwrap().id;
+    let mut run = |command: Command| {
+        state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
+    };
+    run(Command::RaiseFormat(wire::RaiseFormatCommand { format: 10 }));
+    let rate = Some(wire::Rate { count: 10, period_ms: 1_000 });
+    let queue = Some(wire::QueueSettingsChange {
+        key_rate: rate,
+        concurrency: Some(8),
+        fair: Some(true),
+        ..Default::default()
+    });
+    let (tenant, name) = ("acme".into(), "a.jobs".into());
+    run(Command::AlterTopic(wire::AlterTopicCommand { tenant, name, topic_id, queue, ..Default::default() }));
+    let (topic, cron, zone) = ("a.jobs".into(), "30 2 * * *".into(), "Europe/Berlin".into());
+    let schedule = wire::Schedule { topic, cron, zone, payload: "{}".into(), ..Default::default() };
+    use wire::schedule_command::Change;
+    for (time_ms, change) in
+        (TIME_MS..).zip([Change::Set(schedule.clone()), Change::Paused(true), Change::Set(schedule.clone())])
+    {
+        let (tenant, name, topic) = ("acme".into(), "nightly".into(), "a.jobs".into());
+        run(Command::Schedule(wire::ScheduleCommand { tenant, name, time_ms, topic, change: Some(change) }));
+    }
+    let encoded = state.encode();
+    let bytes = fixture("metadata-state-v10.bin", &encoded);
+    assert_eq!(bytes, encoded);
+    let state = MetadataState::decode(&bytes).unwrap();
+    assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 10));
+    let settings = wire::QueueSettings { key_rate: rate, concurrency: 8, fair: true, ..Default::default() };
+    assert_eq!(state.topic("acme", "a.jobs").unwrap().queue, settings);
+    let stored = wire::Schedule { name: "nightly".into(), paused: true, since_ms: TIME_MS, ..schedule };
+    assert_eq!(state.schedule("acme", "nightly"), Some(&stored));
+}

@@ -187,7 +187,8 @@ impl Replica {
         let queues = shared.state.queues().map(|(group, queue)| wire::QueueStatus {
             group: group.to_owned(),
             floor: queue.floor(),
-            next: queue.next().max(queue.floor()),
+            // Grants out of log order leave the cursor behind.
+            next: if queue.any_order_end() > 0 { queue.next().max(queue.floor()) } else { queue.next() },
             leased: queue.leases().len() as u64,
             pending: queue.pending().len() as u64,
             held: queue.order().held().len() as u64,

@@ -5,6 +5,7 @@ mod backlog;
 mod circuits;
 mod cluster;
 mod consumers;
+mod dispatch;
 mod failover;
 mod idempotence;
 mod isolation;

@@ -494,3 +494,38 @@ fn format_9_checkpoint_matches_its_fixture() {
     let queue = state.queue("g").unwrap();
     assert_eq!([&*queue.pending()[&0].operator, &*queue.leases().get(1).unwrap().owner.operator], ["nvm@1.2.0"; 2]);
 }
+
+/// With format 10: a job in a lane that was granted out of order and has reported, a join, and a schedule's firings.
+#[test]
+fn format_10_checkpoint_matches_its_fixture() {
+    use arqon_proto::wire::{JobReport, JobStamp, JobsCommand, Progress, ScheduleFiring, ScheduleSkip};
+    let firing = |time_ms| ScheduleFiring { schedule: "nightly".into(), time_ms };
+    let fired = || JobStamp { firing: Some(firing(5_000).into()), ..Default::default() };
+    let routed = JobStamp { needs: "big,gpu".into(), share: 7, priority: 1, ..Default::default() };
+    let join = JobStamp { join: true, due_ms: 1_800_000_000_000, ..Default::default() };
+    let stamps = arqon_proto::encode_job_stamps([fired(), fired(), routed, join].map(Some));
+    let Command::Grant(out_of_order) = grant([(2, 1)]) else { unreachable!() };
+    let progress = Some(Progress { done: 3, total: 10, message: "epoch 3".into() });
+    let (group, log) = ("g".into(), "loss 0.4\n".into());
+    let report = JobReport { group, offset: 2, first: 2, delivery: 1, log, log_end: 9, progress, ..Default::default() };
+    let skipped_firings = vec![ScheduleSkip { firing: Some(firing(6_000)), reason: "overlap".into() }];
+    let jobs = Some(JobsCommand { reports: vec![report.clone()], skipped_firings, ..Default::default() });
+    let state = after([
+        commands("", vec![Command::RaiseFormat(arqon_proto::wire::RaiseFormatCommand { format: 10 })]),
+        Batch { stamps, ..data(1, 0, 0, 4, 0) },
+        commands("g", vec![Command::Grant(QueueGrant { any_order: true, start: Some(0), ..out_of_order })]),
+        control(ControlRecord { jobs, ..Default::default() }),
+    ]);
+    let written = state.checkpoint();
+    let bytes = fixture("partition-state-v10.bin", &written);
+    assert_eq!(bytes, written);
+    let state = PartitionState::restore(&bytes).unwrap();
+    assert_eq!((state.checkpoint(), state.format()), (bytes.to_vec().into(), 10));
+    let (jobs, queue) = (state.jobs(), state.queue("g").unwrap());
+    assert_eq!((queue.next(), queue.any_order_end(), queue.is_leased(2, 1)), (0, 3, true));
+    assert_eq!(queue.report(2), Some(&JobReport { log: String::new(), ..report }));
+    assert_eq!((&*jobs.lanes().needs_of(2), jobs.joins().min()), ("big,gpu", Some(3)));
+    let nightly = jobs.firings().get("nightly").unwrap();
+    assert_eq!((nightly.time_ms, nightly.job, nightly.skipped_count, jobs.is_parked(1)), (6_000, Some(0), 1, true));
+    assert!(state.report_zones().entries_of(2).is_some());
+}

@@ -1,6 +1,7 @@
 //! The checker: one file per guarantee, each with a test history that violates it.
 
 mod cancelled;
+mod composed;
 mod dead_letters;
 mod ids;
 mod one_result;
@@ -15,6 +16,7 @@ use crate::{
     history::{History, JobRef},
 };
 
+pub(crate) use composed::FIRING_INTERVAL_MS;
 pub(crate) use replays::REPLAYED_VERSION;
 pub use rig::cut_pulse_count;
 
@@ -39,7 +41,7 @@ impl Violation {
 }
 
 /// Name and meaning of each rule.
-pub const RULES: [(&str, &str); 28] = [
+pub const RULES: [(&str, &str); 35] = [
     ("lost-write", "an acknowledged job is not in the log"),
     ("duplicate", "a job is stored twice, as two separate jobs"),
     ("phantom-read", "a worker received a different job than the one stored at its offset"),
@@ -67,12 +69,19 @@ pub const RULES: [(&str, &str); 28] = [
     ("budget-exceeded", "the hardware used more than the budget of its queue"),
     ("spending-lost", "a queue reports less spending than its hardware has used"),
     ("fired-while-stopped", "a gateway fired after its stop was acknowledged, or continued after confirming it"),
+    ("wrong-worker", "a job was leased to a worker that lacks a label that it needs"),
+    ("limit-exceeded", "more jobs were leased at once than the limit of their queue or key allows"),
+    ("join-early", "a join was leased before all of its jobs had ended"),
+    ("firing-repeated", "a schedule submitted two jobs for one firing"),
+    ("firing-missed", "a schedule that catches up left out a firing"),
+    ("log-differs", "the stored log of an attempt is not the one that was acknowledged"),
+    ("log-after-lease", "a job's log was accepted from a lease that had ended"),
     ("no-convergence", "the final read of jobs and results did not complete"),
 ];
 
 type Check = fn(&History<'_>) -> Vec<Violation>;
 
-const CHECKS: [Check; 9] = [
+const CHECKS: [Check; 10] = [
     one_result::check,
     times::check,
     cancelled::check,
@@ -82,6 +91,7 @@ const CHECKS: [Check; 9] = [
     dead_letters::check,
     replays::check,
     rig::check,
+    composed::check,
 ];
 
 /// Returns the violations in one queue's history. `events` must be in time order.

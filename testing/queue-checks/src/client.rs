@@ -5,6 +5,7 @@
 //! | `submit` | submit jobs with delays, TTLs, priorities, keys and ids, and cancel some |
 //! | `work` | workers that sometimes abandon, crash on, overrun or nack a job |
 //! | `admin` | pause the queue and retry dead letters |
+//! | `compose` | set limits and a schedule |
 //! | `replay` | replay old jobs on another version |
 //! | `gateway` | workers of an exclusive queue, which the harness runs as separate processes |
 //! | `rig_admin` | raise the budget, and stop and resume the gateways |
@@ -12,6 +13,7 @@
 //! | `final_read` | wait until every job has finished, then read all jobs and results |
 
 mod admin;
+mod compose;
 mod final_read;
 mod gateway;
 mod registration;
@@ -62,6 +64,8 @@ const GROUP: &str = "promises";
 pub enum Kind {
     /// Jobs with all options, plus cancellations, pauses and dead letters.
     Jobs,
+    /// The same with routing, fairness, limits, joins, job logs and a schedule.
+    Composed,
     /// Plain jobs, and replays of them on another version.
     Replay,
     /// An exclusive queue with a budget, stops, and either cancellations or a second group. It needs one partition, and
@@ -138,6 +142,8 @@ struct Shared {
     to_cancel: Vec<Mutex<Vec<u64>>>,
     /// Partition and offset of jobs that a worker tried to acknowledge without a result.
     acked_without_result: Mutex<BTreeSet<(u32, u64)>>,
+    /// Partition and original offset of recent jobs that a join may wait for.
+    to_join: Mutex<Vec<(u32, u64)>>,
     /// A replay was started, so its results topic exists.
     has_replays: AtomicBool,
 }
@@ -216,8 +222,10 @@ pub async fn set_up(setup: &Setup) {
         }
         sleep(RETRY_DELAY).await;
     }
-    if setup.kind == Kind::Rig {
-        rig_admin::set_up(&shared).await;
+    match setup.kind {
+        Kind::Rig => rig_admin::set_up(&shared).await,
+        Kind::Composed => compose::set_up(&shared).await,
+        Kind::Jobs | Kind::Replay => {}
     }
 }
 
@@ -243,6 +251,16 @@ pub async fn run(setup: Setup, stop_flag: StopFlag) {
                     workers.spawn(work::work(shared.clone(), partition, work::Role::PLAIN, fork()));
                 }
             }
+            Kind::Composed => {
+                for labels in work::LABELS {
+                    workers.spawn(work::work(
+                        shared.clone(),
+                        partition,
+                        work::Role { labels, ..work::Role::PLAIN },
+                        fork(),
+                    ));
+                }
+            }
             Kind::Replay => {
                 for role in work::Role::ALL {
                     workers.spawn(work::work(shared.clone(), partition, role, fork()));
@@ -251,7 +269,10 @@ pub async fn run(setup: Setup, stop_flag: StopFlag) {
         }
     }
     match shared.setup.kind {
-        Kind::Jobs => {
+        Kind::Jobs | Kind::Composed => {
+            if shared.setup.kind == Kind::Composed {
+                producers.spawn(compose::change_limits(shared.clone(), fork()));
+            }
             producers.spawn(admin::pause(shared.clone(), fork()));
             producers.spawn(admin::retry_dead_letters(shared.clone(), fork()));
         }
@@ -271,6 +292,9 @@ pub async fn run(setup: Setup, stop_flag: StopFlag) {
     finish(&mut producers).await;
     if shared.setup.kind == Kind::Rig {
         workers.spawn(rig_admin::let_drain(shared.clone()));
+    }
+    if shared.setup.kind == Kind::Composed {
+        compose::read_firings(&shared).await;
     }
     final_read::close(&shared).await;
     if shared.setup.kind == Kind::Rig {
@@ -296,6 +320,7 @@ impl Shared {
             next_id: counter(),
             to_cancel,
             acked_without_result: Mutex::default(),
+            to_join: Mutex::default(),
             has_replays: AtomicBool::new(false),
         }
     }

@@ -16,6 +16,15 @@ pub struct JobOptions {
     pub id: Option<String>,
     /// Ordering key: the job runs after earlier jobs with this key.
     pub key: Option<String>,
+    /// A key that only limits apply to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limited_key: Option<String>,
+    /// Labels that its worker must have.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub needs: Vec<String>,
+    /// For a join: the partition and original offset of the jobs that it waits for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after: Option<Vec<(u32, u64)>>,
 }
 
 /// A job's outcome, according to its result.
@@ -75,6 +84,20 @@ pub enum Fact {
     Takes { job: Option<u64>, offset: u64, attempt: u32, replay: String },
     /// The worker starts to acknowledge a job; `alone` means without a result.
     Settles { offset: u64, attempt: u32, alone: bool },
+    /// The worker starts to return a job to the queue.
+    Nacks { offset: u64, attempt: u32 },
+    /// The labels of a worker.
+    Offers { labels: Vec<String> },
+    /// The partition has had these limits from the start.
+    Limits { concurrency: u32, key_concurrency: u32 },
+    /// The whole log of an attempt was acknowledged.
+    Logged { offset: u64, attempt: u32, text: String },
+    /// More of it was acknowledged after the worker had given up the lease.
+    LoggedLate { offset: u64, attempt: u32 },
+    /// The final read found a part of an attempt's log.
+    LogFound { offset: u64, attempt: u32, text: String },
+    /// The final read found jobs for these firings of a schedule, in log order, and whether they reach the present.
+    Firings { times_ms: Vec<u64>, is_current: bool },
     /// A client requests cancellation of the job published at `offset`.
     Cancels { offset: u64 },
     /// The response: the job was cancelled, or was already done.

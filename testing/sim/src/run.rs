@@ -186,7 +186,8 @@ pub fn run(settings: &Settings) -> Report {
     let mut faults = Faults::new(usize::from(node_count), capacity, settings.kinds.as_deref(), random.fork());
     trace::event(&format!("seed {}, {} nodes, faults {:?}", settings.seed, node_count, faults.kinds()));
     let mut queues = Vec::new();
-    for (kind, percent) in [(QueueKind::Jobs, JOB_OPTIONS_PERCENT), (QueueKind::Replay, REPLAY_PERCENT)] {
+    let jobs = if settings.seed.is_multiple_of(2) { QueueKind::Composed } else { QueueKind::Jobs };
+    for (kind, percent) in [(jobs, JOB_OPTIONS_PERCENT), (QueueKind::Replay, REPLAY_PERCENT)] {
         if (random.percent(percent) && !settings.rigs) || settings.queues {
             queues.push(queue_checks::Queue::new(kind, &cluster.access, &mut random));
         }

@@ -1,5 +1,6 @@
 //! Every operation, and the tokens that allow it. Node and Shield tests share this table.
 
+use arqon_proto::wire::change_schedule::Change;
 use arqon_proto::wire::{self, control_client::ControlClient, frame::Body};
 use futures_util::future::BoxFuture;
 use tonic::{Code, Status, transport::Channel};
@@ -83,13 +84,19 @@ fn replay(name: &str) -> wire::ReplaySpec {
     request!(ReplaySpec, name: name, source: "a.jobs", operator_type: "t", version: "2")
 }
 
-/// Creates the topics, replay and circuit that the requests refer to.
+fn yearly() -> Change {
+    Change::Set(request!(Schedule, topic: "a.jobs", cron: "@yearly"))
+}
+
+/// Creates the topics, schedule, replay and circuit that the requests refer to.
 pub async fn prepare(cluster: &Cluster) {
     for name in ["a.jobs", "a.events", "a.copies"] {
         cluster.create(0, name, 1).await.unwrap();
     }
     let (admin, mut control) = (cluster.admin(), cluster.control(0).await);
     cluster.connect(0, &admin).await.produce("a.jobs", 0, batch(&["job"])).await.unwrap();
+    let schedule = Body::ChangeSchedule(request!(ChangeSchedule, name: "yearly", change: yearly()).into());
+    cluster.connect(0, &admin).await.request(schedule, &[]).await.unwrap();
     control.start_replay(authorized(request!(StartReplayRequest, spec: replay("r")), &admin)).await.unwrap();
     let edge = request!(EdgeSpec, name: "copy", from: "a.events", to: "a.copies");
     control
@@ -130,6 +137,15 @@ pub fn frames(is_strict: bool) -> Vec<Frame> {
         ConsumerSync(ConsumerSync, topic: "a.events", group: "g") => &[SUBSCRIBERS, &[ROLE]],
         DescribeJob(DescribeJob, topic: "a.jobs") => DESCRIBE,
         CancelJob(CancelJob, topic: "a.jobs", offset: 99u64) => PUBLISH,
+        ListJobs(ListJobs, topic: "a.jobs") => DESCRIBE,
+        ListJobs(ListJobs, topic: "a.jobs", filter: "true") => READ,
+        ListJobs(ListJobs, topic: "a.jobs", key: Some("k".into())) => READ,
+        ReadJobLog(ReadJobLog, topic: "a.jobs") => READ,
+        ReportJob(ReportJob, topic: "a.jobs", group: "g") => work,
+        ConfigureQueue(ConfigureQueue, topic: "a.jobs") => ADMIN,
+        ChangeSchedule(ChangeSchedule, name: "yearly", change: Change::Paused(true)) => ADMIN,
+        ChangeSchedule(ChangeSchedule, name: "yearly", change: yearly()) => &[&[ROLE]],
+        ListSchedules(ListSchedules) => ANYONE,
         DescribeTopic(DescribeTopic, topic: "a.jobs") => DESCRIBE,
         CreateTopic(CreateTopic, config: topic("a.events")) => ADMIN,
         PauseQueue(PauseQueueRequest, topic: "a.jobs") => ADMIN,

@@ -23,13 +23,14 @@ use super::{
     candidates::{Admission, Candidate, Selector},
     limits::{KeyLimiter, Limits},
     requests::Labels,
-    scan_budget::ScanBudget,
 };
 use crate::{
     partition::Replica,
     state::{Jobs, LaneKey, PartitionState, Queue, iter_from},
 };
 
+/// A round ends after throttling this many jobs, because acknowledgements wait in the meantime.
+const THROTTLED_PER_ROUND_MAX: usize = 10_000;
 /// How soon to look again when the limiter can track no more keys.
 const FULL_DELAY: Duration = Duration::from_secs(1);
 
@@ -158,8 +159,8 @@ pub(super) struct Round<'a> {
     labels: Labels,
     current: Option<(Candidate, Source)>,
     current_key: Option<u64>,
-    /// Limits the time spent on jobs that turn out to be throttled.
-    scan_budget: ScanBudget,
+    /// Jobs that this round has throttled.
+    throttled_count: usize,
     wake_at: Option<Instant>,
     /// The offset after the last job that was taken from a lane.
     pub(super) position: Option<u64>,
@@ -190,7 +191,7 @@ impl<'a> Round<'a> {
             labels: Labels::default(),
             current: None,
             current_key: None,
-            scan_budget: ScanBudget::new(now),
+            throttled_count: 0,
             wake_at: None,
             position: None,
             dispatcher,
@@ -293,7 +294,7 @@ impl<'a> Round<'a> {
 
 impl Selector for Round<'_> {
     fn first(&mut self) -> Option<Candidate> {
-        if self.current.is_none() && self.allowed_count > 0 && !self.scan_budget.is_exhausted {
+        if self.current.is_none() && self.allowed_count > 0 && self.throttled_count < THROTTLED_PER_ROUND_MAX {
             (self.current, self.current_key) = (self.choose(), None);
         }
         self.current.as_ref().map(|(job, _)| *job)
@@ -315,9 +316,9 @@ impl Selector for Round<'_> {
         }
         self.pop();
         self.dispatcher.keys.throttle(key, offset);
-        // The next round looks at the key's throttled jobs, and at those behind this one if time runs out here.
+        // The next round looks at the key's throttled jobs, and at those behind this one if this round ends first.
         self.wake_at = Some(self.now);
-        self.scan_budget.try_scan(true, Instant::now);
+        self.throttled_count += 1;
         Admission::Skipped
     }
 

@@ -122,6 +122,8 @@ pub(super) struct Grants<'a> {
     new_group_count: usize,
     // Loaded batches, by base offset.
     read: BTreeMap<u64, Arc<JobBatch>>,
+    // Bytes that were not read in advance.
+    read_size: usize,
     // For groups that read from disk: the next offset, and the bytes granted this time.
     next: Vec<(u64, usize)>,
     skipped: Skipped,
@@ -171,6 +173,7 @@ impl<'a> Grants<'a> {
             size: 0,
             new_group_count: 0,
             read,
+            read_size: 0,
             next: Vec::new(),
             skipped: Skipped::default(),
             withdrawn,
@@ -522,8 +525,8 @@ impl<'a> Grants<'a> {
             }
             match candidates.admit_first(|| known.key_hash(offset)) {
                 Admission::Now => {}
-                Admission::Skipped => continue,
-                Admission::Stop => break,
+                Admission::Skipped if self.read_size < limits::FETCH_SIZE_MAX => continue,
+                Admission::Skipped | Admission::Stop => break,
             }
             if jobs.len() >= self.slot_count {
                 self.lacks_slots = true;
@@ -645,6 +648,7 @@ impl<'a> Grants<'a> {
         }
         if self.loaded(offset).is_none() {
             for batch in read_committed(self.replica, Offset(offset), self.readable, READ_SIZE)? {
+                self.read_size += batch.header.batch_size();
                 self.read.entry(batch.header.base_offset.0).or_insert_with(|| JobBatch::new(batch));
             }
         }

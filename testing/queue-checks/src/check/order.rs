@@ -11,18 +11,24 @@ use crate::{
 
 /// Returns the earliest time at which a job can have finished, or `u64::MAX` if nothing could have finished it. `tries`
 /// is a lower bound on its deliveries: a job with no attempts left is finished, whatever its result says.
-fn done_ns(job: &Job, tries: u32) -> u64 {
+pub(super) fn done_ns(job: &Job, tries: u32) -> u64 {
     let is_dead = job.live().any(|result| result.end == Outcome::Dead) || tries >= ATTEMPT_COUNT_MAX;
     let end_times = [job.done_ns, job.expires_ns(), is_dead.then_some(job.written_ns.0)];
     end_times.into_iter().flatten().min().unwrap_or(u64::MAX)
 }
 
-pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
+/// The highest attempt that a worker saw of each live job, by the offset of its delivery.
+pub(super) fn tries(history: &History<'_>) -> BTreeMap<JobRef, u32> {
     let mut tries = BTreeMap::<JobRef, u32>::new();
     for delivery in history.deliveries.iter().filter(|delivery| delivery.replay.is_empty()) {
         let most = tries.entry(delivery.job_ref).or_default();
         *most = delivery.attempt.max(*most);
     }
+    tries
+}
+
+pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
+    let tries = tries(history);
     let mut by_key = BTreeMap::<(u32, &str), Vec<(u64, u64)>>::new();
     for ((partition, _), job) in history.jobs.iter().filter(|(_, job)| !job.is_duplicate()) {
         // A delayed job joins its key's order only when it falls due.

@@ -137,6 +137,13 @@ pub(super) async fn close(shared: &Arc<Shared>) {
     }
     for readers in &all {
         record_all(shared, client, readers);
+        let logged = readers[0].found.iter().filter(|_| shared.setup.kind == super::Kind::Composed);
+        for job in logged.filter(|found| found.stamp.origin.is_none()) {
+            let reading = super::compose::read_log(shared, &connection, client, (readers[0].partition, job.offset));
+            if tokio::time::timeout(shared.setup.timeout, reading).await.is_err() {
+                return;
+            }
+        }
     }
     for partition in 0..shared.setup.partitions {
         shared.note(client, partition, Fact::Closed);
@@ -177,7 +184,9 @@ fn job_offset(found: &StoredRecord) -> u64 {
 /// Whether the job is due too far in the future to wait for.
 fn is_far(jobs: &[StoredRecord], first: u64) -> bool {
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    jobs.iter().rfind(|found| original_offset(found) == first).is_some_and(|found| found.stamp.due_ms > now_ms + FAR_MS)
+    // A join must become due by itself.
+    let is_far = |found: &StoredRecord| found.stamp.due_ms > now_ms + FAR_MS && !found.stamp.join;
+    jobs.iter().rfind(|found| original_offset(found) == first).is_some_and(is_far)
 }
 
 fn record_all(shared: &Shared, client: u64, readers: &[Reader]) {

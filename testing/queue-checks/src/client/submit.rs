@@ -1,5 +1,8 @@
 //! Clients that submit jobs with random options and cancel some of them.
 
+use super::work::LABELS;
+use arqon_proto::{FAIRNESS_KEY_HEADER, JoinedJobs, NEEDS_HEADER};
+use std::sync::PoisonError;
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     time::{SystemTime, UNIX_EPOCH},
@@ -41,7 +44,7 @@ fn options(shared: &Shared, random: &mut StdRng) -> JobOptions {
     } else if percent(random, 20) {
         options.priority = random.random_range(-9..=9);
     }
-    if shared.setup.kind == Kind::Jobs {
+    if matches!(shared.setup.kind, Kind::Jobs | Kind::Composed) {
         options.delay_ms = match random.random_range(0..100) {
             0..20 => random.random_range(DELAY_MS),
             20..24 => random.random_range(FAR_MS),
@@ -53,7 +56,51 @@ fn options(shared: &Shared, random: &mut StdRng) -> JobOptions {
             _ => 0,
         };
     }
+    if shared.setup.kind == Kind::Composed {
+        compose(shared, &mut options, random);
+    }
     options
+}
+
+fn compose(shared: &Shared, options: &mut JobOptions, random: &mut StdRng) {
+    // With changing limits, the queue also gets phases in which it can grant in log order again.
+    if !shared.has_fixed_limits() && (shared.next_job.load(Relaxed) / 40).is_multiple_of(2) {
+        return;
+    }
+    let needs = match &options.key {
+        // Order holds only among jobs with the same needs.
+        Some(key) => LABELS[usize::from(key == "key-0")],
+        None => LABELS[random.random_range(0..LABELS.len())],
+    };
+    if options.key.is_none() || shared.has_fixed_limits() {
+        options.needs = needs.iter().map(ToString::to_string).collect();
+    }
+    if options.key.is_none() && percent(random, 40) {
+        options.limited_key = Some(format!("limited-{}", random.random_range(0..KEY_COUNT)));
+    }
+    if options.key.is_none() && options.delay_ms == 0 && percent(random, 20) {
+        let mut to_join = shared.to_join.lock().unwrap_or_else(PoisonError::into_inner);
+        let first = to_join.len().saturating_sub(random.random_range(0..6));
+        options.after = Some(to_join.split_off(first));
+    }
+}
+
+/// The headers of the options that [`compose`] sets.
+fn composed_headers(
+    options: &JobOptions,
+    topic: &wire::TopicDescription,
+    random: &mut StdRng,
+) -> Vec<(String, String)> {
+    let joined =
+        |jobs: &Vec<_>| JoinedJobs { topic: topic.topic.clone(), topic_id: topic.topic_id.clone(), jobs: jobs.clone() };
+    let mut headers = options.after.as_ref().map(|jobs| joined(jobs).to_headers()).unwrap_or_default();
+    if !options.needs.is_empty() {
+        headers.push((NEEDS_HEADER.to_owned(), options.needs.join(",")));
+    }
+    if options.limited_key.is_some() && percent(random, 50) {
+        headers.push((FAIRNESS_KEY_HEADER.to_owned(), random.random_range(0..KEY_COUNT).to_string()));
+    }
+    headers
 }
 
 /// Encodes job options as headers.
@@ -95,13 +142,19 @@ pub(super) async fn submit(shared: Arc<Shared>, partition: u32, mut random: StdR
 async fn publish(shared: &Shared, connection: &Client, client: u64, partition: u32, random: &mut StdRng) {
     let mut builder = BatchBuilder::new();
     let mut jobs = Vec::new();
+    let mut topic = wire::TopicDescription::default();
+    if shared.setup.kind == Kind::Composed {
+        let describe = Body::DescribeTopic(wire::DescribeTopic { topic: shared.jobs.clone() });
+        let Ok((Body::TopicDescription(described), _)) = connection.request(describe, Vec::new()).await else { return };
+        topic = described;
+    }
     let count_max = if shared.setup.kind == Kind::Rig { 1 } else { BATCH_COUNT_MAX };
     for _ in 0..random.random_range(1..=count_max) {
         let (job, options) = (shared.next_job.fetch_add(1, Relaxed), options(shared, random));
         let record = Record {
             id: random.random(),
-            key: options.key.clone().unwrap_or_default().into(),
-            headers: headers(&options, random),
+            key: options.key.clone().or(options.limited_key.clone()).unwrap_or_default().into(),
+            headers: [headers(&options, random), composed_headers(&options, &topic, random)].concat(),
             payload: payload::of_job(job).into(),
             ..Default::default()
         };
@@ -118,6 +171,11 @@ async fn publish(shared: &Shared, connection: &Client, client: u64, partition: u
             for (offset, job) in (produced.base_offset..).zip(jobs) {
                 let known = produced.known.iter().find(|known| known.offset == offset).map(|known| known.first);
                 shared.note(client, partition, Fact::Published { job, offset, known });
+                shared
+                    .to_join
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .push((partition, known.unwrap_or(offset)));
                 if shared.setup.has_cancellations() && percent(random, CANCELLED_PERCENT) {
                     shared.to_cancel(partition).push(offset);
                 }

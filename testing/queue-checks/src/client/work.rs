@@ -22,6 +22,9 @@ const TAKE_COUNT_MAX: u32 = 3;
 /// One job in this many is a poison job, which fails until it is retried as a dead letter.
 const POISON_EVERY: u64 = 13;
 
+/// The labels of the workers of a composed queue, which are also what its jobs need.
+pub(super) const LABELS: [&[&str]; 3] = [&[], &["gpu"], &["gpu", "big"]];
+
 /// Which jobs a worker accepts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Role {
@@ -29,13 +32,14 @@ pub(super) struct Role {
     pub operator: &'static str,
     pub version: u32,
     pub replays: WorkReplays,
+    pub labels: &'static [&'static str],
 }
 
 impl Role {
-    pub const PLAIN: Self = Self { operator: "", version: 1, replays: WorkReplays::None };
-    const OLD: Self = Self { operator: "old", version: 1, replays: WorkReplays::Also };
-    const NEW: Self = Self { operator: "new", version: 2, replays: WorkReplays::Also };
-    const CANDIDATE: Self = Self { operator: "candidate", version: 2, replays: WorkReplays::Only };
+    pub const PLAIN: Self = Self { operator: "", version: 1, replays: WorkReplays::None, labels: &[] };
+    const OLD: Self = Self { operator: "old", version: 1, replays: WorkReplays::Also, ..Self::PLAIN };
+    const NEW: Self = Self { operator: "new", version: 2, replays: WorkReplays::Also, ..Self::PLAIN };
+    const CANDIDATE: Self = Self { operator: "candidate", version: 2, replays: WorkReplays::Only, ..Self::PLAIN };
     pub const ALL: [Self; 4] = [Self::PLAIN, Self::OLD, Self::NEW, Self::CANDIDATE];
 }
 
@@ -99,6 +103,9 @@ pub(super) async fn work(shared: Arc<Shared>, partition: u32, role: Role, random
     let Some(connection) = shared.connect() else { return };
     let client = shared.new_client();
     let mut worker = Worker { shared, connection, client, partition, role, random };
+    if !role.labels.is_empty() {
+        worker.note(Fact::Offers { labels: role.labels.iter().map(ToString::to_string).collect() });
+    }
     while !worker.shared.over.is_set() {
         match worker.take().await {
             Ok(taken) => {
@@ -120,7 +127,7 @@ impl Worker {
     }
 
     async fn take(&mut self) -> Result<LeasedJobs, Error> {
-        let Role { operator, version, replays } = self.role;
+        let Role { operator, version, replays, labels } = self.role;
         let work = wire::Work {
             topic: self.shared.jobs.clone(),
             partition: self.partition,
@@ -131,6 +138,7 @@ impl Worker {
             wait_ms: TAKE_WAIT_MS,
             lease_ms: LEASE_MS,
             replays: replays.into(),
+            labels: labels.iter().map(ToString::to_string).collect(),
             ..Default::default()
         };
         self.note(Fact::Asks { version, candidate: replays == WorkReplays::Only });
@@ -160,6 +168,10 @@ impl Worker {
 
     async fn finish(&mut self, taken: &LeasedJobs, job: &Job) {
         sleep(Duration::from_millis(self.random.random_range(1..60))).await;
+        let text = format!("job {:?} ran\n", job.value);
+        if self.shared.setup.kind == super::Kind::Composed && self.log(taken, job, &text, 0).await {
+            self.note(Fact::Logged { offset: job.lease.offset, attempt: job.lease.attempt, text });
+        }
         let is_poison = job.value.is_some_and(|value| value % POISON_EVERY == 0) && !job.is_retry;
         let behaviour = if is_poison && !taken.is_replay { Behaviour::Nack } else { Behaviour::draw(&mut self.random) };
         match behaviour {
@@ -185,8 +197,28 @@ impl Worker {
             queue_id: taken.queue_id,
             ..Default::default()
         };
+        let wire::LeaseRef { offset, attempt } = job.lease;
+        self.note(Fact::Nacks { offset, attempt });
         // If the nack is lost, the lease expires anyway.
-        let _ = self.connection.request(Body::Nack(nack), Vec::new()).await;
+        let has_ended = self.connection.request(Body::Nack(nack), Vec::new()).await.is_ok();
+        if has_ended && self.shared.setup.kind == super::Kind::Composed && self.log(taken, job, "late", 1_000).await {
+            self.note(Fact::LoggedLate { offset, attempt });
+        }
+    }
+
+    /// Adds to the job's log, and returns whether that was acknowledged.
+    async fn log(&self, taken: &LeasedJobs, job: &Job, text: &str, log_start: u32) -> bool {
+        let report = wire::ReportJob {
+            topic: self.shared.jobs.clone(),
+            partition: self.partition,
+            group: taken.group.clone(),
+            queue_id: taken.queue_id,
+            lease: Some(job.lease),
+            log: text.to_owned(),
+            log_start,
+            ..Default::default()
+        };
+        self.connection.request(Body::ReportJob(Box::new(report)), Vec::new()).await.is_ok()
     }
 
     async fn settle(&self, taken: &LeasedJobs, job: &Job, alone: bool) {

@@ -48,6 +48,7 @@ impl Queue {
         let events = Arc::<Mutex<Vec<Event>>>::default();
         let (name, partitions, pace) = match kind {
             Kind::Jobs => ("sim.promised", random.range(1..3) as u32, PACE),
+            Kind::Composed => ("sim.composed", random.range(1..3) as u32, PACE),
             Kind::Replay => ("sim.replayed", random.range(1..3) as u32, PACE),
             Kind::Rig => ("sim.rig", 1, RIG_PACE),
         };

@@ -7,6 +7,7 @@
 //! | a cancelled job | expired, so that no worker starts it before the restore has cancelled it |
 //! | a job id that was used again after its deduplication window | the id with a suffix, so the job is not taken for a duplicate |
 //! | names of artifacts, which are not in a backup | the names under another header |
+//! | a join, or a job with a large payload | expired, since its references lead nowhere; they are kept under other headers |
 
 use std::collections::{HashMap, VecDeque};
 
@@ -124,7 +125,11 @@ impl<'a> Rewriter<'a> {
 
         // The id alone does not stop a copy that a later restore adds after the id was forgotten.
         let is_copy = origin.is_some_and(|origin| origin.offset >= self.saved.first_offset());
-        if is_copy || self.saved.cancelled.contains(&offset) {
+        let is_reference =
+            |name: &str| name.starts_with(arqon_proto::AFTER_HEADER) || name == arqon_proto::LARGE_PAYLOAD_HEADER;
+        let references = record.headers.iter_mut().filter(|(name, _)| is_reference(name));
+        let reference_count = references.map(|(name, _)| name.insert_str(0, "restored-")).count();
+        if is_copy || reference_count > 0 || self.saved.cancelled.contains(&offset) {
             expires_ms = EXPIRED_MS;
         }
         if expires_ms == EXPIRED_MS || (has_expiry && expires_ms > 0) {
