@@ -7,10 +7,13 @@ mod exclusive;
 mod expiry;
 mod isolation;
 pub(crate) mod job;
+#[cfg(feature = "artifacts")]
+mod large_payloads;
 mod leases;
 pub(crate) mod options;
 mod poller;
 pub(crate) mod pulse;
+pub(crate) mod reporter;
 mod result_writer;
 mod second_group;
 mod settlement;
@@ -19,13 +22,14 @@ pub(crate) mod slots;
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, PoisonError, atomic::Ordering},
     time::Duration,
 };
 
-use arqon_proto::wire;
+use arqon_proto::{FORMAT_SCHEDULES, check_label, limits::WORKER_LABEL_COUNT_MAX, wire};
 use futures_util::future::join_all;
 use tokio::{
+    runtime::Handle,
     sync::{mpsc, oneshot, watch},
     time::{Instant, timeout, timeout_at},
 };
@@ -39,6 +43,7 @@ use self::{
     leases::{Leases, QueueName, renew},
     options::{Replays, WorkerOptions},
     poller::Poller,
+    reporter::Destination,
     second_group::{DEFAULT_GROUP, SecondGroup},
     settlement::{SettleRequest, Settlement, settle},
     shared::Shared,
@@ -79,6 +84,10 @@ pub struct Worker {
     isolation_timeout: Option<Duration>,
     /// Since when the next job is withheld.
     withheld_since: Option<Instant>,
+    /// Since when the first job of the next batch has been waiting for others.
+    lingering_since: Option<Instant>,
+    /// The cluster's format when the worker was created.
+    format: u32,
     is_group_named: bool,
     slots: Slots,
     stop: watch::Sender<bool>,
@@ -130,6 +139,9 @@ impl Worker {
             isolation: Arc::new(Isolation::new(router.suspect_slot.clone())),
             second_group: SecondGroup::new(&queue.topic, &queue.group),
             watched,
+            reports: Arc::new(Destination { router: router.clone(), queue: queue.clone(), runtime: Handle::current() }),
+            stores_reports: false.into(),
+            labels: Default::default(),
         });
         let (name, leases) = (options.worker.clone(), Arc::downgrade(&shared.leases));
         tokio::spawn(cancellations::watch(router.clone(), queue.clone(), name, leases, watch_queue));
@@ -152,10 +164,34 @@ impl Worker {
             delivered_at: None,
             isolation_timeout,
             withheld_since: None,
+            lingering_since: None,
+            format: description.format,
             is_group_named,
             slots,
             stop,
         })
+    }
+
+    /// Sets what this worker offers, such as `gpu` or `model=llama-3`. A job that needs labels goes only to a worker
+    /// that has them all. The hardware profile and capabilities of the worker's operator count as labels too.
+    ///
+    /// Applies from the next lease request, which is sent within [`WorkerOptions::wait`].
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] for an invalid label or more than 63; `UPGRADE_UNFINISHED` if the cluster is too old.
+    pub fn set_labels(&mut self, labels: Vec<String>) -> Result<(), Error> {
+        // The worker adds one label of its own.
+        let (count, count_max) = (labels.len(), WORKER_LABEL_COUNT_MAX - 1);
+        if count > count_max {
+            return Err(Error::invalid("labels", format!("has {count} entries, the limit is {count_max}")));
+        }
+        labels.iter().try_for_each(|label| check_label(label)).map_err(|problem| Error::invalid("labels", problem))?;
+        if count > 0 && self.format < FORMAT_SCHEDULES {
+            let message = "labels need a newer cluster; upgrade its nodes and run `arqon cluster finish-upgrade`";
+            return Err(Error::server(wire::ErrorCode::UpgradeUnfinished, message));
+        }
+        *self.shared.labels.lock().unwrap_or_else(PoisonError::into_inner) = labels;
+        Ok(())
     }
 
     /// States whether the user chose the group. If not, and the queue already has another group, the worker logs a warning
@@ -211,11 +247,65 @@ impl Worker {
             return Err(Error::invalid("count_max", "is 0"));
         }
         let count = self.prepare_with_retries(count_max).await?;
+        Ok(self.take(count))
+    }
+
+    /// Like [`Worker::next_many`], but waits up to `linger` after the first job for the batch to fill. Cancel-safe.
+    ///
+    /// Each job has its own lease and needs its own result. A batch never exceeds [`WorkerOptions::parallelism`], and
+    /// never mixes live and replayed jobs. A job that was running when its worker died forms a batch of its own.
+    ///
+    /// # Errors
+    /// Same as [`Worker::next_many`].
+    pub async fn next_batch(&mut self, count_max: usize, linger: Duration) -> Result<Option<Vec<Job>>, Error> {
+        loop {
+            match self.next_batch_or_outage(count_max, linger).await {
+                Err(error) if error.is_transient() => self.warn_of_outage(&error),
+                batch => return batch,
+            }
+        }
+    }
+
+    /// Like [`Worker::next_batch`], but also returns outages.
+    ///
+    /// # Errors
+    /// Same as [`Worker::next_or_outage`], or [`Error::Invalid`] if `count_max` is 0.
+    pub async fn next_batch_or_outage(
+        &mut self,
+        count_max: usize,
+        linger: Duration,
+    ) -> Result<Option<Vec<Job>>, Error> {
+        if count_max == 0 {
+            return Err(Error::invalid("count_max", "is 0"));
+        }
+        self.stop_if_denied()?;
+        if count_max > 1 && self.fill().await? {
+            self.linger(count_max.min(self.slots.wanted()), linger).await?;
+        }
+        let count = self.prepare(count_max).await?;
+        Ok(self.take(count))
+    }
+
+    /// Waits until `count` jobs are ready, no more can join the first, or it has waited for `linger`.
+    async fn linger(&mut self, count: usize, linger: Duration) -> Result<(), Error> {
+        let since = *self.lingering_since.get_or_insert_with(Instant::now);
+        while self.ready.len() < count && !self.ready.iter().any(is_suspect) {
+            // Jobs that have already arrived are received even if no time is left.
+            let Ok(Some(received)) = timeout(linger.saturating_sub(since.elapsed()), self.jobs.recv()).await else {
+                break;
+            };
+            self.accept(received)?;
+        }
+        self.ready.retain(|job| !job.is_lost());
+        Ok(())
+    }
+
+    fn take(&mut self, count: usize) -> Option<Vec<Job>> {
         let now = Instant::now();
         (self.delivered_at, self.withheld_since) = (Some(now), None);
         let rest = self.ready.split_off(count);
         let jobs: Vec<_> = std::mem::replace(&mut self.ready, rest).into_iter().map(|job| job.delivered(now)).collect();
-        Ok((!jobs.is_empty()).then_some(jobs))
+        (!jobs.is_empty()).then_some(jobs)
     }
 
     /// Shows whether the cluster withholds live jobs because this worker is not approved.
@@ -251,12 +341,21 @@ impl Worker {
     async fn prepare_with_retries(&mut self, count_max: usize) -> Result<usize, Error> {
         loop {
             match self.prepare(count_max).await {
-                Err(error) if error.is_transient() => {
-                    tracing::warn!(topic = self.shared.queue.topic, %error, "cannot lease jobs; retrying");
-                }
+                Err(error) if error.is_transient() => self.warn_of_outage(&error),
                 prepared => return prepared,
             }
         }
+    }
+
+    fn warn_of_outage(&self, error: &Error) {
+        tracing::warn!(topic = self.shared.queue.topic, %error, "cannot lease jobs; retrying");
+    }
+
+    /// How many of the first `count_max` ready jobs may run together.
+    fn compatible_count(&self, count_max: usize) -> usize {
+        let Some(first) = self.ready.front() else { return 0 };
+        let may_join = |job: &&Job| !is_suspect(first) && !is_suspect(job) && job.replay() == first.replay();
+        self.ready.iter().take(count_max).take_while(may_join).count().max(1)
     }
 
     /// Waits until jobs may start and returns how many: at most `count_max`, or 0 if the worker is stopped. By then the
@@ -272,7 +371,7 @@ impl Worker {
             if !self.fill().await? {
                 return Ok(0);
             }
-            if self.ready.front().is_some_and(|job| job.lease().0.is_suspect) {
+            if self.ready.front().is_some_and(is_suspect) {
                 // If another job kills the process during the wait, this one must keep its attempt.
                 self.shared.report_starts(&self.ready, 0).await?;
                 self.withhold(true).await;
@@ -287,18 +386,19 @@ impl Worker {
                 // This starts the worker's own clock. The request for the job may have waited for any time.
                 self.shared.leases.renew_now(&self.shared.session.router, &self.shared.queue).await?;
             }
-            let count = count_max.min(self.ready.len());
+            let count = self.compatible_count(count_max);
             // An application that takes jobs back to back will soon have them all, so report them as started in one
             // request. Exclude jobs that failed before, because one of them may crash the process.
             let is_back_to_back =
                 self.may_retry && self.delivered_at.is_some_and(|at| at.elapsed() < BACK_TO_BACK_TIME);
             let fresh_count = self.ready.iter().take_while(|job| is_back_to_back && job.attempt == 1).count();
             self.shared.report_starts(&self.ready, count.max(fresh_count)).await?;
+            if self.ready.front().is_some_and(|job| !job.is_lost()) {
+                return Ok(count);
+            }
+            // The jobs that follow may need their own checks.
             while self.ready.front().is_some_and(Job::is_lost) {
                 self.ready.pop_front();
-            }
-            if !self.ready.is_empty() {
-                return Ok(count.min(self.ready.len()));
             }
         }
     }
@@ -347,19 +447,27 @@ impl Worker {
             let awaited = Awaited::new(&self.shared.leases);
             let received = self.jobs.recv().await;
             drop(awaited);
-            match received {
-                Some(Ok(jobs)) if *self.stop.borrow() => drop(jobs),
-                Some(Ok(jobs)) => self.ready = jobs.into(),
-                Some(Err(error)) => {
-                    if !error.is_transient() {
-                        self.failed = Some(error.clone());
-                    }
-                    return Err(error);
-                }
-                None => return Ok(false),
-            }
+            let Some(received) = received else { return Ok(false) };
+            self.lingering_since = None;
+            self.accept(received)?;
         }
         Ok(true)
+    }
+
+    /// Adds jobs from the poller to the ready ones, or returns its error.
+    fn accept(&mut self, received: Result<Vec<Job>, Error>) -> Result<(), Error> {
+        match received {
+            Ok(jobs) if *self.stop.borrow() => drop(jobs),
+            Ok(jobs) if self.ready.is_empty() => self.ready = jobs.into(),
+            Ok(jobs) => self.ready.extend(jobs),
+            Err(error) => {
+                if !error.is_transient() {
+                    self.failed = Some(error.clone());
+                }
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     /// Shuts down gracefully: stops leasing, waits up to `grace` for running jobs to be settled or dropped, then
@@ -413,11 +521,14 @@ impl Worker {
     }
 }
 
+fn is_suspect(job: &Job) -> bool {
+    job.lease().0.is_suspect
+}
+
 fn is_expired(job: &Job) -> bool {
     job.expires_at.is_some_and(|at| at <= Instant::now())
 }
 
-/// Marks the job as passed to the application.
 /// Guard that is held while the application waits for jobs.
 struct Awaited<'a>(&'a Leases);
 

@@ -1,6 +1,11 @@
 //! One leased job, to be settled exactly once.
 
-use std::{borrow::Borrow, fmt, sync::Arc, time::Duration};
+use std::{
+    borrow::Borrow,
+    fmt,
+    sync::{Arc, OnceLock, atomic::Ordering},
+    time::Duration,
+};
 
 use arqon_proto::{limits, wire};
 use bytes::Bytes;
@@ -13,6 +18,7 @@ use wire::ErrorCode;
 use super::{
     leases::Grant,
     pulse::{Cost, Pulse, Refusal},
+    reporter::{Reporter, truncated},
     result_writer::{BatchKey, PendingResult},
     settlement::{SettleRequest, Settlement},
     shared::Shared,
@@ -52,6 +58,8 @@ pub struct Job {
     pub(crate) expires_at: Option<tokio::time::Instant>,
     /// When the application got the job.
     delivered_at: Option<tokio::time::Instant>,
+    /// Created by the first report, so that other jobs do not pay for it.
+    reporter: OnceLock<Reporter>,
 }
 
 /// The replay that a reprocessed historical job belongs to.
@@ -98,7 +106,13 @@ impl Job {
         expires_at: Option<tokio::time::Instant>,
     ) -> Self {
         let attempt = if lease.begun > 0 { lease.begun } else { lease.attempt };
-        Self { event, attempt, token: lease.token, grant, index, shared, expires_at, delivered_at: None }
+        let (token, reporter) = (lease.token, OnceLock::new());
+        Self { event, attempt, token, grant, index, shared, expires_at, delivered_at: None, reporter }
+    }
+
+    #[cfg(feature = "artifacts")]
+    pub(super) fn shared(&self) -> &Shared {
+        &self.shared
     }
 
     /// Records that the application gets the job now.
@@ -150,6 +164,34 @@ impl Job {
         self.grant.wait_lost(self.index).await;
     }
 
+    /// Reports that `done` of `total` steps are finished, for `arqon job show`. See [`Reporter::progress`].
+    pub fn progress(&self, done: u64, total: u64, message: &str) {
+        self.own_reporter().progress(done, total, message);
+    }
+
+    /// Appends `text` to this attempt's log, for `arqon job logs`. See [`Reporter::log`].
+    pub fn log(&self, text: &str) {
+        self.own_reporter().log(text);
+    }
+
+    /// A handle with [`Job::progress`] and [`Job::log`], for other threads and tasks. Settling the job first sends
+    /// what has been reported, waiting up to 3 s.
+    #[must_use]
+    pub fn reporter(&self) -> Reporter {
+        self.own_reporter().clone()
+    }
+
+    fn own_reporter(&self) -> &Reporter {
+        self.reporter.get_or_init(|| {
+            let is_supported = self.shared.stores_reports.load(Ordering::Relaxed);
+            Reporter::new(self.shared.reports.clone(), self.grant.clone(), self.index, is_supported)
+        })
+    }
+
+    fn unflushed_reporter(&self) -> Option<&Reporter> {
+        self.reporter.get().filter(|reporter| !reporter.is_flushed())
+    }
+
     /// Whether the job may have external side effects: it is live, or its replay allows them.
     #[must_use]
     pub fn has_effects(&self) -> bool {
@@ -198,7 +240,8 @@ impl Job {
     /// If an earlier attempt already stored a result, that result is kept and the job is done. A replayed job's result
     /// goes to the replay's results topic. The broker sets the result's cause. A result without a trace context
     /// inherits the job's `traceparent` and `tracestate` header. Use [`NewEvent::outcome`] to state whether the job
-    /// succeeded; otherwise that is inferred from the payload.
+    /// succeeded; otherwise that is inferred from the payload. If the queue allows large payloads, a payload above the
+    /// size limit is stored as an artifact.
     ///
     /// # Errors
     /// If the result exceeds a limit or the write fails, the job stays leased and can be completed with another result.
@@ -218,6 +261,12 @@ impl Job {
             return Err(denied);
         }
         let result = inherit_trace(&self.event, NewEvent { id: Some(id), ..result });
+        #[cfg(feature = "artifacts")]
+        let result = match result.payload.len() > limits::PAYLOAD_SIZE_MAX {
+            // Boxed, to keep the future of an ordinary result small.
+            true => Box::pin(super::large_payloads::store(&self.shared, result)).await?,
+            false => result,
+        };
         let size = result.checked(|record| record.encoded_size())?;
         let batch_key =
             BatchKey { results_topic: results_topic.to_owned(), queue_partition: self.grant.queue_partition.clone() };
@@ -225,8 +274,11 @@ impl Job {
         if let Some(lease) = &self.grant.exclusive {
             lease.reported().await;
         }
-        let (reply, written) = oneshot::channel();
         let (token, run_time) = (self.token.clone(), self.delivered_at.map(|at| at.elapsed()).unwrap_or_default());
+        if let Some(reporter) = self.unflushed_reporter() {
+            Box::pin(reporter.flush()).await;
+        }
+        let (reply, written) = oneshot::channel();
         self.shared.queue_result(PendingResult { batch_key, token, result, outcome, run_time, size, reply });
         let completed = match written.await.unwrap_or(Err(Error::Closed)) {
             Ok(offset) => Completed { offset: Some(offset), duplicate: false },
@@ -414,15 +466,17 @@ fn pause_after(attempt: u32) -> u32 {
     pause.as_millis() as u32 / 10 * rand::rng().random_range(8..=12)
 }
 
-/// Truncates `reason` to the limit, at a character boundary.
 fn truncate_reason(reason: &str) -> &str {
-    let end = (0..=REASON_SIZE_MAX.min(reason.len())).rev().find(|end| reason.is_char_boundary(*end));
-    &reason[..end.unwrap_or(0)]
+    truncated(reason, REASON_SIZE_MAX)
 }
 
 /// Settles jobs of one worker and partition, and returns the outcome of each.
 async fn settle(jobs: &[impl Borrow<Job>], settlement: Settlement) -> Vec<Result<(), Error>> {
     let Some(first) = jobs.first().map(Borrow::borrow) else { return Vec::new() };
+    let unflushed: Vec<_> = jobs.iter().map(Borrow::borrow).filter_map(Job::unflushed_reporter).collect();
+    if !unflushed.is_empty() {
+        join_all(unflushed.into_iter().map(Reporter::flush)).await;
+    }
     let (reply, outcome) = oneshot::channel();
     first.shared.settle(SettleRequest {
         queue_partition: first.grant.queue_partition.clone(),
@@ -470,12 +524,18 @@ impl Drop for Job {
         self.grant.end(self.index);
         if must_return {
             let is_started = self.grant.is_delivered(self.index);
-            self.shared.settle(SettleRequest {
+            let request = SettleRequest {
                 queue_partition: self.grant.queue_partition.clone(),
                 leases: vec![self.grant.reference(self.index)],
                 settlement: if is_started { self.failed("dropped by its worker") } else { UNSTARTED },
                 reply: None,
                 releases_slots: true,
+            };
+            let Some(reporter) = self.unflushed_reporter().cloned() else { return self.shared.settle(request) };
+            let shared = self.shared.clone();
+            self.shared.reports.runtime.spawn(async move {
+                reporter.flush().await;
+                shared.settle(request);
             });
         } else {
             self.shared.slots.add_permits(1);

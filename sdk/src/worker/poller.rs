@@ -2,11 +2,11 @@
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, PoisonError, atomic::Ordering},
     time::Duration,
 };
 
-use arqon_proto::{RetryLayer, WorkRequestId, limits as wire_limits, wire};
+use arqon_proto::{FORMAT_SCHEDULES, LARGE_PAYLOAD_LABEL, RetryLayer, WorkRequestId, limits as wire_limits, wire};
 use bytes::Bytes;
 use futures_util::{
     StreamExt,
@@ -100,7 +100,7 @@ impl Poller {
         sender: mpsc::UnboundedSender<Result<Vec<Job>, Error>>,
     ) -> Self {
         let queue = shared.queue.clone();
-        Self {
+        let poller = Self {
             shared,
             topic: queue.topic.as_str().into(),
             group: queue.group.as_str().into(),
@@ -116,11 +116,23 @@ impl Poller {
             slots,
             polls: FuturesUnordered::new(),
             sender,
-        }
+        };
+        poller.apply_settings(description);
+        poller
+    }
+
+    fn apply_settings(&self, description: &wire::TopicDescription) {
+        self.shared.stores_reports.store(description.format >= FORMAT_SCHEDULES, Ordering::Relaxed);
+        // A prefetched job would count towards a limit, or take a submitter's turn, long before it runs.
+        let is_limited = description.queue.as_ref().is_some_and(|queue| {
+            let has_rate = queue.rate.is_some() || queue.key_rate.is_some();
+            queue.fair || has_rate || queue.concurrency > 0 || queue.key_concurrency > 0
+        });
+        self.slots.allow_prefetch(!is_limited);
     }
 
     pub(super) async fn run(mut self, mut stopped: watch::Receiver<bool>) {
-        let (mut refresh_partition_count, isolation) = (self.refresh_partition_count(), self.shared.isolation.clone());
+        let (mut refresh, isolation) = (self.refresh_description(), self.shared.isolation.clone());
         loop {
             let is_isolating = isolation.is_active();
             let due = self.idle.iter().map(|state| state.not_before).min();
@@ -142,11 +154,14 @@ impl Poller {
                 },
                 () = sleep_until(due.unwrap_or(now)), if due.is_some_and(|due| due > now) => {}
                 () = isolation.wait_until(|| false), if is_isolating => {}
-                count = &mut refresh_partition_count => {
-                    let added = self.partition_count..count.unwrap_or_default();
-                    self.partition_count += added.len();
-                    self.idle.extend(added.map(|partition| PollState::new(partition as u32)));
-                    refresh_partition_count = self.refresh_partition_count();
+                description = &mut refresh => {
+                    if let Some(description) = description {
+                        self.apply_settings(&description);
+                        let added = self.partition_count..description.partitions.len();
+                        self.partition_count += added.len();
+                        self.idle.extend(added.map(|partition| PollState::new(partition as u32)));
+                    }
+                    refresh = self.refresh_description();
                 }
             }
         }
@@ -163,12 +178,12 @@ impl Poller {
         }
     }
 
-    /// Looks up the topic's partition count after a delay; `None` if the lookup fails.
-    fn refresh_partition_count(&self) -> BoxFuture<'static, Option<usize>> {
+    /// Looks up the topic's partitions and settings after a delay; `None` if the lookup fails.
+    fn refresh_description(&self) -> BoxFuture<'static, Option<Arc<wire::TopicDescription>>> {
         let (router, topic) = (self.shared.session.router.clone(), self.topic.clone());
         async move {
             sleep(limits::METADATA_REFRESH_INTERVAL).await;
-            Some(router.refresh_topic(&topic).await.ok()?.partitions.len())
+            router.refresh_topic(&topic).await.ok()
         }
         .boxed()
     }
@@ -227,6 +242,8 @@ impl Poller {
     }
 
     fn request(&self, state: &PollState, jobs_max: usize, wait: Duration) -> wire::Work {
+        let mut labels = self.shared.labels.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        labels.extend(cfg!(feature = "artifacts").then(|| LARGE_PAYLOAD_LABEL.to_owned()));
         wire::Work {
             topic: self.queue.topic.clone(),
             partition: state.partition,
@@ -244,6 +261,7 @@ impl Poller {
             .into(),
             request: state.request.0,
             isolates: !self.shared.isolation.is_suspended(),
+            labels,
             ..Default::default()
         }
     }
@@ -331,6 +349,11 @@ impl Poller {
             // Each job releases its own permit.
             taken.forget();
         }
+        #[cfg(feature = "artifacts")]
+        let jobs = jobs.map(|mut jobs| {
+            super::large_payloads::divert(&mut jobs, &self.sender);
+            jobs
+        });
         // After a stop the receiver is closed, so the jobs are dropped here and thereby returned.
         let _ = self.sender.send(jobs);
         if !self.shared.leases.is_awaited.load(Ordering::SeqCst) {

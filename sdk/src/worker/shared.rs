@@ -1,6 +1,10 @@
 //! The state that a worker shares with its jobs.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, atomic::AtomicBool},
+    time::Duration,
+};
 
 use tokio::sync::{Semaphore, mpsc};
 
@@ -10,6 +14,7 @@ use super::{
     isolation::Isolation,
     job::Job,
     leases::{Leases, QueueName, QueuePartition},
+    reporter::Destination,
     result_writer::PendingResult,
     second_group::SecondGroup,
     settlement::{SettleRequest, Settlement},
@@ -40,6 +45,11 @@ pub(crate) struct Shared {
     pub(super) second_group: SecondGroup,
     /// Queue partitions to watch for cancellations.
     pub(super) watched: mpsc::UnboundedSender<QueuePartition>,
+    pub(super) reports: Arc<Destination>,
+    /// Whether the cluster's format has progress reports and job logs.
+    pub(super) stores_reports: AtomicBool,
+    /// The labels that the application gave the worker.
+    pub(super) labels: Mutex<Vec<String>>,
 }
 
 impl Shared {

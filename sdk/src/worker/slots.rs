@@ -27,12 +27,21 @@ struct Counts {
     present: usize,
     /// The target count. `present` exceeds it while the surplus slots are in use.
     wanted: usize,
+    /// The count that the worker was created with.
+    parallelism: usize,
+    may_prefetch: bool,
     is_closed: bool,
 }
 
 impl Slots {
     pub(crate) fn new(count: usize) -> Self {
-        let counts = Mutex::new(Counts { present: count, wanted: count, is_closed: false });
+        let counts = Mutex::new(Counts {
+            present: count,
+            wanted: count,
+            parallelism: count,
+            may_prefetch: true,
+            is_closed: false,
+        });
         Self(Arc::new(Shared { free: Arc::new(Semaphore::new(count)), counts }))
     }
 
@@ -45,16 +54,26 @@ impl Slots {
         &self.0.free
     }
 
-    /// Sets the concurrency limit. A worker above the new limit takes no jobs until it is back under it.
+    /// Sets the concurrency limit. A worker above the new limit takes no jobs until it is back under it. On a
+    /// queue with limits or fairness, the limit never exceeds the worker's parallelism.
     pub fn set(&self, count: usize) {
         let mut counts = self.counts();
         if counts.is_closed {
             return;
         }
-        counts.wanted = count.clamp(1, limits::PARALLELISM_MAX);
+        counts.wanted = count.clamp(1, if counts.may_prefetch { limits::PARALLELISM_MAX } else { counts.parallelism });
         let added = counts.wanted.saturating_sub(counts.present);
         counts.present += added;
         self.0.free.add_permits(added);
+    }
+
+    /// Sets whether there may be more slots than the worker's parallelism.
+    pub(crate) fn allow_prefetch(&self, may_prefetch: bool) {
+        let mut counts = self.counts();
+        counts.may_prefetch = may_prefetch;
+        if !may_prefetch {
+            counts.wanted = counts.wanted.min(counts.parallelism);
+        }
     }
 
     /// The current number of slots. Exceeds the last [set](Self::set) value while surplus slots are in use.
@@ -92,6 +111,16 @@ impl Slots {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn slots_stay_within_the_parallelism_without_prefetch() {
+        let slots = Slots::new(2);
+        slots.set(8);
+        slots.allow_prefetch(false);
+        assert_eq!(slots.wanted(), 2);
+        slots.set(8);
+        assert_eq!(slots.wanted(), 2);
+    }
 
     #[test]
     fn surplus_slots_are_removed_once_free() {

@@ -1,0 +1,191 @@
+//! The progress and log output of a running job: buffered, and sent to its leader in the background.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use arqon_proto::{
+    limits::{JOB_LOG_PART_SIZE_MAX, JOB_LOG_SIZE_MAX, PROGRESS_MESSAGE_SIZE_MAX},
+    wire::{self, frame::Body},
+};
+use tokio::{
+    runtime::Handle,
+    sync::watch,
+    time::{Instant, sleep, timeout, timeout_at},
+};
+
+use super::leases::{Grant, QueueName};
+use crate::transport::router::Router;
+
+/// Minimum time between two requests for one job, except while it is being settled.
+const SEND_INTERVAL: Duration = Duration::from_millis(250);
+/// How long settling a job waits for its buffered reports.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// One character more than the leader stores, so that it marks the log as truncated.
+const ACCEPTED_SIZE_MAX: usize = JOB_LOG_SIZE_MAX + 4;
+
+/// Reports the progress and writes the log of one attempt of a job, from any thread. Cheap to clone.
+///
+/// Its methods never block or fail. Reports are dropped once the job is settled or its lease is lost, and on a cluster
+/// that is too old to store them.
+#[derive(Clone)]
+pub struct Reporter(Arc<Attempt>);
+
+/// Where the reports of a worker's jobs go.
+pub(crate) struct Destination {
+    pub(super) router: Arc<Router>,
+    pub(super) queue: Arc<QueueName>,
+    pub(super) runtime: Handle,
+}
+
+struct Attempt {
+    destination: Arc<Destination>,
+    grant: Arc<Grant>,
+    index: u32,
+    buffer: watch::Sender<Buffer>,
+}
+
+#[derive(Default)]
+struct Buffer {
+    /// Log output that the leader has not confirmed.
+    log: String,
+    /// The size of the log before `log`.
+    log_start: usize,
+    is_log_full: bool,
+    /// The latest progress, until the leader has confirmed it.
+    progress: Option<wire::Progress>,
+    has_sender: bool,
+    /// Nothing more can be stored.
+    is_closed: bool,
+    /// Set from the start of a flush until the buffer is empty.
+    flush_deadline: Option<Instant>,
+}
+
+impl Buffer {
+    fn is_empty(&self) -> bool {
+        self.log.is_empty() && self.progress.is_none()
+    }
+
+    fn confirm(&mut self, sent: &wire::ReportJob) {
+        self.log.drain(..sent.log.len());
+        self.log_start += sent.log.len();
+        self.progress.take_if(|latest| sent.progress.as_ref() == Some(latest));
+        self.flush_deadline = self.flush_deadline.filter(|_| !self.is_empty());
+    }
+}
+
+impl fmt::Debug for Reporter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reporter").finish_non_exhaustive()
+    }
+}
+
+impl Reporter {
+    pub(super) fn new(destination: Arc<Destination>, grant: Arc<Grant>, index: u32, is_supported: bool) -> Self {
+        let buffer = watch::Sender::new(Buffer { is_closed: !is_supported, ..Default::default() });
+        Self(Arc::new(Attempt { destination, grant, index, buffer }))
+    }
+
+    /// Reports that `done` of `total` steps are finished; a `total` of 0 means unknown. `message` is truncated to
+    /// 1 KiB. Of reports in quick succession, only the latest is stored.
+    pub fn progress(&self, done: u64, total: u64, message: &str) {
+        let message = truncated(message, PROGRESS_MESSAGE_SIZE_MAX).to_owned();
+        self.add(|buffer| buffer.progress = Some(wire::Progress { done, total, message }));
+    }
+
+    /// Appends `text` to the attempt's log, without adding a newline. Output beyond 1 MiB per attempt is dropped.
+    pub fn log(&self, text: &str) {
+        self.add(|buffer| {
+            if !buffer.is_log_full {
+                let kept = truncated(text, ACCEPTED_SIZE_MAX - buffer.log_start - buffer.log.len());
+                buffer.log.push_str(kept);
+                buffer.is_log_full = kept.len() < text.len();
+            }
+        });
+    }
+
+    fn add(&self, change: impl FnOnce(&mut Buffer)) {
+        let Attempt { destination, grant, index, buffer } = &*self.0;
+        if grant.has_ended(*index) || grant.is_lost(*index) {
+            return;
+        }
+        let mut needs_sender = false;
+        buffer.send_if_modified(|buffer| {
+            if !buffer.is_closed {
+                change(buffer);
+                needs_sender = !buffer.is_empty() && !std::mem::replace(&mut buffer.has_sender, true);
+            }
+            // No waiter is interested in a fuller buffer.
+            false
+        });
+        if needs_sender {
+            destination.runtime.spawn(self.0.clone().send());
+        }
+    }
+
+    pub(super) fn is_flushed(&self) -> bool {
+        self.0.buffer.borrow().is_empty()
+    }
+
+    /// Sends what is buffered without pauses, and waits for it. Repeated calls share one timeout.
+    pub(super) async fn flush(&self) {
+        let mut deadline = None;
+        self.0.buffer.send_if_modified(|buffer| {
+            if !buffer.is_empty() {
+                deadline = Some(*buffer.flush_deadline.get_or_insert_with(|| Instant::now() + FLUSH_TIMEOUT));
+            }
+            deadline.is_some()
+        });
+        let Some(deadline) = deadline else { return };
+        let mut buffer = self.0.buffer.subscribe();
+        let _timed_out = timeout_at(deadline, buffer.wait_for(|buffer| buffer.flush_deadline.is_none())).await;
+    }
+}
+
+impl Attempt {
+    /// Sends reports until the buffer has stayed empty for one interval.
+    async fn send(self: Arc<Self>) {
+        let mut changes = self.buffer.subscribe();
+        while let Some(request) = self.next_request() {
+            match self.destination.router.dispatch(Body::ReportJob(Box::new(request.clone())), &[]).await {
+                Ok(_) => self.buffer.send_modify(|buffer| buffer.confirm(&request)),
+                Err(error) if error.is_transient() && !self.is_over() => sleep(SEND_INTERVAL).await,
+                Err(error) => {
+                    tracing::debug!(topic = request.topic, %error, "a job's progress and log are not stored");
+                    self.buffer.send_replace(Buffer { is_closed: true, ..Default::default() });
+                    return;
+                }
+            }
+            let is_flushing = |buffer: &Buffer| buffer.flush_deadline.is_some();
+            let _is_due = timeout(SEND_INTERVAL, changes.wait_for(is_flushing)).await.is_err();
+        }
+    }
+
+    fn is_over(&self) -> bool {
+        self.grant.has_ended(self.index) || self.grant.is_lost(self.index)
+    }
+
+    /// `None` if the buffer is empty; the next report then starts another sender.
+    fn next_request(&self) -> Option<wire::ReportJob> {
+        let (queue_partition, mut request) = (&self.grant.queue_partition, None);
+        self.buffer.send_if_modified(|buffer| {
+            buffer.has_sender = !buffer.is_empty();
+            request = buffer.has_sender.then(|| wire::ReportJob {
+                topic: self.destination.queue.topic.clone(),
+                partition: queue_partition.partition,
+                group: queue_partition.group.to_string(),
+                queue_id: queue_partition.queue_id,
+                lease: Some(self.grant.reference(self.index)),
+                progress: buffer.progress.clone(),
+                log: truncated(&buffer.log, JOB_LOG_PART_SIZE_MAX).to_owned(),
+                log_start: buffer.log_start as u32,
+            });
+            false
+        });
+        request
+    }
+}
+
+/// The first `size_max` bytes of `text`, or fewer to end at a character boundary.
+pub(super) fn truncated(text: &str, size_max: usize) -> &str {
+    let end = (0..=size_max.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
+    &text[..end.unwrap_or(0)]
+}
