@@ -41,6 +41,7 @@ from .event import Cause, EventOptions, JobOptions, JobOutcome, new_event
 from .job import AsyncJobMessage, JobMessage, JobOver, NoJob, Retry
 from .operator import OperatorOptions, SubscribeOptions
 from .pulse import AsyncPulse, DeviceUnavailable, FireOptions, Pulse, PulseInterrupted, PulseRefused
+from .reports import JobProgress
 from .rigs import Allowance, Budget, StopStatus
 from .streams import (
     AsyncStreamWriter,
@@ -92,6 +93,7 @@ __all__ = [
     "JobOptions",
     "JobOutcome",
     "JobOver",
+    "JobProgress",
     "JobState",
     "LeaseLost",
     "NewEvent",

@@ -4,11 +4,12 @@ Nothing here holds the GIL while waiting, and Rust threads never acquire it.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Generic, TypeAlias, TypeVar, final
+from typing import Any, Generic, TypeAlias, TypeVar, final, overload
 
 from .event import Cause, JobOutcome
 from .rigs import SpentAndLimit
 
+_T = TypeVar("_T")
 _T_co = TypeVar("_T_co", covariant=True)
 
 @final
@@ -131,6 +132,7 @@ class Client:
         replays: str = "no",
         keeps_slots: bool = False,
         instance: str | None = None,
+        labels: Sequence[str] = (),
     ) -> Pending[Worker]:
         """Opens a worker.
 
@@ -155,6 +157,7 @@ class Client:
         max_energy_joules: float = 0.0,
         max_runs: int = 0,
         instance: str = "",
+        host: str = "",
     ) -> Pending[Presence]:
         """Registers the operator and sends heartbeats for the lifetime of the `Presence`."""
 
@@ -194,6 +197,8 @@ class NewEvent:
     def schema(self) -> str: ...
     @property
     def key(self) -> bytes: ...
+    def as_event(self, topic: str) -> Event:
+        """The event as a consumer of `topic` would read it, for tests without a bus."""
 
 @final
 class Producer:
@@ -220,6 +225,7 @@ class Delivery:
 class Receipt:
     """The location of a stored event or job result."""
 
+    def __new__(cls, topic: str, partition: int, offset: int, time_ms: int, duplicate: bool) -> Receipt: ...
     @property
     def topic(self) -> str: ...
     @property
@@ -290,7 +296,14 @@ class Event:
     def is_cancelled(self) -> bool:
         """For a result: whether its job was cancelled."""
     def text(self) -> str: ...
-    def json(self) -> Any: ...
+    @overload
+    def json(self, kind: None = None, /) -> Any: ...
+    @overload
+    def json(self, kind: type[_T], /) -> _T:
+        """Parses the payload; with `kind`, into that type, such as a dataclass or a list of them.
+
+        Raises `Invalid`, naming the field, if the payload does not match the type.
+        """
     def array(self) -> Any:
         """Returns the payload as a new numpy array with its original dtype and shape.
 
@@ -389,8 +402,14 @@ class Worker:
     """Any number of threads may wait for jobs concurrently."""
 
     def take(self) -> Job | None: ...
-    def ready(self, timeout: float | None = None, count_max: int = 1) -> Pending[bool | None]:
+    def take_batch(self) -> list[Job]:
+        """Takes the batch that `ready` has gathered, given a `linger` time."""
+    def ready(
+        self, timeout: float | None = None, count_max: int = 1, linger: float | None = None
+    ) -> Pending[bool | None]:
         """Retries through outages. If the bus rejects the worker, the error is raised in every waiter."""
+    def prefetch(self, count: int) -> None:
+        """Leases `count` jobs beyond the parallelism, unless the queue has limits or is fair."""
     def stop(self) -> None:
         """Stops leasing jobs. `ready` returns `False`, and running jobs continue."""
     def close(self, grace: float) -> Pending[int]:
@@ -426,6 +445,9 @@ class Job:
         """Fails this attempt. The job is retried with increasing backoff."""
     def retry(self, delay: float, reason: str) -> Pending[None]: ...
     def postpone(self, delay: float) -> Pending[None]: ...
+    def progress(self, done: int, total: int, message: str) -> None:
+        """A `total` of 0 means unknown."""
+    def log(self, text: str) -> None: ...
     def release(self) -> None:
         """Frees the job's slot. An unsettled job counts as failed."""
 
@@ -518,6 +540,8 @@ class Presence:
     def instance(self) -> str:
         """Identifies this process. Use it as the `name` of its workers."""
     def set_running(self, count: int) -> None: ...
+    def count_jobs_of(self, worker: Worker) -> None:
+        """Also reports the jobs that the application holds from this worker as running."""
     def register(self) -> Pending[None]:
         """Registers again if the bus no longer knows the operator."""
     def leave(self) -> Pending[None]:
@@ -567,6 +591,9 @@ class Topic:
     def attempts_max(self) -> int: ...
     @property
     def exclusive(self) -> bool: ...
+    @property
+    def format(self) -> int:
+        """The cluster's format version, which determines the features that it supports."""
 
 @final
 class JobState:

@@ -27,7 +27,8 @@ from .pulse import AsyncPulse, FireOptions
 from .rigs import Budget, StopStatus, budget_of
 from .streams import AsyncStreamWriter, StreamItem, StreamOptions, item_of
 from .sweep import AsyncSweep, Progress, check_queue
-from .worker import JobBase, result_of
+from .wakeup import watch
+from .worker import JobBase, labels_of, result_of
 
 T = TypeVar("T")
 
@@ -55,7 +56,7 @@ class LoopDispatcher:
         self._numbers = itertools.count()
         self._yield_sometimes = Yielder()
         self._waiting: dict[int, asyncio.Future[_core.Outcome]] = {}
-        loop.add_reader(self._mailbox.fileno(), self._deliver)
+        watch(loop, self._mailbox.fileno(), self._deliver)
 
     def _deliver(self) -> None:
         for number, outcome in self._mailbox.take():
@@ -462,6 +463,7 @@ class AsyncBusClient(AsyncOperatorMixin):
         name: str | None = None,
         operator_id: str | None = None,
         replays: Literal["no", "also", "only"] = "no",
+        labels: Sequence[str] = (),
     ) -> AsyncWorker:
         opened = self._core.worker(
             topic,
@@ -472,8 +474,9 @@ class AsyncBusClient(AsyncOperatorMixin):
             operator_id=operator_id,
             replays=replays,
             instance=self._operator.instance_of(operator_id),
+            labels=labels_of(labels),
         )
-        return AsyncWorker(self._connection, await outcome(opened))
+        return AsyncWorker(self._connection, self._operator.counted(operator_id, await outcome(opened)))
 
     async def map(
         self,

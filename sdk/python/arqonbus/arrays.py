@@ -47,13 +47,12 @@ def from_tensor(value: Any) -> Any:
         raise Invalid(message, "INVALID", field="payload") from None
 
 
-def headers_for(payload: Any, size: int, given: Mapping[str, str] | None) -> Mapping[str, str] | None:
-    """Returns the headers of an event whose payload has `size` bytes.
+def headers_for(payload: Any, size: int, given: Mapping[str, str] | None, is_encoded: bool) -> Mapping[str, str] | None:
+    """Returns the headers of an event whose payload has `size` bytes. `is_encoded`: it is text or JSON.
 
     Array headers in `given`, perhaps copied from a job, are kept only if the payload is raw bytes of the size that
     they describe.
     """
-    is_encoded = isinstance(payload, str | Mapping | list | tuple)
     own = {} if is_encoded or isinstance(payload, bytes | bytearray) else _describe(payload)
     if not given:
         return own or given

@@ -21,7 +21,7 @@ from .process import guard_exit
 from .rigs import Budget, StopStatus, budget_of
 from .streams import StreamOptions, StreamReader, StreamWriter
 from .sweep import Progress, Sweep, check_queue
-from .worker import JobHandle, Worker
+from .worker import JobHandle, Worker, labels_of
 
 WEEK = 7 * 24 * 3_600.0
 
@@ -250,12 +250,15 @@ class BusClient(OperatorMixin):
         name: str | None = None,
         operator_id: str | None = None,
         replays: Literal["no", "also", "only"] = "no",
+        labels: Sequence[str] = (),
     ) -> Worker:
         """Opens a worker in `group` (`default` if omitted). Each job goes to one worker in each group.
 
         The worker leases up to `parallelism` jobs at a time. If its process dies, they are redelivered after
         `lease`. `replays` selects whether it receives replayed jobs too, or only those; that requires a registered
         `operator_id`, as does `Job.fire`. To confirm emergency stops, register it with this client and omit `name`.
+
+        A job that needs labels goes only to a worker that has them all in `labels`.
         """
         opened = self._core.worker(
             topic,
@@ -266,8 +269,9 @@ class BusClient(OperatorMixin):
             operator_id=operator_id,
             replays=replays,
             instance=self._operator.instance_of(operator_id),
+            labels=labels_of(labels),
         )
-        return Worker(self._connection, opened.wait())
+        return Worker(self._connection, self._operator.counted(operator_id, opened.wait()))
 
     def map(
         self,

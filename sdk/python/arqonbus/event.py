@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import math
 import re
 from collections.abc import Mapping, Sequence
-from datetime import datetime, timedelta
+from datetime import date, datetime, timedelta
+from datetime import time as time_of_day
+from enum import Enum
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypedDict, Unpack, cast
 
-from . import _core, arrays
+from . import _core, arrays, typed
 from .errors import Invalid
 
 if TYPE_CHECKING:
+    from _typeshed import DataclassInstance
     from typing_extensions import Buffer
 
     class Array(Protocol):
@@ -25,14 +29,16 @@ if TYPE_CHECKING:
 
         def numpy(self, *, force: bool = ...) -> Any: ...
 
-    Payload = Buffer | Array | Tensor | str | Mapping[str, Any] | list[Any]
-    """Bytes-like objects are sent unchanged, text as UTF-8, and a dict or list as JSON."""
+    Payload = Buffer | Array | Tensor | str | Mapping[str, Any] | list[Any] | DataclassInstance | date
+    """Bytes-like objects are sent unchanged, text as UTF-8, and a dict, list, dataclass or datetime as JSON."""
 else:
     Payload = object
 
 Seconds = float | timedelta
 
 JobOutcome = Literal["succeeded", "failed", "cancelled", "expired", "dead-lettered"]
+
+JSON_TYPES = (dict, list, tuple, date, Mapping)
 
 ADDRESSES = re.compile(r"[OPXz&]|Z(?![dfg])")
 """Matches objects and pointers in a buffer's format string. `Zd` is a complex number."""
@@ -104,7 +110,8 @@ def new_event(payload: Payload = b"", **options: Unpack[JobOptions]) -> _core.Ne
         return _core.NewEvent(json_of(payload))
     payload = arrays.from_tensor(payload)
     content = encoded(payload)
-    if headers := arrays.headers_for(payload, len(content), options.pop("headers", None)):
+    is_encoded = isinstance(payload, str) or _is_json(payload)
+    if headers := arrays.headers_for(payload, len(content), options.pop("headers", None), is_encoded):
         options["headers"] = headers
     return _core.NewEvent(content, **(_plain(**options) if options else {}))
 
@@ -140,9 +147,13 @@ def encoded(payload: Payload) -> bytes:
         return payload
     if isinstance(payload, str):
         return payload.encode()
-    if isinstance(payload, Mapping | list | tuple):
+    if _is_json(payload):
         return json_of(payload)
-    return _raw("payload", arrays.from_tensor(payload), "bytes, str, dict, list, or an array of numbers")
+    return _raw("payload", arrays.from_tensor(payload), "bytes, str, dict, list, a dataclass, or an array of numbers")
+
+
+def _is_json(payload: object) -> bool:
+    return isinstance(payload, JSON_TYPES) or typed.is_instance(payload)
 
 
 def json_of(value: object) -> bytes:
@@ -169,10 +180,11 @@ def _find_unencodable(value: Any, path: str) -> str | None:
         parts = ((f"{path}.{name}", part) for name, part in value.items())
     elif isinstance(value, list | tuple):
         parts = ((f"{path}[{index}]", part) for index, part in enumerate(value))
-    elif callable(getattr(value, "tolist", None)):
-        return _find_unencodable(value.tolist(), path)
     else:
-        return path
+        try:
+            return _find_unencodable(_plain_value(value), path)
+        except TypeError:
+            return path
     return next((found for name, part in parts if (found := _find_unencodable(part, name)) is not None), None)
 
 
@@ -201,7 +213,13 @@ def _raw(field: str, value: object, kinds: str) -> bytes:
 
 
 def _plain_value(value: Any) -> Any:
-    """JSON encoder fallback for numpy-like scalars and arrays, and for mappings other than dict."""
+    """JSON encoder fallback for the values that have an obvious JSON form. Dates and times are written in ISO 8601."""
+    if typed.is_instance(value):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    if isinstance(value, date | time_of_day):
+        return value.isoformat()
+    if isinstance(value, Enum):
+        return value.value
     if isinstance(value, Mapping):
         return dict(value)
     if callable(getattr(value, "tolist", None)):

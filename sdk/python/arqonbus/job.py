@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import json
 import math
+import random
 import re
+import threading
 import time
 import traceback
-from collections.abc import Awaitable, Coroutine
+from collections.abc import Awaitable, Coroutine, Mapping
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, Unpack, cast
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, Unpack, cast, overload
 
-from . import _core
+from . import _core, typed
 from .connection import logger
-from .errors import EXCEPTION_HEADER, TRACEBACK_HEADER, BusError, LeaseLost
-from .event import EventOptions, Payload, Seconds, json_of, new_event, number_of, seconds
+from .errors import EXCEPTION_HEADER, TRACEBACK_HEADER, BusError, Invalid, LeaseLost
+from .event import EventOptions, JobOptions, Payload, Seconds, json_of, new_event, number_of, seconds
+from .offline import OfflineJob
 from .pulse import AsyncPulse, DeviceUnavailable, FireOptions, Pulse, PulseInterrupted, PulseRefused
+from .reports import JobProgress, Reporting
 from .worker import Replay
 
 if TYPE_CHECKING:
@@ -23,6 +28,11 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+LAST_REQUEST_SECONDS = 2.0
+"""Seconds for which a stopped worker may still receive jobs. The jobs it returns are delayed this long."""
+CANCEL_DELAY = 0.1
+"""Seconds after a job's timeout by which it has its error result, so that its handler can be cancelled."""
+BACKOFF, BACKOFF_MAX = 1.0, 60.0
 ERROR_TEXT_MAX = 1_000
 TRACEBACK_SIZE_MAX = 16 << 10
 """In bytes; a longer traceback loses its middle."""
@@ -124,6 +134,7 @@ class Task:
         self.run = run
         self.subscription = subscription
         self.job = job
+        self.thread = threading.get_ident()
         self._wait = wait
         self.payload: dict[str, Any] = {}
         self.rejection = ""
@@ -149,6 +160,16 @@ class Task:
         """Whether the handler has exceeded its timeout."""
         return time.monotonic() > self._deadline
 
+    @property
+    def has_result(self) -> bool:
+        return self._receipt is not None
+
+    def detach(self) -> _core.Job:
+        """Stops the timeout and returns the job, still leased, for another call of the handler."""
+        self._job_result.handler_ended()
+        self.run.leave(self)
+        return self.job
+
     async def publish(self, result: _core.NewEvent) -> _core.Receipt:
         """Publishes the result. If an earlier result's outcome is still unknown, resends that one instead."""
         try:
@@ -173,7 +194,7 @@ class Task:
             logger.warning("%s: %s", self, returned)
             returned = Retry(reason=str(returned))
         elif isinstance(returned, BaseException) and not isinstance(returned, Retry):
-            _report(self, returned)
+            returned = self._raised(returned)
         if self._receipt is None and self._wait is blocking and pause is None and not isinstance(returned, Retry):
             # Publish in the background so that the next job can start.
             self._job_result.conclude(self._result(returned))
@@ -200,6 +221,22 @@ class Task:
         finally:
             self._job_result.end(pause or 0.0)
             self.run.leave(self)
+
+    def _raised(self, problem: BaseException) -> BaseException:
+        """Reports a handler's exception. Returns a `Retry` if the subscription retries it, or else the exception."""
+        _report(self, problem)
+        options = self.subscription.options
+        if self.subscription.has_job_logs and options.get("tracebacks", True):
+            self.job.log(_traceback_of(problem))
+        if self.has_timed_out or not isinstance(problem, options.get("retry_on", ())):
+            return problem
+        first, longest = seconds(options.get("backoff", BACKOFF)), seconds(options.get("backoff_max", BACKOFF_MAX))
+        delay = min(longest, first * 2 ** min(self.job.attempt - 1, 64)) * random.uniform(0.5, 1.0)
+        try:
+            reason = f"{type(problem).__name__}: {problem}"
+        except Exception:  # noqa: BLE001 - `__str__` is user code
+            reason = type(problem).__name__
+        return Retry(delay, _one_line(reason))
 
     def _warn_waiting(self, reason: str) -> None:
         last_reason, warned_at = self.subscription.last_warning
@@ -239,30 +276,43 @@ class Task:
 
     def _failure(self, text: str, headers: dict[str, str] | None = None) -> _core.NewEvent:
         """Builds a failed result with a one-line error message."""
-        line = "".join(character if character.isprintable() else " " for character in text[:ERROR_TEXT_MAX])
         return _core.NewEvent(
-            json.dumps({"job_id": self.id, "error": line}).encode(), headers=headers, outcome="failed"
+            json.dumps({"job_id": self.id, "error": _one_line(text)}).encode(), headers=headers, outcome="failed"
         )
+
+
+def _one_line(text: str) -> str:
+    return "".join(character if character.isprintable() else " " for character in text[:ERROR_TEXT_MAX])
 
 
 def _exception_headers(problem: BaseException) -> dict[str, str]:
     """Puts an exception's type and traceback in headers: payload readers expect only `job_id` and `error`."""
     kind = type(problem)
     module = "" if kind.__module__ in ("builtins", "__main__") else f"{kind.__module__}."
-    # The first frame is the SDK's call of the handler.
-    frames = problem.__traceback__ and problem.__traceback__.tb_next
-    text = "".join(traceback.format_exception(kind, problem, frames)).encode(errors="backslashreplace")
+    name = f"{module}{kind.__qualname__}"[:ERROR_TEXT_MAX]
+    return {EXCEPTION_HEADER: name, TRACEBACK_HEADER: _traceback_of(problem)}
+
+
+def _traceback_of(problem: BaseException) -> str:
+    text = "".join(traceback.format_exception(type(problem), problem, _handler_frames(problem))).encode(
+        errors="backslashreplace"
+    )
     if len(text) > TRACEBACK_SIZE_MAX:
         gap = b"\n[... truncated ...]\n"
         half = (TRACEBACK_SIZE_MAX - len(gap)) // 2
         text = text[:half] + gap + text[-half:]
-    name = f"{module}{kind.__qualname__}"[:ERROR_TEXT_MAX]
-    return {EXCEPTION_HEADER: name, TRACEBACK_HEADER: text.decode(errors="ignore")}
+    return text.decode(errors="ignore")
+
+
+def _handler_frames(problem: BaseException) -> TracebackType | None:
+    """Skips the SDK's call of the handler. An exception that a batched handler returns has no such frame."""
+    frames = problem.__traceback__
+    return frames.tb_next if frames and frames.tb_frame.f_globals.get("__package__") == __package__ else frames
 
 
 def _report(task: Task, problem: BaseException) -> None:
     """Logs where a handler failed. The message may contain job data, so it is logged only at debug level."""
-    handler = problem.__traceback__ and problem.__traceback__.tb_next
+    handler = _handler_frames(problem)
     location = f" at {handler.tb_frame.f_code.co_filename}:{handler.tb_lineno}" if handler else ""
     logger.warning("%s: its handler raised %s%s", task, type(problem).__name__, location)
     logger.debug("%s", task, exc_info=problem)
@@ -272,34 +322,92 @@ current: ContextVar[Task | None] = ContextVar("arqonbus_job", default=None)
 """The job whose handler is running in this context."""
 
 
-class MessageBase:
+class MessageBase(Reporting):
     """Properties shared by `JobMessage` and `AsyncJobMessage`."""
 
-    def __init__(self, task: Task) -> None:
-        """Created by the SDK and passed to handlers."""
-        self._task = task
-        self.payload = task.payload
-        """The job: a JSON object."""
+    payload: dict[str, Any]
+    """The job: a JSON object."""
+    _task: Task | OfflineJob
+
+    def __init__(
+        self,
+        payload: Payload,
+        *,
+        key: str | bytes = b"",
+        headers: Mapping[str, str] | None = None,
+        attempt: int = 1,
+        job_id: str | None = None,
+        replay: Replay | None = None,
+    ) -> None:
+        """Builds a job without a bus, for unit tests. It records `progress_reports`, `logs` and `result`.
+
+        The payload is encoded and decoded as on a bus, so the handler sees the same values.
+        """
+        options: JobOptions = {"key": key, "headers": dict(headers or {})}
+        if job_id is not None:
+            options["job_id"] = job_id
+        event = new_event(payload, **options).as_event("test.jobs")
+        try:
+            self.payload = read(event, "")
+        except ValueError as problem:
+            raise Invalid(str(problem), "INVALID", field="payload") from None
+        self._task = OfflineJob(event, attempt, replay)
+        self._core, self._id = cast(_core.Job, self._task), job_id_of(event, self.payload)
+
+    @classmethod
+    def _of(cls, task: Task) -> Self:
+        message = object.__new__(cls)
+        message._task, message._core, message._id, message.payload = task, task.job, task.id, task.payload
+        return message
+
+    @overload
+    def json(self, /) -> Any: ...
+    @overload
+    def json(self, kind: type[T], /) -> T: ...
+
+    def json(self, kind: Any = None, /) -> Any:
+        """Returns the payload; with `kind`, as that type, such as a dataclass. See `Event.json`."""
+        return self.payload if kind is None else typed.restore(kind, self.payload)
+
+    def _recorded(self, name: str) -> OfflineJob:
+        if not isinstance(self._task, OfflineJob):
+            raise AttributeError(f"{name} is recorded only by a job that a test has constructed")  # noqa: TRY004
+        return self._task
+
+    @property
+    def progress_reports(self) -> list[JobProgress]:
+        """In a unit test: the calls of `progress`."""
+        return self._recorded("progress_reports").progress_reports
+
+    @property
+    def logs(self) -> list[str]:
+        """In a unit test: the lines passed to `log`."""
+        return self._recorded("logs").logs
+
+    @property
+    def result(self) -> _core.Event | None:
+        """In a unit test: what the handler passed to `complete`."""
+        return self._recorded("result").result
 
     @property
     def job_id(self) -> str | int | float:
         """The payload's `job_id` field, else the `job_id` given to `submit`, else the event id."""
-        return self._task.id
+        return self._id
 
     @property
     def event(self) -> _core.Event:
         """The submitted event, with its key, headers, partition and offset."""
-        return self._task.job.event
+        return self._core.event
 
     @property
     def attempt(self) -> int:
         """The attempt number, starting at 1."""
-        return self._task.job.attempt
+        return self._core.attempt
 
     @property
     def replay(self) -> Replay | None:
         """The replay that this job belongs to, if any."""
-        replay = self._task.job.replay
+        replay = self._core.replay
         return None if replay is None else Replay(*replay)
 
     @property
@@ -310,7 +418,7 @@ class MessageBase:
     @property
     def is_lost(self) -> bool:
         """The job was cancelled, or another worker may have it. A long handler should check this and return."""
-        return self._task.job.is_lost
+        return self._core.is_lost
 
     def __repr__(self) -> str:
         return f"JobMessage({self._task}, attempt={self.attempt})"
@@ -325,7 +433,7 @@ class JobMessage(MessageBase):
         Needs an exclusive queue and a registered operator. Once it has fired, a job that is not repeatable is never
         delivered again: without a result, it ends with `EFFECT_UNKNOWN`.
         """
-        return Pulse(self._task.job, options)
+        return Pulse(self._core, options)
 
     def complete(self, payload: Payload = b"", **options: Unpack[EventOptions]) -> _core.Receipt:
         """Publishes the result, from any thread, until the handler ends."""
@@ -337,7 +445,7 @@ class AsyncJobMessage(MessageBase):
 
     def fire(self, **options: Unpack[FireOptions]) -> AsyncPulse:
         """Use as `async with job.fire(...) as pulse:`. See `Job.fire`."""
-        return AsyncPulse(self._task.job, options)
+        return AsyncPulse(self._core, options)
 
     async def complete(self, payload: Payload = b"", **options: Unpack[EventOptions]) -> _core.Receipt:
         """Publishes the result, from any task of the loop, until the handler ends."""

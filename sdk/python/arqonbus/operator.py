@@ -4,20 +4,40 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from datetime import timedelta
 from functools import cached_property
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Self, TypedDict, Unpack
+from numbers import Real
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Self, TypedDict, Unpack, overload
 
 from . import _core, background
+from .batch import Batcher
 from .connection import Connection, logger
 from .errors import BusError, Invalid
 from .event import Seconds, seconds
-from .job import AsyncJobMessage, JobMessage, NoJob, Retry, Task, Wait, blocking, current, run_blocking
+from .job import (
+    BACKOFF,
+    BACKOFF_MAX,
+    CANCEL_DELAY,
+    LAST_REQUEST_SECONDS,
+    AsyncJobMessage,
+    JobMessage,
+    NoJob,
+    Retry,
+    Task,
+    Wait,
+    blocking,
+    current,
+    run_blocking,
+)
 from .process import exit_child
+from .reports import capture_logging, handling
 from .running import Run, Subscription
 from .signals import is_main_task, stop_handlers
+from .worker import labels_of
 
 if TYPE_CHECKING:
     from .aio import AsyncBusClient
@@ -25,14 +45,19 @@ if TYPE_CHECKING:
 
 Handler = Callable[["BusClient", JobMessage], object]
 AsyncHandler = Callable[["AsyncBusClient", AsyncJobMessage], Awaitable[object]]
+BatchHandler = Callable[["BusClient", list[JobMessage]], object]
+AsyncBatchHandler = Callable[["AsyncBusClient", list[AsyncJobMessage]], Awaitable[object]]
 
 HOUR = 3_600.0
-LAST_REQUEST_SECONDS = 2.0
-"""Seconds for which a stopped worker may still receive jobs. The jobs it returns are delayed this long."""
+DAY = 24 * HOUR
+LINGER = 0.01
+BATCH_SIZE_MAX = 1_000
+HELD_JOBS_MAX = 10_000
+"""The most jobs that one worker can lease at a time."""
+JOB_LOGS_FORMAT = 10
+"""The first cluster format with job logs."""
 RESTART_DELAY = 1.0
 """Seconds between restart attempts."""
-CANCEL_DELAY = 0.1
-"""Seconds after a job's timeout by which it has its error result, so that its handler can be cancelled."""
 PROVENANCE_KEYS: Final = ("calibration", "instrument", "commit")
 PROVENANCE_SIZE_MAX = 200
 ALLOWED_VALUES = {
@@ -59,7 +84,9 @@ class OperatorOptions(TypedDict, total=False):
     addition to the queue's own budget.
     """
     capabilities: Sequence[str]
-    """Free-form labels."""
+    """Free-form labels. Like `hardware_profile`, they count for routing."""
+    labels: Sequence[str]
+    """Labels for routing: a job that needs some goes only to an operator that has them all."""
     calibration: str
     """The default for its handlers' results; see `EventOptions`. Not added in a replay without effects."""
     instrument: str
@@ -94,6 +121,33 @@ class SubscribeOptions(TypedDict, total=False):
     Replayed jobs then fail without reaching the handler, unless the replay allows effects. The default assumes that
     the handler is safe or checks `job.replay.effects` itself.
     """
+    retry_on: type[BaseException] | tuple[type[BaseException], ...]
+    """Exceptions that fail only the attempt. The job is dead-lettered after the queue's last attempt. Default: none."""
+    backoff: Seconds
+    """The delay after the first such failure. It doubles each time, and jitter takes off up to half. Default: 1 s."""
+    backoff_max: Seconds
+    """The longest delay, at most a day. Default: 60 s."""
+    labels: Sequence[str]
+    """Labels for routing, in addition to the operator's."""
+    capture_logging: bool
+    """`False` keeps the handler's `logging` records out of the job's log. Default: `True`."""
+
+
+def _check_subscription(options: Mapping[str, Any]) -> None:
+    retry_on = options.get("retry_on", ())
+    kinds = retry_on if isinstance(retry_on, tuple) else (retry_on,)
+    if not all(isinstance(kind, type) and issubclass(kind, BaseException) for kind in kinds):
+        message = f"retry_on is {retry_on!r}, it must be an exception class or a tuple of them"
+        raise Invalid(message, "INVALID", field="retry_on")
+    for field, default, limit in (("backoff", BACKOFF, DAY), ("backoff_max", BACKOFF_MAX, DAY), ("linger", 0, 60)):
+        value = options.get(field, default)
+        if not (isinstance(value, Real | timedelta) and 0 <= seconds(options.get(field, default)) <= limit):
+            raise Invalid(f"{field} is {value!r}, it must be 0 to {limit:.0f} seconds", "INVALID", field=field)
+    if "linger" in options and "batch_size" not in options:
+        raise Invalid("linger: needs batch_size", "INVALID", field="linger")
+    if (size := options.get("batch_size", 1)) not in range(1, BATCH_SIZE_MAX + 1):
+        raise Invalid(f"batch_size is {size!r}, it must be 1 to {BATCH_SIZE_MAX}", "INVALID", field="batch_size")
+    labels_of(options.get("labels", ()))
 
 
 def _check(field: str, *values: str) -> None:
@@ -108,13 +162,14 @@ class Operator:
     """Operator state, shared by a client and its per-handler copies."""
 
     def __init__(self, connection: Connection) -> None:
-        self.subscriptions: dict[str, tuple[Callable[[Any, Any], Any], SubscribeOptions]] = {}
+        self.subscriptions: dict[str, tuple[Callable[[Any, Any], Any], Mapping[str, Any]]] = {}
         self.results_topics: set[str] = set()
         self.run: Run | None = None
         self.ended: Run | None = None
         self._connection = connection
         self._registration: dict[str, Any] = {}
         self._provenance: tuple[str | None, str | None, str | None] = (None, None, None)
+        self._labels: list[str] = []
         self._presence: _core.Presence | None = None
         self._replaced: set[str] = set()
         """Topics that a later operator of this process has taken over."""
@@ -122,10 +177,11 @@ class Operator:
         self._wakeup = threading.Event()
         """Set when a slot may be free for another run, or when the operator is stopped."""
 
-    def subscribe(self, topic: str, handler: Callable[[Any, Any], Any], options: SubscribeOptions) -> None:
+    def subscribe(self, topic: str, handler: Callable[[Any, Any], Any], options: Mapping[str, Any]) -> None:
         """Sets the topic's handler, even if the operator is already running."""
+        _check_subscription(options)
         # Not an error, because released versions accept any option.
-        for name in sorted(options.keys() - SubscribeOptions.__optional_keys__):
+        for name in sorted(options.keys() - SubscribeOptions.__optional_keys__ - {"batch_size", "linger"}):
             advice = "; use register_operator(resource_limits={'max_parallel_jobs': N})" * (name == "parallelism")
             logger.warning("subscribe: unknown option %s is ignored%s", name, advice)
         self.results_topics.add(topic.removesuffix(".jobs") + ".results")
@@ -133,7 +189,8 @@ class Operator:
         if self.run is None:
             return
         for subscription, _ in self.run.workers:
-            if subscription.topic == topic:
+            # A handler for batches cannot replace one for single jobs, nor the reverse.
+            if subscription.topic == topic and bool(subscription.batch_size) == ("batch_size" in options):
                 subscription.handler = handler
                 if subscription.options == options:
                     return
@@ -175,6 +232,7 @@ class Operator:
         operator_id, operator_type = names
         fields: dict[str, Any] = {"version": "1", "stage": "staging", "hardware_profile": "cpu", **options}
         limits = {"max_parallel_jobs": 4, **fields.pop("resource_limits", {})}
+        labels = labels_of(fields.pop("labels", ()))
         _check("hardware_profile", fields["hardware_profile"])
         _check("stage", fields["stage"])
         _check("resource_limits", *limits)
@@ -189,6 +247,7 @@ class Operator:
             raise Invalid(message, "INVALID", field="operator_id")
         await self.leave(wait)
         self._registration = {"operator_id": operator_id, "operator_type": operator_type, **fields, **limits}
+        self._labels = labels
         self._provenance = options.get("calibration"), options.get("instrument"), options.get("commit")
         await self._announce(wait)
 
@@ -197,8 +256,16 @@ class Operator:
         is_registered = self._registration.get("operator_id") == operator_id
         return self._presence.instance if self._presence is not None and is_registered else None
 
+    def counted(self, operator_id: str | None, worker: _core.Worker) -> _core.Worker:
+        """Includes the worker's jobs in the heartbeats, if this client is registered as `operator_id`."""
+        if self._presence is not None and self.instance_of(operator_id):
+            self._presence.count_jobs_of(worker)
+        return worker
+
     async def _announce(self, wait: Wait) -> _core.Presence:
-        self._presence = await wait(self._connection.core.register_operator(**self._registration))
+        self._presence = await wait(
+            self._connection.core.register_operator(host=socket.gethostname(), **self._registration)
+        )
         self._connection.resources.add(self)
         return self._presence
 
@@ -228,6 +295,10 @@ class Operator:
         # Validate all subscriptions before leasing any job.
         subscriptions = [await self._subscription(wait, topic) for topic in topics]
         workers = [(one, await wait(self._worker(one, presence.instance, job_count_max))) for one in subscriptions]
+        for subscription, worker in workers:
+            if subscription.batch_size and not subscription.is_exclusive:
+                # The next batch is leased while the handlers run and their results are written.
+                worker.prefetch(subscription.batch_size)
         self.run = Run(presence, workers, job_count_max, drain, self._wakeup, wait is blocking)
         return self.run
 
@@ -276,6 +347,10 @@ class Operator:
         await wait(core.check_worker(topic, group))
         await wait(core.describe_topic(results_topic))
         self.results_topics.add(results_topic)
+        has_job_logs = queue.format >= JOB_LOGS_FORMAT
+        if captures_logging := has_job_logs and options.get("capture_logging", True):
+            capture_logging()
+        batch_size = int(options.get("batch_size", 0))
         return Subscription(
             topic=topic,
             results_topic=results_topic,
@@ -287,20 +362,26 @@ class Operator:
             job_timeout=seconds(options.get("job_timeout", HOUR)),
             is_exclusive=queue.exclusive,
             provenance=self._provenance,
+            batch_size=min(batch_size, 1) if queue.exclusive else batch_size,
+            linger=seconds(options.get("linger", LINGER)),
+            has_job_logs=has_job_logs,
+            captures_logging=captures_logging,
         )
 
     def _worker(self, subscription: Subscription, instance: str, job_count_max: int) -> _core.Pending[_core.Worker]:
         options = subscription.options
+        parallelism = min(job_count_max * (subscription.batch_size or 1), HELD_JOBS_MAX)
         return self._connection.core.worker(
             subscription.topic,
             group=options.get("group"),
             default_group=subscription.group,
             name=instance,
             operator_id=self._registration["operator_id"],
-            parallelism=1 if subscription.is_exclusive else job_count_max,
+            parallelism=1 if subscription.is_exclusive else parallelism,
             lease=seconds(options.get("lease", 30.0)),
             replays=options.get("replays", "no"),
             keeps_slots=True,
+            labels=[*self._labels, *options.get("labels", ())],
         )
 
     async def close(self, wait: Wait) -> None:
@@ -374,12 +455,29 @@ class OperatorMixin(OperatorBase):
         """
         run_blocking(self._operator.register(blocking, (operator_id, operator_type), options))
 
-    def subscribe(self, topic: str, handler: Handler, **options: Unpack[SubscribeOptions]) -> None:
+    @overload
+    def subscribe(self, topic: str, handler: Handler, **options: Unpack[SubscribeOptions]) -> None: ...
+    @overload
+    def subscribe(
+        self,
+        topic: str,
+        handler: BatchHandler,
+        *,
+        batch_size: int,
+        linger: Seconds = ...,
+        **options: Unpack[SubscribeOptions],
+    ) -> None: ...
+
+    def subscribe(self, topic: str, handler: Callable[[Any, Any], Any], **options: Any) -> None:
         """Sets `handler(bus, job)` as the function that `run_forever` calls for each job of `topic`.
 
         The job's result is what the handler publishes to the results topic, or else what it returns. An exception
         produces a result with `error`; raising `Retry` requeues the job, and `DeviceUnavailable` makes it wait.
         Subscribing again replaces the handler for subsequent jobs. See `SubscribeOptions`.
+
+        With `batch_size`, the handler gets a list of up to that many jobs: those that arrive within `linger` (default
+        10 ms) of the first. It returns one result per job, in order; an exception in that list fails only its job. If
+        the handler raises, it is called again with each job alone, which uses no attempt.
         """
         if iscoroutinefunction(handler):
             raise Invalid("handler: an `async def` handler needs an AsyncBusClient", "INVALID", field="handler")
@@ -421,7 +519,7 @@ class OperatorMixin(OperatorBase):
         if run is None:
             return
         self._operator.stop()
-        if run.supervisor is not None and current.get() is None:
+        if run.supervisor is not None and not handling.get():
             run.supervisor.join()
             last, self._operator.ended = self._operator.ended or run, None
             last.check()
@@ -459,11 +557,11 @@ class OperatorMixin(OperatorBase):
 
     def _run_handlers(self, run: Run) -> None:
         for subscription, worker in run.workers:
-            take_lock = threading.Lock()
+            take_lock, work = threading.Lock(), self._work_in_batches if subscription.batch_size else self._work
             for _ in range(run.job_count_max):
                 # Daemon threads, because the interpreter would wait for an executor's threads at exit.
                 arguments = run, subscription, worker, take_lock
-                threading.Thread(target=self._work, args=arguments, name="arqonbus-job", daemon=True).start()
+                threading.Thread(target=work, args=arguments, name="arqonbus-job", daemon=True).start()
         run.shutdown.wait().wait()
         if (fatal_error := run.shutdown.fatal_error) is not None:
             run.fail(fatal_error)
@@ -483,17 +581,34 @@ class OperatorMixin(OperatorBase):
         except BaseException as problem:  # noqa: BLE001 - the main thread raises it
             run.fail(problem)
 
+    def _work_in_batches(
+        self, run: Run, subscription: Subscription, worker: _core.Worker, take_lock: threading.Lock
+    ) -> None:
+        batcher = Batcher(self, run, subscription, worker, blocking)
+        try:
+            while True:
+                # One thread gathers at a time, so that batches fill up.
+                with take_lock:
+                    jobs = run_blocking(batcher.gather())
+                if not jobs:
+                    return
+                with run.slots:
+                    run_blocking(batcher.process(jobs))
+        except BaseException as problem:  # noqa: BLE001 - the main thread raises it
+            run.fail(problem)
+
     def _run_job(self, run: Run, subscription: Subscription, job: _core.Job) -> None:
         bus, task = self._task_for(run, subscription, job, blocking)
         returned: object = None
-        here = current.set(task)
+        here, outer = current.set(task), handling.set((task,))
         try:
             if not task.rejection:
-                returned = subscription.handler(bus, JobMessage(task))
+                returned = subscription.handler(bus, JobMessage._of(task))
         except BaseException as problem:  # noqa: BLE001 - user code may raise anything
             returned = problem
         finally:
             current.reset(here)
+            handling.reset(outer)
         if os.getpid() != run.process:
             exit_child(returned)
         run_blocking(task.end(returned))
@@ -513,7 +628,20 @@ class AsyncOperatorMixin(OperatorBase):
     ) -> None:
         await self._operator.register(self._wait, (operator_id, operator_type), options)
 
-    def subscribe(self, topic: str, handler: AsyncHandler, **options: Unpack[SubscribeOptions]) -> None:
+    @overload
+    def subscribe(self, topic: str, handler: AsyncHandler, **options: Unpack[SubscribeOptions]) -> None: ...
+    @overload
+    def subscribe(
+        self,
+        topic: str,
+        handler: AsyncBatchHandler,
+        *,
+        batch_size: int,
+        linger: Seconds = ...,
+        **options: Unpack[SubscribeOptions],
+    ) -> None: ...
+
+    def subscribe(self, topic: str, handler: Callable[[Any, Any], Any], **options: Any) -> None:
         """Like `BusClient.subscribe`. A handler that times out is cancelled."""
         self._operator.subscribe(topic, handler, options)
 
@@ -528,7 +656,10 @@ class AsyncOperatorMixin(OperatorBase):
         signals_before = stop_handlers.total
         run = await self._operator.open(self._wait, seconds(drain))
         handlers: set[asyncio.Task[None]] = set()
-        takers = [asyncio.create_task(self._take(run, *worker, handlers)) for worker in run.workers]
+        takers = [
+            asyncio.create_task((self._take_batches if one.batch_size else self._take)(run, one, worker, handlers))
+            for one, worker in run.workers
+        ]
         try:
             with run.signals(is_main_task() if signals is None else signals, signals_before):
                 if on_ready is not None:
@@ -537,7 +668,13 @@ class AsyncOperatorMixin(OperatorBase):
         finally:
             for _, worker in run.workers:
                 worker.stop()
-            await asyncio.gather(*takers)
+            # Also after a cancellation: a batch must not go on with its remaining jobs.
+            run.is_stopping = True
+            for (subscription, _), taker in zip(run.workers, takers, strict=True):
+                if subscription.batch_size:
+                    # It may be waiting for a free handler.
+                    taker.cancel()
+            await asyncio.wait(takers)
             for handler in handlers:
                 handler.cancel()
             await asyncio.gather(*handlers, return_exceptions=True)
@@ -564,14 +701,36 @@ class AsyncOperatorMixin(OperatorBase):
         except Exception as problem:  # noqa: BLE001 - `run_forever` raises it
             run.fail(problem)
 
+    async def _take_batches(
+        self, run: Run, subscription: Subscription, worker: _core.Worker, handlers: set[asyncio.Task[None]]
+    ) -> None:
+        """Starts a handler task for each batch. Gathers the next one only when a handler is free to run it."""
+        batcher, free = Batcher(self, run, subscription, worker, self._wait), asyncio.Semaphore(run.job_count_max)
+
+        async def process(jobs: list[_core.Job]) -> None:
+            try:
+                async with run.async_slots:
+                    await batcher.process(jobs)
+            finally:
+                free.release()
+
+        try:
+            while await free.acquire() and (jobs := await batcher.gather()):
+                handler = asyncio.create_task(process(jobs))
+                handlers.add(handler)
+                handler.add_done_callback(handlers.discard)
+        except Exception as problem:  # noqa: BLE001 - `run_forever` raises it
+            run.fail(problem)
+
     async def _run_job(self, run: Run, subscription: Subscription, job: _core.Job) -> None:
         bus, task = self._task_for(run, subscription, job, self._wait)
         current.set(task)
+        handling.set((task,))
         returned: object = None
         try:
             async with run.async_slots, asyncio.timeout(subscription.job_timeout + CANCEL_DELAY):
                 if not task.rejection:
-                    returned = await subscription.handler(bus, AsyncJobMessage(task))
+                    returned = await subscription.handler(bus, AsyncJobMessage._of(task))
         except asyncio.CancelledError:
             returned = Retry(LAST_REQUEST_SECONDS, "its operator stopped")
         except BaseException as problem:  # noqa: BLE001 - user code may raise anything

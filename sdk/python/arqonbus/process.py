@@ -47,7 +47,8 @@ def _after_fork_in_child() -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, _forking.mask)
 
 
-os.register_at_fork(before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child)
 
 
 def is_child() -> bool:
@@ -68,7 +69,7 @@ def guard_exit() -> None:
     _is_guarded = True
     if _os_exit is None:
         _os_exit, os._exit = os._exit, _exit
-    if is_child():
+    if is_child() and hasattr(_core, "flush_on_sigterm"):
         _core.flush_on_sigterm(EXIT_SECONDS)
 
 

@@ -34,6 +34,12 @@ class Subscription:
     is_exclusive: bool
     provenance: tuple[str | None, str | None, str | None]
     """The default calibration, instrument and commit of results."""
+    batch_size: int
+    """0 if the handler takes single jobs."""
+    linger: float
+    has_job_logs: bool
+    """Whether the cluster stores job logs."""
+    captures_logging: bool
     last_warning: tuple[str, float] = ("", 0.0)
     """Why jobs last had to wait, and when that was logged."""
     result_publisher: _core.ResultPublisher = field(init=False)
@@ -64,7 +70,7 @@ class Run:
                 subscription.group,
                 subscription.result_schema,
                 subscription.job_timeout,
-                prefetches and not subscription.is_exclusive,
+                prefetches and not subscription.is_exclusive and not subscription.batch_size,
                 self.shutdown,
                 subscription.provenance,
             )
@@ -74,6 +80,8 @@ class Run:
         self.async_slots = asyncio.Semaphore(job_count_max) if is_shared else nullcontext()
         self.supervisor: threading.Thread | None = None
         """The thread that waits for shutdown when the operator runs in the background."""
+        self.is_stopping = False
+        """Whether `async` handlers are being cancelled, which can happen without a shutdown."""
         self._presence = presence
         self._wakeup = wakeup
         self._tasks: set[Task] = set()
@@ -97,9 +105,9 @@ class Run:
 
     @property
     def timed_out_count(self) -> int:
-        """The number of handlers still running past their timeout."""
+        """The number of handlers still running past their timeout. The jobs of a batch share a thread."""
         with self._lock:
-            return sum(task.has_timed_out for task in self._tasks)
+            return len({task.thread for task in self._tasks if task.has_timed_out})
 
     @property
     def is_stuck(self) -> bool:

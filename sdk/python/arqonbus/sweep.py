@@ -6,7 +6,7 @@ import asyncio
 import importlib
 import itertools
 import json
-import select
+import selectors
 import sys
 import time
 from abc import ABC, abstractmethod
@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from hashlib import sha256
 from types import TracebackType
-from typing import Any, NamedTuple, Protocol, Self, cast
+from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast, overload
 
 from . import _core
 from .connection import logger
@@ -24,7 +24,10 @@ from .errors import BusError, Invalid, JobFailed, NoResult
 from .event import JobOptions, new_event
 from .job import run_blocking
 from .signals import DeferredInterrupts
+from .wakeup import watch
 from .worker import result_of
+
+T = TypeVar("T")
 
 CANCEL_BATCH_SIZE = 100
 """Batch size for inspecting and cancelling jobs."""
@@ -67,11 +70,16 @@ class SweepPoint:
         """The version of the operator that produced the result."""
         return None if self.result is None else self.result.operator_version
 
-    def json(self) -> Any:
-        """Returns the result parsed as JSON. Raises the job's error if it failed."""
+    @overload
+    def json(self, /) -> Any: ...
+    @overload
+    def json(self, kind: type[T], /) -> T: ...
+
+    def json(self, kind: Any = None, /) -> Any:
+        """Returns the result parsed as JSON, or into the type `kind`. Raises the job's error if it failed."""
         if self.error is not None:
             raise self.error
-        return None if self.result is None else self.result.json()
+        return None if self.result is None else self.result.json(kind)
 
     def row(self) -> dict[str, Any]:
         """Returns the parameters, the result's fields and `error` as one dict.
@@ -402,12 +410,14 @@ class Sweep(SweepBase):
         return DeferredInterrupts()
 
     async def _wait_readable(self, mailbox: _core.Mailbox) -> None:
-        poller = select.poll()
-        poller.register(mailbox.fileno(), select.POLLIN)
+        # Windows has no `poll`, and Ctrl-C does not interrupt its `select`.
+        selector = getattr(selectors, "PollSelector", selectors.SelectSelector)()
+        selector.register(mailbox.fileno(), selectors.EVENT_READ)
         with self._interrupts.allowed():
-            if not poller.poll(QUIET_SECONDS * 1_000):
+            if not selector.select(QUIET_SECONDS):
                 self._line.draw()
-                poller.poll()
+                while not selector.select(QUIET_SECONDS):
+                    pass
 
     async def _advance(self) -> bool:
         with self._interrupts.allowed():
@@ -463,13 +473,13 @@ class AsyncSweep(SweepBase):
     async def _wait_readable(self, mailbox: _core.Mailbox) -> None:
         loop = asyncio.get_running_loop()
         readable = asyncio.Event()
-        loop.add_reader(mailbox.fileno(), readable.set)
+        stop_watching = watch(loop, mailbox.fileno(), readable.set)
         line = loop.call_later(QUIET_SECONDS, self._line.draw)
         try:
             await readable.wait()
         finally:
             line.cancel()
-            loop.remove_reader(mailbox.fileno())
+            stop_watching()
 
     @cached_property
     def _lock(self) -> asyncio.Lock:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple, Unpack
+from typing import Any, NamedTuple, TypeVar, Unpack, overload
 
 from . import _core
 from .connection import Connection
 from .consumer import Remaining, Source
-from .errors import JobFailed, NoResult
+from .errors import Invalid, JobFailed, NoResult
 from .event import EventOptions, Payload, Seconds, new_event, seconds
 from .pulse import FireOptions, Pulse
+from .reports import Reporting
+
+T = TypeVar("T")
 
 
 class Replay(NamedTuple):
@@ -23,7 +26,7 @@ class Replay(NamedTuple):
     """Whether external side effects are allowed, such as payments, email or hardware."""
 
 
-class JobBase:
+class JobBase(Reporting):
     """Properties shared by `Job` and `AsyncJob`."""
 
     def __init__(self, core: _core.Job) -> None:
@@ -39,8 +42,14 @@ class JobBase:
     def payload(self) -> bytes:
         return self._core.event.payload
 
-    def json(self) -> Any:
-        return self._core.event.json()
+    @overload
+    def json(self, /) -> Any: ...
+    @overload
+    def json(self, kind: type[T], /) -> T: ...
+
+    def json(self, kind: Any = None, /) -> Any:
+        """Parses the payload; with `kind`, into that type. See `Event.json`."""
+        return self._core.event.json(kind)
 
     @property
     def job_id(self) -> str | None:
@@ -181,6 +190,12 @@ class JobHandle:
     def cancel(self, reason: str = "") -> bool:
         """Cancels the job and revokes any lease on it. Returns `False` if it was already done."""
         return self._core.cancel(reason).wait()
+
+
+def labels_of(labels: Sequence[str]) -> list[str]:
+    if isinstance(labels, str):
+        raise Invalid(f"labels must be a list, such as [{labels!r}]", "INVALID", field="labels")
+    return list(labels)
 
 
 def result_of(ended: _core.Event | str) -> _core.Event:

@@ -19,7 +19,6 @@ use crate::{
     presence::{Presence, Registration, ResourceLimits},
     process::ProcessLocal,
     producer::Producer,
-    sockets,
     token::TokenCalls,
     topic::Topic,
     worker::Worker,
@@ -49,7 +48,8 @@ pub fn connect(
     wait: f64,
 ) -> PyResult<Pending> {
     log::listen();
-    arqon_sdk::Client::observe_sockets(sockets::record);
+    #[cfg(unix)]
+    arqon_sdk::Client::observe_sockets(crate::sockets::record);
     let mut options = Options::new([servers], "");
     options.ca = ca;
     options.client_name = client_name.unwrap_or_else(|| concat!("arqonbus-python/", env!("CARGO_PKG_VERSION")).into());
@@ -216,7 +216,7 @@ impl Client {
 
     #[pyo3(signature = (
         topic, *, group = None, default_group = None, name = None, operator_id = None, parallelism = 4, lease = None,
-        replays = "no", keeps_slots = false, instance = None
+        replays = "no", keeps_slots = false, instance = None, labels = Vec::new()
     ))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn worker(
@@ -231,6 +231,7 @@ impl Client {
         replays: &str,
         keeps_slots: bool,
         instance: Option<String>,
+        labels: Vec<String>,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let replays = match replays {
@@ -250,11 +251,12 @@ impl Client {
             // The bus expects the confirmation of a stop under the registered name.
             options.worker = name.or(instance.filter(|_| queue.exclusive)).unwrap_or(options.worker);
             let mut worker = client.replay_worker(&topic, options, replays).await?;
+            worker.set_labels(labels)?;
             worker.set_group_named(is_group_named);
             if keeps_slots {
                 worker.isolate_without_timeout();
             }
-            Ok(Worker::new(worker, &queue.results_topic, keeps_slots))
+            Ok(Worker::new(worker, &queue, keeps_slots))
         }))
     }
 
@@ -270,7 +272,8 @@ impl Client {
 
     #[pyo3(signature = (
         operator_id, operator_type, *, version, stage, hardware_profile, supported_schemas = Vec::new(),
-        capabilities = Vec::new(), max_parallel_jobs = 4, max_energy_joules = 0.0, max_runs = 0, instance = String::new()
+        capabilities = Vec::new(), max_parallel_jobs = 4, max_energy_joules = 0.0, max_runs = 0, instance = String::new(),
+        host = String::new()
     ))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn register_operator(
@@ -286,6 +289,7 @@ impl Client {
         max_energy_joules: f64,
         max_runs: u64,
         instance: String,
+        host: String,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let registration = Registration {
@@ -298,6 +302,8 @@ impl Client {
             stage,
             capabilities,
             instance,
+            host,
+            pid: std::process::id(),
         };
         Ok(Pending::new(Presence::begin(client, registration)))
     }

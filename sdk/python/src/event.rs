@@ -135,6 +135,23 @@ impl NewEvent {
     fn key(&self) -> &[u8] {
         &self.0.key
     }
+
+    /// The event as a consumer of `topic` would read it, for tests without a bus.
+    fn as_event(&self, topic: String) -> PyResult<Event> {
+        let new = self.0.clone();
+        let event = wire::Event {
+            id: new.id.unwrap_or_else(|| uuid::Uuid::now_v7().into_bytes()).to_vec().into(),
+            r#type: new.event_type.into(),
+            topic,
+            schema: new.schema,
+            payload: new.payload,
+            key: new.key,
+            traceparent: new.traceparent,
+            headers: new.headers.into_iter().collect(),
+            ..Default::default()
+        };
+        Event::new(&event.encode_to_vec())
+    }
 }
 
 /// A consumed event.
@@ -314,10 +331,15 @@ impl Event {
         std::str::from_utf8(payload).map_err(|invalid| PyUnicodeDecodeError::new_err_from_utf8(py, payload, invalid))
     }
 
-    fn json(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+    #[pyo3(signature = (kind = None, /))]
+    fn json(&self, py: Python<'_>, kind: Option<&Bound<'_, PyAny>>) -> PyResult<Py<PyAny>> {
         static LOADS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         let loads = LOADS.get_or_try_init(py, || py.import("json")?.getattr("loads").map(Bound::unbind))?;
-        call_python(|| loads.call1(py, (self.payload(py),)))
+        call_python(|| {
+            let value = loads.call1(py, (self.payload(py),))?;
+            let Some(kind) = kind else { return Ok(value) };
+            py.import("arqonbus.typed")?.call_method1("restore", (kind, value)).map(Bound::unbind)
+        })
     }
 
     fn array<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {

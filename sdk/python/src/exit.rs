@@ -2,19 +2,15 @@
 
 use std::{
     io::Write,
-    mem::MaybeUninit,
-    os::{fd::IntoRawFd, unix::net::UnixStream as Socket},
-    ptr,
     sync::{
         Arc, Mutex, PoisonError, Weak,
-        atomic::{AtomicBool, AtomicI32, AtomicU32, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
 use futures_util::future::{BoxFuture, join_all};
 use pyo3::prelude::*;
-use tokio::{io::AsyncReadExt, net::UnixStream};
 
 use crate::{pending::seconds_of, process::Process};
 
@@ -62,66 +58,5 @@ pub fn flush_before_exit(timeout: f64) -> PyResult<()> {
     if let Some(process) = Process::started() {
         process.runtime.block_on(process.buffers.flush(timeout));
     }
-    Ok(())
-}
-
-/// The process that installed [`on_sigterm`], and the socket that wakes its flush task.
-static OWNER: AtomicU32 = AtomicU32::new(0);
-static WAKEUP: AtomicI32 = AtomicI32::new(-1);
-
-extern "C" fn on_sigterm(_signal: libc::c_int) {
-    if OWNER.load(Ordering::Acquire) != std::process::id() {
-        // A forked child has inherited the handler, but not the task.
-        return terminate();
-    }
-    // SAFETY: `write` is async-signal-safe, the socket is never closed, and `errno` is restored for the interrupted code.
-    unsafe {
-        let errno = *libc::__errno_location();
-        libc::write(WAKEUP.load(Ordering::Acquire), [0u8].as_ptr().cast(), 1);
-        *libc::__errno_location() = errno;
-    }
-}
-
-/// Performs the default action of SIGTERM.
-fn terminate() {
-    // SAFETY: these calls are async-signal-safe and take no pointers.
-    unsafe {
-        libc::signal(libc::SIGTERM, libc::SIG_DFL);
-        libc::kill(libc::getpid(), libc::SIGTERM);
-    }
-}
-
-/// Delays the default action of SIGTERM until the buffers are flushed. Does nothing if the application handles or ignores the signal.
-///
-/// A Python handler would not do: it cannot run while C code holds the GIL, and `Pool.terminate` would hang.
-#[pyfunction]
-pub fn flush_on_sigterm(timeout: f64) -> PyResult<()> {
-    let timeout = seconds_of("timeout", timeout)?;
-    let handler = on_sigterm as extern "C" fn(libc::c_int) as libc::sighandler_t;
-    let mut action = MaybeUninit::<libc::sigaction>::zeroed();
-    // SAFETY: zeroes are a valid `sigaction`, and this call only reads the current one into it.
-    let current = unsafe {
-        libc::sigaction(libc::SIGTERM, ptr::null(), action.as_mut_ptr());
-        action.assume_init().sa_sigaction
-    };
-    if current != libc::SIG_DFL && current != handler {
-        return Ok(());
-    }
-    let (wakeup, woken) = Socket::pair()?;
-    wakeup.set_nonblocking(true)?;
-    woken.set_nonblocking(true)?;
-    let process = Process::current();
-    let _runtime = process.runtime.enter();
-    let mut woken = UnixStream::from_std(woken)?;
-    process.runtime.spawn(async move {
-        if woken.read_u8().await.is_ok() {
-            process.buffers.flush(timeout).await;
-            terminate();
-        }
-    });
-    WAKEUP.store(wakeup.into_raw_fd(), Ordering::Release);
-    OWNER.store(std::process::id(), Ordering::Release);
-    // SAFETY: the handler is async-signal-safe.
-    unsafe { libc::signal(libc::SIGTERM, handler) };
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! One leased job, which any thread may settle.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc, Mutex, MutexGuard, Once, PoisonError,
     atomic::{AtomicBool, Ordering},
 };
 
@@ -26,6 +26,7 @@ pub struct Job {
     attempt: u32,
     replay: Option<(String, String, bool)>,
     results_topic: Arc<str>,
+    stores_reports: bool,
     pub held: ProcessLocal<Arc<Held>>,
 }
 
@@ -73,6 +74,7 @@ impl Job {
         job: arqon_sdk::Job,
         results_topic: Arc<str>,
         keeps_slot: bool,
+        stores_reports: bool,
         running: watch::Receiver<()>,
     ) -> PyResult<Self> {
         let replay = job.replay().cloned();
@@ -81,6 +83,7 @@ impl Job {
             attempt: job.attempt,
             results_topic: replay.as_ref().map_or(results_topic, |replay| replay.results_topic.as_str().into()),
             replay: replay.map(|replay| (replay.id, replay.results_topic, replay.effects)),
+            stores_reports,
             held: ProcessLocal::new(Arc::new(Held {
                 job: Mutex::new(Some(Arc::new(job))),
                 running: Mutex::new(Some(running)),
@@ -89,6 +92,23 @@ impl Job {
                 was_lost: AtomicBool::new(false),
             })),
         })
+    }
+
+    /// Adds to the job's progress or log, unless it has been released.
+    fn report(&self, add: impl FnOnce(&arqon_sdk::Job)) -> PyResult<()> {
+        static WARNING: Once = Once::new();
+        if let Some(job) = &*self.held.get()?.job() {
+            add(job);
+        }
+        if !self.stores_reports {
+            // Raising would fail jobs whose work is unaffected.
+            WARNING.call_once(|| {
+                tracing::error!(
+                    "progress and job logs need a newer cluster; upgrade its nodes and run `arqon cluster finish-upgrade`"
+                );
+            });
+        }
+        Ok(())
     }
 
     /// Settles the job in the background, so that it cannot be interrupted halfway.
@@ -182,6 +202,14 @@ impl Job {
     fn postpone(&self, delay: f64) -> PyResult<Pending> {
         let delay = seconds_of("delay", delay)?;
         self.settle(move |job| job.postpone(delay).boxed())
+    }
+
+    fn progress(&self, done: u64, total: u64, message: &str) -> PyResult<()> {
+        self.report(|job| job.progress(done, total, message))
+    }
+
+    fn log(&self, text: &str) -> PyResult<()> {
+        self.report(|job| job.log(text))
     }
 
     fn release(&self) -> PyResult<()> {

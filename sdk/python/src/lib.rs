@@ -34,11 +34,15 @@ mod receipt;
 mod result;
 mod rigs;
 mod shutdown;
+#[cfg(unix)]
+mod sigterm;
+#[cfg(unix)]
 mod sockets;
 mod streams;
 mod submitter;
 mod token;
 mod topic;
+mod wakeup;
 mod worker;
 
 use pyo3::prelude::*;
@@ -52,7 +56,7 @@ mod _core {
         consumer::Consumer,
         error::forked,
         event::{Event, NewEvent},
-        exit::{flush_before_exit, flush_on_sigterm},
+        exit::flush_before_exit,
         finalization::prepare_finalization,
         group::GroupConsumer,
         handle::{JobHandle, JobState},
@@ -69,11 +73,13 @@ mod _core {
         result::{JobResult, ResultPublisher},
         rigs::{budget, resume_operator, stop_operator},
         shutdown::Shutdown,
-        sockets::sockets,
         streams::{StreamReader, StreamWriter, read_streams, write_stream},
         submitter::Submitter,
         token::TokenCalls,
         topic::Topic,
         worker::Worker,
     };
+    #[cfg(unix)]
+    #[pymodule_export]
+    use crate::{sigterm::flush_on_sigterm, sockets::sockets};
 }

@@ -3,7 +3,6 @@
 use std::{
     collections::HashMap,
     io::{ErrorKind, Read, Write},
-    os::{fd::AsRawFd, unix::net::UnixStream},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -16,6 +15,7 @@ use crate::{
     error,
     pending::{ToPython, Work},
     process::{Process, ProcessLocal},
+    wakeup::{self, Socket},
 };
 
 /// One per event loop. Bounded by the number of operations that the loop has started.
@@ -23,12 +23,12 @@ use crate::{
 pub struct Mailbox {
     shared: ProcessLocal<Arc<Shared>>,
     /// Readable while there are outcomes.
-    wakeup_reader: UnixStream,
+    wakeup_reader: Socket,
 }
 
 struct Shared {
     state: Mutex<State>,
-    wakeup_writer: UnixStream,
+    wakeup_writer: Socket,
 }
 
 #[derive(Default)]
@@ -95,17 +95,15 @@ impl Mailbox {
 impl Mailbox {
     #[new]
     fn new() -> PyResult<Self> {
-        let (wakeup_writer, wakeup_reader) = UnixStream::pair()?;
-        wakeup_writer.set_nonblocking(true)?;
-        wakeup_reader.set_nonblocking(true)?;
+        let (wakeup_writer, wakeup_reader) = wakeup::pair()?;
         Ok(Self {
             shared: ProcessLocal::new(Arc::new(Shared { state: Mutex::default(), wakeup_writer })),
             wakeup_reader,
         })
     }
 
-    fn fileno(&self) -> i32 {
-        self.wakeup_reader.as_raw_fd()
+    fn fileno(&self) -> i64 {
+        wakeup::fileno(&self.wakeup_reader)
     }
 
     fn take(&self) -> PyResult<Vec<(u64, Outcome)>> {

@@ -40,6 +40,11 @@ impl Prefetch {
         Self { handler_count: slots.count(), slots, handler_us, taken_count, is_watched }
     }
 
+    /// Prefetches a fixed number of jobs, unless the queue has limits or is fair.
+    pub fn set_count(&self, count: usize) {
+        self.slots.set(self.handler_count + count);
+    }
+
     /// Records that a handler took a job.
     pub fn took(&self) {
         self.taken_count.fetch_add(1, Ordering::Relaxed);
@@ -61,7 +66,8 @@ impl Prefetch {
             return;
         }
         self.slots.set(count);
-        if !self.is_watched.swap(true, Ordering::AcqRel) {
+        // The slots do not grow on a queue with limits or fairness.
+        if self.slots.count() > self.handler_count && !self.is_watched.swap(true, Ordering::AcqRel) {
             Process::current().runtime.spawn(watch(worker.clone()));
         }
     }

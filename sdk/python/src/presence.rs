@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError, Weak,
         atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::{Duration, SystemTime},
@@ -18,6 +18,7 @@ use uuid::Uuid;
 use crate::{
     pending::{Pending, within},
     process::ProcessLocal,
+    worker::{self, Worker},
 };
 
 const TOPIC: &str = "system.control.operators";
@@ -49,6 +50,10 @@ pub struct Registration {
     pub capabilities: Vec<String>,
     #[prost(string, tag = "9")]
     pub instance: String,
+    #[prost(string, tag = "10")]
+    pub host: String,
+    #[prost(uint32, tag = "11")]
+    pub pid: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -92,7 +97,10 @@ impl Drop for Heartbeater {
 struct Operator {
     producer: Producer,
     registration: Registration,
+    /// The number of jobs in handlers.
     running: AtomicU32,
+    /// Workers that the application drives itself. The jobs that it holds count as running.
+    workers: Mutex<Vec<Weak<worker::Shared>>>,
     /// The last announcement was not written: the bus may have forgotten this operator.
     needs_registration: AtomicBool,
 }
@@ -105,14 +113,19 @@ impl Operator {
         written.map(drop)
     }
 
+    fn running_count(&self) -> u32 {
+        let workers = self.workers.lock().unwrap_or_else(PoisonError::into_inner);
+        let held_count: usize = workers.iter().filter_map(Weak::upgrade).map(|worker| worker.running_count()).sum();
+        self.running.load(Ordering::Relaxed) + held_count as u32
+    }
+
     async fn register(&self) -> Result<(), Error> {
         self.announce("arqonbus.operator.registration.v1", self.registration.encode_to_vec()).await
     }
 
     async fn send_heartbeat(&self, leaving: bool) -> Result<(), Error> {
         let Registration { operator_id, instance, .. } = self.registration.clone();
-        let heartbeat =
-            Heartbeat { operator_id, running_jobs: self.running.load(Ordering::Relaxed), leaving, instance };
+        let heartbeat = Heartbeat { operator_id, running_jobs: self.running_count(), leaving, instance };
         self.announce("arqonbus.operator.heartbeat.v1", heartbeat.encode_to_vec()).await
     }
 
@@ -124,7 +137,11 @@ impl Operator {
             let was_suspended = silent_since.elapsed().is_ok_and(|time| time > SILENCE_MAX);
             let may_have_expired = was_suspended || self.needs_registration.load(Ordering::Relaxed);
             let is_registration = may_have_expired || count % REGISTRATION_EVERY == 0;
-            let written = if is_registration { self.register().await } else { self.send_heartbeat(false).await };
+            let mut written = if is_registration { self.register().await } else { Ok(()) };
+            // A registration does not carry the number of running jobs.
+            if written.is_ok() {
+                written = self.send_heartbeat(false).await;
+            }
             if let Err(error) = written {
                 tracing::warn!(operator = self.registration.operator_id, %error, "cannot publish the heartbeat");
             }
@@ -141,7 +158,8 @@ impl Presence {
         }
         let producer = client.producer(TOPIC, ProducerOptions::default()).await?;
         let (running, needs_registration) = (AtomicU32::new(0), AtomicBool::new(false));
-        let operator = Arc::new(Operator { producer, registration, running, needs_registration });
+        let operator =
+            Arc::new(Operator { producer, registration, running, workers: Mutex::default(), needs_registration });
         operator.register().await?;
         let heartbeater = operator.clone();
         let heartbeats = tokio::spawn(async move { heartbeater.run().await }).abort_handle();
@@ -158,6 +176,13 @@ impl Presence {
 
     fn set_running(&self, count: u32) -> PyResult<()> {
         self.0.get()?.operator.running.store(count, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn count_jobs_of(&self, worker: &Worker) -> PyResult<()> {
+        let mut workers = self.0.get()?.operator.workers.lock().unwrap_or_else(PoisonError::into_inner);
+        workers.retain(|worker| worker.strong_count() > 0);
+        workers.push(Arc::downgrade(worker.shared()?));
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use tokio::{
     sync::watch,
 };
 
-use crate::{error, exit::Buffers, log::Log, sockets::Sockets};
+use crate::{error, exit::Buffers, log::Log};
 
 /// The fork depth of this process: one more than its parent's.
 static GENERATION: AtomicU32 = AtomicU32::new(0);
@@ -32,7 +32,8 @@ pub struct Process {
     /// The number of producers that Python dropped and that are still flushing.
     pub flushing: watch::Sender<usize>,
     pub buffers: Buffers,
-    pub sockets: Sockets,
+    #[cfg(unix)]
+    pub sockets: crate::sockets::Sockets,
     child: OnceLock<Box<Process>>,
 }
 
@@ -63,7 +64,8 @@ impl Process {
             log: Log::default(),
             flushing: watch::Sender::new(0),
             buffers: Buffers::default(),
-            sockets: Sockets::default(),
+            #[cfg(unix)]
+            sockets: crate::sockets::Sockets::default(),
             child: OnceLock::new(),
         }
     }

@@ -1,7 +1,6 @@
 //! Graceful shutdown of an operator. Signals start it even if the interpreter is blocked for minutes.
 
 use std::{
-    os::{fd::AsRawFd, unix::net::UnixStream as Socket},
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -12,12 +11,13 @@ use std::{
 use arqon_sdk::Error;
 use futures_util::future::join_all;
 use pyo3::prelude::*;
-use tokio::{io::AsyncReadExt, net::UnixStream, sync::watch, time::sleep};
+use tokio::{io::AsyncReadExt, sync::watch, time::sleep};
 
 use crate::{
     error,
     pending::{Pending, seconds_of, within},
     process::{Process, ProcessLocal},
+    wakeup::{self, AsyncSocket, Socket},
     worker::{self, Worker},
 };
 
@@ -74,7 +74,7 @@ impl Shared {
         let _has_begun = self.begun.subscribe().wait_for(|begun| *begun).await.is_ok();
     }
 
-    async fn run(&self, mut signals: UnixStream) {
+    async fn run(&self, mut signals: AsyncSocket) {
         let (code, is_forced) = tokio::select! {
             () = self.drain() => (1, false),
             exit = self.listen(&mut signals) => exit,
@@ -98,7 +98,7 @@ impl Shared {
     }
 
     /// Returns when signals force an exit: its code, and whether a second signal cuts the drain short.
-    async fn listen(&self, signals: &mut UnixStream) -> (i32, bool) {
+    async fn listen(&self, signals: &mut AsyncSocket) -> (i32, bool) {
         self.fatal_signal(signals).await;
         let overdue = async {
             let _has_ended = self.ended.subscribe().wait_for(Option::is_some).await.is_ok();
@@ -111,7 +111,7 @@ impl Shared {
     }
 
     /// Waits for one of `fatal_signals`. Any SIGINT or SIGTERM begins the shutdown.
-    async fn fatal_signal(&self, signals: &mut UnixStream) -> i32 {
+    async fn fatal_signal(&self, signals: &mut AsyncSocket) -> i32 {
         loop {
             let signal = stop_signal(signals).await;
             self.begun.send_replace(true);
@@ -127,7 +127,7 @@ impl Shared {
 }
 
 /// Waits for SIGINT or SIGTERM.
-async fn stop_signal(signals: &mut UnixStream) -> i32 {
+async fn stop_signal(signals: &mut AsyncSocket) -> i32 {
     loop {
         match signals.read_u8().await.map(i32::from) {
             Ok(signal @ (libc::SIGINT | libc::SIGTERM)) => return signal,
@@ -156,9 +156,7 @@ impl Shutdown {
     #[new]
     #[pyo3(signature = (workers, drain = 20.0, grace = 5.0))]
     fn new(workers: Vec<Bound<'_, Worker>>, drain: f64, grace: f64) -> PyResult<Self> {
-        let (signals, signal_reader) = Socket::pair()?;
-        signals.set_nonblocking(true)?;
-        signal_reader.set_nonblocking(true)?;
+        let (signals, signal_reader) = wakeup::pair()?;
         let shared = Arc::new(Shared {
             workers: workers.iter().map(|worker| worker.get().shared().cloned()).collect::<PyResult<_>>()?,
             drain: seconds_of("drain", drain)?,
@@ -172,7 +170,7 @@ impl Shutdown {
         });
         let (runtime, running) = (&Process::current().runtime, shared.clone());
         let _runtime = runtime.enter();
-        let signal_reader = UnixStream::from_std(signal_reader)?;
+        let signal_reader = AsyncSocket::from_std(signal_reader)?;
         runtime.spawn(async move {
             let mut disarmed = running.disarmed.subscribe();
             tokio::select! {
@@ -184,8 +182,8 @@ impl Shutdown {
         Ok(Self { signals, shared: ProcessLocal::new(shared) })
     }
 
-    fn fileno(&self) -> i32 {
-        self.signals.as_raw_fd()
+    fn fileno(&self) -> i64 {
+        wakeup::fileno(&self.signals)
     }
 
     fn exit_on(&self, signals: Vec<i32>) -> PyResult<()> {

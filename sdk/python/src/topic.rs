@@ -12,6 +12,7 @@ pub struct Topic {
     results_topic: String,
     attempts_max: u32,
     exclusive: bool,
+    format: u32,
 }
 
 impl From<TopicDescription> for Topic {
@@ -24,6 +25,7 @@ impl From<TopicDescription> for Topic {
             results_topic: description.results_topic,
             attempts_max: description.attempts_max,
             exclusive: description.exclusive,
+            format: description.format,
         }
     }
 }

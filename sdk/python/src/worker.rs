@@ -2,6 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
+use arqon_proto::{FORMAT_SCHEDULES, wire::TopicDescription};
 use futures_util::{FutureExt, future::join_all};
 use pyo3::prelude::*;
 use tokio::{sync::watch, time::Instant};
@@ -29,6 +30,8 @@ pub struct Shared {
     results_topic: Arc<str>,
     /// Whether a settled job keeps its slot until the application releases it.
     keeps_slots: bool,
+    /// Whether the cluster stored progress and job logs when the worker was opened.
+    stores_reports: bool,
     /// Has one receiver for each job that Python holds.
     running: watch::Sender<()>,
     pub prefetch: Prefetch,
@@ -52,6 +55,11 @@ impl Shared {
         taking.worker.close_within(remaining.min(LAST_REQUESTS_TIMEOUT)).await
     }
 
+    /// The number of jobs that Python holds.
+    pub fn running_count(&self) -> usize {
+        self.running.receiver_count()
+    }
+
     pub fn is_closed(&self) -> bool {
         self.taking.is_closed()
     }
@@ -59,6 +67,10 @@ impl Shared {
     /// Returns prefetched jobs for immediate redelivery.
     pub async fn put_back_unseen(&self) {
         self.taking.enter().await.worker.put_back_unseen();
+    }
+
+    fn hold(&self, py: Python<'_>, job: arqon_sdk::Job) -> PyResult<Job> {
+        Job::new(py, job, self.results_topic.clone(), self.keeps_slots, self.stores_reports, self.running.subscribe())
     }
 
     /// Stops leasing jobs.
@@ -80,11 +92,19 @@ impl Taking {
 }
 
 impl Worker {
-    pub fn new(worker: arqon_sdk::Worker, results_topic: &str, keeps_slots: bool) -> Self {
+    pub fn new(worker: arqon_sdk::Worker, queue: &TopicDescription, keeps_slots: bool) -> Self {
         let prefetch = Prefetch::new(worker.slots().clone());
         let taking = PreemptibleLock::new(Taking { worker, next: VecDeque::new() });
-        let (results_topic, running) = (results_topic.into(), watch::Sender::new(()));
-        Self(ProcessLocal::new(Arc::new(Shared { taking, results_topic, keeps_slots, running, prefetch })))
+        let (results_topic, running) = (queue.results_topic.as_str().into(), watch::Sender::new(()));
+        let stores_reports = queue.format >= FORMAT_SCHEDULES;
+        Self(ProcessLocal::new(Arc::new(Shared {
+            taking,
+            results_topic,
+            keeps_slots,
+            stores_reports,
+            running,
+            prefetch,
+        })))
     }
 
     pub fn shared(&self) -> PyResult<&Arc<Shared>> {
@@ -111,20 +131,35 @@ impl Worker {
         if next.is_some() {
             shared.prefetch.took();
         }
-        let held =
-            |job| Job::new(py, job, shared.results_topic.clone(), shared.keeps_slots, shared.running.subscribe());
-        next.map(held).transpose()
+        next.map(|job| shared.hold(py, job)).transpose()
     }
 
-    /// Waits until up to `count_max` jobs can be taken.
-    #[pyo3(signature = (timeout = None, count_max = 1))]
-    fn ready(&self, timeout: Option<f64>, count_max: usize) -> PyResult<Pending> {
+    /// Takes the jobs that `ready` has gathered, and no others.
+    fn take_batch(&self, py: Python<'_>) -> PyResult<Vec<Job>> {
+        let shared = self.0.get()?;
+        let Some(mut taking) = shared.taking.try_lock().filter(|_| !shared.is_closed()) else { return Ok(Vec::new()) };
+        taking.next.drain(..).map(|job| shared.hold(py, job)).collect()
+    }
+
+    fn prefetch(&self, count: usize) -> PyResult<()> {
+        self.0.get()?.prefetch.set_count(count);
+        Ok(())
+    }
+
+    /// Waits until up to `count_max` jobs can be taken. With `linger`, they form one batch.
+    #[pyo3(signature = (timeout = None, count_max = 1, linger = None))]
+    fn ready(&self, timeout: Option<f64>, count_max: usize, linger: Option<f64>) -> PyResult<Pending> {
         let shared = self.0.get()?.clone();
+        let linger = linger.map(|seconds| seconds_of("linger", seconds)).transpose()?;
         Pending::ready(timeout, async move {
             let is_ready = shared.taking.wait(move |taking| {
                 async move {
                     if taking.next.is_empty() {
-                        taking.next = taking.worker.next_many(count_max).await?.unwrap_or_default().into();
+                        let jobs = match linger {
+                            Some(linger) => taking.worker.next_batch(count_max, linger).await?,
+                            None => taking.worker.next_many(count_max).await?,
+                        };
+                        taking.next = jobs.unwrap_or_default().into();
                     }
                     Ok(!taking.next.is_empty())
                 }
