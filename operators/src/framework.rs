@@ -1,5 +1,7 @@
 //! The operator framework: the [`Operator`] trait and the loop that runs it.
 
+mod backoff;
+mod batch;
 mod bus;
 mod handler;
 mod job;
@@ -8,17 +10,21 @@ mod operator;
 mod options;
 mod presence;
 mod registration;
+mod reporter;
 mod rig;
 mod run_loop;
 #[cfg(test)]
 mod tests;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{limits, wire};
 use arqon_sdk::Client;
 use uuid::Uuid;
 
+pub use backoff::Backoff;
+use batch::{BatchHandler, BatchQueue};
+pub use batch::{BatchJob, BatchOperator, BatchResults, Batching};
 use bus::{SdkBus, SdkQueue};
 pub(crate) use job::outcome_of;
 pub use metrics::{JobEnd, Metrics};
@@ -26,6 +32,7 @@ pub use operator::{AttemptError, JobError, Operator, failed_result, job_id, resu
 pub use options::{DRAIN_MAX, PARALLELISM_MAX, RunOptions, check_registration};
 pub use presence::Presence;
 pub use registration::{HEARTBEAT_SCHEMA, REGISTRATION_SCHEMA};
+pub use reporter::JobReporter;
 use rig::RigHandler;
 pub use rig::{Rig, RigJob, is_repeatable};
 
@@ -63,6 +70,31 @@ pub async fn run<O: Operator>(
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     run_in_group(client, registration, options, true, operator, shutdown).await
+}
+
+/// Like [`run`], for an operator that processes jobs in batches. [`RunOptions::parallelism`] counts batches.
+///
+/// # Errors
+/// As [`run`], or the batch size is 0, or the concurrent batches could hold more than 10,000 jobs.
+pub async fn run_batches<O: BatchOperator>(
+    client: &Client,
+    mut registration: wire::OperatorRegistration,
+    options: RunOptions,
+    batching: Batching,
+    operator: O,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), Error> {
+    if registration.instance.is_empty() {
+        registration.instance = instance_of(&registration.operator_id);
+    }
+    let (operator_id, instance) = (&registration.operator_id, &registration.instance);
+    options.check()?;
+    let of_jobs = RunOptions { parallelism: batching.job_count(options.parallelism)?, ..options.clone() };
+    let queue = SdkQueue::new(client.clone(), operator_id, instance, &of_jobs, true, operator.replays());
+    let operator = Arc::new(operator);
+    let queue = BatchQueue::new(queue, operator.clone(), batching, options.parallelism);
+    let (bus, heartbeat) = (SdkBus::new(client.clone()), Duration::from_millis(limits::OPERATOR_HEARTBEAT_MS));
+    run_loop::run_on(bus, queue, registration, options, BatchHandler(operator), heartbeat, shutdown).await
 }
 
 /// Like [`run`], for an operator that drives hardware. It confirms emergency stops, also while its device is unavailable.

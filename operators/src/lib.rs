@@ -8,8 +8,9 @@
 //!                     operators        └── gRPC shim ── call ──► worker
 //! ```
 //!
-//! [`run`] drives any [`Operator`], and [`run_rig`] one that uses hardware. [`run_http`] and [`run_grpc`] run a shim, an operator that forwards each job to an
-//! external service. Operators access the bus only through arqon-sdk. See `docs/guides/operators.md` for the guide.
+//! [`run`] drives any [`Operator`], [`run_batches`] one that takes several jobs at a time, and [`run_rig`] one that
+//! uses hardware. [`run_http`] and [`run_grpc`] run a shim, an operator that forwards each job to an external service.
+//! Operators access the bus only through arqon-sdk. See `docs/guides/operators.md` for the guide.
 
 mod admin;
 mod config;
@@ -24,9 +25,9 @@ pub use admin::{Admin, AdminKeys};
 pub use config::{Access, Secret, TOKEN_VARIABLES, admin_address, parse_toml};
 pub use error::{ConfigError, Error};
 pub use framework::{
-    AttemptError, DRAIN_MAX, HEARTBEAT_SCHEMA, JobEnd, JobError, Metrics, Operator, PARALLELISM_MAX, Presence,
-    REGISTRATION_SCHEMA, Rig, RigJob, RunOptions, check_registration, failed_result, is_repeatable, job_id, result_id,
-    run, run_rig,
+    AttemptError, Backoff, BatchJob, BatchOperator, BatchResults, Batching, DRAIN_MAX, HEARTBEAT_SCHEMA, JobEnd,
+    JobError, JobReporter, Metrics, Operator, PARALLELISM_MAX, Presence, REGISTRATION_SCHEMA, Rig, RigJob, RunOptions,
+    check_registration, failed_result, is_repeatable, job_id, result_id, run, run_batches, run_rig,
 };
 pub use grpc::{GrpcMethod, GrpcPayload, GrpcShim, GrpcShimConfig, run_grpc};
 pub use http::{HttpShim, HttpShimConfig, run_http};

@@ -7,7 +7,6 @@ mod exclusive;
 mod expiry;
 mod isolation;
 pub(crate) mod job;
-#[cfg(feature = "artifacts")]
 mod large_payloads;
 mod leases;
 pub(crate) mod options;

@@ -152,7 +152,8 @@ impl Operators {
             confirmed_stop: 0,
             last_seen: seen.at,
             last_heartbeat_ms: seen.time_ms,
-            running_jobs: 0,
+            // Operators periodically send a registration in place of a heartbeat.
+            running_jobs: entries.get(&key).filter(|known| known.live).map_or(0, |known| known.running_jobs),
             replay_topics: BTreeSet::new(),
         };
         entries.insert(key, entry);

@@ -1,12 +1,15 @@
 //! `arqon work`: runs a command for each job of a queue.
 
+mod batch;
 mod execution;
 mod idle;
 mod job;
+mod lines;
 mod operator;
 mod process_group;
 mod result_artifacts;
 mod rig;
+mod stderr;
 mod stop;
 
 use std::pin::pin;
@@ -14,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arqon_admin::lifecycle::VersionName;
-use arqon_operators::Presence;
-use arqon_proto::{check_schema, limits};
+use arqon_operators::{Backoff, Presence};
+use arqon_proto::{check_label, check_schema, limits};
 use arqon_sdk::{Client, Worker, WorkerOptions};
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
@@ -26,12 +29,16 @@ use crate::signals::TerminalSignals;
 use crate::time::parse_duration;
 use crate::{Failure, output};
 use idle::IdleTimer;
-use job::{JobSettings, Outcome, run_job};
+use job::{JobSettings, OUTPUT_SIZE_MAX, Outcome};
 pub(super) use result_artifacts::attach_to_result_if_in_job;
 use stop::Stop;
 
 /// How long shutdown waits for jobs to be requeued. They are redelivered in any case.
 const REQUEUE_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The SDK's limit on the jobs that one worker holds.
+const HELD_COUNT_MAX: usize = 10_000;
+const LINGER_DEFAULT: Duration = Duration::from_millis(100);
 
 /// Arguments of `arqon work`.
 #[derive(Clone, Debug, clap::Args)]
@@ -45,7 +52,13 @@ const REQUEUE_TIMEOUT: Duration = Duration::from_millis(1_500);
     ARQON_JOB_OFFSET, ARQON_JOB_ATTEMPT, ARQON_JOB_KEY, ARQON_JOB_SCHEMA, ARQON_JOB_ARTIFACTS,\n\
     ARQON_JOB_SUBMITTED_ID (from `publish --job-id`), ARQON_JOB_REPLAY (empty for a live job) and\n\
     ARQON_JOB_EFFECTS (0 in a replay or load test without effects, otherwise 1). TRACEPARENT has the job's trace context, if any.\n\n\
-    To fail a job without retries, print {\"error\": \"TEXT\"} and exit with 0.\n\n\
+    To fail a job without retries, print {\"error\": \"TEXT\"} and exit with 0, or use --retry-on.\n\n\
+    Standard error is also stored as the job's log (`arqon job logs`). A line there of the form\n\
+    `ARQON_PROGRESS DONE[/TOTAL] [MESSAGE]` reports progress instead (`arqon job show`).\n\n\
+    With --batch, the command reads one line per job and prints one line per job, in the same order.\n\
+    It gets ARQON_BATCH_SIZE, and of the variables above only ARQON_JOB_TOPIC, ARQON_JOB_REPLAY and\n\
+    ARQON_JOB_EFFECTS. If it fails or prints another number of lines, it runs again for each job alone,\n\
+    within the same attempt.\n\n\
     The command receives the worker's token only with --pass-token, which `arqon artifact get` and `put`\n\
     require. The result references the artifacts uploaded with `put`, and those whose names the command\n\
     writes to the file named by ARQON_RESULT_ARTIFACTS.\n\n\
@@ -70,9 +83,21 @@ pub struct WorkArgs {
     /// and ARQON_CA), giving it the worker's permissions
     #[arg(long)]
     pass_token: bool,
-    /// Number of jobs to run concurrently
+    /// Number of commands to run concurrently
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     parallelism: u16,
+    /// Pass up to N jobs to each run of the command, one per line
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    batch: Option<u16>,
+    /// How long the first job of a batch waits for more [default: 100ms]
+    #[arg(long, value_name = "TIME", requires = "batch", value_parser = parse_delay)]
+    linger: Option<Duration>,
+    /// Also take jobs that need this label, e.g. model=llama-3 (repeatable)
+    #[arg(long = "label", value_name = "LABEL", value_delimiter = ',', value_parser = parse_label)]
+    labels: Vec<String>,
+    /// Also take jobs that need this hardware
+    #[arg(long, value_name = "PROFILE", value_parser = ["cpu", "gpu", "fpga", "audio", "optical"])]
+    hardware_profile: Option<String>,
     /// Stop after N jobs have been acknowledged or dead-lettered
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -93,6 +118,13 @@ pub struct WorkArgs {
     /// Delay before a failed job is retried [default: 1s, doubling with each attempt up to 1m]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     retry_delay: Option<Duration>,
+    /// Double --retry-delay with each attempt up to this limit, with jitter
+    #[arg(long, value_name = "TIME", value_parser = parse_delay)]
+    retry_delay_max: Option<Duration>,
+    /// Retry only these exit codes, e.g. 75,111; any other fails the job with an error result. Timeouts and signals
+    /// are always retried [default: all]
+    #[arg(long, value_name = "CODES", value_delimiter = ',', value_parser = clap::value_parser!(u8).range(1..))]
+    retry_on: Vec<u8>,
     /// Schema name of the results, e.g. example.result.v1
     #[arg(long, value_name = "SCHEMA", default_value = "", hide_default_value = true)]
     result_schema: String,
@@ -128,6 +160,52 @@ pub struct WorkArgs {
     json: bool,
 }
 
+impl WorkArgs {
+    fn batch_size(&self) -> usize {
+        self.batch.map_or(1, usize::from)
+    }
+
+    fn linger(&self) -> Duration {
+        self.batch.map_or(Duration::ZERO, |_| self.linger.unwrap_or(LINGER_DEFAULT))
+    }
+
+    fn retries_exit_code(&self, code: i32) -> bool {
+        self.retry_on.is_empty() || self.retry_on.iter().any(|retried| i32::from(*retried) == code)
+    }
+
+    /// `None` for the SDK's default backoff.
+    fn retry_delay_after(&self, attempt: u32) -> Option<Duration> {
+        let first = self.retry_delay.unwrap_or(Duration::from_secs(1));
+        self.retry_delay_max.map(|max| Backoff::new(first, max).delay(attempt)).or(self.retry_delay)
+    }
+
+    fn check(&self) -> Result<(), Failure> {
+        check_schema(&self.result_schema).map_err(Failure::usage)?;
+        let count = usize::from(self.parallelism) * self.batch_size();
+        if count > HELD_COUNT_MAX {
+            return Err(Failure::usage(format!(
+                "--batch times --parallelism is {count}, the limit is {HELD_COUNT_MAX}"
+            )));
+        }
+        if self.retry_delay_max.is_some_and(|max| Some(max) < self.retry_delay) {
+            return Err(Failure::usage("--retry-delay-max is less than --retry-delay"));
+        }
+        Ok(())
+    }
+}
+
+fn parse_label(text: &str) -> Result<String, String> {
+    check_label(text).map(|()| text.to_owned()).map_err(|problem| format!("it {problem}"))
+}
+
+fn parse_delay(text: &str) -> Result<Duration, String> {
+    let delay = parse_duration(text).map_err(|error| error.to_string())?;
+    if delay.as_millis() > u128::from(limits::NACK_DELAY_MS_MAX) {
+        return Err("the limit is 24h".to_owned());
+    }
+    Ok(delay)
+}
+
 fn parse_provenance(text: &str) -> Result<String, String> {
     match text.len() {
         1..=limits::NAME_SIZE_MAX => Ok(text.to_owned()),
@@ -140,7 +218,7 @@ fn parse_provenance(text: &str) -> Result<String, String> {
 /// # Errors
 /// The topic does not exist or its jobs cannot be leased.
 pub async fn work(args: WorkArgs) -> Result<(), Failure> {
-    check_schema(&args.result_schema).map_err(Failure::usage)?;
+    args.check()?;
     let mut signals = TerminalSignals::listen()?;
     let mut run = tokio::select! {
         run = Run::open(args) => run?,
@@ -161,7 +239,8 @@ async fn worker(client: &Client, args: &WorkArgs, operator: Option<&(String, Pre
     let limit = args.limit.unwrap_or(u64::MAX).max(1);
     let mut options = WorkerOptions {
         group: args.group.clone(),
-        parallelism: usize::from(args.parallelism).min(usize::try_from(limit).unwrap_or(usize::MAX)),
+        parallelism: (usize::from(args.parallelism) * args.batch_size())
+            .min(usize::try_from(limit).unwrap_or(usize::MAX)),
         lease: args.lease,
         ..WorkerOptions::default()
     };
@@ -169,6 +248,7 @@ async fn worker(client: &Client, args: &WorkArgs, operator: Option<&(String, Pre
         (options.operator_id, options.worker) = (Some(operator_id.clone()), presence.instance().to_owned());
     }
     let mut worker = client.replay_worker(&args.topic, options, operator::replays(args)).await?;
+    worker.set_labels(args.labels.iter().chain(&args.hardware_profile).cloned().collect())?;
     worker.set_group_named(true);
     worker.isolate_without_timeout();
     Ok(worker)
@@ -181,7 +261,10 @@ struct Run {
     worker: Worker,
     /// Set for a registered operator.
     presence: Option<Presence>,
-    jobs: JoinSet<Outcome>,
+    /// One task for each job or batch.
+    jobs: JoinSet<Vec<Outcome>>,
+    /// The number of jobs in those tasks.
+    running: u64,
     /// The number of jobs that were acknowledged or dead-lettered.
     ended: u64,
     stop: watch::Sender<Stop>,
@@ -195,12 +278,24 @@ impl Run {
         if args.operator_type.is_some() && !topic.exclusive {
             return Err(Failure::usage(format!("--operator-type: {} is not an exclusive queue", args.topic)));
         }
+        if args.batch.is_some() && topic.exclusive {
+            return Err(Failure::usage(format!(
+                "--batch: {} is an exclusive queue, which runs one job at a time",
+                args.topic
+            )));
+        }
+        if !args.retry_on.is_empty() && topic.results_topic.is_empty() {
+            return Err(Failure::usage(format!("--retry-on: {} has no results topic for failed jobs", args.topic)));
+        }
         let operator = operator::register(&client, &args, topic.exclusive).await?;
         let worker = worker(&client, &args, operator.as_ref()).await?;
         let presence = operator.map(|(_, presence)| presence);
         let partition_count = topic.partitions.len() as u32;
         let (attempts_max, is_exclusive) = (topic.attempts_max, topic.exclusive);
-        let settings = JobSettings { args, results_topic: topic.results_topic, attempts_max, is_exclusive };
+        let has_large_payloads = topic.queue.is_some_and(|queue| queue.large_payloads);
+        let payload_size_max = if has_large_payloads { OUTPUT_SIZE_MAX } else { limits::PAYLOAD_SIZE_MAX };
+        let settings =
+            JobSettings { args, results_topic: topic.results_topic, attempts_max, is_exclusive, payload_size_max };
         let stop = watch::Sender::new(Stop::No);
         Ok(Self {
             settings: Arc::new(settings),
@@ -209,6 +304,7 @@ impl Run {
             worker,
             presence,
             jobs: JoinSet::new(),
+            running: 0,
             ended: 0,
             stop,
         })
@@ -216,16 +312,18 @@ impl Run {
 
     async fn until(&mut self, signals: &mut TerminalSignals) -> Result<(), Failure> {
         let limit = self.settings.args.limit.unwrap_or(u64::MAX);
-        let mut idle = IdleTimer::new();
+        let linger = self.settings.args.linger();
+        let mut idle = IdleTimer::new(linger);
         while self.ended < limit {
+            self.presence.iter().for_each(|presence| presence.set_running_jobs(self.running as u32));
             // Do not start more jobs than are still needed, so that the limit is exact.
-            let wanted = self.ended + (self.jobs.len() as u64) < limit
-                && self.jobs.len() < usize::from(self.settings.args.parallelism);
+            let count_max = (limit - self.ended - self.running).min(self.settings.args.batch_size() as u64) as usize;
+            let wanted = count_max > 0 && self.jobs.len() < usize::from(self.settings.args.parallelism);
             tokio::select! {
                 () = signals.wait() => return Ok(()),
-                Some(outcome) = self.jobs.join_next() => {
-                    idle.ended(outcome.as_ref().ok().and_then(|outcome| outcome.retry_in));
-                    self.ended += u64::from(report(&self.settings.args, outcome)?);
+                Some(outcomes) = self.jobs.join_next() => {
+                    idle.ended(outcomes.iter().flatten().filter_map(|outcome| outcome.retry_in).max());
+                    self.ended += report_all(&self.settings.args, outcomes, &mut self.running)?;
                 }
                 is_empty = idle.wait_empty(&self.client, &self.settings.args, self.partition_count),
                     if self.settings.args.until_empty && self.jobs.is_empty() =>
@@ -238,10 +336,11 @@ impl Run {
                     }
                     idle.ended(None);
                 }
-                job = self.worker.next(), if wanted => match job {
-                    Ok(Some(job)) => {
+                jobs = self.worker.next_batch(count_max, linger), if wanted => match jobs {
+                    Ok(Some(jobs)) => {
+                        self.running += jobs.len() as u64;
                         let (settings, stop) = (self.settings.clone(), self.stop.subscribe());
-                        self.jobs.spawn(async move { run_job(job, &settings, stop).await });
+                        self.jobs.spawn(async move { batch::run_jobs(jobs, &settings, stop).await });
                     }
                     Ok(None) => return Ok(()),
                     // The worker recovers by itself once the partition is available again.
@@ -261,8 +360,11 @@ impl Run {
         let mut grace_period = pin!(sleep(args.drain.unwrap_or(args.timeout)));
         let (mut has_prefetched, mut in_grace_period) = (true, true);
         while has_prefetched || !self.jobs.is_empty() {
+            self.presence.iter().for_each(|presence| presence.set_running_jobs(self.running as u32));
             tokio::select! {
-                Some(outcome) = self.jobs.join_next() => result = result.and(report(args, outcome).map(drop)),
+                Some(outcomes) = self.jobs.join_next() => {
+                    result = result.and(report_all(args, outcomes, &mut self.running).map(drop));
+                }
                 _ = &mut prefetched, if has_prefetched => has_prefetched = false,
                 () = &mut grace_period, if in_grace_period => {
                     in_grace_period = false;
@@ -278,9 +380,15 @@ impl Run {
     }
 }
 
+/// Prints the outcomes of a task's jobs, which no longer count as `running`. Returns how many are finished for good.
+fn report_all(args: &WorkArgs, outcomes: Result<Vec<Outcome>, JoinError>, running: &mut u64) -> Result<u64, Failure> {
+    let outcomes = outcomes.map_err(|error| Failure::failed(format!("a job's task failed: {error}")))?;
+    *running -= outcomes.len() as u64;
+    outcomes.into_iter().map(|outcome| report(args, outcome).map(u64::from)).sum()
+}
+
 /// Prints the outcome of an attempt. Returns whether the job is finished for good.
-fn report(args: &WorkArgs, outcome: Result<Outcome, JoinError>) -> Result<bool, Failure> {
-    let outcome = outcome.map_err(|error| Failure::failed(format!("a job's task failed: {error}")))?;
+fn report(args: &WorkArgs, outcome: Outcome) -> Result<bool, Failure> {
     let Outcome { partition, offset, attempt, settled, ended, detail, stored, denied, .. } = outcome;
     if args.json {
         output::json(&serde_json::json!({

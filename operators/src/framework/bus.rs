@@ -12,7 +12,7 @@ use tokio::{
     sync::{OnceCell, watch},
 };
 
-use super::{metrics::Metrics, options::RunOptions};
+use super::{metrics::Metrics, options::RunOptions, reporter::JobReporter};
 
 /// Maximum redelivery delay of a job.
 const DELAY_MAX: Duration = Duration::from_millis(limits::NACK_DELAY_MS_MAX as u64);
@@ -20,6 +20,11 @@ const DELAY_MAX: Duration = Duration::from_millis(limits::NACK_DELAY_MS_MAX as u
 /// The queue that jobs are leased from.
 pub(crate) trait Queue: Send + 'static {
     type Lease: Lease;
+
+    /// The most jobs that the operator gets in one call.
+    fn batch_size(&self) -> u32 {
+        1
+    }
 
     /// Prepares to lease jobs. Fails if the bus would reject the lease requests.
     fn open(&mut self) -> impl Future<Output = Result<(), Error>> + Send {
@@ -46,6 +51,11 @@ pub(crate) trait Lease: Send + Sync + 'static {
     /// The replay to which the job belongs.
     fn replay(&self) -> Option<&Replay> {
         None
+    }
+
+    /// What [`JobReporter::current`] returns in the job's handler.
+    fn current_reporter(&self) -> JobReporter {
+        JobReporter::default()
     }
 
     /// Resolves when the lease is lost, so another worker may hold the job.
@@ -160,6 +170,21 @@ impl SdkQueue {
         worker.isolate_without_timeout();
         Ok(self.worker.insert(worker))
     }
+
+    /// The next batch, which is never empty.
+    pub(super) async fn next_batch(&mut self, count_max: usize, linger: Duration) -> Result<Vec<Job>, Error> {
+        let leased = self.worker().await?.next_batch_or_outage(count_max, linger).await;
+        self.checked(leased)
+    }
+
+    /// Drops the worker after a permanent error.
+    fn checked<T>(&mut self, leased: Result<Option<T>, Error>) -> Result<T, Error> {
+        if leased.as_ref().is_err_and(|error| !error.is_transient()) {
+            self.pause();
+        }
+        // No other code holds the worker, so nothing else can have stopped it.
+        leased?.ok_or(Error::Closed)
+    }
 }
 
 impl Queue for SdkQueue {
@@ -170,17 +195,8 @@ impl Queue for SdkQueue {
     }
 
     async fn next(&mut self) -> Result<Job, Error> {
-        match self.worker().await?.next_or_outage().await {
-            Ok(Some(job)) => Ok(job),
-            // No other code holds the worker, so nothing else can have stopped it.
-            Ok(None) => Err(Error::Closed),
-            Err(error) => {
-                if !error.is_transient() {
-                    self.pause();
-                }
-                Err(error)
-            }
-        }
+        let leased = self.worker().await?.next_or_outage().await;
+        self.checked(leased)
     }
 
     fn pause(&mut self) {
@@ -215,6 +231,10 @@ impl Lease for Job {
 
     fn replay(&self) -> Option<&Replay> {
         Job::replay(self)
+    }
+
+    fn current_reporter(&self) -> JobReporter {
+        JobReporter(Some(self.reporter()))
     }
 
     async fn lost(&self) {

@@ -78,8 +78,14 @@ fn failure<L>(operator: &impl Handler<L>, job: &Event, message: &str) -> NewEven
 
 /// Runs the operator and converts a panic into a failed job.
 async fn run_caught<O: Handler<L>, L: Lease>(operator: &O, lease: &L) -> Result<NewEvent, AttemptError> {
-    let job = lease.job();
-    let outcome = async { operator.handle(lease).await };
+    catch_panic(lease.job(), lease.current_reporter().scope(async { operator.handle(lease).await })).await
+}
+
+/// Converts a panic of `outcome`, which handles `job`, into a permanent failure.
+pub(super) async fn catch_panic<T, E: From<JobError>>(
+    job: &Event,
+    outcome: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
     // The operator is reused after a panic. Where that matters, its own locks are poisoned.
     AssertUnwindSafe(outcome).catch_unwind().await.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));

@@ -182,6 +182,10 @@ impl Metrics {
         out
     }
 
+    pub(crate) fn set_running(&self, count: u32) {
+        self.inner.running.set(count.into());
+    }
+
     pub(crate) fn started(&self) {
         self.inner.running.inc();
     }

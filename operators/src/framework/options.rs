@@ -26,7 +26,7 @@ pub struct RunOptions {
     pub group: String,
     /// Default schema for results that set none. May be empty.
     pub result_schema: String,
-    /// Number of concurrent jobs, 1 to [`PARALLELISM_MAX`].
+    /// Number of concurrent jobs or batches, 1 to [`PARALLELISM_MAX`].
     pub parallelism: u32,
     /// Lease duration. Leases are renewed while a job runs, so this only determines how soon the jobs of a dead process
     /// are redelivered.

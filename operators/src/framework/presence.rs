@@ -12,6 +12,7 @@ use super::{Metrics, bus::SdkBus, instance_of, registration::Registrar};
 pub struct Presence {
     instance: String,
     registrar: Arc<Registrar<SdkBus>>,
+    metrics: Metrics,
     heartbeats: JoinSet<()>,
 }
 
@@ -23,18 +24,24 @@ impl Presence {
     pub async fn start(client: &Client, registration: wire::OperatorRegistration) -> Result<Self, Error> {
         let instance = instance_of(&registration.operator_id);
         let registration = wire::OperatorRegistration { instance: instance.clone(), ..registration };
-        let registrar = Arc::new(Registrar::new(Arc::new(SdkBus::new(client.clone())), registration, Metrics::new()));
+        let metrics = Metrics::new();
+        let registrar = Arc::new(Registrar::new(Arc::new(SdkBus::new(client.clone())), registration, metrics.clone()));
         registrar.register().await?;
         let (mut heartbeats, sender) = (JoinSet::new(), registrar.clone());
         let interval = Duration::from_millis(limits::OPERATOR_HEARTBEAT_MS);
         heartbeats.spawn(async move { sender.send_heartbeats(interval).await });
-        Ok(Self { instance, registrar, heartbeats })
+        Ok(Self { instance, registrar, metrics, heartbeats })
     }
 
     /// The name that this process must use as [`arqon_sdk::WorkerOptions::worker`].
     #[must_use]
     pub fn instance(&self) -> &str {
         &self.instance
+    }
+
+    /// Sets the number of running jobs that the following heartbeats report.
+    pub fn set_running_jobs(&self, count: u32) {
+        self.metrics.set_running(count);
     }
 
     /// Deregisters, so that an emergency stop no longer expects a confirmation from this process.

@@ -23,6 +23,13 @@ pub const HEARTBEAT_SCHEMA: &str = "arqonbus.operator.heartbeat.v1";
 /// Every nth heartbeat is a full registration, because retention deletes old events from the control topic.
 const REGISTRATION_EVERY: u64 = 12;
 
+/// The name of this machine; empty if it is unknown.
+fn host_name() -> String {
+    let from_environment = || ["HOSTNAME", "COMPUTERNAME"].into_iter().find_map(|name| std::env::var(name).ok());
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok().or_else(from_environment);
+    name.unwrap_or_default().trim().to_owned()
+}
+
 /// Registration and heartbeats of one operator.
 pub(crate) struct Registrar<B> {
     bus: Arc<B>,
@@ -33,7 +40,13 @@ pub(crate) struct Registrar<B> {
 }
 
 impl<B: Bus> Registrar<B> {
-    pub(crate) fn new(bus: Arc<B>, registration: wire::OperatorRegistration, metrics: Metrics) -> Self {
+    pub(crate) fn new(bus: Arc<B>, mut registration: wire::OperatorRegistration, metrics: Metrics) -> Self {
+        if registration.host.is_empty() {
+            registration.host = host_name();
+        }
+        if registration.pid == 0 {
+            registration.pid = std::process::id();
+        }
         Self { bus, registration, metrics, uncertain: AtomicBool::new(false) }
     }
 

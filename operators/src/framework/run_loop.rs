@@ -40,7 +40,8 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
 ) -> Result<(), Error> {
     options.check()?;
     check_registration(&registration)?;
-    registration.resource_limits.get_or_insert_default().max_parallel_jobs = options.parallelism;
+    let job_count_max = options.parallelism * queue.batch_size();
+    registration.resource_limits.get_or_insert_default().max_parallel_jobs = job_count_max;
     let mut shutdown = pin!(shutdown.fuse());
 
     let (bus, operator, options) = (Arc::new(bus), Arc::new(operator), Arc::new(options));
@@ -84,7 +85,7 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
                 biased;
                 () = &mut shutdown => break None,
                 Some(ended) = jobs.join_next() => if let Some(error) = fatal(ended) { break Some(error) },
-                lease = leases.next(), if jobs.len() < options.parallelism as usize => match lease {
+                lease = leases.next(), if jobs.len() < job_count_max as usize => match lease {
                     Some(Ok(lease)) => {
                         jobs.spawn(run_job(operator.clone(), options.clone(), lease, stopping.clone()));
                     }

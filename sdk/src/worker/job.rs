@@ -110,7 +110,6 @@ impl Job {
         Self { event, attempt, token, grant, index, shared, expires_at, delivered_at: None, reporter }
     }
 
-    #[cfg(feature = "artifacts")]
     pub(super) fn shared(&self) -> &Shared {
         &self.shared
     }
@@ -261,7 +260,6 @@ impl Job {
             return Err(denied);
         }
         let result = inherit_trace(&self.event, NewEvent { id: Some(id), ..result });
-        #[cfg(feature = "artifacts")]
         let result = match result.payload.len() > limits::PAYLOAD_SIZE_MAX {
             // Boxed, to keep the future of an ordinary result small.
             true => Box::pin(super::large_payloads::store(&self.shared, result)).await?,

@@ -1,18 +1,10 @@
 //! Payloads above the size limit, which travel as artifacts: downloads those of jobs and uploads those of results.
 
-use arqon_proto::{ARTIFACTS_HEADER, LARGE_PAYLOAD_HEADER};
-use bytes::{Bytes, BytesMut};
+use arqon_proto::LARGE_PAYLOAD_HEADER;
 use tokio::sync::mpsc;
 
 use super::{job::Job, shared::Shared};
-use crate::{
-    artifacts::{Artifact, ArtifactReader, ArtifactWriter, topic::ArtifactTopic},
-    error::Error,
-    event::{Event, NewEvent},
-};
-
-/// The largest payload that a worker loads into memory.
-const SIZE_MAX: u64 = 1 << 30;
+use crate::{error::Error, event::NewEvent, large_payload};
 
 type JobSender = mpsc::UnboundedSender<Result<Vec<Job>, Error>>;
 
@@ -24,17 +16,15 @@ pub(super) fn divert(jobs: &mut Vec<Job>, sender: &JobSender) {
 }
 
 async fn resolve(mut job: Job, sender: JobSender) {
-    let name = job.event.headers.remove(LARGE_PAYLOAD_HEADER).unwrap_or_default();
-    let downloaded = tokio::select! {
-        downloaded = download(job.shared(), &name) => downloaded,
+    let resolved = tokio::select! {
+        resolved = large_payload::resolve(job.shared().session.router.clone(), job.event.clone()) => resolved,
         // Dropping the job returns it without consuming an attempt.
         () = sender.closed() => return,
         () = job.lost() => return,
     };
-    match downloaded {
-        Ok(payload) => {
-            job.event.payload = payload;
-            detach(&mut job.event, &name);
+    match resolved {
+        Ok(event) => {
+            job.event = event;
             let _is_stopped = sender.send(Ok(vec![job]));
         }
         Err(error) => {
@@ -47,40 +37,12 @@ async fn resolve(mut job: Job, sender: JobSender) {
     }
 }
 
-async fn download(shared: &Shared, name: &str) -> Result<Bytes, Error> {
-    let mut reader = ArtifactReader::open(shared.session.router.clone(), &name.parse::<Artifact>()?).await?;
-    if reader.size() > SIZE_MAX {
-        return Err(Error::invalid("payload", format!("has {} bytes, the limit is {SIZE_MAX}", reader.size())));
-    }
-    let mut payload = BytesMut::with_capacity(reader.size() as usize);
-    while let Some(chunk) = reader.next().await? {
-        payload.extend_from_slice(&chunk);
-        if payload.len() as u64 > reader.size() {
-            return Err(Error::invalid("payload", "is larger than its artifact's manifest states"));
-        }
-    }
-    Ok(payload.freeze())
-}
-
-/// Leaves only the artifacts that the submitter attached.
-fn detach(event: &mut Event, name: &str) {
-    let names = event.headers.remove(ARTIFACTS_HEADER).unwrap_or_default();
-    let others: Vec<_> = names.split_whitespace().filter(|other| *other != name).collect();
-    if !others.is_empty() {
-        event.headers.insert(ARTIFACTS_HEADER.to_owned(), others.join(" "));
-    }
-}
-
 /// Moves the payload of `result` into an artifact, if the queue allows large payloads.
-pub(super) async fn store(shared: &Shared, mut result: NewEvent) -> Result<NewEvent, Error> {
+pub(super) async fn store(shared: &Shared, result: NewEvent) -> Result<NewEvent, Error> {
     let Shared { session, queue, .. } = shared;
     let settings = session.router.describe_topic(&queue.topic).await?.queue;
     if !settings.is_some_and(|settings| settings.large_payloads) {
         return Ok(result);
     }
-    let payload = std::mem::take(&mut result.payload);
-    let mut writer = ArtifactWriter::open(ArtifactTopic::open(session, &queue.topic).await?).await?;
-    writer.write(&payload).await?;
-    let artifact = writer.finish().await?;
-    Ok(result.artifact(&artifact).header(LARGE_PAYLOAD_HEADER, artifact.to_string()))
+    large_payload::store(session.clone(), queue.topic.as_str().into(), result).await
 }

@@ -349,7 +349,6 @@ impl Poller {
             // Each job releases its own permit.
             taken.forget();
         }
-        #[cfg(feature = "artifacts")]
         let jobs = jobs.map(|mut jobs| {
             super::large_payloads::divert(&mut jobs, &self.sender);
             jobs

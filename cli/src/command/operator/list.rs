@@ -49,11 +49,18 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
                 }
                 .to_owned(),
                 registration.stage,
+                if registration.host.is_empty() {
+                    "-".to_owned()
+                } else {
+                    registration.host.escape_debug().to_string()
+                },
+                if registration.pid == 0 { "-".to_owned() } else { registration.pid.to_string() },
+                if is_stale { output::UNKNOWN.to_owned() } else { operator.running_jobs.to_string() },
                 registration.supported_schemas.join(","),
             ]
         })
         .collect();
-    output::table(&["OPERATOR", "TYPE", "VERSION", "STATE", "LABEL", "SCHEMAS"], &rows)?;
+    output::table(&["OPERATOR", "TYPE", "VERSION", "STATE", "LABEL", "HOST", "PID", "RUNNING", "SCHEMAS"], &rows)?;
     stops.iter().try_for_each(|wire::OperatorStop { operator_type, subject, time_ms, reason, .. }| {
         let reason = if reason.is_empty() { String::new() } else { format!(": {reason:?}") };
         output::line(format_args!("{operator_type} was stopped by {subject:?} at {}{reason}", format_time(*time_ms)))
@@ -78,6 +85,9 @@ fn operator_document(operator: &wire::OperatorStatus) -> Value {
         "stage": registration.stage,
         "capabilities": registration.capabilities,
         "max_parallel_jobs": limits.max_parallel_jobs,
+        "host": Some(registration.host).filter(|host| !host.is_empty()),
+        "pid": Some(registration.pid).filter(|pid| *pid > 0),
+        "running_jobs": operator.running_jobs,
         "live": operator.live,
         "last_heartbeat_ms": operator.last_heartbeat_ms,
     })

@@ -10,7 +10,6 @@ use std::os::fd::AsFd;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use arqon_proto::limits;
 use rustix::io::Errno;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStderr, ChildStdout, Command};
@@ -18,22 +17,30 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::process_group::ProcessGroup;
+use super::stderr::Stderr;
 use super::stop::{Stop, stopped};
 
 /// The bytes per read.
 const READ_SIZE: usize = 16 << 10;
-/// How much of the end of standard error is included in a failure reason, in bytes.
-const TAIL_SIZE: usize = 800;
 
 /// Why a command has no result.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failed {
     /// The command failed. The reason is one line.
     Command(String),
+    /// Likewise, with the exit code that the command returned.
+    Exit(i32, String),
     /// It was terminated because the worker is shutting down.
     Stopped,
     /// It was terminated because its job was cancelled or its lease was lost.
     Lost,
+}
+
+/// A command's standard input, and how its output is handled.
+pub(super) struct Streams<'a> {
+    pub(super) input: &'a [u8],
+    pub(super) output_size_max: usize,
+    pub(super) stderr: Stderr,
 }
 
 /// How the wait for a command ends.
@@ -45,12 +52,12 @@ enum End {
     Lost,
 }
 
-/// Runs `command` with `input` on standard input, and returns its standard output. Standard error is forwarded.
+/// Runs `command`, and returns its standard output.
 /// Background processes that the command leaves behind are not waited for. A command that is being terminated is killed
 /// as soon as `overdue` completes. With `orphan_grace_period`, it is also terminated if this process dies.
 pub(super) async fn run(
     mut command: Command,
-    input: &[u8],
+    streams: Streams<'_>,
     limit: Duration,
     orphan_grace_period: Option<Duration>,
     stop: &mut watch::Receiver<Stop>,
@@ -67,7 +74,8 @@ pub(super) async fn run(
     else {
         return Err(Failed::Command("cannot run sh: it has no pipes".to_owned()));
     };
-    let mut printed = Printed { stdout, stderr, output: Vec::new(), tail: Vec::new() };
+    let Streams { input, output_size_max, stderr: log } = streams;
+    let mut printed = Printed { stdout, stderr, output: Vec::new(), log };
     let feed = async {
         // A command need not read its input.
         let _ = stdin.write_all(input).await;
@@ -77,7 +85,7 @@ pub(super) async fn run(
     let end = tokio::select! {
         biased;
         status = child.wait() => End::Exit(status),
-        () = printed.read() => End::OutputTooLarge,
+        () = printed.read(output_size_max) => End::OutputTooLarge,
         never = feed => match never {},
         () = sleep(limit) => End::TimedOut,
         () = stopped(stop, Stop::End) => End::Stopped,
@@ -85,7 +93,7 @@ pub(super) async fn run(
     };
     printed.read_rest();
     let output = std::mem::take(&mut printed.output);
-    let stderr_tail = last_lines(&printed.tail);
+    let stderr_tail = std::mem::take(&mut printed.log).finish();
     printed.detach();
     if let End::Exit(_) = end {
         group.release();
@@ -99,20 +107,28 @@ pub(super) async fn run(
         group.end(child, kill_now).await;
     }
     let too_large = || {
-        let (limit, advice) = (limits::PAYLOAD_SIZE_MAX, "store large output as an artifact (arqon artifact put)");
-        format!("the command printed more than {limit} bytes, the limit of a payload; {advice}")
+        let advice = "store large output as an artifact (arqon artifact put)";
+        format!("the command printed more than {output_size_max} bytes, the limit of a payload; {advice}")
     };
+    let mut code = None;
     let problem = match end {
         End::Stopped => return Err(Failed::Stopped),
         End::Lost => return Err(Failed::Lost),
         End::TimedOut => format!("the command took longer than {} s", limit.as_secs_f64()),
         End::OutputTooLarge => too_large(),
-        End::Exit(_) if output.len() > limits::PAYLOAD_SIZE_MAX => too_large(),
+        End::Exit(_) if output.len() > output_size_max => too_large(),
         End::Exit(Ok(status)) if status.success() => return Ok(output),
-        End::Exit(Ok(status)) => describe(status),
+        End::Exit(Ok(status)) => {
+            code = status.code();
+            describe(status)
+        }
         End::Exit(Err(error)) => format!("the command: {error}"),
     };
-    Err(Failed::Command(if stderr_tail.is_empty() { problem } else { format!("{problem}: {stderr_tail}") }))
+    let problem = if stderr_tail.is_empty() { problem } else { format!("{problem}: {stderr_tail}") };
+    Err(match code {
+        Some(code) => Failed::Exit(code, problem),
+        None => Failed::Command(problem),
+    })
 }
 
 /// What a command has printed so far.
@@ -120,16 +136,15 @@ struct Printed {
     stdout: ChildStdout,
     stderr: ChildStderr,
     output: Vec<u8>,
-    /// The end of standard error.
-    tail: Vec<u8>,
+    log: Stderr,
 }
 
 impl Printed {
     /// Returns only if the output is too large. The command's exit ends the wait, not the closing of its pipes.
-    async fn read(&mut self) {
+    async fn read(&mut self, output_size_max: usize) {
         let (mut out, mut err) = (vec![0; READ_SIZE], vec![0; READ_SIZE]);
         let (mut out_is_open, mut err_is_open) = (true, true);
-        while self.output.len() <= limits::PAYLOAD_SIZE_MAX {
+        while self.output.len() <= output_size_max {
             tokio::select! {
                 count = self.stdout.read(&mut out), if out_is_open => {
                     let count = count.unwrap_or(0);
@@ -139,7 +154,7 @@ impl Printed {
                 count = self.stderr.read(&mut err), if err_is_open => {
                     let count = count.unwrap_or(0);
                     err_is_open = count > 0;
-                    forward_stderr(&mut self.tail, &err[..count]);
+                    self.log.write(&err[..count]);
                 }
                 else => std::future::pending().await,
             }
@@ -149,7 +164,7 @@ impl Printed {
     /// Reads what is buffered in the pipes now, but nothing that is written after the command exited.
     fn read_rest(&mut self) {
         self.output.extend(read_now(&self.stdout));
-        forward_stderr(&mut self.tail, &read_now(&self.stderr));
+        self.log.write(&read_now(&self.stderr));
     }
 
     /// Keeps draining the pipes, so that background processes that hold them can go on writing.
@@ -161,7 +176,7 @@ impl Printed {
             }
         }
         tokio::spawn(read_all(self.stdout, |_| {}));
-        tokio::spawn(read_all(self.stderr, |bytes| forward_stderr(&mut Vec::new(), bytes)));
+        tokio::spawn(read_all(self.stderr, |bytes| drop(io::stderr().write_all(bytes))));
     }
 }
 
@@ -178,20 +193,6 @@ fn read_now(pipe: &impl AsFd) -> Vec<u8> {
     }
     bytes.truncate(end);
     bytes
-}
-
-fn forward_stderr(tail: &mut Vec<u8>, bytes: &[u8]) {
-    // Standard error may be closed.
-    let _ = io::stderr().write_all(bytes);
-    tail.extend(bytes);
-    tail.drain(..tail.len().saturating_sub(TAIL_SIZE));
-}
-
-/// The end of the command's standard error, as one line.
-fn last_lines(tail: &[u8]) -> String {
-    let text = String::from_utf8_lossy(tail);
-    let lines = text.lines().map(|line| line.trim().replace(char::is_control, " "));
-    lines.filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" | ")
 }
 
 fn describe(status: ExitStatus) -> String {
@@ -215,8 +216,9 @@ mod tests {
     async fn sh_until(script: &str, limit: Duration, stop: &watch::Sender<Stop>) -> Result<String, Failed> {
         let mut command = Command::new("sh");
         command.arg("-c").arg(script);
+        let streams = Streams { input: b"job", output_size_max: 1 << 20, stderr: Stderr::default() };
         let output =
-            run(command, b"job", limit, None, &mut stop.subscribe(), std::future::pending(), std::future::pending())
+            run(command, streams, limit, None, &mut stop.subscribe(), std::future::pending(), std::future::pending())
                 .await;
         output.map(|output| String::from_utf8(output).unwrap())
     }
@@ -227,7 +229,7 @@ mod tests {
 
     async fn problem(script: &str) -> String {
         match sh(script).await {
-            Err(Failed::Command(problem)) => problem,
+            Err(Failed::Command(problem) | Failed::Exit(_, problem)) => problem,
             other => panic!("{other:?}"),
         }
     }

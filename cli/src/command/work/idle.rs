@@ -20,18 +20,21 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Tracks when the queue counts as empty, unless a job arrives first.
 pub(super) struct IdleTimer {
     at: Instant,
+    /// [`IDLE_TIME`], plus the time that a job may wait for its batch.
+    idle_time: Duration,
     /// When the worker last printed what it is waiting for.
     reported_at: Option<Instant>,
 }
 
 impl IdleTimer {
-    pub(super) fn new() -> Self {
-        Self { at: Instant::now() + IDLE_TIME, reported_at: None }
+    pub(super) fn new(linger: Duration) -> Self {
+        let idle_time = IDLE_TIME + linger;
+        Self { at: Instant::now() + idle_time, idle_time, reported_at: None }
     }
 
     /// Restarts the timer after an attempt. `retry_in` is the delay before the job's retry, if there is one.
     pub(super) fn ended(&mut self, retry_in: Option<Duration>) {
-        self.at = self.at.max(Instant::now() + retry_in.unwrap_or_default() + IDLE_TIME);
+        self.at = self.at.max(Instant::now() + retry_in.unwrap_or_default() + self.idle_time);
     }
 
     /// Waits for the timer, then returns whether the queue is empty. It is not if more jobs may arrive or the cluster

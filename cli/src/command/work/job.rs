@@ -1,5 +1,6 @@
 //! Handles one job of `arqon work`, from running the command to settling the job.
 
+use std::slice;
 use std::time::{Duration, Instant};
 
 use arqon_operators::{failed_result, is_repeatable};
@@ -8,18 +9,22 @@ use arqon_proto::{
     wire::{self, ErrorCode},
 };
 use arqon_sdk::{Cost, Error, EventType, Interruption, Job, NewEvent, Pulse, Refusal};
+use futures_util::future::join_all;
 use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::execution::{self, Failed};
+use super::execution::{self, Failed, Streams};
 use super::idle::retry_delay_max;
 use super::result_artifacts::ResultArtifacts;
+use super::stderr::Stderr;
 use super::stop::{Stop, stopped};
-use super::{REQUEUE_TIMEOUT, WorkArgs, operator, rig};
+use super::{REQUEUE_TIMEOUT, WorkArgs, lines, operator, rig};
 
 /// How long a job waits after a quota has refused a request of its command.
 const QUOTA_DELAY: Duration = Duration::from_secs(5);
+/// The most output that one run of a command may print, which is the size limit of a large payload.
+pub(super) const OUTPUT_SIZE_MAX: usize = 1 << 30;
 const NOT_REPEATED: &str = "the job is not repeatable, so it ends with EFFECT_UNKNOWN";
 
 /// The settings shared by all jobs of a run.
@@ -30,6 +35,8 @@ pub(super) struct JobSettings {
     /// 0 for no limit.
     pub(super) attempts_max: u32,
     pub(super) is_exclusive: bool,
+    /// The size limit of one result.
+    pub(super) payload_size_max: usize,
 }
 
 /// The outcome of one attempt.
@@ -67,34 +74,51 @@ impl Settled {
     }
 }
 
+impl Outcome {
+    /// The job went back to its queue without using an attempt.
+    fn returned(job: &Job, detail: String, retry_in: Option<Duration>, denied: Option<String>) -> Self {
+        let (partition, offset, attempt) = (job.event.partition, job.event.offset, job.attempt);
+        Self { partition, offset, attempt, settled: false, ended: false, retry_in, detail, stored: None, denied }
+    }
+}
+
 /// Runs the command for `job`, and settles the job accordingly.
 pub(super) async fn run_job(job: Job, settings: &JobSettings, mut stop: watch::Receiver<Stop>) -> Outcome {
-    let (partition, offset, attempt) = (job.event.partition, job.event.offset, job.attempt);
-    let returned = |detail, retry_in, denied| Outcome {
-        partition,
-        offset,
-        attempt,
-        settled: false,
-        ended: false,
-        retry_in,
-        detail,
-        stored: None,
-        denied,
-    };
-    let runs_once = settings.is_exclusive && job.has_effects() && !is_repeatable(&job.event);
+    // A job of a failed batch may have waited for the others.
+    if *stop.borrow() != Stop::No || job.is_lost() {
+        let _expires_instead = with_shutdown_timeout(&mut stop, job.put_back()).await;
+        return Outcome::returned(&job, "not run: the worker stopped or lost the lease".to_owned(), None, None);
+    }
+    let is_unfit = settings.args.batch.is_some() && lines::as_line(&job.event.payload).is_none();
     let outcome = match fire(&job, settings).await {
-        Ok(pulse) => match operator::replay_refusal(&job, &settings.args) {
+        Ok(pulse) => match operator::replay_refusal(&job, &settings.args).or(is_unfit.then_some(lines::NOT_A_LINE)) {
             Some(reason) => Ok(failed_result(&job.event, reason).outcome(arqon_sdk::Outcome::Failed)),
-            None => run_command(&job, pulse, settings, &mut stop).await,
+            None => {
+                let results = run_command(slice::from_ref(&job), pulse, settings, &mut stop).await;
+                results.map(|mut results| results.remove(0))
+            }
         },
         Err(Refusal { error, retry_in: None }) => Ok(failed_result(&job.event, &error.to_string())),
         Err(Refusal { error, retry_in: Some(delay) }) => {
             // If this fails, the lease expires instead.
             let _ = with_shutdown_timeout(&mut stop, job.postpone(delay)).await;
-            return returned(format!("not run: {error}"), Some(delay), None);
+            return Outcome::returned(&job, format!("not run: {error}"), Some(delay), None);
         }
     };
-    if let Err(Failed::Command(problem)) = &outcome
+    conclude(job, outcome, settings, stop).await
+}
+
+/// Settles `job` according to the outcome of its command.
+pub(super) async fn conclude(
+    job: Job,
+    outcome: Result<NewEvent, Failed>,
+    settings: &JobSettings,
+    mut stop: watch::Receiver<Stop>,
+) -> Outcome {
+    let (partition, offset, attempt) = (job.event.partition, job.event.offset, job.attempt);
+    let returned = |detail, retry_in, denied| Outcome::returned(&job, detail, retry_in, denied);
+    let runs_once = settings.is_exclusive && job.has_effects() && !is_repeatable(&job.event);
+    if let Err(Failed::Command(problem) | Failed::Exit(_, problem)) = &outcome
         && settings.args.pass_token
         && let Some(denied) = denied_artifacts(problem, &settings.args.topic)
     {
@@ -102,7 +126,7 @@ pub(super) async fn run_job(job: Job, settings: &JobSettings, mut stop: watch::R
         let end = if runs_once { NOT_REPEATED } else { "requeued without using an attempt" };
         return returned(format!("{problem}; {}", error.as_deref().unwrap_or(end)), None, Some(denied));
     }
-    if let Err(Failed::Command(problem)) = &outcome
+    if let Err(Failed::Command(problem) | Failed::Exit(_, problem)) = &outcome
         && settings.args.pass_token
         && problem.contains(code_name(ErrorCode::QuotaExceeded))
     {
@@ -110,18 +134,28 @@ pub(super) async fn run_job(job: Job, settings: &JobSettings, mut stop: watch::R
         let end = if runs_once { NOT_REPEATED } else { "postponed without using an attempt" };
         return returned(format!("{problem}; {}", error.as_deref().unwrap_or(end)), Some(QUOTA_DELAY), None);
     }
+    let (outcome, final_problem) = match outcome {
+        Err(Failed::Exit(code, problem)) if !settings.args.retries_exit_code(code) => {
+            (Ok(failed_result(&job.event, &problem).outcome(arqon_sdk::Outcome::Failed)), Some(problem))
+        }
+        outcome => (outcome, None),
+    };
+    let retry_delay = settings.args.retry_delay_after(attempt);
     let outcome = match outcome {
         Ok(result) => with_shutdown_timeout(&mut stop, complete(&job, settings, result)).await,
         Err(failed) => Ok(Err(failed)),
     };
     let stored = if let Ok(Ok(Settled::Stored(stored))) = outcome { Some(stored) } else { None };
     let (settled, ended, detail) = match outcome {
-        Ok(Ok(settled)) => (true, true, settled.detail().to_owned()),
+        Ok(Ok(settled)) => match final_problem.filter(|_| stored.is_some()) {
+            Some(problem) => (true, true, format!("{problem}; not retried")),
+            None => (true, true, settled.detail().to_owned()),
+        },
         Err(error) => (false, false, error),
         Ok(Err(failed)) => {
             let is_lost = failed == Failed::Lost;
             let (problem, delay) = match failed {
-                Failed::Command(problem) => (problem, settings.args.retry_delay),
+                Failed::Command(problem) | Failed::Exit(_, problem) => (problem, retry_delay),
                 Failed::Stopped => ("dropped by its worker, which was stopped".to_owned(), Some(Duration::ZERO)),
                 Failed::Lost => {
                     ("stopped: the job was cancelled, or its lease was lost".to_owned(), Some(Duration::ZERO))
@@ -141,7 +175,7 @@ pub(super) async fn run_job(job: Job, settings: &JobSettings, mut stop: watch::R
             }
         }
     };
-    let retry_in = (!ended).then(|| retry_delay_max(attempt, settings.args.retry_delay));
+    let retry_in = (!ended).then(|| retry_delay_max(attempt, retry_delay));
     Outcome { partition, offset, attempt, settled, ended, retry_in, detail, stored, denied: None }
 }
 
@@ -167,7 +201,7 @@ fn denied_artifacts(problem: &str, jobs_topic: &str) -> Option<String> {
         .then(|| format!("{DENIED}{permissions}, which the command needs for artifacts"))
 }
 
-/// Stores the result. The inner error means that a policy rejected the result, so the attempt has failed.
+/// Stores the result. The inner error means that the result was rejected, so the attempt has failed.
 async fn complete(job: &Job, settings: &JobSettings, result: NewEvent) -> Result<Result<Settled, Failed>, Error> {
     if settings.results_topic.is_empty() {
         return job.ack().await.map(|()| Ok(Settled::WithoutResult));
@@ -179,12 +213,15 @@ async fn complete(job: &Job, settings: &JobSettings, result: NewEvent) -> Result
     let result =
         result.schema(settings.args.result_schema.clone()).key(job.event.key.clone()).event_type(EventType::JobResult);
     match job.complete(&settings.results_topic, result).await {
-        Err(error) if error.code() == Some(ErrorCode::PolicyBlocked) => {
-            Ok(Err(Failed::Command(format!("the result was rejected: {error}"))))
-        }
+        Err(error) if is_rejection(&error) => Ok(Err(Failed::Command(format!("the result was rejected: {error}")))),
         completed => completed
             .map(|completed| Ok(if completed.duplicate { Settled::Duplicate } else { Settled::Stored(outcome) })),
     }
+}
+
+fn is_rejection(error: &Error) -> bool {
+    matches!(error, Error::Invalid { .. })
+        || matches!(error.code(), Some(ErrorCode::PolicyBlocked | ErrorCode::ValidationError))
 }
 
 async fn requeue(job: &Job, delay: Option<Duration>, problem: &str) -> Result<(), Error> {
@@ -209,30 +246,38 @@ async fn with_shutdown_timeout<T>(
     }
 }
 
-/// Runs the command, and returns a result with its standard output and artifacts, or why the attempt failed.
-async fn run_command(
-    job: &Job,
+/// The variables that describe a single job.
+fn job_variables(job: &Job) -> [(&'static str, String); 9] {
+    let event = &job.event;
+    [
+        ("ARQON_JOB_ID", uuid::Uuid::from_bytes(event.id).to_string()),
+        ("ARQON_JOB_SUBMITTED_ID", event.job_id().unwrap_or_default().replace('\0', "")),
+        ("ARQON_JOB_PARTITION", event.partition.to_string()),
+        ("ARQON_JOB_OFFSET", event.offset.to_string()),
+        ("ARQON_JOB_ATTEMPT", job.attempt.to_string()),
+        ("ARQON_JOB_KEY", String::from_utf8_lossy(&event.key).replace('\0', "")),
+        ("ARQON_JOB_SCHEMA", event.schema.to_string()),
+        ("TRACEPARENT", event.traceparent.replace('\0', "")),
+        ("ARQON_JOB_ARTIFACTS", event.headers.get(ARTIFACTS_HEADER).map_or("", String::as_str).replace('\0', "")),
+    ]
+}
+
+/// Runs the command once for `jobs`, of which there is at least one, and only one without `--batch`. Returns a result
+/// for each, with its output and the command's artifacts, or why the run failed.
+pub(super) async fn run_command(
+    jobs: &[Job],
     pulse: Option<Pulse>,
     settings: &JobSettings,
     stop: &mut watch::Receiver<Stop>,
-) -> Result<NewEvent, Failed> {
-    let (event, args) = (&job.event, &settings.args);
+) -> Result<Vec<NewEvent>, Failed> {
+    let (job, args) = (&jobs[0], &settings.args);
     let mut command = Command::new("sh");
     command
         .arg("-c")
         .arg(&args.exec)
-        .env("ARQON_JOB_ID", uuid::Uuid::from_bytes(event.id).to_string())
-        .env("ARQON_JOB_SUBMITTED_ID", event.job_id().unwrap_or_default().replace('\0', ""))
-        .env("ARQON_JOB_TOPIC", &*event.topic)
-        .env("ARQON_JOB_PARTITION", event.partition.to_string())
-        .env("ARQON_JOB_OFFSET", event.offset.to_string())
-        .env("ARQON_JOB_ATTEMPT", job.attempt.to_string())
+        .env("ARQON_JOB_TOPIC", &*job.event.topic)
         .env("ARQON_JOB_REPLAY", job.replay().map_or("", |replay| &replay.id))
         .env("ARQON_JOB_EFFECTS", if job.has_effects() { "1" } else { "0" })
-        .env("ARQON_JOB_KEY", String::from_utf8_lossy(&event.key).replace('\0', ""))
-        .env("ARQON_JOB_SCHEMA", &*event.schema)
-        .env("TRACEPARENT", event.traceparent.replace('\0', ""))
-        .env("ARQON_JOB_ARTIFACTS", event.headers.get(ARTIFACTS_HEADER).map_or("", String::as_str).replace('\0', ""))
         // The command does not get the worker's credentials by default.
         .env_remove("ARQON_TOKEN")
         .env_remove("ARQONBUS_TOKEN")
@@ -240,20 +285,40 @@ async fn run_command(
     if args.pass_token {
         command.envs(args.connect.variables().map_err(|failure| Failed::Command(failure.to_string()))?);
     }
+    let mut batch_input = Vec::new();
+    let (input, output_size_max) = if args.batch.is_some() {
+        command.env("ARQON_BATCH_SIZE", jobs.len().to_string());
+        for line in jobs.iter().filter_map(|job| lines::as_line(&job.event.payload)) {
+            batch_input.extend_from_slice(&line);
+            batch_input.push(b'\n');
+        }
+        (&batch_input[..], (settings.payload_size_max + 1).saturating_mul(jobs.len()).min(OUTPUT_SIZE_MAX))
+    } else {
+        command.envs(job_variables(job));
+        (&job.event.payload[..], settings.payload_size_max)
+    };
+    let streams = Streams { input, output_size_max, stderr: Stderr::new(jobs.iter().map(Job::reporter).collect()) };
     let artifacts = ResultArtifacts::create_for(&mut command);
     let (started, mut interruption) = (Instant::now(), None);
-    let lost = async { interruption = Some(rig::interrupted(job, pulse.as_ref()).await) };
+    // A batch goes on while any of its jobs needs it.
+    let lost =
+        async { interruption = join_all(jobs.iter().map(|job| rig::interrupted(job, pulse.as_ref()))).await.pop() };
     let (overdue, grace_period) = (rig::overdue(pulse.as_ref(), args), pulse.as_ref().map(|_| rig::grace_period(args)));
-    let output = execution::run(command, &event.payload, args.timeout, grace_period, stop, lost, overdue).await;
+    let output = execution::run(command, streams, args.timeout, grace_period, stop, lost, overdue).await;
     if let Some(pulse) = pulse {
         pulse.finish(Cost { time: started.elapsed(), ..Cost::default() });
     }
     if let Some(interruption) = interruption.filter(|it| *it != Interruption::LeaseLost) {
         return Err(Failed::Command(interruption.to_string()));
     }
-    let mut result = NewEvent::new(output?);
+    let payloads = match args.batch {
+        Some(_) => lines::split(&output?, jobs.len(), settings.payload_size_max).map_err(Failed::Command)?,
+        None => vec![output?],
+    };
+    let mut result = NewEvent::new("");
     result = args.calibration.iter().fold(result, NewEvent::calibration);
     result = args.instrument.iter().fold(result, NewEvent::instrument);
     result = args.commit.iter().fold(result, NewEvent::commit);
-    artifacts.attach_to(result).map_err(Failed::Command)
+    let result = artifacts.attach_to(result).map_err(Failed::Command)?;
+    Ok(payloads.into_iter().map(|payload| NewEvent { payload: payload.into(), ..result.clone() }).collect())
 }

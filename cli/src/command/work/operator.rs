@@ -45,7 +45,8 @@ pub(super) async fn register(
         operator_id: operator_id.clone(),
         operator_type: operator_type.to_owned(),
         version: version.to_owned(),
-        hardware_profile: "cpu".to_owned(),
+        hardware_profile: args.hardware_profile.as_deref().unwrap_or("cpu").to_owned(),
+        capabilities: args.labels.clone(),
         stage: "staging".to_owned(),
         ..Default::default()
     };
