@@ -12,7 +12,8 @@ use std::{
 };
 
 use arqon_operators::{
-    AttemptError, Error, HttpShim, HttpShimConfig, JobError, Operator, RunOptions, result_id, run, run_http,
+    AttemptError, BatchJob, BatchOperator, BatchResults, Batching, Error, HttpShim, HttpShimConfig, JobError,
+    JobReporter, Operator, RunOptions, result_id, run, run_batches, run_http,
 };
 use arqon_proto::{Claims, EventType, TokenAlgorithm, TokenKeyPair, TokenSigner, wire};
 use arqon_sdk::{Client, ConsumerOptions, Event, From, NewEvent, Options, ProducerOptions};
@@ -129,6 +130,16 @@ public_key_file = "{directory}/token.pem"
         producer.flush().await.unwrap();
     }
 
+    async fn log_of(&self, job: &wire::Cause) -> String {
+        let client = self.client(self.token("admin", &[])).await;
+        let mut log = client.job_at(&job.topic, job.partition, job.offset).unwrap().log(false).await.unwrap();
+        let mut text = String::new();
+        while let Some(report) = log.next().await.unwrap() {
+            text.push_str(&report.log);
+        }
+        text
+    }
+
     /// Waits for `count` results, then rereads the whole topic to check that there are no more.
     async fn results(&self, topic: &str, count: usize) -> Vec<Event> {
         let client = self.client(self.token("admin", &[])).await;
@@ -161,6 +172,7 @@ struct Echo;
 
 impl Operator for Echo {
     async fn run(&self, job: &Event, attempt: u32) -> Result<NewEvent, JobError> {
+        JobReporter::current().log(&format!("attempt {attempt};"));
         match payload(job).as_str() {
             "1" => Err(JobError::failed("one is refused")),
             "2" if attempt == 1 => Err(JobError::retry(Duration::from_millis(50), "not yet")),
@@ -218,9 +230,58 @@ async fn a_native_operator_stores_one_result_per_job() {
         assert_eq!(result.id, result_id(&job, "echo"), "a second run would give the same id");
         match key.as_str() {
             "1" => assert!(payload(result).contains("\"error\":\"one is refused\""), "{}", payload(result)),
-            "2" => assert_eq!((payload(result).as_str(), cause.attempt), ("echo 2", 2)),
+            "2" => {
+                assert_eq!((payload(result).as_str(), cause.attempt), ("echo 2", 2));
+                assert_eq!(bus.log_of(cause).await, "attempt 1;attempt 2;");
+            }
             "3" => assert!(payload(result).contains("the operator panicked: three"), "{}", payload(result)),
             other => assert_eq!(payload(result), format!("echo {other}")),
+        }
+    }
+    bus.node.shutdown().await;
+}
+
+/// Job 0 makes the result list too short, and job 5 panics. Job 10 fails on its own.
+struct Batched;
+
+impl BatchOperator for Batched {
+    async fn run(&self, jobs: &[BatchJob<'_>]) -> BatchResults {
+        jobs.iter().for_each(|job| job.reporter().log(&format!("{};", jobs.len())));
+        let result = |job: &BatchJob<'_>| match payload(job.event()).as_str() {
+            "0" => None,
+            "5" => panic!("five"),
+            "10" => Some(Err(JobError::failed("ten"))),
+            text => Some(Ok(NewEvent::new(format!("echo {text}")))),
+        };
+        Ok(jobs.iter().filter_map(result).collect())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_job_of_a_batch_has_its_own_result_and_uses_one_attempt() {
+    let bus = Bus::start().await;
+    bus.create("echo.jobs").await;
+    // Three full batches, so none waits for the linger time.
+    bus.publish("echo.jobs", 12, |index| index.to_string()).await;
+    let client = bus.client(bus.token("admin", &[])).await;
+    let (options, batching) = (RunOptions::new("echo.jobs", "echo"), Batching::new(4, TIMEOUT / 2));
+    let mut results = Vec::new();
+    let shutdown = async { results = bus.results("echo.results", 12).await };
+    run_batches(&client, registration("echo-1"), options, batching, Batched, shutdown).await.unwrap();
+
+    assert_eq!(results.len(), 12);
+    for result in &results {
+        let (key, cause) = (std::str::from_utf8(&result.key).unwrap(), result.cause.as_ref().unwrap());
+        let expected = match key {
+            "0" => "returned 0 results for 1 jobs".to_owned(),
+            "5" => "panicked: five".to_owned(),
+            "10" => r#""error":"ten""#.to_owned(),
+            _ => format!("echo {key}"),
+        };
+        assert!(payload(result).contains(&expected), "job {key}: {}", payload(result));
+        assert_eq!(cause.attempt, 1, "job {key}");
+        if key == "0" {
+            assert_eq!(bus.log_of(cause).await, "4;1;");
         }
     }
     bus.node.shutdown().await;
