@@ -22,6 +22,7 @@ mod publish;
 mod queue;
 mod quota;
 mod replay;
+mod schedule;
 mod shield;
 mod tenant;
 mod token;
@@ -104,7 +105,7 @@ enum Command {
     #[command(subcommand)]
     Overseer(OverseerCommand),
     /// Publish lines as events
-    Publish(publish::PublishArgs),
+    Publish(Box<publish::PublishArgs>),
     /// Print the events of a topic
     Consume(consume::ConsumeArgs),
     /// Upload and download artifacts (files too large for an event)
@@ -112,12 +113,15 @@ enum Command {
     Artifact(ArtifactCommand),
     /// Run a command for each job in a queue
     Work(work::WorkArgs),
-    /// Inspect or cancel a job
+    /// List, inspect, cancel and retry jobs
     #[command(subcommand)]
     Job(JobCommand),
-    /// Pause or resume a queue
+    /// Pause, resume or limit a queue
     #[command(subcommand)]
     Queue(QueueCommand),
+    /// Submit jobs at the times of a cron expression
+    #[command(subcommand)]
+    Schedule(schedule::ScheduleCommand),
     /// List, inspect, retry or drop dead-lettered jobs
     #[command(subcommand)]
     Dead(DeadCommand),
@@ -212,12 +216,13 @@ async fn dispatch(command: Command, log: LogArgs) -> Result<(), Failure> {
         Command::Group(command) => group::group(command).await,
         Command::Circuit(command) => circuit::circuit(command).await,
         Command::Overseer(command) => overseer::overseer(command).await,
-        Command::Publish(args) => publish::publish(args).await,
+        Command::Publish(args) => publish::publish(*args).await,
         Command::Consume(args) => consume::consume(args).await,
         Command::Artifact(command) => artifact::artifact(command).await,
         Command::Work(args) => work::work(args).await,
         Command::Job(command) => job::job(command).await,
         Command::Queue(command) => queue::queue(command).await,
+        Command::Schedule(command) => schedule::schedule(command).await,
         Command::Dead(command) => dead::dead(command).await,
         Command::Replay(command) => replay::replay(command).await,
         Command::Trace(args) => trace::trace(args).await,

@@ -89,6 +89,8 @@ pub use jobs::{
     listing::{JobFilter, JobPage},
     log::JobLog,
 };
+#[cfg(feature = "artifacts")]
+pub use limits::LARGE_PAYLOAD_SIZE_MAX;
 pub use options::Options;
 #[doc(hidden)]
 pub use output_file::OutputFile;
@@ -109,4 +111,5 @@ pub use worker::{
     job::{Completed, Job, Replay},
     options::{Replays, WorkerOptions},
     pulse::{Cost, Interruption, Pulse, PulseSignal, Refusal},
+    reporter::Reporter,
 };

@@ -68,7 +68,7 @@ pub const STREAM_COUNT_MAX: usize = 100_000;
 /// Unacknowledged bytes per artifact writer.
 #[cfg(feature = "artifacts")]
 pub const ARTIFACT_BUFFER_SIZE: usize = 8 << 20;
-/// A payload that travels as an artifact. It is held in memory whole.
+/// The largest payload of a queue with `large_payloads`, in bytes. Such a payload is held in memory whole.
 #[cfg(feature = "artifacts")]
 pub const LARGE_PAYLOAD_SIZE_MAX: u64 = 1 << 30;
 /// How long a node may take to commit an operator stop and collect its confirmations.

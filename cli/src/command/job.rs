@@ -1,26 +1,48 @@
-//! `arqon job`: inspects or cancels a job, identified by the topic, partition and offset in its receipt.
+//! `arqon job`: lists, inspects, cancels and retries jobs.
 
 mod cancel;
+mod filter;
+mod list;
+mod logs;
+mod results;
+mod retry;
 mod show;
 
 use arqon_admin::trace::EventPosition;
-use arqon_sdk::{Client, JobHandle};
+use arqon_sdk::{Client, JobHandle, wire};
+use serde_json::{Value, json};
 
-use self::cancel::CancelArgs;
-use self::show::ShowArgs;
 use crate::Failure;
 
 /// Subcommands of `arqon job`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum JobCommand {
-    /// Show a job's state: what it is waiting for, its worker, its failed attempts and its result
-    #[command(after_help = "Example: arqon job show demo.jobs/0/17\n\n\
+    /// List the jobs of a queue, newest first
+    #[command(after_help = "Examples:\n  arqon job list demo.jobs --state open\n  \
+        arqon job list demo.jobs --state failed,dead --since 2h --where 'data.model == \"small\"'\n\n\
+        A page scans for at most 1 s, so it may be short or empty. If there is more, it ends with a cursor.")]
+    List(list::ListArgs),
+    /// Show a job's state: what it is waiting for, its worker, its progress, its failed attempts and its result
+    #[command(after_help = "Examples:\n  arqon job show demo.jobs/0/17\n  arqon job show demo.jobs --id order-17\n\n\
         `arqon publish --json` prints the job's topic, partition and offset.")]
-    Show(ShowArgs),
+    Show(show::ShowArgs),
+    /// Print a job's log
+    #[command(after_help = "Example: arqon job logs demo.jobs/0/17 --follow\n\n\
+        The log goes to standard output. Progress and the start of each attempt go to standard error.")]
+    Logs(logs::LogsArgs),
+    /// Print the results of the jobs that a follow-up job has waited for, in the order in which they were submitted
+    #[command(after_help = "Example: arqon job results merge.jobs --id run-7 --json\n\n\
+        Prints one line per job, which is empty if the job has no result or has not ended.")]
+    Results(results::ResultsArgs),
     /// Cancel a job: it is no longer delivered, and its result records the cancellation
-    #[command(after_help = "Example: arqon job cancel demo.jobs/0/17 --reason 'ordered twice'\n\n\
+    #[command(after_help = "Examples:\n  arqon job cancel demo.jobs/0/17 --reason 'ordered twice'\n  \
+        arqon job cancel demo.jobs --id order-17\n\n\
         Fails if the job has already finished with another outcome.")]
-    Cancel(CancelArgs),
+    Cancel(cancel::CancelArgs),
+    /// Submit failed and dead-lettered jobs again
+    #[command(after_help = "Example: arqon job retry demo.jobs --state failed --since 2h --yes\n\n\
+        Each becomes a new job. Repeating the command within a day does not retry the same job twice.")]
+    Retry(retry::RetryArgs),
 }
 
 /// Runs the subcommand.
@@ -29,11 +51,63 @@ pub enum JobCommand {
 /// There is no such job, or the cluster is unreachable or rejects the request.
 pub async fn job(command: JobCommand) -> Result<(), Failure> {
     match command {
+        JobCommand::List(args) => list::list(args).await,
         JobCommand::Show(args) => show::show(args).await,
+        JobCommand::Logs(args) => logs::logs(args).await,
+        JobCommand::Results(args) => results::results(args).await,
         JobCommand::Cancel(args) => cancel::cancel(args).await,
+        JobCommand::Retry(args) => retry::retry(args).await,
     }
 }
 
-fn handle(client: &Client, position: &EventPosition) -> Result<JobHandle, Failure> {
-    Ok(client.job_at(&position.topic, position.partition, position.offset)?)
+/// Which job.
+#[derive(Clone, Debug, clap::Args)]
+struct JobArgs {
+    /// The job, as TOPIC/PARTITION/OFFSET; with --id, its topic
+    job: String,
+    /// The job ID that it was submitted with
+    #[arg(long, value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    id: Option<String>,
+}
+
+impl JobArgs {
+    /// Checks the arguments, connects, and finds the job.
+    async fn open(&self, connect: &crate::connect::Connect) -> Result<(Client, JobHandle), Failure> {
+        let Some(id) = &self.id else {
+            let invalid = |problem| Failure::usage(format!("invalid job {:?}: {problem}, or TOPIC --id ID", self.job));
+            let position: EventPosition = self.job.parse().map_err(invalid)?;
+            let client = connect.client().await?;
+            let job = client.job_at(&position.topic, position.partition, position.offset)?;
+            return Ok((client, job));
+        };
+        let client = connect.client().await?;
+        let job = client.job_by_id(&self.job, id).await?;
+        Ok((client, job.ok_or_else(|| Failure::failed(format!("{} has no job with the id {id:?}", self.job)))?))
+    }
+}
+
+fn position(job: &JobHandle) -> EventPosition {
+    let (topic, partition, offset) = job.location();
+    EventPosition { topic: topic.to_owned(), partition, offset }
+}
+
+/// Escapes control characters, so that a user's text cannot forge lines or control the terminal.
+pub(super) fn escaped(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
+}
+
+/// Such as `3/10 (30%) loading`.
+fn progress_text(progress: &wire::Progress) -> String {
+    let wire::Progress { done, total, message } = progress;
+    let count = match (done, total) {
+        (0, 0) if !message.is_empty() => String::new(),
+        (_, 0) => done.to_string(),
+        _ => format!("{done}/{total} ({}%)", u128::from(*done) * 100 / u128::from(*total)),
+    };
+    format!("{count} {}", escaped(message)).trim().to_owned()
+}
+
+fn progress_document(progress: &wire::Progress) -> Value {
+    let total = Some(progress.total).filter(|total| *total > 0);
+    json!({ "done": progress.done, "total": total, "message": progress.message })
 }

@@ -2,6 +2,7 @@
 
 mod input;
 mod job_options;
+mod join;
 mod results;
 
 use std::collections::VecDeque;
@@ -16,7 +17,8 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio::select;
 
-use self::input::{Format, Input};
+use self::input::{Format, Input, SizeLimit};
+pub(super) use self::job_options::DeliveryOptions;
 use self::job_options::JobOptions;
 use self::results::PendingResults;
 use super::artifact::parse_name;
@@ -34,6 +36,7 @@ const RESULTS_MAX: usize = 10_000;
 #[command(after_help = "Examples:\n  echo hello | arqon publish demo.events --key greetings\n  \
     arqon publish demo.jobs --file jobs.jsonl --format jsonl --schema example.job.v1 --json\n  \
     echo ada | arqon publish demo.jobs --job-id order-17 --priority high --wait --timeout 1m\n  \
+    arqon publish embed.jobs --file shards.txt --needs gpu --then merge.jobs --join-id run-7\n  \
     echo report | arqon publish demo.jobs --at \"$(date -d 'tomorrow 8:00' -Is)\"\n\n\
     Prints the number of events fsynced on a quorum, or with --json one receipt per line. With --wait,\n\
     prints each job's result on its own line (empty if it has none) and fails if any job failed.\n\n\
@@ -71,6 +74,8 @@ pub struct PublishArgs {
     json: bool,
     #[command(flatten)]
     job_options: JobOptions,
+    #[command(flatten)]
+    join: join::JoinOptions,
 }
 
 /// Publishes until the input ends.
@@ -81,11 +86,18 @@ pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
     check_schema(&args.schema).map_err(Failure::usage)?;
     let template = template(&args)?;
     let format = if args.whole { Format::Whole } else { args.format };
-    let mut input = Input::open(args.file.as_deref(), format).await?;
+    // The topic decides how large a payload may be, but errors in the input are reported first.
+    let connected = async {
+        let client = args.connect.client().await?;
+        Ok::<_, Failure>((client.describe_topic(&args.topic).await?, client))
+    };
+    let connected = connected.await;
+    let limit = connected.as_ref().map(|(topic, _)| SizeLimit::of(topic)).unwrap_or_default();
+    let mut input = Input::open(args.file.as_deref(), format, limit).await?;
+    let (topic, client) = connected?;
     let mut signals = StopSignals::listen()?;
-    let client = args.connect.client().await?;
     if let Some(flag) = args.job_options.first()
-        && client.describe_topic(&args.topic).await?.class != TopicClass::Jobs.name()
+        && topic.class != TopicClass::Jobs.name()
     {
         return Err(Failure::usage(format!("{flag} applies only to jobs, and {} is not a jobs topic", args.topic)));
     }
@@ -98,6 +110,16 @@ pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
             checked = check_artifact(&client, artifact) => checked?,
             () = signals.wait() => return Err(stopped()),
         }
+    }
+    if let Some(follow_up) = args.join.follow_up() {
+        let (follow_up, count) = select! {
+            submitted = join::submit(&client, &args.topic, &mut input, &template, follow_up) => submitted?,
+            () = signals.wait() => return Err(join::incomplete(stopped())),
+        };
+        return select! {
+            reported = join::report(&args, &follow_up, count) => reported,
+            () = signals.wait() => Err(stopped().followed_by("; the jobs keep running")),
+        };
     }
     let producer = client.producer(&args.topic, ProducerOptions::default()).await?;
     let results = args.job_options.wait.then(|| PendingResults::new(client, args.job_options.timeout, args.json));
@@ -169,14 +191,18 @@ async fn check_artifact(client: &Client, artifact: &Artifact) -> Result<(), Fail
 }
 
 fn template(args: &PublishArgs) -> Result<NewEvent, Failure> {
-    let mut event = NewEvent::new(Bytes::new()).schema(args.schema.clone()).key(args.key.clone());
-    for header in &args.headers {
+    let event = NewEvent::new(Bytes::new()).schema(args.schema.clone()).key(args.key.clone());
+    args.job_options.apply(args.artifacts.iter().fold(with_headers(event, &args.headers)?, NewEvent::artifact))
+}
+
+/// Adds the values of `--header` to `event`.
+pub(super) fn with_headers(mut event: NewEvent, headers: &[String]) -> Result<NewEvent, Failure> {
+    for header in headers {
         let (name, value) =
             header.split_once('=').ok_or_else(|| Failure::usage(format!("--header {header:?} must be NAME=VALUE")))?;
         event = event.header(name, value);
     }
-    event = args.artifacts.iter().fold(event, NewEvent::artifact);
-    args.job_options.apply(event)
+    Ok(event)
 }
 
 struct Run {

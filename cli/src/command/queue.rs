@@ -1,6 +1,7 @@
-//! `arqon queue`: pauses and resumes job delivery, and sets the budget of hardware.
+//! `arqon queue`: pauses and resumes job delivery, and sets limits and the budget of hardware.
 
 pub(super) mod budget;
+pub(super) mod settings;
 
 use arqon_proto::wire;
 use serde_json::json;
@@ -23,6 +24,11 @@ pub enum QueueCommand {
         Without --group, this clears every pause on the topic."
     )]
     Resume(QueueArgs),
+    /// Set or show a queue's concurrency and rate limits, fairness and payload size
+    #[command(after_help = "Examples:\n  arqon queue set demo.jobs --concurrency 8 --key-rate 10/s --fair\n  \
+        arqon queue set demo.jobs --concurrency none\n\n\
+        Settings that are not given stay unchanged. Limits apply to each worker group, and not to replays.")]
+    Set(settings::SetArgs),
     /// Show or set what the hardware of an exclusive queue may use
     #[command(
         after_help = "Examples:\n  arqon queue budget nvm.jobs\n  arqon queue budget nvm.jobs --runs 1000 --joules 50 --seconds 2h\n  \
@@ -55,6 +61,7 @@ pub async fn queue(command: QueueCommand) -> Result<(), Failure> {
     let (args, paused) = match command {
         QueueCommand::Pause(args) => (args, true),
         QueueCommand::Resume(args) => (args, false),
+        QueueCommand::Set(args) => return settings::set(args).await,
         QueueCommand::Budget(args) => return budget::budget(args).await,
     };
     let mut control = args.connect.control().await?;

@@ -131,6 +131,7 @@ fn description(topic: &wire::TopicDescription) -> Value {
         "attempts_max": topic.attempts_max,
         "keeps_unworked": topic.keeps_unworked,
         "exclusive": topic.exclusive,
+        "queue": (topic.class == TopicClass::Jobs.name()).then(|| super::queue::settings::document(&topic.queue.as_deref().copied().unwrap_or_default())),
         "results_topic": topic.results_topic,
         "artifacts_topic": topic.artifacts_topic,
         "artifacts_of": topic.artifacts_of,

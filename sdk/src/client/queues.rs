@@ -47,10 +47,18 @@ impl Client {
     ) -> Result<wire::QueueSettings, Error> {
         require_format_10(self.router(), topic, "a queue setting").await?;
         let request = wire::ConfigureQueue { topic: topic.into(), change: Some(change) };
-        match self.admin_request(topic, Body::ConfigureQueue(request)).await? {
-            Body::TopicDescription(described) => Ok(described.queue.as_deref().copied().unwrap_or_default()),
-            _ => Err(Error::unexpected(topic)),
+        let Body::TopicDescription(described) = self.admin_request(topic, Body::ConfigureQueue(request)).await? else {
+            return Err(Error::unexpected(topic));
+        };
+        // The first upload would create the artifacts topic, but submitters and workers rarely may.
+        #[cfg(feature = "artifacts")]
+        if change.large_payloads == Some(true)
+            && let Err(error) = crate::artifacts::topic::ArtifactTopic::open(&self.session, topic).await
+            && !error.is_denied()
+        {
+            return Err(error);
         }
+        Ok(described.queue.as_deref().copied().unwrap_or_default())
     }
 
     /// Pauses delivery of `topic` to `group`, or with `None` to all current and future groups. Workers may finish the

@@ -1,11 +1,11 @@
 //! `arqon job show`.
 
 use arqon_admin::trace::{find_dead_letter, find_retry, is_effect_unknown};
-use arqon_sdk::wire::{JobDescription, JobProgress, JobState};
+use arqon_sdk::wire::{JobDescription, JobProgress, JobState, JobWait, WaitReason};
 use arqon_sdk::{Client, Event, JobOutcome, Outcome};
 use serde_json::{Value, json};
 
-use super::{EventPosition, handle};
+use super::{EventPosition, JobArgs, escaped, progress_document, progress_text};
 use crate::command::consume::{event_document, printable};
 use crate::connect::Connect;
 use crate::time::format_time;
@@ -14,8 +14,8 @@ use crate::{Failure, output};
 /// Arguments of `arqon job show`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ShowArgs {
-    /// The job, as TOPIC/PARTITION/OFFSET
-    job: EventPosition,
+    #[command(flatten)]
+    job: JobArgs,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document
@@ -28,8 +28,7 @@ pub struct ShowArgs {
 /// # Errors
 /// There is no such job, or the cluster is unreachable or rejects the request.
 pub async fn show(args: ShowArgs) -> Result<(), Failure> {
-    let client = args.connect.client().await?;
-    let job = handle(&client, &args.job)?;
+    let (client, job) = args.job.open(&args.connect).await?;
     let known = job.describe().await?;
     let is_over = matches!(known.state(), JobState::Done | JobState::Gone);
     let outcome = match is_over {
@@ -55,14 +54,27 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
         return output::json(&document(&known, result, &retry));
     }
     output::line(format_args!("{position}: {}", state_text(&known, outcome.as_ref())))?;
-    if position != args.job {
+    let asked = super::position(&job);
+    if position != asked {
         output::line(format_args!(
-            "{} is the same job: a duplicate with the same job ID, or the copy written when it came due",
-            args.job
+            "{asked} is the same job: a duplicate with the same job ID, or the copy written when it came due"
         ))?;
+    }
+    if let Some(wait) = known.wait.as_ref().filter(|wait| wait.reason() != WaitReason::Delay) {
+        output::line(format_args!("why it waits: {}", escaped(&wait.message)))?;
     }
     for group in &known.groups {
         output::line(format_args!("group {}: {}", group.group, progress(group, result)))?;
+        if let Some(progress) = &group.progress {
+            output::line(format_args!(
+                "  progress: {}, at {}",
+                progress_text(progress),
+                format_time(group.progress_ms)
+            ))?;
+        }
+        if let Some(wait) = group.wait.as_ref().filter(|wait| Some(*wait) != known.wait.as_ref()) {
+            output::line(format_args!("  why it waits: {}", escaped(&wait.message)))?;
+        }
         group.reasons.iter().try_for_each(|reason| output::line(format_args!("  an attempt failed: {reason}")))?;
     }
     if let Some(dead_letter) = &retry.dead_letter {
@@ -115,6 +127,9 @@ fn name(state: JobState) -> &'static str {
 fn state_text(job: &JobDescription, end: Option<&JobOutcome>) -> String {
     let state = match job.state() {
         JobState::Gone => "no longer retained".to_owned(),
+        JobState::Scheduled if job.wait.as_ref().is_some_and(|wait| wait.reason() == WaitReason::Join) => {
+            format!("waiting for other jobs, until {} at the latest", format_time(job.due_ms))
+        }
         JobState::Scheduled => format!("scheduled for {}", format_time(job.due_ms)),
         JobState::Waiting if job.groups.iter().any(|group| group.awaits_key) => {
             "waiting for an earlier job with the same key".to_owned()
@@ -139,11 +154,14 @@ fn state_text(job: &JobDescription, end: Option<&JobOutcome>) -> String {
     if job.priority != 0 {
         parts.push(format!("priority {}", job.priority));
     }
+    if !job.needs.is_empty() {
+        parts.push(format!("needs {}", job.needs.join(" and ")));
+    }
     if job.expires_ms > 0 {
         parts.push(format!("expires at {}", format_time(job.expires_ms)));
     }
     if !job.job_id.is_empty() {
-        parts.push(format!("id {}", job.job_id));
+        parts.push(format!("id {}", escaped(&job.job_id)));
     }
     parts.join(", ")
 }
@@ -160,6 +178,11 @@ fn progress(group: &JobProgress, result: Option<&Event>) -> String {
     }
 }
 
+fn wait_document(wait: &JobWait) -> Value {
+    let reason = wait.reason().as_str_name().trim_start_matches("WAIT_REASON_").to_lowercase();
+    json!({ "reason": reason, "message": wait.message })
+}
+
 fn document(job: &JobDescription, result: Option<&Event>, retry: &Retry) -> Value {
     let time = |time_ms: u64| if time_ms == 0 { Value::Null } else { json!(time_ms) };
     let groups: Vec<Value> = job
@@ -172,6 +195,9 @@ fn document(job: &JobDescription, result: Option<&Event>, retry: &Retry) -> Valu
                 "attempt": group.attempt,
                 "worker": group.worker,
                 "reasons": group.reasons,
+                "progress": group.progress.as_ref().map(progress_document),
+                "progress_ms": time(group.progress_ms),
+                "wait": group.wait.as_ref().map(wait_document),
             })
         })
         .collect();
@@ -184,6 +210,8 @@ fn document(job: &JobDescription, result: Option<&Event>, retry: &Retry) -> Valu
         "expires_ms": time(job.expires_ms),
         "priority": job.priority,
         "job_id": if job.job_id.is_empty() { Value::Null } else { json!(job.job_id) },
+        "needs": job.needs,
+        "wait": job.wait.as_ref().map(wait_document),
         "groups": groups,
         "outcome": result.map(|result| result.outcome().as_str()),
         "dead_letter": retry.dead_letter.as_ref().map(ToString::to_string),

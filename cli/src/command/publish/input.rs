@@ -4,7 +4,7 @@ use std::io::{self, SeekFrom};
 use std::path::Path;
 use std::time::Duration;
 
-use arqon_proto::{DecodeError, limits};
+use arqon_proto::{DecodeError, TopicClass, limits, wire};
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 use tokio::fs::File;
@@ -14,9 +14,6 @@ use tokio::io::{
 use tokio::time::{Instant, timeout_at};
 
 use crate::Failure;
-
-/// At most one byte more than the payload limit is read, so that an endless line cannot exhaust memory.
-const READ_SIZE_MAX: usize = limits::PAYLOAD_SIZE_MAX + 1;
 
 /// How long the rest of an oversized payload is read to report its size. The input may be endless.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,10 +46,42 @@ const MARKS: [(&[u8], ByteOrderMark); 3] = [
     (b"\xfe\xff", ByteOrderMark::Utf16Be),
 ];
 
+/// How large a payload may be. Little more than that is read, so that an endless line cannot exhaust memory.
+#[derive(Clone, Debug)]
+pub(super) struct SizeLimit {
+    size_max: usize,
+    /// Appended to the error for a larger payload.
+    advice: String,
+}
+
+impl Default for SizeLimit {
+    fn default() -> Self {
+        Self { size_max: limits::PAYLOAD_SIZE_MAX, advice: String::new() }
+    }
+}
+
+impl SizeLimit {
+    pub(super) fn of(topic: &wire::TopicDescription) -> Self {
+        let mut limit = Self::default();
+        if topic.queue.as_ref().is_some_and(|queue| queue.large_payloads) {
+            limit.size_max = arqon_sdk::LARGE_PAYLOAD_SIZE_MAX as usize;
+        } else if topic.class == TopicClass::Jobs.name() {
+            limit.advice = format!(", or run `arqon queue set {} --large-payloads`", topic.topic);
+        }
+        limit
+    }
+
+    fn exceeded(&self, size: usize) -> Failure {
+        let error = DecodeError::TooLarge { field: "payload", size, limit: self.size_max };
+        Failure::failed(error).followed_by(&self.advice)
+    }
+}
+
 /// Reads the payloads in order.
 pub(super) struct Input {
     reader: Box<dyn AsyncBufRead + Send + Unpin>,
     format: Format,
+    limit: SizeLimit,
     mark: Option<ByteOrderMark>,
     /// The number of the last line read, from 1.
     number: u64,
@@ -63,28 +92,28 @@ impl Input {
     ///
     /// # Errors
     /// The input cannot be read, or a line is not valid JSON.
-    pub(super) async fn open(path: Option<&Path>, format: Format) -> Result<Self, Failure> {
-        let Some(path) = path else { return Self::new(stdin(), format).checked().await };
+    pub(super) async fn open(path: Option<&Path>, format: Format, limit: SizeLimit) -> Result<Self, Failure> {
+        let Some(path) = path else { return Self::new(stdin(), format, limit).checked().await };
         let failed = |error| Failure::failed(error).at(path.display());
         let mut file = File::open(path).await.map_err(failed)?;
         let metadata = file.metadata().await.map_err(failed)?;
         if metadata.is_dir() {
             return Err(Failure::failed("expected a file, found a directory").at(path.display()));
         }
-        if format == Format::Whole && metadata.is_file() && metadata.len() > limits::PAYLOAD_SIZE_MAX as u64 {
-            return Err(too_large(metadata.len() as usize).at(path.display()));
+        if format == Format::Whole && metadata.is_file() && metadata.len() > limit.size_max as u64 {
+            return Err(limit.exceeded(metadata.len() as usize).at(path.display()));
         }
         if format != Format::Jsonl || !metadata.is_file() {
-            return Self::new(file, format).checked().await.map_err(|failure| failure.at(path.display()));
+            return Self::new(file, format, limit).checked().await.map_err(|failure| failure.at(path.display()));
         }
-        let mut checked = Self::new(file.try_clone().await.map_err(failed)?, format);
+        let mut checked = Self::new(file.try_clone().await.map_err(failed)?, format, limit.clone());
         while checked.next().await.map_err(|failure| unsent(failure).at(path.display()))?.is_some() {}
         file.seek(SeekFrom::Start(0)).await.map_err(failed)?;
-        Ok(Self::new(file, format))
+        Ok(Self::new(file, format, limit))
     }
 
-    fn new(reader: impl AsyncRead + Send + Unpin + 'static, format: Format) -> Self {
-        Self { reader: Box::new(BufReader::with_capacity(BUFFER_SIZE, reader)), format, mark: None, number: 0 }
+    fn new(reader: impl AsyncRead + Send + Unpin + 'static, format: Format, limit: SizeLimit) -> Self {
+        Self { reader: Box::new(BufReader::with_capacity(BUFFER_SIZE, reader)), format, limit, mark: None, number: 0 }
     }
 
     /// Validates JSON input that can only be read once, spooling it to a temporary file.
@@ -104,7 +133,7 @@ impl Input {
         kept.flush().await.map_err(failed)?;
         let mut kept = kept.into_inner();
         kept.seek(SeekFrom::Start(0)).await.map_err(failed)?;
-        Ok(Self::new(kept, Format::Jsonl))
+        Ok(Self::new(kept, Format::Jsonl, self.limit))
     }
 
     /// The next payload.
@@ -118,9 +147,9 @@ impl Input {
             }
             self.number = 1;
             let mut payload = Vec::new();
-            let mut limited = (&mut self.reader).take(READ_SIZE_MAX as u64);
+            let mut limited = (&mut self.reader).take(self.limit.size_max as u64 + 1);
             limited.read_to_end(&mut payload).await.map_err(unreadable)?;
-            if payload.len() > limits::PAYLOAD_SIZE_MAX {
+            if payload.len() > self.limit.size_max {
                 return Err(self.measure(&payload).await);
             }
             return Ok(Some(payload.into()));
@@ -149,7 +178,7 @@ impl Input {
             Some(ByteOrderMark::Utf16Be) => self.utf_16_line(&mut line, u16::from_be_bytes).await?,
             _ => {
                 // Allow for the line ending.
-                let mut limited = (&mut self.reader).take(READ_SIZE_MAX as u64 + 1);
+                let mut limited = (&mut self.reader).take(self.limit.size_max as u64 + 2);
                 limited.read_until(b'\n', &mut line).await.map_err(unreadable)? > 0
             }
         };
@@ -164,8 +193,8 @@ impl Input {
                 line.pop();
             }
         }
-        if line.len() > limits::PAYLOAD_SIZE_MAX {
-            let failure = if is_complete { too_large(line.len()) } else { self.measure(&line).await };
+        if line.len() > self.limit.size_max {
+            let failure = if is_complete { self.limit.exceeded(line.len()) } else { self.measure(&line).await };
             return Err(failure.at(format_args!("line {}", self.number)));
         }
         if let Some(name) = wide(&line).filter(|_| self.number == 1) {
@@ -188,17 +217,17 @@ impl Input {
             size += count;
             last = buffer[..count].last().copied().or(last);
             if end.is_some() || count == 0 {
-                return too_large(size - usize::from(end.is_some() && last == Some(b'\r')));
+                return self.limit.exceeded(size - usize::from(end.is_some() && last == Some(b'\r')));
             }
             self.reader.consume(count);
         }
-        Failure::failed(too_large(size).to_string().replacen("has", "has at least", 1))
+        Failure::failed(self.limit.exceeded(size).to_string().replacen("has", "has at least", 1))
     }
 
     /// Reads a line of UTF-16, including its line ending. Returns whether there was one.
     async fn utf_16_line(&mut self, line: &mut Vec<u8>, unit: fn([u8; 2]) -> u16) -> Result<bool, Failure> {
         let mut units = Vec::new();
-        while units.len() <= READ_SIZE_MAX && units.last() != Some(&u16::from(b'\n')) {
+        while units.len() <= self.limit.size_max + 1 && units.last() != Some(&u16::from(b'\n')) {
             if self.reader.fill_buf().await.map_err(unreadable)?.is_empty() {
                 break;
             }
@@ -263,10 +292,6 @@ fn wide(line: &[u8]) -> Option<&'static str> {
     }
 }
 
-fn too_large(size: usize) -> Failure {
-    Failure::failed(DecodeError::TooLarge { field: "payload", size, limit: limits::PAYLOAD_SIZE_MAX })
-}
-
 fn unreadable(error: io::Error) -> Failure {
     Failure::failed(format!("input: {error}"))
 }
@@ -280,7 +305,8 @@ mod tests {
     use super::*;
 
     async fn payloads(input: &[u8], format: Format) -> Result<Vec<Bytes>, Failure> {
-        let (mut input, mut out) = (Input::new(io::Cursor::new(input.to_vec()), format).checked().await?, Vec::new());
+        let (mut input, mut out) =
+            (Input::new(io::Cursor::new(input.to_vec()), format, SizeLimit::default()).checked().await?, Vec::new());
         while let Some(payload) = input.next().await? {
             out.push(payload);
         }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use arqon_proto::limits;
+use arqon_proto::{check_label, limits};
 use arqon_sdk::NewEvent;
 
 use crate::Failure;
@@ -22,12 +22,8 @@ pub(super) struct JobOptions {
     /// seconds)
     #[arg(long, value_name = "TIME", value_parser = parse_due, conflicts_with = "delay")]
     at: Option<SystemTime>,
-    /// Time to live, e.g. 1h; a job that has not started by then expires with an error result
-    #[arg(long, value_name = "TIME", value_parser = parse_delay)]
-    ttl: Option<Duration>,
-    /// Priority, highest first: high (5), low (-5), or a number from -9 to 9 [default: 0]
-    #[arg(long, value_name = "PRIORITY", value_parser = parse_priority, allow_hyphen_values = true)]
-    priority: Option<i32>,
+    #[command(flatten)]
+    delivery: DeliveryOptions,
     /// Idempotency key: submitting the same ID again does not create a second job. Requires a single event
     #[arg(long, value_name = "ID", value_parser = parse_id)]
     pub(super) job_id: Option<String>,
@@ -42,14 +38,55 @@ pub(super) struct JobOptions {
     pub(super) timeout: Option<Duration>,
 }
 
+/// The job options that a schedule can have too.
+#[derive(Clone, Debug, clap::Args)]
+pub(in crate::command) struct DeliveryOptions {
+    /// Time to live, e.g. 1h; a job that has not started by then expires with an error result
+    #[arg(long, value_name = "TIME", value_parser = parse_delay)]
+    ttl: Option<Duration>,
+    /// Priority, highest first: high (5), low (-5), or a number from -9 to 9 [default: 0]
+    #[arg(long, value_name = "PRIORITY", value_parser = parse_priority, allow_hyphen_values = true)]
+    priority: Option<i32>,
+    /// Comma-separated labels that the worker must have, e.g. gpu,model=llama-3; repeatable
+    #[arg(long, value_name = "LABELS", value_delimiter = ',', value_parser = parse_label)]
+    needs: Vec<String>,
+    /// Hardware profile that the worker's operator must have; the same as one more label in --needs
+    #[arg(long, value_name = "PROFILE", value_parser = parse_label)]
+    hardware_profile: Option<String>,
+    /// Jobs with different fairness keys take turns, so that one key's backlog does not delay the others
+    #[arg(long, value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    fairness_key: Option<String>,
+}
+
+impl DeliveryOptions {
+    pub(in crate::command) fn apply(&self, mut job: NewEvent) -> NewEvent {
+        if let Some(time) = self.ttl {
+            job = job.time_to_live(time);
+        }
+        if let Some(priority) = self.priority {
+            job = job.priority(priority);
+        }
+        if !self.needs.is_empty() || self.hardware_profile.is_some() {
+            job = job.needs(self.needs.iter().chain(&self.hardware_profile));
+        }
+        if let Some(key) = &self.fairness_key {
+            job = job.fairness_key(key);
+        }
+        job
+    }
+}
+
 impl JobOptions {
     /// The first job option that was given.
     pub(super) fn first(&self) -> Option<&'static str> {
         let given = [
             (self.delay.is_some(), "--delay"),
             (self.at.is_some(), "--at"),
-            (self.ttl.is_some(), "--ttl"),
-            (self.priority.is_some(), "--priority"),
+            (self.delivery.ttl.is_some(), "--ttl"),
+            (self.delivery.priority.is_some(), "--priority"),
+            (!self.delivery.needs.is_empty(), "--needs"),
+            (self.delivery.hardware_profile.is_some(), "--hardware-profile"),
+            (self.delivery.fairness_key.is_some(), "--fairness-key"),
             (self.job_id.is_some(), "--job-id"),
             (self.in_order, "--in-order"),
             (self.wait, "--wait"),
@@ -60,7 +97,7 @@ impl JobOptions {
     /// Whether jobs published now would expire before they are due.
     pub(super) fn expires_before_due(&self) -> bool {
         let delay = self.delay.or_else(|| self.at?.duration_since(SystemTime::now()).ok());
-        self.ttl.zip(delay).is_some_and(|(ttl, delay)| ttl <= delay)
+        self.delivery.ttl.zip(delay).is_some_and(|(ttl, delay)| ttl <= delay)
     }
 
     /// # Errors
@@ -75,12 +112,7 @@ impl JobOptions {
         if let Some(time) = self.at {
             job = job.due(time);
         }
-        if let Some(time) = self.ttl {
-            job = job.time_to_live(time);
-        }
-        if let Some(priority) = self.priority {
-            job = job.priority(priority);
-        }
+        job = self.delivery.apply(job);
         if let Some(id) = &self.job_id {
             job = job.job_id(id);
         }
@@ -88,7 +120,11 @@ impl JobOptions {
     }
 }
 
-fn parse_delay(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_label(text: &str) -> Result<String, String> {
+    check_label(text).map(|()| text.to_owned()).map_err(|problem| format!("it {problem}"))
+}
+
+pub(super) fn parse_delay(text: &str) -> Result<Duration, String> {
     let delay = parse_duration(text)?;
     if delay > Duration::from_millis(limits::JOB_DELAY_MS_MAX) {
         Err("the duration is more than a year; the limit is 366 days".to_owned())
@@ -119,7 +155,7 @@ fn parse_priority(text: &str) -> Result<i32, String> {
     }
 }
 
-fn parse_id(text: &str) -> Result<String, String> {
+pub(super) fn parse_id(text: &str) -> Result<String, String> {
     match text.len() {
         1..=limits::JOB_ID_SIZE_MAX => Ok(text.to_owned()),
         size => Err(format!("the ID has {size} bytes; it must have 1 to {}", limits::JOB_ID_SIZE_MAX)),

@@ -6,6 +6,7 @@ use arqon_proto::wire;
 use serde_json::{Value, json};
 
 use super::{description, retention, rig, unprocessed_jobs};
+use crate::command::queue::settings;
 use crate::connect::ConnectControl;
 use crate::time::format_time;
 use crate::{Failure, output};
@@ -54,6 +55,9 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     ))?;
     if !topic.results_topic.is_empty() {
         output::line(format_args!("results topic: {}", topic.results_topic))?;
+    }
+    if let Some(settings) = topic.queue.as_deref().and_then(settings::text) {
+        output::line(format_args!("queue settings: {settings}"))?;
     }
     if let Some(policy) = unprocessed_jobs(&topic) {
         output::line(policy)?;
@@ -119,7 +123,7 @@ fn scheduled(leaders: &[wire::PartitionStatus]) -> Option<String> {
     let waiting = || leaders.iter().filter(|status| status.scheduled > 0);
     let first_ms = waiting().map(|status| status.due_ms).min()?;
     let (count, first) = (waiting().map(|status| status.scheduled).sum::<u64>(), format_time(first_ms));
-    Some(format!("scheduled jobs: {count}, next due at {first}"))
+    Some(format!("scheduled jobs: {count}, next due at {first} (the follow-up of a join counts as due at its timeout)"))
 }
 
 fn queues(status: &wire::PartitionStatus) -> String {
@@ -134,9 +138,16 @@ fn queues(status: &wire::PartitionStatus) -> String {
             String::new()
         };
         let paused = if queue.paused { ", paused" } else { "" };
-        format!("{group}: settled to {floor}, leased {leased}, waiting {pending}{held}{paused}")
+        let ready =
+            ready(status, group).filter(|count| *count > 0).map(|count| format!(", ready {count}")).unwrap_or_default();
+        format!("{group}: settled to {floor}, leased {leased}, waiting {pending}{held}{paused}{ready}")
     };
     status.queues.iter().map(show).collect::<Vec<_>>().join("; ")
+}
+
+/// The jobs that `group` could lease now. With priorities, routing or fairness, its offsets do not show that.
+fn ready(status: &wire::PartitionStatus, group: &str) -> Option<u64> {
+    status.backlogs.iter().find(|backlog| backlog.group == group).map(|backlog| backlog.ready)
 }
 
 /// The retention holds on a partition, and how much data each retains.
@@ -161,6 +172,7 @@ fn partition_status(status: &wire::PartitionStatus) -> Value {
                 "group": queue.group,
                 "floor": queue.floor,
                 "next": queue.next,
+                "ready": ready(status, &queue.group),
                 "leased": queue.leased,
                 "pending": queue.pending,
                 "held": queue.held,

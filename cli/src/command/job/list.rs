@@ -1,0 +1,100 @@
+//! `arqon job list`.
+
+use arqon_proto::limits::JOB_LIST_COUNT_MAX;
+use arqon_sdk::{JobPage, wire::JobSummary};
+use serde_json::{Value, json};
+
+use super::filter::{FilterArgs, naming_flag};
+use super::{escaped, progress_document, progress_text};
+use crate::command::consume::printable;
+use crate::connect::Connect;
+use crate::time::format_time;
+use crate::{Failure, output};
+
+/// Characters of a table cell that holds a user's text.
+const CELL_SIZE_MAX: usize = 60;
+
+/// Arguments of `arqon job list`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ListArgs {
+    /// Name of the jobs topic
+    topic: String,
+    /// The most jobs to list
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=i64::from(JOB_LIST_COUNT_MAX)))]
+    limit: u32,
+    /// Continue where an earlier page with the same filters ended
+    #[arg(long)]
+    cursor: Option<String>,
+    #[command(flatten)]
+    connect: Connect,
+    /// Print one JSON document
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    filter: FilterArgs,
+}
+
+/// Prints one page of jobs.
+///
+/// # Errors
+/// The filter is invalid, the topic is not a jobs topic, or the cluster is unreachable or rejects the request.
+pub async fn list(args: ListArgs) -> Result<(), Failure> {
+    let (topic, filter) = (&args.topic, args.filter.filter()?);
+    let client = args.connect.client().await?;
+    let page = client.list_jobs(topic, &filter, args.limit, args.cursor.as_deref()).await.map_err(naming_flag)?;
+    if args.json {
+        let jobs: Vec<Value> = page.jobs.iter().map(|job| document(topic, job)).collect();
+        return output::json(&json!({ "topic": topic, "jobs": jobs, "cursor": page.cursor }));
+    }
+    let rows: Vec<Vec<String>> = page.jobs.iter().map(|job| row(topic, job)).collect();
+    output::table(&["JOB", "STATE", "TIME", "ID", "KEY", "ATTEMPT", "WORKER", "PROGRESS OR ERROR"], &rows)?;
+    if let Some(cursor) = page.cursor {
+        let reason = if rows.len() < args.limit as usize { "the scan is not finished" } else { "there may be more" };
+        eprintln!("arqon: {reason}; continue with --cursor {cursor}");
+    }
+    Ok(())
+}
+
+/// The worker that runs the job, or the operator that wrote its result.
+fn worker(job: &JobSummary) -> &str {
+    job.result.as_ref().map_or(&job.worker, |result| &result.operator_id)
+}
+
+fn row(topic: &str, job: &JobSummary) -> Vec<String> {
+    let cell = |text: &str| match text.char_indices().nth(CELL_SIZE_MAX) {
+        _ if text.is_empty() => "-".to_owned(),
+        Some((end, _)) => format!("{}...", escaped(&text[..end])),
+        None => escaped(text),
+    };
+    let detail = job.result.as_ref().map(|result| result.error.clone()).or(job.progress.as_ref().map(progress_text));
+    vec![
+        format!("{topic}/{}/{}", job.partition, job.offset),
+        JobPage::state_name(job).to_owned(),
+        format_time(job.time_ms),
+        cell(&job.job_id),
+        cell(&printable(&job.key).1),
+        if job.attempt == 0 { cell("") } else { job.attempt.to_string() },
+        cell(worker(job)),
+        cell(&detail.unwrap_or_default()),
+    ]
+}
+
+fn document(topic: &str, job: &JobSummary) -> Value {
+    let text = |text: &str| if text.is_empty() { Value::Null } else { json!(text) };
+    let mut document = json!({
+        "job": format!("{topic}/{}/{}", job.partition, job.offset),
+        "partition": job.partition,
+        "offset": job.offset,
+        "state": JobPage::state_name(job),
+        "time_ms": job.time_ms,
+        "job_id": text(&job.job_id),
+        "attempt": job.attempt,
+        "worker": text(worker(job)),
+        "progress": job.progress.as_ref().map(progress_document),
+        "ended_ms": job.result.as_ref().map(|result| result.time_ms),
+        "error": job.result.as_ref().map(|result| text(&result.error)),
+    });
+    let (name, key) = printable(&job.key);
+    document[name.replace("payload", "key")] = text(&key);
+    document
+}

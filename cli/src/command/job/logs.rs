@@ -1,0 +1,92 @@
+//! `arqon job logs`.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use arqon_sdk::wire::JobReport;
+use serde_json::json;
+use tokio::{select, time::sleep};
+
+use super::{JobArgs, escaped, progress_document, progress_text};
+use crate::connect::Connect;
+use crate::time::format_time;
+use crate::{Failure, output};
+
+/// The pause before following again after an outage.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Arguments of `arqon job logs`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct LogsArgs {
+    #[command(flatten)]
+    job: JobArgs,
+    /// Keep printing until the job has ended
+    #[arg(long, short)]
+    follow: bool,
+    #[command(flatten)]
+    connect: Connect,
+    /// Print one JSON document per report
+    #[arg(long)]
+    json: bool,
+}
+
+/// Prints the log and progress of all attempts of a job.
+///
+/// # Errors
+/// There is no such job, or the cluster is unreachable or rejects the request.
+pub async fn logs(args: LogsArgs) -> Result<(), Failure> {
+    let (_, job) = args.job.open(&args.connect).await?;
+    let mut log = job.log(args.follow).await?;
+    let mut delivery = None;
+    loop {
+        let next = select! {
+            next = log.next() => next,
+            closed = output::wait_closed() => return Err(closed),
+        };
+        match next {
+            Ok(None) => return Ok(()),
+            Ok(Some(report)) if args.json => print_document(&report)?,
+            Ok(Some(report)) => {
+                let current = Some((report.group.clone(), report.delivery));
+                if std::mem::replace(&mut delivery, current) != delivery {
+                    let (worker, time) = (escaped(&report.worker), format_time(report.time_ms));
+                    eprintln!("--- attempt {} by {worker} of group {}, {time}", report.attempt, report.group);
+                }
+                print_text(report).await?;
+            }
+            Err(error) if args.follow && error.is_transient() => {
+                eprintln!("arqon: {error}; retrying");
+                sleep(RETRY_PAUSE).await;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+async fn print_text(report: JobReport) -> Result<(), Failure> {
+    let mut text = report.log;
+    if std::io::stdout().is_terminal() {
+        let shown = |c: char| if "\n\r\t".contains(c) { c.to_string() } else { escaped(&c.to_string()) };
+        text = text.chars().map(shown).collect();
+    }
+    output::bytes(text.into()).await?;
+    if let Some(progress) = &report.progress {
+        eprintln!("--- progress: {}", progress_text(progress));
+    }
+    if report.log_full {
+        eprintln!("--- the log of this attempt is full; further output was dropped");
+    }
+    Ok(())
+}
+
+fn print_document(report: &JobReport) -> Result<(), Failure> {
+    output::json(&json!({
+        "time_ms": report.time_ms,
+        "group": report.group,
+        "attempt": report.attempt,
+        "worker": report.worker,
+        "log": report.log,
+        "log_full": report.log_full,
+        "progress": report.progress.as_ref().map(progress_document),
+    }))
+}

@@ -1,0 +1,56 @@
+//! `arqon job results`.
+
+use arqon_sdk::{ConsumerOptions, JobOutcome, Start};
+use serde_json::json;
+
+use super::{JobArgs, position};
+use crate::command::consume::{event_document, printable};
+use crate::connect::Connect;
+use crate::{Failure, output};
+
+/// Arguments of `arqon job results`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ResultsArgs {
+    #[command(flatten)]
+    job: JobArgs,
+    #[command(flatten)]
+    connect: Connect,
+    /// Print one JSON document per job
+    #[arg(long)]
+    json: bool,
+}
+
+/// Prints the outcomes of the jobs of a join.
+///
+/// # Errors
+/// The job is not a follow-up or is no longer retained, or the cluster is unreachable or rejects the request.
+pub async fn results(args: ResultsArgs) -> Result<(), Failure> {
+    let (client, job) = args.job.open(&args.connect).await?;
+    let (topic, partition, offset) = job.location();
+    let (from, partitions) = (Start::Offset(offset), Some(vec![partition]));
+    let options = ConsumerOptions { from, partitions, stop_at_end: true, ..Default::default() };
+    let follow_up = client.consumer(topic, options).await?.next().await?.filter(|event| event.offset == offset);
+    let follow_up = follow_up.ok_or_else(|| Failure::failed(format!("there is no job {}", position(&job))))?;
+    let mut outcomes = client.joined_outcomes(&follow_up)?;
+    while let Some(joined) = outcomes.next().await? {
+        let result = joined.outcome.as_ref().and_then(JobOutcome::result);
+        if !args.json {
+            let text = result.map_or_else(String::new, |result| printable(&result.payload).1);
+            output::line(text.strip_suffix('\n').unwrap_or(&text))?;
+            continue;
+        }
+        let state = match joined.outcome {
+            Some(JobOutcome::Result(_) | JobOutcome::Settled) => "done",
+            Some(JobOutcome::Gone) => "gone",
+            None => "unfinished",
+        };
+        output::json(&json!({
+            "job": position(&joined.job).to_string(),
+            "state": state,
+            "outcome": result.map(|result| result.outcome().as_str()),
+            "error": result.and_then(|result| result.job_error()),
+            "result": result.map(event_document),
+        }))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,138 @@
+//! `arqon queue set`.
+
+use std::time::Duration;
+
+use arqon_proto::limits::RATE_PERIOD_MS_MAX;
+use arqon_proto::wire::{QueueSettings, QueueSettingsChange, Rate};
+use serde_json::{Value, json};
+
+use crate::connect::Connect;
+use crate::time::{format_duration, parse_duration};
+use crate::{Failure, change, output};
+
+/// Arguments of `arqon queue set`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct SetArgs {
+    /// Name of the jobs topic
+    topic: String,
+    /// The most jobs that each worker group runs at a time, or `none`
+    #[arg(long, value_name = "COUNT", value_parser = parse_concurrency)]
+    concurrency: Option<u32>,
+    /// The most jobs that each worker group starts per period, e.g. 10/s, 500/h or 3/10s, or `none`
+    #[arg(long, value_parser = parse_rate)]
+    rate: Option<Rate>,
+    /// Like --concurrency, for the jobs with one key
+    #[arg(long, value_name = "COUNT", value_parser = parse_concurrency)]
+    key_concurrency: Option<u32>,
+    /// Like --rate, for the jobs with one key
+    #[arg(long, value_name = "RATE", value_parser = parse_rate)]
+    key_rate: Option<Rate>,
+    /// Let submitters take turns, by the subject of their tokens
+    #[arg(long, conflicts_with = "no_fair")]
+    fair: bool,
+    /// Turn --fair off
+    #[arg(long)]
+    no_fair: bool,
+    /// Let clients send payloads and results above 1 MiB, which they store as artifacts
+    #[arg(long, conflicts_with = "no_large_payloads")]
+    large_payloads: bool,
+    /// Turn --large-payloads off
+    #[arg(long)]
+    no_large_payloads: bool,
+    #[command(flatten)]
+    connect: Connect,
+    /// Print one JSON document
+    #[arg(long)]
+    json: bool,
+}
+
+/// Changes the settings that are given, and prints all of them.
+///
+/// # Errors
+/// The topic is not a jobs topic, or the cluster is unreachable or rejects the request.
+pub async fn set(args: SetArgs) -> Result<(), Failure> {
+    let SetArgs { topic, concurrency, rate, key_concurrency, key_rate, .. } = args;
+    let switch = |on: bool, off: bool| (on || off).then_some(on);
+    let (fair, large_payloads) = (switch(args.fair, args.no_fair), switch(args.large_payloads, args.no_large_payloads));
+    let request = QueueSettingsChange { concurrency, rate, key_concurrency, key_rate, fair, large_payloads };
+    let client = args.connect.client().await?;
+    let before = client.queue_settings(&topic).await?;
+    let only_shows = request == QueueSettingsChange::default();
+    let after = if only_shows { before } else { client.configure_queue(&topic, request).await? };
+    if args.json {
+        return change::json(json!({ "topic": topic, "queue": document(&after) }), Some(after != before));
+    }
+    let text = format!("{topic}: {}", text(&after).unwrap_or_else(|| "no limits".to_owned()));
+    if after == before && !only_shows { change::unchanged(text) } else { output::line(text) }
+}
+
+/// The settings that differ from the default, if any.
+pub(in crate::command) fn text(settings: &QueueSettings) -> Option<String> {
+    let concurrency = |name: &str, count: u32| (count > 0).then(|| format!("{name} {count}"));
+    let rate = |name: &str, rate: Option<Rate>| {
+        let Rate { count, period_ms } = rate?;
+        let period = format_duration(Duration::from_millis(period_ms.into()));
+        let unit = period.strip_prefix('1').filter(|unit| unit.chars().all(char::is_alphabetic));
+        Some(format!("{name} {count}/{}", unit.unwrap_or(&period)))
+    };
+    let parts = [
+        concurrency("concurrency", settings.concurrency),
+        rate("rate", settings.rate),
+        concurrency("key concurrency", settings.key_concurrency),
+        rate("key rate", settings.key_rate),
+        settings.fair.then(|| "fair".to_owned()),
+        settings.large_payloads.then(|| "large payloads".to_owned()),
+    ];
+    Some(parts.into_iter().flatten().collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
+}
+
+/// The settings as JSON. A limit that is not set is null.
+pub(in crate::command) fn document(settings: &QueueSettings) -> Value {
+    let concurrency = |count: u32| (count > 0).then_some(count);
+    let rate = |rate: Rate| json!({ "count": rate.count, "period_ms": rate.period_ms });
+    json!({
+        "concurrency": concurrency(settings.concurrency),
+        "rate": settings.rate.map(rate),
+        "key_concurrency": concurrency(settings.key_concurrency),
+        "key_rate": settings.key_rate.map(rate),
+        "fair": settings.fair,
+        "large_payloads": settings.large_payloads,
+    })
+}
+
+/// On the wire, 0 removes a limit. It is refused here, because a user may expect it to stop the queue.
+fn parse_concurrency(text: &str) -> Result<u32, String> {
+    match text {
+        "none" => Ok(0),
+        count => count.parse().ok().filter(|count| *count > 0).ok_or("expected a number from 1 on, or none".to_owned()),
+    }
+}
+
+fn parse_rate(text: &str) -> Result<Rate, String> {
+    if text == "none" {
+        return Ok(Rate::default());
+    }
+    let expected = || "expected a count from 1 on and a period, such as 10/s, 500/h or 3/10s, or none".to_owned();
+    let (count, period) = text.split_once('/').ok_or_else(expected)?;
+    let count = count.parse().ok().filter(|count| *count > 0).ok_or_else(expected)?;
+    let one = if period.starts_with(char::is_alphabetic) { "1" } else { "" };
+    let period_ms = parse_duration(&format!("{one}{period}")).map_err(|_| expected())?.as_millis();
+    let period_ms = u32::try_from(period_ms).ok().filter(|period_ms| (1..=RATE_PERIOD_MS_MAX).contains(period_ms));
+    Ok(Rate { count, period_ms: period_ms.ok_or("the period must be from 1ms to 1d")? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_is_printed_as_it_is_written() {
+        for written in ["10/s", "500/h", "3/10s", "1/d", "7/100ms"] {
+            let settings = QueueSettings { rate: Some(parse_rate(written).unwrap()), ..Default::default() };
+            assert_eq!(text(&settings).unwrap(), format!("rate {written}"));
+        }
+        for invalid in ["10", "0/s", "-1/s", "1/", "1/0s", "1/2d", "1.5/s"] {
+            assert!(parse_rate(invalid).is_err(), "{invalid}");
+        }
+    }
+}
