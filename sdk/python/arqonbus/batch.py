@@ -8,9 +8,18 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from . import _core
 from .connection import logger
-from .job import CANCEL_DELAY, LAST_REQUEST_SECONDS, AsyncJobMessage, JobMessage, Retry, Task, Wait, blocking
+from .job import (
+    CANCEL_DELAY,
+    LAST_REQUEST_SECONDS,
+    AsyncJobMessage,
+    JobMessage,
+    Retry,
+    Task,
+    Wait,
+    blocking,
+    current_batch,
+)
 from .process import exit_child
-from .reports import handling
 from .running import Run, Subscription
 
 
@@ -48,6 +57,7 @@ class Batcher:
             if task.rejection or task.job.is_lost:
                 ends.append((task, None if task.rejection else Unstarted(0.0)))
             else:
+                task.batch_id = id(jobs)
                 tasks.append(task)
         returned = await self._call(tasks) if tasks else []
         if os.getpid() != self._run.process:
@@ -68,7 +78,7 @@ class Batcher:
 
     async def _call(self, tasks: Sequence[Task]) -> list[object] | BaseException:
         """Returns one result per job, or what the handler raised."""
-        subscription, here = self._subscription, handling.set(tasks)
+        subscription, here = self._subscription, current_batch.set(tasks)
         try:
             if self._wait is blocking:
                 returned = subscription.handler(self._bus, [JobMessage._of(task) for task in tasks])
@@ -83,7 +93,7 @@ class Batcher:
         except BaseException as problem:  # noqa: BLE001 - user code may raise anything
             return problem
         finally:
-            handling.reset(here)
+            current_batch.reset(here)
 
     async def _end(self, ends: Sequence[tuple[Task, object]]) -> None:
         if self._wait is blocking:

@@ -6,10 +6,9 @@ import json
 import math
 import random
 import re
-import threading
 import time
 import traceback
-from collections.abc import Awaitable, Coroutine, Mapping
+from collections.abc import Awaitable, Coroutine, Mapping, Sequence
 from contextvars import ContextVar
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, Unpack, cast, overload
@@ -130,11 +129,13 @@ def _is_plain(job_id: str | float) -> bool:
 class Task:
     """The state of one job while its handler runs."""
 
+    batch_id = 0
+    """Equal for the jobs of one batch; 0 outside a batch."""
+
     def __init__(self, run: Run, subscription: Subscription, job: _core.Job, wait: Wait) -> None:
         self.run = run
         self.subscription = subscription
         self.job = job
-        self.thread = threading.get_ident()
         self._wait = wait
         self.payload: dict[str, Any] = {}
         self.rejection = ""
@@ -320,6 +321,12 @@ def _report(task: Task, problem: BaseException) -> None:
 
 current: ContextVar[Task | None] = ContextVar("arqonbus_job", default=None)
 """The job whose handler is running in this context."""
+current_batch: ContextVar[Sequence[Task]] = ContextVar("arqonbus_batch", default=())
+
+
+def handled_tasks() -> Sequence[Task]:
+    """The jobs whose handler is running in this context: none, one, or a batch."""
+    return current_batch.get() if (task := current.get()) is None else (task,)
 
 
 class MessageBase(Reporting):

@@ -31,10 +31,11 @@ from .job import (
     Wait,
     blocking,
     current,
+    handled_tasks,
     run_blocking,
 )
+from .log_capture import capture_logging
 from .process import exit_child
-from .reports import capture_logging, handling
 from .running import Run, Subscription
 from .signals import is_main_task, stop_handlers
 from .worker import labels_of
@@ -519,7 +520,7 @@ class OperatorMixin(OperatorBase):
         if run is None:
             return
         self._operator.stop()
-        if run.supervisor is not None and not handling.get():
+        if run.supervisor is not None and not handled_tasks():
             run.supervisor.join()
             last, self._operator.ended = self._operator.ended or run, None
             last.check()
@@ -600,7 +601,7 @@ class OperatorMixin(OperatorBase):
     def _run_job(self, run: Run, subscription: Subscription, job: _core.Job) -> None:
         bus, task = self._task_for(run, subscription, job, blocking)
         returned: object = None
-        here, outer = current.set(task), handling.set((task,))
+        here = current.set(task)
         try:
             if not task.rejection:
                 returned = subscription.handler(bus, JobMessage._of(task))
@@ -608,7 +609,6 @@ class OperatorMixin(OperatorBase):
             returned = problem
         finally:
             current.reset(here)
-            handling.reset(outer)
         if os.getpid() != run.process:
             exit_child(returned)
         run_blocking(task.end(returned))
@@ -725,7 +725,6 @@ class AsyncOperatorMixin(OperatorBase):
     async def _run_job(self, run: Run, subscription: Subscription, job: _core.Job) -> None:
         bus, task = self._task_for(run, subscription, job, self._wait)
         current.set(task)
-        handling.set((task,))
         returned: object = None
         try:
             async with run.async_slots, asyncio.timeout(subscription.job_timeout + CANCEL_DELAY):

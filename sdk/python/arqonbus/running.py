@@ -105,9 +105,9 @@ class Run:
 
     @property
     def timed_out_count(self) -> int:
-        """The number of handlers still running past their timeout. The jobs of a batch share a thread."""
+        """The number of handlers still running past their timeout. A batch counts once."""
         with self._lock:
-            return len({task.thread for task in self._tasks if task.has_timed_out})
+            return len({task.batch_id or task for task in self._tasks if task.has_timed_out})
 
     @property
     def is_stuck(self) -> bool:

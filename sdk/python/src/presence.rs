@@ -137,11 +137,7 @@ impl Operator {
             let was_suspended = silent_since.elapsed().is_ok_and(|time| time > SILENCE_MAX);
             let may_have_expired = was_suspended || self.needs_registration.load(Ordering::Relaxed);
             let is_registration = may_have_expired || count % REGISTRATION_EVERY == 0;
-            let mut written = if is_registration { self.register().await } else { Ok(()) };
-            // A registration does not carry the number of running jobs.
-            if written.is_ok() {
-                written = self.send_heartbeat(false).await;
-            }
+            let written = if is_registration { self.register().await } else { self.send_heartbeat(false).await };
             if let Err(error) = written {
                 tracing::warn!(operator = self.registration.operator_id, %error, "cannot publish the heartbeat");
             }

@@ -160,3 +160,18 @@ def test_a_bad_option_is_named(bus: BusClient, jobs: str, option: dict[str, Any]
     with pytest.raises(Invalid) as raised:
         bus.subscribe(jobs, lambda *_: None, **option)
     assert [raised.value.field] == list(option)
+
+
+def test_replayed_jobs_are_batched(local_bus: LocalBus, bus: BusClient, jobs: str) -> None:
+    effects = []
+
+    def handle(_: BusClient, batch: list[JobMessage]) -> object:
+        effects.append([job.has_effects for job in batch])
+        return [job.payload for job in batch]
+
+    bus.register_operator("replayed-1", "replayed")
+    bus.subscribe(jobs, handle, batch_size=3, linger=60, replays="also")
+    bus.start()
+    assert [ending(handle) for handle in submit(bus, jobs, 3)] == [{"n": n} for n in range(3)]
+    local_bus.run("replay", "start", "--source", jobs, "--operator", "replayed@1", "--wait", timeout=30)
+    assert effects == [[True] * 3, [False] * 3]

@@ -340,7 +340,7 @@ def test_a_handler_that_is_not_safe_sees_only_replays_that_allow_effects(
 
 def test_an_unknown_option_is_reported(local_bus: LocalBus, jobs: str, caplog: pytest.LogCaptureFixture) -> None:
     with local_bus.connect() as bus:
-        bus.subscribe(jobs, lambda _, job: {}, lease=5, job_timout=1, parallelism=8)  # type: ignore[call-arg]
+        bus.subscribe(jobs, lambda _, job: {}, lease=5, job_timout=1, parallelism=8)  # type: ignore[call-overload]
     misspelled, misplaced = caplog.messages
     assert misspelled == "subscribe: unknown option job_timout is ignored"
     assert "max_parallel_jobs" in misplaced
