@@ -31,6 +31,10 @@ impl Stderr {
     pub(super) fn write(&mut self, bytes: &[u8]) {
         // Standard error may be closed.
         let _ = io::stderr().write_all(bytes);
+        self.scan(bytes);
+    }
+
+    fn scan(&mut self, bytes: &[u8]) {
         let mut received = std::mem::take(&mut self.incomplete);
         received.extend(bytes);
         for line in received.split_inclusive(|byte| *byte == b'\n') {
@@ -92,7 +96,7 @@ mod tests {
         let output = "größe\nARQON_PROGRESS 1/2 half\nARQON_PROGRESS x\nnot ARQON_PROGRESS 3\nARQON_PROGRESS 2\nARQ";
         for size in 1..=output.len() {
             let mut stderr = Stderr::default();
-            output.as_bytes().chunks(size).for_each(|bytes| stderr.write(bytes));
+            output.as_bytes().chunks(size).for_each(|bytes| stderr.scan(bytes));
             assert_eq!(stderr.finish(), "größe | ARQON_PROGRESS x | not ARQON_PROGRESS 3 | ARQ", "reads of {size}");
         }
     }
