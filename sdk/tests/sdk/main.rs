@@ -5,6 +5,7 @@ mod consume;
 mod consume_resume;
 mod credentials;
 mod first_release;
+mod job_formats;
 mod jobs;
 mod outage;
 mod produce;
