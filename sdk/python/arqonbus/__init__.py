@@ -8,6 +8,8 @@ Example:
         bus.publish("greetings", {"hello": "world"})
 """
 
+from typing import TYPE_CHECKING
+
 from ._core import Event, JobState, NewEvent, Receipt, Topic
 from .aio import (
     AsyncBusClient,
@@ -57,6 +59,19 @@ from .streams import (
 from .sweep import AsyncSweep, Sweep, SweepPoint
 from .worker import Job, JobHandle, Replay, Worker
 
+if TYPE_CHECKING:
+    from .local import LocalBus
+else:
+
+    def __getattr__(name: str) -> object:
+        """Imports `LocalBus` on first use, because most programs do not need the modules that it loads."""
+        if name != "LocalBus":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from .local import LocalBus
+
+        return LocalBus
+
+
 __all__ = [
     "AccessDenied",
     "Allowance",
@@ -96,6 +111,7 @@ __all__ = [
     "JobProgress",
     "JobState",
     "LeaseLost",
+    "LocalBus",
     "NewEvent",
     "NoJob",
     "NoResult",

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Literal, Self, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
 from . import _core, arrays, artifacts
 from ._core import Client, Event, NewEvent, Producer, Receipt, Topic
@@ -22,6 +22,10 @@ from .rigs import Budget, StopStatus, budget_of
 from .streams import StreamOptions, StreamReader, StreamWriter
 from .sweep import Progress, Sweep, check_queue
 from .worker import JobHandle, Worker, labels_of
+
+if TYPE_CHECKING:
+    from .circuits import Circuits
+    from .replays import Replays
 
 WEEK = 7 * 24 * 3_600.0
 
@@ -77,6 +81,20 @@ class BusClient(OperatorMixin):
     @property
     def _core(self) -> Client:
         return self._connection.core
+
+    @property
+    def replays(self) -> Replays:
+        """Starts, compares and promotes replays."""
+        from .replays import Replays
+
+        return Replays(self)
+
+    @property
+    def circuits(self) -> Circuits:
+        """Manages circuits (declarative pipelines)."""
+        from .circuits import Circuits
+
+        return Circuits(self)
 
     # Topics
 
