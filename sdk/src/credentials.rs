@@ -1,8 +1,7 @@
 //! Credentials supplied by the application: the token source and the trusted CA.
 
 use std::{
-    fmt, fs, io,
-    os::unix::fs::PermissionsExt,
+    fmt, fs,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -141,10 +140,13 @@ fn parse_token(text: &str) -> Option<Arc<str>> {
     is_token.then(|| token.into())
 }
 
-/// Logs a warning that names `secret` when every user of the machine can read that file.
+/// Logs a warning that names `secret` when every user of the machine can read that file. Only Unix has such a mode.
 pub fn warn_if_public(secret: &Path) {
-    let is_public = |of: io::Result<fs::Metadata>| of.is_ok_and(|of| of.permissions().mode() & 0o004 != 0);
-    if is_public(fs::metadata(secret)) {
+    #[cfg(unix)]
+    let is_public = |file: fs::Metadata| std::os::unix::fs::MetadataExt::mode(&file) & 0o004 != 0;
+    #[cfg(not(unix))]
+    let is_public = |_| false;
+    if fs::metadata(secret).is_ok_and(is_public) {
         tracing::warn!(file = %secret.display(), "secret file is world-readable; restrict it with chmod 600");
     }
 }

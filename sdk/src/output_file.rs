@@ -55,6 +55,7 @@ impl OutputFile {
         matches!(Target::of(path), Ok(Target::Descriptor(_) | Target::Special))
     }
 
+    #[cfg_attr(not(unix), expect(unused_variables, reason = "only Unix has file modes"))]
     fn open(path: &Path, suffix: &str, is_private: bool) -> io::Result<Self> {
         let stream = |file| Self { file, rename: None };
         let (target, existing) = match Target::of(path)? {
