@@ -53,7 +53,8 @@ pub enum ReplayCommand {
     Delete(ChangeArgs),
     /// Compare the results of a replay with the original results
     #[command(after_help = "Examples:\n  arqon replay diff genesis-2-1 --rules compare.toml\n  \
-        arqon replay diff genesis-2-1 --html > diff.html\n\n\
+        arqon replay diff genesis-2-1 --html > diff.html\n  \
+        arqon replay diff genesis-2-1 --json-lines > jobs.jsonl\n\n\
         Exits with 3 if there are differences, and with 1 if nothing could be compared, for example because\n\
         no job succeeded in both versions. See docs/guides/replay-compare.md for the rules file.")]
     Diff(DiffArgs),

@@ -97,6 +97,44 @@ fn a_baseline_counts_only_if_its_version_produced_the_original_results() {
     cluster.stop();
 }
 
+#[test]
+fn the_report_shows_the_worst_jobs_with_their_inputs() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("bus"));
+    let arqon = |line: &str| cluster.arqon(&line.split(' ').collect::<Vec<_>>());
+    succeed(&mut arqon("topic create genesis.jobs"), b"");
+    let _workers = [worker(&cluster, folder.path(), "1", ""), worker(&cluster, folder.path(), "3", CANDIDATE)];
+    for (index, job) in pictures().lines().enumerate() {
+        succeed(&mut arqon(&format!("publish genesis.jobs --wait --job-id picture-{index}")), job.as_bytes());
+    }
+    succeed(&mut arqon("replay start --source genesis.jobs --operator genesis@3 --name r --wait"), b"");
+    let printed = |format: &str| {
+        let diff = run(&mut arqon(format!("replay diff r {format}").trim_end()), b"");
+        assert_eq!(diff.status.code(), Some(3));
+        String::from_utf8(diff.stdout).unwrap()
+    };
+    let jobs: Vec<Value> = printed("--json-lines").lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!(jobs.len(), 4);
+    for (index, job) in jobs.iter().enumerate() {
+        let names = (json!(format!("genesis.jobs/0/{index}")), json!(format!("picture-{index}")));
+        assert_eq!((job["reference"].clone(), job["id"].clone()), names);
+        assert!(job["input"].as_str().unwrap().contains(&format!("…\", \"job_id\": \"{index}\"")), "{job}");
+    }
+    let worst =
+        jobs.iter().rev().max_by(|one, other| one["value"].as_f64().partial_cmp(&other["value"].as_f64()).unwrap());
+    let summary = &serde_json::from_str::<Value>(&printed("--json")).unwrap()["summary"];
+    assert_eq!(Some(&summary["worst"][0]), worst);
+    assert_eq!(summary["distributions"][0]["max"], summary["worst"][0]["value"]);
+    for format in ["", "--markdown", "--html"] {
+        let report = printed(format);
+        assert!(
+            report.contains(summary["worst"][0]["id"].as_str().unwrap()) && report.contains("imageData"),
+            "{report}"
+        );
+    }
+    cluster.stop();
+}
+
 pub const CANDIDATE: &str = "replays = \"only\"\nreplay_safe = true\n";
 
 /// The exit code and stderr.

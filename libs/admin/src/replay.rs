@@ -1,7 +1,8 @@
 //! Compares the results of a replay with the original results, and promotes the replayed version.
 //!
 //! ```text
-//!   diff      results.rs reads the replay's results, original.rs the original ones; arqon-compare compares them
+//!   diff      results.rs reads the replay's results, original.rs the original ones; arqon-compare compares them;
+//!             inputs.rs reads the jobs that a report shows
 //!   promote   diff, then gate.rs checks the figures and retire.rs the old versions; manifest.rs records the outcome
 //! ```
 //!
@@ -11,6 +12,7 @@
 mod description;
 mod diff;
 mod gate;
+mod inputs;
 mod manifest;
 mod operator;
 mod original;

@@ -1,5 +1,7 @@
 //! Classification of a job by its old and new outcome.
 
+use serde::{Deserialize, Serialize};
+
 /// Each job has exactly one class.
 ///
 /// | old result | new result | class |
@@ -11,7 +13,8 @@
 /// | failed | succeeded | newly fixed |
 /// | any | none | missing |
 /// | none | any | only new |
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Class {
     Equal,
     BothFailed,

@@ -7,23 +7,25 @@ use std::{
 };
 
 use crate::{
-    Class, Job, Outcome, Rules,
+    Class, Distribution, Job, JobDifference, Jobs, Measure, Outcome, Rules,
     coverage::Coverage,
-    differences::{Change, Difference, Differences, Kinds, Location},
+    differences::{Difference, Differences, Location},
+    distribution::Sketch,
     excerpt::excerpt,
-    limits::{EXAMPLE_COUNT_MAX, EXAMPLE_PATH_COUNT_MAX, SUMMARY_PATH_COUNT_MAX},
-    noise,
+    limits::{EXAMPLE_COUNT_MAX, EXAMPLE_PATH_COUNT_MAX, PATH_COUNT_MAX, SUMMARY_PATH_COUNT_MAX},
     parsed::Parsed,
-    payload::{self, Compared},
+    payload,
+    record::Record,
     store::{Span, Store},
     summary::{Counts, Examples, JobExample, Noise, NoisyPath, PathDifference, Summary},
+    worst::Worst,
 };
 
 /// Add all outcomes of the new version first, and those of the baseline (a second run of the old version) if there is
 /// one. Then add the old version's outcomes, which are compared immediately. The order within each of the three sets
 /// does not affect the summary.
 ///
-/// Memory holds about 100 bytes per job, statistics for at most 1,000 paths, and the payloads being compared. All other
+/// Memory holds 100 to 200 bytes per job, statistics for at most 1,000 paths, and the payloads being compared. All other
 /// payloads are spooled to the file.
 #[derive(Debug)]
 pub struct Comparison<F = File> {
@@ -36,27 +38,50 @@ pub struct Comparison<F = File> {
     differences: Differences,
     noise: Differences,
     noisy_jobs: Noise,
-    /// Jobs with differences. They are classified once the whole baseline is known.
-    differing: Vec<DifferingJob>,
-}
-
-/// The outcomes received for a job.
-#[derive(Debug, Default)]
-struct JobState {
-    new: Option<Span>,
-    baseline: Option<Span>,
-    has_old: bool,
 }
 
 #[derive(Debug)]
-struct DifferingJob {
-    job: Job,
-    /// One [`noise::encode`] record per differing path.
-    locations: Span,
-    /// The job differs in more paths than were recorded.
-    is_truncated: bool,
-    /// Some other value was compared and found equal.
-    is_confirmed: bool,
+enum JobState {
+    /// The old outcome has not been added.
+    Waiting(Outcomes),
+    /// The job's [`Record`], unless there is no difference at all.
+    Compared(Option<Span>),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Outcomes {
+    new: Option<Span>,
+    baseline: Option<Span>,
+}
+
+/// What the records of all jobs add up to.
+#[derive(Debug, Default)]
+struct Findings {
+    worst: Worst,
+    /// By the digest of a path: the number of jobs with a change there that noise does not explain, and the worst.
+    paths: HashMap<u64, (u64, Option<JobDifference>)>,
+    /// By schema, path and measure; the first [`PATH_COUNT_MAX`] that occur.
+    sketches: BTreeMap<(String, String, Measure), Sketch>,
+}
+
+impl Findings {
+    fn add(&mut self, job: Job, record: &Record) {
+        self.worst.add(record.largest(job));
+        for found in record.changes() {
+            let Some((count, worst)) = self.paths.get_mut(&found.digest) else { continue };
+            *count += 1;
+            let (measure, value) = found.change.size();
+            if worst.as_ref().is_none_or(|worst| (Some(measure), value) > (worst.measure, worst.value)) {
+                *worst = Some(record.at(job, found));
+            }
+        }
+        for (path, measure, value, is_change) in record.magnitudes() {
+            let key = (record.schema.clone(), path.to_owned(), measure);
+            if self.sketches.len() < PATH_COUNT_MAX || self.sketches.contains_key(&key) {
+                self.sketches.entry(key).or_default().add(value, is_change);
+            }
+        }
+    }
 }
 
 /// Examples from the jobs with the lowest partition and offset.
@@ -96,7 +121,6 @@ impl<F: Read + Write + Seek> Comparison<F> {
             differences: Differences::default(),
             noise: Differences::default(),
             noisy_jobs: Noise::default(),
-            differing: Vec::new(),
         }
     }
 
@@ -119,12 +143,19 @@ impl<F: Read + Write + Seek> Comparison<F> {
     /// Discards the job's baseline outcome, and returns whether it had one. Use it when the old outcome came from
     /// another version than the baseline, because differences between those two are not noise.
     pub fn forget_baseline(&mut self, job: Job) -> bool {
-        self.jobs.get_mut(&job).filter(|state| !state.has_old).and_then(|state| state.baseline.take()).is_some()
+        self.waiting(job).and_then(|state| state.baseline.take()).is_some()
     }
 
     /// Leaves a job out of the comparison, unless its old outcome was put already. Returns whether it had a new outcome.
     pub fn forget(&mut self, job: Job) -> bool {
-        self.jobs.get_mut(&job).filter(|state| !state.has_old).and_then(|state| std::mem::take(state).new).is_some()
+        self.waiting(job).and_then(|state| std::mem::take(state).new).is_some()
+    }
+
+    fn waiting(&mut self, job: Job) -> Option<&mut Outcomes> {
+        match self.jobs.get_mut(&job)? {
+            JobState::Waiting(outcomes) => Some(outcomes),
+            JobState::Compared(_) => None,
+        }
     }
 
     /// Counts jobs that the new version received but has no result for, when their identities are unknown. Call it
@@ -134,15 +165,16 @@ impl<F: Read + Write + Seek> Comparison<F> {
         self.counts.missing += count;
     }
 
-    fn put(&mut self, job: Job, outcome: &Outcome, slot: fn(&mut JobState) -> &mut Option<Span>) -> Result<(), Error> {
+    fn put(&mut self, job: Job, outcome: &Outcome, slot: fn(&mut Outcomes) -> &mut Option<Span>) -> Result<(), Error> {
         if self.counts.jobs > 0 {
             return Err(Error::OutOfOrder(job));
         }
-        if self.jobs.get_mut(&job).is_some_and(|state| slot(state).is_some()) {
+        let mut outcomes = self.waiting(job).copied().unwrap_or_default();
+        if slot(&mut outcomes).is_some() {
             return Err(Error::Duplicate(job));
         }
-        let span = self.store.append_outcome(outcome)?;
-        *slot(self.jobs.entry(job).or_default()) = Some(span);
+        *slot(&mut outcomes) = Some(self.store.append_outcome(outcome)?);
+        self.jobs.insert(job, JobState::Waiting(outcomes));
         Ok(())
     }
 
@@ -151,50 +183,54 @@ impl<F: Read + Write + Seek> Comparison<F> {
     /// # Errors
     /// The job already has one, or the file cannot be read or written.
     pub fn put_old(&mut self, job: Job, old: &Outcome) -> Result<(), Error> {
-        let state = self.jobs.get(&job);
-        if state.is_some_and(|state| state.has_old) {
-            return Err(Error::Duplicate(job));
-        }
-        let (new, baseline) = state.map_or((None, None), |state| (state.new, state.baseline));
+        let Outcomes { new, baseline } = match self.jobs.get(&job) {
+            Some(JobState::Compared(_)) => return Err(Error::Duplicate(job)),
+            Some(JobState::Waiting(outcomes)) => *outcomes,
+            None => Outcomes::default(),
+        };
         let new = new.map(|span| self.store.outcome(span)).transpose()?;
         let baseline = baseline.map(|span| self.store.outcome(span)).transpose()?;
         let failure = |outcome: &Outcome| outcome.failure.clone();
-        match (old.failure.is_some(), new) {
+        let record = match (old.failure.is_some(), new) {
             (_, None) => self.count(Class::Missing, job, None),
             (true, Some(new)) if new.failure.is_some() => self.count(Class::BothFailed, job, failure(&new)),
             (true, Some(_)) => self.count(Class::NewlyFixed, job, failure(old)),
             (false, Some(new)) if new.failure.is_some() => self.count(Class::NewlyFailing, job, failure(&new)),
-            (false, Some(new)) => self.compare(job, old, &new)?,
-        }
+            (false, Some(new)) => self.compare(job, old, &new),
+        }?;
         if let Some(baseline) = baseline {
             self.record_noise(job, old, &baseline);
         }
-        self.jobs.entry(job).or_default().has_old = true;
+        self.jobs.insert(job, JobState::Compared(record));
         Ok(())
     }
 
-    fn count(&mut self, class: Class, job: Job, failure: Option<String>) {
-        self.counts.add(class);
-        let failure = failure.as_deref().map(excerpt);
-        keep_example(self.examples.entry(class).or_default(), JobExample { job, failure, paths: Vec::new() });
+    fn spool(&mut self, record: &Record) -> io::Result<Span> {
+        self.store.append(&[&serde_json::to_vec(record)?])
     }
 
-    fn compare(&mut self, job: Job, old: &Outcome, new: &Outcome) -> io::Result<()> {
+    fn count(&mut self, class: Class, job: Job, failure: Option<String>) -> io::Result<Option<Span>> {
+        let failure = failure.as_deref().map(excerpt);
+        let record = self.spool(&Record::of_class(class, failure.clone()))?;
+        self.counts.add(class);
+        keep_example(self.examples.entry(class).or_default(), JobExample { job, failure, paths: Vec::new() });
+        Ok(Some(record))
+    }
+
+    fn compare(&mut self, job: Job, old: &Outcome, new: &Outcome) -> io::Result<Option<Span>> {
         let payloads = Parsed::pair(old, new);
-        let Compared { differences: found, is_confirmed } = payload::compare(&self.rules, job, &payloads);
-        if found.is_empty() {
+        let compared = payload::compare(&self.rules, job, &payloads);
+        let mut record = None;
+        if compared.differences.is_empty() && compared.tolerated.is_empty() {
             self.counts.add(Class::Equal);
-            self.counts.unchecked += u64::from(!is_confirmed);
+            self.counts.unchecked += u64::from(!compared.is_confirmed);
         } else {
-            let records =
-                found.iter().flat_map(|(location, difference)| noise::encode(location.digest(), &difference.change));
-            let locations = self.store.append(&[&records.collect::<Vec<_>>()])?;
-            self.differing.push(DifferingJob { job, locations, is_truncated: found.is_truncated, is_confirmed });
+            record = Some(self.spool(&Record::of_results(&old.schema, &compared))?);
             self.counts.jobs += 1;
-            self.differences.merge(found);
+            self.differences.merge(compared.differences);
         }
         self.coverage.add(&self.rules, job, &payloads);
-        Ok(())
+        Ok(record)
     }
 
     /// Records the differences between two runs of the old version.
@@ -213,107 +249,128 @@ impl<F: Read + Write + Seek> Comparison<F> {
     ///
     /// # Errors
     /// The file cannot be read or written.
-    pub fn finish(mut self) -> Result<Summary, Error> {
-        let only_new = self.jobs.iter().filter_map(|(job, state)| Some((*job, state.new.filter(|_| !state.has_old)?)));
-        for (job, span) in only_new.collect::<Vec<_>>() {
-            let failure = self.store.outcome(span)?.failure;
-            self.counts.only_new_failing += u64::from(failure.is_some());
-            self.count(Class::OnlyNew, job, failure);
-        }
-        let unexplained = self.classify_differing()?;
-        let mut examples = |class: Class| {
-            let lowest = self.examples.remove(&class).unwrap_or_default();
-            lowest.into_values().collect()
-        };
-        let examples = Examples {
-            both_failed: examples(Class::BothFailed),
-            changed: examples(Class::Changed),
-            newly_failing: examples(Class::NewlyFailing),
-            newly_fixed: examples(Class::NewlyFixed),
-            missing: examples(Class::Missing),
-            only_new: examples(Class::OnlyNew),
-        };
-        let is_noise = |location: &Location| self.noise.get(location).is_some();
-        let beyond_noise =
-            self.differences.iter().filter(|(location, _)| is_noise(location)).filter_map(|(location, found)| {
-                let mut found = Difference { job_count: *unexplained.get(&location.digest())?, ..found.clone() };
-                let note = if found.change.is_over_limit() {
-                    "the baseline also varies here, but the limit set by a rule takes precedence over noise"
-                } else {
-                    "the baseline also varies here, but this difference is larger or of another kind"
-                };
-                found.example.note = Some(note.to_owned());
-                Some((location, found))
-            });
-        let beyond_noise: Vec<_> = beyond_noise.collect();
-        let noise_free = self.differences.iter().filter(|(location, _)| !is_noise(location));
-        let (paths, paths_left_out) =
-            ranked(noise_free.chain(beyond_noise.iter().map(|(location, found)| (*location, found))));
-        let (noisy_paths, noisy_paths_left_out) = ranked(self.noise.iter());
-        let noisy_paths = noisy_paths.into_iter().map(|(location, noise)| {
-            let new = self.differences.get(location);
-            NoisyPath {
-                noise: to_path_difference((location, noise)),
-                new_jobs: new.map_or(0, |new| new.job_count),
-                new_extremes: new.map(|new| new.change.extremes).unwrap_or_default(),
-            }
-        });
-        Ok(Summary {
-            counts: self.counts,
-            paths: paths.into_iter().map(to_path_difference).collect(),
-            paths_left_out,
-            paths_are_cut: self.differences.is_truncated,
-            noise: Noise {
-                paths: noisy_paths.collect(),
-                paths_left_out: noisy_paths_left_out,
-                paths_are_cut: self.noise.is_truncated,
-                ..self.noisy_jobs
-            },
-            examples,
-            rule_warnings: self.coverage.warnings(&self.rules),
-        })
+    pub fn finish(self) -> Result<Summary, Error> {
+        Ok(self.finish_with_jobs()?.0)
     }
 
-    /// Classifies the differing jobs, now that the noise is known. Returns, for the digest of each noisy path, the
-    /// number of jobs with a difference there that noise does not explain.
-    fn classify_differing(&mut self) -> io::Result<HashMap<u64, u64>> {
-        let noise: HashMap<u64, Change> =
-            self.noise.iter().map(|(location, found)| (location.digest(), found.change)).collect();
-        let names: HashMap<u64, &Location> =
-            self.differences.iter().map(|(location, _)| (location.digest(), location)).collect();
-        let changed = self.examples.entry(Class::Changed).or_default();
-        let mut unexplained = HashMap::new();
-        for DifferingJob { job, locations, is_truncated, mut is_confirmed } in self.differing.drain(..) {
-            let records = self.store.read(locations)?;
-            let mut real_changes = Vec::new();
-            for (digest, change) in records.as_chunks::<{ noise::RECORD_SIZE }>().0.iter().map(noise::decode) {
-                match noise.get(&digest) {
-                    // A numeric difference within the noise still counts as a compared value.
-                    Some(noise) if noise::explains(noise, &change, self.noisy_jobs.jobs) => {
-                        is_confirmed |= change.kinds == Kinds::default()
-                    }
-                    Some(_) => {
-                        *unexplained.entry(digest).or_default() += 1;
-                        real_changes.push(digest);
-                    }
-                    None => real_changes.push(digest),
+    /// As [`Self::finish`], and also returns each job's largest difference. Jobs from [`Self::add_missing`] are absent.
+    ///
+    /// # Errors
+    /// The file cannot be read or written.
+    pub fn finish_with_jobs(mut self) -> Result<(Summary, Jobs<F>), Error> {
+        let records = self.sorted_records()?;
+        let Self { rules, coverage, store, mut counts, mut examples, differences, noise, mut noisy_jobs, .. } = self;
+        let mut jobs = Jobs {
+            store,
+            remaining: Vec::new().into_iter(),
+            noise: noise.iter().map(|(location, found)| (location.digest(), found.change)).collect(),
+            baseline_job_count: noisy_jobs.jobs,
+        };
+        let paths = differences.iter().map(|(location, _)| (location.digest(), (0, None))).collect();
+        let mut findings = Findings { paths, ..Findings::default() };
+        // Jobs with differences can only be classified now that the noise is known.
+        for (job, span) in records.iter().filter_map(|(job, span)| Some((*job, (*span)?))) {
+            let record = jobs.read(span)?;
+            findings.add(job, &record);
+            match (record.class, record.class()) {
+                (Some(_), _) => {}
+                (None, Class::Equal) => {
+                    counts.equal += 1;
+                    counts.unchecked += u64::from(!record.is_confirmed());
+                    noisy_jobs.jobs_excused += u64::from(!record.differences.is_empty());
+                }
+                (None, class) => {
+                    counts.changed += 1;
+                    let counted = record.changes().filter(|found| findings.paths.contains_key(&found.digest));
+                    let paths = counted.take(EXAMPLE_PATH_COUNT_MAX).map(|found| found.path.clone()).collect();
+                    keep_example(examples.entry(class).or_default(), JobExample { job, failure: None, paths });
                 }
             }
-            if real_changes.is_empty() && !is_truncated {
-                self.counts.equal += 1;
-                self.counts.unchecked += u64::from(!is_confirmed);
-                self.noisy_jobs.jobs_excused += 1;
-                continue;
-            }
-            self.counts.changed += 1;
-            let paths = real_changes.iter().filter_map(|digest| Some(names.get(digest)?.path.clone()));
-            keep_example(
-                changed,
-                JobExample { job, failure: None, paths: paths.take(EXAMPLE_PATH_COUNT_MAX).collect() },
-            );
         }
-        Ok(unexplained)
+        jobs.remaining = records.into_iter();
+        let mut examples = |class: Class| examples.remove(&class).unwrap_or_default().into_values().collect();
+        let (paths, paths_left_out) = changed_paths(&differences, &noise, findings.paths);
+        let summary = Summary {
+            counts,
+            paths,
+            paths_left_out,
+            paths_are_cut: differences.is_truncated,
+            noise: with_noisy_paths(noisy_jobs, &noise, &differences),
+            examples: Examples {
+                both_failed: examples(Class::BothFailed),
+                changed: examples(Class::Changed),
+                newly_failing: examples(Class::NewlyFailing),
+                newly_fixed: examples(Class::NewlyFixed),
+                missing: examples(Class::Missing),
+                only_new: examples(Class::OnlyNew),
+            },
+            rule_warnings: coverage.warnings(&rules),
+            worst: findings.worst.into_sorted(),
+            distributions: distributions(findings.sketches),
+        };
+        Ok((summary, jobs))
     }
+
+    /// Counts the jobs that have only a new outcome, and returns the records of all jobs.
+    fn sorted_records(&mut self) -> io::Result<Vec<(Job, Option<Span>)>> {
+        let mut records = Vec::with_capacity(self.jobs.len());
+        for (job, state) in std::mem::take(&mut self.jobs) {
+            match state {
+                JobState::Compared(record) => records.push((job, record)),
+                JobState::Waiting(Outcomes { new: Some(new), .. }) => {
+                    let failure = self.store.outcome(new)?.failure;
+                    self.counts.only_new_failing += u64::from(failure.is_some());
+                    records.push((job, self.count(Class::OnlyNew, job, failure)?));
+                }
+                JobState::Waiting(_) => {}
+            }
+        }
+        records.sort_unstable_by_key(|(job, _)| *job);
+        Ok(records)
+    }
+}
+
+/// The paths with changes that noise does not explain, and the number of those omitted.
+fn changed_paths(
+    differences: &Differences,
+    noise: &Differences,
+    mut changes: HashMap<u64, (u64, Option<JobDifference>)>,
+) -> (Vec<PathDifference>, u64) {
+    let paths = differences.iter().filter_map(|(location, found)| {
+        let (jobs, worst) = changes.remove(&location.digest())?;
+        let (mut path, mut worst) = (to_path_difference(location, found), worst?);
+        if noise.get(location).is_some() {
+            let note = if found.change.is_over_limit() {
+                "the baseline also varies here, but the limit set by a rule takes precedence over noise"
+            } else {
+                "the baseline also varies here, but this difference is larger or of another kind"
+            };
+            path.example.note = Some(note.to_owned());
+            worst.note = Some(note.to_owned());
+        }
+        Some((noise.get(location).is_some(), PathDifference { jobs, worst: Some(worst), ..path }))
+    });
+    let mut paths: Vec<_> = paths.collect();
+    paths.sort_by_key(|(is_noisy, _)| *is_noisy);
+    ranked(paths.into_iter().map(|(_, path)| path), |path| path.jobs)
+}
+
+fn with_noisy_paths(counts: Noise, noise: &Differences, differences: &Differences) -> Noise {
+    let paths = noise.iter().map(|(location, noise)| {
+        let new = differences.get(location);
+        NoisyPath {
+            noise: to_path_difference(location, noise),
+            new_jobs: new.map_or(0, |new| new.job_count),
+            new_extremes: new.map(|new| new.change.extremes).unwrap_or_default(),
+        }
+    });
+    let (paths, paths_left_out) = ranked(paths, |path| path.noise.jobs);
+    Noise { paths, paths_left_out, paths_are_cut: noise.is_truncated, ..counts }
+}
+
+fn distributions(sketches: BTreeMap<(String, String, Measure), Sketch>) -> Vec<Distribution> {
+    let all = sketches.into_iter().filter_map(|((schema, path, measure), sketch)| sketch.finish(schema, path, measure));
+    ranked(all, |distribution| distribution.changed).0
 }
 
 fn keep_example(lowest: &mut ExampleJobs, example: JobExample) {
@@ -323,24 +380,23 @@ fn keep_example(lowest: &mut ExampleJobs, example: JobExample) {
     }
 }
 
-type Found<'a> = (&'a Location, &'a Difference);
-
 /// Sorts by job count, highest first, and truncates to the summary's limit. Also returns the number of paths omitted.
-fn ranked<'a>(found: impl Iterator<Item = Found<'a>>) -> (Vec<Found<'a>>, u64) {
-    let mut found: Vec<_> = found.collect();
+fn ranked<T>(paths: impl Iterator<Item = T>, job_count: fn(&T) -> u64) -> (Vec<T>, u64) {
+    let mut paths: Vec<_> = paths.collect();
     // The sort is stable, so paths with equal counts keep their order.
-    found.sort_by_key(|(_, difference)| std::cmp::Reverse(difference.job_count));
-    let left_out = found.len().saturating_sub(SUMMARY_PATH_COUNT_MAX) as u64;
-    found.truncate(SUMMARY_PATH_COUNT_MAX);
-    (found, left_out)
+    paths.sort_by_key(|path| std::cmp::Reverse(job_count(path)));
+    let left_out = paths.len().saturating_sub(SUMMARY_PATH_COUNT_MAX) as u64;
+    paths.truncate(SUMMARY_PATH_COUNT_MAX);
+    (paths, left_out)
 }
 
-fn to_path_difference((location, difference): Found<'_>) -> PathDifference {
+fn to_path_difference(location: &Location, difference: &Difference) -> PathDifference {
     PathDifference {
         schema: location.schema.to_string(),
         path: location.path.clone(),
         jobs: difference.job_count,
         extremes: difference.change.extremes,
         example: difference.example.clone(),
+        worst: None,
     }
 }

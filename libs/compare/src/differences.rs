@@ -5,12 +5,15 @@ use std::{
     sync::Arc,
 };
 
+use serde::{Deserialize, Serialize};
+
 use crate::{
     limits::PATH_COUNT_MAX,
     number::Distance,
     path::{self, Step},
     rules::Tolerance,
     summary::{Example, Extremes},
+    worst::{Measure, Size},
 };
 
 /// A path in the results of one schema. When there are too many paths, the lowest in this order are kept.
@@ -31,7 +34,7 @@ impl Location {
         Self { depth: 0, path: path.to_owned(), schema: schema.clone() }
     }
 
-    /// A hash that replaces the location in the spool file, to save space.
+    /// A hash that identifies the location in the spool file.
     pub(crate) fn digest(&self) -> u64 {
         // Paths never contain NUL, because names with control characters are quoted.
         xxhash_rust::xxh3::xxh3_64(format!("{}\0{}", self.schema, self.path).as_bytes())
@@ -39,7 +42,7 @@ impl Location {
 }
 
 /// Flags that describe how two values differ, apart from the magnitude.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Kinds(pub(crate) u8);
 
 impl Kinds {
@@ -56,7 +59,7 @@ impl Kinds {
 }
 
 /// How the values at a path differ.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Change {
     pub(crate) kinds: Kinds,
     pub(crate) extremes: Extremes,
@@ -79,6 +82,22 @@ impl Change {
         self.kinds.contains(Kinds::OVER_LIMIT)
     }
 
+    pub(crate) fn magnitude(&self) -> Option<(Measure, f64)> {
+        let Extremes { absolute_max, cosine_min, bit_error_rate_max, .. } = self.extremes;
+        let cosine = cosine_min.map(|similarity| (Measure::CosineDistance, 1.0 - similarity));
+        let bits = bit_error_rate_max.map(|rate| (Measure::BitErrorRate, rate));
+        cosine.or(bits).or(absolute_max.map(|absolute| (Measure::Absolute, absolute)))
+    }
+
+    /// What the change is ranked by.
+    pub(crate) fn size(&self) -> Size {
+        match self.magnitude() {
+            _ if self.kinds.contains(Kinds::STRUCTURE) => (Measure::Structure, None),
+            Some((measure, value)) => (measure, Some(value)),
+            None => (Measure::Content, None),
+        }
+    }
+
     fn join(&mut self, other: &Self) {
         self.kinds.0 |= other.kinds.0;
         self.extremes.join(&other.extremes);
@@ -99,6 +118,8 @@ pub(crate) struct Difference {
     pub(crate) change: Change,
     /// From the lowest job.
     pub(crate) example: Example,
+    /// Within one job: the element of an array that differs most, unless that is `example`.
+    pub(crate) largest: Option<Example>,
 }
 
 /// The lowest [`PATH_COUNT_MAX`] locations. A location that is among the lowest overall is also among the lowest of
@@ -118,9 +139,15 @@ impl Differences {
             return;
         }
         match self.locations.entry(location) {
-            Entry::Occupied(mut state) => state.get_mut().change.join(&change),
+            Entry::Occupied(mut state) => {
+                let state = state.get_mut();
+                if change.size() > state.change.size() {
+                    state.largest = Some(example());
+                }
+                state.change.join(&change);
+            }
             Entry::Vacant(vacant) => {
-                vacant.insert(Difference { job_count: 1, change, example: example() });
+                vacant.insert(Difference { job_count: 1, change, example: example(), largest: None });
             }
         }
         self.truncate();

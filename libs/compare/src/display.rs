@@ -1,6 +1,8 @@
 //! Formats user data and numbers for reports.
 
-use crate::{About, Counts, Extremes, PathDifference, Summary};
+use crate::{
+    About, Class, Counts, Distribution, Extremes, JobDifference, PathDifference, Summary, excerpt::excerpts_within,
+};
 
 /// Replaces control and invisible characters with escapes such as `\n` or `\u{1b}`.
 pub(crate) fn printable(text: &str) -> String {
@@ -111,6 +113,43 @@ pub(crate) fn path_label(path: &PathDifference, all: &[PathDifference]) -> Strin
         true => printable(&path.path),
         false => format!("{} in {}", printable(&path.path), printable(&path.schema)),
     }
+}
+
+/// As [`path_label`].
+pub(crate) fn distribution_label(one: &Distribution, all: &[Distribution]) -> String {
+    match all.iter().all(|other| other.schema == one.schema) {
+        true => printable(&one.path),
+        false => format!("{} in {}", printable(&one.path), printable(&one.schema)),
+    }
+}
+
+/// What happened to a job: its class, or the measure and value of its change.
+pub(crate) fn change(job: &JobDifference) -> String {
+    match (job.kind, job.measure, job.value) {
+        (Class::Changed, Some(measure), Some(value)) => format!("{} {}", measure.label(), number(value)),
+        (Class::Changed, Some(measure), None) => format!("{} changed", measure.label()),
+        (Class::OnlyNew, ..) => "failing, no old result".to_owned(),
+        (class, ..) => class.label().to_owned(),
+    }
+}
+
+/// The old and the new side of a job in a table: short excerpts of its values, or its error.
+pub(crate) fn sides(job: &JobDifference) -> [Option<String>; 2] {
+    match job.kind {
+        Class::NewlyFixed => [job.failure.clone(), None],
+        Class::Changed if job.path.is_some() => {
+            let [old, new] = [&job.old, &job.new].map(|text| value(text.as_deref()));
+            excerpts_within(&old, &new, 32, 10).map(Some)
+        }
+        _ => [None, job.failure.clone()],
+    }
+}
+
+/// The histogram as one character per bin. Only an empty bin is blank.
+pub(crate) fn sparkline(distribution: &Distribution) -> String {
+    const BARS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+    let highest = distribution.histogram.iter().map(|bin| bin.jobs).fold(1, u64::max);
+    distribution.histogram.iter().map(|bin| BARS[(8 * bin.jobs).div_ceil(highest) as usize]).collect()
 }
 
 /// Formats an example value.

@@ -3,14 +3,20 @@
 use std::fmt::{Result, Write};
 
 use crate::{
-    About, Class, Example, JobExample, NoisyPath, PathDifference, Summary,
-    display::{count, counted, distance, header, headline, path_label, percent, printable, warnings},
+    About, Class, Distribution, Example, JobExample, Measure, NoisyPath, PathDifference, Summary,
+    display::{
+        change, count, counted, distance, distribution_label, header, headline, number, path_label, percent, printable,
+        sides, warnings,
+    },
     excerpt::parts,
     markup::escaped,
+    worst::selection,
 };
 
 /// Maximum number of paths shown with an example.
 const EXAMPLE_COUNT_MAX: usize = 30;
+const WORST_COUNT_MAX: usize = 8;
+const DISTRIBUTION_COUNT_MAX: usize = 12;
 
 /// Renders the summary as a responsive page that supports light and dark themes.
 pub fn html(summary: &Summary, about: &About) -> String {
@@ -39,7 +45,8 @@ fn write_page(out: &mut String, summary: &Summary, about: &About) -> Result {
         writeln!(out, "<p><strong>Warning:</strong> {}</p>", escaped(&warning))?;
     }
     write_classes(out, summary)?;
-    write_jobs(out, "Newly failing", &summary.examples.newly_failing)?;
+    write_worst(out, summary)?;
+    write_distributions(out, &summary.distributions)?;
     write_paths(out, summary)?;
     write_jobs(out, "Newly fixed, with their old errors", &summary.examples.newly_fixed)?;
     write_jobs(out, "Failed in both versions", &summary.examples.both_failed)?;
@@ -65,11 +72,11 @@ fn write_classes(out: &mut String, summary: &Summary) -> Result {
         out,
         "<tr><th>class</th><th class=\"number\">jobs</th><th class=\"number\">share</th><th>examples</th></tr>"
     )?;
-    for class in Class::ALL {
-        let (number, examples) = (counts.of(class), summary.examples.of(class));
+    for class in present() {
+        let (number, examples) = (counts.of(class), summary.examples_of(class));
         let example_text = match (class, counts.unchecked) {
             (Class::Equal, 1..) => format!("nothing was compared in {}", count(counts.unchecked)),
-            _ => examples.iter().take(4).map(|example| example.job.to_string()).collect::<Vec<_>>().join(", "),
+            _ => examples.iter().take(4).map(|(job, _)| job.to_string()).collect::<Vec<_>>().join(", "),
         };
         writeln!(
             out,
@@ -82,6 +89,91 @@ fn write_classes(out: &mut String, summary: &Summary) -> Result {
         )?;
     }
     writeln!(out, "</table></div>")
+}
+
+fn write_worst(out: &mut String, summary: &Summary) -> Result {
+    if summary.worst.is_empty() {
+        return Ok(());
+    }
+    writeln!(out, "<h2>Worst changes</h2>\n<div class=\"wide\"><table class=\"worst\">")?;
+    writeln!(out, "<tr><th>job</th><th>change</th><th>input</th><th>result</th></tr>")?;
+    for job in selection(&summary.worst, WORST_COUNT_MAX) {
+        let [id, input] = [&job.id, &job.input].map(|text| escaped(text.as_deref().unwrap_or_default()));
+        write!(out, "<tr><td>{}<div class=\"soft\">{id}</div></td>", job.job)?;
+        write!(out, "<td><div class=\"name\"><span class=\"key {}\"></span>{}</div>", style(job.kind), change(job))?;
+        if let Some(path) = job.path.as_ref().filter(|path| *path != "$" || job.changed_paths > 1) {
+            let more = match job.changed_paths {
+                0 | 1 => String::new(),
+                paths => format!(" and {}", counted(paths - 1, "other path")),
+            };
+            write!(out, "<div class=\"soft\">at <code>{}</code>{more}</div>", escaped(path))?;
+        }
+        write!(out, "</td><td><code>{input}</code></td><td>")?;
+        for (side, text) in ["old", "new"].into_iter().zip(sides(job)) {
+            let Some(text) = text else { continue };
+            write!(out, "<div class=\"side\"><span class=\"soft\">{side}</span><code>{}</code></div>", escaped(&text))?;
+        }
+        writeln!(out, "</td></tr>")?;
+    }
+    writeln!(out, "</table></div>")
+}
+
+fn write_distributions(out: &mut String, all: &[Distribution]) -> Result {
+    if all.is_empty() {
+        return Ok(());
+    }
+    writeln!(
+        out,
+        "<h2>Distribution of the differences</h2>\n<p class=\"soft\">Each job's largest difference at a path, on a \
+         logarithmic scale: <span class=\"name\"><span class=\"key changed\"></span>changed</span> or <span \
+         class=\"name\"><span class=\"key equal\"></span>allowed by a rule or noise.</span> Identical values are not \
+         counted.</p>\n<div class=\"charts\">"
+    )?;
+    for one in all.iter().take(DISTRIBUTION_COUNT_MAX) {
+        write_distribution(out, one, &distribution_label(one, all))?;
+    }
+    writeln!(out, "</div>")?;
+    match all.len().saturating_sub(DISTRIBUTION_COUNT_MAX) {
+        0 => Ok(()),
+        more => writeln!(out, "<p class=\"soft\">And {}.</p>", counted(more as u64, "other path")),
+    }
+}
+
+fn write_distribution(out: &mut String, one: &Distribution, path: &str) -> Result {
+    let (path, measure, jobs) = (escaped(path), one.measure.label(), counted(one.jobs, "job"));
+    let hint = if one.measure == Measure::CosineDistance { " (1 − similarity)" } else { "" };
+    writeln!(out, "<article>\n<h3><code>{path}</code> <span class=\"soft\">{measure}{hint}</span></h3>")?;
+    let highest = one.histogram.iter().map(|bin| bin.jobs).fold(1, u64::max);
+    write!(
+        out,
+        "<p class=\"soft\">{jobs}, {} changed; the highest bar has {}</p>",
+        count(one.changed),
+        counted(highest, "job")
+    )?;
+    write!(out, "<div class=\"histogram\" role=\"img\" aria-label=\"histogram of {jobs}\">")?;
+    for bin in &one.histogram {
+        let (from, to, jobs) = (number(bin.from), number(bin.to), counted(bin.jobs, "job"));
+        write!(out, "<div title=\"{from} to {to}: {jobs}, {} changed\">", count(bin.changed))?;
+        for (class, jobs) in [(Class::Changed, bin.changed), (Class::Equal, bin.jobs - bin.changed)] {
+            if jobs > 0 {
+                let height = 100.0 * jobs as f64 / highest as f64;
+                write!(out, "<span class=\"{}\" style=\"height:{height:.1}%\"></span>", style(class))?;
+            }
+        }
+        write!(out, "</div>")?;
+    }
+    write!(out, "</div>\n<div class=\"axis soft\"><span>{}</span>", number(one.min))?;
+    // The middle of the chart is the edge between two bins, or the centre of one.
+    if let bins @ [_, _, ..] = &one.histogram[..] {
+        let middle = bins[bins.len() / 2];
+        let value = if bins.len() % 2 == 0 { middle.from } else { middle.from.sqrt() * middle.to.sqrt() };
+        write!(out, "<span>{}</span><span>{}</span>", number(value), number(one.max))?;
+    }
+    write!(out, "</div>\n<dl>")?;
+    for (name, value) in [("p50", one.p50), ("p90", one.p90), ("p99", one.p99), ("max", one.max)] {
+        write!(out, "<div><dt>{name}</dt><dd>{}</dd></div>", number(value))?;
+    }
+    writeln!(out, "</dl>\n</article>")
 }
 
 fn write_jobs(out: &mut String, title: &str, examples: &[JobExample]) -> Result {
@@ -114,7 +206,7 @@ fn write_paths(out: &mut String, summary: &Summary) -> Result {
         let qualifier = if *paths_are_cut { "at least " } else { "" };
         writeln!(out, "<p class=\"soft\">And {qualifier}{}.</p>", counted(*paths_left_out, "other path"))?;
     }
-    writeln!(out, "<h2>Examples</h2>")?;
+    writeln!(out, "<h2>Worst change at each path</h2>")?;
     for (index, path) in paths.iter().take(EXAMPLE_COUNT_MAX).enumerate() {
         write_example(out, index, path, paths)?;
     }
@@ -122,12 +214,15 @@ fn write_paths(out: &mut String, summary: &Summary) -> Result {
 }
 
 fn write_example(out: &mut String, index: usize, path: &PathDifference, all: &[PathDifference]) -> Result {
-    let Example { job, old, new, note } = &path.example;
+    let Example { job, old, new, note } = &path.worst_example();
     let name = escaped(&path_label(path, all));
     writeln!(
         out,
         "<article id=\"path-{index}\">\n<h3><code>{name}</code> <span class=\"soft\">in job {job}</span></h3>"
     )?;
+    if let Some(input) = path.worst.as_ref().and_then(|worst| worst.input.as_ref()) {
+        writeln!(out, "<div class=\"side\"><span class=\"soft\">input</span><code>{}</code></div>", escaped(input))?;
+    }
     if let Some(note) = note {
         writeln!(out, "<p class=\"soft\">{}</p>", escaped(note))?;
     }

@@ -33,7 +33,7 @@ enum Result {
 pub fn junit(summary: &Summary, about: &About) -> String {
     let mut cases: Vec<_> = Class::ALL.into_iter().map(|class| class_case(summary, class)).collect();
     cases.extend(summary.paths.iter().take(PATH_COUNT_MAX).map(|path| {
-        let example = &path.example;
+        let example = path.worst_example();
         let mut details = format!(
             "job {}\nold: {}\nnew: {}",
             example.job,

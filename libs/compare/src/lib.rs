@@ -47,8 +47,10 @@ mod comparison;
 mod coverage;
 mod differences;
 mod display;
+mod distribution;
 mod excerpt;
 mod html;
+mod input;
 mod job;
 mod json;
 mod junit;
@@ -60,22 +62,27 @@ mod number;
 mod parsed;
 mod path;
 mod payload;
+mod record;
 mod rules;
 mod similarity;
 mod store;
 mod summary;
 mod terminal;
+mod worst;
 
 pub use about::About;
 pub use class::Class;
 pub use comparison::{Comparison, Error};
+pub use distribution::{Bin, Distribution};
 pub use html::html;
 pub use job::{Job, Layout, Outcome};
 pub use junit::junit;
 pub use markdown::markdown;
+pub use record::Jobs;
 pub use rules::{Rules, RulesError};
 pub use summary::{
     Counts, Example, Examples, Extremes, JobExample, Noise, NoisyPath, PathDifference, RuleProblem, RuleWarning,
     Summary,
 };
 pub use terminal::terminal;
+pub use worst::{JobDifference, Measure};

@@ -17,6 +17,12 @@ pub(crate) const EXAMPLE_COUNT_MAX: usize = 10;
 pub(crate) const EXAMPLE_PATH_COUNT_MAX: usize = 5;
 /// Maximum length of a displayed value, in characters.
 pub(crate) const EXCERPT_LENGTH_MAX: usize = 160;
+/// Maximum length of the excerpt of a job's input, in characters.
+pub(crate) const INPUT_LENGTH_MAX: usize = 240;
+/// Maximum number of buckets from which the distribution at one path is computed.
+pub(crate) const BUCKET_COUNT_MAX: usize = 2048;
+/// Maximum number of bins in a histogram.
+pub(crate) const BIN_COUNT_MAX: i32 = 20;
 /// Bytes buffered before they are written to the spool file.
 pub(crate) const BUFFER_SIZE_MAX: usize = 1 << 20;
 /// Maximum number of axes of an array result, as in NumPy.

@@ -4,11 +4,17 @@ use std::fmt::Write;
 
 use crate::{
     About, Class, Summary,
-    display::{count, counted, distance, header, headline, path_label, percent, printable, value, warnings},
+    display::{
+        change, count, counted, distance, distribution_label, header, headline, number, path_label, percent, printable,
+        sides, sparkline, value, warnings,
+    },
+    worst::selection,
 };
 
 /// Maximum rows per table. A GitHub comment is limited to 65,536 characters.
 const ROW_COUNT_MAX: usize = 30;
+const WORST_COUNT_MAX: usize = 10;
+const DISTRIBUTION_COUNT_MAX: usize = 10;
 const CELL_LENGTH_MAX: usize = 200;
 const WARNING_LENGTH_MAX: usize = 400;
 
@@ -20,7 +26,7 @@ pub fn markdown(summary: &Summary, about: &About) -> String {
 }
 
 fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Result {
-    let Summary { counts, paths, paths_left_out, noise, examples, .. } = summary;
+    let Summary { counts, paths, paths_left_out, noise, .. } = summary;
     writeln!(out, "## {}\n", headline(counts))?;
     let header = header(about);
     if !header.is_empty() {
@@ -37,11 +43,9 @@ fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Re
     writeln!(out, "| class | jobs | share | example |\n|---|--:|--:|---|")?;
     for class in Class::ALL {
         let number = counts.of(class);
-        let example_text = match examples.of(class).first() {
-            Some(example) => match &example.failure {
-                Some(failure) => format!("{}: {}", example.job, code(failure)),
-                None => example.job.to_string(),
-            },
+        let example_text = match summary.examples_of(class).first() {
+            Some((job, Some(failure))) => format!("{job}: {}", code(failure)),
+            Some((job, None)) => job.to_string(),
             None if class == Class::Equal && counts.unchecked > 0 => {
                 format!("nothing was compared in {}", count(counts.unchecked))
             }
@@ -49,15 +53,18 @@ fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Re
         };
         writeln!(out, "| {} | {} | {} | {example_text} |", class.label(), count(number), percent(counts.rate(number)))?;
     }
+    write_worst(out, summary)?;
+    write_distributions(out, summary)?;
     if !paths.is_empty() {
-        writeln!(out, "\n| changed path | jobs | max difference | old | new | job |\n|---|--:|---|---|---|---|")?;
+        writeln!(out, "\n| changed path | jobs | max difference | old | new | worst job |\n|---|--:|---|---|---|---|")?;
         for path in paths.iter().take(ROW_COUNT_MAX) {
-            let [old, new] = [&path.example.old, &path.example.new].map(|text| code(&value(text.as_deref())));
-            let (path_label, job) = (code(&path_label(path, paths)), path.example.job);
+            let example = path.worst_example();
+            let [old, new] = [&example.old, &example.new].map(|text| code(&value(text.as_deref())));
+            let (path_label, job) = (code(&path_label(path, paths)), example.job);
             let (jobs, distance) = (count(path.jobs), distance(&path.extremes));
             writeln!(out, "| {path_label} | {jobs} | {distance} | {old} | {new} | {job} |")?;
         }
-        write_more(out, paths.len(), *paths_left_out)?;
+        write_more(out, paths.len().saturating_sub(ROW_COUNT_MAX) as u64 + paths_left_out)?;
     }
     if noise.jobs > 0 {
         writeln!(
@@ -78,13 +85,42 @@ fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Re
             let (old, new) = (distance(&path.noise.extremes), distance(&path.new_extremes));
             writeln!(out, "| {} | {jobs} | {old} | {new_jobs} | {new} |", code(&path.noise.path))?;
         }
-        write_more(out, noise.paths.len(), noise.paths_left_out)?;
+        write_more(out, noise.paths.len().saturating_sub(ROW_COUNT_MAX) as u64 + noise.paths_left_out)?;
     }
     Ok(())
 }
 
-fn write_more(out: &mut String, listed: usize, left_out: u64) -> std::fmt::Result {
-    match listed.saturating_sub(ROW_COUNT_MAX) as u64 + left_out {
+fn write_worst(out: &mut String, summary: &Summary) -> std::fmt::Result {
+    if !summary.worst.is_empty() {
+        writeln!(out, "\n| worst job | change | input | old | new |\n|---|---|---|---|---|")?;
+    }
+    for job in selection(&summary.worst, WORST_COUNT_MAX) {
+        let cell = |text: Option<&str>| code_within(text.unwrap_or_default(), CELL_LENGTH_MAX / 2);
+        let place = job.path.as_ref().map(|path| format!(" at {}", cell(Some(path)))).unwrap_or_default();
+        let [old, new] = sides(job).map(|text| cell(text.as_deref()));
+        let (name, input) = (cell(Some(&job.name())), cell(job.input.as_deref()));
+        writeln!(out, "| {name} | {}{place} | {input} | {old} | {new} |", change(job))?;
+    }
+    Ok(())
+}
+
+fn write_distributions(out: &mut String, summary: &Summary) -> std::fmt::Result {
+    let all = &summary.distributions;
+    if !all.is_empty() {
+        let heading = "| path | measure | jobs | changed | min | p50 | p90 | p99 | max | histogram (log scale) |";
+        writeln!(out, "\n{heading}\n|---|---|--:|--:|--:|--:|--:|--:|--:|---|")?;
+    }
+    for one in all.iter().take(DISTRIBUTION_COUNT_MAX) {
+        let (path, measure) = (code(&distribution_label(one, all)), one.measure.label());
+        let jobs = [one.jobs, one.changed].map(count).join(" | ");
+        let figures = [one.min, one.p50, one.p90, one.p99, one.max].map(number).join(" | ");
+        writeln!(out, "| {path} | {measure} | {jobs} | {figures} | `{}` |", sparkline(one))?;
+    }
+    write_more(out, all.len().saturating_sub(DISTRIBUTION_COUNT_MAX) as u64)
+}
+
+fn write_more(out: &mut String, count: u64) -> std::fmt::Result {
+    match count {
         0 => Ok(()),
         more => writeln!(out, "\nAnd {}.", counted(more, "other path")),
     }

@@ -2,7 +2,7 @@
 
 mod arrays;
 
-use std::{cmp::Ordering, sync::Arc};
+use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 use base64::{
     Engine,
@@ -11,14 +11,14 @@ use base64::{
 };
 
 use crate::{
-    Job, Rules,
+    Job, Measure, Rules,
     differences::{Change, Differences, Kinds, Location},
     excerpt::{excerpt, excerpts},
     json::{self, Value},
-    limits::TRIAL_DEPTH_MAX,
+    limits::{PATH_COUNT_MAX, TRIAL_DEPTH_MAX},
     number::{Distance, Number},
     parsed::Parsed,
-    path::Step,
+    path::{self, Step},
     rules::{ARTIFACTS_PATH, DTYPE_PATH, NO_RULE, Rule, SCHEMA_PATH, SHAPE_PATH, Setting, Tolerance},
     similarity::{bit_error_rate, cosine},
     summary::{Example, Extremes},
@@ -27,6 +27,8 @@ use crate::{
 /// The comparison of one job's results.
 pub(crate) struct Compared {
     pub(crate) differences: Differences,
+    /// The largest difference within a rule's limit, for each path that is not in `differences`.
+    pub(crate) tolerated: BTreeMap<String, (Measure, f64)>,
     /// Some value or artifact was compared and found equal, exactly or within a limit.
     pub(crate) is_confirmed: bool,
 }
@@ -36,9 +38,8 @@ pub(crate) fn compare(rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2]) -> Co
     let (old, new) = (payloads[0].outcome, payloads[1].outcome);
     let given = rules.of(&old.schema);
     let rule = given.unwrap_or(&NO_RULE);
-    let (schema, found) = (old.schema.as_str().into(), Differences::default());
     let is_confirmed = old.payload == new.payload || (!old.artifacts.is_empty() && old.artifacts == new.artifacts);
-    let mut walk = Walk { rule, job, schema, steps: Vec::new(), trial_depth: 0, found, is_confirmed };
+    let mut walk = Walk { is_confirmed, ..Walk::new(rule, job, old.schema.as_str().into()) };
     walk.metadata(SCHEMA_PATH, rule.ignores_schema, &old.schema, &new.schema);
     walk.metadata(ARTIFACTS_PATH, rule.ignores_artifacts(), &old.artifacts, &new.artifacts);
     let layouts = old.layout.as_ref().zip(new.layout.as_ref());
@@ -51,7 +52,10 @@ pub(crate) fn compare(rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2]) -> Co
     if !is_same && !rule.ignores(&[]) {
         walk.payloads(payloads, given.is_some());
     }
-    Compared { differences: walk.found, is_confirmed: walk.is_confirmed }
+    for (location, _) in walk.found.iter() {
+        walk.tolerated.remove(&location.path);
+    }
+    Compared { differences: walk.found, tolerated: walk.tolerated, is_confirmed: walk.is_confirmed }
 }
 
 /// An empty value in place of another one is a change of structure: noise in its content does not explain it.
@@ -73,10 +77,46 @@ struct Walk<'r, 'v> {
     /// Nesting depth of trial comparisons, which match the elements of unordered arrays.
     trial_depth: usize,
     found: Differences,
+    tolerated: BTreeMap<String, (Measure, f64)>,
+    /// The steps and the value that were last added to `tolerated`.
+    last_tolerated: (Vec<Step<'v>>, f64),
     is_confirmed: bool,
 }
 
-impl<'v> Walk<'_, 'v> {
+impl<'r, 'v> Walk<'r, 'v> {
+    fn new(rule: &'r Rule, job: Job, schema: Arc<str>) -> Self {
+        Self {
+            rule,
+            job,
+            schema,
+            steps: Vec::new(),
+            trial_depth: 0,
+            found: Differences::default(),
+            tolerated: BTreeMap::new(),
+            last_tolerated: (Vec::new(), 0.0),
+            is_confirmed: true,
+        }
+    }
+
+    /// Records a difference that is within the limit of a rule.
+    fn tolerate(&mut self, measure: Measure, value: f64) {
+        // Most elements of an array differ less than an earlier one, and formatting their path would be the main cost.
+        let (steps, last) = &self.last_tolerated;
+        let is_alike = |pair| matches!(pair, (&Step::Index(_), &Step::Index(_))) || pair.0 == pair.1;
+        let is_same_path = steps.len() == self.steps.len() && steps.iter().zip(&self.steps).all(is_alike);
+        if value == 0.0 || (is_same_path && value <= *last) || self.rule.ignores(&self.steps) {
+            return;
+        }
+        self.last_tolerated = (self.steps.clone(), value);
+        let largest = self.tolerated.entry(path::text(&self.steps)).or_insert((measure, value));
+        if (measure, value) > *largest {
+            *largest = (measure, value);
+        }
+        if self.tolerated.len() > PATH_COUNT_MAX {
+            self.tolerated.pop_last();
+        }
+    }
+
     fn add(&mut self, change: Change, example: impl FnOnce() -> Example) {
         self.found.add(Location::new(&self.steps, &self.schema), change, example);
     }
@@ -163,7 +203,14 @@ impl<'v> Walk<'_, 'v> {
             let note = Some(format!("bit-error rate {rate:.6}, the maximum is {max}"));
             let job = self.job;
             self.add(Change::over_limit(extremes), || Example { job, old: size(old), new: size(new), note });
-        } else if max < 1.0 {
+        } else {
+            self.tolerate_bits(rate, max);
+        }
+    }
+
+    fn tolerate_bits(&mut self, rate: f64, max: f64) {
+        self.tolerate(Measure::BitErrorRate, rate);
+        if max < 1.0 {
             self.confirm();
         }
     }
@@ -235,6 +282,9 @@ impl<'v> Walk<'_, 'v> {
     fn is_tolerated(&mut self, distance: Option<Distance>, tolerance: Option<Tolerance>) -> bool {
         let (Some(distance), Some(tolerance)) = (distance, tolerance) else { return false };
         let is_within = distance.absolute <= tolerance.absolute || distance.relative <= tolerance.relative;
+        if is_within {
+            self.tolerate(Measure::Absolute, distance.absolute);
+        }
         if is_within && !tolerance.accepts_everything() {
             self.confirm();
         }
@@ -268,8 +318,8 @@ impl<'v> Walk<'_, 'v> {
                 change,
                 Some(format!("bit-error rate {rate:.6}, the maximum is {max}")),
             );
-        } else if max < 1.0 {
-            self.confirm();
+        } else {
+            self.tolerate_bits(rate, max);
         }
     }
 
@@ -293,6 +343,7 @@ impl<'v> Walk<'_, 'v> {
                 format!("cosine similarity {similarity:.6}, the minimum is {min}"),
             ));
         }
+        self.tolerate(Measure::CosineDistance, 1.0 - similarity);
         if min > -1.0 {
             self.confirm();
         }
@@ -392,9 +443,8 @@ impl<'v> Walk<'_, 'v> {
         if self.trial_depth == TRIAL_DEPTH_MAX {
             return None;
         }
-        let (schema, steps, trial_depth) = (self.schema.clone(), self.steps.clone(), self.trial_depth + 1);
-        let found = Differences::default();
-        let mut walk = Walk { rule: self.rule, job: self.job, schema, steps, trial_depth, found, is_confirmed: true };
+        let (steps, trial_depth) = (self.steps.clone(), self.trial_depth + 1);
+        let mut walk = Walk { steps, trial_depth, ..Walk::new(self.rule, self.job, self.schema.clone()) };
         walk.values(old, new);
         Some(walk.found)
     }

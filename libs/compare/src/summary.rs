@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Class, Job, display::counted};
+use crate::{Class, Distribution, Job, JobDifference, display::counted};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
@@ -20,6 +20,13 @@ pub struct Summary {
     /// Rules that did not have the intended effect.
     #[serde(default)]
     pub rule_warnings: Vec<RuleWarning>,
+    /// The worst jobs first: newly failing, failing without an old result, changed (by
+    /// [`Measure`](crate::Measure), then by value), missing, newly fixed. At most 10 for each class and measure.
+    #[serde(default)]
+    pub worst: Vec<JobDifference>,
+    /// At most 100, sorted by the number of changed jobs, highest first.
+    #[serde(default)]
+    pub distributions: Vec<Distribution>,
 }
 
 /// A rule, or an entry of one, that matched nothing, could not be applied, or accepts everything.
@@ -177,6 +184,19 @@ pub struct PathDifference {
     pub jobs: u64,
     pub extremes: Extremes,
     pub example: Example,
+    /// The job with the largest change at this path. `None` for noise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worst: Option<JobDifference>,
+}
+
+impl PathDifference {
+    /// The values that reports show.
+    pub(crate) fn worst_example(&self) -> Example {
+        match self.worst.clone() {
+            Some(JobDifference { job, old, new, note, .. }) => Example { job, old, new, note },
+            None => self.example.clone(),
+        }
+    }
 }
 
 /// The old and new value at a path, from the lowest job that differs there, shortened to the differing part.
@@ -257,6 +277,19 @@ pub struct JobExample {
 }
 
 impl Summary {
+    /// The jobs that reports show, so that the caller can add their references, ids and inputs.
+    pub fn shown_jobs(&mut self) -> impl Iterator<Item = &mut JobDifference> {
+        self.worst.iter_mut().chain(self.paths.iter_mut().filter_map(|path| path.worst.as_mut()))
+    }
+
+    /// Jobs of a class with their errors: the worst if the class is ranked, otherwise the lowest.
+    pub(crate) fn examples_of(&self, class: Class) -> Vec<(Job, Option<&str>)> {
+        let worst = self.worst.iter().filter(|job| job.kind == class);
+        let worst: Vec<_> = worst.map(|job| (job.job, job.failure.as_deref())).collect();
+        let lowest = self.examples.of(class).iter().map(|example| (example.job, example.failure.as_deref()));
+        if worst.is_empty() { lowest.collect() } else { worst }
+    }
+
     /// All counts and rates by name, for conditions such as `changed_rate < 0.01`. Rates are 0 to 1.
     pub fn figures(&self) -> Vec<(&'static str, f64)> {
         let counts = &self.counts;

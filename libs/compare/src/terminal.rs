@@ -1,16 +1,22 @@
-//! The terminal report: at most 30 lines of 100 columns, followed by rule warnings.
+//! The terminal report: at most 40 lines of 100 columns, followed by rule warnings.
 
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use crate::{
-    About, Class, Counts, Summary,
-    display::{count, counted, distance, header, path_label, percent, printable, value},
+    About, Class, Counts, JobDifference, Summary,
+    display::{
+        change, count, counted, distance, distribution_label, header, number, path_label, percent, printable,
+        sparkline, value,
+    },
     excerpt::excerpts_within,
+    worst::selection,
 };
 
 const WIDTH: usize = 100;
 const BAR_WIDTH: usize = 72;
 const PATH_COUNT_MAX: usize = 8;
+const WORST_COUNT_MAX: usize = 5;
+const DISTRIBUTION_COUNT_MAX: usize = 3;
 const FAILURE_COUNT_MAX: usize = 3;
 const NOISY_PATH_COUNT_MAX: usize = 4;
 
@@ -19,7 +25,8 @@ const NOISY_PATH_COUNT_MAX: usize = 4;
 pub fn terminal(summary: &Summary, about: &About, colour: bool) -> String {
     let mut lines = heading(about);
     lines.extend(classes(&summary.counts, colour));
-    lines.extend(failures(summary, colour));
+    lines.extend(worst(summary, colour));
+    lines.extend(distributions(summary, colour));
     lines.extend(paths(summary, colour));
     lines.extend(noise(summary));
     lines.extend(summary.rule_warnings.iter().flat_map(|warning| wrapped(&format!("warning: {warning}"))));
@@ -91,23 +98,59 @@ fn bar(counts: &Counts) -> [(Class, usize); Class::ALL.len()] {
     widths
 }
 
-fn failures(summary: &Summary, colour: bool) -> Vec<String> {
-    let examples = &summary.examples;
+fn worst(summary: &Summary, colour: bool) -> Vec<String> {
     let mut lines = Vec::new();
-    let none_succeeded = examples.newly_failing.is_empty() && summary.counts.both_succeeded() == 0;
-    let class = if none_succeeded { Class::BothFailed } else { Class::NewlyFailing };
-    for example in examples.of(class).iter().take(FAILURE_COUNT_MAX) {
-        let line = format!("{}  {}", example.job, printable(example.failure.as_deref().unwrap_or_default()));
-        lines.push(format!("  {}", truncate(&line, WIDTH - 2)));
+    let mut title = "worst changes";
+    for job in selection(&summary.worst, WORST_COUNT_MAX) {
+        let start = format!("  {}  {}", truncate(&printable(&job.name()), 30), change(job));
+        lines.push(truncate(&format!("{start}{}", details(job, WIDTH.saturating_sub(start.width()))), WIDTH));
+        lines.extend(job.input.iter().map(|input| truncate(&format!("      input: {}", printable(input)), WIDTH)));
+    }
+    if summary.counts.newly_failing == 0 && summary.counts.both_succeeded() == 0 && summary.counts.both_failed > 0 {
+        title = "both failed, for example:";
+        let examples = summary.examples.both_failed.iter().take(FAILURE_COUNT_MAX);
+        let lines_of = examples.map(|example| format!("  {}  {}", example.job, value(example.failure.as_deref())));
+        lines = lines_of.map(|line| truncate(&line, WIDTH)).collect();
     }
     if !lines.is_empty() {
-        lines.insert(0, paint(&format!("{}, for example:", class.label()), "1", colour));
-    }
-    if !examples.missing.is_empty() {
-        let jobs: Vec<_> = examples.missing.iter().map(|example| example.job.to_string()).collect();
-        lines.push(truncate(&format!("missing, for example: {}", jobs.join(" ")), WIDTH));
+        lines.insert(0, paint(title, "1", colour));
     }
     lines
+}
+
+/// The error, or the path and its values, in about `width` columns.
+fn details(job: &JobDifference, width: usize) -> String {
+    match (&job.failure, &job.path) {
+        (Some(failure), _) => format!(": {}", printable(failure)),
+        (None, Some(path)) => {
+            let path = truncate(&printable(path), 30);
+            let value_width = width.saturating_sub(path.width() + 9) / 2;
+            format!(" at {path}: {}", old_and_new([&job.old, &job.new], value_width.max(8)))
+        }
+        (None, None) => String::new(),
+    }
+}
+
+fn old_and_new(values: [&Option<String>; 2], value_width: usize) -> String {
+    let [old, new] = values.map(|text| value(text.as_deref()));
+    // Leave room for two ellipses.
+    let [old, new] = excerpts_within(&old, &new, value_width - 2, 6).map(|text| truncate(&text, value_width));
+    format!("{old} → {new}")
+}
+
+fn distributions(summary: &Summary, colour: bool) -> Vec<String> {
+    let all = &summary.distributions;
+    let line = |name: &str, [jobs, p50, p90, p99, max]: [String; 5], histogram: &str| {
+        truncate(&format!("{} {jobs:>10}{p50:>9}{p90:>9}{p99:>9}{max:>9}  {histogram}", pad(name, 31)), WIDTH)
+    };
+    let rows = all.iter().take(DISTRIBUTION_COUNT_MAX).map(|one| {
+        let measure = one.measure.label().trim_end_matches(" difference");
+        let name = format!("{} {measure}", truncate(&distribution_label(one, all), 30 - measure.len()));
+        let [p50, p90, p99, max] = [one.p50, one.p90, one.p99, one.max].map(|value| format!(" {}", number(value)));
+        line(&name, [count(one.jobs), p50, p90, p99, max], &sparkline(one))
+    });
+    let heading = line("distribution", ["jobs", "p50", "p90", "p99", "max"].map(str::to_owned), "min to max, log");
+    (!all.is_empty()).then(|| paint(&heading, "1", colour)).into_iter().chain(rows).collect()
 }
 
 fn paths(summary: &Summary, colour: bool) -> Vec<String> {
@@ -118,19 +161,18 @@ fn paths(summary: &Summary, colour: bool) -> Vec<String> {
     let rows = paths.iter().take(PATH_COUNT_MAX);
     let rows: Vec<_> = rows.map(|path| (path, path_label(path, paths), distance(&path.extremes))).collect();
     // The examples get the remaining width.
-    let width = |texts: &mut dyn Iterator<Item = usize>, max: usize| texts.fold(10, usize::max).min(max);
+    let width = |texts: &mut dyn Iterator<Item = usize>, max: usize| texts.fold(12, usize::max).min(max);
     let path_width = width(&mut rows.iter().map(|(_, path_label, _)| path_label.width()), 40);
     let distance_width = width(&mut rows.iter().map(|(_, _, distance)| distance.width()), 22);
     let value_width = (WIDTH - path_width - distance_width - 20) / 2;
     let line = |path_label: &str, jobs: &str, distance: &str, example: &str| {
         format!("{} {jobs:>11}  {}  {example}", pad(path_label, path_width), pad(distance, distance_width))
     };
-    let mut lines = vec![paint(&line("changed path", "jobs", "max diff", "example"), "1", colour)];
+    let mut lines = vec![paint(&line("changed path", "jobs", "max diff", "worst example"), "1", colour)];
     for (path, path_label, distance) in &rows {
-        let [old, new] = [&path.example.old, &path.example.new].map(|text| value(text.as_deref()));
-        // Leave room for two ellipses.
-        let [old, new] = excerpts_within(&old, &new, value_width - 2, 6).map(|text| truncate(&text, value_width));
-        lines.push(line(path_label, &count(path.jobs), distance, &format!("{old} → {new}")));
+        let example = path.worst_example();
+        let example = old_and_new([&example.old, &example.new], value_width);
+        lines.push(line(path_label, &count(path.jobs), distance, &example));
     }
     let more = paths.len().saturating_sub(PATH_COUNT_MAX) as u64 + paths_left_out;
     if more > 0 {

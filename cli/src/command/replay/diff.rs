@@ -32,6 +32,9 @@ struct ReportFormat {
     /// Print one JSON document
     #[arg(long)]
     json: bool,
+    /// Print one line of JSON for each job, with its input and its largest difference
+    #[arg(long)]
+    json_lines: bool,
     /// Print a JUnit XML report for CI
     #[arg(long)]
     junit: bool,
@@ -54,12 +57,12 @@ pub async fn diff(args: DiffArgs) -> Result<(), Failure> {
     let options = args.compare.options()?;
     let mut control = args.compare.connect.control().await?;
     let client = args.compare.connect.client().await?;
-    let compared = replay::diff(&client, &mut control, &args.compare.name, options, &warn).await?;
+    let mut compared = replay::diff(&client, &mut control, &args.compare.name, options, &warn).await?;
     // The terminal report already includes these warnings.
-    if args.format.json || args.format.junit || args.format.markdown || args.format.html || args.format.manifest {
+    let format = &args.format;
+    if format.json || format.json_lines || format.junit || format.markdown || format.html || format.manifest {
         warn_about_rules(&compared);
     }
-    let (summary, about) = (&compared.summary, &compared.about);
     if args.record || args.format.manifest {
         let manifest = Manifest::of(&client, &compared).await?;
         if args.record {
@@ -70,10 +73,14 @@ pub async fn diff(args: DiffArgs) -> Result<(), Failure> {
             return output::json(&serde_json::to_value(&manifest).map_err(Failure::failed)?);
         }
     }
-    let format = &args.format;
+    if format.json_lines {
+        let print = |job| output::line(serde_json::to_string(&job).map_err(Failure::failed)?);
+        compared.for_each_job(&client, print).await?;
+    }
+    let (summary, about) = (&compared.summary, &compared.about);
     if format.json {
         output::json(&json!({ "about": about, "summary": summary }))?;
-    } else {
+    } else if !format.json_lines {
         let text = match (format.junit, format.markdown, format.html) {
             (true, ..) => junit(summary, about),
             (_, true, _) => markdown(summary, about),

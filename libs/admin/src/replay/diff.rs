@@ -1,9 +1,10 @@
 //! Compares a replay's results with the original results of the same jobs.
 
-use arqon_compare::{About, Comparison, Rules, Summary};
+use arqon_compare::{About, Comparison, JobDifference, Jobs, Rules, Summary};
 use arqon_proto::wire::{OperatorStatus, ReplayPhase};
 use arqon_sdk::Client;
 
+use super::inputs::Inputs;
 use super::original::{OriginalResults, OriginalsInfo};
 use super::results::{Replayed, Side, add_replayed};
 use super::{Replay, list_operators, publish_times};
@@ -50,6 +51,27 @@ pub struct Diff {
     pub(super) operators: Vec<OperatorStatus>,
     /// The version that ran the baseline.
     pub(super) baseline: Option<String>,
+    jobs: Jobs,
+}
+
+impl Diff {
+    /// Calls `visit` with each compared job, its input and its largest difference, by partition and offset.
+    ///
+    /// # Errors
+    /// The jobs cannot be read, or `visit` fails.
+    pub async fn for_each_job<E: From<Error>>(
+        &mut self,
+        client: &Client,
+        mut visit: impl FnMut(JobDifference) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut inputs = Inputs::new(client, &self.replay.spec.source);
+        for job in &mut self.jobs {
+            let mut job = job.map_err(Error::failed)?;
+            inputs.fill(&mut job).await?;
+            visit(job)?;
+        }
+        Ok(())
+    }
 }
 
 /// Compares all results of the replay `name` with the original results.
@@ -63,7 +85,14 @@ pub async fn diff(
     options: DiffOptions,
     progress: ProgressFn<'_>,
 ) -> Result<Diff, Error> {
-    compare(client, control, name, options, false, progress).await
+    let mut diff = compare(client, control, name, options, false, progress).await?;
+    let mut shown: Vec<_> = diff.summary.shown_jobs().collect();
+    shown.sort_by_key(|shown| shown.job);
+    let mut inputs = Inputs::new(client, &diff.replay.spec.source);
+    for job in shown {
+        inputs.fill(job).await?;
+    }
+    Ok(diff)
 }
 
 /// As [`diff`]. For a promotion, the original results must be unambiguous and come from another version.
@@ -107,7 +136,7 @@ pub(super) async fn compare(
         comparison.add_missing(replay.completion().0.saturating_sub(replayed.jobs.len() as u64));
     }
     warnings.extend(caveats(&replay, baseline, &originals_info, &replayed));
-    let summary = comparison.finish().map_err(Error::failed)?;
+    let (summary, jobs) = comparison.finish_with_jobs().map_err(Error::failed)?;
     if let Some(baseline) = baseline.filter(|_| 2 * summary.noise.failing_once > summary.noise.jobs) {
         let (operator, results) = (baseline.operator(), &baseline.spec.results);
         warnings.push(format!(
@@ -138,6 +167,7 @@ pub(super) async fn compare(
         success_count: replayed.success_count,
         operators,
         baseline: baseline_version,
+        jobs,
     })
 }
 

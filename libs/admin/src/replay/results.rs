@@ -121,15 +121,19 @@ pub(super) fn outcome_of(event: &Event) -> Outcome {
         }
         digests.push(digest);
     }
-    let header = |name: &str| event.headers.get(name).cloned();
-    let layout = header(DTYPE_HEADER).zip(header(SHAPE_HEADER)).map(|(dtype, shape)| Layout { dtype, shape });
     Outcome {
         schema: event.schema.to_string(),
         payload,
         artifacts: digests.join(" "),
-        layout,
+        layout: layout_of(event),
         failure: event.job_error(),
     }
+}
+
+/// The dtype and shape of a payload that is a raw array.
+pub(super) fn layout_of(event: &Event) -> Option<Layout> {
+    let header = |name: &str| event.headers.get(name).cloned();
+    header(DTYPE_HEADER).zip(header(SHAPE_HEADER)).map(|(dtype, shape)| Layout { dtype, shape })
 }
 
 #[cfg(test)]

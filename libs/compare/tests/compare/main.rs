@@ -9,6 +9,7 @@ mod noise;
 mod order;
 mod reports;
 mod store;
+mod worst;
 
 use arqon_compare::{Comparison, Job, Outcome, Rules, Summary};
 

@@ -80,7 +80,12 @@ fn summary_of(text: &[String; 4]) -> (Summary, About) {
         warnings: vec![four.clone()],
     };
     let rules = format!("[[rule]]\nschema = {}", serde_json::json!(format!("unused {}", one.replace('\u{9b}', ""))));
-    (compared(&rules, &jobs), about)
+    let mut summary = compared(&rules, &jobs);
+    for job in summary.shown_jobs() {
+        job.id = Some(one.clone());
+        job.set_input(&succeeded(two));
+    }
+    (summary, about)
 }
 
 /// Checks that tags are closed, attributes quoted and entities known. Not a full parser, but stricter than HTML.
@@ -133,7 +138,7 @@ fn check_text(text: &str) {
 }
 
 fn check_terminal(screen: &str) {
-    assert!(screen.lines().take_while(|line| !line.starts_with("warning: ")).count() <= 30, "{screen}");
+    assert!(screen.lines().take_while(|line| !line.starts_with("warning: ")).count() <= 40, "{screen}");
     for line in screen.lines() {
         assert!(line.width() <= 100, "{} columns: {line}", line.width());
         assert!(!line.contains(|character: char| character.is_control() || character == '\u{202e}'), "{line:?}");
@@ -184,7 +189,8 @@ fn the_terminal_report_lists_the_most_serious_first() {
     let screen = terminal(&summary, &about, false);
     let position = |text: &str| screen.find(text).unwrap_or_else(|| panic!("{text} is in\n{screen}"));
     assert!(position("replay r7") < position("1,000 jobs") && position("1,000 jobs") < position("out of memory"));
-    assert!(position("out of memory") < position("total ") && position("total ") < position("note "));
+    assert!(position("out of memory") < position("12 → 13"));
+    assert!(position("12 → 13") < position("12 → 12.5") && position("\ntotal  ") < position("\nnote "));
     assert!(screen.contains("12 → 12.5") && screen.contains("±1 "), "{screen}");
     // Colour adds only escape sequences.
     let coloured = terminal(&summary, &about, true);
