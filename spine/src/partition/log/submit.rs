@@ -37,7 +37,7 @@ pub(crate) enum Submission {
         reply: oneshot::Sender<Result<Proposed, NotProposed>>,
     },
     /// Queue commands that are valid only in `term`.
-    Control { term: Term, record: wire::ControlRecord, reply: oneshot::Sender<Result<Proposal, ProposeError>> },
+    Control { term: Term, record: Box<wire::ControlRecord>, reply: oneshot::Sender<Result<Proposal, ProposeError>> },
 }
 
 /// A batch that was proposed.
@@ -166,7 +166,7 @@ impl SubmitQueue {
     pub(crate) async fn try_push_control(&self, term: Term, record: wire::ControlRecord) -> Result<Proposal, Error> {
         let (reply, proposed) = oneshot::channel();
         self.sender
-            .try_send(Submission::Control { term, record, reply })
+            .try_send(Submission::Control { term, record: Box::new(record), reply })
             .map_err(|_| overloaded(format_args!("{} has too many batches queued for writing", self.replica.name())))?;
         // The proposer drops what it has not proposed when it ends.
         let proposal = proposed.await.map_err(|_| self.replica.not_leader())?;
@@ -183,7 +183,7 @@ impl SubmitQueue {
         async move {
             let stopped = || ProposeError::Stopped("the partition is shutting down".into());
             let (reply, proposed) = oneshot::channel();
-            let submission = Submission::Control { term, record, reply };
+            let submission = Submission::Control { term, record: Box::new(record), reply };
             sender.send(submission).await.map_err(|_| stopped())?;
             proposed.await.map_err(|_| stopped())??.await
         }
