@@ -1,0 +1,341 @@
+"""Replays past jobs on a new version of an operator, and compares the results. See docs/guides/python-replays.md."""
+
+from __future__ import annotations
+
+import heapq
+import importlib
+import json
+import os
+import tempfile
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from html import escape
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack
+
+from ._cli import Cli
+from .connection import logger
+from .errors import AccessDenied, BusError, Invalid, TimedOut
+from .event import Seconds, millis, seconds
+from .sweep import Progress, ProgressLine
+
+if TYPE_CHECKING:
+    from .client import BusClient
+
+SHOWN_ROW_COUNT = 10
+BAR_WIDTH = 30
+EXIT_CODE_DIFFERENCES = 3
+# The order of `arqon replay diff`, worst first.
+_KINDS = ("newly_failing", "only_new_failing", "changed", "missing", "newly_fixed", "both_failed", "only_new", "equal")
+_MEASURES = ("structure", "cosine_distance", "bit_error_rate", "absolute", "content", None)
+
+
+class CompareOptions(TypedDict, total=False):
+    """How results are compared. By default, every difference counts. Paths are as in docs/guides/replay-compare.md."""
+
+    cosine: float | Mapping[str, float]
+    """Vectors are equal from this cosine similarity. A number applies to the whole result, a dict to its paths."""
+    absolute: float | Mapping[str, float]
+    """Numbers may differ by this much. A number applies to every path."""
+    relative: float | Mapping[str, float]
+    """Numbers may differ by this fraction of the larger one. A number applies to every path."""
+    ignore: str | Sequence[str]
+    """Paths to skip."""
+    rules: str | os.PathLike[str]
+    """The path of a rules file, instead of the options above."""
+    group: str
+    """The worker group of the old results. Default: that of the replayed operator."""
+
+
+class Replays:
+    """Manages the replays of a client's tenant. Needs the `arqon` binary.
+
+    A replay is identified by its name. `control` is the address of the nodes' control plane, if it is not their port
+    plus 5 or if the client is connected to a Shield.
+    """
+
+    def __init__(self, bus: BusClient, *, control: str | None = None) -> None:
+        self._cli = Cli(bus._connection, control)
+
+    def start(
+        self,
+        topic: str,
+        operator: str,
+        *,
+        name: str | None = None,
+        start: datetime | timedelta | int | None = None,
+        end: datetime | timedelta | int | None = None,
+        filter: str | None = None,
+        sample: float | None = None,
+        limit: int | None = None,
+        rate: int | Literal["original", "max"] = "max",
+        baseline: bool | str = False,
+        allow_effects: bool = False,
+    ) -> str:
+        """Starts to replay the jobs of `topic` on `operator` (`TYPE@VERSION`), and returns the replay's name.
+
+        `start` and `end` are a time, a duration ago or an offset. `filter` is a CEL expression, `sample` a fraction of
+        the jobs, `limit` a number of jobs, and `rate` is in jobs per second. `baseline` also reruns the old version
+        (`True`, or that version) to measure its noise. `allow_effects` allows external side effects.
+        """
+        if sample is not None and not 0 < sample <= 1:
+            raise Invalid(f"sample is {sample!r}, it must be above 0 and at most 1", "INVALID", field="sample")
+        options = {
+            "source": topic,
+            "operator": operator,
+            "name": name,
+            "from": _point(start),
+            "to": _point(end),
+            "filter": filter,
+            "sample": None if sample is None else f"{sample * 100}%",
+            "limit-jobs": limit,
+            "rate": rate,
+            "baseline": baseline,
+            "allow-effects": bool(allow_effects),
+        }
+        return str(self._cli.one("replay start", options=options)["name"])
+
+    def status(self, name: str) -> dict[str, Any]:
+        """Returns the `phase`, the `jobs` delivered, `jobs_total`, the fraction `done`, `seconds_left` and more."""
+        return self._cli.one("replay status", name)
+
+    def wait(self, name: str, *, timeout: Seconds | None = None, progress: Progress = True) -> dict[str, Any]:
+        """Waits for a replay and its baseline, and returns the final status. Raises `BusError` if it is cancelled.
+
+        After Ctrl-C or `TimedOut`, the replay continues. `progress` is as for `BusClient.map`, such as `tqdm`.
+        """
+        deadline = None if timeout is None else time.monotonic() + seconds(timeout)
+        total = self.status(name)["jobs_total"]
+        bar = progress(total=total, desc=name) if callable(progress) else None
+        line = ProgressLine(name, total, progress is True)
+
+        def show(status: Mapping[str, Any]) -> None:
+            done = max(line.count, int(status["done"] * (status["jobs_total"] or status["jobs"])))
+            if bar is not None:
+                bar.update(done - line.count)
+            line.count = done
+            line.draw()
+
+        def tick() -> None:
+            if deadline is not None and time.monotonic() >= deadline:
+                raise TimedOut(f"replay {name} did not finish in time; it is still running", "TIMED_OUT", True)
+            if bar is not None or line._shows:
+                # The waiting command rides out an outage, and reports any other error.
+                with suppress(BusError):
+                    show(self.status(name))
+
+        try:
+            while True:
+                try:
+                    with self._cli.run("replay status", [name], {"wait": True, "json": True}, tick=tick) as output:
+                        status = next(output.documents)
+                except AccessDenied as denied:
+                    if denied.code != "AUTHENTICATION_FAILED":
+                        raise
+                    # The token expired. This raises too, unless a token function returns a new one.
+                    self.status(name)
+                else:
+                    show(status)
+                    return status
+        finally:
+            line.clear()
+            if bar is not None:
+                bar.close()
+
+    def cancel(self, name: str) -> dict[str, Any]:
+        """Cancels a replay and returns its status. Its results so far are kept."""
+        return self._cli.one("replay cancel", name)
+
+    def diff(self, name: str, *, rows_max: int = 100_000, **options: Unpack[CompareOptions]) -> Diff:
+        """Compares a replay's results with the old ones. Differences are returned, not raised.
+
+        The table keeps the worst `rows_max` jobs; the summary covers all. The results are read once for each, so
+        `rows_max=0` is faster.
+        """
+        rows = []
+        with _comparison(options) as flags:
+            with self._cli.run("replay diff", [name], flags | {"json": True}, check=False) as first:
+                report = next(first.documents, None)
+            if report is None:
+                raise first.error or BusError("arqon replay diff printed no report", "COMMAND_FAILED")
+            if rows_max > 0:
+                flags["json-lines"] = True
+                with self._cli.run("replay diff", [name], flags, check=False, warns=False) as jobs:
+                    # An inconclusive comparison ends both runs with the same error. Any other means missing rows.
+                    if jobs.error and jobs.exit_code != EXIT_CODE_DIFFERENCES and str(jobs.error) != str(first.error):
+                        raise jobs.error
+                    rows = heapq.nsmallest(rows_max, map(_row, jobs.documents), key=_rank)
+        if first.error and first.exit_code != EXIT_CODE_DIFFERENCES:
+            report["about"].setdefault("warnings", []).append(str(first.error))
+        if 0 < rows_max < (count := report["summary"]["counts"]["jobs"]):
+            logger.warning("the table of replay %s has the worst %d of %d jobs; see rows_max", name, rows_max, count)
+        return Diff(report["about"], report["summary"], rows)
+
+    def promote(
+        self,
+        name: str,
+        *,
+        retire: str | Sequence[str],
+        condition: str | None = None,
+        min_jobs: int | None = None,
+        **options: Unpack[CompareOptions],
+    ) -> dict[str, Any]:
+        """Sends live jobs to the replayed version instead of the versions in `retire`, and returns the promotion.
+
+        Raises `BusError` if any result differs or, given a CEL `condition` such as `data.changed_rate < 0.01`, if that
+        is false. At least `min_jobs` jobs must have succeeded in both versions.
+        """
+        versions = [retire] if isinstance(retire, str | int) else list(retire)
+        with _comparison(options) as flags:
+            flags |= {"retire": versions, "if": condition, "min-jobs": min_jobs}
+            return self._cli.one("replay promote", name, options=flags)
+
+    def undo(self, name: str) -> dict[str, Any]:
+        """Undoes the last promotion of the replay's operator on its topic, and returns that promotion."""
+        return self._cli.one("replay promote", name, options={"undo": True})
+
+
+@dataclass(frozen=True, repr=False)
+class Diff:
+    """The comparison of a replay. Printed or in a notebook, it shows the counts, worst jobs and distributions."""
+
+    about: dict[str, Any]
+    """The `topic`, `old_version`, `new_version`, and `incomplete` if the comparison does not cover the replay."""
+    summary: dict[str, Any]
+    """The `summary` of `arqon replay diff --json`."""
+    _rows: list[dict[str, Any]]
+
+    @property
+    def counts(self) -> dict[str, int]:
+        """All `jobs`, and the number that are `equal`, `changed`, `newly_failing`, `missing` and so on."""
+        return dict(self.summary["counts"])
+
+    @property
+    def distributions(self) -> list[dict[str, Any]]:
+        """For each `path` and `measure`: `min`, `p50`, `p90`, `p99`, `max` and a `histogram` of the differences."""
+        return list(self.summary["distributions"])
+
+    def rows(self) -> list[dict[str, Any]]:
+        """Returns one flat dict per job, worst first: `input`, `kind`, `path`, `measure`, `value` and more."""
+        return [dict(row) for row in self._rows]
+
+    def to_pandas(self) -> Any:
+        """Returns `rows()` as a `pandas.DataFrame`. Requires pandas."""
+        return importlib.import_module("pandas").DataFrame(self._rows)
+
+    def _sections(self) -> Iterator[tuple[str, list[list[str]]]]:
+        """Yields paragraphs, each with a table that may be empty. A table's first row is its header."""
+        about, counts = self.about, self.counts
+        found = ", ".join(f"{counts[kind]} {kind.replace('_', ' ')}" for kind in (*_KINDS, "unchecked") if counts[kind])
+        versions = f"{about['old_version']} → {about['new_version']}"
+        yield f"{about['topic']}, {versions}: {counts['jobs']} jobs" + (f", {found}" if found else ""), []
+        rules = [f"{rule['key']} {rule['path'] or ''}: {rule['reason']}" for rule in self.summary["rule_warnings"]]
+        for warning in filter(None, dict.fromkeys([about.get("incomplete"), *about.get("warnings", []), *rules])):
+            yield f"Warning: {warning}", []
+        worst = self._rows or [_row(job) for job in self.summary["worst"]]
+        worst = [row for row in worst[:SHOWN_ROW_COUNT] if row["kind"] != "equal" or row["value"] is not None]
+        if worst:
+            # Excerpts of two long vectors say less than their distance.
+            values = ["old", "new"] if any(row["measure"] != "cosine_distance" for row in worst) else []
+            names = ["offset", "kind", "path", "measure", "value", *values, "failure", "input"]
+            names = [name for name in names if any(row[name] is not None for row in worst)]
+            header = ["job" if name == "offset" else name for name in names]
+            cells = [row | {"offset": f"{row['partition']}/{row['offset']}"} for row in worst]
+            yield "Worst jobs", [header, *([_text(row[name]) for name in names] for row in cells)]
+        for spread in self.distributions[:SHOWN_ROW_COUNT]:
+            figures = ", ".join(f"{name} {_text(spread[name])}" for name in ("min", "p50", "p90", "p99", "max"))
+            most = max(bin["jobs"] for bin in spread["histogram"])
+            table = [["from", "to", "jobs", "changed", ""]]
+            for bin in spread["histogram"]:
+                table.append([*(_text(bin[name]) for name in table[0][:-1]), "█" * -(-BAR_WIDTH * bin["jobs"] // most)])
+            measure = spread["measure"].replace("_", " ").replace("absolute", "absolute difference")
+            yield f"{measure.capitalize()} at {spread['path']}: {figures}", table
+
+    def __repr__(self) -> str:
+        paragraphs = []
+        for text, table in self._sections():
+            widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+            lines = ["  " + "  ".join(map(str.ljust, row, widths)).rstrip() for row in table]
+            paragraphs.append("\n".join([_text(text), *lines]))
+        return "\n\n".join(paragraphs)
+
+    def _repr_html_(self) -> str:
+        # The classes stop Jupyter from typesetting text between dollar signs, which paths contain.
+        parts = ['<div class="tex2jax_ignore mathjax_ignore">']
+        for text, table in self._sections():
+            parts.append(f"<p><b>{escape(_text(text))}</b></p>")
+            if table:
+                parts.append("<table>")
+                for number, row in enumerate(table):
+                    tag = "td" if number else "th"
+                    cells = "".join(f'<{tag} style="text-align:left">{escape(cell)}</{tag}>' for cell in row)
+                    parts.append(f"<tr>{cells}</tr>")
+                parts.append("</table>")
+        return "\n".join([*parts, "</div>"])
+
+
+def _text(value: object) -> str:
+    text = "" if value is None else f"{value:.3g}" if isinstance(value, float) else str(value)
+    return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
+
+
+def _row(job: Mapping[str, Any]) -> dict[str, Any]:
+    return {**job["job"], **{name: value for name, value in job.items() if name != "job"}}
+
+
+def _rank(row: Mapping[str, Any]) -> tuple[int, int, float, int]:
+    kind = "only_new_failing" if row["kind"] == "only_new" and row["failure"] is not None else row["kind"]
+    return _KINDS.index(kind), _MEASURES.index(row["measure"]), -(row["value"] or 0), -row["changed_paths"]
+
+
+def _point(point: datetime | timedelta | int | None) -> str | int | None:
+    if isinstance(point, timedelta):
+        return f"{round(point.total_seconds() * 1_000)}ms"
+    return millis(point) if isinstance(point, datetime) else point
+
+
+@contextmanager
+def _comparison(options: CompareOptions) -> Iterator[dict[str, object]]:
+    """Yields the options of `diff` and `promote`, with a temporary rules file if one is needed."""
+    if unknown := options.keys() - CompareOptions.__optional_keys__:
+        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+    rule = _rule(options)
+    if rule and "rules" in options:
+        raise Invalid("rules cannot be combined with cosine, absolute, relative or ignore", "INVALID", field="rules")
+    with tempfile.TemporaryDirectory(prefix="arqonbus-") as directory:
+        file = os.path.abspath(options["rules"]) if "rules" in options else None
+        if rule:
+            file = os.path.join(directory, "rules.toml")
+            Path(file).write_text(f'[[rule]]\nschema = "*"\n{rule}', encoding="utf-8")
+        yield {"rules": file, "group": options.get("group")}
+
+
+def _rule(options: Mapping[str, Any]) -> str:
+    """Returns the keys of a `[[rule]]` in TOML."""
+    limits: dict[str, dict[str, str]] = {"cosine": {}, "tolerance": {}}
+    for option, key, field, everywhere in (
+        ("cosine", "cosine", "at_least", "$"),
+        ("absolute", "tolerance", "absolute", "**"),
+        ("relative", "tolerance", "relative", "**"),
+    ):
+        given = options.get(option, {})
+        for path, value in given.items() if isinstance(given, Mapping) else [(everywhere, given)]:
+            low, high = (-1, 1) if option == "cosine" else (0, float("inf"))
+            if not hasattr(value, "__float__") or not low <= value <= high:
+                message = f"{option} is {value!r}, it must be a number from {low} to {high}"
+                raise Invalid(message, "INVALID", field=option)
+            limits[key][path] = f"{limits[key].get(path, '')}, {field} = {float(value)!r}"
+    ignore = options.get("ignore", [])
+    entries = {"ignore": [_quoted(path) for path in ([ignore] if isinstance(ignore, str) else ignore)]}
+    for key, paths in limits.items():
+        # The first entry that matches a path wins, so the wildcard goes last.
+        ordered = sorted(paths, key=lambda path: path == "**")
+        entries[key] = [f"{{ path = {_quoted(path)}{paths[path]} }}" for path in ordered]
+    return "".join(f"{key} = [{', '.join(values)}]\n" for key, values in entries.items() if values)
+
+
+def _quoted(text: str) -> str:
+    return json.dumps(text, ensure_ascii=False)
