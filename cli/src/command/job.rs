@@ -74,8 +74,10 @@ impl JobArgs {
     /// Checks the arguments, connects, and finds the job.
     async fn open(&self, connect: &crate::connect::Connect) -> Result<(Client, JobHandle), Failure> {
         let Some(id) = &self.id else {
-            let invalid = |problem| Failure::usage(format!("invalid job {:?}: {problem}, or TOPIC --id ID", self.job));
-            let position: EventPosition = self.job.parse().map_err(invalid)?;
+            let position: EventPosition = self.job.parse().unwrap_or_else(|problem| {
+                let message = format!("invalid value {:?} for '<JOB>': {problem}, or TOPIC --id ID\n", self.job);
+                clap::Error::raw(clap::error::ErrorKind::ValueValidation, message).exit()
+            });
             let client = connect.client().await?;
             let job = client.job_at(&position.topic, position.partition, position.offset)?;
             return Ok((client, job));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use arqon_sdk::{Client, Event, FollowUp, JobOutcome, NewEvent, Options, ProducerOptions, Worker, WorkerOptions};
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::running::{Cluster, documents, eventually, fail, succeed};
@@ -85,15 +86,19 @@ async fn join_of(count: usize) {
     early.ack().await.unwrap();
     drop(early);
 
-    let mut children = worker(&client, "a.jobs", 1_000).await;
-    for _ in 0..count {
-        let job = children.next().await.unwrap().unwrap();
-        tokio::spawn(async move {
-            match str::from_utf8(&job.event.payload).unwrap().parse::<usize>().unwrap() % 3 {
-                0 => job.ack().await.unwrap(),
-                _ => drop(job.finish(NewEvent::new(job.event.payload.clone())).await.unwrap()),
-            }
-        });
+    let (mut children, mut left) = (worker(&client, "a.jobs", 10_000).await, count);
+    while left > 0 {
+        // Ending many jobs together keeps the lease requests large.
+        let mut jobs = Vec::new();
+        while jobs.len() < left.min(2_500) {
+            jobs.push(children.next().await.unwrap().unwrap());
+        }
+        left -= jobs.len();
+        let end = async |job: arqon_sdk::Job| match str::from_utf8(&job.event.payload).unwrap().parse::<usize>() {
+            Ok(index) if index % 3 == 0 => job.ack().await.unwrap(),
+            _ => drop(job.finish(NewEvent::new(job.event.payload.clone())).await.unwrap()),
+        };
+        join_all(jobs.into_iter().map(end)).await;
     }
     let ended = outcomes(&client, &follow_ups.next().await.unwrap().unwrap().event).await;
     assert_eq!(ended.len(), count);

@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     /// Bindings spawn these futures, and the compiler cannot always prove that a stream of borrows is `Send`.
-    #[expect(dead_code, reason = "it only has to compile")]
+    #[expect(dead_code, clippy::manual_async_fn, reason = "it only has to compile")]
     fn futures_are_send(client: Client, event: Event) -> impl Future<Output = Result<(), Error>> + Send {
         async move {
             client
