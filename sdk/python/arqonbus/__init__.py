@@ -16,7 +16,6 @@ from .aio import (
     AsyncConsumer,
     AsyncGroupConsumer,
     AsyncJob,
-    AsyncJobHandle,
     AsyncStreamReader,
     AsyncWorker,
 )
@@ -40,11 +39,16 @@ from .errors import (
     UnknownOutcome,
 )
 from .event import Cause, EventOptions, JobOptions, JobOutcome, new_event
+from .handles import AsyncJobHandle, JobHandle, JobReport
 from .job import AsyncJobMessage, JobMessage, JobOver, NoJob, Retry
+from .joins import Join, JoinedJob
+from .listing import AsyncFailedJobs, FailedJobs, JobFilter, JobPage, ListedJob
 from .operator import OperatorOptions, SubscribeOptions
 from .pulse import AsyncPulse, DeviceUnavailable, FireOptions, Pulse, PulseInterrupted, PulseRefused
+from .queues import QueueChange, QueueSettings
 from .reports import JobProgress
 from .rigs import Allowance, Budget, StopStatus
+from .schedules import Schedule
 from .streams import (
     AsyncStreamWriter,
     StreamChunk,
@@ -57,7 +61,7 @@ from .streams import (
     StreamWriter,
 )
 from .sweep import AsyncSweep, Sweep, SweepPoint
-from .worker import Job, JobHandle, Replay, Worker
+from .worker import Job, Replay, Worker
 
 if TYPE_CHECKING:
     from .local import LocalBus
@@ -77,6 +81,7 @@ __all__ = [
     "Allowance",
     "AsyncBusClient",
     "AsyncConsumer",
+    "AsyncFailedJobs",
     "AsyncGroupConsumer",
     "AsyncJob",
     "AsyncJobHandle",
@@ -97,20 +102,27 @@ __all__ = [
     "DeviceUnavailable",
     "Event",
     "EventOptions",
+    "FailedJobs",
     "FireOptions",
     "Forked",
     "GroupConsumer",
     "Invalid",
     "Job",
     "JobFailed",
+    "JobFilter",
     "JobHandle",
     "JobMessage",
     "JobOptions",
     "JobOutcome",
     "JobOver",
+    "JobPage",
     "JobProgress",
+    "JobReport",
     "JobState",
+    "Join",
+    "JoinedJob",
     "LeaseLost",
+    "ListedJob",
     "LocalBus",
     "NewEvent",
     "NoJob",
@@ -121,10 +133,13 @@ __all__ = [
     "Pulse",
     "PulseInterrupted",
     "PulseRefused",
+    "QueueChange",
+    "QueueSettings",
     "QuotaExceeded",
     "Receipt",
     "Replay",
     "Retry",
+    "Schedule",
     "StopStatus",
     "StreamChunk",
     "StreamEnd",

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Generic, TypeAlias, TypeVar, final, overload
 
 from .event import Cause, JobOutcome
+from .reports import JobProgress
 from .rigs import SpentAndLimit
 
 _T = TypeVar("_T")
@@ -190,6 +191,8 @@ class NewEvent:
         calibration: str | None = None,
         instrument: str | None = None,
         commit: str | None = None,
+        needs: Sequence[str] | None = None,
+        fairness_key: str | None = None,
     ) -> NewEvent: ...
     @property
     def payload(self) -> bytes: ...
@@ -515,10 +518,59 @@ def ack_all(jobs: Sequence[Job]) -> Pending[list[int]]:
 
 @final
 class JobHandle:
+    @property
+    def location(self) -> tuple[str, int, int]: ...
+    def log(self, follow: bool) -> Pending[JobLog]: ...
     def describe(self) -> Pending[JobState]: ...
     def cancel(self, reason: str) -> Pending[bool]: ...
     def result(self) -> Pending[Event | str]:
         """Waits for the result. Returns `settled` or `gone` if there is none."""
+
+@final
+class JobLog:
+    def next(self) -> Pending[tuple[str, JobProgress | None, int, str, str, int] | None]:
+        """Returns the fields of the next `JobReport`."""
+
+_Fields: TypeAlias = dict[str, Any]
+"""The fields of a `ListedJob`, `Schedule` or `QueueSettings`, or of a filter or change."""
+
+def list_jobs(
+    client: Client, topic: str, filter: _Fields, limit: int, cursor: str | None
+) -> Pending[tuple[list[_Fields], str | None]]: ...
+def job_by_id(client: Client, topic: str, job_id: str) -> Pending[JobHandle | None]: ...
+def failed_jobs(client: Client, topic: str, filter: _Fields) -> Pending[FailedJobs]: ...
+
+@final
+class FailedJobs:
+    @property
+    def count(self) -> int: ...
+    def retry(self) -> Pending[int]: ...
+
+def submit_join(
+    client: Client,
+    topic: str,
+    jobs: list[NewEvent],
+    then: str,
+    follow_up: NewEvent,
+    id: str | None,
+    timeout: float | None,
+) -> Pending[tuple[list[JobHandle], JobHandle]]: ...
+
+@final
+class JoinedOutcomes:
+    def __new__(cls, client: Client, follow_up: Event) -> JoinedOutcomes: ...
+    def next(self) -> Pending[tuple[JobHandle, Event | str | None] | None]:
+        """Returns the next job with what its `result` returns, or with `None` if it has not ended."""
+
+def queue_settings(client: Client, topic: str) -> Pending[_Fields]: ...
+def configure_queue(client: Client, topic: str, change: _Fields) -> Pending[_Fields]: ...
+def resolve_payload(client: Client, event: Event) -> Pending[Event]: ...
+def set_schedule(
+    client: Client, name: str, topic: str, job: NewEvent, cron: str, zone: str | None, overlap: str, catch_up: str
+) -> Pending[_Fields]: ...
+def schedules(client: Client) -> Pending[list[_Fields]]: ...
+def pause_schedule(client: Client, name: str, paused: bool) -> Pending[_Fields]: ...
+def delete_schedule(client: Client, name: str) -> Pending[None]: ...
 
 @final
 class Submitter:
@@ -614,3 +666,19 @@ class JobState:
     def worker(self) -> str: ...
     @property
     def reasons(self) -> list[str]: ...
+    @property
+    def progress(self) -> JobProgress | None:
+        """The latest report of the latest attempt, until the job ends."""
+    @property
+    def needs(self) -> list[str]:
+        """The labels that a worker must have."""
+    @property
+    def wait_reason(self) -> str | None:
+        """Why the job is not running; `None` if it runs or has ended.
+
+        One of `delay`, `join`, `paused`, `no_workers`, `no_matching_worker`, `key_order`, `key_limit`, `queue_limit`,
+        `quota`, `retry_delay` and `workers_busy`.
+        """
+    @property
+    def wait_message(self) -> str | None:
+        """The same as a sentence."""

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import itertools
 import os
-import weakref
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Generic, Literal, Self, TypeVar, Unpack, cast, overload
+from typing import Any, Generic, Literal, Self, Unpack, overload
 
 from . import _core, arrays, artifacts
 from ._core import Client, Event, NewEvent, Pending, Producer, Receipt, Topic
@@ -19,78 +17,21 @@ from .artifacts import Content, read_in_thread
 from .client import WEEK
 from .connection import CLOSE_SECONDS, Connection, Token, connecting, logger
 from .consumer import Item, OnChange, apply_change
+from .dispatcher import Yielder, outcome
 from .errors import BusError
 from .event import EventOptions, JobOptions, Payload, Seconds, new_event, seconds, start_of
+from .handles import AsyncJobHandle
+from .joins import AsyncJoinMixin
+from .listing import AsyncListingMixin
 from .operator import AsyncOperatorMixin
 from .process import guard_exit
 from .pulse import AsyncPulse, FireOptions
+from .queues import AsyncQueueMixin
 from .rigs import Budget, StopStatus, budget_of
+from .schedules import AsyncScheduleMixin
 from .streams import AsyncStreamWriter, StreamItem, StreamOptions, item_of
-from .sweep import AsyncSweep, Progress, check_queue
-from .wakeup import watch
-from .worker import JobBase, labels_of, result_of
-
-T = TypeVar("T")
-
-YIELD_INTERVAL = 64
-"""How many ready items are returned in a row before yielding to the event loop."""
-
-
-class Yielder:
-    """Yields to the event loop on every `YIELD_INTERVAL`th call."""
-
-    def __init__(self) -> None:
-        self._count = 0
-
-    async def __call__(self) -> None:
-        self._count += 1
-        if self._count % YIELD_INTERVAL == 0:
-            await asyncio.sleep(0)
-
-
-class LoopDispatcher:
-    """Delivers operation outcomes to the tasks of one event loop. Rust wakes the loop through a file descriptor."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._mailbox = _core.Mailbox()
-        self._numbers = itertools.count()
-        self._yield_sometimes = Yielder()
-        self._waiting: dict[int, asyncio.Future[_core.Outcome]] = {}
-        watch(loop, self._mailbox.fileno(), self._deliver)
-
-    def _deliver(self) -> None:
-        for number, outcome in self._mailbox.take():
-            future = self._waiting.pop(number, None)
-            if future is not None and not future.done():
-                future.set_result(outcome)
-
-    async def wait(self, pending: _core.Pending[T]) -> T:
-        number = next(self._numbers)
-        future = self._waiting[number] = asyncio.get_running_loop().create_future()
-        try:
-            outcome = pending.start(self._mailbox, number)
-            if outcome is None:
-                outcome = await future
-            else:
-                del self._waiting[number]
-                await self._yield_sometimes()
-        except BaseException:
-            self._waiting.pop(number, None)
-            self._mailbox.cancel(number)
-            raise
-        return cast(T, outcome.get())
-
-
-_dispatchers: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, LoopDispatcher] = weakref.WeakKeyDictionary()
-
-
-async def outcome(pending: _core.Pending[T]) -> T:
-    """Waits in the running event loop."""
-    loop = asyncio.get_running_loop()
-    dispatcher = _dispatchers.get(loop)
-    if dispatcher is None:
-        dispatcher = _dispatchers[loop] = LoopDispatcher(loop)
-    return await dispatcher.wait(pending)
+from .sweep import AsyncSweep, Parameters, Progress, check_queue
+from .worker import JobBase, labels_of
 
 
 class AsyncDelivery:
@@ -286,24 +227,7 @@ class AsyncWorker(AsyncSource[AsyncJob]):
         return self._core.close(0.0)
 
 
-class AsyncJobHandle:
-    """The asyncio version of `JobHandle`."""
-
-    def __init__(self, core: _core.JobHandle, receipt: _core.Receipt | None = None) -> None:
-        self._core = core
-        self.receipt = receipt
-
-    async def result(self) -> _core.Event:
-        return result_of(await outcome(self._core.result()))
-
-    async def describe(self) -> _core.JobState:
-        return await outcome(self._core.describe())
-
-    async def cancel(self, reason: str = "") -> bool:
-        return await outcome(self._core.cancel(reason))
-
-
-class AsyncBusClient(AsyncOperatorMixin):
+class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, AsyncQueueMixin, AsyncScheduleMixin):
     """The asyncio version of `BusClient`. Tasks may share it, even across event loops. Use asyncio's timeouts.
 
     Example:
@@ -367,7 +291,7 @@ class AsyncBusClient(AsyncOperatorMixin):
             producer = producers.setdefault(topic, await outcome(self._core.producer(topic)))
         return producer
 
-    async def publish(self, topic: str, payload: Payload = b"", **options: Unpack[EventOptions]) -> Receipt:
+    async def publish(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> Receipt:
         event = new_event(payload, **options)
         receipt = await self._publish_result(topic, event)
         return receipt or await outcome((await self._producer(topic)).publish(event))
@@ -376,7 +300,7 @@ class AsyncBusClient(AsyncOperatorMixin):
         encoded_events = [event if isinstance(event, (bytes, NewEvent)) else new_event(event) for event in events]
         return await outcome((await self._producer(topic)).publish_many(encoded_events))
 
-    async def send(self, topic: str, payload: Payload = b"", **options: Unpack[EventOptions]) -> AsyncDelivery:
+    async def send(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> AsyncDelivery:
         guard_exit()
         event = new_event(payload, **options)
         return AsyncDelivery(await outcome((await self._producer(topic)).send(event)))
@@ -481,7 +405,7 @@ class AsyncBusClient(AsyncOperatorMixin):
     async def map(
         self,
         topic: str,
-        parameters: Iterable[Mapping[str, Any]],
+        parameters: Iterable[Parameters],
         *,
         name: str | None = None,
         operator_version: str | None = None,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
@@ -14,14 +14,19 @@ from .artifacts import Content, read_blocking
 from .connection import CLOSE_SECONDS, Connection, Token, connecting, logger, target_of
 from .consumer import Consumer, GroupConsumer, OnChange
 from .errors import BusError
-from .event import EventOptions, JobOptions, Payload, Seconds, new_event, seconds, start_of
+from .event import JobOptions, Payload, Seconds, new_event, seconds, start_of
+from .handles import JobHandle
 from .job import blocking, run_blocking
+from .joins import JoinMixin
+from .listing import ListingMixin
 from .operator import OperatorMixin
 from .process import guard_exit
+from .queues import QueueMixin
 from .rigs import Budget, StopStatus, budget_of
+from .schedules import ScheduleMixin
 from .streams import StreamOptions, StreamReader, StreamWriter
-from .sweep import Progress, Sweep, check_queue
-from .worker import JobHandle, Worker, labels_of
+from .sweep import Parameters, Progress, Sweep, check_queue
+from .worker import Worker, labels_of
 
 if TYPE_CHECKING:
     from .circuits import Circuits
@@ -41,7 +46,7 @@ class Delivery:
         return self._core.receipt().wait(timeout)
 
 
-class BusClient(OperatorMixin):
+class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixin):
     """A thread-safe client. Call `close` when done, or use it as a context manager.
 
     Ctrl-C interrupts any blocking call immediately, and the client remains usable.
@@ -76,6 +81,7 @@ class BusClient(OperatorMixin):
         target = target_of(url, token)
         client = cls(connecting(*target, ca, wait, timeout, name).wait())
         client._connection.target = target
+        client._connection.ca = (os.environ.get("ARQON_CA") or None) if ca is None else ca
         return client
 
     @property
@@ -139,8 +145,8 @@ class BusClient(OperatorMixin):
             producer = producers.setdefault(topic, self._core.producer(topic).wait())
         return producer
 
-    def publish(self, topic: str, payload: Payload = b"", **options: Unpack[EventOptions]) -> Receipt:
-        """Publishes one event and waits until it is fsynced on a quorum. See `EventOptions`.
+    def publish(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> Receipt:
+        """Publishes one event and waits until it is fsynced on a quorum. See `EventOptions`; for a queue, `JobOptions`.
 
         In an operator's handler, an event published to the results topic becomes the job's result.
         """
@@ -155,7 +161,7 @@ class BusClient(OperatorMixin):
         encoded_events = [event if isinstance(event, (bytes, NewEvent)) else new_event(event) for event in events]
         return self._producer(topic).publish_many(encoded_events).wait()
 
-    def send(self, topic: str, payload: Payload = b"", **options: Unpack[EventOptions]) -> Delivery:
+    def send(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> Delivery:
         """Sends one event without waiting for its receipt. Blocks only while 32 MiB are in flight (backpressure).
 
         At exit, the process waits up to 5 s for unacknowledged events and reports possible losses on stderr. A
@@ -294,7 +300,7 @@ class BusClient(OperatorMixin):
     def map(
         self,
         topic: str,
-        parameters: Iterable[Mapping[str, Any]],
+        parameters: Iterable[Parameters],
         *,
         name: str | None = None,
         operator_version: str | None = None,
@@ -302,7 +308,7 @@ class BusClient(OperatorMixin):
         progress: Progress = True,
         **options: Unpack[JobOptions],
     ) -> Sweep:
-        """Submits one job per parameter set and returns a `Sweep` of the results.
+        """Submits one job per parameter set (a dict or dataclass) and returns a `Sweep` of the results.
 
         Rerunning a sweep with the same `name` runs only the jobs that have no result yet; the bus remembers its
         jobs for a day. At most `under_way` jobs are in flight. `progress` is `True` for a progress line on the

@@ -125,6 +125,8 @@ class Connection:
         self._process = os.getpid()
         self.target: tuple[str, Token] | None = None
         """The servers and token, if known. Identifies clients of the same bus."""
+        self.ca: str | os.PathLike[str] | bytes | None = None
+        """The trusted certificate, if any."""
         self.producers: dict[str, _core.Producer] = {}
         self.resources: weakref.WeakSet[Resource] = weakref.WeakSet()
         _open.add(self)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import json
 import math
 import re
@@ -101,6 +100,12 @@ class JobOptions(EventOptions, total=False):
     """Idempotency key: submitting the same id again does not create a second job."""
     in_order: bool
     """The job waits until earlier jobs with the same key are done."""
+    hardware_profile: str
+    """Only a worker with this hardware profile or label gets the job."""
+    needs: Sequence[str]
+    """Only a worker that has all these labels gets the job."""
+    fairness_key: str
+    """Jobs with different fairness keys take turns within a priority."""
 
 
 def new_event(payload: Payload = b"", **options: Unpack[JobOptions]) -> _core.NewEvent:
@@ -122,6 +127,8 @@ def _plain(
     delay: Seconds | None = None,
     at: datetime | None = None,
     ttl: Seconds | None = None,
+    hardware_profile: str | None = None,
+    needs: Sequence[str] = (),
     **others: Any,
 ) -> dict[str, Any]:
     """Converts options to the form that the Rust extension expects."""
@@ -135,6 +142,12 @@ def _plain(
         others["due_ms"] = millis(at)
     if ttl is not None:
         others["time_to_live"] = seconds(ttl)
+    if isinstance(needs, str):
+        raise Invalid(f"needs must be a list, such as [{needs!r}]", "INVALID", field="needs")
+    if hardware_profile is not None:
+        others["needs"] = [hardware_profile, *needs]
+    elif needs:
+        others["needs"] = list(needs)
     return others
 
 
@@ -215,7 +228,7 @@ def _raw(field: str, value: object, kinds: str) -> bytes:
 def _plain_value(value: Any) -> Any:
     """JSON encoder fallback for the values that have an obvious JSON form. Dates and times are written in ISO 8601."""
     if typed.is_instance(value):
-        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+        return typed.fields_of(value)
     if isinstance(value, date | time_of_day):
         return value.isoformat()
     if isinstance(value, Enum):

@@ -10,10 +10,11 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from inspect import iscoroutinefunction
 from types import TracebackType
-from typing import Any, Self, TypedDict
+from typing import Self, TypedDict
 
 from . import _core
 from .connection import logger
+from .dispatcher import outcome
 from .errors import BusError, Invalid
 from .event import Seconds
 from .event import seconds as seconds_of
@@ -237,11 +238,11 @@ class AsyncPulse(PulseBase):
     """The asyncio version of `Pulse`, for `async with`. `silence` runs in a thread, even if the loop is blocked."""
 
     async def wait(self, seconds: Seconds) -> None:
-        await _outcome(self._pulse.interrupted(seconds_of(seconds)))
+        await outcome(self._pulse.interrupted(seconds_of(seconds)))
         self.check()
 
     async def __aenter__(self) -> Self:
-        self._begin(await _outcome(self._request))
+        self._begin(await outcome(self._request))
         return self
 
     async def __aexit__(
@@ -249,9 +250,3 @@ class AsyncPulse(PulseBase):
     ) -> None:
         await asyncio.wrap_future(self._leave(error))
         self._conclude(error)
-
-
-async def _outcome(pending: _core.Pending[Any]) -> Any:
-    from .aio import outcome  # `aio` imports this module.
-
-    return await outcome(pending)

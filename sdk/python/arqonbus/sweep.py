@@ -16,16 +16,23 @@ from dataclasses import dataclass
 from functools import cached_property
 from hashlib import sha256
 from types import TracebackType
-from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeVar, cast, overload
 
-from . import _core
+from . import _core, typed
 from .connection import logger
 from .errors import BusError, Invalid, JobFailed, NoResult
 from .event import JobOptions, new_event
+from .handles import result_of
 from .job import run_blocking
 from .signals import DeferredInterrupts
 from .wakeup import watch
-from .worker import result_of
+
+if TYPE_CHECKING:
+    from _typeshed import DataclassInstance
+
+    Parameters = Mapping[str, Any] | DataclassInstance
+else:
+    Parameters = object
 
 T = TypeVar("T")
 
@@ -60,6 +67,7 @@ class SweepPoint:
     number: int
     """The index of the parameter set, starting at 0."""
     parameters: Mapping[str, Any]
+    """For a dataclass, its fields."""
     result: _core.Event | None
     """The result event, even if the job failed."""
     error: BusError | None
@@ -169,7 +177,7 @@ class SweepBase(ABC):
         core: _core.Client,
         producer: _core.Producer,
         topic: str,
-        parameters: Iterable[Mapping[str, Any]],
+        parameters: Iterable[Parameters],
         name: str | None,
         operator_version: str | None,
         under_way: int,
@@ -190,7 +198,7 @@ class SweepBase(ABC):
         self._operator_version = operator_version
         self.operator_versions: Counter[str] = Counter()
         """How many of the successful results so far each operator version has produced."""
-        self._parameters: Iterator[Mapping[str, Any]] | None = iter(parameters)
+        self._parameters: Iterator[Parameters] | None = iter(parameters)
         self._waiting: dict[int, SweepJob] = {}
         self._occurrences: Counter[str] = Counter()
         self._in_flight_max = under_way
@@ -227,8 +235,10 @@ class SweepBase(ABC):
             except StopIteration:
                 self._parameters = None
                 return
+            if typed.is_instance(parameters):
+                parameters = typed.fields_of(parameters)
             if not isinstance(parameters, dict) and not isinstance(parameters, Mapping):
-                given = f"parameters must be dicts, not {type(parameters).__name__}"
+                given = f"parameters must be dicts or dataclasses, not {type(parameters).__name__}"
                 self._fatal_error = Invalid(given, "INVALID", field="parameters")
                 raise self._fatal_error
             job = SweepJob(len(self._points), parameters)

@@ -23,6 +23,11 @@ def is_instance(value: object) -> bool:
     return hasattr(type(value), "__dataclass_fields__")
 
 
+def fields_of(value: Any) -> dict[str, Any]:
+    """The fields of a dataclass object. Unlike `dataclasses.asdict`, it copies none of them."""
+    return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+
+
 def restore(kind: Any, value: Any, path: str = "payload") -> Any:
     """Converts parsed JSON to the type `kind`. Raises `Invalid`, whose `field` is the path of the mismatch."""
     if kind in (str, int, bool, NoneType):

@@ -1,4 +1,4 @@
-"""Workers, leased jobs, and handles to submitted jobs."""
+"""Workers and leased jobs."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ from typing import Any, NamedTuple, TypeVar, Unpack, overload
 from . import _core
 from .connection import Connection
 from .consumer import Remaining, Source
-from .errors import Invalid, JobFailed, NoResult
+from .errors import Invalid
 from .event import EventOptions, Payload, Seconds, new_event, seconds
+from .handles import JobHandle as JobHandle  # noqa: PLC0414 - released under this path
 from .pulse import FireOptions, Pulse
 from .reports import Reporting
 
@@ -167,47 +168,7 @@ class Worker(Source[Job]):
         return self._core.close(0.0)
 
 
-class JobHandle:
-    """A handle to a submitted job: inspect it, wait for its result, or cancel it."""
-
-    def __init__(self, core: _core.JobHandle, receipt: _core.Receipt | None = None) -> None:
-        """Use `BusClient.submit` or `BusClient.job`."""
-        self._core = core
-        self.receipt = receipt
-
-    def result(self, timeout: float | None = None) -> _core.Event:
-        """Waits for the result, retrying through outages.
-
-        Raises `JobFailed` (which carries the result) if the job failed, `NoResult` if it ended without a result, or
-        `TimedOut`.
-        """
-        return result_of(self._core.result().wait(timeout))
-
-    def describe(self) -> _core.JobState:
-        """Returns the job's state, its current worker, and the reasons for failed attempts."""
-        return self._core.describe().wait()
-
-    def cancel(self, reason: str = "") -> bool:
-        """Cancels the job and revokes any lease on it. Returns `False` if it was already done."""
-        return self._core.cancel(reason).wait()
-
-
 def labels_of(labels: Sequence[str]) -> list[str]:
     if isinstance(labels, str):
         raise Invalid(f"labels must be a list, such as [{labels!r}]", "INVALID", field="labels")
     return list(labels)
-
-
-def result_of(ended: _core.Event | str) -> _core.Event:
-    """Returns the result of a successful job. Otherwise raises `JobFailed` or `NoResult`."""
-    if isinstance(ended, str):
-        raise NoResult(f"the job is {ended} and has no result", ended.upper())
-    error = ended.job_error
-    if error is None:
-        return ended
-    code = "EFFECT_UNKNOWN" if error.startswith("EFFECT_UNKNOWN: ") else "JOB_FAILED"
-    failed = JobFailed(error, "CANCELLED" if ended.is_cancelled else code)
-    failed.result = ended
-    if traceback := failed.traceback:
-        failed.add_note(f"\nIn the operator:\n{traceback.rstrip()}")
-    raise failed

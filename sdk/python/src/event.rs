@@ -45,7 +45,8 @@ impl NewEvent {
     #[pyo3(signature = (
         payload, *, schema = None, key = None, headers = None, event_type = None, traceparent = None, event_id = None,
         delay = None, due_ms = None, time_to_live = None, expires_ms = None, priority = None, job_id = None, in_order = false,
-        artifacts = Vec::new(), outcome = None, calibration = None, instrument = None, commit = None
+        artifacts = Vec::new(), outcome = None, calibration = None, instrument = None, commit = None, needs = None,
+        fairness_key = None
     ))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn new(
@@ -68,6 +69,8 @@ impl NewEvent {
         calibration: Option<String>,
         instrument: Option<String>,
         commit: Option<String>,
+        needs: Option<Vec<String>>,
+        fairness_key: Option<String>,
     ) -> PyResult<Self> {
         let mut event = arqon_sdk::NewEvent::new(Bytes::copy_from_slice(payload));
         event.schema = schema.unwrap_or_default();
@@ -114,6 +117,15 @@ impl NewEvent {
         }
         if in_order {
             event = event.in_order();
+        }
+        if let Some(labels) = needs {
+            // In the header, a comma would split the label in two.
+            let check = |label: &String| arqon_proto::check_label(label);
+            labels.iter().try_for_each(check).map_err(|problem| error::invalid("needs", &problem))?;
+            event = event.needs(labels);
+        }
+        if let Some(key) = fairness_key {
+            event = event.fairness_key(key);
         }
         for name in artifacts {
             event = event.artifact(&artifact_of(&name)?);

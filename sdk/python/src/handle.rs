@@ -1,9 +1,12 @@
 //! The submitter's handle to a job.
 
+use std::sync::Arc;
+
 use arqon_sdk::{JobOutcome, wire};
 use pyo3::prelude::*;
+use tokio::sync::Mutex;
 
-use crate::{error, event::Event, pending::Pending, process::ProcessLocal};
+use crate::{error, event::Event, finalization::call_python, pending::Pending, process::ProcessLocal};
 
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct JobHandle(ProcessLocal<arqon_sdk::JobHandle>);
@@ -51,6 +54,16 @@ impl JobHandle {
 
 #[pymethods]
 impl JobHandle {
+    #[getter]
+    fn location(&self) -> PyResult<(&str, u32, u64)> {
+        Ok(self.0.get()?.location())
+    }
+
+    fn log(&self, follow: bool) -> PyResult<Pending> {
+        let job = self.0.get()?.clone();
+        Ok(Pending::new(async move { Ok(JobLog(ProcessLocal::new(Arc::new(Mutex::new(job.log(follow).await?))))) }))
+    }
+
     fn describe(&self) -> PyResult<Pending> {
         let job = self.0.get()?.clone();
         Ok(Pending::new(async move { job.describe().await.map(JobState::from) }))
@@ -67,6 +80,36 @@ impl JobHandle {
     }
 }
 
+#[pyclass(frozen, module = "arqonbus._core")]
+pub struct JobLog(ProcessLocal<Arc<Mutex<arqon_sdk::JobLog>>>);
+
+#[pymethods]
+impl JobLog {
+    fn next(&self) -> PyResult<Pending> {
+        let log = self.0.get()?.clone();
+        let fields = |report: wire::JobReport| {
+            (report.log, report.progress.map(Progress), report.attempt, report.worker, report.group, report.time_ms)
+        };
+        Ok(Pending::new(async move { Ok(log.lock().await.next().await?.map(fields)) }))
+    }
+}
+
+/// Becomes a `JobProgress` in Python.
+#[derive(Clone)]
+pub struct Progress(pub wire::Progress);
+
+impl<'py> IntoPyObject<'py> for Progress {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        let wire::Progress { done, total, message } = self.0;
+        let fields = (done, (total > 0).then_some(total), message);
+        call_python(|| py.import("arqonbus.reports")?.call_method1("JobProgress", fields))
+    }
+}
+
 /// The status of a job.
 #[pyclass(frozen, get_all, module = "arqonbus._core")]
 pub struct JobState {
@@ -78,6 +121,10 @@ pub struct JobState {
     attempt: u32,
     worker: String,
     reasons: Vec<String>,
+    progress: Option<Progress>,
+    needs: Vec<String>,
+    wait_reason: Option<String>,
+    wait_message: Option<String>,
 }
 
 impl From<wire::JobDescription> for JobState {
@@ -85,6 +132,8 @@ impl From<wire::JobDescription> for JobState {
         let state = known.state().as_str_name().trim_start_matches("JOB_STATE_").to_lowercase();
         // With several groups, report the one with the most attempts.
         let progress = known.groups.into_iter().max_by_key(|group| group.attempt).unwrap_or_default();
+        let reason =
+            |wait: &wire::JobWait| wait.reason().as_str_name().trim_start_matches("WAIT_REASON_").to_lowercase();
         Self {
             state,
             job_id: known.job_id,
@@ -94,6 +143,10 @@ impl From<wire::JobDescription> for JobState {
             attempt: progress.attempt,
             worker: progress.worker,
             reasons: progress.reasons,
+            progress: progress.progress.map(Progress),
+            needs: known.needs,
+            wait_reason: known.wait.as_ref().map(reason),
+            wait_message: known.wait.map(|wait| wait.message),
         }
     }
 }
@@ -101,6 +154,7 @@ impl From<wire::JobDescription> for JobState {
 #[pymethods]
 impl JobState {
     fn __repr__(&self) -> String {
-        format!("JobState({:?}, attempt={}, reasons={:?})", self.state, self.attempt, self.reasons)
+        let wait = self.wait_message.as_ref().map(|message| format!(", wait_message={message:?}")).unwrap_or_default();
+        format!("JobState({:?}, attempt={}, reasons={:?}{wait})", self.state, self.attempt, self.reasons)
     }
 }

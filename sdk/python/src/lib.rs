@@ -20,6 +20,8 @@ mod finalization;
 mod group;
 mod handle;
 mod job;
+mod join;
+mod listing;
 mod log;
 mod mailbox;
 mod pending;
@@ -33,6 +35,7 @@ mod queue;
 mod receipt;
 mod result;
 mod rigs;
+mod schedule;
 mod shutdown;
 #[cfg(unix)]
 mod sigterm;
@@ -59,8 +62,10 @@ mod _core {
         exit::flush_before_exit,
         finalization::prepare_finalization,
         group::GroupConsumer,
-        handle::{JobHandle, JobState},
+        handle::{JobHandle, JobLog, JobState},
         job::{Job, ack_all},
+        join::{JoinedOutcomes, submit_join},
+        listing::{FailedJobs, failed_jobs, job_by_id, list_jobs},
         log::next_log_lines,
         mailbox::{Mailbox, Outcome},
         pending::Pending,
@@ -68,10 +73,11 @@ mod _core {
         process::after_fork,
         producer::{Producer, settled},
         pulse::Pulse,
-        queue::{dead_letters, handle_dead_letters, pause_queue},
+        queue::{configure_queue, dead_letters, handle_dead_letters, pause_queue, queue_settings, resolve_payload},
         receipt::{Delivery, Receipt},
         result::{JobResult, ResultPublisher},
         rigs::{budget, resume_operator, stop_operator},
+        schedule::{delete_schedule, pause_schedule, schedules, set_schedule},
         shutdown::Shutdown,
         streams::{StreamReader, StreamWriter, read_streams, write_stream},
         submitter::Submitter,

@@ -1,8 +1,65 @@
-//! Queue administration: pause, resume and dead letters.
+//! Queue administration: settings, pause, resume and dead letters.
 
+use arqon_sdk::wire;
 use pyo3::prelude::*;
 
 use crate::{client::Client, event::Event, pending::Pending};
+
+/// A count, and a period in milliseconds.
+type Rate = (u32, u32);
+
+/// As a change, `None` leaves a setting as it is. As the current settings, only an unlimited rate is `None`.
+#[derive(FromPyObject, IntoPyObject)]
+#[pyo3(from_item_all)]
+pub struct Settings {
+    concurrency: Option<u32>,
+    rate: Option<Rate>,
+    key_concurrency: Option<u32>,
+    key_rate: Option<Rate>,
+    fair: Option<bool>,
+    large_payloads: Option<bool>,
+}
+
+impl From<wire::QueueSettings> for Settings {
+    fn from(settings: wire::QueueSettings) -> Self {
+        let rate = |rate: wire::Rate| (rate.count, rate.period_ms);
+        Self {
+            concurrency: Some(settings.concurrency),
+            rate: settings.rate.map(rate),
+            key_concurrency: Some(settings.key_concurrency),
+            key_rate: settings.key_rate.map(rate),
+            fair: Some(settings.fair),
+            large_payloads: Some(settings.large_payloads),
+        }
+    }
+}
+
+#[pyfunction]
+pub fn queue_settings(client: &Client, topic: String) -> PyResult<Pending> {
+    let client = client.inner()?.clone();
+    Ok(Pending::new(async move { client.queue_settings(&topic).await.map(Settings::from) }))
+}
+
+#[pyfunction]
+pub fn configure_queue(client: &Client, topic: String, change: Settings) -> PyResult<Pending> {
+    let client = client.inner()?.clone();
+    let rate = |(count, period_ms)| wire::Rate { count, period_ms };
+    let change = wire::QueueSettingsChange {
+        concurrency: change.concurrency,
+        rate: change.rate.map(rate),
+        key_concurrency: change.key_concurrency,
+        key_rate: change.key_rate.map(rate),
+        fair: change.fair,
+        large_payloads: change.large_payloads,
+    };
+    Ok(Pending::new(async move { client.configure_queue(&topic, change).await.map(Settings::from) }))
+}
+
+#[pyfunction]
+pub fn resolve_payload(client: &Client, event: &Event) -> PyResult<Pending> {
+    let (client, event) = (client.inner()?.clone(), event.inner().clone());
+    Ok(Pending::new(async move { client.resolve_payload(event).await.map(Event::from) }))
+}
 
 #[pyfunction]
 pub fn pause_queue(client: &Client, topic: String, group: Option<String>, paused: bool) -> PyResult<Pending> {

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use arqon_proto::limits::PAYLOAD_SIZE_MAX;
 use arqon_sdk::{Error, NewEvent, Receipt};
 use futures_util::{
     FutureExt, StreamExt,
@@ -41,6 +42,8 @@ pub struct Submitter(ProcessLocal<Arc<Shared>>);
 struct Shared {
     producer: arqon_sdk::Producer,
     unsent: Mutex<Vec<(u64, NewEvent)>>,
+    /// Large payloads are uploaded one at a time, which keeps their jobs in order.
+    upload: Arc<tokio::sync::Mutex<()>>,
     /// The sweep limits the number of jobs, and so the length of this queue.
     requests: mpsc::UnboundedSender<Request>,
 }
@@ -56,7 +59,8 @@ impl Shared {
         let _runtime = Process::current().runtime.enter();
         let mut unsent = self.unsent.lock().unwrap_or_else(PoisonError::into_inner);
         let start = |(number, job)| {
-            let mut storing = store(self.producer.clone(), job).map(move |receipt| (number, receipt)).boxed();
+            let mut storing =
+                store(self.producer.clone(), self.upload.clone(), job).map(move |receipt| (number, receipt)).boxed();
             (&mut storing).now_or_never().map_or(storing, |done| ready(done).boxed())
         };
         if !unsent.is_empty() {
@@ -76,7 +80,8 @@ impl Submitter {
     fn new(client: &Client, producer: &Producer, mailbox: &Mailbox) -> PyResult<Self> {
         let (requests, queue) = mpsc::unbounded_channel();
         Process::current().runtime.spawn(await_results(client.inner()?.clone(), mailbox.poster()?, queue));
-        let shared = Shared { producer: producer.inner()?.clone(), unsent: Mutex::default(), requests };
+        let shared =
+            Shared { producer: producer.inner()?.clone(), unsent: Mutex::default(), upload: Arc::default(), requests };
         Ok(Self(ProcessLocal::new(Arc::new(shared))))
     }
 
@@ -111,7 +116,12 @@ impl Submitter {
 
 /// Writes a job, through an outage of any length. Resending is safe, because the producer deduplicates an identical
 /// event.
-async fn store(producer: arqon_sdk::Producer, job: NewEvent) -> Result<Receipt, Error> {
+async fn store(
+    producer: arqon_sdk::Producer,
+    upload: Arc<tokio::sync::Mutex<()>>,
+    job: NewEvent,
+) -> Result<Receipt, Error> {
+    let _upload = if job.payload.len() > PAYLOAD_SIZE_MAX { Some(upload.lock().await) } else { None };
     loop {
         // Boxed, so that this future is small while it waits for the receipt.
         let receipt = async { Box::pin(producer.send(job.clone())).await?.await };

@@ -27,6 +27,7 @@ waits = {{
     "event": events.next,
     "group": lambda: [group.next(), group.next()],
     "result": bus.submit(jobs, b"").result,
+    "logs": lambda: list(bus.submit(jobs, b"", delay=600).logs(follow=True)),
     "job": lambda: [job for job in worker],
 }}
 for name, wait in waits.items():
@@ -41,7 +42,7 @@ print(events.next().text(), group.next().text())
 """
     process = start(IMPORTS + program)
     assert process.stdout is not None
-    for name in ("event", "group", "result", "job"):
+    for name in ("event", "group", "result", "logs", "job"):
         assert process.stdout.readline().strip() == name
         time.sleep(0.2)  # let it block; that cannot be observed from outside
         process.send_signal(signal.SIGINT)

@@ -233,7 +233,7 @@ def test_invalid_sweep_is_rejected(bus: BusClient, topic: str, jobs: str) -> Non
         bus.map("nowhere.jobs", numbers(1))
     with pytest.raises(Invalid, match="give the sweep a name"):
         bus.map(jobs, numbers(1), job_id="one")
-    with pytest.raises(Invalid, match="must be dicts, not str"):
+    with pytest.raises(Invalid, match="must be dicts or dataclasses, not str"):
         bus.map(jobs, {"number": 1})  # type: ignore[dict-item]
     with pytest.raises(Invalid, match="under_way"):
         bus.map(jobs, numbers(1), under_way=0)

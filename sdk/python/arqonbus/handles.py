@@ -1,0 +1,103 @@
+"""Handles to submitted jobs."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from typing import NamedTuple
+
+from . import _core
+from .dispatcher import outcome
+from .errors import JobFailed, NoResult
+from .reports import JobProgress
+
+
+class JobReport(NamedTuple):
+    """A part of a job's log, a progress report, or both."""
+
+    text: str
+    """Continues the log of this attempt. It may hold several lines, part of one, or nothing."""
+    progress: JobProgress | None
+    attempt: int
+    worker: str
+    group: str
+    time_ms: int
+
+
+class HandleBase:
+    """Properties shared by `JobHandle` and `AsyncJobHandle`."""
+
+    def __init__(self, core: _core.JobHandle, receipt: _core.Receipt | None = None) -> None:
+        """Use `BusClient.submit` or `BusClient.job`."""
+        self._core = core
+        self.receipt = receipt
+
+    @property
+    def location(self) -> tuple[str, int, int]:
+        """Topic, partition and offset, by which `BusClient.job_at` finds the job again."""
+        return self._core.location
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({'/'.join(map(str, self.location))})"
+
+
+class JobHandle(HandleBase):
+    """A handle to a submitted job: inspect it, wait for its result, or cancel it."""
+
+    def result(self, timeout: float | None = None) -> _core.Event:
+        """Waits for the result, retrying through outages.
+
+        Raises `JobFailed` (which carries the result) if the job failed, `NoResult` if it ended without a result, or
+        `TimedOut`.
+        """
+        return result_of(self._core.result().wait(timeout))
+
+    def status(self) -> _core.JobState:
+        """Returns the job's state, worker, progress and needs, why it waits, and the reasons for failed attempts."""
+        return self._core.describe().wait()
+
+    describe = status
+
+    def logs(self, *, follow: bool = False) -> Iterator[JobReport]:
+        """Yields the log output and progress reports of all attempts. With `follow`, continues until the job ends."""
+        log = self._core.log(follow).wait()
+        while (report := log.next().wait()) is not None:
+            yield JobReport(*report)
+
+    def cancel(self, reason: str = "") -> bool:
+        """Cancels the job and revokes any lease on it. Returns `False` if it was already done."""
+        return self._core.cancel(reason).wait()
+
+
+class AsyncJobHandle(HandleBase):
+    """The asyncio version of `JobHandle`."""
+
+    async def result(self) -> _core.Event:
+        return result_of(await outcome(self._core.result()))
+
+    async def status(self) -> _core.JobState:
+        return await outcome(self._core.describe())
+
+    describe = status
+
+    async def logs(self, *, follow: bool = False) -> AsyncIterator[JobReport]:
+        log = await outcome(self._core.log(follow))
+        while (report := await outcome(log.next())) is not None:
+            yield JobReport(*report)
+
+    async def cancel(self, reason: str = "") -> bool:
+        return await outcome(self._core.cancel(reason))
+
+
+def result_of(ended: _core.Event | str) -> _core.Event:
+    """Returns the result of a successful job. Otherwise raises `JobFailed` or `NoResult`."""
+    if isinstance(ended, str):
+        raise NoResult(f"the job is {ended} and has no result", ended.upper())
+    error = ended.job_error
+    if error is None:
+        return ended
+    code = "EFFECT_UNKNOWN" if error.startswith("EFFECT_UNKNOWN: ") else "JOB_FAILED"
+    failed = JobFailed(error, "CANCELLED" if ended.is_cancelled else code)
+    failed.result = ended
+    if traceback := failed.traceback:
+        failed.add_note(f"\nIn the operator:\n{traceback.rstrip()}")
+    raise failed

@@ -1,0 +1,216 @@
+"""Listing and finding jobs, and retrying those that failed."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple, TypedDict, Unpack
+
+from . import _core
+from .connection import Connection
+from .dispatcher import outcome
+from .errors import Invalid, NotFound
+from .event import millis
+from .handles import AsyncJobHandle, JobHandle
+from .reports import JobProgress
+
+PAGE_COUNT_MAX = 1_000
+
+
+class JobFilter(TypedDict, total=False):
+    """Selects jobs. A job must match every option that is given."""
+
+    state: str | Sequence[str]
+    """Any of these states (`open`, `scheduled`, `waiting`, `running`, `retrying`, `done`), or any of these outcomes
+    (`succeeded`, `failed`, `cancelled`, `expired`, `dead`). `open` is every state but `done`.
+    """
+    job_id: str
+    key: str | bytes
+    worker: str
+    """The worker or operator id that holds the lease. With outcomes: the operator id in the result."""
+    since: datetime | timedelta
+    """Submitted at or after this time. A `timedelta` means that long ago."""
+    until: datetime | timedelta
+    """Submitted before this time."""
+    filter: str
+    """A CEL expression over `event` and `data` (the payload), such as `data.epochs > 1`."""
+
+
+@dataclass(frozen=True)
+class ListedJob:
+    """A job in a listing. `bus.job_at(job.topic, job.partition, job.offset)` returns its handle."""
+
+    topic: str
+    partition: int
+    offset: int
+    state: str
+    """Its outcome, or its state if it has no result. See `JobFilter.state`; it may also be `ending` or `gone`."""
+    job_id: str
+    key: bytes
+    time_ms: int
+    """When it was submitted, or became due."""
+    attempt: int
+    worker: str
+    """The worker that runs it, or the operator id in its result."""
+    progress: JobProgress | None
+    ended_ms: int | None
+    operator_version: str
+    error: str
+    """Why it failed, shortened to 256 bytes."""
+
+
+class JobPage(NamedTuple):
+    """One page of a listing."""
+
+    jobs: list[ListedJob]
+    """A page scans for about a second at most, so it may be short or empty even though more jobs match."""
+    cursor: str | None
+    """Continues the listing with the same filter. `None` on the last page."""
+
+
+class FailedJobsBase:
+    """Properties shared by `FailedJobs` and `AsyncFailedJobs`."""
+
+    def __init__(self, core: _core.FailedJobs) -> None:
+        """Use `BusClient.failed_jobs`."""
+        self._core = core
+
+    @property
+    def count(self) -> int:
+        """The number of selected jobs. It includes jobs with a failed result that were retried before."""
+        return self._core.count
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}(count={self.count})"
+
+
+class FailedJobs(FailedJobsBase):
+    """Failed and dead-lettered jobs that are selected for a retry."""
+
+    def retry(self) -> int:
+        """Submits each job again, without its delay, expiry and id, and returns the number of new jobs.
+
+        A job that was already retried is skipped, for as long as the queue remembers job ids.
+        """
+        return self._core.retry().wait()
+
+
+class AsyncFailedJobs(FailedJobsBase):
+    """The asyncio version of `FailedJobs`."""
+
+    async def retry(self) -> int:
+        return await outcome(self._core.retry())
+
+
+def _plain(options: JobFilter) -> dict[str, Any]:
+    """Converts a filter to the form that the Rust extension expects."""
+    for name in options.keys() - JobFilter.__optional_keys__:
+        raise TypeError(f"unexpected keyword argument {name!r}; expected {', '.join(JobFilter.__annotations__)}")
+    state, key = options.get("state"), options.get("key")
+    return {
+        "states": [state] if isinstance(state, str) else list(state or ()),
+        "job_id": options.get("job_id"),
+        "key": key.encode() if isinstance(key, str) else key,
+        "worker": options.get("worker"),
+        "since_ms": _time_ms("since", options.get("since")),
+        "until_ms": _time_ms("until", options.get("until")),
+        "expression": options.get("filter"),
+    }
+
+
+def _time_ms(field: str, time: object) -> int | None:
+    if isinstance(time, timedelta):
+        return millis(datetime.now().astimezone() - time)
+    if isinstance(time, datetime):
+        return millis(time)
+    if time is None:
+        return None
+    raise Invalid(f"{field} must be a datetime or timedelta, not {type(time).__name__}", "INVALID", field=field)
+
+
+class Pager:
+    """The state of a listing of up to `limit` jobs."""
+
+    def __init__(self, topic: str, limit: int | None, options: JobFilter, cursor: str | None = None) -> None:
+        if limit is not None and limit < 1:
+            raise Invalid(f"limit is {limit}; expected 1 or more", "INVALID", field="limit")
+        self._topic, self._remaining, self._filter, self._cursor = topic, limit, _plain(options), cursor
+        self.is_finished = False
+
+    def request(self, core: _core.Client) -> _core.Pending[tuple[list[dict[str, Any]], str | None]]:
+        count = min(self._remaining or PAGE_COUNT_MAX, PAGE_COUNT_MAX)
+        return _core.list_jobs(core, self._topic, self._filter, count, self._cursor)
+
+    def advance(self, response: tuple[list[dict[str, Any]], str | None]) -> JobPage:
+        jobs, self._cursor = response
+        if self._remaining is not None:
+            self._remaining -= len(jobs)
+        self.is_finished = self._cursor is None or self._remaining == 0
+        return JobPage([ListedJob(self._topic, **fields) for fields in jobs], self._cursor)
+
+
+def _found(job: _core.JobHandle | None, topic: str, job_id: str) -> _core.JobHandle:
+    if job is None:
+        raise NotFound(f"{topic} has no job with the id {job_id!r}", "TARGET_NOT_FOUND", field="job_id")
+    return job
+
+
+class ListingMixin:
+    """The listing methods of `BusClient`."""
+
+    _connection: Connection
+
+    def list_jobs(self, topic: str, *, limit: int | None = None, **options: Unpack[JobFilter]) -> Iterator[ListedJob]:
+        """Yields the jobs that match a `JobFilter`, newest first, and fetches pages as needed.
+
+        A listing by outcome is ordered by when the jobs ended.
+        """
+        pager = Pager(topic, limit, options)
+        while not pager.is_finished:
+            yield from pager.advance(pager.request(self._connection.core).wait()).jobs
+
+    def list_jobs_page(
+        self, topic: str, *, limit: int = 100, cursor: str | None = None, **options: Unpack[JobFilter]
+    ) -> JobPage:
+        """Returns one page of `list_jobs`, with 1,000 jobs at most. Pass its `cursor` to get the next."""
+        pager = Pager(topic, limit, options, cursor)
+        return pager.advance(pager.request(self._connection.core).wait())
+
+    def job_by_id(self, topic: str, job_id: str) -> JobHandle:
+        """Returns a handle to the job that was submitted with this id, or raises `NotFound`.
+
+        A recent id is found at once. For an older or unknown id, all retained jobs may be scanned.
+        """
+        return JobHandle(_found(_core.job_by_id(self._connection.core, topic, job_id).wait(), topic, job_id))
+
+    def failed_jobs(self, topic: str, **options: Unpack[JobFilter]) -> FailedJobs:
+        """Selects the failed and dead-lettered jobs that match a `JobFilter`. Nothing changes until `retry()`."""
+        return FailedJobs(_core.failed_jobs(self._connection.core, topic, _plain(options)).wait())
+
+
+class AsyncListingMixin:
+    """The listing methods of `AsyncBusClient`. See `ListingMixin`."""
+
+    _connection: Connection
+
+    async def list_jobs(
+        self, topic: str, *, limit: int | None = None, **options: Unpack[JobFilter]
+    ) -> AsyncIterator[ListedJob]:
+        pager = Pager(topic, limit, options)
+        while not pager.is_finished:
+            for job in pager.advance(await outcome(pager.request(self._connection.core))).jobs:
+                yield job
+
+    async def list_jobs_page(
+        self, topic: str, *, limit: int = 100, cursor: str | None = None, **options: Unpack[JobFilter]
+    ) -> JobPage:
+        pager = Pager(topic, limit, options, cursor)
+        return pager.advance(await outcome(pager.request(self._connection.core)))
+
+    async def job_by_id(self, topic: str, job_id: str) -> AsyncJobHandle:
+        job = await outcome(_core.job_by_id(self._connection.core, topic, job_id))
+        return AsyncJobHandle(_found(job, topic, job_id))
+
+    async def failed_jobs(self, topic: str, **options: Unpack[JobFilter]) -> AsyncFailedJobs:
+        return AsyncFailedJobs(await outcome(_core.failed_jobs(self._connection.core, topic, _plain(options))))
