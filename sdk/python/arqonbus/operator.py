@@ -349,7 +349,7 @@ class Operator:
         await wait(core.describe_topic(results_topic))
         self.results_topics.add(results_topic)
         has_job_logs = queue.format >= JOB_LOGS_FORMAT
-        if captures_logging := has_job_logs and options.get("capture_logging", True):
+        if captures_logging := has_job_logs and options.get("capture_logging", False):
             capture_logging()
         batch_size = int(options.get("batch_size", 0))
         return Subscription(

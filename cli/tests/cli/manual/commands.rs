@@ -71,6 +71,11 @@ fn queues() {
 }
 
 #[test]
+fn composing() {
+    Reader::new().follow("docs/guides/composing.md", &["ADA GRACE"]);
+}
+
+#[test]
 fn circuits() {
     let printed = [r#"{"id":7,"gross":144}"#, r#"{"job_id":"7","features":[0.25,0.5]}"#, "input.audio/0/0"];
     Reader::new().follow("docs/guides/circuits.md", &printed);

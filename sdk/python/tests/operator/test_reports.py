@@ -63,7 +63,7 @@ def test_a_handler_reports_progress_records_and_tracebacks(
         return numpy.ones((2, 3), "float32")
 
     client.register_operator("reports-1")
-    client.subscribe(queue, handle, retry_on=TimeoutError, backoff=0)
+    client.subscribe(queue, handle, retry_on=TimeoutError, backoff=0, capture_logging=True)
     client.start()
     model.warning("outside a handler")
     array = client.submit(queue, {}).result(timeout=30).array()
@@ -81,7 +81,7 @@ def test_tracebacks_and_records_can_be_kept_out(cluster: dict[str, str], client:
         raise ValueError
 
     client.register_operator("reports-1")
-    client.subscribe(queue, handle, tracebacks=False, capture_logging=False)
+    client.subscribe(queue, handle, tracebacks=False)
     client.start()
     with pytest.raises(JobFailed):
         client.submit(queue, {}).result(timeout=30)
@@ -99,7 +99,7 @@ def test_the_records_of_an_async_batch_go_to_each_job(cluster: dict[str, str], q
         async with await AsyncBusClient.connect(cluster["shield"], token=cluster["token"]) as bus:
             await bus.publish_many(queue, [{}, {}])
             await bus.register_operator("reports-1")
-            bus.subscribe(queue, handle, batch_size=2, linger=60)
+            bus.subscribe(queue, handle, batch_size=2, linger=60, capture_logging=True)
             await bus.run_forever(signals=False)
 
     asyncio.run(main())
