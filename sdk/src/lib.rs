@@ -61,14 +61,14 @@ pub use arqon_proto::provenance::{CALIBRATION_HEADER, COMMIT_HEADER, INSTRUMENT_
 pub use arqon_proto::{Compression, EventType, JoinedJobs, Outcome, partition_of, wire, wire::Durability, wire::frame};
 #[cfg(feature = "artifacts")]
 pub use artifacts::{Artifact, ArtifactReader, ArtifactWriter};
+#[doc(hidden)]
+pub use client::shared::SharedConnections;
 pub use client::{
     Client,
     joins::{FollowUp, Join, JoinWriter},
     retries::FailedJobs,
     schedules::Schedule,
 };
-#[doc(hidden)]
-pub use client::shared::SharedConnections;
 /// Alias of [`From`] that does not shadow the standard `From` trait when imported.
 pub use consumer::offsets::From as Start;
 pub use consumer::{
