@@ -218,6 +218,8 @@ impl Producer {
         let has_keys = options.partition.is_none();
         let mut shared = Shared::new(topic, router.options.request_timeout, options, stops_on_failure);
         shared.batch_limit = router.batch_limit.clone();
+        shared.spreads_jobs =
+            description.queue.as_ref().is_some_and(|queue| queue.concurrency > 0 || queue.rate.is_some());
         let layouts = Arc::new(Layouts::new(router.clone(), Arc::new(shared), partition_count));
         if has_keys {
             tokio::spawn(layouts.clone().watch_partitions());
@@ -337,7 +339,7 @@ impl Producer {
                 Some(partition) => partition,
                 None => {
                     let headers = record.headers.iter().map(|(name, value)| (&**name, &**value));
-                    pipelines.layout.partition(partition_key(record.key, headers))
+                    pipelines.layout.partition(partition_key(record.key, headers), self.shared())
                 }
             };
             match layouts.pipeline(pipelines, partition).add(|accumulator| accumulator.add(record, event.id))? {

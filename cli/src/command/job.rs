@@ -32,7 +32,8 @@ pub enum JobCommand {
     Logs(logs::LogsArgs),
     /// Print the results of the jobs that a follow-up job has waited for, in the order in which they were submitted
     #[command(after_help = "Example: arqon job results merge.jobs --id run-7 --json\n\n\
-        Prints one line per job, which is empty if the job has no result or has not ended.")]
+        Prints one line per job, which is empty if the job has no result or has not ended.\n\
+        Results that are not UTF-8 are printed in base64.")]
     Results(results::ResultsArgs),
     /// Cancel a job: it is no longer delivered, and its result records the cancellation
     #[command(after_help = "Examples:\n  arqon job cancel demo.jobs/0/17 --reason 'ordered twice'\n  \

@@ -6,6 +6,7 @@ use arqon_sdk::{Client, Event, FollowUp, JobOutcome, NewEvent, Options, Producer
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
+use crate::permissions::token;
 use crate::running::{Cluster, documents, eventually, fail, succeed};
 
 /// A cluster with the queues `a.jobs`, which has three partitions, and `b.jobs`.
@@ -47,6 +48,8 @@ fn a_follow_up_runs_when_all_jobs_have_ended_however_they_ended() {
     let input = "one\n{\"error\": \"two\"}\nthree\n";
     assert_eq!(json_of(&cluster, &submit, input), json!({"jobs": 3, "follow_up": "b.jobs/0/0"}));
     assert_eq!(json_of(&cluster, &submit, input)["follow_up"], "b.jobs/0/0");
+    let error = fail(&mut cluster.arqon(&submit.split(' ').collect::<Vec<_>>()), b"other\n", 1);
+    assert!(error.contains("already names a join of 3 jobs"), "{error}");
     assert_eq!(json_of(&cluster, "job list a.jobs", "")["jobs"].as_array().unwrap().len(), 3);
     assert_eq!(json_of(&cluster, "job show b.jobs --id run", "")["wait"]["reason"], "join");
 
@@ -124,7 +127,7 @@ async fn a_join_of_100_000_jobs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_payloads_and_results_need_the_queue_to_opt_in() {
-    let (cluster, _folder) = queues();
+    let (cluster, folder) = queues();
     let (client, payload) = (connect(&cluster).await, "0123456789".repeat(250_000));
     let producer = client.producer("b.jobs", ProducerOptions::default()).await.unwrap();
     let advice = "arqon queue set b.jobs --large-payloads";
@@ -134,6 +137,14 @@ async fn large_payloads_and_results_need_the_queue_to_opt_in() {
     json_of(&cluster, "queue set b.jobs --large-payloads", "");
     let submitted = producer.submit(NewEvent::new(payload.clone())).await.unwrap();
     json_of(&cluster, &format!("publish b.jobs --server {}", cluster.text("shield")), &payload);
+    // A worker that may not read artifacts gets only the small job behind them.
+    json_of(&cluster, "publish b.jobs", "small");
+    let limited = token(folder.path(), "subscribe:b.jobs publish:b.results");
+    let limited = Client::connect(Options::new([cluster.text("server")], limited)).await.unwrap();
+    let mut limited = worker(&limited, "b.jobs", 1).await;
+    let small = limited.next().await.unwrap().unwrap();
+    assert_eq!(small.event.payload, "small");
+    small.ack().await.unwrap();
     let mut worker = worker(&client, "b.jobs", 1).await;
     for _ in 0..2 {
         let job = worker.next().await.unwrap().unwrap();
@@ -158,6 +169,10 @@ fn queue_settings_change_one_at_a_time() {
     assert!(
         fail(&mut cluster.arqon(&["queue", "set", "a.jobs", "--concurrency", "2"]), b"", 1).contains("3 partitions")
     );
+    // Each partition has a third of the rate, so it must also get a third of the jobs.
+    succeed(&mut cluster.arqon(&["publish", "a.jobs"]), "x\n".repeat(6).as_bytes());
+    let jobs = json_of(&cluster, "job list a.jobs", "")["jobs"].take();
+    assert!(jobs.as_array().unwrap().iter().all(|job| job["offset"].as_u64() < Some(2)), "{jobs}");
     cluster.stop();
 }
 

@@ -35,8 +35,10 @@ fn pages_cover_all_partitions_through_a_shield() {
         assert!(jobs.iter().rev().is_sorted_by_key(|job| job[time].as_u64()), "{jobs:?}");
     }
     assert_eq!(list(&cluster, "--where data.n==7")[0]["job_id"], "j7");
+    let misspelled = cluster.arqon(&["job", "list", "a.jobs", "--where", "data.m == 7"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&misspelled.stderr).contains("--where failed are left out, such as a.jobs/"));
     assert_eq!((list(&cluster, "--since 1h").len(), list(&cluster, "--until 1h").len()), (10, 0));
-    for (flag, value) in [("--state", "open,failed"), ("--cursor", "j9-0"), ("--where", "data.n ==")] {
+    for (flag, value) in [("--state", "open,failed"), ("--cursor", "j9-0"), ("--key", ""), ("--where", "data.n ==")] {
         assert!(fail(&mut cluster.arqon(&["job", "list", "a.jobs", flag, value]), b"", 2).contains(flag));
     }
     cluster.stop();

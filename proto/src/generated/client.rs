@@ -1630,6 +1630,8 @@ pub struct JobList {
     pub jobs: ::prost::alloc::vec::Vec<JobSummary>,
     #[prost(uint64, optional, tag = "2")]
     pub cursor: ::core::option::Option<u64>,
+    #[prost(string, tag = "3")]
+    pub filter_error: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobSummary {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -75,6 +76,7 @@ class FailedJobsBase:
     def __init__(self, core: _core.FailedJobs) -> None:
         """Use `BusClient.failed_jobs`."""
         self._core = core
+        _warn_of(core.filter_error)
 
     @property
     def count(self) -> int:
@@ -101,6 +103,12 @@ class AsyncFailedJobs(FailedJobsBase):
 
     async def retry(self) -> int:
         return await outcome(self._core.retry())
+
+
+def _warn_of(filter_error: str | None) -> bool:
+    if filter_error is not None:
+        warnings.warn(f"jobs on which the filter failed are left out, such as {filter_error}", stacklevel=4)
+    return filter_error is not None
 
 
 def _plain(options: JobFilter) -> dict[str, Any]:
@@ -136,14 +144,16 @@ class Pager:
         if limit is not None and limit < 1:
             raise Invalid(f"limit is {limit}; expected 1 or more", "INVALID", field="limit")
         self._topic, self._remaining, self._filter, self._cursor = topic, limit, _plain(options), cursor
-        self.is_finished = False
+        self.is_finished = self._has_warned = False
 
-    def request(self, core: _core.Client) -> _core.Pending[tuple[list[dict[str, Any]], str | None]]:
+    def request(self, core: _core.Client) -> _core.Pending[tuple[list[dict[str, Any]], str | None, str | None]]:
         count = min(self._remaining or PAGE_COUNT_MAX, PAGE_COUNT_MAX)
         return _core.list_jobs(core, self._topic, self._filter, count, self._cursor)
 
-    def advance(self, response: tuple[list[dict[str, Any]], str | None]) -> JobPage:
-        jobs, self._cursor = response
+    def advance(self, response: tuple[list[dict[str, Any]], str | None, str | None]) -> JobPage:
+        jobs, self._cursor, filter_error = response
+        if not self._has_warned:
+            self._has_warned = _warn_of(filter_error)
         if self._remaining is not None:
             self._remaining -= len(jobs)
         self.is_finished = self._cursor is None or self._remaining == 0

@@ -88,7 +88,7 @@ pub fn list_jobs(
     let client = client.inner()?.clone();
     Ok(Pending::new(async move {
         let page = client.list_jobs(&topic, &filter.checked()?, limit, cursor.as_deref()).await?;
-        Ok((page.jobs.into_iter().map(ListedJob::from).collect::<Vec<_>>(), page.cursor))
+        Ok((page.jobs.into_iter().map(ListedJob::from).collect::<Vec<_>>(), page.cursor, page.filter_error))
     }))
 }
 
@@ -114,6 +114,11 @@ impl FailedJobs {
     #[getter]
     fn count(&self) -> PyResult<u64> {
         Ok(self.0.get()?.count())
+    }
+
+    #[getter]
+    fn filter_error(&self) -> PyResult<Option<String>> {
+        Ok(self.0.get()?.filter_error().map(str::to_owned))
     }
 
     fn retry(&self) -> PyResult<Pending> {

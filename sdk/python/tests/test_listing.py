@@ -61,6 +61,8 @@ def test_a_listing_pages_and_filters(bus: BusClient, jobs: str) -> None:
     assert list(bus.list_jobs(jobs, until=timedelta(hours=1))) == []
     assert [(job.key, job.state) for job in bus.list_jobs(jobs, key="ada")] == [(b"ada", "scheduled")]
     assert [job.offset for job in bus.list_jobs(jobs, filter="data.n == 7")] == [7]
+    with pytest.warns(UserWarning, match="filter failed"):
+        assert list(bus.list_jobs(jobs, filter="data.misspelled == 7")) == []
     first = bus.list_jobs_page(jobs, limit=2, state="waiting")
     second = bus.list_jobs_page(jobs, limit=1, state="waiting", cursor=first.cursor)
     assert [job.offset for job in first.jobs + second.jobs] == [1_199, 1_198, 1_197]

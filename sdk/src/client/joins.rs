@@ -6,6 +6,7 @@ use arqon_proto::{AFTER_TIMEOUT_HEADER, JOB_ID_HEADER, JoinedJobs, limits};
 
 use super::Client;
 use crate::{
+    ConsumerOptions, Start,
     error::Error,
     event::{Event, NewEvent},
     jobs::{format::require_format_10, handle::JobHandle, joined::JoinedOutcomes},
@@ -188,7 +189,7 @@ impl JoinWriter {
     /// Waits until all jobs are acknowledged, and submits the follow-up.
     ///
     /// # Errors
-    /// A job or the follow-up was not stored.
+    /// A job or the follow-up was not stored, or [`Error::Invalid`] if the join's id was used before for other jobs.
     pub async fn finish(mut self) -> Result<Join, Error> {
         self.failed.take().map_or(Ok(()), Err)?;
         while !self.in_flight.is_empty() {
@@ -196,8 +197,29 @@ impl JoinWriter {
         }
         let (producer, mut job) = self.follow_up;
         job.headers.extend(self.joined.to_headers());
-        Ok(Join { jobs: self.jobs, follow_up: producer.submit(job).await? })
+        let receipt = producer.publish(job).await?;
+        let follow_up = self.client.job(&receipt);
+        if receipt.is_duplicate()
+            && let Some(earlier) = stored_jobs(&self.client, &follow_up).await
+            && earlier.jobs.len() != self.jobs.len()
+        {
+            let (id, earlier, count) = (self.id.unwrap_or_default(), earlier.jobs.len(), self.jobs.len());
+            let reason = format!(
+                "{id:?} already names a join of {earlier} jobs, whose follow-up does not wait for these {count}; use another id"
+            );
+            return Err(Error::invalid("join id", reason));
+        }
+        Ok(Join { jobs: self.jobs, follow_up })
     }
+}
+
+/// The jobs that a stored follow-up waits for, if it is still retained and the client may read it.
+async fn stored_jobs(client: &Client, follow_up: &JobHandle) -> Option<JoinedJobs> {
+    let (topic, partition, offset) = follow_up.location();
+    let (from, partitions) = (Start::Offset(offset), Some(vec![partition]));
+    let options = ConsumerOptions { from, partitions, stop_at_end: true, ..Default::default() };
+    let event = client.consumer(topic, options).await.ok()?.next().await.ok()?;
+    event.filter(|event| event.offset == offset)?.joined_jobs().ok()?
 }
 
 fn id_of(job: &NewEvent) -> Option<&str> {

@@ -30,6 +30,7 @@ pub struct FailedJobs {
     failed: BTreeMap<u32, BTreeSet<u64>>,
     /// By partition of the dead-letter topic: the offsets of open dead letters.
     dead_letters: BTreeMap<u32, Vec<u64>>,
+    filter_error: Option<String>,
 }
 
 impl Client {
@@ -53,9 +54,10 @@ impl Client {
         let outcomes = if filter.outcomes.is_empty() { OUTCOMES.to_vec() } else { filter.outcomes.clone() };
         let filter = JobFilter { outcomes, ..filter.clone() };
         let (mut failed, mut dead) = (BTreeMap::<u32, BTreeSet<u64>>::new(), BTreeSet::new());
-        let (mut cursor, mut count) = (None, 0);
+        let (mut cursor, mut count, mut filter_error) = (None, 0, None);
         loop {
             let page = self.list_jobs(topic, &filter, limits::JOB_LIST_COUNT_MAX, cursor.as_deref()).await?;
+            filter_error = filter_error.or(page.filter_error);
             count += page.jobs.len();
             if count > JOB_COUNT_MAX {
                 return Err(Error::invalid("filter", format!("matches more than {JOB_COUNT_MAX} jobs; narrow it")));
@@ -81,7 +83,7 @@ impl Client {
                 }
             }
         }
-        Ok(FailedJobs { client: self.clone(), topic: topic.to_owned(), failed, dead_letters })
+        Ok(FailedJobs { client: self.clone(), topic: topic.to_owned(), failed, dead_letters, filter_error })
     }
 }
 
@@ -91,6 +93,12 @@ impl FailedJobs {
     pub fn count(&self) -> u64 {
         let failed = self.failed.values().map(BTreeSet::len);
         failed.chain(self.dead_letters.values().map(Vec::len)).sum::<usize>() as u64
+    }
+
+    /// See [`crate::JobPage::filter_error`].
+    #[must_use]
+    pub fn filter_error(&self) -> Option<&str> {
+        self.filter_error.as_deref()
     }
 
     /// Submits each job again as a new job with the same payload, key and headers, but without its delay, expiry time

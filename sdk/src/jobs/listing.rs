@@ -52,6 +52,8 @@ pub struct JobPage {
     pub jobs: Vec<JobSummary>,
     /// Continues the listing with the same filter. `None` on the last page.
     pub cursor: Option<String>,
+    /// A job on which [`JobFilter::expression`] failed, and why. Such jobs do not match.
+    pub filter_error: Option<String>,
 }
 
 impl JobFilter {
@@ -105,6 +107,9 @@ impl JobFilter {
             Some("") => Err(Error::invalid(field, "is empty")),
             value => Ok(value.unwrap_or_default().to_owned()),
         };
+        if self.key.as_ref().is_some_and(Bytes::is_empty) {
+            return Err(Error::invalid("key", "is empty"));
+        }
         let millis = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         Ok(wire::ListJobs {
             topic: topic.to_owned(),
@@ -205,6 +210,7 @@ fn merge(pages: Vec<(u32, wire::JobList)>, by_result: bool, limit: usize) -> Job
         Some(result) => (result.time_ms, result.offset + 1),
         None => (job.time_ms, job.current_offset + 1),
     };
+    let filter_error = pages.iter().map(|(_, page)| &page.filter_error).find(|error| !error.is_empty()).cloned();
     let mut pages: Vec<_> =
         pages.into_iter().map(|(partition, page)| (partition, VecDeque::from(page.jobs), page.cursor)).collect();
     let newest = || {
@@ -217,7 +223,7 @@ fn merge(pages: Vec<(u32, wire::JobList)>, by_result: bool, limit: usize) -> Job
         Some(format!("{partition:x}-{cursor:x}"))
     });
     let parts = parts.collect::<Vec<_>>().join(".");
-    JobPage { jobs, cursor: (!parts.is_empty()).then(|| format!("{}{parts}", cursor_prefix(by_result))) }
+    JobPage { jobs, cursor: (!parts.is_empty()).then(|| format!("{}{parts}", cursor_prefix(by_result))), filter_error }
 }
 
 /// Positions are offsets of the results topic in a listing by outcome, and of the jobs topic otherwise.
@@ -245,7 +251,7 @@ mod tests {
     fn pages_merge_by_time_and_each_partition_resumes_at_its_first_job_left() {
         let page = |jobs: &[(u64, u64)], cursor| {
             let job = |&(current_offset, time_ms)| JobSummary { current_offset, time_ms, ..Default::default() };
-            wire::JobList { jobs: jobs.iter().map(job).collect(), cursor }
+            wire::JobList { jobs: jobs.iter().map(job).collect(), cursor, ..Default::default() }
         };
         let pages = vec![
             (0, page(&[(9, 90), (8, 50), (7, 40)], Some(7))),

@@ -36,6 +36,9 @@ pub(super) struct Shared {
     pub(super) request_timeout: Duration,
     /// See [`Sequencing::stops_on_failure`](super::in_flight::Sequencing::stops_on_failure).
     pub(super) stops_on_failure: bool,
+    /// Whether each job without a key goes to the next partition. A queue's limits are divided among its partitions, so
+    /// jobs that share a batch would get only one partition's share.
+    pub(super) spreads_jobs: bool,
     /// Free buffer space in bytes.
     pub(super) buffer_space: Semaphore,
     pub(super) dedup: Arc<DedupCache>,
@@ -56,6 +59,7 @@ impl Shared {
     ) -> Self {
         Self {
             stops_on_failure,
+            spreads_jobs: false,
             topic: topic.into(),
             producer_id: options.producer_id.unwrap_or_else(|| Uuid::new_v4().into_bytes()),
             request_timeout,

@@ -44,6 +44,8 @@ use crate::{
 pub(super) struct Layout {
     pub(super) partition_count: u32,
     pub(super) round_robin: RoundRobin,
+    /// Counts the jobs that are spread one by one, from a random start.
+    spread_count: AtomicU32,
     pub(super) congestion: Congestion,
     /// Batches that are sent and not resolved.
     in_flight: AtomicUsize,
@@ -61,6 +63,7 @@ impl Layout {
         Self {
             partition_count,
             round_robin: RoundRobin::new(partition_count, sticky_time),
+            spread_count: AtomicU32::new(rand::random_range(0..partition_count)),
             congestion: Congestion::default(),
             in_flight: AtomicUsize::new(0),
             sent_count: AtomicU64::new(0),
@@ -71,9 +74,10 @@ impl Layout {
         }
     }
 
-    /// The partition for `key`. With an empty key, any partition may be chosen.
-    pub(super) fn partition(&self, key: &[u8]) -> u32 {
+    /// The partition for `key`. With an empty key, any partition may be chosen; see [`Shared::spreads_jobs`].
+    pub(super) fn partition(&self, key: &[u8], shared: &Shared) -> u32 {
         match key {
+            [] if shared.spreads_jobs => self.spread_count.fetch_add(1, Ordering::Relaxed) % self.partition_count,
             [] => self.round_robin.partition(),
             key => partition_of(key, self.partition_count),
         }
@@ -344,7 +348,7 @@ impl Layouts {
         for UnwrittenBatch { batch, resolver } in batches {
             let mut event_refs = Vec::new();
             let moved = records(&batch, |_, record| {
-                let partition = layout.partition(partition_key(record.key, record.headers()));
+                let partition = layout.partition(partition_key(record.key, record.headers()), &self.shared);
                 let open = by_partition.entry(partition).or_default();
                 let record = record.to_record();
                 let soft_size = self.shared.options.batch_size.min(limits::BATCH_SIZE);

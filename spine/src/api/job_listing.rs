@@ -39,6 +39,7 @@ impl JobListingApi {
             true => self.by_offset(&partition, &query).await?,
             false => self.by_outcome(&partition, &query, &request).await?,
         };
+        page.filter_error = query.into_filter_error();
         for job in page.jobs.iter_mut().filter(|_| !may_read) {
             job.key.clear();
             job.result.iter_mut().for_each(|result| result.error.clear());
@@ -83,7 +84,7 @@ impl JobListingApi {
         request: &wire::ListJobs,
     ) -> Result<wire::JobList, Error> {
         let deadline = Instant::now() + SCAN_TIME_MAX;
-        let mut page = wire::JobList { jobs: Vec::new(), cursor: Some(request.cursor.unwrap_or(u64::MAX)) };
+        let mut page = wire::JobList { cursor: Some(request.cursor.unwrap_or(u64::MAX)), ..Default::default() };
         while let Some(before) = page.cursor
             && let Some(left) = deadline.checked_duration_since(Instant::now())
         {

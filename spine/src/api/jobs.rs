@@ -1,7 +1,7 @@
 //! Operations on single jobs: lease, settle, renew, describe and cancel.
 
 use crate::error::invalid;
-use arqon_proto::{check_label, limits};
+use arqon_proto::{LARGE_PAYLOAD_LABEL, Need, artifacts_topic_of, check_label, limits};
 use std::{
     collections::BTreeMap,
     sync::{
@@ -80,6 +80,11 @@ impl JobApi {
         }
         let checked = request.labels.iter().try_for_each(|label| check_label(label));
         checked.map_err(|problem| invalid("labels", format_args!("labels {problem}")))?;
+        // A worker that may not read the queue's artifacts cannot load large payloads.
+        let artifact_topics = [artifacts_topic_of(&request.topic), format!("{}.artifacts", request.topic)];
+        if !artifact_topics.iter().any(|topic| Need::Read(topic).is_met_by(session)) {
+            request.labels.retain(|label| label != LARGE_PAYLOAD_LABEL);
+        }
         // Look up the partition first: a starting node does not know the operators yet either.
         let expected =
             ExpectedTopic { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };

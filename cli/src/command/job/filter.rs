@@ -47,12 +47,19 @@ impl FilterArgs {
 /// Turns an error about a field of the filter into a usage error about its flag.
 pub(super) fn naming_flag(error: Error) -> Failure {
     match error {
-        Error::Invalid { field, reason } if ["state", "cursor"].contains(&&*field) => {
+        Error::Invalid { field, reason } if ["state", "cursor", "key"].contains(&&*field) => {
             Failure::usage(format!("--{field} {reason}"))
         }
         Error::Server { field, message, .. } if field == "filter" => {
             Failure::usage(message.trim_start_matches("filter: ")).at("--where")
         }
         error => error.into(),
+    }
+}
+
+/// Says that `--where` failed on some jobs, which is usually a misspelled field.
+pub(super) fn warn_of(filter_error: Option<&str>) {
+    if let Some(error) = filter_error {
+        eprintln!("arqon: jobs on which --where failed are left out, such as {}", super::escaped(error));
     }
 }

@@ -4,7 +4,7 @@ use arqon_proto::limits::JOB_LIST_COUNT_MAX;
 use arqon_sdk::{JobPage, wire::JobSummary};
 use serde_json::{Value, json};
 
-use super::filter::{FilterArgs, naming_flag};
+use super::filter::{FilterArgs, naming_flag, warn_of};
 use super::{escaped, progress_document, progress_text};
 use crate::command::consume::printable;
 use crate::connect::Connect;
@@ -42,6 +42,7 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let (topic, filter) = (&args.topic, args.filter.filter()?);
     let client = args.connect.client().await?;
     let page = client.list_jobs(topic, &filter, args.limit, args.cursor.as_deref()).await.map_err(naming_flag)?;
+    warn_of(page.filter_error.as_deref());
     if args.json {
         let jobs: Vec<Value> = page.jobs.iter().map(|job| document(topic, job)).collect();
         return output::json(&json!({ "topic": topic, "jobs": jobs, "cursor": page.cursor }));

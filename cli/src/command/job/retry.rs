@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::filter::{FilterArgs, naming_flag};
+use super::filter::{FilterArgs, naming_flag, warn_of};
 use crate::connect::Connect;
 use crate::{Failure, change, confirm, output};
 
@@ -31,6 +31,7 @@ pub struct RetryArgs {
 pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
     let (topic, filter) = (&args.topic, args.filter.filter()?);
     let failed = args.connect.client().await?.failed_jobs(topic, &filter).await.map_err(naming_flag)?;
+    warn_of(failed.filter_error());
     let (matched, counted) = (failed.count(), output::counted(failed.count(), "failed job"));
     if matched > 0 && !args.yes {
         confirm::confirm(&format!("Retry {counted} of {topic}?")).map_err(|error| error.at(&counted))?;

@@ -1,5 +1,7 @@
 //! `arqon job show`.
 
+use arqon_proto::limits::PAYLOAD_SIZE_MAX;
+
 use arqon_admin::trace::{find_dead_letter, find_retry, is_effect_unknown};
 use arqon_sdk::wire::{JobDescription, JobProgress, JobState, JobWait, WaitReason};
 use arqon_sdk::{Client, Event, JobOutcome, Outcome};
@@ -84,6 +86,9 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
         output::line(format_args!("retried as {retry_job}"))?;
     }
     match result {
+        Some(result) if result.payload.len() > PAYLOAD_SIZE_MAX => {
+            output::line(format_args!("result: {} bytes; --json prints them", result.payload.len()))
+        }
         Some(result) => output::line(format_args!("result: {}", printable(&result.payload).1)),
         None if outcome == Some(JobOutcome::Settled) => output::line("it has no result"),
         None => Ok(()),

@@ -7,9 +7,9 @@
 //!
 //! If the job has just been rewritten at another offset when the entry is applied, the cancellation is retried there.
 //!
-//! A worker that is running the job gets a notice. If later jobs with the same key wait for it, the job is settled only
-//! when that worker releases it or its lease ends (`GroupTimers::holds`). The result and the response do not wait for
-//! that.
+//! A worker that is running the job gets a notice. If later jobs wait for it, because of its key or a concurrency limit,
+//! the job is settled only when that worker releases it or its lease ends (`GroupTimers::holds`). The result and the
+//! response do not wait for that.
 
 use std::collections::BTreeSet;
 
@@ -20,6 +20,7 @@ use super::{
     dead_letter_writer::{EndedJob, Finalized},
     entry::{Entry, Waiter},
     finalizer::Finalizer,
+    limits::Limits,
     notices::{Notice, Recipient},
     requests::Cancel,
     timers::{Timers, millis},
@@ -104,12 +105,15 @@ impl<'a> Cancellations<'a> {
     ) {
         let ranges = ranges_of([(job.offset, job.attempt)]);
         let mut command = wire::QueueEnd { ranges, end: Some(end.clone()), hold_ms: 0 };
+        let limits = Limits::of(self.replica);
+        let is_limited = limits.queue.concurrency.or(limits.key.concurrency).is_some();
         let shared = self.replica.machine.lock();
         let leased = shared.state.queue(group).and_then(|queue| Some((queue, &queue.leases().get(job.offset)?.owner)));
         let Some((queue, owner)) = leased else { return entry.add_internal(group, Command::End(command)) };
         let is_unstarted =
             timers.by_group.get(group).is_some_and(|group_timers| group_timers.started.is_unstarted(job.offset));
-        if shared.state.format() >= FORMAT_OUTCOMES && queue.order().is_ordered(job.offset) && !is_unstarted {
+        let is_awaited = is_limited || queue.order().is_ordered(job.offset);
+        if shared.state.format() >= FORMAT_OUTCOMES && is_awaited && !is_unstarted {
             command.hold_ms = owner.lease_ms;
         }
         let recipient = Recipient { queue_id: queue.id(), group: group.to_owned(), worker: owner.worker.clone() };

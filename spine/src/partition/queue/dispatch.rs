@@ -137,6 +137,8 @@ pub(super) struct RoundInput<'a> {
     pub offsets: std::ops::Range<u64>,
     /// Pending jobs whose retry is due.
     pub ready: &'a BTreeSet<u64>,
+    /// Cancelled jobs that may still be running.
+    pub unreleased_count: usize,
     /// The different label sets of the waiting workers, and how many jobs they want in all.
     pub workers: &'a [Labels],
     pub wanted_count: usize,
@@ -177,7 +179,7 @@ impl<'a> Round<'a> {
         let now = Instant::now();
         let shared = replica.machine.lock();
         let view = View::new(&shared.state, group);
-        let leased_count = view.queue.map_or(0, |queue| queue.leases().len());
+        let leased_count = view.queue.map_or(0, |queue| queue.leases().len()) + input.unreleased_count;
         let mut round = Self {
             replica,
             group,

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use arqon_proto::wire::{JobWait, WaitReason};
+use arqon_proto::{
+    LARGE_PAYLOAD_LABEL, labels_in,
+    wire::{JobWait, WaitReason},
+};
 use tokio::time::Instant;
 
 use super::{
@@ -91,7 +94,8 @@ pub(super) struct GroupFacts<'a> {
 pub(super) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFacts<'_>, job: &WaitingJob) -> JobWait {
     let (now, limits, queue) = (Instant::now(), Limits::of(replica), state.queue(group.name));
     let workers = group.workers.labels(group.name, queue, now);
-    let leased_count = queue.map_or(0, |queue| queue.leases().len());
+    let unreleased_count = group.timers.map_or(0, |timers| timers.unreleased().count());
+    let leased_count = queue.map_or(0, |queue| queue.leases().len()) + unreleased_count;
     let is_key_limited = group.dispatcher.zip(job.key).is_some_and(|(dispatcher, key)| {
         dispatcher.keys.throttled().contains_key(&key) || dispatcher.keys.allowance(&limits.key, key, now) == 0
     });
@@ -107,7 +111,9 @@ pub(super) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFa
         let needs = if job.needs.is_empty() { String::new() } else { format!("; it needs {}", job.needs) };
         (WaitReason::NoWorkers, format!("no worker is taking jobs from this queue{needs}"))
     } else if !workers.iter().any(|labels| labels.is_none_or(|labels| labels.meet(&job.needs))) {
-        (WaitReason::NoMatchingWorker, format!("no worker has the labels that it needs: {}", job.needs))
+        let is_large = labels_in(&job.needs).any(|label| label == LARGE_PAYLOAD_LABEL);
+        let hint = if is_large { "; a large payload needs a current SDK and permission to read artifacts" } else { "" };
+        (WaitReason::NoMatchingWorker, format!("no worker has the labels that it needs: {}{hint}", job.needs))
     } else if is_key_limited {
         (WaitReason::KeyLimit, "its key is at the queue's concurrency or rate limit per key".to_owned())
     } else if limits.queue.concurrency.is_some_and(|max| leased_count >= max) {

@@ -1,7 +1,7 @@
 //! Lists the jobs of a partition, newest first. There is no index: open jobs are found in the queue state, and the
 //! others by reading the log backwards for a limited time.
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{collections::BTreeMap, ops::Range, sync::OnceLock, time::Duration};
 
 use arqon_expressions::{Expression, ResultType};
 use arqon_proto::{
@@ -30,6 +30,7 @@ pub(crate) struct JobQuery<'a> {
     replica: &'a Replica,
     request: &'a wire::ListJobs,
     filter: Option<Expression>,
+    filter_error: OnceLock<String>,
     source: Source,
 }
 
@@ -47,12 +48,17 @@ impl<'a> JobQuery<'a> {
         }
         let filter = (!request.filter.is_empty()).then(|| Expression::compile(&request.filter, ResultType::Bool));
         let filter = filter.transpose().map_err(|cause| invalid("filter", format_args!("filter: {cause}")))?;
-        Ok(Self { replica, request, filter, source: Source::new(replica) })
+        Ok(Self { replica, request, filter, filter_error: OnceLock::new(), source: Source::new(replica) })
     }
 
     /// The most jobs that the page may have.
     pub(crate) fn limit(&self) -> usize {
         (if self.request.limit == 0 { LIMIT_DEFAULT } else { self.request.limit }) as usize
+    }
+
+    /// The first job on which the filter failed, and why. Empty if there was none.
+    pub(crate) fn into_filter_error(self) -> String {
+        self.filter_error.into_inner().unwrap_or_default()
     }
 
     /// The page by offset, without results.
@@ -68,7 +74,7 @@ impl<'a> JobQuery<'a> {
                 end = last.map_or(start, |last| last + 1);
             }
             if end <= start || Instant::now() >= deadline {
-                return Ok(wire::JobList { jobs, cursor: (end > start).then_some(end) });
+                return Ok(wire::JobList { jobs, cursor: (end > start).then_some(end), ..Default::default() });
             }
             let (from, batches) = scanner.read_before(start, end).await?;
             let is_wanted =
@@ -80,7 +86,7 @@ impl<'a> JobQuery<'a> {
                         continue;
                     }
                     if jobs.len() == self.limit() {
-                        return Ok(wire::JobList { jobs, cursor: Some(job.current_offset + 1) });
+                        return Ok(wire::JobList { jobs, cursor: Some(job.current_offset + 1), ..Default::default() });
                     }
                     jobs.push(job);
                 }
@@ -186,7 +192,11 @@ impl<'a> JobQuery<'a> {
             let passes = |filter: &Expression| {
                 let event = self.source.event(offset, header.time_ms, 0, record.clone(), section);
                 // A job on which the filter fails does not match, as in a replay.
-                filter.run(&event.input).and_then(|value| value.to_bool()).unwrap_or(false)
+                filter.run(&event.input).and_then(|value| value.to_bool()).unwrap_or_else(|cause| {
+                    self.filter_error
+                        .get_or_init(|| format!("{}/{}/{offset}: {cause}", request.topic, request.partition));
+                    false
+                })
             };
             if !self.filter.as_ref().is_none_or(passes) {
                 continue;

@@ -250,6 +250,11 @@ impl GroupTimers {
         }
     }
 
+    /// Cancelled jobs that a worker may still be running. They count towards concurrency limits.
+    pub(super) fn unreleased(&self) -> impl Iterator<Item = u64> {
+        self.dead.keys().copied().filter(|offset| self.holds.contains(*offset))
+    }
+
     /// The leases of `first..end` are over.
     pub(super) fn end_leases(&mut self, first: u64, end: u64) {
         self.leases.remove(first, end);

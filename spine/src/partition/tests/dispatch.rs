@@ -114,6 +114,23 @@ async fn limits_apply_to_queued_jobs_and_to_leases_from_before_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancelled_job_counts_towards_a_limit_until_its_worker_releases_it() {
+    let one = |concurrency, key_concurrency| wire::QueueSettings { concurrency, key_concurrency, ..Default::default() };
+    for settings in [one(1, 0), one(0, 1)] {
+        let cluster = Cluster::start(1).await;
+        let jobs = cluster.leader(JOBS).await;
+        put(&jobs, [job("", "a", &[(PRIORITY_HEADER, "1")]), job("", "a", &[])]).await;
+        limit(&jobs, settings);
+        let running = take(&jobs, 1).await;
+        jobs.cancel_job(&wire::CancelJob::default()).await.unwrap();
+        assert!(poll(&jobs, 1, &[]).await.is_empty());
+        // The lease is lost, but any attempt to settle it releases the job.
+        drop(jobs.ack(ack(&running)).await);
+        assert_eq!(offsets(&take(&jobs, 1).await), [1]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_join_runs_once_when_its_jobs_have_ended_in_any_way() {
     let mut cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;

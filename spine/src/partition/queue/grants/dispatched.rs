@@ -24,7 +24,7 @@ impl Grants<'_> {
         if limits.key.is_set() {
             let shared = self.replica.machine.lock();
             let leases = shared.state.queue(group).into_iter().flat_map(|queue| queue.leases().each());
-            let leased: Vec<u64> = leases.map(|(offset, _)| offset).collect();
+            let leased: Vec<u64> = leases.map(|(offset, _)| offset).chain(group_timers.unreleased()).collect();
             drop(shared);
             dispatcher.keys.set_leases(&leased, |offset| self.read(offset).ok()?.key_hash(offset));
         }
@@ -37,6 +37,7 @@ impl Grants<'_> {
             limits,
             offsets: target.floor.max(replica.group.log().log_start().0)..end,
             ready: &group_timers.ready,
+            unreleased_count: group_timers.unreleased().count(),
             workers: &workers,
             wanted_count: waiting().map(|waiting| waiting.job_count_max).sum(),
         };
