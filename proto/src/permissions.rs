@@ -321,7 +321,7 @@ mod tests {
     const CONTROL: &str = include_str!("../proto/arqonbus/v1/control.proto");
 
     /// Connection-level frames, which need no permission, and responses.
-    const OTHERS: [&str; 24] = [
+    const OTHERS: [&str; 28] = [
         "Detach",
         "Hello",
         "Credit",
@@ -346,6 +346,10 @@ mod tests {
         "Identity",
         "RigState",
         "StopStatus",
+        "JobList",
+        "JobLog",
+        "JobReported",
+        "ScheduleList",
     ];
 
     /// The message type and field number of each variant of a frame's body.
@@ -362,7 +366,7 @@ mod tests {
     #[test]
     fn every_request_of_a_frame_is_in_the_table() {
         let bodies = bodies();
-        assert_eq!(bodies.len(), 50);
+        assert_eq!(bodies.len(), 60);
         for (message, number) in bodies {
             // An empty message in the field of that number.
             let tag = (u32::from(number) << 3) | 2;

@@ -6,7 +6,7 @@ use arqon_proto::{AFTER_TIMEOUT_HEADER, JOB_ID_HEADER, JoinedJobs, limits};
 
 use super::Client;
 use crate::{
-    ConsumerOptions, Start,
+    consumer::{ConsumerOptions, offsets::From as Start},
     error::Error,
     event::{Event, NewEvent},
     jobs::{format::require_format_10, handle::JobHandle, joined::JoinedOutcomes},
