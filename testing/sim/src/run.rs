@@ -473,7 +473,7 @@ impl Run {
         }
     }
 
-    /// Waits until every acknowledged job has a result, and the circuit and consumer group have caught up.
+    /// Waits until every acknowledged or leased job has a result, and the circuit and consumer group have caught up.
     fn drain(&mut self) {
         let until_ns = now_ns() + CONVERGE_TIMEOUT.as_nanos() as u64;
         let (access, history) = (self.cluster.access.clone(), self.history.clone());
@@ -486,7 +486,9 @@ impl Run {
             loop {
                 let results: BTreeSet<u64> = values(&access, &topic_partitions, RESULTS).await.into_iter().collect();
                 let is_over = history.lock().iter().all(|event| {
-                    let is_job = event.topic_partition.topic == JOBS && matches!(event.fact, Fact::Acked(_));
+                    // A job whose submission had an unknown outcome must not be completed after the final read.
+                    let is_stored = matches!(event.fact, Fact::Acked(_) | Fact::Leased(..));
+                    let is_job = event.topic_partition.topic == JOBS && is_stored;
                     !is_job || results.contains(&event.value)
                 });
                 if is_over {
