@@ -238,6 +238,12 @@ pub(super) fn printable(payload: &[u8]) -> (&'static str, String) {
     }
 }
 
+/// Prints a job's result, or an empty line if it has none, so that the output lines up with the jobs.
+pub(super) fn print_result(result: Option<&Event>) -> Result<(), Failure> {
+    let text = result.map_or_else(String::new, |result| printable(&result.payload).1);
+    output::line(text.strip_suffix('\n').unwrap_or(&text))
+}
+
 /// An event as `--json` shows it. Fields that are empty are left out.
 pub(super) fn event_document(event: &Event) -> Value {
     let mut document = Map::new();

@@ -92,7 +92,7 @@ pub enum Fact {
     Limits { concurrency: u32, key_concurrency: u32 },
     /// The whole log of an attempt was acknowledged.
     Logged { offset: u64, attempt: u32, text: String },
-    /// More of it was acknowledged after the worker had given up the lease.
+    /// More log output was acknowledged after the worker had released the lease.
     LoggedLate { offset: u64, attempt: u32 },
     /// The final read found a part of an attempt's log.
     LogFound { offset: u64, attempt: u32, text: String },

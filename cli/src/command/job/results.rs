@@ -4,7 +4,7 @@ use arqon_sdk::{ConsumerOptions, JobOutcome, Start};
 use serde_json::json;
 
 use super::{JobArgs, position};
-use crate::command::consume::{event_document, printable};
+use crate::command::consume::{event_document, print_result};
 use crate::connect::Connect;
 use crate::{Failure, output};
 
@@ -35,8 +35,7 @@ pub async fn results(args: ResultsArgs) -> Result<(), Failure> {
     while let Some(joined) = outcomes.next().await? {
         let result = joined.outcome.as_ref().and_then(JobOutcome::result);
         if !args.json {
-            let text = result.map_or_else(String::new, |result| printable(&result.payload).1);
-            output::line(text.strip_suffix('\n').unwrap_or(&text))?;
+            print_result(result)?;
             continue;
         }
         let state = match joined.outcome {

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::PublishArgs;
 use super::input::Input;
 use super::job_options::{parse_delay, parse_id, parse_label};
-use crate::command::consume::{event_document, printable};
+use crate::command::consume::{event_document, print_result};
 use crate::{Failure, output};
 
 /// Arguments for the follow-up job.
@@ -90,8 +90,7 @@ pub(super) async fn report(args: &PublishArgs, follow_up: &JobHandle, count: usi
         document["result"] = result.map_or(Value::Null, event_document);
         output::json(&document)?;
     } else {
-        let text = result.map_or_else(String::new, |result| printable(&result.payload).1);
-        output::line(text.strip_suffix('\n').unwrap_or(&text))?;
+        print_result(result)?;
     }
     problem.map_or(Ok(()), |problem| Err(Failure::failed(problem).at(reference)))
 }

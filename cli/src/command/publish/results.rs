@@ -9,7 +9,7 @@ use tokio::task::{JoinError, JoinHandle};
 use tokio::time::timeout;
 
 use super::receipt_document;
-use crate::command::consume::{event_document, printable};
+use crate::command::consume::{event_document, print_result};
 use crate::{Failure, output};
 
 /// The outcome of waiting for one job. `None` means that the wait timed out.
@@ -82,9 +82,7 @@ impl PendingResults {
             document["result"] = result.map_or(Value::Null, event_document);
             output::json(&document)?;
         } else {
-            // One line per job, so that the output lines up with the input.
-            let text = result.map_or_else(String::new, |result| printable(&result.payload).1);
-            output::line(text.strip_suffix('\n').unwrap_or(&text))?;
+            print_result(result)?;
         }
         let location = || format!("line {number}, {}/{}/{}", receipt.topic, receipt.partition, receipt.offset);
         self.problem = self.problem.take().or_else(|| problem.map(|problem| format!("{}: {problem}", location())));
