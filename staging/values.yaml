@@ -1,5 +1,5 @@
-# Helm values of staging: production with fewer and smaller nodes, and without approvals. Each file in operators/ adds
-# an operator. See docs/operating/environments.md.
+# Helm values of staging: production with fewer and smaller nodes, with the console, and without approvals. Each file in
+# operators/ adds an operator. See docs/operating/environments.md.
 stage: staging
 
 image:
@@ -17,6 +17,9 @@ nodes:
 shields:
   replicas: 1
   service: {type: LoadBalancer, port: 443}
+
+console:
+  enabled: true
 
 serviceMonitor:
   enabled: true

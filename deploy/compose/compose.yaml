@@ -1,4 +1,5 @@
-# Three nodes and a Shield (WebSocket gateway) with TLS, on one machine. See docs/operating/packages.md.
+# Three nodes and a Shield (WebSocket gateway) with TLS, and the web console, on one machine.
+# See docs/operating/packages.md.
 #
 #   docker compose run --rm init
 #   docker compose up --wait
@@ -65,14 +66,28 @@ services:
       interval: 5s
       start_period: 60s
 
+  # It acts with each viewer's token, so it gets only the CA certificate.
+  console:
+    <<: *server
+    command: [console, --listen, "0.0.0.0:7715", --url, "http://localhost:7715"]
+    environment: &cluster
+      ARQON_SERVER: node-1:7700,node-2:7700,node-3:7700
+      ARQON_CA: /etc/arqonbus/ca.pem
+    volumes: [{ <<: *config, target: /etc/arqonbus/ca.pem, volume: { subpath: ca.pem } }]
+    tmpfs: ["/tmp:size=1g,mode=1777"] # for replay comparisons
+    ports: ["127.0.0.1:7715:7715"]
+    healthcheck:
+      test: [CMD, arqon, health, --admin, "127.0.0.1:7715"]
+      interval: 5s
+      start_period: 60s
+
   # The command-line client, as the cluster's administrator.
   arqon:
     <<: *container
     profiles: [tools]
     volumes: [*config]
     environment:
-      ARQON_SERVER: node-1:7700,node-2:7700,node-3:7700
-      ARQON_CA: /etc/arqonbus/ca.pem
+      <<: *cluster
       ARQON_TOKEN_FILE: /etc/arqonbus/admin.token
 
 volumes:

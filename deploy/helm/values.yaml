@@ -36,7 +36,7 @@ nodes:
   resources:
     requests: {cpu: 500m, memory: 1Gi}
   egress: []                      # NetworkPolicy rules, such as for an identity provider or a trace collector
-  # Shields and operators also take these four.
+  # Shields, the console and operators also take these four.
   podAnnotations: {}
   nodeSelector: {}
   tolerations: []
@@ -54,6 +54,20 @@ shields:
   config: {}
   resources:
     requests: {cpu: 250m, memory: 512Mi}
+
+# The web console and JSON API. It has no token of its own, and acts with each viewer's.
+console:
+  enabled: false                  # the image must have the command `arqon console`
+  replicas: 1
+  # This URL is for `kubectl port-forward`. With the https:// URL of an ingress, the console serves only TLS, and
+  # networkPolicy.console must admit the ingress controller.
+  url: http://localhost:7715
+  tlsSecret: ""                   # for an https:// URL, with tls.crt and tls.key; default: RELEASE-console-tls
+  hosts: []                       # public names for the certificate from cert-manager
+  service:
+    annotations: {}
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
 
 # Worker services, by name.
 operators: {}
@@ -87,6 +101,7 @@ networkPolicy:
   administration:                 # reach the nodes' client and control ports
     - namespaceSelector:
         matchLabels: {arqonbus/access: administration}
+  console: []                     # reach the console; `kubectl port-forward` needs no entry
   monitoring:                     # reach the admin ports: Prometheus and KEDA
     - namespaceSelector:
         matchLabels: {arqonbus/access: monitoring}

@@ -55,7 +55,7 @@ def test_production_needs_digests_and_approvals(tmp_path):
 
 def test_staging_mirrors_production(rendered):
     staging, production = (rendered[stage] for stage in STAGES)
-    assert {key for key in staging if "genesis" not in key[1]} == production.keys() < staging.keys()
+    assert {key for key in staging if not re.search("genesis|console", key[1])} == production.keys() < staging.keys()
     assert [rendered[stage]["StatefulSet", "arqonbus-node"]["spec"]["replicas"] for stage in STAGES] == [3, 5]
     for name in "helios-limits.rego", "helios-limits.tar.gz", "helios-limits.yaml":
         assert len({(REPOSITORY / stage / "bus/policies" / name).read_bytes() for stage in STAGES}) == 1
@@ -110,9 +110,11 @@ def allows(policies, direction, own, other, port):
 def test_network_policies_allow_only_these_connections(rendered, stage):
     manifests = rendered[stage]
     policies = [manifest["spec"] for (kind, _), manifest in manifests.items() if kind == "NetworkPolicy"]
+    consoles = ["console"] if stage == "staging" else []
+    kinds = {"node": "StatefulSet"} | dict.fromkeys(["shield", "operator-helios", *consoles], "Deployment")
     own = {
         name: {"labels": manifests[kind, f"arqonbus-{name}"]["spec"]["template"]["metadata"]["labels"]}
-        for kind, name in [("StatefulSet", "node"), ("Deployment", "shield"), ("Deployment", "operator-helios")]
+        for name, kind in kinds.items()
     }
     parties = own | {
         "outside": {"address": ipaddress.ip_address("192.0.2.1")},
@@ -126,17 +128,17 @@ def test_network_policies_allow_only_these_connections(rendered, stage):
         (source, target, port)
         for source in parties
         for target in parties
-        for port in (443, 3000, 7700, 7701, 7705, 7710, 7720)
+        for port in (443, 3000, 7700, 7701, 7705, 7710, 7715, 7720)
         if (source in own or target in own)
         and allows(policies, "Egress", parties[source], parties[target], port)
         and allows(policies, "Ingress", parties[target], parties[source], port)
     }
     assert allowed == {
         *((client, "shield", 7710) for client in parties.keys() - own.keys()),
-        *((client, "node", 7700) for client in ("shield", "operator-helios", "administration")),
-        ("administration", "node", 7705),
+        *((client, "node", 7700) for client in ("shield", "operator-helios", "administration", *consoles)),
+        *((client, "node", 7705) for client in ("administration", *consoles)),
         ("node", "node", 7701),
-        *(("monitoring", target, 7720) for target in own),
+        *(("monitoring", target, 7720) for target in own.keys() - consoles),
     }
     assert all(allows(policies, "Egress", pod, parties["other-namespace"], 53) for pod in own.values())
 

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import shutil
 import subprocess
 import threading
 import tomllib
@@ -14,18 +15,21 @@ from kube.sandbox import CHART, DIGEST, REPOSITORY, SCRIPTS, Sandbox, documents,
 
 SHIM = {"kind": "http", "version": "1", "config": {"url": "http://127.0.0.1:3000"}}
 PRODUCTION = {"stage": "production", "image": {"digest": DIGEST}}
+CONSOLE_URL = "https://ops.example.com/arqon"
 
 
-def template(values, **options):
-    return run("helm", "template", "arqonbus", CHART, "--values=-", input=json.dumps(values), **options)
+def template(values, chart=CHART, namespace="default", **options):
+    command = ["helm", "template", "arqonbus", chart, f"--namespace={namespace}", "--values=-"]
+    return run(*command, input=json.dumps(values), **options)
 
 
-def render(values):
-    return {(found["kind"], found["metadata"]["name"]): found for found in documents(template(values))}
+def render(values, chart=CHART):
+    return {(found["kind"], found["metadata"]["name"]): found for found in documents(template(values, chart))}
 
 
 def test_chart_passes_lint():
     values = {"global": {"team": "a"}, "operators": {"shim": SHIM}, "serviceMonitor": {"enabled": True}}
+    values["console"] = {"enabled": True}
     run("helm", "lint", "--strict", CHART)
     run("helm", "lint", "--strict", CHART, "--values=-", input=json.dumps(values))
 
@@ -41,6 +45,8 @@ def test_chart_passes_lint():
         ({"operators": {"shim": {**SHIM, "version": 1.10}}}, "/operators/shim/version"),
         ({"operators": {"own": {"kind": "custom", "version": "1"}}}, "'image'"),
         ({"networkPolicy": {"administration": [{}]}}, "/networkPolicy/administration/0"),
+        ({"console": {"url": "http://ops.example.com"}}, "/console/url"),
+        ({"console": {"enabled": True}, "networkPolicy": {"console": [{"podSelector": {}}]}}, "set an https:// URL"),
         ({"stage": "production"}, "image.digest is empty"),
         (
             PRODUCTION | {"operators": {"shim": {**SHIM, "worker": {"image": {"repository": "a", "tag": "1"}}}}},
@@ -70,16 +76,19 @@ def test_config_keeps_its_types_and_text():
 
 def test_named_tls_secrets_need_no_cert_manager():
     values = {"nodes": {"tlsSecret": "own"}, "shields": {"tlsSecret": "public"}, "operators": {"shim": SHIM}}
+    values["console"] = {"enabled": True, "url": CONSOLE_URL, "tlsSecret": "ops"}
     for rendered in render(values), render(values | {"certManager": {"issuerRef": {"name": "ca"}}}):
         assert not [kind for kind, _ in rendered if kind == "Certificate"]
 
     def keys(name):
         sources = rendered["Deployment", name]["spec"]["template"]["spec"]["volumes"][0]["projected"]["sources"]
-        return {s["secret"]["name"]: [item["key"] for item in s["secret"].get("items", [])] for s in sources[1:]}
+        secrets = [source["secret"] for source in sources if "secret" in source]
+        return {secret["name"]: [item["key"] for item in secret.get("items", [])] for secret in secrets}
 
-    # Neither gets the nodes' private key or the cluster secret.
+    # None gets the nodes' private key or the cluster secret.
     assert keys("arqonbus-shield") == {"arqonbus-shield": [], "own": ["ca.crt"], "public": ["tls.crt", "tls.key"]}
     assert keys("arqonbus-operator-shim") == {"arqonbus-operator-shim-1": [], "own": ["ca.crt"]}
+    assert keys("arqonbus-console") == {"own": ["ca.crt"], "ops": ["tls.crt", "tls.key"]}
 
 
 def test_an_empty_peer_list_admits_nothing():
@@ -87,6 +96,25 @@ def test_an_empty_peer_list_admits_nothing():
     assert not rendered["NetworkPolicy", "arqonbus-shield"]["spec"]["ingress"]
     rules = rendered["NetworkPolicy", "arqonbus-node"]["spec"]["ingress"]
     assert [[list(peer) for peer in rule["from"]] for rule in rules] == [[["podSelector"]], [["podSelector"]] * 2]
+
+
+def test_the_console_admits_only_its_own_peers():
+    peers = [{"podSelector": {"matchLabels": {"app": "ingress"}}}]
+    rendered = render({"console": {"enabled": True, "url": CONSOLE_URL}, "networkPolicy": {"console": peers}})
+    assert rendered["NetworkPolicy", "arqonbus-console"]["spec"]["ingress"] == [
+        {"from": peers, "ports": [{"port": 7715}]}
+    ]
+
+
+def test_values_from_before_the_console_can_be_reused(tmp_path):
+    """`helm upgrade --reuse-values` replaces values.yaml with the values of the installed release."""
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    values = yaml.safe_load((chart / "values.yaml").read_text())
+    del values["console"], values["networkPolicy"]["console"]
+    (chart / "values.yaml").write_text(yaml.safe_dump(values))
+    assert render({}, chart) == render({})
+    enabled = {"console": {"enabled": True, "resources": {"requests": {"cpu": 1, "memory": "1Gi"}}}}
+    assert render(enabled, chart) == render(enabled)
 
 
 class Installed(Release):
@@ -200,6 +228,34 @@ def test_secrets_are_never_replaced(release):
     release.sandbox.run(SCRIPTS / "create-secrets", release.namespace, "arqonbus", release.key)
     assert release.get("secret", "arqonbus-node")["data"] == before
     assert len(base64.b64decode(before["cluster.secret"])) >= 32
+
+
+def test_the_console_serves_http_or_tls_and_restarts_no_other_pod(release):
+    before = release.uids(), release.uids("shield")
+    host = f"arqonbus-console.{release.domain}"
+    curl = ["curl", "--silent", "--fail", "--cacert", release.ca, "--connect-to", f"::{host}:7715"]
+    release.arqon("topic", "create", "viewed.events", "--partitions=1")
+    release.arqon("publish", "viewed.events", input="hello\n")
+
+    def read_events(url, *options):
+        viewer = [*curl, *options, "--oauth2-bearer", release.admin_token]
+        eventually(lambda: release.sandbox.succeeds(*viewer, f"{url}/readyz"))
+        return release.sandbox.run(*viewer, f"{url}/api/v1/topics/viewed.events/events")
+
+    assert "port-forward service/arqonbus-console 7715" in release.upgrade("console.enabled=true")
+    assert "hello" in read_events("http://localhost:7715")
+
+    values = {"certManager": {"issuerRef": {"name": "ca"}}, "console": {"enabled": True, "url": CONSOLE_URL}}
+    manifests = documents(template(values, namespace=release.namespace))
+    release.issue_certificates(found for found in manifests if found["metadata"]["name"] == "arqonbus-console")
+    assert CONSOLE_URL in release.upgrade(f"console.url={CONSOLE_URL}")
+    release.kubectl("rollout", "status", "deployment/arqonbus-console")
+    # Like an ingress, this verifies the Service's name and passes on the public one.
+    assert "hello" in read_events(f"https://{host}/arqon", "--header", "Host: ops.example.com")
+
+    assert release.script("roll-nodes") == "all nodes are current and ready\n"
+    assert (release.uids(), release.uids("shield")) == before
+    release.upgrade("console.enabled=false")
 
 
 def test_nodes_are_rolled_under_load(release):

@@ -186,8 +186,11 @@ def test_the_compose_services_give_a_result(image, tmp_path):
             if not volume.exists():
                 run("cp", "-a", root / target, volume)
             source = volume / mount.get("volume", {}).get("subpath", "")
+            if source.is_file():
+                (root / target).touch()
             mounts.append(f"mount --bind -o {'ro' if mount.get('read_only') else 'rw'} {source} {target}")
-        mounts += [f"mount -t tmpfs tmpfs .{target}" for target in services[name].get("tmpfs", [])]
+        for target, _, options in (tmpfs.partition(":") for tmpfs in services[name].get("tmpfs", [])):
+            mounts.append(f"mount -t tmpfs -o {options or 'rw'} tmpfs .{target}")
         command = command or config["Entrypoint"] + services[name]["command"]
         return container(image, command, "\n".join(mounts), services[name].get("environment"))
 
@@ -202,3 +205,11 @@ def test_the_compose_services_give_a_result(image, tmp_path):
         page = commands("packages.md", "Compose").splitlines()
         script = [re.sub("docker compose run --rm (-T )?arqon", "client", line) for line in page if " arqon " in line]
         assert machines.run("tools", "\n".join([f'client() {{ {client} "$@"; }}', *script])).endswith("\nhello\n")
+
+        assert [mount["volume"]["subpath"] for mount in services["console"]["volumes"]] == ["ca.pem"]
+        [port] = services["console"]["ports"]
+        assert port["host_ip"] == "127.0.0.1"
+        token = (tmp_path / "volume-config/admin.token").read_text().strip()
+        curl = f"curl -fsS --oauth2-bearer {token} --connect-to ::console:{port['target']}"
+        url = f"http://localhost:{port['published']}/api/v1/topics/demo.events/events"
+        assert "hello" in machines.run("tools", f"{curl} {url}")

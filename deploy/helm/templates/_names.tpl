@@ -1,17 +1,25 @@
 {{/*
-A component is the nodes, the Shields or one operator. Most templates take it as a dict:
+A component is the nodes, the Shields, the console or one operator. Most templates take it as a dict:
   root    the chart's context
-  role    node, shield or operator
+  role    node, shield, console or operator
   name    of its objects
   values  its part of the values
   secret, tlsSecret
   hasAdmin, hasAdminTls    whether it has an admin port, and whether that serves metrics over TLS
+  hasTls  whether it has a certificate
 */}}
 {{- define "arqonbus.components" -}}
 {{- $release := .Release.Name }}
 {{- $all := list
   (dict "role" "node" "name" (print $release "-node") "values" .Values.nodes "hasAdmin" true "hasAdminTls" true)
   (dict "role" "shield" "name" (print $release "-shield") "values" .Values.shields "hasAdmin" true "hasAdminTls" true) }}
+{{- /* After `helm upgrade --reuse-values` from a chart without the console, its defaults in values.yaml are missing. */}}
+{{- if (.Values.console).enabled }}
+  {{- $values := merge (deepCopy .Values.console) (dict "url" "http://localhost:7715") }}
+  {{- $all = append $all (dict
+    "role" "console" "name" (print $release "-console") "values" $values
+    "hasAdmin" false "hasAdminTls" false "hasTls" (hasPrefix "https://" $values.url)) }}
+{{- end }}
 {{- range $name, $operator := .Values.operators }}
   {{- $hasAdmin := ne $operator.kind "custom" }}
   {{- /* A token names one version, and the old and the new pods run side by side during a rollout. */}}
@@ -24,6 +32,7 @@ A component is the nodes, the Shields or one operator. Most templates take it as
 {{- range $all }}
   {{- $_ := set . "secret" (.values.secret | default .secret | default .name) }}
   {{- $_ := set . "tlsSecret" (.values.tlsSecret | default (print .name "-tls")) }}
+  {{- $_ := set . "hasTls" (or .hasTls .hasAdminTls) }}
 {{- end }}
 {{- toJson $all }}
 {{- end }}

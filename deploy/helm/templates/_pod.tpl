@@ -3,7 +3,9 @@
 metadata:
   labels: {{- include "arqonbus.selector" . | nindent 4 }}
   annotations:
+    {{- if ne .role "console" }}
     checksum/config: {{ include (print "arqonbus.config." .role) . | sha256sum | quote }}
+    {{- end }}
     {{- with .values.podAnnotations }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
   automountServiceAccountToken: false
@@ -33,17 +35,19 @@ spec:
       projected:
         defaultMode: 0440
         sources:
+          {{- if ne .role "console" }}
           - configMap: {name: {{ .name }}}
           - secret: {name: {{ quote .secret }}}
+          {{- end }}
           - secret:
               name: {{ .root.Values.nodes.tlsSecret | default (print .root.Release.Name "-node-tls") | quote }}
               items: [{key: ca.crt, path: ca.crt}]
-          {{- if .hasAdminTls }}
+          {{- if .hasTls }}
           - secret:
               name: {{ quote .tlsSecret }}
               items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
           {{- end }}
-    {{- if eq .role "operator" }}
+    {{- if has .role (list "operator" "console") }}
     - name: tmp
       emptyDir: {sizeLimit: 1Gi}
     {{- end }}
@@ -61,20 +65,21 @@ resources: {{- toYaml . | nindent 2 }}
 {{- end }}
 
 {{- define "arqonbus.probes" -}}
-{{- $scheme := ternary "HTTPS" "HTTP" .hasAdminTls -}}
+{{- $scheme := ternary "HTTPS" "HTTP" .hasTls -}}
+{{- $port := ternary "admin" "console" .hasAdmin -}}
 {{- /* A node checks its logs before it opens the port, which can take minutes after a crash. */ -}}
 startupProbe:
-  httpGet: {path: /healthz, port: admin, scheme: {{ $scheme }}}
+  httpGet: {path: /healthz, port: {{ $port }}, scheme: {{ $scheme }}}
   periodSeconds: 2
   timeoutSeconds: 2
   failureThreshold: 900
 livenessProbe:
-  httpGet: {path: /healthz, port: admin, scheme: {{ $scheme }}}
+  httpGet: {path: /healthz, port: {{ $port }}, scheme: {{ $scheme }}}
   periodSeconds: 10
   timeoutSeconds: 5
   failureThreshold: 6
 readinessProbe:
-  httpGet: {path: /readyz, port: admin, scheme: {{ $scheme }}}
+  httpGet: {path: /readyz, port: {{ $port }}, scheme: {{ $scheme }}}
   periodSeconds: 2
   timeoutSeconds: 2
 {{- end }}

@@ -1,5 +1,5 @@
 {{- define "arqonbus.certificate" -}}
-{{- if and .hasAdminTls (not .values.tlsSecret) -}}
+{{- if and .hasTls (not .values.tlsSecret) -}}
 {{- $domain := include "arqonbus.domain" .root -}}
 ---
 apiVersion: cert-manager.io/v1

@@ -14,7 +14,7 @@ podSelector:
 {{- define "arqonbus.networkPolicy" -}}
 {{- $policy := .root.Values.networkPolicy }}
 {{- $peers := dict }}
-{{- range list "node" "shield" "operator" }}
+{{- range list "node" "shield" "console" "operator" }}
   {{- $_ := set $peers . (include "arqonbus.peerWithRole" (dict "root" $.root "role" .) | fromYaml) }}
 {{- end -}}
 ---
@@ -30,13 +30,20 @@ spec:
     {{- include "arqonbus.ingress" (dict "from" (list $peers.node) "ports" (list 7701)) | nindent 4 }}
     {{- include "arqonbus.ingress" (dict "from" (list $peers.shield $peers.operator) "ports" (list 7700)) | nindent 4 }}
     {{- include "arqonbus.ingress" (dict "from" $policy.administration "ports" (list 7700 7705)) | nindent 4 }}
+    {{- if (.root.Values.console).enabled }}
+    {{- include "arqonbus.ingress" (dict "from" (list $peers.console) "ports" (list 7700 7705)) | nindent 4 }}
+    {{- end }}
     {{- else if eq .role "shield" }}
     {{- include "arqonbus.ingress" (dict "from" $policy.clients "ports" (list 7710)) | nindent 4 }}
     {{- end }}
+    {{- if eq .role "console" }}
+    {{- include "arqonbus.ingress" (dict "from" $policy.console "ports" (list 7715)) | nindent 4 }}
+    {{- else }}
     {{- include "arqonbus.ingress" (dict "from" $policy.monitoring "ports" (list 7720)) | nindent 4 }}
+    {{- end }}
   egress:
     - to: {{- list $peers.node | toYaml | nindent 8 }}
-      ports: [{port: {{ eq .role "node" | ternary 7701 7700 }}}]
+      ports: [{port: {{ eq .role "node" | ternary 7701 7700 }}}{{ if eq .role "console" }}, {port: 7705}{{ end }}]
     # Any address, because the resolver may be a cache on the host, which no selector matches.
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
     {{- with .values.egress }}{{ toYaml . | nindent 4 }}{{ end }}
