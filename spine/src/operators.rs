@@ -33,6 +33,11 @@ const REGISTRATION_SIZE_MAX: usize = 16 << 10;
 /// Topics remembered for each process that takes replays.
 const REPLAY_TOPIC_COUNT_MAX: usize = 256;
 
+/// How long the registration of a new process may take to reach this node.
+const REGISTRATION_LAG_MAX: Duration = Duration::from_secs(3);
+/// Workers remembered for each instance that they may come to act for.
+const UNMATCHED_COUNT_MAX: usize = 1_024;
+
 /// One process of an operator.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct OperatorKey {
@@ -71,6 +76,29 @@ struct Entry {
     running_jobs: u32,
     // Topics for which it has asked this node for replay jobs.
     replay_topics: BTreeSet<String>,
+    /// When each worker that is named like an instance, but matches none, first asked to act for this operator.
+    unmatched: BTreeMap<String, Instant>,
+}
+
+/// Whether `worker` has the form of the instance names that the SDKs generate: the operator id and 12 random digits.
+fn is_named_like_instance(operator_id: &str, worker: &str) -> bool {
+    worker.rsplit_once('-').is_some_and(|(start, digits)| {
+        start == operator_id && digits.len() == 12 && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+    })
+}
+
+/// Whether the registration of `worker` may still be on its way. Until then it must not act for another instance of
+/// `operator`, whose version its results would carry.
+fn may_be_registering(entries: &mut HashMap<OperatorKey, Entry>, operator: &OperatorKey, worker: &str) -> bool {
+    let siblings = entries.iter_mut().filter(|(known, _)| known.is_sibling(operator));
+    let first_asked = siblings.map(|(_, entry)| {
+        if entry.unmatched.len() == UNMATCHED_COUNT_MAX && !entry.unmatched.contains_key(worker) {
+            let oldest = entry.unmatched.values().min().copied();
+            entry.unmatched.retain(|_, asked| Some(*asked) != oldest);
+        }
+        *entry.unmatched.entry(worker.to_owned()).or_insert_with(Instant::now)
+    });
+    first_asked.min().is_none_or(|asked| asked.elapsed() < REGISTRATION_LAG_MAX)
 }
 
 impl DeadInstance {
@@ -155,6 +183,7 @@ impl Operators {
             // Operators periodically send a registration in place of a heartbeat.
             running_jobs: entries.get(&key).filter(|known| known.live).map_or(0, |known| known.running_jobs),
             replay_topics: BTreeSet::new(),
+            unmatched: entries.get_mut(&key).map(|known| std::mem::take(&mut known.unmatched)).unwrap_or_default(),
         };
         entries.insert(key, entry);
     }
@@ -204,7 +233,7 @@ impl Operators {
     /// TARGET_NOT_FOUND naming it when it is not registered or not alive;
     /// AUTHORIZATION_DENIED when the token does not cover its type and version.
     pub(crate) fn admit(&self, session: &Session, id: &str, worker: &str) -> Result<wire::OperatorRegistration, Error> {
-        let entries = self.lock();
+        let mut entries = self.lock();
         let key = |instance: &str| OperatorKey {
             tenant: session.tenant.clone(),
             operator_id: id.to_owned(),
@@ -212,6 +241,10 @@ impl Operators {
         };
         // A worker whose name matches no instance acts for any live instance.
         let any = key("");
+        let is_known = entries.contains_key(&key(worker)) || entries.get(&any).is_some_and(|entry| entry.live);
+        if !is_known && is_named_like_instance(id, worker) && may_be_registering(&mut entries, &any, worker) {
+            return Err(not_found("operator", id));
+        }
         let is_candidate = |entry: &&Entry| !is_other_version(session, &entry.registration);
         let others =
             || entries.iter().filter(|(known, _)| known.is_sibling(&any)).map(|(_, entry)| entry).filter(is_candidate);
@@ -563,6 +596,20 @@ mod tests {
         assert!(operators.admit(&ada, "g1", "two-again").unwrap_err().message.contains("expired"));
         let unknown = operators.rewrite(&ada, &heartbeat_of(false, "two")).unwrap_err();
         assert_eq!(unknown.kind, ErrorKind::NotFound, "the instance must register again");
+    }
+
+    #[test]
+    fn a_process_whose_registration_is_late_does_not_act_as_another_version() {
+        let (operators, ada) = (Operators::default(), session("acme", "execute:genesis"));
+        let first = operators.rewrite(&ada, &registration_of("genesis", "g1-00000000000a")).unwrap();
+        operators.follow(&first, seen(Instant::now()));
+        assert_eq!(operators.admit(&ada, "g1", "g1-00000000000b").unwrap_err().kind, ErrorKind::NotFound);
+        assert!(operators.admit(&ada, "g1", "named-by-hand").is_ok());
+        // A name of that form may also have been chosen by hand, for example after a container.
+        let backdate = |asked: &mut Instant| *asked -= REGISTRATION_LAG_MAX;
+        operators.lock().values_mut().flat_map(|entry| entry.unmatched.values_mut()).for_each(backdate);
+        operators.follow(&first, seen(Instant::now()));
+        assert!(operators.admit(&ada, "g1", "g1-00000000000b").is_ok());
     }
 
     #[test]
