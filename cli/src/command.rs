@@ -6,6 +6,7 @@ mod audit;
 mod circuit;
 mod cluster;
 mod completions;
+mod console;
 mod consume;
 mod dead;
 mod demo;
@@ -86,6 +87,8 @@ enum Command {
     #[command(after_help = "Example: arqon shield --config shield.toml\n\n\
             Prints its address as one line of JSON when it is ready.")]
     Shield(shield::ShieldArgs),
+    /// Run the web console and its JSON API
+    Console(console::ConsoleArgs),
     /// Run or list operators (worker services)
     #[command(subcommand)]
     Operator(OperatorCommand),
@@ -163,7 +166,11 @@ impl Command {
     fn is_role(&self) -> bool {
         matches!(
             self,
-            Self::Node(_) | Self::Shield(_) | Self::GenesisWorker(_) | Self::Operator(OperatorCommand::Http(_))
+            Self::Node(_)
+                | Self::Shield(_)
+                | Self::Console(_)
+                | Self::GenesisWorker(_)
+                | Self::Operator(OperatorCommand::Http(_))
         )
     }
 }
@@ -210,6 +217,7 @@ async fn dispatch(command: Command, log: LogArgs) -> Result<(), Failure> {
         Command::Up(args) => up::up(args).await,
         Command::Node(args) => node::node(args, log).await,
         Command::Shield(args) => shield::shield(args, log).await,
+        Command::Console(args) => console::console(args, log).await,
         Command::Operator(command) => operator::operator(command, log).await,
         Command::Cluster(command) => cluster::cluster(command).await,
         Command::Topic(command) => topic::topic(command).await,

@@ -196,10 +196,7 @@ impl ConnectControl {
     /// # Errors
     /// There is no token, the CA file is invalid, or no node is reachable.
     pub async fn control(&self) -> Result<Control, Failure> {
-        let addresses = match &self.control {
-            Some(addresses) => addresses.clone(),
-            None => control_addresses(&self.connect.servers())?,
-        };
+        let addresses = control_addresses(&self.connect.servers(), self.control.as_deref())?;
         if let Token::File(file) = self.connect.token()? {
             warn_if_public(&file);
         }
@@ -207,8 +204,24 @@ impl ConnectControl {
     }
 }
 
-/// Derives the control plane addresses from the client addresses `servers`.
-fn control_addresses(servers: &str) -> Result<String, Failure> {
+/// How a console reaches the nodes. `servers` and `ca_file` default as for other commands.
+pub(crate) fn console_cluster(
+    servers: Option<String>,
+    control: Option<&str>,
+    ca_file: Option<PathBuf>,
+) -> Result<arqon_console::Cluster, Failure> {
+    let connect = Connect { server: servers, token_file: None, ca: ca_file };
+    let (servers, ca) = (connect.servers(), connect.ca()?);
+    let control = control_addresses(&servers, control)?;
+    let control = control.split(',').map(|address| endpoint(address.trim(), ca.as_deref()));
+    Ok(arqon_console::Cluster { servers, control: control.collect::<Result<_, _>>()?, ca })
+}
+
+/// The control plane addresses: those that are `given`, or else derived from the client addresses `servers`.
+fn control_addresses(servers: &str, given: Option<&str>) -> Result<String, Failure> {
+    if let Some(given) = given {
+        return Ok(given.to_owned());
+    }
     let mut out = Vec::new();
     for server in servers.split(',').map(str::trim).filter(|server| !server.is_empty()) {
         let server = server.strip_prefix("tls://").unwrap_or(server);
@@ -378,9 +391,9 @@ mod tests {
 
     #[test]
     fn the_control_plane_is_five_ports_above() {
-        assert_eq!(control_addresses("a:7700, tls://b:7730").unwrap(), "a:7705,b:7735");
+        assert_eq!(control_addresses("a:7700, tls://b:7730", None).unwrap(), "a:7705,b:7735");
         for invalid in ["ws://a:7710", "a", "a:65535", "a:x"] {
-            assert!(control_addresses(invalid).unwrap_err().to_string().contains(invalid), "{invalid}");
+            assert!(control_addresses(invalid, None).unwrap_err().to_string().contains(invalid), "{invalid}");
         }
     }
 }

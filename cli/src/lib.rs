@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   command ─┬─ node, shield, operator ── role             (from a file until a signal)
+//!            ├─ console ── connect                         (the web console, through console/)
 //!            ├─ up, demo ── local_cluster                  (roles as children on this machine)
 //!            ├─ cluster, topic, group, circuit ── connect  (gRPC control plane)
 //!            ├─ publish, consume, work ── connect          (frames, through sdk/)

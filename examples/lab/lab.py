@@ -2,6 +2,7 @@
 
 import argparse
 import base64
+import contextlib
 import json
 import math
 import os
@@ -42,6 +43,7 @@ class Lab:
         self.program, self.directory = program, directory
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("ARQON")}
         self.processes: dict[str, subprocess.Popen[str]] = {}
+        self.console_login = ""
 
     def start(self, name: str, *command: str | Path) -> Json:
         """Starts a process, and returns the document that it prints when it is ready."""
@@ -100,6 +102,7 @@ def set_up(lab: Lab, device: str) -> list[int]:
     """Starts everything, and returns the process ids of the nodes."""
     cluster = lab.start("cluster", lab.program, "up", "--data", lab.directory / "cluster", "--json")
     lab.environment |= {"ARQON_SERVER": cluster["server"], "ARQON_TOKEN": cluster["token"]}
+    lab.console_login = cluster["console_login"]
     for topic in ("input.assets", "input.audio", "genesis.jobs"):
         lab.arqon("topic", "create", topic)
     lab.arqon("topic", "create", "nvm.jobs", "--exclusive")
@@ -200,15 +203,26 @@ def show(summary: Json) -> None:
     print(f"{summary['pulses']} pulses for {SOUND_COUNT} sounds\n\n{summary['trace']}", end="")
 
 
+def keep_running(lab: Lab) -> None:
+    server, token_file = lab.environment["ARQON_SERVER"], lab.directory / "cluster/token"
+    report(f"console: {lab.console_login}\nexport ARQON_SERVER={server} ARQON_TOKEN_FILE={token_file}")
+    report("Ctrl-C stops the lab.")
+    with contextlib.suppress(KeyboardInterrupt):
+        lab.processes["cluster"].wait()
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="examples/lab/run", description=__doc__)
     parser.add_argument("--json", action="store_true", help="print one JSON document")
     parser.add_argument("--device", default="room:realtime", help="the audio device, such as cpal (default: simulated)")
+    parser.add_argument("--keep", action="store_true", help="keep the lab running, and print a link to its console")
     arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     lab = Lab(Path(os.environ["ARQON_PROGRAM"]).resolve(), Path(tempfile.mkdtemp(prefix="arqon-lab-")))
     try:
         summary = run(lab, arguments.device)
+        if arguments.keep:
+            keep_running(lab)
     except (LabError, OSError, KeyboardInterrupt) as error:
         summary = {"ok": False, "error": str(error) or "interrupted"}
         report(f"lab: {summary['error']}")

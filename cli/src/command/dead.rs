@@ -85,7 +85,9 @@ impl Selection {
             && let Some(dead_letter) = letters.next().await?.map(DeadLetterEvent)
         {
             let is_selected = match &self.condition {
-                Some(condition) => condition.run(&dead_letter.expression_input()).and_then(|value| value.to_bool()),
+                Some(condition) => {
+                    condition.run(&arqon_admin::expression_input(&dead_letter.0)).and_then(|value| value.to_bool())
+                }
                 None => Ok(true),
             };
             match is_selected {

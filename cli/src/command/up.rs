@@ -1,12 +1,15 @@
 //! `arqon up`: runs a local cluster until Ctrl-C.
 
 use std::collections::VecDeque;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use arqon_console::{Config, Console, StartError};
 use tokio::time::{Instant, sleep};
 
-use crate::local_cluster::{Layout, LocalCluster, NODE_COUNT_MAX};
+use crate::connect::console_cluster;
+use crate::local_cluster::{Layout, LocalCluster, NODE_COUNT_MAX, ports::CONSOLE_STEP};
 use crate::signals::StopSignals;
 use crate::{Failure, output};
 
@@ -42,7 +45,7 @@ pub struct UpArgs {
 pub async fn up(args: UpArgs) -> Result<(), Failure> {
     let node_count = args.nodes.or_else(|| Layout::existing_node_count(args.data.as_ref()?)).unwrap_or(3);
     if let (true, Some(data)) = (args.prepare, &args.data) {
-        return announce(&Layout::open(data, node_count, false)?, &[], args.json);
+        return announce(&Layout::open(data, node_count, false)?, &[], None, args.json);
     }
     let temporary;
     let data = match args.data {
@@ -57,12 +60,31 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
         cluster = LocalCluster::start(&data, node_count, true) => cluster?,
         () = signals.wait() => return Ok(()),
     };
-    announce(cluster.layout(), &cluster.pids(), args.json)?;
+    let console = match start_console(cluster.layout()).await {
+        Ok(console) => console,
+        Err(failure) => return Err::<(), _>(failure).and(cluster.stop().await),
+    };
+    announce(cluster.layout(), &cluster.pids(), Some(&console), args.json)?;
     let result = tokio::select! {
         failure = keep_running(&mut cluster) => Err(failure),
         () = signals.wait() => Ok(()),
     };
+    drop(console);
     result.and(cluster.stop().await)
+}
+
+/// Starts a console inside this process, which hands it the token for its one-time login link.
+async fn start_console(layout: &Layout) -> Result<Console, Failure> {
+    let first = layout.addresses().first().and_then(|node| node.client.parse::<SocketAddr>().ok());
+    let usual = first.and_then(|address| address.port().checked_add(CONSOLE_STEP)).unwrap_or(0);
+    let control: Vec<_> = layout.addresses().iter().map(|node| node.control.as_str()).collect();
+    let cluster = console_cluster(Some(layout.servers()), Some(&control.join(",")), None)?;
+    let start = |port| Console::start(Config::new((Ipv4Addr::LOCALHOST, port).into(), cluster.clone()));
+    match start(usual).await {
+        Err(StartError::Listen { .. }) => start(0).await,
+        started => started,
+    }
+    .map_err(Failure::failed)
 }
 
 /// Restarts processes that exit, as a service manager would, until that happens too often.
@@ -85,13 +107,18 @@ async fn keep_running(cluster: &mut LocalCluster) -> Failure {
     }
 }
 
-fn announce(layout: &Layout, pids: &[u32], json: bool) -> Result<(), Failure> {
+fn announce(layout: &Layout, pids: &[u32], console: Option<&Console>, json: bool) -> Result<(), Failure> {
+    let login = console.map(|console| console.login_link(layout.token()));
     if json {
-        return output::json(&layout.document(pids));
+        let mut document = layout.document(pids);
+        document["console_url"] = console.map(Console::url).into();
+        document["console_login"] = login.into();
+        return output::json(&document);
     }
-    let console = layout.addresses().first().map(|node| node.admin.as_str()).unwrap_or_default();
+    let console = login.map(|link| format!("  console  {link}  (signs you in once)\n")).unwrap_or_default();
+    let admin = layout.addresses().first().map(|node| node.admin.as_str()).unwrap_or_default();
     output::line(format_args!(
-        "{} in {}\n\n  nodes    {}\n  shield   {}\n  metrics  http://{console}/metrics\n\n\
+        "{} in {}\n\n{console}  nodes    {}\n  shield   {}\n  metrics  http://{admin}/metrics\n\n\
          In another terminal:\n\n  export ARQON_SERVER={}\n  export ARQON_TOKEN={}\n  \
          export ARQONBUS_URL=$ARQON_SERVER ARQONBUS_TOKEN=$ARQON_TOKEN",
         output::counted(layout.addresses().len(), "node"),

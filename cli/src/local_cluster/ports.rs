@@ -3,7 +3,7 @@
 //! A node's ports are offsets from a base port, as the default ports are from 7700:
 //!
 //! ```text
-//!   base + 0 client   + 1 peers   + 5 control plane   + 10 Shield   + 20 admin   + 21 admin of the Shield
+//!   base + 0 client   + 1 peers   + 5 control plane   + 10 Shield   + 15 console   + 20 admin   + 21 Shield admin
 //! ```
 //!
 //! A killed node restarts on the same ports, so they are chosen from below the kernel's ephemeral port range.
@@ -20,6 +20,8 @@ pub const BASE_DEFAULT: u16 = 7700;
 pub const CONTROL_STEP: u16 = 5;
 /// From the client port to the Shield.
 pub const SHIELD_STEP: u16 = 10;
+/// From the client port to the console of `arqon up`, which takes any free port if that one is in use.
+pub const CONSOLE_STEP: u16 = 15;
 /// From the client port to the port for other nodes.
 pub const PEER_STEP: u16 = 1;
 /// From the client port to the node's admin port.

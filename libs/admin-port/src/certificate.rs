@@ -11,7 +11,7 @@ use tokio_rustls::{TlsAcceptor, rustls::pki_types::UnixTime};
 use crate::settings::{File, FileError, Identity};
 
 /// The certificate in use. Invalid or expired replacements are ignored.
-pub(crate) struct Certificate {
+pub struct Certificate {
     identity: Identity,
     state: Mutex<State>,
 }
@@ -31,18 +31,22 @@ struct Pems {
 }
 
 impl Certificate {
-    pub(crate) fn open(identity: Identity) -> Result<Self, FileError> {
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// A file is unreadable or invalid.
+    pub fn open(identity: Identity) -> Result<Self, FileError> {
         let pems = Pems::read(&identity)?;
         let state = State { acceptor: pems.acceptor(&identity)?, pems, problem: None };
         Ok(Self { identity, state: state.into() })
     }
 
     /// The acceptor for a new connection.
-    pub(crate) fn acceptor(&self) -> TlsAcceptor {
+    pub fn acceptor(&self) -> TlsAcceptor {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let problem = state.reload(&self.identity).err();
         if let Some(FileError { problem, .. }) = problem.as_ref().filter(|_| problem != state.problem) {
-            tracing::warn!(problem, "the admin port keeps its previous certificate");
+            tracing::warn!(problem, "the HTTPS port keeps its previous certificate");
         }
         state.problem = problem;
         state.acceptor.clone()

@@ -12,6 +12,7 @@ mod settings;
 mod token;
 
 pub use access::Access;
+pub use certificate::Certificate;
 pub use server::serve;
 pub use settings::{File, FileError, Identity, Settings};
 pub use token::read_tokens;

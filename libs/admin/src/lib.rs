@@ -14,6 +14,7 @@
 pub mod backup;
 mod control;
 mod error;
+mod expression;
 pub mod lifecycle;
 mod progress;
 pub mod replay;
@@ -22,5 +23,6 @@ pub mod trace;
 
 pub use control::{Control, STALE_WARNING, is_stale, warning_of};
 pub use error::{Error, ErrorKind};
+pub use expression::expression_input;
 pub use progress::{Progress, ProgressFn};
-pub use time::{CLOCK_SKEW_MS, format_time};
+pub use time::{CLOCK_SKEW_MS, Point, format_time, parse_past_time, parse_point, parse_time};

@@ -25,5 +25,5 @@ pub use diff::{Diff, DiffOptions, diff};
 pub use manifest::{Manifest, Range};
 pub(crate) use operator::listed as listed_operators;
 pub use operator::{list_operators, live_versions, resolve_operator, split_operator, waiting_reason};
-pub use promote::{PromoteOptions, Promoted, promote, undo_promotion};
+pub use promote::{PromoteOptions, Promoted, promote, promotion_blocker, undo_promotion};
 pub use results::publish_times;

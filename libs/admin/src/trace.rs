@@ -3,7 +3,7 @@
 //! ```text
 //!   event.rs         reads one event and its cause
 //!   search.rs        finds derived events by their provenance stamps, without an index
-//!   dead_letter.rs   follows a job to its dead letter, and that to its retry
+//!   job.rs           follows a job to its result or dead letter, and that to its retry
 //!   tree.rs          builds the lineage tree, level by level
 //!   operator.rs      finds the results of one operator
 //!   provenance.rs    finds the results of a calibration, instrument or commit, and all that derives from them
@@ -11,8 +11,8 @@
 //!   lineage.rs       tracks the descendants of those results during that scan
 //! ```
 
-mod dead_letter;
 mod event;
+mod job;
 mod lineage;
 mod merged;
 mod operator;
@@ -20,8 +20,8 @@ mod provenance;
 mod search;
 mod tree;
 
-pub use dead_letter::{DeadLetter, find_dead_letter, find_retry};
 pub use event::{Event, EventPosition, Provenance, is_effect_unknown, read_payload};
+pub use job::{DeadLetter, SourceFilter, find_dead_letter, find_result, find_retry};
 pub use merged::{Trimmed, Unsearched};
 pub use operator::{OperatorQuery, operator_results};
 pub use provenance::{Coverage, Found, ProvenanceQuery, find_by_provenance};

@@ -1,6 +1,5 @@
 //! Reads open dead letters from their topic.
 
-use arqon_expressions as expressions;
 use arqon_proto::wire;
 use arqon_sdk::{DeadLetters, Event};
 
@@ -34,23 +33,6 @@ impl DeadLetterEvent {
     pub(super) fn job(&self) -> String {
         let Some(cause) = &self.0.cause else { return String::new() };
         format!("{}/{}/{}", cause.topic, cause.partition, cause.first_offset.unwrap_or(cause.offset))
-    }
-
-    /// The event as input for an expression.
-    pub(super) fn expression_input(&self) -> expressions::Event<'_> {
-        let event = &self.0;
-        expressions::Event {
-            id: event.id,
-            topic: &event.topic,
-            partition: event.partition,
-            offset: event.offset,
-            time_ms: event.time_ms,
-            schema: &event.schema,
-            key: &event.key,
-            headers: event.headers.iter().map(|(name, value)| (&**name, &**value)).collect(),
-            payload: &event.payload,
-            ..Default::default()
-        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! `arqon replay pause`, `resume`, `cancel` and `delete`.
 
 use arqon_admin::replay::Replay;
-use arqon_proto::wire::{self, ReplayChange};
+use arqon_proto::wire::ReplayChange;
 
 use super::document;
 use crate::connect::ConnectControl;
@@ -26,23 +26,7 @@ pub struct ChangeArgs {
 /// The replay does not exist, or its current phase does not allow the change.
 pub async fn change(args: ChangeArgs, change: ReplayChange) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let all = Replay::list(&mut control, &warn).await?;
-    let request = control.request(wire::ChangeReplayRequest { name: args.name.clone(), change: change.into() });
-    let replay = Replay::from(control.client().change_replay(request).await?.into_inner());
-    for baseline in all.iter().filter(|other| other.spec.baseline == args.name) {
-        // The baseline may still be waiting for a worker after its replay is done, so it is cancelled before deletion.
-        let cancel = (change == ReplayChange::Delete).then_some(ReplayChange::Cancel);
-        for change in cancel.into_iter().chain([change]) {
-            let name = baseline.spec.name.clone();
-            let request = control.request(wire::ChangeReplayRequest { name: name.clone(), change: change.into() });
-            // The baseline may already be done.
-            if let Err(error) = control.client().change_replay(request).await {
-                tracing::debug!(name, error = error.message(), "cannot change the baseline");
-            }
-        }
-    }
-    let before = all.iter().find(|before| before.state.number == replay.state.number);
-    let is_changed = change == ReplayChange::Delete || before.is_none_or(|before| before.phase() != replay.phase());
+    let (replay, is_changed) = Replay::change(&mut control, &args.name, change, &warn).await?;
     if args.json {
         let mut document = document(&replay);
         document["changed"] = is_changed.into();

@@ -6,7 +6,7 @@ use arqon_admin::CLOCK_SKEW_MS;
 use arqon_admin::replay::{Replay, list_operators, live_versions, publish_times, resolve_operator, waiting_reason};
 use arqon_expressions::{Expression, ResultType};
 use arqon_proto::quantity::parse_size;
-use arqon_proto::wire::{self, replay_point};
+use arqon_proto::wire::{self};
 use arqon_sdk::{Client, From};
 use tokio::time::sleep;
 
@@ -68,14 +68,6 @@ pub struct StartArgs {
     /// Print one JSON document per replay
     #[arg(long)]
     json: bool,
-}
-
-fn to_wire(point: Point) -> wire::ReplayPoint {
-    let at = match point {
-        Point::Time(time_ms) => replay_point::At::TimeMs(time_ms),
-        Point::Offset(offset) => replay_point::At::Offset(offset),
-    };
-    wire::ReplayPoint { at: Some(at) }
 }
 
 fn parse_filter(text: &str) -> Result<String, String> {
@@ -144,7 +136,8 @@ pub async fn start(args: StartArgs) -> Result<(), Failure> {
         effects: args.allow_effects,
         ..Default::default()
     };
-    let request = wire::StartReplayRequest { spec: Some(spec), from: args.from.map(to_wire), to: args.to.map(to_wire) };
+    let request =
+        wire::StartReplayRequest { spec: Some(spec), from: args.from.map(Into::into), to: args.to.map(Into::into) };
     // With `--wait`, JSON is only printed at the end.
     let replays = start_all(&args.connect, request, baseline, |replay| match (args.json, args.wait) {
         (true, true) => Ok(()),
@@ -201,9 +194,7 @@ pub(super) async fn start_all(
     };
     let replay = start(request).await?;
     let Some(version) = baseline else { return Ok(vec![replay]) };
-    let name = replay.spec.name.clone();
-    let spec = wire::ReplaySpec { name: format!("{name}.baseline"), version, baseline: name, ..replay.spec.clone() };
-    let baseline = start(wire::StartReplayRequest { spec: Some(spec), ..Default::default() }).await;
+    let baseline = start(replay.baseline_request(version)).await;
     let context =
         |error: Failure| error.at(format_args!("replay {} started, but its baseline did not", replay.spec.name));
     let baseline = baseline.map_err(context)?;

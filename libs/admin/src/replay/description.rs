@@ -54,6 +54,41 @@ impl Replay {
         Ok(replays.into_iter().map(Self::from).collect())
     }
 
+    /// Applies `change` to a replay and its baseline. Returns the replay, and whether it changed.
+    ///
+    /// # Errors
+    /// The replay does not exist, or its current phase does not allow the change.
+    pub async fn change(
+        control: &mut Control,
+        name: &str,
+        change: wire::ReplayChange,
+        progress: ProgressFn<'_>,
+    ) -> Result<(Self, bool), Error> {
+        let all = Self::list(control, progress).await?;
+        let request = control.request(wire::ChangeReplayRequest { name: name.to_owned(), change: change.into() });
+        let replay = Self::from(control.client().change_replay(request).await?.into_inner());
+        let is_deletion = change == wire::ReplayChange::Delete;
+        for baseline in all.iter().filter(|other| other.spec.baseline == name) {
+            // The baseline may still wait for a worker after its replay is done, so it is cancelled before deletion.
+            for change in is_deletion.then_some(wire::ReplayChange::Cancel).into_iter().chain([change]) {
+                let name = baseline.spec.name.clone();
+                let request = control.request(wire::ChangeReplayRequest { name, change: change.into() });
+                // This fails if the baseline is already done.
+                _ = control.client().change_replay(request).await;
+            }
+        }
+        let before = all.iter().find(|before| before.state.number == replay.state.number);
+        let is_changed = is_deletion || before.is_none_or(|before| before.phase() != replay.phase());
+        Ok((replay, is_changed))
+    }
+
+    /// The request that starts this replay's baseline: the same jobs on the old `version`.
+    pub fn baseline_request(&self, version: String) -> wire::StartReplayRequest {
+        let (name, baseline) = (format!("{}.baseline", self.spec.name), self.spec.name.clone());
+        let spec = wire::ReplaySpec { name, version, baseline, ..self.spec.clone() };
+        wire::StartReplayRequest { spec: Some(spec), ..Default::default() }
+    }
+
     /// Finds this replay's baseline in `all`. A baseline that is older than this replay belongs to an earlier replay of
     /// the same name.
     pub fn baseline<'a>(&self, all: &'a [Self]) -> Option<&'a Self> {

@@ -1,5 +1,7 @@
 //! Compares a replay's results with the original results of the same jobs.
 
+use std::collections::BTreeSet;
+
 use arqon_compare::{About, Comparison, JobDifference, Jobs, Rules, Summary};
 use arqon_proto::wire::{OperatorStatus, ReplayPhase};
 use arqon_sdk::Client;
@@ -45,6 +47,8 @@ pub struct Diff {
     pub about: About,
     /// The number of jobs that succeeded in the new version.
     pub success_count: u64,
+    /// The worker groups that produced the original results.
+    pub groups: BTreeSet<String>,
     pub(super) options: DiffOptions,
     pub(super) originals_info: OriginalsInfo,
     /// Empty if the token may not list operators.
@@ -55,6 +59,11 @@ pub struct Diff {
 }
 
 impl Diff {
+    /// The versions that produced the original results.
+    pub fn old_versions(&self) -> BTreeSet<String> {
+        self.originals_info.versions()
+    }
+
     /// Calls `visit` with each compared job, its input and its largest difference, by partition and offset.
     ///
     /// # Errors
@@ -165,6 +174,7 @@ pub(super) async fn compare(
         about,
         originals_info,
         success_count: replayed.success_count,
+        groups: producers.groups,
         operators,
         baseline: baseline_version,
         jobs,

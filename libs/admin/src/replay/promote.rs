@@ -114,8 +114,15 @@ async fn missing_approval(control: &mut Control, replay: &Replay) -> Option<Stri
     Some(format!("{name} is not approved for production; run `arqon operator approve {name} --stage production`"))
 }
 
-/// The reason why the promotion is blocked, if it is: the replay is incomplete, or its comparison fails the [`Gate`].
-fn promotion_blocker(Diff { replay, summary, .. }: &Diff, options: &PromoteOptions) -> Result<Option<String>, Error> {
+/// The reason why the promotion is blocked, if it is: the replay is incomplete, or its comparison does not meet
+/// `options`. [`promote`] also checks the workers and their approval.
+///
+/// # Errors
+/// The condition is not a valid expression.
+pub fn promotion_blocker(
+    Diff { replay, summary, .. }: &Diff,
+    options: &PromoteOptions,
+) -> Result<Option<String>, Error> {
     if !replay.has_ended() {
         return Ok(Some("its replay is not done".to_owned()));
     }

@@ -10,8 +10,8 @@ use arqon_proto::{Batch, Outcome, TopicClass, decode_stamps, wire, wire::StampSo
 use arqon_sdk::{Client, From, wire::ErrorCode};
 use futures_util::future::try_join_all;
 
-use super::dead_letter::{DeadLetter, find_dead_letter, find_retry};
 use super::event::{self, Event, from_batch};
+use super::job::{DeadLetter, find_dead_letter, find_retry};
 use crate::{CLOCK_SKEW_MS, Control, Error, Progress, ProgressFn};
 
 /// The bytes per fetch.

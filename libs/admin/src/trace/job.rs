@@ -1,4 +1,4 @@
-//! Follows a dead-lettered job to its dead letter, and from there to the job that `dead retry` created.
+//! Follows a job to its result or its dead letter, and from there to the job that `dead retry` created.
 
 use arqon_proto::wire::{self, frame::Body};
 use arqon_proto::{Batch, DecodeError, decode_stamps};
@@ -21,7 +21,7 @@ pub struct DeadLetter {
 pub async fn find_dead_letter(client: &Client, job: &EventPosition) -> Result<Option<DeadLetter>, Error> {
     let topic = format!("{}.dead", job.topic);
     let partition_count = client.describe_topic(&topic).await?.partitions.len().max(1) as u32;
-    caused_by(client, job, (&topic, job.partition % partition_count), 0).await
+    caused_by(client, job, (&topic, job.partition % partition_count), 0, &|_| true).await
 }
 
 /// Finds the job that retrying `dead_letter` created. It is in the same partition as the original `job`.
@@ -39,7 +39,26 @@ pub async fn find_retry(
         return Ok(None);
     }
     let since_ms = dead_letter.time_ms.saturating_sub(CLOCK_SKEW_MS);
-    Ok(caused_by(client, &dead_letter.position, (&job.topic, job.partition), since_ms).await?.map(|job| job.position))
+    let retry = caused_by(client, &dead_letter.position, (&job.topic, job.partition), since_ms, &|_| true).await?;
+    Ok(retry.map(|job| job.position))
+}
+
+/// Selects among the events that have the same cause, by the group, operator or replay that wrote them.
+pub type SourceFilter<'a> = &'a (dyn Fn(&wire::StampSource) -> bool + Sync);
+
+/// Finds the first result of the job that was published at `job`, among those written to `topic` after `since_ms`.
+///
+/// # Errors
+/// The jobs topic cannot be described, or `topic` cannot be read.
+pub async fn find_result(
+    client: &Client,
+    job: &EventPosition,
+    topic: &str,
+    since_ms: u64,
+    is_wanted: SourceFilter<'_>,
+) -> Result<Option<EventPosition>, Error> {
+    let result = caused_by(client, job, (topic, job.partition), since_ms.saturating_sub(CLOCK_SKEW_MS), is_wanted);
+    Ok(result.await?.map(|result| result.position))
 }
 
 /// The first event of a partition whose cause is `cause`. The leader filters the batches.
@@ -48,6 +67,7 @@ async fn caused_by(
     cause: &EventPosition,
     (topic, partition): (&str, u32),
     since_ms: u64,
+    is_wanted: SourceFilter<'_>,
 ) -> Result<Option<DeadLetter>, Error> {
     let source = client.describe_topic(&cause.topic).await?;
     let malformed = |error: DecodeError| Error::failed(error).at(format_args!("{topic}/{partition}"));
@@ -62,6 +82,7 @@ async fn caused_by(
             let index = stamps.iter().flat_map(|stamps| stamps.iter()).position(|stamp| {
                 source.is_named_by(&stamp.source.topic, &stamp.source.topic_id)
                     && (stamp.source.partition, stamp.first.unwrap_or(stamp.offset)) == (cause.partition, cause.offset)
+                    && is_wanted(stamp.source)
             });
             if let Some(index) = index {
                 let position =

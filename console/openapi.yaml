@@ -1,0 +1,922 @@
+# Defines the routes and their parameters. A schema that is not listed here is the protobuf message of that name, and
+# is added when this document is served.
+openapi: "3.1.0"
+info:
+  title: ArqonBus console API
+  version: set when served
+  description: >-
+    Every request acts with the caller's token. 64-bit integers are strings. Every successful JSON response also has
+    `warnings`, a list of strings that say what it lacks. Unknown parameters are refused.
+servers: [{ url: "." }]
+security: [{ bearer: [] }]
+paths:
+  /queues/{topic}/jobs:
+    parameters: [{ $ref: "#/components/parameters/topic" }]
+    post:
+      operationId: submitJob
+      summary: Submit a job, and optionally wait for its result
+      parameters:
+        - { $ref: "#/components/parameters/wait" }
+        - { name: id, in: query, schema: { type: string }, description: "Makes the request idempotent: the queue runs one job for each id." }
+        - { $ref: "#/components/parameters/key" }
+        - { $ref: "#/components/parameters/schema" }
+        - { $ref: "#/components/parameters/header" }
+        - { name: delay, in: query, schema: { type: string }, description: Such as 10m. }
+        - { name: priority, in: query, schema: { type: integer } }
+      requestBody: { $ref: "#/components/requestBodies/Payload" }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Job" } } } }
+        "202": { description: "Stored, and not ended yet", content: { application/json: { schema: { $ref: "#/components/schemas/Job" } } } }
+        default: { $ref: "#/components/responses/Error" }
+    get:
+      operationId: listJobs
+      summary: List jobs, newest first
+      description: A page scans for about a second, so it may be short or empty although it has a cursor.
+      parameters:
+        - name: state
+          in: query
+          schema: { type: array, items: { type: string } }
+          description: Any of open, scheduled, waiting, running, retrying, done; or any of succeeded, failed, cancelled, expired, dead.
+        - { name: id, in: query, schema: { type: string }, description: The id that the job was submitted with. }
+        - { name: key, in: query, schema: { type: string } }
+        - name: worker
+          in: query
+          schema: { type: string }
+          description: The worker that runs the job; with an outcome, the operator in its result.
+        - name: since
+          in: query
+          schema: { type: string }
+          description: A timestamp (RFC 3339 or Unix milliseconds), or a duration ago such as 2h.
+        - { name: until, in: query, schema: { type: string }, description: As since. }
+        - { name: where, in: query, schema: { type: string }, description: A CEL expression over `event` and its JSON payload `data`. }
+        - { name: limit, in: query, schema: { type: integer }, description: "1 to 1,000. The default is 50." }
+        - name: whole_errors
+          in: query
+          schema: { type: integer }
+          description: Errors are shortened to 256 bytes, except those of the first this many jobs; at most 100.
+        - { $ref: "#/components/parameters/cursor" }
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [jobs, cursor]
+                properties:
+                  jobs: { type: array, items: { $ref: "#/components/schemas/JobRow" } }
+                  cursor: { type: [string, "null"], description: Null on the last page. }
+        default: { $ref: "#/components/responses/Error" }
+  /queues/{topic}/jobs/retry:
+    parameters: [{ $ref: "#/components/parameters/topic" }]
+    post:
+      operationId: retryJobs
+      summary: Count or resubmit the failed and dead-lettered jobs that match
+      requestBody: { content: { application/json: { schema: { $ref: "#/components/schemas/Selection" } } } }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Selected" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /queues/{topic}/jobs/cancel:
+    parameters: [{ $ref: "#/components/parameters/topic" }]
+    post:
+      operationId: cancelJobs
+      summary: Count or cancel the open jobs that match
+      requestBody: { content: { application/json: { schema: { $ref: "#/components/schemas/Selection" } } } }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Selected" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /queues/{topic}/jobs/{partition}/{offset}:
+    parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
+    get:
+      operationId: getJob
+      summary: Get a job with its payload and result
+      parameters: [{ $ref: "#/components/parameters/wait" }]
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Job" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /queues/{topic}/jobs/{partition}/{offset}/log:
+    parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
+    get:
+      operationId: getJobLog
+      summary: Read a page of a job's log and progress
+      parameters:
+        - { $ref: "#/components/parameters/cursor" }
+        - { name: replay, in: query, schema: { type: string }, description: "The id of a replay, to read the log of its attempts instead." }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/JobLog" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /queues/{topic}/jobs/{partition}/{offset}/retry:
+    parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
+    post:
+      operationId: retryJob
+      summary: Resubmit a failed or dead-lettered job, once
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [position]
+                properties: { position: { $ref: "#/components/schemas/Position", description: The new job. } }
+        default: { $ref: "#/components/responses/Error" }
+  /queues/{topic}/jobs/{partition}/{offset}/cancel:
+    parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
+    post:
+      operationId: cancelJob
+      summary: Cancel a job
+      requestBody: { content: { application/json: { schema: { type: object, properties: { reason: { type: string } } } } } }
+      responses: { "200": { $ref: "#/components/responses/Done" }, default: { $ref: "#/components/responses/Error" } }
+  /queues/{topic}:
+    parameters: [{ $ref: "#/components/parameters/topic" }]
+    post:
+      operationId: changeQueue
+      summary: Pause or resume a queue
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [action]
+              properties: { action: { enum: [pause, resume] }, group: { type: string, description: "By default, all groups." } }
+      responses: { "200": { $ref: "#/components/responses/Done" }, default: { $ref: "#/components/responses/Error" } }
+  /queues/{topic}/dead-letters:
+    parameters: [{ $ref: "#/components/parameters/topic" }]
+    get:
+      operationId: listDeadLetters
+      summary: List open dead letters, oldest first in each partition
+      parameters: [{ $ref: "#/components/parameters/cursor" }]
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [count, dead_letters, cursor, until]
+                properties:
+                  count: { $ref: "#/components/schemas/Int64" }
+                  dead_letters:
+                    type: array
+                    items:
+                      type: object
+                      required: [event, job, reason]
+                      properties: { event: { $ref: "#/components/schemas/EventSummary" }, job: { type: [string, "null"] }, reason: { type: string } }
+                  cursor: { type: [string, "null"] }
+                  until: { type: array, items: { type: string }, description: Selects all that were counted. }
+        default: { $ref: "#/components/responses/Error" }
+    post:
+      operationId: changeDeadLetters
+      summary: Retry or drop dead letters
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [action]
+              properties:
+                action: { enum: [retry, drop] }
+                positions: { type: array, items: { type: string }, description: PARTITION/OFFSET in the dead-letter topic. }
+                until: { type: array, items: { type: string }, description: "From a listing, instead of positions." }
+      responses:
+        "200":
+          description: OK
+          content: { application/json: { schema: { type: object, required: [changed], properties: { changed: { type: integer } } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /queues/{topic}/budget:
+    parameters: [{ $ref: "#/components/parameters/topic" }]
+    get:
+      operationId: getBudget
+      summary: Get the budget of an exclusive queue
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/RigState" } } } }
+        default: { $ref: "#/components/responses/Error" }
+    post:
+      operationId: changeBudget
+      summary: Change the budget of an exclusive queue
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                runs: { type: string, description: "A whole number, or none." }
+                microjoules: { type: string }
+                microseconds: { type: string }
+                reset: { type: boolean, description: Forget what has been spent. }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/RigState" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /schedules:
+    get:
+      operationId: listSchedules
+      summary: List schedules
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [schedules]
+                properties: { schedules: { type: array, items: { $ref: "#/components/schemas/ScheduleStatus" } } }
+        default: { $ref: "#/components/responses/Error" }
+  /schedules/{name}:
+    parameters: [{ $ref: "#/components/parameters/name" }]
+    post:
+      operationId: changeSchedule
+      summary: Pause, resume or delete a schedule
+      requestBody:
+        content: { application/json: { schema: { type: object, required: [action], properties: { action: { enum: [pause, resume, delete] } } } } }
+      responses: { "200": { $ref: "#/components/responses/Done" }, default: { $ref: "#/components/responses/Error" } }
+  /topics:
+    get:
+      operationId: listTopics
+      summary: List topics
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [topics]
+                properties:
+                  topics:
+                    type: array
+                    items:
+                      type: object
+                      required: [topic, class, partition_count, exclusive]
+                      properties:
+                        topic: { type: string }
+                        class: { enum: [events, jobs, results, streams, dead, system, artifacts] }
+                        partition_count: { type: integer }
+                        exclusive: { type: boolean }
+        default: { $ref: "#/components/responses/Error" }
+  /topics/{topic}:
+    parameters: [{ $ref: "#/components/parameters/topic" }]
+    get:
+      operationId: getTopic
+      summary: Get a topic's settings and partitions
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/TopicStatus" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /topics/{topic}/events:
+    parameters: [{ $ref: "#/components/parameters/topic" }]
+    get:
+      operationId: listEvents
+      summary: Browse, search or tail a topic
+      description: A page scans for about half a second. Follow the cursor to search further.
+      parameters:
+        - { name: order, in: query, schema: { enum: [newest, oldest] } }
+        - { name: partition, in: query, schema: { type: integer } }
+        - { name: from, in: query, schema: { type: string }, description: "An offset, a timestamp, or a duration ago such as 2h." }
+        - { name: until, in: query, schema: { type: string }, description: "As from, and exclusive." }
+        - { name: contains, in: query, schema: { type: string }, description: Text in the payload or the key; case matters. }
+        - { name: where, in: query, schema: { type: string }, description: A CEL expression over `event` and its JSON payload `data`. }
+        - { name: limit, in: query, schema: { type: integer }, description: "1 to 500. The default is 50." }
+        - name: payload_size
+          in: query
+          schema: { type: integer }
+          description: Bytes of each payload to return, up to 4,096. The default is 256.
+        - { $ref: "#/components/parameters/cursor" }
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [events, cursor, tail, scanned, remaining, filter_error]
+                properties:
+                  events: { type: array, items: { $ref: "#/components/schemas/EventSummary" } }
+                  cursor: { type: [string, "null"], description: Continues with the remaining events. Null if there are none. }
+                  tail: { type: string, description: "As a cursor, selects the events that were written after this page." }
+                  scanned: { $ref: "#/components/schemas/Int64" }
+                  remaining: { $ref: "#/components/schemas/Int64", description: Events in the range that were not scanned. A tail skips them. }
+                  filter_error: { type: [string, "null"], description: An event on which `where` failed. Such events do not match. }
+        default: { $ref: "#/components/responses/Error" }
+    post:
+      operationId: publishEvent
+      summary: Publish an event
+      parameters: [{ $ref: "#/components/parameters/key" }, { $ref: "#/components/parameters/schema" }, { $ref: "#/components/parameters/header" }]
+      requestBody: { $ref: "#/components/requestBodies/Payload" }
+      responses:
+        "201":
+          description: Created
+          content:
+            application/json: { schema: { type: object, required: [position], properties: { position: { $ref: "#/components/schemas/Position" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /topics/{topic}/events/{partition}/{offset}:
+    parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
+    get:
+      operationId: getEvent
+      summary: Get an event
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Event" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /topics/{topic}/events/{partition}/{offset}/payload:
+    parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
+    get:
+      operationId: getPayload
+      summary: Download an event's payload
+      responses: { "200": { $ref: "#/components/responses/Download" }, default: { $ref: "#/components/responses/Error" } }
+  /topics/{topic}/events/{partition}/{offset}/lineage:
+    parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
+    get:
+      operationId: getLineage
+      summary: Get an event's causes and the events derived from it
+      parameters: [{ name: limit, in: query, schema: { type: integer }, description: "1 to 2,000 events. The default is 200." }]
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [root]
+                properties: { root: { $ref: "#/components/schemas/LineageNode", description: The earliest cause that can be read. } }
+        default: { $ref: "#/components/responses/Error" }
+  /topics/{topic}/groups:
+    parameters: [{ $ref: "#/components/parameters/topic" }]
+    get:
+      operationId: listGroups
+      summary: List consumer groups
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ListConsumerGroupsResponse" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /topics/{topic}/groups/{group}/reset:
+    parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/group" }]
+    post:
+      operationId: resetGroup
+      summary: Move a consumer group that has no members
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [to]
+              properties:
+                to: { type: string, description: "earliest, latest, an offset, a timestamp or a duration ago." }
+                partition: { type: integer, description: "By default, all." }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ResetConsumerGroupResponse" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /artifact:
+    get:
+      operationId: getArtifact
+      summary: Download an artifact
+      parameters: [{ name: name, in: query, required: true, schema: { type: string } }]
+      responses: { "200": { $ref: "#/components/responses/Download" }, default: { $ref: "#/components/responses/Error" } }
+  /statistics:
+    get:
+      operationId: getStatistics
+      summary: Get the size, recent events and backlog of topics
+      parameters:
+        - { $ref: "#/components/parameters/window" }
+        - { name: topic, in: query, schema: { type: array, items: { type: string } }, description: "By default, all." }
+        - { name: class, in: query, schema: { type: string }, description: "Only topics of this class, such as jobs." }
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [topics]
+                properties: { topics: { type: array, items: { $ref: "#/components/schemas/TopicStatistics" } } }
+        default: { $ref: "#/components/responses/Error" }
+  /activity:
+    get:
+      operationId: getActivity
+      summary: Count events in 60 equal periods of a window
+      parameters:
+        - { $ref: "#/components/parameters/window" }
+        - { name: topic, in: query, schema: { type: array, items: { type: string } }, description: At most 10. }
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [start_ms, step_ms, series]
+                properties:
+                  start_ms: { $ref: "#/components/schemas/Int64" }
+                  step_ms: { $ref: "#/components/schemas/Int64" }
+                  series:
+                    type: array
+                    items:
+                      type: object
+                      required: [topic, counts]
+                      properties: { topic: { type: string }, counts: { type: array, items: { type: integer } } }
+        default: { $ref: "#/components/responses/Error" }
+  /circuits:
+    get:
+      operationId: listCircuits
+      summary: List circuits with the rate and lag of their edges
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [circuits]
+                properties: { circuits: { type: array, items: { $ref: "#/components/schemas/CircuitStatus" } } }
+        default: { $ref: "#/components/responses/Error" }
+  /circuits/{name}:
+    parameters: [{ $ref: "#/components/parameters/name" }]
+    post:
+      operationId: changeCircuit
+      summary: Pause or resume a circuit
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [action]
+              properties: { action: { enum: [pause, resume] }, edge: { type: string, description: "By default, all." } }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/CircuitChangeResponse" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /operators:
+    get:
+      operationId: listOperators
+      summary: List operator processes and stops
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ListOperatorsResponse" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /operator-versions:
+    get:
+      operationId: listOperatorVersions
+      summary: List operator versions with their stage, figures and SLO
+      parameters: [{ $ref: "#/components/parameters/window" }]
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [versions, require_approval]
+                properties: { versions: { type: array, items: { $ref: "#/components/schemas/VersionReport" } }, require_approval: { type: boolean } }
+        default: { $ref: "#/components/responses/Error" }
+  /operators/{type}/stop:
+    parameters: [{ $ref: "#/components/parameters/type" }]
+    post:
+      operationId: stopOperator
+      summary: Stop an operator type
+      description: Check `unconfirmed` and `not_stored` in the response.
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              properties: { now: { type: boolean, description: "Emergency stop: also interrupt pulses in progress." }, reason: { type: string } }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/StopStatus" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /operators/{type}/resume:
+    parameters: [{ $ref: "#/components/parameters/type" }]
+    post:
+      operationId: resumeOperator
+      summary: Lift a stop
+      responses: { "200": { $ref: "#/components/responses/Done" }, default: { $ref: "#/components/responses/Error" } }
+  /replays:
+    get:
+      operationId: listReplays
+      summary: List replays and promotions
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [replays, promotions]
+                properties:
+                  replays: { type: array, items: { $ref: "#/components/schemas/ReplayStatus" } }
+                  promotions: { type: array, items: { $ref: "#/components/schemas/Promotion" }, description: Oldest first. }
+        default: { $ref: "#/components/responses/Error" }
+    post:
+      operationId: startReplay
+      summary: Run past jobs on another operator version
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [source, operator]
+              properties:
+                source: { type: string, description: The jobs topic. }
+                operator: { type: string, description: TYPE@VERSION or ID@VERSION. }
+                name: { type: string }
+                from: { type: string, description: "An offset, a timestamp, or a duration ago such as 2h." }
+                to: { type: string }
+                filter: { type: string, description: A CEL expression over the job. }
+                sample_percent: { type: string }
+                limit_jobs: { $ref: "#/components/schemas/Int64" }
+                rate: { type: string, description: Jobs per second. }
+                baseline: { type: string, description: "The old version, to run the jobs on as well. What varies between its two runs is ignored." }
+                allow_effects: { type: boolean }
+      responses:
+        "201":
+          description: Created
+          content:
+            application/json: { schema: { type: object, required: [replay], properties: { replay: { $ref: "#/components/schemas/ReplayStatus" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /replays/{name}:
+    parameters: [{ $ref: "#/components/parameters/name" }]
+    get:
+      operationId: getReplay
+      summary: Get a replay, and the promotions on its queue
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [replay, promotions]
+                properties:
+                  replay: { $ref: "#/components/schemas/ReplayStatus" }
+                  promotions: { type: array, items: { $ref: "#/components/schemas/Promotion" } }
+        default: { $ref: "#/components/responses/Error" }
+    post:
+      operationId: changeReplay
+      summary: Pause, resume, cancel or delete a replay and its baseline
+      requestBody:
+        content:
+          application/json: { schema: { type: object, required: [action], properties: { action: { enum: [pause, resume, cancel, delete] } } } }
+      responses: { "200": { $ref: "#/components/responses/Done" }, default: { $ref: "#/components/responses/Error" } }
+  /replays/{name}/comparison:
+    parameters: [{ $ref: "#/components/parameters/name" }]
+    get:
+      operationId: compareReplay
+      summary: Compare a replay's results with the original ones
+      parameters:
+        - { name: rules, in: query, schema: { type: string }, description: "Comparison rules in TOML. Without them, every difference counts." }
+        - { name: group, in: query, schema: { type: string }, description: The worker group of the original results. }
+        - name: condition
+          in: query
+          schema: { type: string }
+          description: What the figures must satisfy, such as `data.changed_rate < 0.01`. By default, no differences.
+        - name: min_jobs
+          in: query
+          schema: { $ref: "#/components/schemas/Int64" }
+          description: How many jobs must have succeeded in both versions.
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [summary, old_versions, groups, blocked]
+                properties:
+                  summary: { $ref: "#/components/schemas/Comparison" }
+                  old_versions: { type: array, items: { type: string } }
+                  groups: { type: array, items: { type: string }, description: The worker groups of the original results. }
+                  blocked: { type: [string, "null"], description: Why these figures do not allow a promotion. }
+        default: { $ref: "#/components/responses/Error" }
+  /replays/{name}/jobs/{partition}/{offset}:
+    parameters: [{ $ref: "#/components/parameters/name" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
+    get:
+      operationId: getReplayedJob
+      summary: Get a job with its original and its new result
+      parameters: [{ name: group, in: query, schema: { type: string }, description: The worker group of the original results. }]
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [position, input, old, new]
+                properties:
+                  position: { $ref: "#/components/schemas/Position" }
+                  input: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }] }
+                  old: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }] }
+                  new: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }] }
+        default: { $ref: "#/components/responses/Error" }
+  /replays/{name}/promote:
+    parameters: [{ $ref: "#/components/parameters/name" }]
+    post:
+      operationId: promoteReplay
+      summary: Compare again, and promote the new version if the comparison passes
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [retire]
+              properties:
+                retire: { type: array, items: { type: string }, description: The versions that get no more jobs. }
+                rules: { type: string, description: "Comparison rules in TOML. Without them, every difference counts." }
+                group: { type: string, description: The worker group of the original results. }
+                condition:
+                  type: string
+                  description: What the figures must satisfy, such as `data.changed_rate < 0.01`. By default, no differences.
+                min_jobs: { $ref: "#/components/schemas/Int64", description: How many jobs must have succeeded in both versions. }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Promotion" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /replays/{name}/undo:
+    parameters: [{ $ref: "#/components/parameters/name" }]
+    post:
+      operationId: undoPromotion
+      summary: Undo the last promotion of the replay's operator on its queue
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Promotion" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /policies:
+    get:
+      operationId: listPolicies
+      summary: List policies and their bindings
+      description: Verdicts are the events of the topic overseer.verdicts.
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ListPoliciesResponse" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /cluster:
+    get:
+      operationId: getCluster
+      summary: Get the nodes and their health
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ClusterStatusResponse" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /tenants:
+    get:
+      operationId: listTenants
+      summary: Get quotas and their use
+      parameters: [{ name: all, in: query, schema: { type: boolean }, description: "Every tenant, which needs admin:cluster." }]
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ListTenantsResponse" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /session:
+    get:
+      operationId: getSession
+      summary: Get the token's tenant and permissions
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [cluster, subject, caller]
+                properties: { cluster: { type: string }, subject: { type: string }, caller: { $ref: "#/components/schemas/Caller" } }
+        default: { $ref: "#/components/responses/Error" }
+    post:
+      operationId: signIn
+      summary: Store a token in a cookie
+      security: []
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              properties: { token: { type: string }, code: { type: string, description: "From a login link, instead of a token." } }
+      responses: { "204": { description: No content }, default: { $ref: "#/components/responses/Error" } }
+    delete:
+      operationId: signOut
+      summary: Delete the cookie
+      security: []
+      responses: { "204": { description: No content }, default: { $ref: "#/components/responses/Error" } }
+components:
+  securitySchemes: { bearer: { type: http, scheme: bearer, bearerFormat: JWT } }
+  parameters:
+    topic: { name: topic, in: path, required: true, schema: { type: string } }
+    partition: { name: partition, in: path, required: true, schema: { type: integer } }
+    offset: { name: offset, in: path, required: true, schema: { $ref: "#/components/schemas/Int64" } }
+    name: { name: name, in: path, required: true, schema: { type: string } }
+    group: { name: group, in: path, required: true, schema: { type: string } }
+    type: { name: type, in: path, required: true, schema: { type: string } }
+    window: { name: window, in: query, schema: { type: string }, description: "A duration that ends now, such as 1h. The default is 15m." }
+    wait: { name: wait, in: query, schema: { type: string }, description: "Wait this long for the job to end, such as 30s. The limit is 5m." }
+    cursor: { name: cursor, in: query, schema: { type: string }, description: From the previous page. }
+    key: { name: key, in: query, schema: { type: string }, description: Events with the same key go to the same partition. }
+    schema: { name: schema, in: query, schema: { type: string } }
+    header: { name: header, in: query, schema: { type: array, items: { type: string } }, description: NAME=VALUE; may be repeated. }
+  requestBodies:
+    Payload:
+      description: The payload, stored as it is. The limit is 1 MiB.
+      content: { application/octet-stream: { schema: { type: string, format: binary } } }
+  responses:
+    Done: { description: OK, content: { application/json: { schema: { type: object } } } }
+    Download: { description: The bytes, content: { application/octet-stream: { schema: { type: string, format: binary } } } }
+    Error:
+      description: An error
+      content:
+        application/json: { schema: { type: object, required: [code, message], properties: { code: { type: string }, message: { type: string } } } }
+  schemas:
+    Int64: { type: string, pattern: "^-?[0-9]+$", description: A 64-bit integer. }
+    Position: { type: string, description: TOPIC/PARTITION/OFFSET }
+    EventSummary:
+      type: object
+      description: An event. In a list, it has only the start of its payload.
+      required: [position, partition, offset, time_ms, schema, outcome, payload_size]
+      properties:
+        position: { $ref: "#/components/schemas/Position" }
+        partition: { type: integer }
+        offset: { $ref: "#/components/schemas/Int64" }
+        time_ms: { $ref: "#/components/schemas/Int64" }
+        schema: { type: string }
+        outcome: { type: [string, "null"], description: "For a result: succeeded, failed, cancelled, expired or dead-lettered." }
+        payload_size: { type: integer }
+        payload: { type: string }
+        payload_base64: { type: string, description: "Instead of payload, if that is not UTF-8." }
+        key: { type: string }
+        key_base64: { type: string, description: "Instead of key, if that is not UTF-8." }
+    Event:
+      allOf:
+        - { $ref: "#/components/schemas/EventSummary" }
+        - type: object
+          required: [id, headers, artifacts, cause, error]
+          properties:
+            id: { type: string }
+            headers: { type: object, additionalProperties: { type: string } }
+            artifacts: { type: array, items: { type: string } }
+            cause: { oneOf: [{ $ref: "#/components/schemas/Cause" }, { type: "null" }] }
+            error: { type: [string, "null"], description: "For a result: why the job failed." }
+    Job:
+      type: object
+      description: A job. What the token may not read is null or absent, and a warning says so.
+      required: [position, state, ended]
+      properties:
+        position: { $ref: "#/components/schemas/Position" }
+        state: { type: string, description: "An outcome or state as in the filter of a listing; or ending, gone or unknown." }
+        ended: { type: boolean }
+        duplicate: { type: boolean, description: "On submission: the queue already had a job with this id." }
+        status: { $ref: "#/components/schemas/JobDescription" }
+        input: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }] }
+        result: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }] }
+        retried_as: { type: [string, "null"] }
+    JobRow:
+      type: object
+      required: [position, state, id, time_ms, ended_ms, attempt, worker, progress, error]
+      properties:
+        position: { $ref: "#/components/schemas/Position" }
+        state: { type: string }
+        id: { type: [string, "null"] }
+        key: { type: string }
+        key_base64: { type: string, description: "Instead of key, if that is not UTF-8." }
+        time_ms: { $ref: "#/components/schemas/Int64" }
+        ended_ms: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }] }
+        attempt: { type: integer }
+        worker: { type: [string, "null"] }
+        progress: { oneOf: [{ $ref: "#/components/schemas/Progress" }, { type: "null" }] }
+        error: { type: [string, "null"] }
+    Selection:
+      type: object
+      properties:
+        state:
+          type: array
+          items: { type: string }
+          description: Any of open, scheduled, waiting, running, retrying, done; or any of succeeded, failed, cancelled, expired, dead.
+        id: { type: string, description: The id that the job was submitted with. }
+        key: { type: string }
+        worker: { type: string, description: "The worker that runs the job; with an outcome, the operator in its result." }
+        since: { type: string, description: "A timestamp (RFC 3339 or Unix milliseconds), or a duration ago such as 2h." }
+        until: { type: string, description: As since. }
+        where: { type: string, description: A CEL expression over `event` and its JSON payload `data`. }
+        reason: { type: string, description: For a cancellation. }
+        confirm: { type: boolean, description: "Without it, the jobs are only counted." }
+    Selected:
+      type: object
+      required: [matched, changed, until]
+      properties:
+        matched: { type: integer }
+        changed: { type: integer }
+        until: { $ref: "#/components/schemas/Int64", description: "Send it with confirm, to exclude jobs submitted since the count." }
+    LineageNode:
+      type: object
+      required: [position, time_ms, schema, payload_size, outcome, cause, requested, effects]
+      properties:
+        position: { $ref: "#/components/schemas/Position" }
+        time_ms: { $ref: "#/components/schemas/Int64" }
+        schema: { type: string }
+        payload_size: { type: integer }
+        outcome: { type: [string, "null"] }
+        cause: { oneOf: [{ $ref: "#/components/schemas/Cause" }, { type: "null" }] }
+        requested: { type: boolean }
+        effects: { type: array, items: { $ref: "#/components/schemas/LineageNode" } }
+    TopicStatistics:
+      type: object
+      required: [topic, events, size, recent_events, unavailable_partitions, refuses]
+      properties:
+        topic: { type: string }
+        events: { $ref: "#/components/schemas/Int64", description: Retained. }
+        size: { $ref: "#/components/schemas/Int64", description: Bytes in one replica. }
+        recent_events:
+          oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }]
+          description: In the window. Null if the topic cannot be read.
+        unavailable_partitions: { type: integer, description: The figures lack these. }
+        refuses: { type: [string, "null"], description: Why it rejects writes. }
+        queue:
+          type: object
+          required: [ready, running, scheduled, paused, dead_letters]
+          properties:
+            ready: { $ref: "#/components/schemas/Int64", description: Of the group that is furthest behind. }
+            running: { $ref: "#/components/schemas/Int64" }
+            scheduled: { $ref: "#/components/schemas/Int64" }
+            paused: { type: array, items: { type: string }, description: Paused groups. The empty name means all. }
+            dead_letters: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }] }
+    VersionReport:
+      type: object
+      required: [record, workers, jobs, errors, latency_p50_us, latency_p99_us, slo_state]
+      properties:
+        record: { $ref: "#/components/schemas/OperatorVersion" }
+        workers: { type: integer }
+        jobs: { type: integer }
+        errors: { type: integer }
+        latency_p50_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }] }
+        latency_p99_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }] }
+        slo_state: { enum: [none, no_jobs, met, violated] }
+    ReplayStatus:
+      type: object
+      required: [name, id, phase, operator, spec, created_ms, ended_ms, jobs, job_count, completion, waiting]
+      properties:
+        name: { type: string }
+        id: { type: string }
+        phase: { enum: [running, paused, done, cancelled] }
+        operator: { type: string }
+        spec: { $ref: "#/components/schemas/ReplaySpec" }
+        created_ms: { $ref: "#/components/schemas/Int64" }
+        ended_ms: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }] }
+        jobs: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }], description: Delivered. }
+        job_count: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }], description: "With a filter or sample, an upper bound." }
+        completion: { type: [number, "null"], description: From 0 to 1. }
+        waiting: { type: [string, "null"], description: Why no worker takes its jobs. }
+    Comparison:
+      type: object
+      description: The summary of `arqon replay diff --json`, whose integers are numbers. These are its main members.
+      required: [counts, worst, paths, paths_left_out, noise, distributions]
+      properties:
+        counts:
+          type: object
+          required: [jobs, equal, unchecked, changed, newly_failing, newly_fixed, both_failed, missing, only_new, only_new_failing]
+          properties:
+            jobs: { type: integer }
+            equal: { type: integer }
+            unchecked: { type: integer }
+            changed: { type: integer }
+            newly_failing: { type: integer }
+            newly_fixed: { type: integer }
+            both_failed: { type: integer }
+            missing: { type: integer }
+            only_new: { type: integer }
+            only_new_failing: { type: integer }
+        worst:
+          type: array
+          items: { $ref: "#/components/schemas/JobDifference" }
+          description: Worst first; at most 10 for each class and measure.
+        paths: { type: array, items: { $ref: "#/components/schemas/PathDifference" } }
+        paths_left_out: { type: integer }
+        noise:
+          type: object
+          required: [jobs, jobs_excused, paths]
+          properties:
+            jobs: { type: integer }
+            jobs_excused: { type: integer }
+            paths: { type: array, items: { type: object, required: [path, jobs], properties: { path: { type: string }, jobs: { type: integer } } } }
+        distributions:
+          type: array
+          items:
+            type: object
+            required: [schema, path, measure, jobs, changed, p50, p99, max, histogram]
+            properties:
+              schema: { type: string }
+              path: { type: string }
+              measure: { type: string }
+              jobs: { type: integer }
+              changed: { type: integer }
+              p50: { type: number }
+              p99: { type: number }
+              max: { type: number }
+              histogram:
+                type: array
+                items:
+                  type: object
+                  required: [from, to, jobs, changed]
+                  properties: { from: { type: number }, to: { type: number }, jobs: { type: integer }, changed: { type: integer } }
+    PathDifference:
+      type: object
+      required: [schema, path, jobs]
+      properties: { schema: { type: string }, path: { type: string }, jobs: { type: integer }, worst: { $ref: "#/components/schemas/JobDifference" } }
+    JobDifference:
+      type: object
+      required: [reference, id, input, kind, path, measure, value, old, new, note, failure, changed_paths]
+      properties:
+        reference: { type: [string, "null"], description: TOPIC/PARTITION/OFFSET }
+        id: { type: [string, "null"] }
+        input: { type: [string, "null"] }
+        kind: { enum: [equal, both_failed, changed, newly_failing, newly_fixed, missing, only_new] }
+        path: { type: [string, "null"] }
+        measure: { type: [string, "null"] }
+        value: { type: [number, "null"] }
+        old: { type: [string, "null"] }
+        new: { type: [string, "null"] }
+        note: { type: [string, "null"] }
+        failure: { type: [string, "null"] }
+        changed_paths: { type: integer }

@@ -1,0 +1,185 @@
+//! Single jobs.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use arqon_admin::trace::{EventPosition, SourceFilter, find_dead_letter, find_result, find_retry};
+use arqon_proto::wire::{self, JobState, frame::Body};
+use arqon_proto::{Need, TopicClass, Verb, quantity::parse_span};
+use arqon_sdk::{Event, JobFilter, JobHandle, JobOutcome, JobPage, Outcome};
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use super::{Reply, documents, events};
+use crate::call::Call;
+use crate::error::Error;
+use crate::protobuf::to_json;
+
+const WAIT_MAX: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+fn wait_time(call: &Call) -> Result<Option<Duration>, Error> {
+    call.parse("wait", |text| match parse_span(text)? {
+        time if time > WAIT_MAX => {
+            Err(format!("the limit is {} s; repeat the request to wait longer", WAIT_MAX.as_secs()))
+        }
+        time => Ok(time),
+    })
+}
+
+fn named(call: &Call) -> Result<JobHandle, Error> {
+    let EventPosition { topic, partition, offset } = call.position()?;
+    Ok(call.client().job_at(&topic, partition, offset)?)
+}
+
+pub(super) async fn submit(call: Call) -> Result<Reply, Error> {
+    let (wait, topic) = (wait_time(&call)?, call.required("topic")?);
+    if TopicClass::of(topic) != TopicClass::Jobs {
+        return Err(Error::invalid("topic", format_args!("{topic} is not a queue, whose name would end in .jobs")));
+    }
+    let receipt = events::write(&call).await?;
+    // The job is stored, so the response must not be an error: the client would submit it again.
+    let report = call.warnings.ok("the job's state", report(&call, &call.client().job(&receipt), wait).await);
+    let position = format!("{topic}/{}/{}", receipt.partition, receipt.offset);
+    let mut document = report.unwrap_or_else(|| json!({ "position": position, "state": "unknown", "ended": false }));
+    document["duplicate"] = receipt.is_duplicate().into();
+    Ok(Reply::Json(if document["ended"] == true { StatusCode::OK } else { StatusCode::ACCEPTED }, document))
+}
+
+pub(super) async fn get(call: Call) -> Result<Value, Error> {
+    report(&call, &named(&call)?, wait_time(&call)?).await
+}
+
+fn has_ended(job: &wire::JobDescription) -> bool {
+    matches!(job.state(), JobState::Done | JobState::Gone)
+}
+
+/// Waits until the job has ended. Returns its result if that arrives as part of the wait.
+async fn wait(job: &JobHandle, topic: &wire::TopicDescription) -> Result<Option<Event>, Error> {
+    // The SDK would load a large result, of up to 1 GiB, into memory.
+    if !topic.queue.as_ref().is_some_and(|queue| queue.large_payloads)
+        && let Ok(JobOutcome::Result(result)) = job.result().await
+    {
+        return Ok(Some(*result));
+    }
+    while !has_ended(&job.describe().await?) {
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(None)
+}
+
+/// Reads the first result of a job in `topic`, among those that are wanted and were written after `since_ms`.
+pub(super) async fn result(
+    call: &Call,
+    job: &EventPosition,
+    topic: &str,
+    since_ms: u64,
+    is_wanted: SourceFilter<'_>,
+) -> Result<Option<Event>, Error> {
+    match find_result(call.client(), job, topic, since_ms, is_wanted).await? {
+        Some(position) => events::read(call, &position).await,
+        None => Ok(None),
+    }
+}
+
+/// Where the job was published. A duplicate, or the copy that is written when a job comes due, leads to that too.
+pub(super) fn origin(job: &wire::JobDescription) -> EventPosition {
+    EventPosition { topic: job.topic.clone(), partition: job.partition, offset: job.offset }
+}
+
+async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>) -> Result<Value, Error> {
+    let topic = call.client().describe_topic(job.location().0).await?;
+    let mut found = match wait_time {
+        Some(time) => timeout(time, wait(job, &topic)).await.unwrap_or(Ok(None))?,
+        None => None,
+    };
+    let description = job.describe().await?;
+    let position = origin(&description);
+    let input = call.warnings.ok("the job's payload", events::read(call, &position).await).flatten();
+    let is_done_for_a_group = description.groups.iter().any(|group| group.state() == JobState::Done);
+    if found.is_none() && (has_ended(&description) || is_done_for_a_group) && !topic.results_topic.is_empty() {
+        let since_ms = input.as_ref().map_or(0, |input| input.time_ms);
+        let read = result(call, &position, &topic.results_topic, since_ms, &|_| true).await;
+        found = call.warnings.ok("the job's result", read).flatten();
+    }
+    let summary = wire::JobSummary {
+        state: description.state,
+        result: found.as_ref().map(|result| wire::ResultSummary {
+            outcome: wire::Outcome::from(result.outcome()).into(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let retried = match &found {
+        Some(result) => call.warnings.ok("its retry", retry_of(call, &position, result).await).flatten(),
+        None => None,
+    };
+    Ok(json!({
+        "position": position.to_string(),
+        "state": JobPage::state_name(&summary),
+        "ended": found.is_some() || has_ended(&description),
+        "status": to_json(&description),
+        "input": input.as_ref().map(documents::event),
+        "result": found.as_ref().map(documents::event),
+        "retried_as": retried.map(|position| position.to_string()),
+    }))
+}
+
+/// The job that retrying this one has created.
+async fn retry_of(call: &Call, job: &EventPosition, result: &Event) -> Result<Option<EventPosition>, Error> {
+    let client = call.client();
+    match (result.outcome(), &result.cause) {
+        (Outcome::DeadLettered, _) => match find_dead_letter(client, job).await? {
+            Some(letter) => Ok(find_retry(client, &letter, job).await?),
+            None => Ok(None),
+        },
+        (Outcome::Failed, Some(cause)) => {
+            // As `FailedJobs::retry` names it.
+            let job_id = Some(format!("retry-{}-{}", cause.partition, cause.offset));
+            let filter = JobFilter { job_id, since: Some(before(result.time_ms)), ..Default::default() };
+            let retry = client.list_jobs(&job.topic, &filter, 1, None).await?.jobs.pop();
+            Ok(retry.map(|it| EventPosition { topic: job.topic.clone(), partition: it.partition, offset: it.offset }))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// A time that is before `time_ms` on the clock of any node.
+fn before(time_ms: u64) -> std::time::SystemTime {
+    UNIX_EPOCH + Duration::from_millis(time_ms.saturating_sub(arqon_admin::CLOCK_SKEW_MS))
+}
+
+pub(super) async fn log(call: Call) -> Result<Value, Error> {
+    let EventPosition { topic, partition, offset } = call.position()?;
+    let (cursor, replay_id) = (call.number("cursor", 0..=u64::MAX)?.unwrap_or(0), call.text("replay"));
+    let request = wire::ReadJobLog { topic, partition, offset, cursor, replay_id, wait_ms: 0 };
+    match call.client().request(Body::ReadJobLog(request), Vec::new()).await? {
+        (Body::JobLog(page), _) => Ok(to_json(&page)),
+        _ => Err(Error::with_code("BAD_DATA", "the node did not respond with the job's log")),
+    }
+}
+
+pub(super) async fn cancel(call: Call) -> Result<Value, Error> {
+    match named(&call)?.cancel(call.text("reason")).await? {
+        true => Ok(json!({})),
+        false => Err(Error::with_code("FAILED", "the job has already ended")),
+    }
+}
+
+pub(super) async fn retry(call: Call) -> Result<Value, Error> {
+    let (client, topic) = (call.client(), call.required("topic")?);
+    call.require(Need::Topic(Verb::Publish, topic)).await?;
+    let position = origin(&named(&call)?.describe().await?);
+    let since_ms = events::read(&call, &position).await?.map_or(0, |input| input.time_ms);
+    let result =
+        result(&call, &position, &client.describe_topic(topic).await?.results_topic, since_ms, &|_| true).await?;
+    let failed = result.filter(|result| matches!(result.outcome(), Outcome::Failed | Outcome::DeadLettered));
+    let failed =
+        failed.ok_or_else(|| Error::with_code("FAILED", "only a failed or dead-lettered job can be retried"))?;
+    let delivered_at = failed.cause.as_ref().map_or(position.offset, |cause| cause.offset);
+    let expression = Some(format!("event.partition == {} && event.offset == {delivered_at}", position.partition));
+    let filter = JobFilter { expression, since: Some(before(since_ms)), ..Default::default() };
+    client.failed_jobs(topic, &filter).await?.retry().await?;
+    let gone = || Error::with_code("FAILED", "the job is no longer retained, or its dead letter was dropped");
+    Ok(json!({ "position": retry_of(&call, &position, &failed).await?.ok_or_else(gone)?.to_string() }))
+}

@@ -1,0 +1,51 @@
+//! Operators: their processes, their versions, and stops.
+
+use arqon_admin::lifecycle::{self, SloState, VersionReport};
+use arqon_proto::{Need, Verb, wire};
+use serde_json::{Value, json};
+
+use super::documents::int64;
+use super::statistics::window_ms;
+use crate::call::{Call, control};
+use crate::error::Error;
+use crate::protobuf::to_json;
+
+pub(super) async fn list(call: Call) -> Result<Value, Error> {
+    Ok(to_json(&control!(call, list_operators, wire::ListOperatorsRequest {}).await?))
+}
+
+pub(super) async fn versions(call: Call) -> Result<Value, Error> {
+    let ((since_ms, _), mut control) = (window_ms(&call)?, call.control.clone());
+    let found = lifecycle::describe(call.client(), &mut control, "", None, since_ms, &call.progress()).await?;
+    let versions = Vec::from_iter(found.versions.iter().map(version));
+    Ok(json!({ "versions": versions, "require_approval": found.require_approval }))
+}
+
+fn version(report: &VersionReport) -> Value {
+    let latency = report.figures.latency();
+    json!({
+        "record": to_json(&report.record),
+        "workers": report.worker_count,
+        "jobs": report.figures.job_count,
+        "errors": report.figures.failed_count,
+        "latency_p50_us": latency.map(|latency| int64(latency.p50_us)),
+        "latency_p99_us": latency.map(|latency| int64(latency.p99_us)),
+        "slo_state": match report.slo_state() {
+            SloState::NoSlo => "none",
+            SloState::NoJobs => "no_jobs",
+            SloState::Met => "met",
+            SloState::Violated { .. } => "violated",
+        },
+    })
+}
+
+pub(super) async fn stop(call: Call) -> Result<Value, Error> {
+    let (operator_type, now, reason) = (call.required("type")?, call.flag("now")?, call.text("reason"));
+    Ok(to_json(&call.client().stop_operator(operator_type, now, &reason).await?))
+}
+
+pub(super) async fn resume(call: Call) -> Result<Value, Error> {
+    call.require(Need::Topic(Verb::Admin, "operators")).await?;
+    call.client().resume_operator(call.required("type")?).await?;
+    Ok(json!({}))
+}

@@ -1,0 +1,44 @@
+//! Pausing queues; their budgets and schedules.
+
+use arqon_proto::wire;
+use serde_json::{Value, json};
+
+use crate::call::{Call, control};
+use crate::error::Error;
+use crate::protobuf::{all_to_json, to_json};
+
+pub(super) async fn change(call: Call) -> Result<Value, Error> {
+    let paused = super::action(&call, &[("pause", true), ("resume", false)])?;
+    let request = wire::PauseQueueRequest { topic: call.text("topic"), group: call.text("group"), paused };
+    Ok(to_json(&control!(call, pause_queue, request).await?))
+}
+
+pub(super) async fn budget(call: Call) -> Result<Value, Error> {
+    Ok(to_json(&call.client().budget(call.required("topic")?, None).await?))
+}
+
+pub(super) async fn change_budget(call: Call) -> Result<Value, Error> {
+    // On the wire, the highest number removes a limit.
+    let limit =
+        |name| if call.get(name) == Some("none") { Ok(Some(u64::MAX)) } else { call.number(name, 0..=u64::MAX - 1) };
+    let limits =
+        wire::Budget { runs: limit("runs")?, microjoules: limit("microjoules")?, microseconds: limit("microseconds")? };
+    // Any new value other than 0 resets it.
+    let reset = if call.flag("reset")? { uuid::Uuid::new_v4().as_u64_pair().1 } else { 0 };
+    let change = wire::BudgetChange { limits: Some(limits), reset };
+    Ok(to_json(&call.client().budget(call.required("topic")?, Some(change)).await?))
+}
+
+pub(super) async fn schedules(call: Call) -> Result<Value, Error> {
+    Ok(json!({ "schedules": all_to_json(&call.client().schedules().await?) }))
+}
+
+pub(super) async fn change_schedule(call: Call) -> Result<Value, Error> {
+    let (client, name) = (call.client(), call.required("name")?);
+    match super::action(&call, &[("pause", Some(true)), ("resume", Some(false)), ("delete", None)])? {
+        Some(true) => _ = client.pause_schedule(name).await?,
+        Some(false) => _ = client.resume_schedule(name).await?,
+        None => client.delete_schedule(name).await?,
+    }
+    Ok(json!({}))
+}

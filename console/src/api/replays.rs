@@ -1,0 +1,147 @@
+//! Replays: running past jobs on a new operator version, comparing the results, and promoting it.
+
+use arqon_admin::parse_point;
+use arqon_admin::replay::{self, DiffOptions, PromoteOptions, Replay};
+use arqon_proto::wire::{self, ReplayChange};
+use arqon_proto::{Need, Verb, lifecycle::MILLION};
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+
+use super::documents::{self, int64, optional};
+use super::{Reply, events, jobs};
+use crate::call::{Call, control};
+use crate::error::{Error, without_flags};
+use crate::protobuf::{all_to_json, to_json};
+
+fn document(replay: &Replay, operators: &[wire::OperatorStatus]) -> Value {
+    let (Replay { spec, state, .. }, (jobs, completion)) = (replay, replay.completion());
+    let is_known = replay.unknown_partitions().is_empty();
+    json!({
+        "name": spec.name,
+        "id": replay.id(),
+        "phase": replay.phase(),
+        "operator": replay.operator(),
+        "spec": to_json(spec),
+        "created_ms": int64(state.created_ms),
+        "ended_ms": replay.has_ended().then(|| int64(state.ended_ms)),
+        "jobs": is_known.then(|| int64(jobs)),
+        "job_count": replay.job_count().map(int64),
+        "completion": is_known.then_some(completion),
+        "waiting": optional(&replay::waiting_reason(replay, operators).unwrap_or_default()),
+    })
+}
+
+async fn named(call: &Call) -> Result<Replay, Error> {
+    Ok(Replay::describe(&mut call.control.clone(), call.required("name")?).await?)
+}
+
+async fn promotions(call: &Call, topic: &str) -> Result<Value, Error> {
+    let request = wire::ListPromotionsRequest { topic: topic.to_owned() };
+    Ok(all_to_json(&control!(call, list_promotions, request).await?.promotions))
+}
+
+pub(super) async fn list(call: Call) -> Result<Value, Error> {
+    let (mut control, mut replays) = (call.control.clone(), Vec::new());
+    for listed in Replay::list(&mut control, &call.progress()).await? {
+        // The listing has no progress.
+        let current =
+            if listed.has_ended() { None } else { Replay::describe(&mut control, &listed.spec.name).await.ok() };
+        replays.push(document(&current.unwrap_or(listed), &[]));
+    }
+    Ok(json!({ "replays": replays, "promotions": promotions(&call, "").await? }))
+}
+
+pub(super) async fn describe(call: Call) -> Result<Value, Error> {
+    let replay = named(&call).await?;
+    let operators = replay::list_operators(&mut call.control.clone()).await?;
+    Ok(json!({ "replay": document(&replay, &operators), "promotions": promotions(&call, &replay.spec.source).await? }))
+}
+
+pub(super) async fn start(call: Call) -> Result<Reply, Error> {
+    let (source, operator) = (call.required("source")?, call.required("operator")?);
+    let operators = replay::list_operators(&mut call.control.clone()).await?;
+    let (operator_type, version) = replay::resolve_operator(operator, &operators)?;
+    let sample = call.parse("sample_percent", |text| match text.trim().trim_end_matches('%').parse::<f64>() {
+        Ok(percent) if percent > 0.0 && percent <= 100.0 => Ok(((percent * 1e4).round() as u32).max(1)),
+        _ => Err("expected a number above 0 and up to 100"),
+    })?;
+    let spec = wire::ReplaySpec {
+        name: call.text("name"),
+        source: source.to_owned(),
+        operator_type,
+        version,
+        filter: call.text("filter"),
+        sample: sample.filter(|sample| *sample < MILLION).unwrap_or(0),
+        rate: call.number("rate", 1..=u32::MAX.into())?.unwrap_or(0) as u32,
+        job_count_max: call.number("limit_jobs", 1..=u64::MAX)?.unwrap_or(0),
+        effects: call.flag("allow_effects")?,
+        ..Default::default()
+    };
+    let (from, to) = (call.parse("from", parse_point)?, call.parse("to", parse_point)?);
+    let request = wire::StartReplayRequest { spec: Some(spec), from: from.map(Into::into), to: to.map(Into::into) };
+    let replay = Replay::from(control!(call, start_replay, request).await?);
+    if !replay.trimmed.is_empty() {
+        call.warnings.add(format_args!("retention has removed older jobs of {source}, so the range may be incomplete"));
+    }
+    if let Some(version) = call.get("baseline")
+        && let Err(error) = control!(call, start_replay, replay.baseline_request(version.to_owned())).await
+    {
+        call.warnings.add(format_args!("the replay started, but its baseline did not: {error}"));
+    }
+    Ok(Reply::Json(StatusCode::CREATED, json!({ "replay": document(&replay, &operators) })))
+}
+
+pub(super) async fn change(call: Call) -> Result<Value, Error> {
+    use ReplayChange::{Cancel, Delete, Pause, Resume};
+    let change = super::action(&call, &[("pause", Pause), ("resume", Resume), ("cancel", Cancel), ("delete", Delete)])?;
+    Replay::change(&mut call.control.clone(), call.required("name")?, change, &call.progress()).await?;
+    Ok(json!({}))
+}
+
+fn options(call: &Call) -> Result<PromoteOptions, Error> {
+    let text = |name| call.get(name).map(str::to_owned);
+    let diff = DiffOptions { rules: call.text("rules"), rules_origin: "rules".to_owned(), group: text("group") };
+    diff.parse_rules().map_err(|error| Error::with_code("VALIDATION_ERROR", error.to_string()))?;
+    let (retire, min_jobs) = (call.all("retire").map(str::to_owned).collect(), call.number("min_jobs", 0..=u64::MAX)?);
+    Ok(PromoteOptions { diff, retire, condition: text("condition"), min_jobs })
+}
+
+pub(super) async fn compare(call: Call) -> Result<Value, Error> {
+    let (options, name, mut control) = (options(&call)?, call.required("name")?, call.control.clone());
+    let _permit = call.nodes.comparisons.acquire().await;
+    let diff = replay::diff(call.client(), &mut control, name, options.diff.clone(), &call.progress()).await?;
+    diff.summary.rule_warnings.iter().for_each(|warning| call.warnings.add(warning));
+    Ok(json!({
+        "summary": diff.summary,
+        "old_versions": diff.old_versions(),
+        "groups": diff.groups,
+        "blocked": replay::promotion_blocker(&diff, &options)?.as_deref().map(without_flags),
+    }))
+}
+
+pub(super) async fn job(call: Call) -> Result<Value, Error> {
+    let (replay, at) = (named(&call).await?, call.position()?);
+    let (source, id, group) = (&replay.spec.source, replay.id(), call.get("group"));
+    let job = jobs::origin(&call.client().job_at(source, at.partition, at.offset)?.describe().await?);
+    let input = events::read(&call, &job).await?;
+    let results_topic = call.client().describe_topic(source).await?.results_topic;
+    let is_original = |source: &wire::StampSource| group.is_none_or(|group| source.group == group);
+    let old = jobs::result(&call, &job, &results_topic, input.as_ref().map_or(0, |input| input.time_ms), &is_original);
+    let is_replayed = |source: &wire::StampSource| source.replay_id == id;
+    let new = jobs::result(&call, &job, &replay.spec.results, replay.state.created_ms, &is_replayed);
+    let [input, old, new] = [input, old.await?, new.await?].map(|event| event.as_ref().map(documents::event));
+    Ok(json!({ "position": job.to_string(), "input": input, "old": old, "new": new }))
+}
+
+pub(super) async fn promote(call: Call) -> Result<Value, Error> {
+    let (options, replay) = (options(&call)?, named(&call).await?);
+    call.require(Need::Topic(Verb::Admin, &replay.spec.source)).await?;
+    call.required("retire")?;
+    let (_permit, mut control) = (call.nodes.comparisons.acquire().await, call.control.clone());
+    let promoted = replay::promote(call.client(), &mut control, &replay.spec.name, options, &call.progress()).await?;
+    Ok(to_json(&promoted.promotion))
+}
+
+pub(super) async fn undo(call: Call) -> Result<Value, Error> {
+    Ok(to_json(&replay::undo_promotion(&mut call.control.clone(), call.required("name")?).await?))
+}

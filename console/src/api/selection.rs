@@ -1,0 +1,152 @@
+//! The jobs that match a filter: listing, retrying and cancelling them.
+//!
+//! Without `confirm`, a command only counts. Its response has the `until` that keeps jobs submitted after the count out
+//! of the confirmed command.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use arqon_admin::{parse_past_time, trace::EventPosition};
+use arqon_proto::limits::JOB_LIST_COUNT_MAX;
+use arqon_proto::wire::{JobState, JobSummary};
+use arqon_proto::{Need, Verb};
+use arqon_sdk::{JobFilter, JobPage};
+use futures_util::future::{FutureExt, join_all};
+use futures_util::stream::{self, StreamExt};
+use serde_json::{Value, json};
+
+use super::documents::{int64, optional, put_bytes};
+use super::events;
+use crate::call::Call;
+use crate::error::Error;
+use crate::protobuf::to_json;
+
+const LIMIT_DEFAULT: u64 = 50;
+const WHOLE_ERROR_COUNT_MAX: u64 = 100;
+const WHOLE_ERROR_SIZE_MAX: usize = 16 << 10;
+/// A node shortens errors to 256 bytes, at a character boundary.
+const SHORTENED_ERROR_SIZE_MIN: usize = 250;
+const CANCEL_CONCURRENCY: usize = 128;
+
+fn filter(call: &Call) -> Result<JobFilter, Error> {
+    let text = |name| call.get(name).map(str::to_owned);
+    let filter = JobFilter {
+        job_id: text("id"),
+        key: text("key").map(Into::into),
+        worker: text("worker"),
+        since: call.parse("since", parse_past_time)?,
+        until: call.parse("until", parse_past_time)?,
+        expression: text("where"),
+        ..Default::default()
+    };
+    Ok(call.all("state").flat_map(|names| names.split(',')).try_fold(filter, JobFilter::state)?)
+}
+
+/// The filter of a command, and its `until` in Unix milliseconds.
+fn bounded_filter(call: &Call) -> Result<(JobFilter, Value), Error> {
+    let filter = filter(call)?;
+    let until = filter.until.unwrap_or_else(SystemTime::now);
+    let until_ms = until.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+    Ok((JobFilter { until: Some(until), ..filter }, int64(until_ms)))
+}
+
+fn warn_of(call: &Call, filter_error: Option<&str>) {
+    if let Some(error) = filter_error {
+        call.warnings.add(format_args!("jobs on which the expression failed are left out, such as {error}"));
+    }
+}
+
+pub(super) async fn list(call: Call) -> Result<Value, Error> {
+    let (topic, limit) = (call.required("topic")?, call.number("limit", 1..=JOB_LIST_COUNT_MAX.into())?);
+    let limit = limit.unwrap_or(LIMIT_DEFAULT) as u32;
+    let whole_count = call.number("whole_errors", 0..=WHOLE_ERROR_COUNT_MAX)?.unwrap_or(0) as usize;
+    let mut page = call.client().list_jobs(topic, &filter(&call)?, limit, call.get("cursor")).await?;
+    complete_errors(&call, topic, page.jobs.iter_mut().take(whole_count).collect()).await?;
+    warn_of(&call, page.filter_error.as_deref());
+    Ok(json!({ "jobs": Vec::from_iter(page.jobs.iter().map(|job| summary(topic, job))), "cursor": page.cursor }))
+}
+
+/// A listing has only the start of an error, but the last line of a traceback names the cause.
+async fn complete_errors(call: &Call, topic: &str, jobs: Vec<&mut JobSummary>) -> Result<(), Error> {
+    let results = jobs.into_iter().filter_map(|job| Some((job.partition, job.result.as_mut()?)));
+    let shortened = Vec::from_iter(results.filter(|(_, result)| result.error.len() >= SHORTENED_ERROR_SIZE_MIN));
+    if shortened.is_empty() {
+        return Ok(());
+    }
+    let topic = &call.client().describe_topic(topic).await?.results_topic;
+    let reads = shortened.into_iter().map(async |(partition, result)| {
+        let read = events::read(call, &EventPosition { topic: topic.clone(), partition, offset: result.offset }).await;
+        if let Some(error) = read.ok().flatten().and_then(|event| event.job_error()) {
+            result.error = error[..error.floor_char_boundary(WHOLE_ERROR_SIZE_MAX)].to_owned();
+        }
+    });
+    join_all(Vec::from_iter(reads)).await;
+    Ok(())
+}
+
+fn summary(topic: &str, job: &JobSummary) -> Value {
+    let result = job.result.as_ref();
+    let mut document = json!({
+        "position": format!("{topic}/{}/{}", job.partition, job.offset),
+        "state": JobPage::state_name(job),
+        "id": optional(&job.job_id),
+        "time_ms": int64(job.time_ms),
+        "attempt": result.map_or(0, |result| result.attempt).max(job.attempt),
+        "worker": optional(result.map_or(&job.worker, |result| &result.operator_id)),
+        "progress": job.progress.as_ref().map(to_json),
+        "ended_ms": result.map(|result| int64(result.time_ms)),
+        "error": result.map(|result| optional(&result.error)),
+    });
+    put_bytes(&mut document, "key", &job.key);
+    document
+}
+
+pub(super) async fn retry(call: Call) -> Result<Value, Error> {
+    let (topic, is_confirmed, (filter, until)) =
+        (call.required("topic")?, call.flag("confirm")?, bounded_filter(&call)?);
+    call.require(Need::Topic(Verb::Publish, topic)).await?;
+    let failed = call.client().failed_jobs(topic, &filter).await?;
+    warn_of(&call, failed.filter_error());
+    let changed = if is_confirmed { failed.retry().await? } else { 0 };
+    Ok(json!({ "matched": failed.count(), "changed": changed, "until": until }))
+}
+
+pub(super) async fn cancel(call: Call) -> Result<Value, Error> {
+    let (topic, is_confirmed, (mut filter, until)) =
+        (call.required("topic")?, call.flag("confirm")?, bounded_filter(&call)?);
+    call.require(Need::Topic(Verb::Publish, topic)).await?;
+    if !filter.outcomes.is_empty() || filter.states.contains(&JobState::Done) {
+        return Err(Error::invalid("state", "jobs that have ended cannot be cancelled"));
+    }
+    if filter.states.is_empty() {
+        filter = filter.state("open")?;
+    }
+    let (mut matched, mut changed, mut cursor) = (0, 0, None);
+    loop {
+        let page = call.client().list_jobs(topic, &filter, JOB_LIST_COUNT_MAX, cursor.as_deref()).await;
+        let page = page.map_err(|error| partial(error, changed))?;
+        warn_of(&call, page.filter_error.as_deref());
+        let mut cancellations = Vec::new();
+        for job in page.jobs.iter().filter(|job| job.state() != JobState::Ending) {
+            matched += 1;
+            let (job, reason) = (call.client().job_at(topic, job.partition, job.offset)?, call.text("reason"));
+            cancellations.extend(is_confirmed.then(|| async move { job.cancel(reason).await }.boxed()));
+        }
+        let mut cancellations = stream::iter(cancellations).buffer_unordered(CANCEL_CONCURRENCY);
+        while let Some(cancelled) = cancellations.next().await {
+            changed += u64::from(cancelled.map_err(|error| partial(error, changed))?);
+        }
+        cursor = page.cursor;
+        if cursor.is_none() {
+            return Ok(json!({ "matched": matched, "changed": changed, "until": until }));
+        }
+    }
+}
+
+/// An error that interrupted a command after it had changed `count` objects.
+pub(super) fn partial(error: impl Into<Error>, count: u64) -> Error {
+    if count == 0 {
+        error.into()
+    } else {
+        error.into().after(format_args!("stopped after {count} changes; it is safe to repeat"))
+    }
+}

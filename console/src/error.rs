@@ -1,0 +1,119 @@
+//! The error of a request, and its HTTP status.
+
+use axum::Json;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde_json::json;
+
+/// The operations of `arqon_admin` name their options as CLI flags. These are the API's names for them.
+const OPTION_NAMES: [(&str, &str); 9] = [
+    ("--if", "condition"),
+    ("--min-jobs", "min_jobs"),
+    ("--retire", "retire"),
+    ("--rules", "rules"),
+    ("--group", "group"),
+    ("--operator", "operator"),
+    ("--limit", "limit"),
+    ("--since", "the window"),
+    (", or pass --topic", ""),
+];
+
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct Error {
+    pub status: StatusCode,
+    code: String,
+    message: String,
+}
+
+impl Error {
+    pub(crate) fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Self {
+        Self { status, code: code.to_owned(), message: message.into() }
+    }
+
+    /// An error with one of the Spine's or the SDK's codes.
+    pub(crate) fn with_code(code: &str, message: impl Into<String>) -> Self {
+        let status = match code {
+            "VALIDATION_ERROR" | "INVALID" => StatusCode::BAD_REQUEST,
+            "AUTHENTICATION_FAILED" => StatusCode::UNAUTHORIZED,
+            "AUTHORIZATION_DENIED" => StatusCode::FORBIDDEN,
+            "TARGET_NOT_FOUND" | "OFFSET_OUT_OF_RANGE" => StatusCode::NOT_FOUND,
+            "ALREADY_EXISTS" | "TOPIC_RECREATED" | "UPGRADE_UNFINISHED" | "FAILED" => StatusCode::CONFLICT,
+            "POLICY_BLOCKED" => StatusCode::UNPROCESSABLE_ENTITY,
+            "RATE_LIMIT_EXCEEDED" | "QUOTA_EXCEEDED" => StatusCode::TOO_MANY_REQUESTS,
+            "INTERNAL_ERROR" | "DAMAGED" | "BAD_DATA" => StatusCode::BAD_GATEWAY,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, code, message)
+    }
+
+    pub(crate) fn invalid(field: &str, problem: impl std::fmt::Display) -> Self {
+        Self::with_code("VALIDATION_ERROR", format!("{field}: {problem}"))
+    }
+
+    pub(crate) fn not_found(message: impl Into<String>) -> Self {
+        Self::with_code("TARGET_NOT_FOUND", message)
+    }
+
+    /// Says what had already happened when the error occurred.
+    pub(crate) fn after(self, done: impl std::fmt::Display) -> Self {
+        Self { message: format!("{done}: {}", self.message), ..self }
+    }
+
+    /// Parses `CODE: message`, as the Spine words its errors.
+    fn parse(text: &str) -> Option<Self> {
+        let is_code = |code: &str| !code.is_empty() && code.bytes().all(|it| it.is_ascii_uppercase() || it == b'_');
+        text.split_once(": ").filter(|(code, _)| is_code(code)).map(|(code, message)| Self::with_code(code, message))
+    }
+}
+
+/// Replaces the CLI flags in a message of `arqon_admin`.
+pub(crate) fn without_flags(text: &str) -> String {
+    OPTION_NAMES.iter().fold(text.to_owned(), |text, (flag, name)| text.replace(flag, name))
+}
+
+impl From<arqon_sdk::Error> for Error {
+    fn from(error: arqon_sdk::Error) -> Self {
+        let text = error.to_string();
+        match error {
+            _ if error.is_quota_exceeded() => Self::with_code("QUOTA_EXCEEDED", text),
+            arqon_sdk::Error::Server { ref message, .. } => Self::with_code(error.code_name(), message),
+            arqon_sdk::Error::Invalid { .. } => Self::with_code("VALIDATION_ERROR", text),
+            _ => Self::with_code(error.code_name(), text),
+        }
+    }
+}
+
+impl From<arqon_admin::Error> for Error {
+    fn from(error: arqon_admin::Error) -> Self {
+        let text = error.to_string();
+        match error.kind() {
+            arqon_admin::ErrorKind::InvalidArgument => Self::with_code("VALIDATION_ERROR", without_flags(&text)),
+            arqon_admin::ErrorKind::Failed => Self::with_code("FAILED", without_flags(&text)),
+            arqon_admin::ErrorKind::Cluster => Self::parse(&text).unwrap_or(Self::with_code("UNREACHABLE", text)),
+        }
+    }
+}
+
+impl From<tonic::Status> for Error {
+    fn from(status: tonic::Status) -> Self {
+        match status.code() {
+            tonic::Code::Unauthenticated => {
+                let error = Self::parse(status.message());
+                let error = error.unwrap_or_else(|| Self::with_code("AUTHENTICATION_FAILED", status.message()));
+                Self { status: StatusCode::UNAUTHORIZED, ..error }
+            }
+            _ => arqon_admin::Error::from(status).into(),
+        }
+    }
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        let mut response = (self.status, Json(json!({ "code": self.code, "message": self.message }))).into_response();
+        if self.status == StatusCode::UNAUTHORIZED {
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        response
+    }
+}

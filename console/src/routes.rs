@@ -1,0 +1,115 @@
+//! Maps requests to handlers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arqon_proto::limits::PAYLOAD_SIZE_MAX;
+use axum::extract::{RawPathParams, Request, rejection::RawPathParamsRejection};
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodFilter, get, on};
+use axum::{Json, Router};
+use bytes::Bytes;
+use serde_json::{Map, Value};
+use tokio::time::timeout;
+
+use crate::api::{self, Reply};
+use crate::assets;
+use crate::call::{Call, Parameters, Warnings};
+use crate::error::Error;
+use crate::guard::Site;
+use crate::nodes::Nodes;
+use crate::openapi::{Operation, openapi, operations};
+use crate::session::{self, LoginCodes};
+
+const API_PREFIX: &str = "/api/v1";
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Route {
+    operation: Operation,
+    nodes: Arc<Nodes>,
+    codes: Arc<LoginCodes>,
+}
+
+pub(crate) fn router(nodes: &Arc<Nodes>, codes: &Arc<LoginCodes>) -> Router {
+    let mut router = assets::router();
+    for operation in operations() {
+        let method = operation.method.to_uppercase().parse::<Method>().ok().and_then(|it| it.try_into().ok());
+        let method: MethodFilter = method.expect("only methods have an operationId");
+        let path = format!("{API_PREFIX}{}", operation.path);
+        let route = Arc::new(Route { operation, nodes: nodes.clone(), codes: codes.clone() });
+        router =
+            router.route(&path, on(method, move |path, request| async move { route.respond(path, request).await }));
+    }
+    let nodes = nodes.clone();
+    let readiness = move || async move {
+        // A node that rejects this token is reachable.
+        match nodes.authenticate("").await {
+            Err(error) if error.status != StatusCode::UNAUTHORIZED => (error.status, "not ready: no node responds\n"),
+            _ => (StatusCode::OK, "ready\n"),
+        }
+    };
+    let unknown = |status, what| {
+        let message = format!("there is no such {what}; {API_PREFIX}/openapi.json describes the API");
+        move || async move { Error::new(status, "NO_SUCH_OPERATION", message) }
+    };
+    router
+        .route(&format!("{API_PREFIX}/openapi.json"), get(async || Json(openapi())))
+        .route("/healthz", get(async || "ok\n"))
+        .route("/readyz", get(readiness))
+        .method_not_allowed_fallback(unknown(StatusCode::METHOD_NOT_ALLOWED, "method for this path"))
+        .fallback(unknown(StatusCode::NOT_FOUND, "path"))
+}
+
+impl Route {
+    async fn respond(
+        &self,
+        path: Result<RawPathParams, RawPathParamsRejection>,
+        request: Request,
+    ) -> Result<Response, Error> {
+        let (head, body) = request.into_parts();
+        let site = head.extensions.get::<Site>().expect("the guard admitted the request");
+        let mut parameters = Parameters::default();
+        let path = path.map_err(|error| Error::invalid("path", error))?;
+        path.iter().for_each(|(name, value)| parameters.push(name, value));
+        for (name, value) in url::form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()) {
+            parameters.add(&name, value.into(), &self.operation.query)?;
+        }
+        let token = match self.operation.id {
+            "signIn" => {
+                self.read_body(body, &mut parameters).await?;
+                return session::sign_in(&self.nodes, &self.codes, site, &parameters).await;
+            }
+            "signOut" => return Ok(session::sign_out(site)),
+            _ => session::token(site, &head.headers)?,
+        };
+        let control = self.nodes.authenticate(token).await?;
+        let body = self.read_body(body, &mut parameters).await?;
+        let (connection, nodes, warnings) = (self.nodes.connection(token)?, self.nodes.clone(), Warnings::default());
+        let token = token.to_owned();
+        let call = Call { parameters, body, token, control, connection, nodes, warnings: warnings.clone() };
+        Ok(match api::dispatch(self.operation.id, call).await? {
+            Reply::Json(status, mut document) => {
+                document["warnings"] = warnings.take().into();
+                (status, Json(document)).into_response()
+            }
+            Reply::Download(response) => response,
+        })
+    }
+
+    /// Adds the members of a JSON body to `parameters`, or returns the body if the operation takes it as it is.
+    async fn read_body(&self, body: axum::body::Body, parameters: &mut Parameters) -> Result<Bytes, Error> {
+        let read = timeout(BODY_TIMEOUT, axum::body::to_bytes(body, PAYLOAD_SIZE_MAX)).await;
+        let late = |_| Error::new(StatusCode::REQUEST_TIMEOUT, "TIMED_OUT", "the body did not arrive in time");
+        let body = read.map_err(late)?.map_err(|_| {
+            let message = "body: the limit is 1 MiB; store larger data as an artifact (arqon artifact put)";
+            Error::new(StatusCode::PAYLOAD_TOO_LARGE, "VALIDATION_ERROR", message)
+        })?;
+        let Some(known) = self.operation.members.as_ref().filter(|_| !body.is_empty()) else { return Ok(body) };
+        let members: Map<String, Value> =
+            serde_json::from_slice(body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&body))
+                .map_err(|error| Error::invalid("body", format_args!("expected a JSON object: {error}")))?;
+        members.into_iter().try_for_each(|(name, value)| parameters.add(&name, value, known))?;
+        Ok(Bytes::new())
+    }
+}

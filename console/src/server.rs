@@ -1,0 +1,158 @@
+//! The accept loop.
+
+use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+
+use arqon_admin_port::{Certificate, File};
+use axum::body::Body;
+use hyper::{server::conn::http1, service::Service, service::service_fn};
+use hyper_util::{rt::TokioIo, rt::TokioTimer, service::TowerToHyperService};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{interval, sleep, timeout};
+
+use crate::config::{Config, StartError};
+use crate::guard::Guard;
+use crate::nodes::{CLIENT_IDLE_TIME, Nodes};
+use crate::routes;
+use crate::session::LoginCodes;
+
+const CONNECTION_COUNT_MAX: usize = 1_024;
+/// Time for the TLS handshake, and for the head of each request. It also closes idle connections.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(20);
+/// After this time a connection takes no more requests, and after as long again it is closed. That frees the slot of a
+/// client that has stopped reading.
+const CONNECTION_AGE_MAX: Duration = Duration::from_secs(3_600);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+const HEAD_SIZE_MAX: usize = 128 << 10;
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// A running console. Dropping it closes its port and its connections.
+pub struct Console {
+    address: SocketAddr,
+    url: String,
+    codes: Arc<LoginCodes>,
+    stopping: watch::Sender<bool>,
+    task: JoinSet<()>,
+}
+
+struct Port {
+    guard: Guard,
+    certificate: Option<Certificate>,
+    routes: TowerToHyperService<axum::Router>,
+    stopping: watch::Receiver<bool>,
+}
+
+impl Console {
+    /// Starts listening. The nodes need not be reachable yet.
+    ///
+    /// # Errors
+    /// The configuration is invalid, or the address is unavailable.
+    pub async fn start(config: Config) -> Result<Self, StartError> {
+        config.check()?;
+        let certificate = config.identity.map(Certificate::open).transpose().map_err(|error| {
+            let flag = if error.file == File::Key { "--key-file" } else { "--certificate-file" };
+            StartError::Config(format!("{flag} {}", error.problem))
+        })?;
+        let nodes = Arc::new(Nodes::new(config.cluster)?);
+        let failed = |source| StartError::Listen { address: config.listen, source };
+        let listener = TcpListener::bind(config.listen).await.map_err(failed)?;
+        let address = listener.local_addr().map_err(failed)?;
+        let scheme = if certificate.is_some() { "https" } else { "http" };
+        let public = config.url.as_ref().map(|url| url.origin() + url.prefix());
+        let url = public.unwrap_or_else(|| format!("{scheme}://{address}"));
+
+        let (codes, stopping) = (Arc::<LoginCodes>::default(), watch::Sender::new(false));
+        let routes = TowerToHyperService::new(routes::router(&nodes, &codes));
+        let port =
+            Port { guard: Guard { url: config.url, scheme }, certificate, routes, stopping: stopping.subscribe() };
+        let mut task = JoinSet::new();
+        task.spawn(Arc::new(port).accept(listener, nodes));
+        Ok(Self { address, url, codes, stopping, task })
+    }
+
+    /// The address that it listens on.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Where users open it, without a trailing slash.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// A link that signs one browser in with `token`. The code is in the fragment, which proxies never see.
+    #[must_use]
+    pub fn login_link(&self, token: &str) -> String {
+        format!("{}/#/login?code={}", self.url, self.codes.issue(token))
+    }
+
+    /// Stops accepting connections, and gives the requests in progress some time to finish.
+    pub async fn shutdown(mut self) {
+        self.stopping.send_replace(true);
+        _ = timeout(SHUTDOWN_TIMEOUT, self.task.join_next()).await;
+    }
+}
+
+impl Port {
+    async fn stopped(&self) {
+        _ = self.stopping.clone().wait_for(|is_stopping| *is_stopping).await;
+    }
+
+    async fn accept(self: Arc<Self>, listener: TcpListener, nodes: Arc<Nodes>) {
+        let (mut connections, mut sweeps) = (JoinSet::new(), interval(CLIENT_IDLE_TIME / 2));
+        loop {
+            tokio::select! {
+                accepted = listener.accept(), if connections.len() < CONNECTION_COUNT_MAX => match accepted {
+                    Ok((stream, _)) => _ = connections.spawn(self.clone().serve(stream)),
+                    // For example, out of file descriptors.
+                    Err(error) => {
+                        tracing::warn!(%error, port = "console", "cannot accept a connection");
+                        sleep(ACCEPT_RETRY_DELAY).await;
+                    }
+                },
+                Some(served) = connections.join_next() => if let Ok(Err(error)) = served {
+                    tracing::debug!(%error, "a console connection failed");
+                },
+                _ = sweeps.tick() => nodes.close_idle_clients(),
+                () = self.stopped() => break,
+            }
+        }
+        drop(listener);
+        while connections.join_next().await.is_some() {}
+    }
+
+    async fn serve(self: Arc<Self>, stream: TcpStream) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        let local_ip = stream.local_addr()?.ip().to_canonical();
+        let stream: Box<dyn Stream> = match &self.certificate {
+            Some(certificate) => Box::new(timeout(HEAD_TIMEOUT, certificate.acceptor().accept(stream)).await??),
+            None => Box::new(stream),
+        };
+        let port = self.clone();
+        let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
+            let port = port.clone();
+            async move {
+                let response = match port.guard.admit(request.map(Body::new), local_ip) {
+                    Ok(request) => port.routes.call(request).await?,
+                    Err(refusal) => *refusal,
+                };
+                Ok::<_, Infallible>(Guard::protect(response))
+            }
+        });
+        let mut http = http1::Builder::new();
+        http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_SIZE_MAX);
+        let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+        tokio::select! {
+            served = &mut connection => return served.map_err(io::Error::other),
+            _ = timeout(CONNECTION_AGE_MAX, self.stopped()) => connection.as_mut().graceful_shutdown(),
+        }
+        timeout(CONNECTION_AGE_MAX, connection).await?.map_err(io::Error::other)
+    }
+}

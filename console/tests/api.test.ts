@@ -1,0 +1,260 @@
+/** The JSON API and its guards, as a script uses them. */
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { readFileSync } from "node:fs";
+import { request as http, type IncomingMessage } from "node:http";
+import { request as https } from "node:https";
+import { join } from "node:path";
+import { text } from "node:stream/consumers";
+import { after, before, test } from "node:test";
+import type { Output, Schemas } from "../ui/api";
+import { Cluster, lines } from "./cluster";
+import { Contract } from "./contract";
+
+type Failure = { code: string; message: string };
+type Events = Output<"/topics/{topic}/events">;
+
+const cluster = new Cluster();
+let contract: Contract;
+
+async function call<T = Failure>(
+  method: string,
+  path: string,
+  body?: unknown,
+  token = cluster.up.token,
+): Promise<T & { http: number }> {
+  const url = `${cluster.up.console_url}/api/v1${path}`;
+  const headers = { authorization: `Bearer ${token}` };
+  const response = await fetch(url, {
+    method,
+    headers,
+    body: typeof body === "object" ? JSON.stringify(body) : (body as string | undefined),
+  });
+  const document = (await response.json()) as T;
+  contract.check(method, url, response.status, document);
+  return { ...document, http: response.status };
+}
+
+/** `fetch` does not let a caller choose the Host header. */
+async function raw(url: string, method: string, headers: Record<string, string>, body = "", ca?: Buffer) {
+  const request = (ca ? https : http)(url, { method, headers, ca, servername: "localhost" }).end(body);
+  const [response] = (await once(request, "response")) as [IncomingMessage];
+  return { status: response.statusCode, headers: response.headers, body: await text(response) };
+}
+
+before(async () => {
+  await cluster.start(1);
+  contract = await Contract.of(cluster.up.console_url);
+});
+after(() => cluster.stop());
+
+test("a script submits a job and waits for its result", async () => {
+  await cluster.arqon(["topic", "create", "upper.jobs"]);
+  const waiting = await call<Schemas["Job"]>("POST", "/queues/upper.jobs/jobs?id=first&wait=10ms", "early");
+  assert.deepEqual([waiting.http, waiting.state, waiting.result], [202, "waiting", null]);
+
+  cluster.worker("upper.jobs", "upper@1", "tr a-z A-Z");
+  assert.equal((await call<Schemas["Job"]>("GET", "/queues/upper.jobs/jobs/0/0?wait=1m")).result?.payload, "EARLY");
+  const job = await call<Schemas["Job"]>(
+    "POST",
+    "/queues/upper.jobs/jobs?wait=1m&delay=50ms",
+    '{"n": 18446744073709551615}',
+  );
+  assert.deepEqual([job.http, job.state, job.result?.payload], [200, "succeeded", '{"N": 18446744073709551615}']);
+  const repeated = await call<Schemas["Job"]>("POST", "/queues/upper.jobs/jobs?id=first&wait=1m", "again");
+  assert.deepEqual(
+    [repeated.duplicate, repeated.position, repeated.result?.payload],
+    [true, "upper.jobs/0/0", "EARLY"],
+  );
+
+  const blind = await call<Output<"/queues/{topic}/jobs", "post">>(
+    "POST",
+    "/queues/upper.jobs/jobs?wait=1m",
+    "x",
+    await cluster.token("blind", ["publish:upper.jobs"]),
+  );
+  assert.deepEqual([blind.http, blind.ended, blind.result], [200, true, null]);
+  assert.match(blind.warnings.join(), /cannot read the job's result/);
+});
+
+test("bad input is refused with the name of the parameter", async () => {
+  await cluster.arqon(["topic", "create", "strict.jobs"]);
+  for (const [method, path, body, expected] of [
+    ["POST", "/queues/strict.jobs/jobs/cancel", { stat: "waiting", confirm: true }, /^stat: unknown parameter/],
+    ["POST", "/queues/strict.jobs/jobs/cancel", { id: "", confirm: true }, /id is empty/],
+    ["POST", "/queues/strict.jobs/jobs/cancel", { id: null, confirm: true }, /^id: /],
+    ["POST", "/queues/strict.jobs/jobs/cancel", { id: ["a", "b"], confirm: true }, /^id: /],
+    ["POST", "/queues/strict.jobs/jobs/cancel", "state=waiting", /^body: expected a JSON object/],
+    ["POST", "/queues/strict.jobs/jobs?wait=1h", "", /^wait: .*the limit is 300 s/],
+    ["POST", "/queues/strict.results/jobs", "", /^topic: .*not a queue/],
+    ["POST", "/queues/strict.jobs/jobs", "x".repeat((1 << 20) + 1), /^body: the limit is 1 MiB/],
+    ["GET", "/topics/strict.jobs/events?where=data.(", undefined, /^where: /],
+    ["GET", "/topics/strict.jobs/events?cursor=7", undefined, /^cursor: /],
+    ["GET", "/topics/strict.jobs/events?partition=1", undefined, /^partition: .*0 to 0/],
+    ["GET", "/topics/strict.jobs/events/0/-1", undefined, /^offset: /],
+    ["GET", "/topics/strict.jobs/events/0/18446744073709551615", undefined, /18446744073709551615 is not written yet/],
+  ] as const) {
+    const refused = await call(method, path, body);
+    assert.match(refused.message, expected);
+    assert.ok([400, 404, 413].includes(refused.http), `${path}: ${refused.http}`);
+  }
+  assert.deepEqual((await call<Events>("GET", "/topics/strict.jobs/events")).events, []);
+});
+
+test("pages of a topic hold every match once, and a tail accounts for what it skips", async () => {
+  await cluster.arqon(["topic", "create", "numbers", "--partitions", "3"]);
+  for (let round = 0; round < 6; round++)
+    await cluster.arqon(
+      ["publish", "numbers", "--key", `key-${round}`],
+      lines(150, (index) => ({ n: 150 * round + index })),
+    );
+  const numbers = ({ events }: Events): number[] =>
+    events.map(({ payload = "" }) => (JSON.parse(payload) as { n: number }).n);
+  const all = async (query: string): Promise<number[]> => {
+    const found = [];
+    for (let cursor: string | null = ""; cursor !== null;) {
+      const page: Events = await call<Events>(
+        "GET",
+        `/topics/numbers/events?limit=37&${query}${cursor && `&cursor=${cursor}`}`,
+      );
+      found.push(...numbers(page));
+      cursor = page.cursor;
+    }
+    return found;
+  };
+  const expected = Array.from({ length: 900 }, (_, n) => n);
+  assert.deepEqual(await all("order=oldest"), expected);
+  assert.deepEqual(await all("order=newest"), expected.toReversed());
+  assert.deepEqual(
+    await all(`where=${encodeURIComponent("data.n % 7 == 0")}`),
+    expected.filter((n) => n % 7 === 0).reverse(),
+  );
+  assert.deepEqual(
+    await all("contains=77&order=oldest"),
+    expected.filter((n) => String(n).includes("77")),
+  );
+
+  const { tail } = await call<Events>("GET", "/topics/numbers/events?limit=1");
+  await cluster.arqon(
+    ["publish", "numbers", "--key", "late"],
+    lines(100, (index) => ({ n: 900 + index })),
+  );
+  const page = await call<Events>("GET", `/topics/numbers/events?limit=2&cursor=${tail}`);
+  assert.deepEqual([numbers(page), page.remaining], [[999, 998], "98"]);
+  const { series } = await call<Output<"/activity">>("GET", "/activity?topic=numbers&window=2m");
+  assert.equal(
+    series[0]?.counts.reduce((sum, count) => sum + count),
+    1_000,
+  );
+});
+
+test("a confirmed cancellation spares jobs that were submitted after the count", async () => {
+  await cluster.arqon(["topic", "create", "idle.jobs", "--partitions", "2"]);
+  await cluster.arqon(
+    ["publish", "idle.jobs"],
+    lines(1_200, (n) => ({ n })),
+  );
+  const filter = { where: "data.n >= 100" };
+  const counted = await call<Schemas["Selected"]>("POST", "/queues/idle.jobs/jobs/cancel", filter);
+  assert.deepEqual([counted.matched, counted.changed], [1_100, 0]);
+  await cluster.arqon(["publish", "idle.jobs"], '{"n": 5000}');
+  assert.equal(
+    (
+      await call<Schemas["Selected"]>("POST", "/queues/idle.jobs/jobs/cancel", {
+        ...filter,
+        until: counted.until,
+        confirm: true,
+      })
+    ).changed,
+    1_100,
+  );
+  assert.equal((await call<Schemas["Selected"]>("POST", "/queues/idle.jobs/jobs/cancel", {})).matched, 101);
+});
+
+test("every command refuses a read token, and every operation refuses a missing one", async () => {
+  await cluster.arqon(["topic", "create", "rig.jobs", "--exclusive"]);
+  await cluster.arqon(["publish", "rig.jobs"], "{}");
+  await cluster.arqon(["schedule", "set", "named", "--topic", "rig.jobs", "--cron", "@yearly"]);
+  await cluster.arqon(["replay", "start", "--source", "rig.jobs", "--operator", "rig@2", "--name", "named"]);
+  const reader = await cluster.token("reader", ["read:*"]);
+  const bodies: Record<string, object | undefined> = {
+    changeDeadLetters: { action: "drop", positions: ["0/0"] },
+    resetGroup: { to: "earliest" },
+    startReplay: { source: "rig.jobs", operator: "rig@2" },
+    promoteReplay: { retire: ["1"] },
+    changeBudget: { runs: 1 },
+  };
+  for (const { id, method, path } of contract.operations.filter(({ id }) => !id.startsWith("sign"))) {
+    const filled = path
+      .replace("{topic}", "rig.jobs")
+      .replace(/{partition}|{offset}/g, "0")
+      .replace(/{\w+}/, "named");
+    assert.equal((await call(method, filled, undefined, "")).http, 401, id);
+    if (method !== "post") continue;
+    const refused = await call(
+      method,
+      filled,
+      bodies[id] ?? (id.startsWith("change") ? { action: "pause" } : undefined),
+      reader,
+    );
+    assert.deepEqual([id, refused.http, refused.code], [id, 403, "AUTHORIZATION_DENIED"]);
+  }
+  assert.equal((await call("GET", "/queues/rig.jobs/jobs", undefined, reader)).http, 200);
+  await cluster.arqon(["token", "revoke", "--subject", "reader"]);
+  assert.equal((await call("GET", "/queues/rig.jobs/jobs", undefined, reader)).http, 401);
+});
+
+test("the login link works once, and the cookie works only from the console's own address", async () => {
+  const { console_url: origin, console_login, token } = cluster.up;
+  const signIn = () =>
+    raw(`${origin}/api/v1/session`, "POST", { origin }, JSON.stringify({ code: console_login.split("=")[1] }));
+  const cookie = `arqon_token_${new URL(origin).port}=${token}`;
+  assert.deepEqual((await signIn()).headers["set-cookie"], [`${cookie}; Path=/; HttpOnly; SameSite=Strict`]);
+  assert.equal((await signIn()).status, 401);
+
+  await cluster.arqon(["topic", "create", "guarded"]);
+  const publish = async (headers: Record<string, string>) =>
+    (await raw(`${origin}/api/v1/topics/guarded/events`, "POST", { cookie, ...headers }, "<script>")).status;
+  assert.equal(await publish({}), 403);
+  for (const other of ["null", "http://other.example", "http://127.0.0.1:1"])
+    assert.equal(await publish({ origin: other }), 403);
+  assert.equal(await publish({ host: "other.example", origin: "http://other.example" }), 421);
+  assert.equal((await raw(`${origin}/`, "GET", { host: "other.example" })).status, 421);
+  assert.equal(await publish({ origin }), 201);
+
+  const { headers, body } = await raw(`${origin}/api/v1/topics/guarded/events/0/0/payload`, "GET", { cookie });
+  assert.deepEqual(
+    [body, headers["content-type"], headers["x-content-type-options"]],
+    ["<script>", "application/octet-stream", "nosniff"],
+  );
+  assert.match(String(headers["content-security-policy"]), /^default-src 'none'; script-src 'self';/);
+  for (const path of ["/metrics", "/readyz"])
+    assert.equal((await raw(cluster.up.console + path, "GET", {})).status, 200);
+});
+
+test("a public console needs its address, and serves HTTPS under a path", async () => {
+  await assert.rejects(cluster.console(["--listen", "0.0.0.0:0"]), /--url must give the address/);
+  await assert.rejects(cluster.console(["--url", "http://bus.example"]), /unencrypted/);
+
+  const keys = join(cluster.directory, "keys");
+  await cluster.arqon(["cluster", "init", "--host", "localhost", "--out", keys]);
+  const files = [
+    "--certificate-file",
+    join(keys, "hosts/localhost/node/certificate.pem"),
+    "--key-file",
+    join(keys, "hosts/localhost/node/key.pem"),
+  ];
+  const [address] = await cluster.console(["--listen", "127.0.0.1:0", "--url", "https://bus.example/arqon", ...files]);
+  const send = (path: string, body?: string) =>
+    raw(
+      `https://${address}${path}`,
+      body ? "POST" : "GET",
+      { host: "bus.example", origin: "https://bus.example" },
+      body,
+      readFileSync(join(keys, "ca.pem")),
+    );
+  assert.equal((await send("/arqon")).headers.location, "/arqon/");
+  for (const path of ["/arqon/readyz", "/readyz"]) assert.equal((await send(path)).body, "ready\n");
+  const signedIn = await send("/arqon/api/v1/session", JSON.stringify({ token: cluster.up.token }));
+  assert.match(String(signedIn.headers["set-cookie"]), /; Path=\/arqon\/; HttpOnly; SameSite=Strict; Secure$/);
+});

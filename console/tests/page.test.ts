@@ -1,0 +1,459 @@
+/** Drives Chromium through the console's main tasks. The tests share a cluster, and later ones show the data of earlier ones. */
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { text } from "node:stream/consumers";
+import { after, before, test } from "node:test";
+import axe from "axe-core";
+import type { Browser, Locator, Page } from "playwright-core";
+import { CHROMIUM, LAPTOP, launch } from "./browser";
+import { Cluster, lines } from "./cluster";
+import { Contract } from "./contract";
+
+const MARKUP = `<img src=x onerror="document.title='pwned'"><script>document.title='pwned'</script>`;
+const VIEWS = [
+  "",
+  "jobs",
+  "jobs/train.jobs",
+  "jobs/train.jobs?tab=dead-letters",
+  "jobs/train.jobs/0/0",
+  "lineage/train.jobs/0/0",
+  "schedules",
+  "topics",
+  "topics/media?open=0/0",
+  "topics/media/0/2",
+  "topics/media?tab=partitions",
+  "topics/media?tab=groups",
+  "circuits",
+  "operators",
+  "replays",
+  "replays/candidate",
+  "policies",
+  "cluster",
+  "search?q=run-1",
+];
+
+const cluster = new Cluster();
+let browser: Browser;
+let contract: Contract;
+let page: Page;
+/** Uncaught exceptions, CSP violations, and responses that contradict the OpenAPI description. */
+const problems: string[] = [];
+
+async function newPage(): Promise<Page> {
+  const page = await (await browser.newContext({ viewport: LAPTOP, reducedMotion: "reduce" })).newPage();
+  page.on("pageerror", (error) => problems.push(error.message));
+  page.on("console", (message) => {
+    if (message.type() === "error" && !message.text().startsWith("Failed to load resource"))
+      problems.push(message.text());
+  });
+  page.on("response", (response) => {
+    if (response.headers()["content-type"] !== "application/json") return;
+    const check = (body: unknown): void =>
+      contract.check(response.request().method(), response.url(), response.status(), body);
+    // The body of an aborted request is unavailable.
+    response
+      .json()
+      .then(check, () => undefined)
+      .catch((error: unknown) => problems.push(String(error)));
+  });
+  return page;
+}
+
+function task(name: string, run: () => Promise<void>): void {
+  test(name, { skip: !CHROMIUM && "there is no chromium", timeout: 180_000 }, async () => {
+    await run();
+    assert.deepEqual(problems.splice(0), []);
+  });
+}
+
+async function signIn(url: string, token: string): Promise<Page> {
+  const page = await newPage();
+  await page.goto(url);
+  await page.getByLabel("Access token").fill(`export ARQON_TOKEN=${token}`);
+  await page.keyboard.press("Enter");
+  await page.getByRole("navigation", { name: "Sections" }).waitFor();
+  return page;
+}
+
+/** Opens a view afresh, and waits until it has loaded. */
+async function open(view: string, tab = page): Promise<void> {
+  await tab.goto(`${cluster.up.console_url}/#/nowhere`);
+  await tab.getByText("There is no such page").waitFor();
+  await tab.goto(`${cluster.up.console_url}/#/${view}`);
+  await tab.waitForFunction(
+    () => document.querySelector("h1")?.textContent !== "Not found" && !document.querySelector(".skeleton"),
+  );
+}
+
+const see = (expected: string | RegExp, within: Page | Locator = page): Promise<void> =>
+  within.getByText(expected).filter({ visible: true }).first().waitFor();
+const press = (name: string | RegExp): Promise<void> => page.getByRole("button", { name, exact: true }).first().click();
+
+async function confirm(name: string): Promise<void> {
+  await page.getByRole("dialog").getByRole("button", { name, exact: true }).click();
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+}
+
+function tone(): Buffer {
+  const samples = Int16Array.from({ length: 4_000 }, (_, index) => 9_000 * Math.sin(index));
+  const header = Buffer.from(
+    "RIFF____WAVEfmt \x10\0\0\0\x01\0\x01\0\x40\x1f\0\0\x80\x3e\0\0\x02\0\x10\0data____",
+    "latin1",
+  );
+  header.writeUInt32LE(36 + samples.byteLength, 4);
+  header.writeUInt32LE(samples.byteLength, 40);
+  return Buffer.concat([header, Buffer.from(samples.buffer)]);
+}
+
+before(async () => {
+  if (!CHROMIUM) return;
+  [browser] = await Promise.all([launch(), cluster.start(3)]);
+  contract = await Contract.of(cluster.up.console_url);
+  page = await newPage();
+});
+after(async () => {
+  if (CHROMIUM) await browser.close();
+  await cluster.stop();
+});
+
+task("the login link opens an empty cluster, which says what to do next", async () => {
+  await page.goto(cluster.up.console_login);
+  await see("Healthy");
+  await see("arqon topic create demo.jobs");
+  assert.deepEqual([page.url(), await page.evaluate(() => document.cookie)], [`${cluster.up.console_url}/#/`, ""]);
+  const second = await newPage();
+  await second.goto(cluster.up.console_login);
+  await see("has already been used", second);
+  await second.close();
+});
+
+task("a user finds a failed job by keyboard, reads why it failed, retries it and follows its lineage", async () => {
+  const [fixed, release] = [join(cluster.directory, "fixed"), join(cluster.directory, "release")];
+  await cluster.arqon(["topic", "create", "train.jobs", "--attempts-max", "2"]);
+  const command = `test -e ${fixed} || { printf 'Traceback\\nKeyError: rate\\n' >&2; exit 1; }
+    printf 'epoch one\\nARQON_PROGRESS 1/4 training\\n' >&2; until test -e ${release}; do sleep 0.05; done; echo 'epoch two' >&2; echo '{"loss": 0.25}'`;
+  cluster.worker("train.jobs", "trainer@1", command);
+  for (const id of ["run-1", "run-2", "run-3"]) await cluster.arqon(["publish", "train.jobs", "--job-id", id], "{}");
+  await see("train.jobs has 3 dead letters");
+
+  await page.keyboard.press("/");
+  await page.keyboard.type("run-1\n");
+  await page.getByRole("link", { name: "train.jobs/0/0" }).press("Enter");
+  await see("KeyError: rate", page.getByRole("alert"));
+  await see(/^Traceback/, page.locator(".attempt").first());
+  writeFileSync(fixed, "");
+  await page.getByRole("button", { name: "Retry" }).press("Enter");
+  await see("1 of 4 · training");
+  await see("epoch one");
+  writeFileSync(release, "");
+  await see("epoch two");
+  await see("0.25");
+
+  await page.getByRole("link", { name: "Lineage" }).press("Enter");
+  const tree = page.getByRole("region", { name: "Lineage" });
+  await see("trainer-work@1", tree);
+  assert.match(
+    (await tree.getByRole("link").allTextContents()).join(" "),
+    /^train.jobs\/0\/0 train.jobs.dead\/0\/\d train.jobs\/0\/3 train.results\/0\/3$/,
+  );
+});
+
+task("commands by filter show the count first", async () => {
+  await open("jobs/train.jobs");
+  await press("Pause queue");
+  await confirm("Pause");
+  await page.getByLabel("Job id").fill("run-2");
+  await press("Search");
+  await press("Retry failed…");
+  await confirm("Retry 1 job");
+  await cluster.arqon(
+    ["publish", "train.jobs", "--key", "mistake"],
+    lines(7, (n) => ({ n })),
+  );
+  await open("jobs/train.jobs?state=waiting&key=mistake");
+  await see("8 waiting");
+  await press("Cancel waiting…");
+  await confirm("Cancel 7 jobs");
+  await see("No job matches");
+  await press("Resume queue");
+  await see("1 waiting job will be delivered");
+  await confirm("Resume");
+  await see("0 waiting, 0 running");
+  await page.getByRole("link", { name: "Dead letters 1" }).click();
+  await press("Retry all…");
+  await confirm("Retry");
+  await see("No dead letters");
+});
+
+task("payloads are shown exactly, as media where they are media, and markup stays text", async () => {
+  await cluster.arqon(["topic", "create", "media"]);
+  const picture = readFileSync("../examples/assets/checkerboard-00.png");
+  await cluster.arqon(
+    ["publish", "media", "--key", MARKUP, "--header", `note=${MARKUP}`],
+    `{"html": ${JSON.stringify(MARKUP)}, "id": 18446744073709551615}`,
+  );
+  for (const payload of [picture, tone(), `<svg onload="document.title='pwned'"/>`])
+    await cluster.arqon(["publish", "media", "--whole"], payload);
+  await open("topics/media");
+  await press("Details of 0/0");
+  await see(/^18446744073709551615$/);
+  await see(MARKUP, page.locator(".facts"));
+  await press("Hex");
+  await see("7b 22 68 74 6d 6c 22");
+  await open("topics/media/0/1");
+  await see(`${picture.readUInt32BE(16)} × ${picture.readUInt32BE(20)}`);
+  await open("topics/media/0/3");
+  const [download] = await Promise.all([
+    page.waitForEvent("download"),
+    page.getByRole("link", { name: "Download" }).click(),
+  ]);
+  assert.match(await text(await download.createReadStream()), /^<svg onload/);
+
+  writeFileSync(join(cluster.directory, "tone.wav"), tone());
+  await cluster.arqon(["topic", "create", "echo.jobs"]);
+  const artifact = await cluster.arqon(["artifact", "put", "echo.jobs", join(cluster.directory, "tone.wav")]);
+  await cluster.arqon(
+    ["publish", "echo.jobs", "--job-id", MARKUP, "--artifact", artifact],
+    JSON.stringify({ error: MARKUP }),
+  );
+  cluster.worker("echo.jobs", "echo@1", "tee /dev/stderr");
+  await open("jobs/echo.jobs/0/0");
+  await see(MARKUP, page.getByRole("alert"));
+  await see("500 ms, 8 Hz to 4 kHz");
+  // The tone of 1,273 Hz is in the upper part of the logarithmic axis.
+  const brightestRow = await page.locator("canvas").evaluate((canvas: HTMLCanvasElement) => {
+    const green = [...(canvas.getContext("2d")?.getImageData(300, 0, 1, canvas.height).data ?? [])].filter(
+      (_, index) => index % 4 === 1,
+    );
+    return green.indexOf(Math.max(...green)) / canvas.height;
+  });
+  assert.ok(Math.abs(brightestRow - Math.log(4_000 / 1_273) / Math.log(512)) < 0.02, String(brightestRow));
+  for (const view of [
+    "",
+    "jobs/echo.jobs",
+    "jobs/echo.jobs/0/0",
+    "topics/media?open=0/3",
+    `search?q=${encodeURIComponent(MARKUP)}`,
+  ]) {
+    await open(view);
+    await see("pwned");
+    assert.equal(await page.locator("main :is(img, script, [onload])").count(), 0);
+  }
+});
+
+task("a live tail keeps to its rate and can be paused, and a search can be stopped", async () => {
+  await cluster.arqon(["topic", "create", "sensors"]);
+  await open("topics/sensors?live=on&rate=2");
+  await press("Publish event");
+  await page.getByRole("dialog").getByLabel("Payload").fill("needle");
+  await confirm("Publish event");
+  await see("needle", page.getByRole("table"));
+  await press("Pause");
+  await cluster.arqon(
+    ["publish", "sensors"],
+    lines(5_000, (n) => ({ n })),
+  );
+  await see("5,001 events in 1 partition");
+  assert.equal(await page.locator("tbody tr").count(), 1);
+  await press("Resume");
+  await see("2 new, 4,999 skipped");
+
+  // Make the first page stop short, and hold the second one back until the search is stopped.
+  await page.route(/contains=needle$/, (route) =>
+    route.fulfill({
+      json: {
+        events: [],
+        cursor: "0:0-4000",
+        tail: "0:5001-",
+        scanned: "1001",
+        remaining: "4000",
+        filter_error: null,
+        warnings: [],
+      },
+    }),
+  );
+  await page.route(/cursor=0%3A0-4000/, () => undefined, { times: 1 });
+  await open("topics/sensors?contains=needle");
+  await see("Searching: 0 found, 1,001 read, 4,000 to go");
+  await Promise.all([
+    page.waitForEvent("requestfailed", (request) => request.url().includes("cursor=")),
+    press("Stop"),
+  ]);
+  await press("Continue");
+  await see("needle", page.getByRole("table"));
+});
+
+task("a user replays jobs on a new version, reviews the worst change, promotes it and undoes that", async () => {
+  await cluster.arqon(["topic", "create", "score.jobs"]);
+  cluster.worker("score.jobs", "scorer@1", "cat", ["--batch", "40"]);
+  cluster.worker("score.jobs", "scorer@2", "sed -e 's/:7}/:7.5}/' -e 's/:20}/:29}/'", [
+    "--batch",
+    "40",
+    "--replays",
+    "only",
+    "--replay-safe",
+  ]);
+  await cluster.arqon(
+    ["publish", "score.jobs", "--wait"],
+    lines(40, (score) => ({ score })),
+  );
+  const servedBy = async (): Promise<string> =>
+    (await cluster.arqon(["publish", "score.jobs", "--wait"], '{"score":20}')).includes("29") ? "2" : "1";
+  await open("replays");
+  await press("Start a replay");
+  await page.getByRole("dialog").getByLabel("Queue").selectOption("score.jobs");
+  await page.getByLabel("New version").fill("scorer@2");
+  await page.getByText("More options").click();
+  await page.getByLabel("Name").fill("candidate");
+  await confirm("Start replay");
+  await see("2 of 40 jobs differ");
+  await see("29", page.locator("ins"));
+  await page.getByRole("list", { name: "Changed jobs" }).getByRole("link").first().press("ArrowDown");
+  await see("7.5", page.locator("ins"));
+
+  await press("Rules");
+  await page
+    .getByLabel("Rules, in TOML")
+    .fill('[[rule]]\nschema = "*"\ntolerance = [{ path = "score", absolute = 1 }]');
+  await confirm("Compare");
+  await see("1 of 40 jobs differ");
+  await press("Promote");
+  await page.getByRole("dialog").getByRole("button", { name: "Promote" }).click();
+  await see("Cannot promote scorer@2", page.getByRole("dialog"));
+  await page.getByLabel("I accept that").check();
+  await confirm("Promote");
+  assert.equal(await servedBy(), "2");
+  await press("Undo promotion");
+  await confirm("Undo");
+  assert.equal(await servedBy(), "1");
+});
+
+task("an administrator stops an operator, and changes a budget, a circuit, a group and a schedule", async () => {
+  await cluster.arqon(["topic", "create", "laser.jobs", "--exclusive"]);
+  cluster.worker("laser.jobs", "laser@1", "cat");
+  await cluster.arqon(["publish", "laser.jobs", "--wait"], "{}");
+  await open("operators");
+  await page
+    .locator("section", { has: page.getByRole("heading", { name: "laser" }) })
+    .getByRole("button", { name: "Emergency stop" })
+    .click();
+  await page.getByLabel("Reason").fill("door open");
+  await confirm("Stop now");
+  await see("laser was silent after");
+  await see(/Emergency stop by admin.*door open/);
+  await press("Edit");
+  await page.getByLabel("Runs").fill("5");
+  await confirm("Save");
+  await see("1 of 5");
+
+  await cluster.arqon(["topic", "create", "copies"]);
+  await cluster.arqon(
+    ["circuit", "apply", "-f", "-"],
+    "{apiVersion: arqonbus/v1, kind: Circuit, metadata: {name: mirror}, spec: {edges: [{name: copy, from: sensors, to: copies}]}}",
+  );
+  await open("circuits");
+  await press("Pause");
+  await confirm("Pause");
+  await cluster.arqon(
+    ["publish", "sensors"],
+    lines(3, (n) => n),
+  );
+  await see("lag 3", page.getByRole("region", { name: "Graph of mirror" }));
+
+  await cluster.arqon(["consume", "media", "--group", "archiver", "--from", "earliest", "--limit", "4"]);
+  await open("topics/media?tab=groups");
+  await press("Reset…");
+  await page.getByLabel("New position").fill("1");
+  await confirm("Reset");
+  await see("0 members, lag 3");
+
+  await cluster.arqon(["schedule", "set", "yearly", "--topic", "train.jobs", "--cron", "@yearly"]);
+  await open("schedules");
+  await press("Pause");
+  await see("paused", page.getByRole("table"));
+
+  await cluster.arqon([
+    "overseer",
+    "add",
+    "../shield/overseer/tests/policies/pulse_limits.wasm",
+    "--name",
+    "limits",
+    "--input",
+    "payload",
+  ]);
+  await cluster.arqon(["overseer", "bind", "limits", "laser.*"]);
+  await assert.rejects(cluster.arqon(["publish", "laser.jobs"], '{"device": "laser", "volts": 6}'), /POLICY_BLOCKED/);
+  await open("policies?verdict=BLOCK");
+  await see("6 V at the laser");
+});
+
+task("every view passes axe in light and dark, fits a laptop, and has no commands for a read token", async () => {
+  const check = async (view: string): Promise<void> => {
+    for (const colorScheme of ["light", "dark"] as const) {
+      await page.emulateMedia({ colorScheme });
+      const options = colorScheme === "dark" ? { runOnly: ["color-contrast"] } : {};
+      const { violations } = await page.evaluate(
+        (options) => (window as unknown as { axe: typeof axe }).axe.run(options),
+        options,
+      );
+      problems.push(
+        ...violations.map(
+          ({ id, nodes }) =>
+            `${view} (${colorScheme}): ${id}: ${nodes[0]?.html ?? ""} ${nodes[0]?.failureSummary ?? ""}`,
+        ),
+      );
+    }
+    assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${view} is too wide`);
+  };
+  await page.evaluate(axe.source);
+  for (const view of VIEWS) {
+    await open(view);
+    await check(view);
+  }
+  await open("replays");
+  await press("Start a replay");
+  await page.getByRole("dialog").waitFor();
+  await check("a dialog");
+  await page.close();
+
+  const reader = await signIn(cluster.up.console_url, await cluster.token("reader", ["read:*"]));
+  for (const view of VIEWS) {
+    await open(view, reader);
+    assert.deepEqual(
+      [view, await reader.locator(".command").count(), await reader.getByText("Your token cannot").count()],
+      [view, 0, 0],
+    );
+  }
+  await cluster.arqon(["token", "revoke", "--subject", "reader"]);
+  await reader.reload();
+  await see("revoked", reader.getByRole("alert"));
+  await reader.close();
+});
+
+task("an open page under a sub-path survives the loss of a node and a restart of the console", async () => {
+  const [free, first] = await cluster.console(["--listen", "127.0.0.1:0"]);
+  first.kill();
+  await once(first, "exit");
+  const start = async () => (await cluster.console(["--listen", free, "--url", `http://${free}/ops/bus`]))[1];
+  const server = await start();
+  page = await signIn(`http://${free}/ops/bus`, cluster.up.token);
+  await cluster.arqon(["topic", "create", "spread", "--partitions", "3"]);
+  await page.goto(`http://${free}/ops/bus/#/topics/spread?live=on&rate=200`);
+  await see("Waiting for events");
+
+  // `arqon up` would restart the node. The console has used node 1 so far, and it leads one of the partitions.
+  cluster.processes.find((child) => child.spawnargs.includes("--json"))?.kill("SIGSTOP");
+  process.kill(cluster.up.pids[0] ?? NaN, "SIGKILL");
+  for (let key = 0; key < 9; key++) await cluster.arqon(["publish", "spread", "--key", String(key)], "after the kill");
+  await see(/^9 new$/);
+  server.kill("SIGKILL");
+  await see("This view may be out of date");
+  await cluster.arqon(["publish", "spread"], "while the console was down");
+  await start();
+  await see(/^10 new$/);
+  await page.getByRole("link", { name: "Overview" }).click();
+  await see("Node 1 is unreachable");
+  await see("Degraded");
+});

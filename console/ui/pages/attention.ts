@@ -1,0 +1,71 @@
+/** Decides what the overview asks an administrator to look at. */
+import type { Schemas } from "../api";
+import type { Severity } from "../components/states";
+import { topicLink } from "../components/values";
+import { counted } from "../format";
+import { link } from "../router";
+
+export interface Finding {
+  severity: Severity;
+  text: string;
+  href: string;
+}
+
+type Candidate = [applies: unknown, severity: Severity, text: string, href: string];
+
+function findings(candidates: Candidate[]): Finding[] {
+  return candidates.flatMap(([applies, severity, text, href]) => (applies ? [{ severity, text, href }] : []));
+}
+
+export function clusterFindings(cluster: Schemas["ClusterStatusResponse"]): Finding[] {
+  const href = link("cluster");
+  return findings([
+    [cluster.metadata_leader === "0", "bad", "The cluster has no quorum", href],
+    [cluster.leaderless_count, "bad", `No leader for ${counted(cluster.leaderless_count, "partition")}`, href],
+    ...cluster.nodes.flatMap(({ info, reachable, not_ready, problems }): Candidate[] => [
+      [!reachable, "bad", `Node ${info?.node ?? ""} is unreachable`, href],
+      [reachable && not_ready, "warn", `Node ${info?.node ?? ""} is not ready: ${not_ready}`, href],
+      [problems[0], "bad", `Node ${info?.node ?? ""}: ${problems[0] ?? ""}`, href],
+    ]),
+    [
+      cluster.format < cluster.format_newest,
+      "info",
+      "An upgrade is unfinished; run arqon cluster finish-upgrade",
+      href,
+    ],
+  ]);
+}
+
+export function topicFindings({ topic, refuses, queue }: Schemas["TopicStatistics"]): Finding[] {
+  const [ready, dead, isPaused] = [Number(queue?.ready ?? 0), Number(queue?.dead_letters ?? 0), queue?.paused.length];
+  return findings([
+    [refuses, "bad", `${topic} rejects writes: ${refuses ?? ""}`, link(`topics/${topic}`, { tab: "partitions" })],
+    [dead, "bad", `${topic} has ${counted(dead, "dead letter")}`, link(`jobs/${topic}`, { tab: "dead-letters" })],
+    [isPaused, "warn", `${topic} is paused, with ${counted(ready, "job")} waiting`, topicLink(topic)],
+    [
+      !isPaused && ready && queue?.running === "0",
+      "warn",
+      `${topic} has ${counted(ready, "job")} waiting and none running`,
+      link(`jobs/${topic}`, { state: "waiting" }),
+    ],
+  ]);
+}
+
+export function circuitFindings({ circuit, edges }: Schemas["CircuitStatus"]): Finding[] {
+  return findings(
+    edges.map(({ name, stopped, paused, problems }) => [
+      stopped || paused || problems[0],
+      stopped ? "bad" : "warn",
+      `Circuit ${circuit?.name ?? ""}: ${problems[0] ?? `edge ${name} is ${stopped ? "stopped" : "paused"}`}`,
+      link("circuits"),
+    ]),
+  );
+}
+
+export function stopFinding({ operator_type, subject, reason }: Schemas["OperatorStop"]): Finding {
+  return {
+    severity: "bad",
+    text: `Operator ${operator_type} was stopped by ${subject}${reason && `: ${reason}`}`,
+    href: link("operators"),
+  };
+}

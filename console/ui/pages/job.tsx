@@ -1,0 +1,139 @@
+import { Ban, GitFork, RotateCcw } from "lucide-preact";
+import type { JSX } from "preact";
+import { parsePosition, post, type Schemas } from "../api";
+import { ask, Command, done } from "../components/commands";
+import { Field, type Values } from "../components/form";
+import { Card, Facts, Page } from "../components/layout";
+import { JobError, Loaded, Notice } from "../components/states";
+import { Badge, inTopic, PositionLink, producerOf } from "../components/values";
+import { duration, relative, timestamp } from "../format";
+import { keyOf } from "../payload/bytes";
+import { Payload } from "../payload/viewer";
+import { useGet } from "../polling";
+import { go, link } from "../router";
+import { useCan } from "../session";
+import { causeLink, Headers } from "./event";
+import { Attempts } from "./job-attempts";
+
+const PATH = "/queues/{topic}/jobs/{partition}/{offset}";
+
+function Summary({ job: { status, input, result, retried_as, ended } }: { job: Schemas["Job"] }): JSX.Element {
+  const time = (ms?: string): string | false =>
+    ms !== undefined && ms !== "0" && `${timestamp(ms).slice(0, 19)} (${relative(ms)})`;
+  const reasons = status?.groups.flatMap((group) => group.reasons) ?? [];
+  return (
+    <>
+      {result?.error && <JobError error={result.error} severity={result.outcome === "cancelled" ? "info" : "bad"} />}
+      {!ended && reasons.length > 0 && <JobError error={reasons.join("\n\n")} severity="warn" />}
+      {!ended && status?.wait && <Notice severity="info">{`Waiting: ${status.wait.message}`}</Notice>}
+      {retried_as && (
+        <Notice severity="info">
+          It was retried as <PositionLink position={retried_as} />.
+        </Notice>
+      )}
+      <Card>
+        <Facts
+          facts={{
+            Id: status?.job_id,
+            Key: input && keyOf(input),
+            Submitted: time(input?.time_ms),
+            Due: time(status?.due_ms),
+            Expires: time(status?.expires_ms),
+            Took: input && result && duration(Math.max(Number(result.time_ms) - Number(input.time_ms), 0)),
+            "Ended by": result?.cause && producerOf(result.cause),
+            Priority: status?.priority || undefined,
+            Needs: status?.needs.join(", "),
+            Schema: input?.schema,
+            "Derived from": input?.cause && causeLink(input.cause),
+          }}
+        />
+      </Card>
+    </>
+  );
+}
+
+export function Job({ position }: { position: string }): JSX.Element {
+  const at = parsePosition(position);
+  const loading = useGet(PATH, at, (job) => (job.ended && job.warnings.length === 0 ? Infinity : 1_000));
+  const [job, can] = [loading.data, useCan()];
+  const retry = async (): Promise<void> => {
+    const response = await post(`${PATH}/retry`, at);
+    done(`Retried as ${response.position}.`, response);
+    go(link(`jobs/${response.position}`));
+  };
+  const cancel = async ({ reason }: Values): Promise<void> =>
+    done("Cancelled the job.", await post(`${PATH}/cancel`, { ...at, reason }));
+  const askToCancel = (): void =>
+    ask({
+      title: `Cancel ${position}?`,
+      confirm: "Cancel job",
+      tone: "danger",
+      body: <Field name="reason" label="Reason" placeholder="optional; stored in the job's result" />,
+      run: cancel,
+    });
+  const canRetry = !job?.retried_as && (job?.state === "failed" || (job?.state === "dead" && can("admin", at.topic)));
+  return (
+    <Page
+      title={`Job ${job?.status?.job_id || inTopic(position)}`}
+      trail={[
+        ["Jobs", "jobs"],
+        [at.topic, `jobs/${at.topic}`],
+      ]}
+      badge={job && <Badge state={job.state} />}
+      about={<span class="mono">{job?.position ?? position}</span>}
+      actions={
+        job && (
+          <>
+            <a class="button" href={link(`lineage/${job.position}`)}>
+              <GitFork size={14} />
+              Lineage
+            </a>
+            {can("publish", at.topic) && !job.ended && (
+              <Command icon={Ban} run={askToCancel}>
+                Cancel job
+              </Command>
+            )}
+            {can("publish", at.topic) && canRetry && (
+              <Command icon={RotateCcw} tone="primary" run={retry}>
+                Retry
+              </Command>
+            )}
+          </>
+        )
+      }
+    >
+      <Loaded from={loading}>
+        {(job) => (
+          <>
+            <Summary job={job} />
+            <Attempts at={at} job={job} />
+            <div class="columns">
+              <Card title="Input">
+                {job.input ? (
+                  <div class="stack">
+                    <Payload event={job.input} />
+                    <Headers event={job.input} />
+                  </div>
+                ) : (
+                  <p class="muted">It is no longer retained, or your token cannot read it.</p>
+                )}
+              </Card>
+              <Card title="Result" aside={job.result && <PositionLink position={job.result.position} />}>
+                {job.result ? (
+                  <div class="stack">
+                    <Payload event={job.result} />
+                    <Headers event={job.result} />
+                  </div>
+                ) : (
+                  <p class="muted">
+                    {job.ended ? "There is no result that your token can read." : "The job has not ended."}
+                  </p>
+                )}
+              </Card>
+            </div>
+          </>
+        )}
+      </Loaded>
+    </Page>
+  );
+}

@@ -1,0 +1,220 @@
+import { Cpu, OctagonX, Pause, Play } from "lucide-preact";
+import type { JSX } from "preact";
+import { post, type Schemas } from "../api";
+import { WindowPicker } from "../components/chart";
+import { ask, Command, done, toast } from "../components/commands";
+import { Field, type Values } from "../components/form";
+import { Card, Page } from "../components/layout";
+import { Empty, Loaded, Notice } from "../components/states";
+import { Table } from "../components/table";
+import { Ago, Badge, Count } from "../components/values";
+import { counted, duration, percent } from "../format";
+import { useGet } from "../polling";
+import { current } from "../router";
+import { useCan } from "../session";
+import { Budgets } from "./budgets";
+
+/** An emergency stop counts only if it is stored and every running gateway has confirmed it. */
+async function stop(type: string, now: boolean, reason?: string): Promise<void> {
+  const status = await post("/operators/{type}/stop", { type, now, reason });
+  const unconfirmed = status.unconfirmed.map((gateway) => gateway.instance || gateway.operator_id);
+  if (unconfirmed.length > 0) toast("bad", `NOT CONFIRMED by ${unconfirmed.join(", ")}. Check that hardware yourself.`);
+  else if (now && status.confirmed.length === 0) toast("warn", `No process of ${type} is running to confirm the stop.`);
+  else if (!status.not_stored)
+    done(now ? `${type} was silent after ${status.confirmed_ms} ms.` : `Stopped ${type}.`, status);
+  if (status.not_stored)
+    toast("bad", `The stop was not stored and lasts only a minute; repeat it (${status.not_stored}).`);
+}
+
+function Commands({ type, stopped }: { type: string; stopped?: Schemas["OperatorStop"] }): JSX.Element {
+  const askToStop = (now: boolean) => (): void =>
+    ask({
+      title: `${now ? "Emergency stop of" : "Stop"} ${type}?`,
+      confirm: now ? "Stop now" : "Stop",
+      tone: "danger",
+      body: (
+        <>
+          <p>
+            No version of {type} gets jobs until you resume.{" "}
+            {now ? "Pulses in progress are interrupted." : "Running jobs can finish."}
+          </p>
+          <Field name="reason" label="Reason" placeholder="optional" />
+        </>
+      ),
+      run: ({ reason }: Values) => stop(type, now, reason),
+    });
+  const resume = (): void =>
+    ask({
+      title: `Resume ${type}?`,
+      confirm: "Resume",
+      body: <p>Waiting jobs start at once, and may fire hardware.</p>,
+      run: async () => done(`Resumed ${type}.`, await post("/operators/{type}/resume", { type })),
+    });
+  return (
+    <>
+      {stopped ? (
+        <Command icon={Play} run={resume}>
+          Resume
+        </Command>
+      ) : (
+        <Command icon={Pause} run={askToStop(false)}>
+          Stop
+        </Command>
+      )}
+      {!stopped?.now && (
+        <Command icon={OctagonX} tone="danger" run={askToStop(true)}>
+          Emergency stop
+        </Command>
+      )}
+    </>
+  );
+}
+
+function objective({ success_ppm, latency_ms, latency_ppm }: Schemas["Slo"]): string {
+  return [
+    success_ppm > 0 && `${success_ppm / 1e4}% succeed`,
+    latency_ms !== "0" && `${latency_ppm / 1e4}% within ${duration(latency_ms)}`,
+  ]
+    .filter(Boolean)
+    .join(", ");
+}
+
+function Versions({ type, rows }: { type: string; rows: Schemas["VersionReport"][] }): JSX.Element {
+  const latency = (us: string | null): string => (us === null ? "–" : duration(Number(us) / 1_000));
+  return (
+    <Table
+      label={`Versions of ${type}`}
+      rows={rows}
+      rowKey={({ record }) => record.version}
+      columns={[
+        { title: "Version", cell: ({ record }) => <strong class="clip version">{record.version}</strong> },
+        {
+          title: "Stage",
+          cell: ({ record }) => (
+            <span class="version clip">
+              <Badge state={record.stage.replace("STAGE_", "")} />
+            </span>
+          ),
+        },
+        {
+          title: "SLO",
+          kind: "fill",
+          cell: ({ record: { slo }, slo_state }) =>
+            slo ? (
+              <>
+                <Badge state={slo_state} /> <span class="muted">{objective(slo)}</span>
+              </>
+            ) : (
+              <span class="muted">none set</span>
+            ),
+        },
+        { title: "Workers", kind: "number", cell: (row) => <Count of={row.workers} /> },
+        { title: "Jobs", kind: "number", cell: (row) => <Count of={row.jobs} /> },
+        {
+          title: "Errors",
+          kind: "number",
+          cell: ({ errors, jobs }) =>
+            errors > 0 ? <span class="text-bad">{percent(errors / jobs)}</span> : <Count of={0} />,
+        },
+        { title: "p50", kind: "number", cell: (row) => latency(row.latency_p50_us) },
+        { title: "p99", kind: "number", cell: (row) => latency(row.latency_p99_us) },
+      ]}
+    />
+  );
+}
+
+export function Operators(): JSX.Element {
+  const window = current().query.window ?? "1h";
+  // The figures take longer, and a stop must not wait for them.
+  const [listed, versions] = [useGet("/operators", {}, 2_000), useGet("/operator-versions", { window }, 10_000)];
+  const processes =
+    listed.data?.operators.flatMap(({ registration, ...status }) =>
+      registration && status.live ? [{ ...registration, ...status }] : [],
+    ) ?? [];
+  const [stops, reports, canChange] = [
+    listed.data?.stops ?? [],
+    versions.data?.versions ?? [],
+    useCan()("admin", "operators"),
+  ];
+  const types = [
+    ...new Set([...processes, ...stops, ...reports.map(({ record }) => record)].map((item) => item.operator_type)),
+  ].sort();
+  const card = (type: string): JSX.Element => {
+    const [stopped, own] = [
+      stops.find((stop) => stop.operator_type === type),
+      processes.filter((process) => process.operator_type === type),
+    ];
+    return (
+      <Card
+        key={type}
+        title={
+          <>
+            {type} {stopped && <Badge state="stopped" />}
+          </>
+        }
+        aside={canChange && <Commands type={type} stopped={stopped} />}
+        flush
+      >
+        {stopped && (
+          <Notice severity="bad">
+            {stopped.now ? "Emergency stop" : "Stopped"} by {stopped.subject}, <Ago ms={stopped.time_ms} />
+            {stopped.reason && `: ${stopped.reason}`}
+          </Notice>
+        )}
+        <Versions type={type} rows={reports.filter(({ record }) => record.operator_type === type)} />
+        {own.length > 0 && (
+          <details class="processes">
+            <summary>{counted(own.length, "live worker")}</summary>
+            <Table
+              label={`Workers of ${type}`}
+              rows={own}
+              rowKey={(row) => row.operator_id + row.instance}
+              columns={[
+                { title: "Operator", cell: (row) => `${row.operator_id}@${row.version}` },
+                {
+                  title: "Process",
+                  kind: "fill",
+                  cell: (row) => <span class="muted">{row.host ? `${row.host}, pid ${row.pid}` : row.instance}</span>,
+                },
+                {
+                  title: "Offers",
+                  cell: (row) => [row.hardware_profile, ...row.capabilities].filter(Boolean).join(", "),
+                },
+                { title: "Running", kind: "number", cell: (row) => <Count of={row.running_jobs} /> },
+                { title: "Heartbeat", cell: (row) => <Ago ms={row.last_heartbeat_ms} /> },
+              ]}
+            />
+          </details>
+        )}
+      </Card>
+    );
+  };
+  return (
+    <Page
+      title="Operators"
+      about={`Worker services, by type and version.${versions.data?.require_approval ? " Only approved versions get live jobs." : ""}`}
+      actions={<WindowPicker selected={window} />}
+    >
+      <Loaded from={listed}>
+        {() => (
+          <>
+            {types.map(card)}
+            <Loaded from={versions}>
+              {() =>
+                types.length === 0 && (
+                  <Card>
+                    <Empty icon={Cpu} title="No operators">
+                      A worker appears here once it registers with a type and version, as with{" "}
+                      <code>arqon work --operator</code>.
+                    </Empty>
+                  </Card>
+                )
+              }
+            </Loaded>
+          </>
+        )}
+      </Loaded>
+      <Budgets />
+    </Page>
+  );
+}

@@ -1,0 +1,246 @@
+/** The jobs of one queue. */
+import { Ban, ListChecks, RotateCcw } from "lucide-preact";
+import type { JSX } from "preact";
+import { get, post, type Schemas } from "../api";
+import { ask, Command, done } from "../components/commands";
+import { Field, Filters, type Values } from "../components/form";
+import { Card, Page, Tabs } from "../components/layout";
+import { Publish } from "../components/publish";
+import { Empty, Loaded, Notice } from "../components/states";
+import { PagesFooter, Table } from "../components/table";
+import { Ago, Badge, inTopic, JobProgress, PositionLink } from "../components/values";
+import { causeOf, count, counted, duration } from "../format";
+import { keyOf } from "../payload/bytes";
+import { useGet, usePages } from "../polling";
+import { current, link, linkWith } from "../router";
+import { useCan } from "../session";
+import { DeadLetters } from "./dead-letters";
+import { PauseQueues } from "./queues";
+
+type Filter = Pick<Schemas["Selection"], "state" | "id" | "key" | "worker" | "since" | "where">;
+
+const STATES: [string, string][] = [
+  ["", "All"],
+  ["waiting", "Waiting"],
+  ["scheduled", "Scheduled"],
+  ["running", "Running"],
+  ["retrying", "Retrying"],
+  ["succeeded", "Succeeded"],
+  ["failed,dead", "Failed"],
+  ["cancelled", "Cancelled"],
+  ["expired", "Expired"],
+];
+
+/** Counts the jobs that match, and asks before it changes them. */
+async function changeMatching(action: "retry" | "cancel", topic: string, filter: Filter): Promise<void> {
+  const [path, isRetry] = [`/queues/{topic}/jobs/${action}` as const, action === "retry"];
+  const { matched, until, warnings } = await post(path, { topic, ...filter });
+  const what = counted(matched, isRetry ? "failed job" : "open job");
+  const verb = isRetry ? "Retry" : "Cancel";
+  const run = async ({ reason }: Values): Promise<void> => {
+    const response = await post(path, { topic, ...filter, until, reason, confirm: true });
+    const others = response.matched - response.changed;
+    done(
+      `${isRetry ? "Retried" : "Cancelled"} ${counted(response.changed, "job")}${others > 0 ? `; ${count(others)} had already ${isRetry ? "been retried" : "ended"}` : ""}.`,
+      response,
+    );
+  };
+  const conditions = Object.entries(filter).flatMap(([name, value]) => (value ? [`${name}: ${String(value)}`] : []));
+  const body = (
+    <>
+      <p>
+        <strong>{what}</strong> in {topic}
+        {conditions.length > 0 && (
+          <>
+            {" "}
+            with <code>{conditions.join(", ")}</code>
+          </>
+        )}
+        .{" "}
+        {matched > 0 && (isRetry ? "Each becomes a new job, unless it was retried before." : "This cannot be undone.")}
+      </p>
+      {warnings.map((warning) => (
+        <Notice severity="warn">{warning}</Notice>
+      ))}
+      {!isRetry && matched > 0 && (
+        <Field name="reason" label="Reason" placeholder="optional; stored in each job's result" />
+      )}
+    </>
+  );
+  ask({
+    title: matched > 0 ? `${verb} ${what}?` : `Nothing to ${action}`,
+    confirm: matched > 0 ? `${verb} ${counted(matched, "job")}` : undefined,
+    tone: isRetry ? "primary" : "danger",
+    body,
+    run,
+  });
+}
+
+export function JobTable({
+  rows,
+  showsTopic,
+  empty,
+}: {
+  rows: Schemas["JobRow"][];
+  showsTopic?: boolean;
+  empty: JSX.Element;
+}): JSX.Element {
+  const has = (value: (job: Schemas["JobRow"]) => unknown): boolean => rows.some(value);
+  return (
+    <Table
+      label="Jobs"
+      rows={rows}
+      limit={Infinity}
+      rowKey={(job) => job.position}
+      empty={empty}
+      columns={[
+        {
+          title: "Job",
+          cell: ({ position }) => (
+            <PositionLink position={position}>{showsTopic ? position : inTopic(position)}</PositionLink>
+          ),
+        },
+        { title: "State", cell: (job) => <Badge state={job.state} /> },
+        has((job) => job.id) && {
+          title: "Id",
+          cell: (job) => (
+            <span class="clip short" title={job.id ?? ""}>
+              {job.id}
+            </span>
+          ),
+        },
+        has(keyOf) && { title: "Key", cell: (job) => <span class="clip short">{keyOf(job)}</span> },
+        {
+          title: "Progress or error",
+          kind: "fill",
+          cell: (job) =>
+            job.error ? (
+              <span class="text-bad" title={job.error}>
+                {causeOf(job.error)}
+              </span>
+            ) : (
+              job.progress && <JobProgress progress={job.progress} />
+            ),
+        },
+        has((job) => job.worker) && {
+          title: "Worker",
+          cell: (job) => (
+            <span class="clip short" title={job.worker ?? ""}>
+              {job.worker}
+            </span>
+          ),
+        },
+        { title: "Attempts", kind: "number", cell: (job) => job.attempt || "" },
+        {
+          title: "Took",
+          kind: "number",
+          cell: (job) => job.ended_ms && duration(Math.max(Number(job.ended_ms) - Number(job.time_ms), 0)),
+        },
+        { title: "Submitted", cell: (job) => <Ago ms={job.time_ms} /> },
+      ]}
+    />
+  );
+}
+
+function Jobs({ topic }: { topic: string }): JSX.Element {
+  const { state = "", id, key, worker, since, where } = current().query;
+  const filter: Filter = { state: state ? [state] : undefined, id, key, worker, since, where };
+  const pages = usePages(
+    JSON.stringify(filter),
+    async (cursor, signal) => {
+      const page = await get("/queues/{topic}/jobs", { topic, ...filter, cursor, whole_errors: 50 }, signal);
+      return { ...page, rows: page.jobs };
+    },
+    2_000,
+  );
+  const canChange = useCan()("publish", topic);
+  const isFiltered = Object.values(filter).some(Boolean);
+  const empty = pages.data?.cursor ? (
+    <></>
+  ) : (
+    <Empty icon={ListChecks} title={isFiltered ? "No job matches" : "No jobs yet"}>
+      {worker && !state
+        ? "A worker matches the jobs that it is running. To see those that it has finished, choose Succeeded or Failed."
+        : !isFiltered && (
+            <>
+              Jobs appear here as they are submitted, for example with <code>arqon publish {topic}</code>.
+            </>
+          )}
+    </Empty>
+  );
+  return (
+    <Card flush>
+      <div class="toolbar">
+        <Tabs kind="segments" label="State" selected={state} tabs={STATES} href={(state) => linkWith({ state })} />
+        <span class="grow" />
+        {canChange && /^$|failed|dead/.test(state) && (
+          <Command icon={RotateCcw} run={() => changeMatching("retry", topic, filter)}>
+            Retry failed…
+          </Command>
+        )}
+        {canChange && /^$|open|waiting|scheduled|running|retrying/.test(state) && (
+          <Command icon={Ban} run={() => changeMatching("cancel", topic, filter)}>
+            Cancel {state || "open"}…
+          </Command>
+        )}
+      </div>
+      <Filters
+        fields={[
+          { name: "id", label: "Job id" },
+          { name: "key", label: "Key" },
+          { name: "worker", label: "Worker" },
+          { name: "since", label: "Since", placeholder: "2h" },
+          { name: "where", label: "Expression", placeholder: 'data.model == "small"', wide: true },
+        ]}
+      />
+      <Loaded from={pages}>{({ rows }) => <JobTable rows={rows} empty={empty} />}</Loaded>
+      <PagesFooter pages={pages} />
+    </Card>
+  );
+}
+
+export function Queue({ topic }: { topic: string }): JSX.Element {
+  const rows = useGet("/statistics", { topic: [topic] }, 2_000).data?.topics ?? [];
+  const [queue, tab] = [rows[0]?.queue, current().query.tab ?? ""];
+  const paused = queue?.paused.filter(Boolean) ?? [];
+  return (
+    <Page
+      title={topic}
+      trail={[["Jobs", "jobs"]]}
+      badge={
+        Boolean(queue?.paused.length) && (
+          <Badge state={queue?.paused.includes("") ? "paused" : `paused for ${paused.join(", ")}`} />
+        )
+      }
+      about={
+        queue
+          ? `${count(queue.ready)} waiting, ${count(queue.running)} running, ${count(queue.scheduled)} scheduled`
+          : "\u00a0"
+      }
+      actions={
+        <>
+          <a href={link(`topics/${topic}`)}>View as topic</a>
+          <PauseQueues rows={rows} isOne />
+          {queue && <Publish topic={topic} />}
+        </>
+      }
+    >
+      <Tabs
+        label="Queue"
+        selected={tab}
+        href={(tab) => link(`jobs/${topic}`, { tab })}
+        tabs={[
+          ["", "Jobs"],
+          [
+            "dead-letters",
+            <>
+              Dead letters{" "}
+              {Number(queue?.dead_letters) > 0 && <span class="badge tone-bad">{count(queue?.dead_letters ?? 0)}</span>}
+            </>,
+          ],
+        ]}
+      />
+      {tab === "dead-letters" ? <DeadLetters topic={topic} /> : <Jobs topic={topic} />}
+    </Page>
+  );
+}

@@ -1,0 +1,240 @@
+/** What a replay changed: the worst jobs side by side, and the fields that differ. */
+import type { JSX, TargetedKeyboardEvent } from "preact";
+import { parsePosition, type Schemas } from "../api";
+import { Bars } from "../components/chart";
+import { Card } from "../components/layout";
+import { JobError, Loaded } from "../components/states";
+import { Table } from "../components/table";
+import { Badge, inTopic, Meter, PositionLink } from "../components/values";
+import { causeOf, count, counted, decimal } from "../format";
+import { preview } from "../payload/bytes";
+import { SideBySide } from "../payload/side-by-side";
+import { Payload } from "../payload/viewer";
+import { useGet } from "../polling";
+import { current, linkWith } from "../router";
+import { ReplayLog } from "./job-attempts";
+
+type Difference = Schemas["JobDifference"];
+
+const MEASURES: Record<string, string | undefined> = {
+  absolute: "difference",
+  bit_error_rate: "bit error rate",
+  cosine_distance: "cosine distance",
+};
+
+function fieldName(path: string): string {
+  return path === "$" ? "whole result" : path;
+}
+
+function describe({ kind, failure, path, measure, value, old, new: updated }: Difference): string {
+  if (kind !== "changed") return kind === "missing" ? "The new version has no result." : causeOf(failure ?? "");
+  const change =
+    value === null
+      ? `${old ?? "absent"} → ${updated ?? "absent"}`
+      : `${MEASURES[measure ?? ""] ?? "difference"} ${decimal(value)}`;
+  return `${fieldName(path ?? "$")}: ${change}`;
+}
+
+interface Context {
+  replay: Schemas["ReplayStatus"];
+  group?: string;
+  labels: [string, string];
+}
+
+function ComparedJob({ replay, group, labels, position }: Context & { position: string }): JSX.Element {
+  const at = parsePosition(position);
+  const job = useGet(
+    "/replays/{name}/jobs/{partition}/{offset}",
+    { name: replay.name, partition: at.partition, offset: at.offset, group },
+    Infinity,
+  );
+  return (
+    <Loaded from={job}>
+      {({ position, input, old, new: updated }) => (
+        <div class="stack">
+          <details>
+            <summary>
+              <strong>Input</strong>
+              <span class="mono muted clip grow">{input ? preview(input).slice(0, 300) : "no longer retained"}</span>
+            </summary>
+            {input && <Payload event={input} />}
+          </details>
+          {updated?.error && <JobError error={updated.error} />}
+          <SideBySide old={old} updated={updated} labels={labels} />
+          {updated?.error && <ReplayLog job={parsePosition(position)} replay={replay.id} />}
+        </div>
+      )}
+    </Loaded>
+  );
+}
+
+export function WorstChanges({
+  worst,
+  differing,
+  ...context
+}: Context & { worst: Difference[]; differing: number }): JSX.Element | null {
+  const chosen = current().query.job;
+  const selected = chosen ? `${context.replay.spec.source}/${chosen}` : worst[0]?.reference;
+  if (!selected) return null;
+  const move = (event: TargetedKeyboardEvent<HTMLOListElement>): void => {
+    const item = (event.target as Element).closest("li");
+    const next = (
+      event.key === "ArrowDown"
+        ? item?.nextElementSibling
+        : event.key === "ArrowUp"
+          ? item?.previousElementSibling
+          : undefined
+    )?.querySelector("a");
+    if (!next) return;
+    event.preventDefault();
+    next.focus();
+    location.replace(next.href);
+  };
+  const aside = (
+    <span class="muted">
+      {worst.length < differing
+        ? `${worst.length} of ${counted(differing, "job")} that differ, worst first`
+        : "worst first"}
+    </span>
+  );
+  return (
+    <Card
+      title="Changed jobs"
+      aside={
+        <>
+          {aside}
+          <PositionLink position={selected} />
+        </>
+      }
+      flush
+    >
+      <div class="worst">
+        <ol aria-label="Changed jobs" onKeyDown={move}>
+          {worst.map(
+            (job) =>
+              job.reference && (
+                <li key={job.reference}>
+                  <a
+                    href={linkWith({ job: inTopic(job.reference) })}
+                    aria-current={job.reference === selected ? "true" : undefined}
+                  >
+                    <span class="row nowrap">
+                      <strong class="clip grow">{job.id ?? inTopic(job.reference)}</strong>
+                      <Badge state={job.kind} />
+                    </span>
+                    <span class="clip small muted" title={describe(job)}>
+                      {describe(job)}
+                    </span>
+                  </a>
+                </li>
+              ),
+          )}
+        </ol>
+        <div class="card-body">
+          <ComparedJob key={selected} position={selected} {...context} />
+        </div>
+      </div>
+    </Card>
+  );
+}
+
+export function ChangedFields({
+  summary: { paths, counts, paths_left_out },
+}: {
+  summary: Schemas["Comparison"];
+}): JSX.Element | null {
+  if (paths.length === 0) return null;
+  return (
+    <Card
+      title="Changed fields"
+      aside={paths_left_out > 0 && <span class="muted">{count(paths_left_out)} more are not listed</span>}
+      flush
+    >
+      <Table
+        label="Changed fields"
+        rows={paths}
+        limit={10}
+        rowKey={(row) => `${row.schema} ${row.path}`}
+        columns={[
+          {
+            title: "Field",
+            cell: (row) => (
+              <span class="mono clip long" title={row.schema}>
+                {fieldName(row.path)}
+              </span>
+            ),
+          },
+          {
+            title: "Jobs",
+            cell: (row) => (
+              <span class="row nowrap">
+                <Meter label="Share of jobs" tone="warn" share={row.jobs / counts.jobs} />
+                {count(row.jobs)}
+              </span>
+            ),
+          },
+          {
+            title: "Largest change",
+            kind: "fill",
+            cell: ({ worst }) =>
+              worst?.reference && (
+                <a
+                  class="mono"
+                  href={linkWith({ job: inTopic(worst.reference) })}
+                  onClick={() => document.querySelector(".worst")?.scrollIntoView({ block: "nearest" })}
+                >
+                  {worst.old ?? "absent"} → {worst.new ?? "absent"}
+                </a>
+              ),
+          },
+        ]}
+      />
+    </Card>
+  );
+}
+
+export function Distributions({ summary }: { summary: Schemas["Comparison"] }): JSX.Element {
+  return (
+    <>
+      {summary.distributions
+        .filter(({ histogram }) => histogram.length > 1)
+        .slice(0, 4)
+        .map(({ path, measure, histogram, p50, p99, max }) => {
+          const title = `${fieldName(path)}: ${MEASURES[measure] ?? measure}`;
+          const bars = histogram.map(({ from, to, jobs, changed }) => ({
+            title: `${decimal(from)} to ${decimal(to)}: ${counted(jobs, "job")}, ${count(changed)} changed`,
+            parts: [
+              [jobs - changed, "fill-good"],
+              [changed, "fill-warn"],
+            ] as [number, string][],
+          }));
+          const ticks = [histogram[0]?.from, histogram[histogram.length >> 1]?.from, max].map((value) =>
+            decimal(value ?? 0),
+          );
+          return (
+            <Card
+              title={title}
+              aside={
+                <span class="muted">
+                  p50 {decimal(p50)}, p99 {decimal(p99)}
+                </span>
+              }
+            >
+              <Bars label={`Histogram of ${title}`} bars={bars} ticks={ticks} />
+              <div class="legend">
+                <span class="muted">Jobs by size of the change (logarithmic)</span>
+                <span>
+                  <i class="fill-good" />
+                  within the rules
+                </span>
+                <span>
+                  <i class="fill-warn" />
+                  changed
+                </span>
+              </div>
+            </Card>
+          );
+        })}
+    </>
+  );
+}

@@ -1,0 +1,163 @@
+import { GitCompareArrows, Play } from "lucide-preact";
+import type { JSX } from "preact";
+import { useContext } from "preact/hooks";
+import { get, post, type Schemas } from "../api";
+import { ask, Command, done } from "../components/commands";
+import { Checkbox, Field, type Values } from "../components/form";
+import { Card, Page } from "../components/layout";
+import { Empty, Loaded } from "../components/states";
+import { Table } from "../components/table";
+import { Ago, Badge, Count, Meter, topicLink } from "../components/values";
+import { percent } from "../format";
+import { useGet } from "../polling";
+import { go, link } from "../router";
+import { SessionContext, useCan } from "../session";
+
+async function askToStart(mayReplay: (topic: string) => boolean): Promise<void> {
+  const [{ topics }, listed] = await Promise.all([get("/topics", {}), get("/operators", {}).catch(() => undefined)]);
+  const live =
+    listed?.operators.flatMap(({ registration, live }) => (registration && live ? [registration] : [])) ?? [];
+  const queues = topics.filter((row) => row.class === "jobs" && mayReplay(row.topic)).map((row) => row.topic);
+  const operators = [
+    ...new Set(live.map((it) => `${it.operator_type === "generic" ? it.operator_id : it.operator_type}@${it.version}`)),
+  ].sort();
+  const run = async ({ source = "", operator = "", allow_effects, ...rest }: Values): Promise<void> => {
+    const started = await post("/replays", { ...rest, source, operator, allow_effects: Boolean(allow_effects) });
+    done(`Started ${started.replay.name}.`, started);
+    go(link(`replays/${started.replay.name}`));
+  };
+  const body = (
+    <>
+      <p>Past jobs run again on the version that you choose. Live jobs and their results are not affected.</p>
+      <div class="fields">
+        <Field
+          name="source"
+          label="Queue"
+          required
+          options={[["", "Choose…"], ...queues.map((topic): [string, string] => [topic, topic])]}
+        />
+        <Field name="operator" label="New version" required suggestions={operators} placeholder="type@version" />
+      </div>
+      <p class="muted small">
+        {operators.length > 0
+          ? `Running now: ${operators.slice(0, 12).join(", ")}`
+          : "No operator is running. The replay will wait for a worker of that version."}
+      </p>
+      <div class="fields">
+        <Field name="from" label="From" placeholder="the oldest job" hint="3d, a timestamp or an offset" />
+        <Field name="to" label="To" placeholder="now" />
+        <Field name="sample_percent" label="Sample, in %" placeholder="100" />
+      </div>
+      <details>
+        <summary>More options</summary>
+        <div class="stack">
+          <Field name="filter" label="Only jobs that match" placeholder="data.width > 64" />
+          <div class="fields">
+            <Field name="name" label="Name" placeholder="generated" />
+            <Field name="limit_jobs" label="Job limit" placeholder="none" />
+            <Field name="rate" label="Jobs per second" placeholder="unlimited" />
+          </div>
+          <Field
+            name="baseline"
+            label="Baseline version"
+            placeholder="none"
+            hint="Also runs the jobs on this old version, and ignores what varies between its two runs."
+          />
+          <Checkbox name="allow_effects">Allow side effects, such as email, payments or hardware</Checkbox>
+        </div>
+      </details>
+    </>
+  );
+  ask({ title: "Start a replay", confirm: "Start replay", body, run });
+}
+
+export function isPromoted({ id }: Schemas["ReplayStatus"], promotions: Schemas["Promotion"][]): boolean {
+  return promotions.some((promotion) => promotion.replay === id);
+}
+
+export function Replays(): JSX.Element {
+  const [listed, can, caller] = [useGet("/replays", {}, 2_000), useCan(), useContext(SessionContext)?.caller];
+  const canStart = caller?.admin === true || caller?.permissions.some((permission) => permission.startsWith("admin:"));
+  return (
+    <Page
+      title="Replays"
+      about="Run past jobs through a new operator version, compare the results, and promote it."
+      actions={
+        canStart && (
+          <Command icon={Play} tone="primary" run={() => askToStart((topic) => can("admin", topic))}>
+            Start a replay
+          </Command>
+        )
+      }
+    >
+      <Loaded from={listed}>
+        {({ replays, promotions }) => (
+          <>
+            <Card flush>
+              <Table
+                label="Replays"
+                rows={replays.toSorted((one, other) => Number(other.created_ms) - Number(one.created_ms))}
+                rowKey={(replay) => replay.id}
+                empty={
+                  <Empty icon={GitCompareArrows} title="No replays yet">
+                    Run the new version of a worker beside the old one, with <code>--replays only</code>. Then start a
+                    replay here.
+                  </Empty>
+                }
+                columns={[
+                  {
+                    title: "Replay",
+                    kind: "fill",
+                    cell: (replay) => (
+                      <>
+                        <a href={link(`replays/${replay.name}`)}>{replay.name}</a>{" "}
+                        {isPromoted(replay, promotions) && <Badge state="promoted" />}
+                      </>
+                    ),
+                  },
+                  { title: "Queue", cell: ({ spec }) => <a href={topicLink(spec.source)}>{spec.source}</a> },
+                  { title: "Version", cell: (replay) => replay.operator },
+                  { title: "State", cell: (replay) => <Badge state={replay.phase} /> },
+                  {
+                    title: "Progress",
+                    cell: ({ completion }) =>
+                      completion !== null && (
+                        <span class="row nowrap">
+                          <Meter label="Progress" share={completion} />
+                          {percent(completion)}
+                        </span>
+                      ),
+                  },
+                  { title: "Jobs", kind: "number", cell: (replay) => <Count of={replay.jobs} /> },
+                  { title: "Started", cell: (replay) => <Ago ms={replay.created_ms} /> },
+                ]}
+              />
+            </Card>
+            {promotions.length > 0 && (
+              <Card title="Promotions" flush>
+                <Table
+                  label="Promotions"
+                  rows={promotions.toReversed()}
+                  rowKey={(row) => row.replay + row.time_ms}
+                  columns={[
+                    { title: "Queue", cell: ({ topic }) => <a href={topicLink(topic)}>{topic}</a> },
+                    {
+                      title: "Change",
+                      kind: "fill",
+                      cell: (row) => `${row.operator_type}@${row.version} replaced version ${row.retires.join(", ")}`,
+                    },
+                    {
+                      title: "Evidence",
+                      cell: ({ replay }) => <a href={link(`replays/${replay.replace(/@\d+$/, "")}`)}>{replay}</a>,
+                    },
+                    { title: "Promoted", cell: (row) => <Ago ms={row.time_ms} /> },
+                  ]}
+                />
+              </Card>
+            )}
+          </>
+        )}
+      </Loaded>
+    </Page>
+  );
+}

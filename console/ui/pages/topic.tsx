@@ -1,0 +1,155 @@
+import { Activity } from "lucide-preact";
+import type { JSX } from "preact";
+import type { Schemas } from "../api";
+import { ActivityChart, WindowPicker } from "../components/chart";
+import { Card, Facts, Page, Tabs } from "../components/layout";
+import { Publish } from "../components/publish";
+import { Empty, Loaded, Notice } from "../components/states";
+import { Table } from "../components/table";
+import { Badge, Count, isQueue } from "../components/values";
+import { counted, duration, size, sum } from "../format";
+import { useGet } from "../polling";
+import { current, link } from "../router";
+import { Events } from "./topic-events";
+import { ConsumerGroups, WorkerGroups } from "./topic-groups";
+
+function retained({ committed, log_start }: Schemas["PartitionStatus"]): bigint {
+  return BigInt(committed) - BigInt(log_start);
+}
+
+function Partitions({
+  topic,
+  leaders,
+}: {
+  topic: Schemas["TopicDescription"];
+  leaders: Schemas["PartitionStatus"][];
+}): JSX.Element {
+  const window = current().query.window ?? "1h";
+  const activity = useGet("/activity", { topic: [topic.topic], window }, 5_000);
+  const rows = topic.partitions.map((partition) => ({
+    ...partition,
+    status: leaders.find((leader) => leader.partition === partition.partition),
+  }));
+  return (
+    <>
+      <div class="columns wide-left">
+        <Card title="Activity" aside={<WindowPicker selected={window} />}>
+          <Loaded from={activity}>
+            {(data) =>
+              data.series[0]?.counts.some(Boolean) ? (
+                <ActivityChart activity={data} />
+              ) : (
+                <Empty icon={Activity} title={`No events in the last ${window}`} />
+              )
+            }
+          </Loaded>
+        </Card>
+        <Card title="Settings">
+          <Facts
+            facts={{
+              Class: topic.class,
+              Replicas: topic.replication,
+              Retention: topic.retention_ms === "0" ? "unlimited" : duration(topic.retention_ms),
+              "Size per partition": topic.retention_bytes === "0" ? "unlimited" : size(topic.retention_bytes),
+              Attempts: isQueue(topic.topic) && topic.attempts_max,
+              Results: topic.results_topic && <a href={link(`topics/${topic.results_topic}`)}>{topic.results_topic}</a>,
+              Exclusive: topic.exclusive && "one job at a time",
+              Concurrency: topic.queue?.concurrency || undefined,
+              "Rate limit":
+                topic.queue?.rate && `${topic.queue.rate.count} per ${duration(topic.queue.rate.period_ms)}`,
+            }}
+          />
+        </Card>
+      </div>
+      <Card flush>
+        <Table
+          label="Partitions"
+          rows={rows}
+          rowKey={(row) => row.partition}
+          columns={[
+            {
+              title: "Partition",
+              cell: ({ partition }) => <a href={link(`topics/${topic.topic}`, { partition })}>{partition}</a>,
+            },
+            {
+              title: "Leader",
+              cell: (row) => (row.status ? `node ${row.leader_node}` : <Badge state="unreachable" />),
+            },
+            { title: "Replicas", cell: (row) => row.replica_nodes.join(", ") },
+            {
+              title: "Retention holds",
+              kind: "fill",
+              cell: ({ status }) => (
+                <span class="muted">
+                  {status?.holders.map(({ kind, name, floor }) => `${kind} ${name} at ${floor}`).join(", ")}
+                </span>
+              ),
+            },
+            { title: "First offset", kind: "number", cell: ({ status }) => status?.log_start },
+            { title: "Next offset", kind: "number", cell: ({ status }) => status?.committed },
+            {
+              title: "Events",
+              kind: "number",
+              cell: ({ status }) => <Count of={status && String(retained(status))} />,
+            },
+            { title: "Size", kind: "number", cell: ({ status }) => status && size(status.size) },
+          ]}
+        />
+      </Card>
+    </>
+  );
+}
+
+export function Topic({ topic }: { topic: string }): JSX.Element {
+  const status = useGet("/topics/{topic}", { topic });
+  const [tab, description, leaders] = [current().query.tab ?? "", status.data?.description, status.data?.leaders ?? []];
+  const refusal = leaders.find((leader) => leader.refuses)?.refuses;
+  const events = leaders.reduce((total, leader) => total + retained(leader), 0n);
+  // Only workers and the broker write to the others.
+  const takesEvents =
+    description && !description.artifacts_of && ["events", "jobs", "streams"].includes(description.class);
+  return (
+    <Page
+      title={topic}
+      trail={[["Topics", "topics"]]}
+      about={
+        description
+          ? `${counted(events, "event")} in ${counted(description.partitions.length, "partition")}, ${size(sum(leaders, (leader) => leader.size))}`
+          : "\u00a0"
+      }
+      actions={
+        <>
+          {isQueue(topic) && <a href={link(`jobs/${topic}`)}>View as jobs</a>}
+          {takesEvents && <Publish topic={topic} />}
+        </>
+      }
+    >
+      {refusal && <Notice severity="bad">{`This topic rejects writes: ${refusal}`}</Notice>}
+      <Tabs
+        label="Topic"
+        selected={tab}
+        href={(tab) => link(`topics/${topic}`, { tab })}
+        tabs={[
+          ["", "Events"],
+          ["partitions", "Partitions"],
+          ["groups", "Groups"],
+        ]}
+      />
+      {tab === "" ? (
+        <Events topic={topic} />
+      ) : (
+        <Loaded from={status}>
+          {() =>
+            tab === "partitions" && description ? (
+              <Partitions topic={description} leaders={leaders} />
+            ) : isQueue(topic) ? (
+              <WorkerGroups topic={topic} leaders={leaders} />
+            ) : (
+              <ConsumerGroups topic={topic} />
+            )
+          }
+        </Loaded>
+      )}
+    </Page>
+  );
+}
