@@ -50,10 +50,6 @@ paths:
         - { name: until, in: query, schema: { type: string }, description: As since. }
         - { name: where, in: query, schema: { type: string }, description: A CEL expression over `event` and its JSON payload `data`. }
         - { name: limit, in: query, schema: { type: integer }, description: "1 to 1,000. The default is 50." }
-        - name: whole_errors
-          in: query
-          schema: { type: integer }
-          description: Errors are shortened to 256 bytes, except those of the first this many jobs; at most 100.
         - { $ref: "#/components/parameters/cursor" }
       responses:
         "200":

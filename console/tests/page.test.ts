@@ -164,8 +164,8 @@ task("commands by filter show the count first", async () => {
   await open("jobs/train.jobs");
   await press("Pause queue");
   await confirm("Pause");
+  // A filter counts as soon as it is typed.
   await page.getByLabel("Job id").fill("run-2");
-  await press("Search");
   await press("Retry failed…");
   await confirm("Retry 1 job");
   await cluster.arqon(
@@ -321,7 +321,7 @@ task("a user replays jobs on a new version, reviews the worst change, promotes i
   await see("1 of 40 jobs differ");
   await press("Promote");
   await page.getByRole("dialog").getByRole("button", { name: "Promote" }).click();
-  await see("Cannot promote scorer@2", page.getByRole("dialog"));
+  await page.getByRole("dialog").locator("input[name=accept]:invalid").waitFor();
   await page.getByLabel("I accept that").check();
   await confirm("Promote");
   assert.equal(await servedBy(), "2");

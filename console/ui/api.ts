@@ -48,6 +48,15 @@ export function asApiError(error: unknown): ApiError {
 /** Receives `signed-out` when the token is no longer accepted, and `changed` after each command. */
 export const signals = new EventTarget();
 
+const TIME_PARAMETERS = ["from", "until", "since", "to"];
+
+/** The page shows times in the browser's zone, so a typed time is in that zone too. The API would assume UTC. */
+function withZone([name, value]: [string, unknown]): [string, unknown] {
+  const match = typeof value === "string" && /^\s*(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d[:.\d]*))?\s*$/.exec(value);
+  const time = match && TIME_PARAMETERS.includes(name) && new Date(`${match[1] ?? ""}T${match[2] ?? "00:00"}`);
+  return [name, time && !isNaN(time.getTime()) ? time.toISOString() : value];
+}
+
 /** Fills in the path, and returns it with the other parameters. Empty ones are left out. */
 function split(path: string, input: object): [string, [string, unknown][]] {
   const values = new Map<string, unknown>(Object.entries(input));
@@ -56,7 +65,7 @@ function split(path: string, input: object): [string, [string, unknown][]] {
     values.delete(name);
     return value;
   });
-  return [`api/v1${filled}`, [...values].filter(([, value]) => value !== undefined && value !== "")];
+  return [`api/v1${filled}`, [...values].filter(([, value]) => value !== undefined && value !== "").map(withZone)];
 }
 
 export function address(path: keyof paths, input: object): string {

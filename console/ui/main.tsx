@@ -5,7 +5,7 @@ import { Loaded } from "./components/states";
 import { Login } from "./pages/login";
 import { useGet } from "./polling";
 import { current } from "./router";
-import { SessionContext } from "./session";
+import { reloadOtherTabs, SessionContext } from "./session";
 import { applyTheme, Shell } from "./shell";
 import "./styles/base.css";
 import "./styles/components.css";
@@ -48,7 +48,10 @@ async function followLoginLink(): Promise<string | undefined> {
   return (
     query.code &&
     post("/session", { code: query.code }).then(
-      () => undefined,
+      () => {
+        reloadOtherTabs();
+        return undefined;
+      },
       (error: unknown) => asApiError(error).message,
     )
   );

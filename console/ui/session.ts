@@ -8,6 +8,19 @@ type Verb = "publish" | "read" | "admin";
 
 export const SessionContext = createContext<Session | undefined>(undefined);
 
+/** Tabs share the cookie, so they all follow a change of the viewer. */
+const tabs = new BroadcastChannel(`session ${location.pathname}`);
+tabs.onmessage = () => location.reload();
+
+export function reloadOtherTabs(): void {
+  tabs.postMessage(null);
+}
+
+export function reloadAllTabs(): void {
+  reloadOtherTabs();
+  location.reload();
+}
+
 export function useCan(): (verb: Verb, name: string) => boolean {
   const caller = useContext(SessionContext)?.caller;
   return (verb, name) => {

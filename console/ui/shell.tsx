@@ -37,7 +37,7 @@ import { Search } from "./pages/search";
 import { Topic } from "./pages/topic";
 import { Topics } from "./pages/topics";
 import { current, go, link, useRoute } from "./router";
-import { SessionContext } from "./session";
+import { reloadAllTabs, SessionContext } from "./session";
 
 const SECTIONS = [
   ["", "Overview", LayoutDashboard],
@@ -143,7 +143,7 @@ export function Shell(): JSX.Element {
     event.preventDefault();
     go(link("search", valuesOf(event.currentTarget)));
   };
-  const signOut = (): void => void request("api/v1/session", { method: "DELETE" }).then(() => location.reload());
+  const signOut = (): void => void request("api/v1/session", { method: "DELETE" }).then(reloadAllTabs);
   return (
     <div class="shell">
       <aside class="sidebar">
@@ -174,8 +174,8 @@ export function Shell(): JSX.Element {
         <footer>
           <div class="grow">
             <strong class="clip">{session?.subject}</strong>
-            <span class="clip muted small" title="Tenant and cluster">
-              {session?.caller.tenant} on {session?.cluster}
+            <span class="clip muted small" title={`Cluster ${session?.cluster ?? ""}`}>
+              tenant {session?.caller.tenant}
             </span>
           </div>
           <button

@@ -16,6 +16,8 @@ use crate::error::Error;
 use crate::protobuf::to_json;
 
 const WAIT_MAX: Duration = Duration::from_secs(300);
+const SETTLE_TIMEOUT: Duration = Duration::from_millis(500);
+const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 fn wait_time(call: &Call) -> Result<Option<Duration>, Error> {
@@ -54,12 +56,24 @@ fn has_ended(job: &wire::JobDescription) -> bool {
     matches!(job.state(), JobState::Done | JobState::Gone)
 }
 
+fn is_done_for_a_group(job: &wire::JobDescription) -> bool {
+    job.groups.iter().any(|group| group.state() == JobState::Done)
+}
+
 /// Waits until the job has ended. Returns its result if that arrives as part of the wait.
 async fn wait(job: &JobHandle, topic: &wire::TopicDescription) -> Result<Option<Event>, Error> {
     // The SDK would load a large result, of up to 1 GiB, into memory.
     if !topic.queue.as_ref().is_some_and(|queue| queue.large_payloads)
         && let Ok(JobOutcome::Result(result)) = job.result().await
     {
+        // The worker acknowledges the job after it has written the result.
+        let is_settled = |job: wire::JobDescription| has_ended(&job) || is_done_for_a_group(&job);
+        let settled = async {
+            while job.describe().await.is_ok_and(|job| !is_settled(job)) {
+                sleep(SETTLE_POLL_INTERVAL).await;
+            }
+        };
+        timeout(SETTLE_TIMEOUT, settled).await.ok();
         return Ok(Some(*result));
     }
     while !has_ended(&job.describe().await?) {
@@ -96,8 +110,10 @@ async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>) -> Re
     let description = job.describe().await?;
     let position = origin(&description);
     let input = call.warnings.ok("the job's payload", events::read(call, &position).await).flatten();
-    let is_done_for_a_group = description.groups.iter().any(|group| group.state() == JobState::Done);
-    if found.is_none() && (has_ended(&description) || is_done_for_a_group) && !topic.results_topic.is_empty() {
+    if found.is_none()
+        && (has_ended(&description) || is_done_for_a_group(&description))
+        && !topic.results_topic.is_empty()
+    {
         let since_ms = input.as_ref().map_or(0, |input| input.time_ms);
         let read = result(call, &position, &topic.results_topic, since_ms, &|_| true).await;
         found = call.warnings.ok("the job's result", read).flatten();

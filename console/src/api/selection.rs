@@ -5,26 +5,21 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use arqon_admin::{parse_past_time, trace::EventPosition};
+use arqon_admin::parse_past_time;
 use arqon_proto::limits::JOB_LIST_COUNT_MAX;
 use arqon_proto::wire::{JobState, JobSummary};
 use arqon_proto::{Need, Verb};
 use arqon_sdk::{JobFilter, JobPage};
-use futures_util::future::{FutureExt, join_all};
+use futures_util::future::FutureExt;
 use futures_util::stream::{self, StreamExt};
 use serde_json::{Value, json};
 
 use super::documents::{int64, optional, put_bytes};
-use super::events;
 use crate::call::Call;
 use crate::error::Error;
 use crate::protobuf::to_json;
 
 const LIMIT_DEFAULT: u64 = 50;
-const WHOLE_ERROR_COUNT_MAX: u64 = 100;
-const WHOLE_ERROR_SIZE_MAX: usize = 16 << 10;
-/// A node shortens errors to 256 bytes, at a character boundary.
-const SHORTENED_ERROR_SIZE_MIN: usize = 250;
 const CANCEL_CONCURRENCY: usize = 128;
 
 fn filter(call: &Call) -> Result<JobFilter, Error> {
@@ -58,29 +53,9 @@ fn warn_of(call: &Call, filter_error: Option<&str>) {
 pub(super) async fn list(call: Call) -> Result<Value, Error> {
     let (topic, limit) = (call.required("topic")?, call.number("limit", 1..=JOB_LIST_COUNT_MAX.into())?);
     let limit = limit.unwrap_or(LIMIT_DEFAULT) as u32;
-    let whole_count = call.number("whole_errors", 0..=WHOLE_ERROR_COUNT_MAX)?.unwrap_or(0) as usize;
-    let mut page = call.client().list_jobs(topic, &filter(&call)?, limit, call.get("cursor")).await?;
-    complete_errors(&call, topic, page.jobs.iter_mut().take(whole_count).collect()).await?;
+    let page = call.client().list_jobs(topic, &filter(&call)?, limit, call.get("cursor")).await?;
     warn_of(&call, page.filter_error.as_deref());
     Ok(json!({ "jobs": Vec::from_iter(page.jobs.iter().map(|job| summary(topic, job))), "cursor": page.cursor }))
-}
-
-/// A listing has only the start of an error, but the last line of a traceback names the cause.
-async fn complete_errors(call: &Call, topic: &str, jobs: Vec<&mut JobSummary>) -> Result<(), Error> {
-    let results = jobs.into_iter().filter_map(|job| Some((job.partition, job.result.as_mut()?)));
-    let shortened = Vec::from_iter(results.filter(|(_, result)| result.error.len() >= SHORTENED_ERROR_SIZE_MIN));
-    if shortened.is_empty() {
-        return Ok(());
-    }
-    let topic = &call.client().describe_topic(topic).await?.results_topic;
-    let reads = shortened.into_iter().map(async |(partition, result)| {
-        let read = events::read(call, &EventPosition { topic: topic.clone(), partition, offset: result.offset }).await;
-        if let Some(error) = read.ok().flatten().and_then(|event| event.job_error()) {
-            result.error = error[..error.floor_char_boundary(WHOLE_ERROR_SIZE_MAX)].to_owned();
-        }
-    });
-    join_all(Vec::from_iter(reads)).await;
-    Ok(())
 }
 
 fn summary(topic: &str, job: &JobSummary) -> Value {

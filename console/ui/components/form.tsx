@@ -78,18 +78,27 @@ export function Field({
 export function Checkbox({
   name,
   checked,
+  required,
   children,
 }: {
   name: string;
+  required?: boolean;
   checked?: boolean;
   children: ComponentChildren;
 }): JSX.Element {
   return (
     <label class="checkbox">
-      <input type="checkbox" name={name} defaultChecked={checked} />
+      <input type="checkbox" name={name} defaultChecked={checked} required={required} />
       <span>{children}</span>
     </label>
   );
+}
+
+/** Applies what is typed into the view's filters but not yet submitted, and returns all their values. */
+export function applyFilters(): Values {
+  const form = document.querySelector<HTMLFormElement>("form.filters");
+  form?.requestSubmit();
+  return form ? valuesOf(form) : {};
 }
 
 /** A row of fields whose values are the parameters of the current view. */

@@ -5,21 +5,8 @@ import { count, percent, relative, timestamp } from "../format";
 import { link } from "../router";
 
 const STATES_BY_TONE = {
-  good: [
-    "succeeded",
-    "done",
-    "met",
-    "production",
-    "live",
-    "ready",
-    "allow",
-    "active",
-    "promoted",
-    "equal",
-    "newly fixed",
-    "enforced",
-  ],
-  info: ["running", "staging", "firing", "allow with redaction"],
+  good: ["succeeded", "met", "production", "live", "ready", "allow", "active", "promoted", "equal", "enforced"],
+  info: ["running", "staging", "firing", "newly fixed", "allow with redaction"],
   warn: ["retrying", "paused", "expired", "changed", "quarantine", "not ready", "leaving", "missing"],
   bad: ["failed", "dead", "dead-lettered", "violated", "stopped", "block", "unreachable", "newly failing"],
 };

@@ -90,6 +90,11 @@ export function ReplayLog({ job, replay }: { job: Position; replay: string }): J
   return text ? <LogText text={text} /> : null;
 }
 
+/** Without its result, a job may have ended in any way. */
+export function stateOf({ state }: Schemas["Job"]): string {
+  return state === "done" ? "ended, outcome unknown" : state;
+}
+
 export function Attempts({ at, job }: { at: Position; job: Schemas["Job"] }): JSX.Element {
   const log = useLog(at);
   const attempts = new Map(log.data?.attempts);
@@ -121,7 +126,7 @@ export function Attempts({ at, job }: { at: Position; job: Schemas["Job"] }): JS
           ? "running"
           : cause && cause.group !== group && cause.group
             ? "ended"
-            : job.state;
+            : stateOf(job);
     return (
       <details key={`${group}/${attempt}`} open={isLast} class="attempt">
         <summary>
@@ -144,7 +149,15 @@ export function Attempts({ at, job }: { at: Position; job: Schemas["Job"] }): JS
   return (
     <Card title="Attempts and logs" flush>
       <Loaded from={log}>
-        {() => (all.length > 0 ? all.map(row) : <p class="card-body muted">No worker has started this job.</p>)}
+        {() =>
+          all.length > 0 ? (
+            all.map(row)
+          ) : (
+            <p class="card-body muted">
+              {job.ended && !job.result ? "No attempt has logged anything." : "No worker has started this job."}
+            </p>
+          )
+        }
       </Loaded>
     </Card>
   );

@@ -13,7 +13,7 @@ import { useGet } from "../polling";
 import { go, link } from "../router";
 import { useCan } from "../session";
 import { causeLink, Headers } from "./event";
-import { Attempts } from "./job-attempts";
+import { Attempts, stateOf } from "./job-attempts";
 
 const PATH = "/queues/{topic}/jobs/{partition}/{offset}";
 
@@ -39,7 +39,11 @@ function Summary({ job: { status, input, result, retried_as, ended } }: { job: S
             Submitted: time(input?.time_ms),
             Due: time(status?.due_ms),
             Expires: time(status?.expires_ms),
-            Took: input && result && duration(Math.max(Number(result.time_ms) - Number(input.time_ms), 0)),
+            Took:
+              input &&
+              result?.cause?.attempt !== 0 &&
+              result &&
+              duration(Math.max(Number(result.time_ms) - Number(input.time_ms), 0)),
             "Ended by": result?.cause && producerOf(result.cause),
             Priority: status?.priority || undefined,
             Needs: status?.needs.join(", "),
@@ -79,7 +83,7 @@ export function Job({ position }: { position: string }): JSX.Element {
         ["Jobs", "jobs"],
         [at.topic, `jobs/${at.topic}`],
       ]}
-      badge={job && <Badge state={job.state} />}
+      badge={job && <Badge state={stateOf(job)} />}
       about={<span class="mono">{job?.position ?? position}</span>}
       actions={
         job && (

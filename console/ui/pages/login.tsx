@@ -3,6 +3,7 @@ import { useEffect, useState } from "preact/hooks";
 import { asApiError, post } from "../api";
 import { valuesOf } from "../components/form";
 import { Notice } from "../components/states";
+import { reloadAllTabs } from "../session";
 
 export function Login({ reason }: { reason: string }): JSX.Element {
   const [error, setError] = useState(reason);
@@ -15,10 +16,7 @@ export function Login({ reason }: { reason: string }): JSX.Element {
     const token = valuesOf(event.currentTarget)
       .token?.replace(/^.*(?:ARQON\w*_TOKEN=|Bearer )/i, "")
       .replace(/["'\s]/g, "");
-    post("/session", { token }).then(
-      () => location.reload(),
-      (thrown: unknown) => setError(asApiError(thrown).message),
-    );
+    post("/session", { token }).then(reloadAllTabs, (thrown: unknown) => setError(asApiError(thrown).message));
   };
   return (
     <main class="centered">

@@ -80,6 +80,11 @@ function objective({ success_ppm, latency_ms, latency_ppm }: Schemas["Slo"]): st
 }
 
 function Versions({ type, rows }: { type: string; rows: Schemas["VersionReport"][] }): JSX.Element {
+  const promotions = useGet("/replays", {}, 10_000).data?.promotions.filter((it) => it.operator_type === type) ?? [];
+  const roleOf = (version: string): string | undefined => {
+    const last = promotions.findLast((it) => it.version === version || it.retires.includes(version));
+    return last && (last.version === version ? "promoted" : "retired");
+  };
   const latency = (us: string | null): string => (us === null ? "–" : duration(Number(us) / 1_000));
   return (
     <Table
@@ -91,8 +96,9 @@ function Versions({ type, rows }: { type: string; rows: Schemas["VersionReport"]
         {
           title: "Stage",
           cell: ({ record }) => (
-            <span class="version clip">
-              <Badge state={record.stage.replace("STAGE_", "")} />
+            <span>
+              <Badge state={record.stage.replace("STAGE_", "")} />{" "}
+              {roleOf(record.version) && <Badge state={roleOf(record.version) ?? ""} />}
             </span>
           ),
         },

@@ -33,11 +33,7 @@ interface Failures {
 
 async function loadFailures(queues: string[], since: string, signal: AbortSignal): Promise<Failures> {
   const list = (topic: string) =>
-    get(
-      "/queues/{topic}/jobs",
-      { topic, since, state: ["failed", "dead"], limit: FAILURES_PER_QUEUE, whole_errors: FAILURE_ROW_COUNT },
-      signal,
-    );
+    get("/queues/{topic}/jobs", { topic, since, state: ["failed", "dead"], limit: FAILURES_PER_QUEUE }, signal);
   const settled = await Promise.allSettled(queues.slice(0, FAILURE_QUEUE_COUNT).map(list));
   const pages = settled.flatMap((page) => (page.status === "fulfilled" ? [page.value] : []));
   const jobs = pages.flatMap((page) => page.jobs).sort((one, other) => Number(other.ended_ms) - Number(one.ended_ms));

@@ -3,7 +3,7 @@ import { Ban, ListChecks, RotateCcw } from "lucide-preact";
 import type { JSX } from "preact";
 import { get, post, type Schemas } from "../api";
 import { ask, Command, done } from "../components/commands";
-import { Field, Filters, type Values } from "../components/form";
+import { applyFilters, Field, Filters, type Values } from "../components/form";
 import { Card, Page, Tabs } from "../components/layout";
 import { Publish } from "../components/publish";
 import { Empty, Loaded, Notice } from "../components/states";
@@ -57,6 +57,9 @@ async function changeMatching(action: "retry" | "cancel", topic: string, filter:
           </>
         )}
         .{" "}
+        {isRetry &&
+          String(filter.state) === "failed" &&
+          `Dead letters are left out: retrying them needs admin:${topic}. `}
         {matched > 0 && (isRetry ? "Each becomes a new job, unless it was retried before." : "This cannot be undone.")}
       </p>
       {warnings.map((warning) => (
@@ -134,7 +137,8 @@ export function JobTable({
         {
           title: "Took",
           kind: "number",
-          cell: (job) => job.ended_ms && duration(Math.max(Number(job.ended_ms) - Number(job.time_ms), 0)),
+          cell: (job) =>
+            job.attempt > 0 && job.ended_ms && duration(Math.max(Number(job.ended_ms) - Number(job.time_ms), 0)),
         },
         { title: "Submitted", cell: (job) => <Ago ms={job.time_ms} /> },
       ]}
@@ -148,12 +152,15 @@ function Jobs({ topic }: { topic: string }): JSX.Element {
   const pages = usePages(
     JSON.stringify(filter),
     async (cursor, signal) => {
-      const page = await get("/queues/{topic}/jobs", { topic, ...filter, cursor, whole_errors: 50 }, signal);
+      const page = await get("/queues/{topic}/jobs", { topic, ...filter, cursor }, signal);
       return { ...page, rows: page.jobs };
     },
     2_000,
   );
-  const canChange = useCan()("publish", topic);
+  const can = useCan();
+  const canChange = can("publish", topic);
+  // Retrying dead letters needs more permission.
+  const retried = can("admin", topic) ? filter : { state: ["failed"] };
   const isFiltered = Object.values(filter).some(Boolean);
   const empty = pages.data?.cursor ? (
     <></>
@@ -174,12 +181,12 @@ function Jobs({ topic }: { topic: string }): JSX.Element {
         <Tabs kind="segments" label="State" selected={state} tabs={STATES} href={(state) => linkWith({ state })} />
         <span class="grow" />
         {canChange && /^$|failed|dead/.test(state) && (
-          <Command icon={RotateCcw} run={() => changeMatching("retry", topic, filter)}>
+          <Command icon={RotateCcw} run={() => changeMatching("retry", topic, { ...retried, ...applyFilters() })}>
             Retry failed…
           </Command>
         )}
         {canChange && /^$|open|waiting|scheduled|running|retrying/.test(state) && (
-          <Command icon={Ban} run={() => changeMatching("cancel", topic, filter)}>
+          <Command icon={Ban} run={() => changeMatching("cancel", topic, { ...filter, ...applyFilters() })}>
             Cancel {state || "open"}…
           </Command>
         )}

@@ -93,7 +93,7 @@ export function WorstChanges({
   const aside = (
     <span class="muted">
       {worst.length < differing
-        ? `${worst.length} of ${counted(differing, "job")} that differ, worst first`
+        ? `${worst.length} of ${counted(differing, "job")} that differ, worst first; arqon replay diff lists all`
         : "worst first"}
     </span>
   );
@@ -179,7 +179,7 @@ export function ChangedFields({
             cell: ({ worst }) =>
               worst?.reference && (
                 <a
-                  class="mono"
+                  class="mono wrap"
                   href={linkWith({ job: inTopic(worst.reference) })}
                   onClick={() => document.querySelector(".worst")?.scrollIntoView({ block: "nearest" })}
                 >

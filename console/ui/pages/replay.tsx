@@ -114,7 +114,7 @@ function askToPromote(
         value={old_versions.filter((version) => version !== replay.spec.version).join(", ")}
       />
       {mayAccept && (
-        <Checkbox name="accept">
+        <Checkbox name="accept" required>
           I accept that{" "}
           <strong>
             {count(differing(counts))} of {counted(counts.jobs, "job")}
@@ -318,7 +318,11 @@ export function Replay({ name }: { name: string }): JSX.Element {
       {canChange && <Lifecycle replay={replay} />}
       {canChange && promotion && <Undo name={name} promotion={promotion} />}
       {canChange && !promotion && hasEnded && comparison && !replay.spec.baseline && (
-        <Command icon={Rocket} tone="primary" run={() => askToPromote(replay, comparison, options)}>
+        <Command
+          icon={Rocket}
+          tone={comparison.blocked === null ? "primary" : undefined}
+          run={() => askToPromote(replay, comparison, options)}
+        >
           Promote
         </Command>
       )}

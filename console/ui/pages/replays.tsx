@@ -100,8 +100,8 @@ export function Replays(): JSX.Element {
                 rowKey={(replay) => replay.id}
                 empty={
                   <Empty icon={GitCompareArrows} title="No replays yet">
-                    Run the new version of a worker beside the old one, with <code>--replays only</code>. Then start a
-                    replay here.
+                    Run the new version of a worker beside the old one, with <code>--replays only</code>, and{" "}
+                    <code>--replay-safe</code> if it has no side effects. Then start a replay here.
                   </Empty>
                 }
                 columns={[

@@ -127,7 +127,7 @@ function LiveTail({
                 </>
               )}
             </button>
-            <Badge state={isPaused ? "paused" : "live"} />
+            <Badge state={isPaused ? "paused" : state.error ? "unreachable" : "live"} />
             <span class="muted grow">
               {count(shown)} new{skipped > 0 && `, ${count(skipped)} skipped to stay within the rate`}
             </span>
@@ -205,7 +205,7 @@ export function Events({ topic }: { topic: string }): JSX.Element {
         <Filters
           key={Boolean(live)}
           fields={[
-            { name: "contains", label: "Contains", placeholder: "text in payload or key", wide: true },
+            { name: "contains", label: "Contains", placeholder: "exact text in payload or key", wide: true },
             { name: "where", label: "Expression", placeholder: "data.volts > 5", wide: true },
             { name: "partition", label: "Partition", placeholder: "all" },
             ...(live

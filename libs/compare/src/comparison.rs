@@ -11,7 +11,7 @@ use crate::{
     coverage::Coverage,
     differences::{Difference, Differences, Location},
     distribution::Sketch,
-    excerpt::excerpt,
+    excerpt::error_excerpt,
     limits::{EXAMPLE_COUNT_MAX, EXAMPLE_PATH_COUNT_MAX, PATH_COUNT_MAX, SUMMARY_PATH_COUNT_MAX},
     parsed::Parsed,
     payload,
@@ -210,7 +210,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
     }
 
     fn count(&mut self, class: Class, job: Job, failure: Option<String>) -> io::Result<Option<Span>> {
-        let failure = failure.as_deref().map(excerpt);
+        let failure = failure.as_deref().map(error_excerpt);
         let record = self.spool(&Record::of_class(class, failure.clone()))?;
         self.counts.add(class);
         keep_example(self.examples.entry(class).or_default(), JobExample { job, failure, paths: Vec::new() });

@@ -44,6 +44,16 @@ pub(crate) fn excerpt(text: &str) -> String {
     shown
 }
 
+/// Shortens an error in the middle, because the last line of a traceback names the cause.
+pub(crate) fn error_excerpt(error: &str) -> String {
+    let (length, start_length) = (error.chars().count(), EXCERPT_LENGTH_MAX / 4);
+    if length <= EXCERPT_LENGTH_MAX {
+        return error.to_owned();
+    }
+    let end = error.chars().skip(length - (EXCERPT_LENGTH_MAX - start_length));
+    error.chars().take(start_length).chain(['…']).chain(end).collect()
+}
+
 /// Splits each string into the common prefix, the differing part and the common suffix.
 pub(crate) fn parts<'a>(old: &'a str, new: &'a str) -> [[&'a str; 3]; 2] {
     let start = common_prefix_size(old, new);

@@ -166,11 +166,21 @@ impl Search<'_> {
                 attempt: stamp.attempt,
                 operator_id: stamp.source.operator_id.clone(),
                 operator_version: stamp.source.operator_version.clone(),
-                error: truncated(&error, ERROR_SIZE_MAX).to_owned(),
+                error: abridged(error),
             });
         }
         Ok(results)
     }
+}
+
+/// Shortens an error in the middle, because the last line of a traceback names the cause.
+fn abridged(error: String) -> String {
+    if error.len() <= ERROR_SIZE_MAX {
+        return error;
+    }
+    let start = format!("{} … ", truncated(&error, ERROR_SIZE_MAX / 3));
+    let end = error.ceil_char_boundary(error.len() - (ERROR_SIZE_MAX - start.len()));
+    start + &error[end..]
 }
 
 fn internal(cause: DecodeError) -> Error {
