@@ -139,6 +139,12 @@ const CONTROLS: &[Control] = &[
         "an exclusive queue forgets which jobs have fired",
         &[runs("kill", &["rig"]), Attempt::Simulation(&["--rigs"])],
     ),
+    bug(
+        "trim-before-upload",
+        "local retention deletes segments that are not archived yet",
+        &[Attempt::Simulation(&["--archive"])],
+    ),
+    bug("archive-gap", "a new leader's first upload skips an entry", &[Attempt::Simulation(&["--archive"])]),
 ];
 
 /// Renders the planted bugs and their tests for the results page.
