@@ -12,10 +12,12 @@
 //! | `python` | the Python SDK, compared with the Rust SDK and nats-py |
 //! | `rounds` | ways to fsync many files |
 //! | `scale` | many partitions, restarts, catch-up readers and misbehaving clients |
+//! | `archive` | the cost of archiving to MinIO, and of reading from it |
 //!
 //! The commands share `load` (load generators), `payload`, `cpu`, `disk`, `machine`, `process`, `topics` and
 //! `report`.
 
+mod archive;
 mod circuits;
 mod compare;
 mod cpu;
@@ -59,6 +61,8 @@ enum Command {
     Rounds(rounds::RoundsArgs),
     /// Measure scaling with partition count, log size and misbehaving clients
     Scale(scale::ScaleArgs),
+    /// Measure the cost of archiving to a local MinIO, and of reading from it
+    Archive(archive::ArchiveArgs),
     /// Compare ArqonBus with NATS JetStream
     Nats(compare::NatsArgs),
     /// Compare ArqonBus with Apache Kafka
@@ -86,6 +90,10 @@ impl Command {
             Self::Local(args) => {
                 let as_json = args.json;
                 local::run(args).await.map(|report| if as_json { report.json() } else { report.table() })
+            }
+            Self::Archive(args) => {
+                let as_json = args.json;
+                archive::run(args).await.map(|table| if as_json { table.json() } else { table.table() })
             }
             Self::Nats(args) => compare::nats(args).await,
             Self::Kafka(args) => compare::kafka(args).await,

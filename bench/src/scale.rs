@@ -14,7 +14,7 @@ mod growth;
 pub mod process;
 pub mod publish;
 mod raw_client;
-mod reader;
+pub mod reader;
 mod restart;
 pub mod table;
 
@@ -66,7 +66,8 @@ pub struct ScaleArgs {
     pub json: bool,
 }
 
-fn parse_bytes(text: &str) -> Result<u64, String> {
+/// Parses a size such as `10GB`.
+pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let text = text.trim();
     let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let unit = match &text[digits.len()..] {
@@ -114,7 +115,8 @@ impl Bench<'_> {
     }
 }
 
-fn text(error: impl std::fmt::Display) -> String {
+/// An error as text.
+pub fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 

@@ -56,9 +56,24 @@ impl Topics {
         blocking(move || this.delete_blocking(&topic)).await
     }
 
+    /// The output of `arqon archive status --json`.
+    ///
+    /// # Errors
+    /// The command fails, or reports a problem.
+    pub async fn archive_status(&self) -> Result<serde_json::Value, String> {
+        let this = self.clone();
+        let output = blocking(move || this.output(&["archive", "status", "--json"])).await?;
+        serde_json::from_slice(&output).map_err(|error| format!("cannot parse the archive's status: {error}"))
+    }
+
     fn run(&self, verb: &str, topic: &str, options: &[&str]) -> Result<(), String> {
+        let output = self.output(&[&["topic", verb, topic], options].concat());
+        output.map(|_| ()).map_err(|error| format!("cannot {verb} topic {topic}: {error}"))
+    }
+
+    fn output(&self, arguments: &[&str]) -> Result<Vec<u8>, String> {
         let mut command = Command::new(&self.arqon);
-        command.args(["topic", verb, topic, "--server", &self.servers]).args(options).stdin(Stdio::null());
+        command.args(arguments).args(["--server", &self.servers]).stdin(Stdio::null());
         // Ctrl-C must not interrupt it, or the benchmark would not know which topics exist.
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         if let Some(token) = &self.token {
@@ -67,8 +82,8 @@ impl Topics {
         }
         let output = command.output().map_err(|error| format!("cannot run {}: {error}", self.arqon.display()))?;
         match output.status.success() {
-            true => Ok(()),
-            false => Err(format!("cannot {verb} topic {topic}: {}", String::from_utf8_lossy(&output.stderr).trim())),
+            true => Ok(output.stdout),
+            false => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
         }
     }
 }

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use arqon_jepsen::Cluster;
 use arqon_sdk::{Client, ConsumerOptions, From, Options};
 use tokio::{sync::oneshot, time::Instant};
 
@@ -28,19 +29,18 @@ const PARTITION_COUNT: u32 = 10;
 /// Payload size in bytes.
 const SIZE: usize = 1024;
 /// Messages per second of the measured publisher.
-const RATE: u32 = 5_000;
+pub const RATE: u32 = 5_000;
 /// Payload bytes written in advance: many times what the nodes cache.
 const OLD_SIZE: u64 = 3 << 30;
 const ROUND_COUNT: usize = 5;
 /// The reader's `nice` value.
 const READER_NICENESS: i32 = 19;
 
-pub async fn measure(bench: &Bench<'_>) -> Result<Vec<Line>, String> {
+pub(super) async fn measure(bench: &Bench<'_>) -> Result<Vec<Line>, String> {
     bench.note(&format!("{CASE}: {NODE_COUNT} nodes, {PARTITION_COUNT} partitions, {RATE} msg/s"));
     let (cluster, data) = bench.cluster(NODE_COUNT).await?;
     cluster.create_topic(TOPIC, PARTITION_COUNT).await.map_err(text)?;
     let publisher = client(&cluster).await?;
-    let (servers, token) = (cluster.server().to_owned(), cluster.token().to_owned());
     let old_size = if bench.args.quick { OLD_SIZE / 6 } else { OLD_SIZE };
     let load = Load {
         spread: Partitioning::Unkeyed,
@@ -61,7 +61,7 @@ pub async fn measure(bench: &Bench<'_>) -> Result<Vec<Line>, String> {
         let pids = cluster.pids();
         let used = cpu::seconds(&pids)?;
         let size = Arc::new(AtomicU64::new(0));
-        let reading = CatchUpReader::start(servers.clone(), token.clone(), Arc::clone(&size))?;
+        let reading = CatchUpReader::start(&cluster, TOPIC, u64::MAX, Arc::clone(&size))?;
         let begin = Instant::now();
         let measured = steady(&publisher, TOPIC, &payloads, RATE, time).await?;
         read_rates.push(size.load(Ordering::Relaxed) as f64 / 1e6 / begin.elapsed().as_secs_f64());
@@ -85,20 +85,22 @@ pub async fn measure(bench: &Bench<'_>) -> Result<Vec<Line>, String> {
 }
 
 /// A reader on a low-priority thread. It stands in for another machine: only the nodes' work is under test.
-struct CatchUpReader {
+pub struct CatchUpReader {
     stop: oneshot::Sender<()>,
     thread: JoinHandle<Result<(), String>>,
 }
 
 impl CatchUpReader {
-    fn start(servers: String, token: String, size: Arc<AtomicU64>) -> Result<Self, String> {
+    /// Reads the first `count_max` events of `topic` again and again, and adds their payload bytes to `size`.
+    pub fn start(cluster: &Cluster, topic: &'static str, count_max: u64, size: Arc<AtomicU64>) -> Result<Self, String> {
+        let options = Options::new(cluster.server().split(','), cluster.token());
         let (stop, stopped) = oneshot::channel();
         let read = move || {
             rustix::process::setpriority_process(None, READER_NICENESS).map_err(text)?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(text)?;
             runtime.block_on(async move {
                 tokio::select! {
-                    ended = read_old(&servers, token, size) => ended,
+                    ended = read_old(options, topic, count_max, size) => ended,
                     _ = stopped => Ok(()),
                 }
             })
@@ -107,7 +109,7 @@ impl CatchUpReader {
         Ok(Self { stop, thread })
     }
 
-    fn stop(self) -> Result<(), String> {
+    pub fn stop(self) -> Result<(), String> {
         // The reader may have failed already.
         let _ended = self.stop.send(());
         self.thread.join().map_err(|_| "the reader panicked".to_owned())?
@@ -115,12 +117,13 @@ impl CatchUpReader {
 }
 
 /// Reads the topic from the start at full speed, in an endless loop.
-async fn read_old(servers: &str, token: String, size: Arc<AtomicU64>) -> Result<(), String> {
-    let client = Client::connect(Options::new(servers.split(','), token)).await.map_err(text)?;
+async fn read_old(options: Options, topic: &str, count_max: u64, size: Arc<AtomicU64>) -> Result<(), String> {
+    let client = Client::connect(options).await.map_err(text)?;
     loop {
         let options = ConsumerOptions { from: From::Earliest, stop_at_end: true, ..ConsumerOptions::default() };
-        let mut consumer = client.consumer(TOPIC, options).await.map_err(text)?;
-        while let Some(event) = consumer.next().await.map_err(text)? {
+        let mut consumer = client.consumer(topic, options).await.map_err(text)?;
+        for _ in 0..count_max {
+            let Some(event) = consumer.next().await.map_err(text)? else { break };
             size.fetch_add(event.payload.len() as u64, Ordering::Relaxed);
         }
     }
