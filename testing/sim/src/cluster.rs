@@ -4,10 +4,11 @@ use std::{collections::BTreeSet, path::Path};
 
 use arqon_proto::{Claims, TokenAlgorithm, TokenKeyPair, TokenSigner};
 use arqon_sdk::{Client, Options};
-use arqon_spine::{Auth, AuthKey, Config, Listen, Log, Peer, Secret, Storage};
+use arqon_spine::{Archive, Auth, AuthKey, Config, Listen, Log, Peer, Secret, Storage};
 
 use crate::{
     machine::{Machine, small_options},
+    object_store::ObjectStores,
     random::Random,
     system::{HostId, WALL_START_MS},
     world::World,
@@ -95,13 +96,18 @@ fn address(number: u8, port: u16) -> String {
     format!("127.0.0.{number}:{port}")
 }
 
-fn config(number: u8, count: u8, public_key_file: &Path) -> Config {
+/// A node that joins later knows the `count` founding nodes.
+fn peers(number: u8, count: u8) -> Vec<Peer> {
     let peer = |number: u8| Peer {
         node: u64::from(number),
         client: address(number, CLIENT_PORT),
         peer: address(number, PEER_PORT),
         control: address(number, CONTROL_PORT),
     };
+    (1..=count).chain((number > count).then_some(number)).map(peer).collect()
+}
+
+fn config(number: u8, count: u8, public_key_file: &Path) -> Config {
     Config {
         node: u64::from(number),
         cluster: "sim".to_owned(),
@@ -112,6 +118,7 @@ fn config(number: u8, count: u8, public_key_file: &Path) -> Config {
         file: None,
         is_node_supplied: false,
         admin: arqon_spine::Admin::default(),
+        archive: None,
         tracing: None,
         threads: None,
         cluster_secret: Some(Secret("the nodes of a simulation know this".to_owned())),
@@ -137,8 +144,7 @@ fn config(number: u8, count: u8, public_key_file: &Path) -> Config {
         // Small enough that the metadata log is trimmed in every run that changes topics often.
         storage: Storage { metadata_entries_max: 32, ..Storage::default() },
         log: Log::default(),
-        // A node that joins later knows the founding nodes.
-        peers: (1..=count).chain((number > count).then_some(number)).map(peer).collect(),
+        peers: peers(number, count),
     }
 }
 
@@ -176,6 +182,28 @@ impl Cluster {
             members,
             access: Access { servers: some(count, CLIENT_PORT), controls: some(capacity, CONTROL_PORT), token },
         })
+    }
+
+    /// Gives all machines the archive at `url`, with intervals so short that a run trims, merges and sweeps.
+    pub fn set_archive(&mut self, stores: &ObjectStores, url: &str, random: &mut Random) {
+        let archive = Archive {
+            url: url.to_owned(),
+            backup_interval_ms: *random.pick(&[500, 1_500, 3_000]),
+            backup_retention_ms: *random.pick(&[4_000, 10_000]),
+            local_retention_ms: *random.pick(&[1, 500, 3_000]),
+            ..Archive::default()
+        };
+        self.machines.iter_mut().for_each(|machine| machine.set_archive(archive.clone(), stores.clone()));
+    }
+
+    /// Destroys all machines, and makes the first `count` the stopped members of a new cluster.
+    pub fn replace(&mut self, count: u8, world: &mut World) {
+        for machine in &mut self.machines {
+            machine.wipe(world);
+            machine.set_peers(peers(machine.number, count));
+        }
+        self.members = (0..usize::from(count)).collect();
+        self.access = self.access_now(None);
     }
 
     /// Starts every member that is not running.

@@ -65,6 +65,12 @@ struct RunOptions {
     /// Run an exclusive queue with gateways, a budget and stops, with little other load.
     #[arg(long)]
     rigs: bool,
+    /// Archive to a faulty object store, with a short local retention.
+    #[arg(long)]
+    archive: bool,
+    /// As --archive, but first destroy all nodes under load and restore the cluster.
+    #[arg(long, conflicts_with_all = ["archive", "queues", "rigs"])]
+    restore: bool,
 }
 
 #[derive(Args)]
@@ -184,6 +190,8 @@ fn run_one(one: &OneArgs) -> ExitCode {
         lying_disks: one.options.lying_disks,
         queues: one.options.queues,
         rigs: one.options.rigs,
+        archive: one.options.archive,
+        restore: one.options.restore,
     };
     let report = run(&settings);
     match serde_json::to_string(&report) {
@@ -198,15 +206,14 @@ fn run_one(one: &OneArgs) -> ExitCode {
 fn option_arguments(options: &RunOptions) -> Vec<String> {
     let mut out = vec![format!("--length={}", humantime::format_duration(options.length).to_string().replace(' ', ""))];
     out.extend(options.nodes.map(|count| format!("--nodes={count}")));
-    if options.lying_disks {
-        out.push("--lying-disks".to_owned());
-    }
-    if options.queues {
-        out.push("--queues".to_owned());
-    }
-    if options.rigs {
-        out.push("--rigs".to_owned());
-    }
+    let flags = [
+        ("--lying-disks", options.lying_disks),
+        ("--queues", options.queues),
+        ("--rigs", options.rigs),
+        ("--archive", options.archive),
+        ("--restore", options.restore),
+    ];
+    out.extend(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned()));
     if !options.faults.is_empty() {
         let names: Vec<String> = options.faults.iter().map(|kind| format!("{kind:?}")).collect();
         out.push(format!("--faults={}", names.join(",")));
@@ -326,6 +333,9 @@ fn summarise(totals: &Totals) -> ExitCode {
     );
     if totals.pulse_count > 0 {
         eprintln!("{} pulses, {} interrupted or orphaned", totals.pulse_count, totals.cut_pulse_count);
+    }
+    if totals.remote_count > 0 {
+        eprintln!("{} events were only in the archive", totals.remote_count);
     }
     if totals.failed.is_empty() {
         return ExitCode::SUCCESS;

@@ -1,6 +1,7 @@
 //! The invariants that are checked after every run, one per file.
 
 mod acked_is_never_lost;
+mod backups_are_intact;
 mod derived_once;
 mod group_reads_all;
 mod log_start_never_back;
@@ -75,6 +76,8 @@ pub struct Observations {
     pub seen_by_group: Option<BTreeSet<u64>>,
     /// Histories of the queue checks, by topic.
     pub queues: Vec<(String, Vec<arqon_queue_checks::Event>)>,
+    /// What verifying the backups found.
+    pub backup_problems: Vec<String>,
     /// Liveness failures: steps that timed out after all faults were healed.
     pub late: Vec<String>,
 }
@@ -82,10 +85,11 @@ pub struct Observations {
 /// An invariant's name and check function.
 type Invariant = (&'static str, fn(&Observations) -> Vec<String>);
 
-const INVARIANTS: [Invariant; 15] = [
+const INVARIANTS: [Invariant; 16] = [
     ("acked-is-never-lost", acked_is_never_lost::check),
     // Listed early, because an unreadable partition may violate other invariants too.
     ("writes-resume", writes_resume::check),
+    ("backups-are-intact", backups_are_intact::check),
     ("derived-once", derived_once::check),
     ("group-reads-all", group_reads_all::check),
     ("log-start-never-back", log_start_never_back::check),
@@ -190,6 +194,7 @@ mod tests {
         assert_eq!(with_derived(&[1]), ["derived-once"]);
         assert_eq!(with_derived(&[1, 2, 3]), ["derived-once"]);
         assert_eq!(with_derived(&[1, 3, 3]), ["derived-once", "no-duplicates"]);
+        assert_eq!(with_derived(&[1, 3, 4]), ["derived-once", "nothing-invented"]);
     }
 
     #[test]
@@ -357,6 +362,7 @@ mod tests {
         assert!(with_results(&[9]).is_empty());
         assert_eq!(with_results(&[]), ["one-result-per-job"]);
         assert_eq!(with_results(&[9, 9]), ["no-duplicates", "one-result-per-job"]);
+        assert_eq!(with_results(&[9, 8]), ["nothing-invented", "one-result-per-job"]);
     }
 
     #[test]

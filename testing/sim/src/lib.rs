@@ -5,7 +5,7 @@
 //!   command.rs ► runner.rs ── one process per seed ──► run.rs: start, run workload and faults, heal, check
 //!
 //!       workload/   clients, using the real SDK          faults/  fault injection, driven by the seed
-//!       machine.rs  a real node on an in-memory disk
+//!       machine.rs  a real node on an in-memory disk      object_store.rs  the archive's store, with its own faults
 //!
 //!       world.rs    the scheduler: one runtime per machine, one clock
 //!       network/    TCP at the system call level
@@ -25,6 +25,7 @@ mod invariants;
 mod logs;
 mod machine;
 mod network;
+mod object_store;
 mod progress;
 mod random;
 mod run;

@@ -9,17 +9,19 @@ use std::{
 };
 
 use arqon_proto::{NodeId, wire::NodeInfo};
-use arqon_spine::{Clock, Config, Listeners, Node};
+use arqon_spine::{Clock, Config, Extensions, Listeners, Node, RestoreSource, restore_into};
 use arqon_storage::{Backend, Disk, FaultyDisk, Identity, MemoryDisk, Options, Store};
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
 };
 
-use crate::{network::HostState, random::Random, system::HostId, world::World};
+use crate::{network::HostState, object_store::ObjectStores, random::Random, system::HostId, world::World};
 
 /// The store has no threads, so it is stepped at least this often.
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
+/// Segment size with an archive. Local retention deletes only closed segments.
+const ARCHIVED_SEGMENT_SIZE: u64 = 8 << 10;
 /// Latency range of one store step on a healthy disk, in ns.
 const STEP_NS: (u64, u64) = (80_000, 600_000);
 
@@ -45,6 +47,7 @@ pub struct Machine {
     pub number: u8,
     config: Config,
     options: Options,
+    object_stores: Option<ObjectStores>,
     memory: MemoryDisk,
     disk: FaultyDisk,
     shared: Arc<Shared>,
@@ -70,6 +73,7 @@ impl Machine {
             number,
             config,
             options,
+            object_stores: None,
             memory,
             disk,
             shared,
@@ -85,6 +89,18 @@ impl Machine {
     pub fn ignore_syncs(&mut self) {
         self.ignores_syncs = true;
         self.memory.ignore_syncs();
+    }
+
+    /// Sets the archive for the next boot.
+    pub fn set_archive(&mut self, archive: arqon_spine::Archive, stores: ObjectStores) {
+        (self.config.archive, self.object_stores) = (Some(archive), Some(stores));
+        self.options.segment_size_first = ARCHIVED_SEGMENT_SIZE;
+        self.options.segment_size_max = ARCHIVED_SEGMENT_SIZE;
+    }
+
+    /// Sets the node's peers for the next boot.
+    pub fn set_peers(&mut self, peers: Vec<arqon_spine::Peer>) {
+        self.config.peers = peers;
     }
 
     /// The node's id and addresses, for adding it to the cluster.
@@ -149,8 +165,30 @@ impl Machine {
         self.is_stopping = false;
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let (config, options) = (self.config.clone(), self.options.clone());
-        let program = run(config, options, disk, self.shared.clone(), self.random.fork());
+        let object_stores = self.object_stores.clone().map(|stores| Arc::new(stores) as _);
+        let extensions = Extensions { object_stores, ..Extensions::default() };
+        let program = run((config, extensions), options, disk, self.shared.clone(), self.random.fork());
         world.boot(self.host(), program);
+    }
+
+    /// Starts to restore the newest backup at `url`. [`Self::has_stopped`] and [`Self::failed`] report the outcome.
+    pub fn restore(&mut self, url: &str, world: &mut World) {
+        self.shared = Arc::default();
+        let (store, stores) = (self.open_store(), self.object_stores.clone());
+        let (config, shared, random) = (self.config.clone(), self.shared.clone(), self.random.fork());
+        let source = RestoreSource { url: url.to_owned(), before_ms: u64::MAX, key: None };
+        world.boot(self.host(), async move {
+            let restored = async {
+                let (store, stores) = (store.map_err(|error| error.to_string())?, stores.ok_or("no archive")?);
+                tokio::spawn(step(store.clone(), shared.clone(), random));
+                restore_into(&store, &config, source, &stores).await.map_err(|error| error.to_string())?;
+                store.close().await;
+                Ok(())
+            };
+            let failed = restored.await.err();
+            *lock(&shared.failed) = failed;
+            shared.has_stopped.store(true, Relaxed);
+        });
     }
 
     /// Kills the broker. Unsynced writes survive, still unsynced.
@@ -239,7 +277,13 @@ pub fn small_options(random: &mut Random) -> Options {
     }
 }
 
-async fn run(config: Config, options: Options, disk: Arc<dyn Disk>, shared: Arc<Shared>, random: Random) {
+async fn run(
+    (config, extensions): (Config, Extensions),
+    options: Options,
+    disk: Arc<dyn Disk>,
+    shared: Arc<Shared>,
+    random: Random,
+) {
     let fail = |error: &dyn std::fmt::Display| {
         tracing::warn!("the node failed to start: {error}");
         *lock(&shared.failed) = Some(error.to_string());
@@ -254,7 +298,7 @@ async fn run(config: Config, options: Options, disk: Arc<dyn Disk>, shared: Arc<
         Err(error) => return fail(&error),
     };
     let started = match Listeners::bind(&addresses) {
-        Ok(listeners) => Node::start_with_store(config, listeners, Clock::default(), store).await,
+        Ok(listeners) => Node::start_with_store(config, listeners, Clock::default(), store, extensions).await,
         Err(error) => Err(error),
     };
     match started {

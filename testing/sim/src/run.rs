@@ -1,5 +1,7 @@
 //! One run: starts a cluster, runs the workload while injecting faults, heals them and checks the invariants.
 
+mod archive;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -28,6 +30,7 @@ use crate::{
     workload::{
         self, LoadLevel, Stop,
         append::{self, LOG_TOPIC},
+        archive::Backups,
         circuit::{self, DERIVED, derives},
         group::{self, Seen},
         leases,
@@ -84,6 +87,10 @@ pub struct Settings {
     pub queues: bool,
     /// Runs the exclusive queue, with little other load.
     pub rigs: bool,
+    /// Gives the cluster an archive in a faulty object store, and a short local retention.
+    pub archive: bool,
+    /// As `archive`. The cluster is first destroyed under load and restored.
+    pub restore: bool,
 }
 
 /// The result of a run.
@@ -109,6 +116,12 @@ pub struct Report {
     pub pulse_count: u64,
     /// Number of those that were interrupted or orphaned.
     pub cut_pulse_count: u64,
+    /// Number of events that were only in the archive at the end.
+    #[serde(default)]
+    pub remote_count: u64,
+    /// Number of requests to the object store that were made to fail.
+    #[serde(default)]
+    pub store_fault_count: u64,
     /// Number of delivered packets.
     pub delivered_count: u64,
     /// Time from healing until the last partition accepted a write, in ms.
@@ -163,6 +176,11 @@ struct Run {
     topic_partitions: Vec<TopicPartition>,
     observations: Observations,
     resumed_ms: u64,
+    /// The checker of the backups, if the run has an archive.
+    backups: Option<Backups>,
+    remote_count: u64,
+    /// The workload's clients have higher ids.
+    first_client: u64,
 }
 
 /// Runs a seed. The calling thread then belongs to the simulation, so a process can run only one seed and should exit
@@ -188,7 +206,7 @@ pub fn run(settings: &Settings) -> Report {
     let mut queues = Vec::new();
     let jobs = if settings.seed.is_multiple_of(2) { QueueKind::Composed } else { QueueKind::Jobs };
     for (kind, percent) in [(jobs, JOB_OPTIONS_PERCENT), (QueueKind::Replay, REPLAY_PERCENT)] {
-        if (random.percent(percent) && !settings.rigs) || settings.queues {
+        if (random.percent(percent) && !settings.rigs && !settings.restore) || settings.queues {
             queues.push(queue_checks::Queue::new(kind, &cluster.access, &mut random));
         }
     }
@@ -214,11 +232,18 @@ pub fn run(settings: &Settings) -> Report {
         topic_partitions: Vec::new(),
         observations: Observations::default(),
         resumed_ms: 0,
+        backups: None,
+        remote_count: 0,
+        first_client: 0,
     };
     if settings.queues || settings.rigs {
         (run.has_circuit, run.seen, run.load) = (false, None, LoadLevel::Light);
     }
-    if run.set_up() {
+    run.has_circuit |= settings.restore;
+    if settings.archive || settings.restore {
+        run.enable_archive();
+    }
+    if run.set_up() && (!settings.restore || run.destroy_and_restore(settings)) {
         run.work(settings.length);
         run.read_logs();
     }
@@ -257,7 +282,7 @@ impl Run {
             self.world.stop(machine.host(), HostState::Dead);
         }
         self.cluster.boot_all(&mut self.world);
-        self.world.boot(self.clients, async {});
+        self.boot_clients();
         let partitions = self.random.range(1..4) as u32;
         let mut topics = vec![LOG_TOPIC, JOBS, RESULTS];
         topics.extend(self.has_circuit.then_some(DERIVED));
@@ -296,17 +321,9 @@ impl Run {
     fn work(&mut self, length: Duration) {
         let (producers, workers) = (Stop::default(), Stop::default());
         self.start_clients(&producers, &workers);
-        let end_ns = now_ns() + length.as_nanos() as u64;
-        self.faults.plan(now_ns(), end_ns);
-        while now_ns() < end_ns {
-            let deaths = self.workers.iter().map(|worker| worker.dies_ns);
-            let next_ns = deaths.chain(self.faults.next_ns()).min().unwrap_or(end_ns);
-            let until_ns = next_ns.clamp(now_ns(), end_ns);
-            let (world, cluster, faults) = (&mut self.world, &mut self.cluster, &mut self.faults);
-            world.run_until(until_ns, &mut |world, host| faults.crash_if_due(world, cluster, host));
-            faults.act(world, cluster);
-            self.replace_workers(&workers);
-        }
+        self.start_metadata_clients(&producers);
+        self.inject_faults(length, &producers, &workers);
+        self.backups.iter().for_each(|backups| backups.stores.heal());
         self.faults.heal(&mut self.world, &mut self.cluster);
         self.check_resumption();
         producers.set();
@@ -316,14 +333,30 @@ impl Run {
         self.drain();
         self.finish_queues();
         workers.set();
+        self.finish_archive();
         self.read_finals();
         self.list_topics();
         self.check_readiness();
         self.stop_nodes();
     }
 
+    fn inject_faults(&mut self, length: Duration, producers: &Stop, workers: &Stop) {
+        let end_ns = now_ns() + length.as_nanos() as u64;
+        self.faults.plan(now_ns(), end_ns);
+        self.start_archive(producers, end_ns);
+        while now_ns() < end_ns {
+            let deaths = self.workers.iter().map(|worker| worker.dies_ns);
+            let next_ns = deaths.chain(self.faults.next_ns()).min().unwrap_or(end_ns);
+            let until_ns = next_ns.clamp(now_ns(), end_ns);
+            let (world, cluster, faults) = (&mut self.world, &mut self.cluster, &mut self.faults);
+            world.run_until(until_ns, &mut |world, host| faults.crash_if_due(world, cluster, host));
+            faults.act(world, cluster);
+            self.replace_workers(workers);
+        }
+    }
+
     fn start_clients(&mut self, producers: &Stop, workers: &Stop) {
-        let mut client = 0;
+        let mut client = self.first_client;
         let load = self.load;
         for topic_partition in self.topic_partitions.clone() {
             let (access, history) = (&self.cluster.access, &self.history);
@@ -377,6 +410,10 @@ impl Run {
         }
         self.workers.iter_mut().for_each(|worker| worker.dies_ns = 0);
         self.replace_workers(workers);
+    }
+
+    /// Starts the clients that change and trim topics.
+    fn start_metadata_clients(&mut self, producers: &Stop) {
         let random = self.random.fork();
         let (access, topic_partitions) = (self.cluster.access.clone(), self.topic_partitions.clone());
         let node_count = self.cluster.machines.len() as u64;
@@ -641,6 +678,7 @@ impl Run {
         self.observations.history = self.history.lock().clone();
         (self.observations.changes, self.observations.listings) = self.topics.all();
         self.observations.queues = self.queues.iter().map(queue_checks::Queue::history).collect();
+        self.observations.backup_problems.extend(self.backups.iter().flat_map(Backups::problems));
         self.observations.node_count = self.cluster.members.len();
         self.observations.seen_by_group = self.seen.as_ref().map(|seen| seen.lock().clone());
         let trim_history = self.trim_history.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -677,6 +715,8 @@ impl Run {
             completed_count: count(|fact| matches!(fact, Fact::Completed(_))),
             pulse_count: pulses.count() as u64,
             cut_pulse_count: queues.map(|events| arqon_queue_checks::cut_pulse_count(events)).sum(),
+            remote_count: self.remote_count,
+            store_fault_count: self.backups.as_ref().map_or(0, |backups| backups.stores.failed_count()),
             delivered_count: system::with_network(|network| network.delivered_count),
             resumed_ms: self.resumed_ms,
             violation,

@@ -59,6 +59,8 @@ pub struct Totals {
     pub pulse_count: u64,
     /// Number of those that were interrupted or orphaned.
     pub cut_pulse_count: u64,
+    /// Number of events that were only in the archive.
+    pub remote_count: u64,
     /// Wall-clock time.
     pub took: Duration,
 }
@@ -74,6 +76,7 @@ impl Totals {
         self.completed_count += report.completed_count;
         self.pulse_count += report.pulse_count;
         self.cut_pulse_count += report.cut_pulse_count;
+        self.remote_count += report.remote_count;
     }
 
     /// Adds the totals of later seeds.
@@ -87,6 +90,7 @@ impl Totals {
         self.completed_count += other.completed_count;
         self.pulse_count += other.pulse_count;
         self.cut_pulse_count += other.cut_pulse_count;
+        self.remote_count += other.remote_count;
         self.took += other.took;
     }
 }

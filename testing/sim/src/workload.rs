@@ -1,6 +1,7 @@
 //! The clients of a run. Except for the workers, they run on a machine that never fails.
 
 pub mod append;
+pub mod archive;
 pub mod circuit;
 pub mod group;
 pub mod leases;

@@ -59,6 +59,22 @@ fn an_exclusive_queue_survives_dying_gateways_and_nodes() {
     assert!(report.violation.is_empty(), "{:?}", report.violation);
 }
 
+#[test]
+fn archived_events_survive_faults_of_nodes_and_store() {
+    let arguments = ["--archive", "--faults", "Kill,Partition", "--length=12s"];
+    let report = run(17, &arguments);
+    assert!(report.remote_count > 0 && report.store_fault_count > 0, "{report:?}");
+    assert!(report.violation.is_empty(), "{:?}", report.violation);
+    assert_eq!(fingerprint(&report), fingerprint(&run(17, &arguments)));
+}
+
+#[test]
+fn a_cluster_that_is_destroyed_under_load_is_restored() {
+    let report = run(18, &["--restore", "--faults", "Kill"]);
+    assert!(report.remote_count > 0 && report.completed_count > 0, "{report:?}");
+    assert!(report.violation.is_empty(), "{:?}", report.violation);
+}
+
 /// Clients do not notice a replica that fails to open, because the others keep serving. The readiness check at the end
 /// of a run catches it.
 #[test]

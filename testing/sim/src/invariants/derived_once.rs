@@ -25,7 +25,7 @@ pub fn check(observations: &Observations) -> Vec<String> {
     let mut violations = Vec::new();
     for (topic_partition, records) in of(LOG_TOPIC) {
         for (offset, value) in records.iter().filter_map(|(offset, value)| Some((*offset, (*value)?))) {
-            let (wanted, count) = (usize::from(derives(offset)), counts.get(&value).copied().unwrap_or(0));
+            let (wanted, count) = (usize::from(derives(offset)), counts.remove(&value).unwrap_or(0));
             if count != wanted {
                 violations.push(format!(
                     "{}/{}@{offset}: {count} events were derived from value {value}, expected {wanted}",
@@ -33,6 +33,10 @@ pub fn check(observations: &Observations) -> Vec<String> {
                 ));
             }
         }
+    }
+    // An unreadable partition of the log may hold the source.
+    if of(LOG_TOPIC).count() == of(DERIVED).count() {
+        violations.extend(counts.keys().map(|value| format!("value {value} was derived, but is not in the log")));
     }
     violations
 }

@@ -1,6 +1,6 @@
-//! Every acknowledged or completed job has a result after the run, and no job has two.
+//! Every acknowledged or completed job has a result after the run, no job has two, and every result has a job.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     history::{Fact, TopicPartition},
@@ -17,6 +17,13 @@ pub fn check(observations: &Observations) -> Vec<String> {
     }
     for (value, count) in counts.iter().filter(|(_, count)| **count > 1) {
         violations.push(format!("job {value} has {count} results"));
+    }
+    for (topic_partition, results) in observations.finals.iter().filter(|(it, _)| it.topic == RESULTS) {
+        let jobs = TopicPartition { topic: JOBS.to_owned(), partition: topic_partition.partition };
+        let Some(jobs) = observations.finals.get(&jobs) else { continue };
+        let jobs: BTreeSet<u64> = jobs.iter().filter_map(|(_, value)| *value).collect();
+        let orphans = results.iter().filter_map(|(_, value)| *value).filter(|value| !jobs.contains(value));
+        violations.extend(orphans.map(|value| format!("job {value} has a result, but is not in its topic")));
     }
     let is_checked = |topic_partition: &TopicPartition| {
         // Unreadable results do not count as missing. Another rule reports them.
