@@ -112,7 +112,7 @@ async fn run_rounds(
             raw_size += object.size;
         }
     }
-    let downloaded = async || testbed.metric("arqon_archive_downloaded_bytes_total").await;
+    let downloaded = async || testbed.metric("arqon_archive_downloaded_bytes").await;
     let live = async || steady(&testbed.client, LIVE_TOPIC, payloads, RATE, bench.args.time).await;
     let mut rounds = Vec::new();
     for _ in 0..bench.args.rounds {
