@@ -1,6 +1,7 @@
 //! The command line.
 
 mod apply;
+mod archive;
 mod artifact;
 mod audit;
 mod circuit;
@@ -147,6 +148,9 @@ enum Command {
     Tenant(tenant::TenantCommand),
     /// Show who changed what
     Audit(audit::AuditArgs),
+    /// Inspect the object store that keeps history and backups
+    #[command(subcommand)]
+    Archive(archive::ArchiveCommand),
     /// Check whether a node, Shield or operator is healthy
     Health(health::HealthArgs),
     /// Generate shell completions or man pages
@@ -239,6 +243,7 @@ async fn dispatch(command: Command, log: LogArgs) -> Result<(), Failure> {
         Command::Export(args) => export::export(args).await,
         Command::Quota(command) => quota::quota(command).await,
         Command::Tenant(command) => tenant::tenant(command).await,
+        Command::Archive(command) => archive::archive(command).await,
         Command::Audit(args) => audit::audit(args).await,
         Command::Health(args) => health::health(args).await,
         Command::Completions(args) => completions::completions(&args),

@@ -86,6 +86,12 @@ impl From<arqon_admin::Error> for Failure {
     }
 }
 
+impl From<arqon_archive::Error> for Failure {
+    fn from(error: arqon_archive::Error) -> Self {
+        Self::failed(error)
+    }
+}
+
 impl From<tonic::Status> for Failure {
     fn from(status: tonic::Status) -> Self {
         arqon_admin::Error::from(status).into()

@@ -26,6 +26,7 @@ mod files;
 mod health;
 mod local_cluster;
 mod logging;
+mod object_stores;
 mod otlp;
 mod output;
 mod policy_engine;

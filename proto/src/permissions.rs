@@ -135,6 +135,10 @@ needs! {
     MovePartitionRequest(_request) => Need::Cluster,
     TransferLeaderRequest(_request) => Need::Cluster,
     FinishUpgradeRequest(_request) => Need::Cluster,
+    ArchiveStatusRequest(_request) => Need::Cluster,
+    DisableArchiveRequest(_request) => Need::Cluster,
+    BackUpMetadataRequest(_request) => Need::Cluster,
+    ReadBackupRequest(_request) => Need::Cluster,
     // Applying a circuit also requires `subscribe` on the source and `publish` on the target of each edge.
     ApplyCircuitRequest(request) => Need::Topic(Verb::Admin, &request.name),
     DescribeCircuitRequest(request) => Need::Inspect(&request.name),

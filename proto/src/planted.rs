@@ -51,11 +51,15 @@ pub enum Bug {
     TaskPanics,
     /// An exclusive queue forgets which jobs have fired, so a job fires again after its gateway fails.
     FiresTwice,
+    /// Local retention deletes segments that are not in the archive yet.
+    TrimBeforeUpload,
+    /// A new leader's first upload starts one entry late, and the archive's index accepts the gap.
+    ArchiveGap,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 19] = [
         Self::AckBeforeFlush,
         Self::CutAtDamage,
         Self::VoteNotSaved,
@@ -73,6 +77,8 @@ impl Bug {
         Self::ApplyPanics,
         Self::TaskPanics,
         Self::FiresTwice,
+        Self::TrimBeforeUpload,
+        Self::ArchiveGap,
     ];
 
     /// As it is written in [`BUG_VARIABLE`].
@@ -96,6 +102,8 @@ impl Bug {
             Self::ApplyPanics => "apply-panics",
             Self::TaskPanics => "task-panics",
             Self::FiresTwice => "fires-twice",
+            Self::TrimBeforeUpload => "trim-before-upload",
+            Self::ArchiveGap => "archive-gap",
         }
     }
 }

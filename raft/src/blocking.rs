@@ -7,7 +7,7 @@ use std::io;
 /// # Errors
 /// `work` panicked.
 #[expect(clippy::disallowed_methods, reason = "a simulated store has no threads, so none is spawned in simulation")]
-pub(crate) async fn run_blocking<T: Send + 'static>(
+pub async fn run_blocking<T: Send + 'static>(
     has_threads: bool,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {

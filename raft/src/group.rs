@@ -86,6 +86,12 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
+    /// The encoded `wire::Checkpoint`.
+    #[must_use]
+    pub fn into_bytes(self) -> Bytes {
+        self.bytes
+    }
+
     /// Position of the last entry that the checkpoint includes.
     #[must_use]
     pub fn position(&self) -> LogPosition {

@@ -56,13 +56,14 @@ mod fixtures;
 #[cfg(test)]
 mod openraft_suite;
 
+pub use blocking::run_blocking;
 pub use coalesce::Coalescer;
 pub use damage::DamageSummary;
 pub use group::{Checkpoint, Group, Proposal, ProposeError, Status};
 pub use host::{ForwardError, GroupSpec, Host, HostOptions, OpenError};
 pub use machine::{Readable, StateMachine};
 pub use membership::{MembersStep, WantedMembers};
-pub use offline::OfflineReplica;
+pub use offline::{OfflineReplica, Seed};
 pub use panic_guard::{panic_message, unwind_poisoned};
 pub use peer::PeerTls;
 pub use shared::ForwardHandler;

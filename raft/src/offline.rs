@@ -1,4 +1,5 @@
 //! Offline recovery: reads a stopped replica and, after permanent loss of the quorum, makes it the only member.
+//! Also creates the replicas of a restored cluster.
 //!
 //! ```text
 //!   surviving log   ... entry  entry | membership: only this replica | entries added by the caller
@@ -10,7 +11,8 @@
 use std::{collections::BTreeMap, io};
 
 use arqon_proto::{Batch, GroupId, NodeId, Offset, RaftIndex, ReplicaId, Term, limits, wire};
-use arqon_storage::{Damage, Log, OpenError, ReadError, Store};
+use arqon_storage::{CheckpointKind, Damage, Log, LogPosition, OpenError, ReadError, Store};
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use openraft::EntryPayload;
 use prost::Message;
@@ -21,7 +23,8 @@ use crate::{
     panic_guard::HaltState,
     store::InstalledSlot,
     types::{
-        CommittedLeaderId, Entry, LogId, Membership, ReplicaAt, Vote, from_wire_vote, into_batch, into_entry, wire_vote,
+        CommittedLeaderId, Entry, LogId, Membership, ReplicaAt, Vote, from_wire_vote, into_batch, into_entry,
+        wire_membership, wire_vote,
     },
 };
 
@@ -31,6 +34,45 @@ pub struct OfflineReplica {
     replica: ReplicaId,
     voters: BTreeMap<ReplicaId, NodeId>,
     damage: Option<Damage>,
+}
+
+/// The first state of a group that is restored from a backup.
+pub struct Seed {
+    /// The position of the state. The log starts after it.
+    pub position: LogPosition,
+    /// Offset of the next record.
+    pub next_offset: Offset,
+    /// The group's voters. All of them must get the same seed.
+    pub voters: BTreeMap<ReplicaId, NodeId>,
+    /// See [`StateMachine::format`].
+    pub format: u32,
+    /// See [`StateMachine::checkpoint`].
+    pub state: Bytes,
+}
+
+impl Seed {
+    /// Gives an empty log this state, as if it had installed a snapshot. Durable on return.
+    ///
+    /// # Errors
+    /// There are no voters, or the disk failed.
+    pub async fn install(self, log: &Log) -> io::Result<()> {
+        let Self { position, next_offset, voters, format, state } = self;
+        let nodes: BTreeMap<_, _> = voters.iter().map(|(id, node)| (id.0, ReplicaAt { node: node.0 })).collect();
+        let first_voter = *nodes.keys().next().ok_or_else(|| io::Error::other("a group needs a voter"))?;
+        let members = Membership::new(vec![nodes.keys().copied().collect()], nodes).map_err(io::Error::other)?;
+        let applied = Some(wire::LogId { term: position.term.0, index: position.index.0 });
+        let checkpoint = wire::Checkpoint {
+            version: format,
+            applied,
+            membership_id: applied,
+            membership: Some(wire_membership(&members)),
+            state,
+            next_offset: next_offset.0,
+        };
+        // No replica may become the leader of the seed's own term.
+        log.save_vote(wire_vote(&Vote::new(position.term.0 + 1, first_voter)).encode_to_vec().into()).await?;
+        log.install(position, next_offset, vec![(CheckpointKind::Retention, checkpoint.encode_to_vec().into())]).await
+    }
 }
 
 impl OfflineReplica {

@@ -6,6 +6,7 @@
 
 mod access;
 mod approvals;
+mod archive;
 mod audit;
 mod circuits;
 mod cluster;
@@ -26,6 +27,7 @@ mod tokens;
 mod topics;
 
 pub(crate) use access::{Credentials, authorize};
+pub(crate) use archive::ArchiveApi;
 pub(crate) use circuits::job_options;
 pub(crate) use jobs::WorkerConnection;
 pub(crate) use lifecycle::ChangedVersion;
@@ -36,6 +38,7 @@ use std::sync::Arc;
 
 use crate::{
     audit::AuditLog,
+    backup::Backups,
     cluster::{Health, Reports},
     identity::Identity,
     operators::Operators,
@@ -56,6 +59,8 @@ pub(crate) struct Dependencies {
     pub health: Arc<Health>,
     pub policies: Arc<Policies>,
     pub identity: Arc<Identity>,
+    /// `None` if the node has no archive.
+    pub backups: Option<Arc<Backups>>,
     /// The cluster's name.
     pub cluster: String,
     /// `auth.strict_permissions` of the configuration.
@@ -82,6 +87,7 @@ pub(crate) struct Api {
     pub quotas: quotas::QuotaApi,
     pub audit: audit::AuditApi,
     pub tokens: tokens::TokenApi,
+    pub archive: Arc<ArchiveApi>,
     pub cluster: cluster::ClusterApi,
 }
 
@@ -97,6 +103,7 @@ impl Api {
             health,
             policies,
             identity,
+            backups,
             cluster,
             strict_permissions,
             require_approval,
@@ -165,6 +172,13 @@ impl Api {
                 router: router.clone(),
                 log: Arc::new(AuditLog::new(router.clone(), health.clone())),
             },
+            archive: Arc::new(ArchiveApi {
+                router: router.clone(),
+                statuses,
+                health: health.clone(),
+                backups,
+                cluster: cluster.clone(),
+            }),
             tokens: tokens::TokenApi { router: router.clone(), health, identity },
             cluster: cluster::ClusterApi { router, reports, cluster },
         }

@@ -46,11 +46,15 @@
 //! [admin]                               # optional: metrics for other hosts, see docs/operating/monitoring.md
 //! token_file = "admin.token"
 //!
+//! [archive]                             # optional: history and backups, see docs/operating/archive.md
+//! url = "s3://bucket/demo"
+//!
 //! [tracing]                             # optional: OpenTelemetry traces
 //! endpoint = "http://collector:4318"
 //! ```
 
 mod admin;
+mod archive;
 pub(crate) mod certificates;
 pub(crate) mod keys;
 mod tls;
@@ -70,7 +74,7 @@ use arqon_proto::{
 use arqon_storage::Options;
 use serde::{Deserialize, Serialize};
 
-pub use self::{admin::Admin, tls::Tls, traces::Tracing};
+pub use self::{admin::Admin, archive::Archive, tls::Tls, traces::Tracing};
 
 /// Shortest cluster secret, in bytes.
 pub const CLUSTER_SECRET_SIZE_MIN: usize = 32;
@@ -175,6 +179,9 @@ pub struct Config {
     /// Export of OpenTelemetry traces. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tracing: Option<Tracing>,
+    /// The object store for old events and continuous backups. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<Archive>,
     /// Disk settings. Optional.
     #[serde(default)]
     pub storage: Storage,
@@ -425,6 +432,7 @@ impl Config {
         config.tls = config.tls.map(|tls| tls.relative_to(folder));
         config.admin.token_file = config.admin.token_file.map(|file| folder.join(file));
         config.tracing = config.tracing.map(|tracing| tracing.relative_to(folder));
+        config.archive = config.archive.map(|archive| archive.relative_to(folder));
         for key in &mut config.auth.keys {
             key.public_key_file = folder.join(&key.public_key_file);
         }
@@ -455,13 +463,12 @@ impl Config {
         Ok(config)
     }
 
-    /// The configuration as TOML, without its secret: for the log.
+    /// The configuration as TOML, without its secrets: for the log.
     #[must_use]
     pub fn redacted(&self) -> String {
         let mut shown = self.clone();
-        if shown.cluster_secret.is_some() {
-            shown.cluster_secret = Some(Secret("(secret)".to_owned()));
-        }
+        let archive_secret = shown.archive.iter_mut().flat_map(|archive| &mut archive.secret_access_key);
+        archive_secret.chain(&mut shown.cluster_secret).for_each(|secret| *secret = Secret("(secret)".to_owned()));
         toml::to_string(&shown).unwrap_or_else(|_| format!("{shown:?}"))
     }
 
@@ -488,6 +495,7 @@ impl Config {
         self.check_secret_keys()?;
         self.auth.check()?;
         self.tracing.as_ref().map_or(Ok(()), Tracing::check)?;
+        self.archive.as_ref().map_or(Ok(()), Archive::check)?;
         if self.admin.tls == Some(true) && self.tls.is_none() {
             return reject(
                 "admin.tls",

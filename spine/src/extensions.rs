@@ -50,4 +50,6 @@ pub struct Extensions {
     pub policy_engine: Option<Arc<dyn PolicyEngine>>,
     /// Fetcher for identity provider keys. Without it, a node uses only the keys that other nodes have fetched.
     pub providers: Option<Arc<dyn Providers>>,
+    /// Client for object stores. A node with an `[archive]` section does not start without it.
+    pub object_stores: Option<Arc<dyn arqon_archive::Connector>>,
 }

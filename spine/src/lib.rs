@@ -5,8 +5,10 @@
 //! ```text
 //!   node        start-up, shutdown, and the wiring of all the rest
 //!   ports       client frames, gRPC control plane, admin HTTP, peer requests: decode, call, encode
+//!   restore     creates the data directory of a new node from a backup
 //!   dry_run     tries metadata commands on a copy of the state, for `arqon apply`
 //!   api         every client operation, implemented and authorized once
+//!   backup      continuous backups, and the upkeep of the archive
 //!   audit       records who changed what
 //!   identity    token authentication, keys of identity providers
 //!   policies    policy evaluation and the verdict log
@@ -14,6 +16,7 @@
 //!   routing     finds a partition's leader and sends requests to it
 //!   replicas    opens and removes the local replicas that the metadata assigns
 //!   partition   one Raft group each: log, queue, consumer groups, circuits
+//!   archive     this node's access to the object store
 //!   operators   registry of live operators
 //!   traces      OpenTelemetry spans and their export
 //!   quotas      tenants' use of rates, bytes, connections and job slots, across the nodes
@@ -29,7 +32,9 @@
 //! `arqon_raft` hides openraft from this crate, and `arqon_storage` hides the log files.
 
 mod api;
+mod archive;
 mod audit;
+mod backup;
 mod capacity;
 mod clock;
 mod cluster;
@@ -51,6 +56,7 @@ mod policies;
 mod ports;
 mod quotas;
 mod replicas;
+mod restore;
 mod routing;
 mod state;
 mod stops;
@@ -59,10 +65,11 @@ mod traces;
 pub use clock::Clock;
 pub use cluster::{Kept, LostPartition, RecoverError, UnsafeRecovery};
 pub use config::{
-    Admin, Auth, AuthKey, Backend, CLUSTER_SECRET_SIZE_MIN, Config, ConfigError, Listen, ListenAddresses, Log, Peer,
-    Secret, Storage, Tls, Tracing,
+    Admin, Archive, Auth, AuthKey, Backend, CLUSTER_SECRET_SIZE_MIN, Config, ConfigError, Listen, ListenAddresses, Log,
+    Peer, Secret, Storage, Tls, Tracing,
 };
 pub use dry_run::{DryRun, Rejection};
 pub use error::StartError;
 pub use extensions::{ExportError, Extensions, PolicyEngine, Providers, SpanExporter};
 pub use node::{Listeners, Node};
+pub use restore::{RestoreError, RestoreSource, restore, restore_into};

@@ -33,5 +33,5 @@ pub(crate) use group::{LocalReplica, MetadataGroup, MetadataReader, Published};
 pub use members::{metadata_replica, replica_on, wanted_replicas};
 pub use policies::BoundPolicies;
 pub(crate) use replays::{has_ended, has_same_topic_and_operator, replay_id, replay_results, spec as replay_spec};
-pub(crate) use state::dead_topic;
 pub use state::{ExpectedTopic, MetadataState, Topic};
+pub(crate) use state::{REPLICATION_DEFAULT, dead_topic};

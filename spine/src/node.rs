@@ -7,6 +7,7 @@ mod services;
 
 pub use listeners::Listeners;
 
+use crate::archive::NodeArchive;
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::GroupId;
@@ -95,9 +96,10 @@ impl Node {
         listeners: Listeners,
         clock: Clock,
         store: Store,
+        extensions: Extensions,
     ) -> Result<Self, StartError> {
         let keys = Keys::read(&config)?;
-        Self::start_with(config, keys, listeners, clock, store, Extensions::default()).await
+        Self::start_with(config, keys, listeners, clock, store, extensions).await
     }
 
     fn start_with(
@@ -109,6 +111,8 @@ impl Node {
         extensions: Extensions,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
+            let open_archive = |archive| NodeArchive::open(archive, extensions.object_stores.clone()).map(Arc::new);
+            let archive = config.archive.as_ref().map(open_archive).transpose()?;
             let certificates = certificates.map(Arc::new);
             certificates.iter().for_each(|certificates| certificates.warn());
 
@@ -168,6 +172,7 @@ impl Node {
                 store,
                 metadata,
                 capacity,
+                archive,
                 certificates: certificates.clone(),
                 stopping: stopping.subscribe(),
             };

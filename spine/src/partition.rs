@@ -39,6 +39,7 @@ mod term;
 #[expect(clippy::disallowed_types, reason = "the tests assert the error codes that clients receive")]
 mod tests;
 
+use self::log::{BackupSteps, Uploader};
 use self::{
     log::{Submitter, result_search},
     queue::{Joins, ScheduleRunner, release_joins},
@@ -50,10 +51,7 @@ use std::sync::{Arc, Mutex};
 
 use arqon_proto::{Batch, GroupId, Offset, PartitionId, TopicClass, wire};
 use arqon_raft::{Group, GroupSpec, Host, OpenError};
-use futures_util::{
-    FutureExt,
-    future::{join, join5},
-};
+use futures_util::{FutureExt, future::join5};
 use tokio::{sync::watch, task::JoinHandle};
 
 pub(crate) use self::{
@@ -99,6 +97,8 @@ struct Parts {
     writer: Writer,
     reader: Reader,
     retention: Arc<Retention>,
+    uploader: Arc<Uploader>,
+    backup: BackupSteps,
     holds: Arc<Holds>,
     size_limits: Arc<SizeLimits>,
     queue: QueueHandle,
@@ -117,6 +117,7 @@ impl Parts {
         let holds = Arc::new(Holds::new(replica.clone(), artifacts.clone()));
         let size_limits = Arc::new(SizeLimits::new(replica.clone(), holds.clone()));
         let retention = Arc::new(Retention::new(replica.clone(), holds.clone()));
+        let uploader = Arc::new(Uploader::new(replica.clone(), holds.clone()));
         let policies = Arc::new(PolicyGate::new(replica.clone()));
         let consumer_groups = Arc::new(ConsumerGroups::new(replica.clone()));
         let circuits = Circuits::new(replica.clone());
@@ -128,7 +129,7 @@ impl Parts {
         let proposer = Proposer::new(replica.clone(), &submissions, size_limits.clone(), policies.clone());
         let leader_tasks = term::in_each_term(replica.clone(), submissions.downgrade(), closed.clone(), {
             let (replica, size_limits, policies) = (replica.clone(), size_limits.clone(), policies.clone());
-            let (circuits, consumer_groups) = (circuits.clone(), consumer_groups.clone());
+            let (circuits, consumer_groups, uploader) = (circuits.clone(), consumer_groups.clone(), uploader.clone());
             move |leading| {
                 let circuits = circuits.clone().run(leading.clone());
                 let consumers = consumer_groups.clone().run(leading.clone());
@@ -141,10 +142,11 @@ impl Parts {
                 });
                 let replays = replay_progress::report(replica.clone());
                 let artifacts = artifacts.clone().run();
+                let uploads = uploader.clone().run(leading.clone());
                 let metadata = MetadataSync::new(replica.clone(), leading).run();
                 Box::pin(
                     join5(
-                        join(metadata, artifacts),
+                        join3(metadata, artifacts, uploads),
                         circuits,
                         consumers,
                         futures_util::future::OptionFuture::from(jobs),
@@ -169,6 +171,8 @@ impl Parts {
             reader: Reader::new(replica.clone()),
             dead_letters: DeadLetterAdmin::new(replica.clone(), submissions.clone()),
             edge_sink: EdgeSink::new(replica.clone(), submissions.clone(), policies),
+            backup: BackupSteps::new(replica.clone(), retention.clone(), uploader.clone()),
+            uploader,
             replica,
             submissions,
             retention,
@@ -267,7 +271,8 @@ impl Partition {
         let holders = self.parts.holds.statuses(status.committed);
         let edges = self.parts.circuits.statuses();
         let (raft_group, backlogs) = (self.group_id().0, backlog::queue_backlogs(self.replica()));
-        wire::PartitionStatus { holders, refuses, dropped_unworked, edges, raft_group, backlogs, ..status }
+        let archive = self.archive_status();
+        wire::PartitionStatus { archive, holders, refuses, dropped_unworked, edges, raft_group, backlogs, ..status }
     }
 
     /// The partition's unfinished work. Only the leader's is accurate. Reads at most one batch for each queue group.
@@ -312,6 +317,31 @@ impl Partition {
     /// Deletes the segments before an offset or a time, and returns the new log start.
     pub async fn trim(&self, before: TrimBefore, only_check: bool) -> Result<Offset, Error> {
         self.parts.retention.trim(&self.parts.submissions, before, only_check).await
+    }
+}
+
+// The archive and backups.
+impl Partition {
+    /// Runs one step of a backup.
+    pub(crate) async fn back_up(&self, request: &wire::ReadBackupRequest) -> Result<wire::BackupPart, Error> {
+        self.parts.backup.run(&self.parts.submissions.downgrade(), request.step).await
+    }
+
+    /// `None` if the partition is not archived.
+    pub(crate) fn archive_status(&self) -> Option<wire::PartitionArchiveStatus> {
+        let (local_start, now_ms) = (self.group().log().log_start().0, self.replica().services.now_ms());
+        self.replica().machine.lock().state.archived().map(|archived| wire::PartitionArchiveStatus {
+            size: self.parts.retention.archived_size(&archived.index),
+            local_start,
+            pending_size: archived.pending_size,
+            lag_ms: if archived.has_uploaded(u64::MAX) { 0 } else { now_ms.saturating_sub(archived.pending_since_ms) },
+        })
+    }
+
+    /// Why uploads fail, if this replica leads and they do.
+    pub(crate) fn upload_problem(&self) -> Option<String> {
+        let problem = self.replica().leading_term().and(self.parts.uploader.problem())?;
+        Some(format!("cannot upload {}: {problem}", self.replica().name()))
     }
 }
 

@@ -15,6 +15,7 @@
 mod circuits;
 mod replays;
 
+use arqon_proto::OPERATOR_TOPIC;
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     panic::AssertUnwindSafe,
@@ -251,6 +252,7 @@ impl Replicas {
 
     fn wanted(&self, state: &MetadataState) -> HashMap<GroupId, AssignedReplica> {
         let mut wanted = HashMap::new();
+        let archive_id = state.archive().filter(|archive| archive.claimed).map_or(0, |archive| archive.id);
         let edges = edges_by_topic(state);
         let replays = replays_by_topic(state);
         let no_replays = Arc::new(Replays { next_number: state.next_replay(), ..Default::default() });
@@ -280,6 +282,7 @@ impl Replicas {
                     recoveries: placement.recoveries,
                     keeps_unworked: topic.keeps_unworked,
                     format: state.format(),
+                    archive_id: if topic.config.name == OPERATOR_TOPIC { 0 } else { archive_id },
                     queue: topic.queue,
                     schedules: if index == 0 { topic.schedules.clone() } else { Arc::default() },
                     edges: edges.get(&topic.id).unwrap_or(&no_edges).clone(),

@@ -12,6 +12,7 @@
 //!   firings.rs     the last firing of each schedule
 //!   report_zones.rs  the entries that hold the progress and logs of jobs
 //!   artifacts.rs   age of the artifacts that jobs and results reference
+//!   archive.rs     the entries that are in the object store
 //!   rig.rs         exclusive queues: who has the hardware, fired jobs, the budget
 //!   order.rs       jobs that wait for earlier jobs with the same key
 //!   history.rs     delivery history of a job
@@ -25,6 +26,7 @@
 //! This code is deterministic, with no clock, randomness or I/O: replicas that applied the same entries have
 //! byte-identical checkpoints. Time-dependent logic (producer expiry) uses batch timestamps.
 
+mod archive;
 mod artifacts;
 mod consumers;
 mod derived;
@@ -55,9 +57,11 @@ use arqon_proto::{
     Batch, BatchKind, DecodeError, FORMAT_NEWEST, decode_job_stamps, decode_stamps, may_have_causes, wire,
     wire::queue_command::Command,
 };
+use arqon_proto::{Header, wire::archive_command::Command as ArchiveCommand};
 use bytes::Bytes;
 use prost::Message;
 
+pub(crate) use archive::Archived;
 pub(crate) use consumers::{ConsumerGroup, Consumers, GroupKey, MemberId};
 pub(crate) use derived::{Derived, OutOfSequence, Predecessor};
 pub(crate) use edges::{Edge, Edges, is_newer};
@@ -170,6 +174,7 @@ pub(crate) struct PartitionState {
     artifacts: Artifacts,
     rig: Rig,
     report_zones: ReportZones,
+    archived: Option<Archived>,
     /// 0 until the format is first raised.
     format: u32,
 }
@@ -189,54 +194,85 @@ impl PartitionState {
             BatchKind::Data | BatchKind::Raft => None,
         };
         self.last_time_ms = self.last_time_ms.max(batch.header.time_ms);
+        if let Some(archived) = self.archived.as_mut().filter(|_| record.as_ref().is_none_or(|it| it.archive.is_none()))
+        {
+            archived.record_change(&batch.header);
+        }
         Ok(match (batch.header.kind, record) {
             (BatchKind::Data, _) => self.apply_data(batch),
-            (_, Some(mut record)) => {
-                // The log start never moves back, even if a leader with older state requests it.
-                if let Some(start) = record.log_start
-                    && self.log_start.is_none_or(|known| known.index < start.index)
-                {
-                    self.log_start = Some(start);
-                    self.jobs.trim(start.offset);
-                    self.artifacts.trim(start.offset);
-                    self.rig.trim(start.offset);
-                    self.report_zones.trim(start.index);
-                }
-                for command in &record.queue {
-                    if let Some(Command::RaiseFormat(raise)) = &command.command {
-                        self.format = self.format.max(raise.format);
-                    }
-                }
-                record.forgotten.iter().for_each(|queue| self.results.forget(queue));
-                if record.partition_count > self.partition_count() {
-                    let offset = batch.header.base_offset.0;
-                    self.layouts.push(wire::Layout { partition_count: record.partition_count, offset });
-                }
-                let kept = self.log_start.map_or(0, |start| start.offset);
-                self.edges.apply(&record, kept, batch.header.base_offset.0);
-                self.derived.close(&record.closed_edges);
-                let mut command = record.jobs.take().unwrap_or_default();
-                for report in command.reports.drain(..) {
-                    self.report_zones.record(report.first, batch.header.index.0);
-                    self.queues.record_report(report);
-                }
-                let handled =
-                    command.handled.iter().flat_map(|range| range.first..range.first + u64::from(range.count));
-                self.queues.withdraw(handled);
-                let withdrawn = self.jobs.apply(command);
-                self.queues.withdraw(withdrawn.iter().copied());
-                record.rig.drain(..).filter_map(|rig| rig.command).for_each(|command| self.rig.apply(command));
-                let mut outcome = self.queues.apply(&record, &self.jobs);
-                if self.rig.has_fired_jobs() {
-                    self.end_fired_jobs(&record.queue);
-                }
-                self.jobs.settled(self.queues.floor());
-                outcome.withdrawn = withdrawn;
-                outcome.refused_commits = self.consumers.apply(&record.consumers, self.last_time_ms);
-                outcome.encode_to_vec().into()
-            }
+            (_, Some(record)) => self.apply_control(record, &batch.header),
             (_, None) => Bytes::new(),
         })
+    }
+
+    /// Applies the record of the control entry with this header.
+    pub(crate) fn apply_control(&mut self, mut record: wire::ControlRecord, header: &Header) -> Bytes {
+        self.advance_log_start(record.log_start);
+        if let Some(command) = record.archive.take().and_then(|archive| archive.command) {
+            self.apply_to_archive(command, header);
+        }
+        for command in &record.queue {
+            if let Some(Command::RaiseFormat(raise)) = &command.command {
+                self.format = self.format.max(raise.format);
+            }
+        }
+        record.forgotten.iter().for_each(|queue| self.results.forget(queue));
+        if record.partition_count > self.partition_count() {
+            let offset = header.base_offset.0;
+            self.layouts.push(wire::Layout { partition_count: record.partition_count, offset });
+        }
+        let kept = self.log_start.map_or(0, |start| start.offset);
+        self.edges.apply(&record, kept, header.base_offset.0);
+        self.derived.close(&record.closed_edges);
+        let mut command = record.jobs.take().unwrap_or_default();
+        for report in command.reports.drain(..) {
+            self.report_zones.record(report.first, header.index.0);
+            self.queues.record_report(report);
+        }
+        let handled = command.handled.iter().flat_map(|range| range.first..range.first + u64::from(range.count));
+        self.queues.withdraw(handled);
+        let withdrawn = self.jobs.apply(command);
+        self.queues.withdraw(withdrawn.iter().copied());
+        record.rig.drain(..).filter_map(|rig| rig.command).for_each(|command| self.rig.apply(command));
+        let mut outcome = self.queues.apply(&record, &self.jobs);
+        if self.rig.has_fired_jobs() {
+            self.end_fired_jobs(&record.queue);
+        }
+        self.jobs.settled(self.queues.floor());
+        outcome.withdrawn = withdrawn;
+        outcome.refused_commits = self.consumers.apply(&record.consumers, self.last_time_ms);
+        outcome.encode_to_vec().into()
+    }
+
+    /// The log start never moves back, even if a leader with older state requests it.
+    fn advance_log_start(&mut self, start: Option<wire::LogStart>) {
+        let Some(start) = start.filter(|start| self.log_start.is_none_or(|known| known.index < start.index)) else {
+            return;
+        };
+        self.log_start = Some(start);
+        self.jobs.trim(start.offset);
+        self.artifacts.trim(start.offset);
+        self.rig.trim(start.offset);
+        self.report_zones.trim(start.index);
+        self.archived.iter_mut().for_each(|archived| archived.trim(Some(start)));
+    }
+
+    fn apply_to_archive(&mut self, command: ArchiveCommand, header: &Header) {
+        match (command, &mut self.archived) {
+            (ArchiveCommand::Begin(begin), None) => {
+                self.archived = Some(Archived::begin(begin, self.log_start, header))
+            }
+            (ArchiveCommand::Append(tail), Some(archived)) => {
+                archived.append(tail.extents);
+                archived.trim(self.log_start);
+            }
+            (ArchiveCommand::LocalStart(start), Some(archived)) => archived.set_local_start(start),
+            (ArchiveCommand::End(_), archived) => {
+                let local_start = archived.take().and_then(|archived| archived.index.local_start);
+                self.advance_log_start(local_start);
+            }
+            _ => {}
+        }
     }
 
     /// A job that may have fired is not retried: when its lease ends without an ack, only its result remains to be written.
@@ -322,7 +358,12 @@ impl PartitionState {
         self.last_time_ms
     }
 
-    /// The position up to which the log should be trimmed, once retention has set one.
+    /// What the archive holds, if the partition is archived.
+    pub(crate) fn archived(&self) -> Option<&Archived> {
+        self.archived.as_ref()
+    }
+
+    /// The position up to which the log is no longer retained, once retention has set one.
     pub(crate) fn log_start(&self) -> Option<wire::LogStart> {
         self.log_start
     }
@@ -397,6 +438,7 @@ impl PartitionState {
             artifacts: self.artifacts.encode(),
             rig: self.rig.encode(),
             report_zones: self.report_zones.encode(),
+            archive: self.archived.as_ref().map(Archived::encode),
         };
         let mut out = state.encode_to_vec();
         if !planted::has(Bug::SequencesNotInCheckpoint) {
@@ -426,6 +468,7 @@ impl PartitionState {
             report_zones: ReportZones::decode(state.report_zones),
             artifacts: Artifacts::decode(state.artifacts),
             rig: Rig::decode(state.rig.unwrap_or_default())?,
+            archived: state.archive.map(Archived::decode),
             format: state.format,
         })
     }

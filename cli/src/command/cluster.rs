@@ -4,12 +4,14 @@
 //! finish.
 
 mod add_node;
+mod backup;
 mod decommission;
 mod finish_upgrade;
 mod init;
 mod r#move;
 mod recover;
 mod remove_node;
+pub(super) mod restore;
 mod status;
 mod transfer_leader;
 
@@ -77,6 +79,14 @@ pub enum ClusterCommand {
     /// Recover from the permanent loss of a quorum; run on the host of a stopped surviving node
     #[command(after_help = "Example: arqon cluster recover --unsafe --config node-1.toml --lost 2,3")]
     Recover(RecoverArgs),
+    /// Copy the whole running cluster, with all tenants' data, to a directory or a bucket
+    #[command(after_help = "Example: arqon cluster backup --to s3://backups/2031-05-01 --key-file backup.key\n\n\
+        The data passes through this machine. A cluster with an archive is also backed up continuously.")]
+    Backup(backup::BackupArgs),
+    /// Create a new cluster from a backup; run it for each new node, before any of them starts
+    #[command(after_help = "Example: arqon cluster restore --from s3://bus/production --config node.toml\n\n\
+        The node's data directory must be empty. The backup is read with the credentials of its [archive] section.")]
+    Restore(restore::RestoreArgs),
 }
 
 /// The connection and output flags of these subcommands.
@@ -124,6 +134,8 @@ pub async fn cluster(command: ClusterCommand) -> Result<(), Failure> {
         ClusterCommand::FinishUpgrade(args) => finish_upgrade::finish_upgrade(args).await,
         ClusterCommand::Move(args) => r#move::move_partition(args).await,
         ClusterCommand::TransferLeader(args) => transfer_leader::transfer_leader(args).await,
+        ClusterCommand::Backup(args) => backup::backup(args).await,
+        ClusterCommand::Restore(args) => restore::restore(args).await,
         ClusterCommand::Recover(args) => recover::recover(args).await,
     }
 }

@@ -3,6 +3,7 @@
 pub(super) mod id;
 mod restart;
 
+use crate::object_stores::Stores;
 use std::cell::Cell;
 use std::future;
 use std::sync::Arc;
@@ -68,14 +69,23 @@ pub async fn node(args: NodeArgs, log: LogArgs) -> Result<(), Failure> {
     let collector = config.tracing.as_ref().map(Collector::new).transpose().map_err(|error| args.failed(error))?;
     if check {
         config.check_files().map_err(|error| args.failed(error))?;
+        if let Some(archive) = &config.archive {
+            let opened = arqon_archive::Connector::open(&Stores(archive.clone()), &archive.url);
+            opened.map_err(|error| {
+                args.failed(arqon_spine::ConfigError { key: "archive".to_owned(), problem: error.message })
+            })?;
+        }
         return args.report_valid();
     }
     tracing::info!(version = version::text(), config = config.redacted(), "starting the node");
     let mut signals = StopSignals::listen()?;
     let number = config.node;
     let backoff = Backoff::of_this_process();
-    let extensions =
-        Extensions { policy_engine: Some(Arc::new(Overseer::default())), providers: Some(Arc::new(HttpProviders)) };
+    let extensions = Extensions {
+        policy_engine: Some(Arc::new(Overseer::default())),
+        providers: Some(Arc::new(HttpProviders)),
+        object_stores: config.archive.clone().map(|archive| Arc::new(Stores(archive)) as _),
+    };
     // Startup may wait for the cluster indefinitely.
     let started = tokio::select! {
         started = Node::start_extended(config, extensions) => started,

@@ -101,8 +101,16 @@ fn unprocessed_jobs(topic: &wire::TopicDescription) -> Option<String> {
 }
 
 fn retention(topic: &wire::TopicDescription) -> String {
-    let time = (topic.retention_ms > 0).then(|| format_duration(Duration::from_millis(topic.retention_ms)));
-    match (time, HumanBytes(topic.retention_bytes)) {
+    let total = limits(topic.retention_ms, topic.retention_bytes);
+    match (topic.local_retention_ms, topic.local_retention_bytes) {
+        (0, 0) => total,
+        (time_ms, size) => format!("{total} (local: {})", limits(time_ms, size)),
+    }
+}
+
+fn limits(time_ms: u64, size: u64) -> String {
+    let time = (time_ms > 0).then(|| format_duration(Duration::from_millis(time_ms)));
+    match (time, HumanBytes(size)) {
         (Some(time), HumanBytes(0)) => time,
         (Some(time), size) => format!("{time} or {size}"),
         (None, size) => size.to_string(),
@@ -128,6 +136,8 @@ fn description(topic: &wire::TopicDescription) -> Value {
         "replication": topic.replication,
         "retention_ms": topic.retention_ms,
         "retention_bytes": topic.retention_bytes,
+        "local_retention_ms": topic.local_retention_ms,
+        "local_retention_bytes": topic.local_retention_bytes,
         "attempts_max": topic.attempts_max,
         "keeps_unworked": topic.keeps_unworked,
         "exclusive": topic.exclusive,

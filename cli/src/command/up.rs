@@ -1,5 +1,6 @@
 //! `arqon up`: runs a local cluster until Ctrl-C.
 
+use super::cluster::restore;
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -30,6 +31,12 @@ pub struct UpArgs {
     /// Cluster directory, created if missing [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+    /// Keep history and continuous backups in this directory or s3://BUCKET/PREFIX; DIR remembers it
+    #[arg(long, value_name = "URL")]
+    archive: Option<String>,
+    /// Start a new cluster from the backup at URL; --archive must be another, unused URL
+    #[arg(long, value_name = "URL", requires = "archive", conflicts_with = "prepare")]
+    restore_from: Option<String>,
     /// Write the configuration files, keys and token to DIR without starting the cluster
     #[arg(long, requires = "data")]
     prepare: bool,
@@ -45,7 +52,9 @@ pub struct UpArgs {
 pub async fn up(args: UpArgs) -> Result<(), Failure> {
     let node_count = args.nodes.or_else(|| Layout::existing_node_count(args.data.as_ref()?)).unwrap_or(3);
     if let (true, Some(data)) = (args.prepare, &args.data) {
-        return announce(&Layout::open(data, node_count, false)?, &[], None, args.json);
+        let layout = Layout::open(data, node_count, false)?;
+        args.archive.iter().try_for_each(|url| layout.set_archive(url))?;
+        return announce(&layout, &[], None, args.json);
     }
     let temporary;
     let data = match args.data {
@@ -55,6 +64,13 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
             temporary.path().to_owned()
         }
     };
+    if let Some(url) = &args.archive {
+        let layout = Layout::open(&data, node_count, true)?;
+        layout.set_archive(url)?;
+        if let Some(source) = args.restore_from {
+            restore_all(&layout, &source, args.json).await?;
+        }
+    }
     let mut signals = StopSignals::listen()?;
     let mut cluster = tokio::select! {
         cluster = LocalCluster::start(&data, node_count, true) => cluster?,
@@ -71,6 +87,20 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
     };
     drop(console);
     result.and(cluster.stop().await)
+}
+
+async fn restore_all(layout: &Layout, url: &str, json: bool) -> Result<(), Failure> {
+    let mut restored = Default::default();
+    for file in layout.node_files() {
+        let source = arqon_spine::RestoreSource { url: url.to_owned(), before_ms: u64::MAX, key: None };
+        restored = restore::restore_node(&file, None, source).await?;
+    }
+    if json {
+        // Standard output has only the document that announces the cluster.
+        eprintln!("{}", restore::document(&restored));
+        return Ok(());
+    }
+    restore::show(&restored)
 }
 
 /// Starts a console inside this process, which hands it the token for its one-time login link.

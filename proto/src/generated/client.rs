@@ -781,6 +781,10 @@ pub struct TopicConfig {
     pub artifacts_of: ::prost::alloc::string::String,
     #[prost(bool, tag = "11")]
     pub exclusive: bool,
+    #[prost(uint64, tag = "12")]
+    pub local_retention_ms: u64,
+    #[prost(uint64, tag = "13")]
+    pub local_retention_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseClaims {
@@ -1276,6 +1280,10 @@ pub struct TopicDescription {
     pub exclusive: bool,
     #[prost(message, optional, boxed, tag = "17")]
     pub queue: ::core::option::Option<::prost::alloc::boxed::Box<QueueSettings>>,
+    #[prost(uint64, tag = "18")]
+    pub local_retention_ms: u64,
+    #[prost(uint64, tag = "19")]
+    pub local_retention_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionDescription {

@@ -278,6 +278,293 @@ impl Stage {
         }
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogStart {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArchiveObject {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub size: u64,
+    #[prost(fixed32, tag = "3")]
+    pub crc: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Extent {
+    #[prost(uint64, tag = "1")]
+    pub first_index: u64,
+    #[prost(uint64, tag = "2")]
+    pub last_index: u64,
+    #[prost(uint64, tag = "3")]
+    pub last_term: u64,
+    #[prost(uint64, tag = "4")]
+    pub first_offset: u64,
+    #[prost(uint64, tag = "5")]
+    pub next_offset: u64,
+    #[prost(uint64, tag = "6")]
+    pub last_time_ms: u64,
+    #[prost(uint64, tag = "7")]
+    pub size: u64,
+    #[prost(uint32, tag = "8")]
+    pub level: u32,
+    #[prost(message, optional, tag = "9")]
+    pub object: ::core::option::Option<ArchiveObject>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExtentPage {
+    #[prost(message, repeated, tag = "1")]
+    pub extents: ::prost::alloc::vec::Vec<Extent>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ArchiveIndex {
+    #[prost(fixed64, tag = "1")]
+    pub archive_id: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub extents: ::prost::alloc::vec::Vec<Extent>,
+    #[prost(uint64, tag = "3")]
+    pub next_index: u64,
+    #[prost(uint64, tag = "4")]
+    pub next_offset: u64,
+    #[prost(message, optional, tag = "5")]
+    pub local_start: ::core::option::Option<LogStart>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ArchiveState {
+    #[prost(message, optional, tag = "1")]
+    pub index: ::core::option::Option<ArchiveIndex>,
+    #[prost(uint64, tag = "2")]
+    pub changed_index: u64,
+    #[prost(uint64, tag = "3")]
+    pub pending_size: u64,
+    #[prost(uint64, tag = "4")]
+    pub pending_since_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ArchiveCommand {
+    #[prost(oneof = "archive_command::Command", tags = "1, 2, 3, 4")]
+    pub command: ::core::option::Option<archive_command::Command>,
+}
+/// Nested message and enum types in `ArchiveCommand`.
+pub mod archive_command {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Command {
+        #[prost(message, tag = "1")]
+        Begin(super::ArchiveBegin),
+        #[prost(message, tag = "2")]
+        Append(super::ExtentPage),
+        #[prost(message, tag = "3")]
+        LocalStart(super::LogStart),
+        #[prost(bool, tag = "4")]
+        End(bool),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArchiveBegin {
+    #[prost(fixed64, tag = "1")]
+    pub archive_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub size: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClusterArchive {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(bool, tag = "2")]
+    pub claimed: bool,
+    #[prost(string, repeated, tag = "3")]
+    pub sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "4")]
+    pub disabled: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterBackup {
+    #[prost(uint32, tag = "1")]
+    pub version: u32,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    #[prost(fixed64, tag = "3")]
+    pub archive_id: u64,
+    #[prost(string, tag = "4")]
+    pub cluster: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub time_ms: u64,
+    #[prost(message, optional, tag = "6")]
+    pub metadata: ::core::option::Option<ArchiveObject>,
+    #[prost(bytes = "bytes", tag = "7")]
+    pub metadata_digest: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "8")]
+    pub encrypted: bool,
+    #[prost(uint64, tag = "9")]
+    pub next_group: u64,
+    #[prost(message, repeated, tag = "10")]
+    pub partitions: ::prost::alloc::vec::Vec<PartitionBackup>,
+    #[prost(string, repeated, tag = "11")]
+    pub sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "12")]
+    pub restored: ::core::option::Option<RestoreRecord>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PartitionBackup {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub recoveries: u32,
+    #[prost(message, optional, tag = "4")]
+    pub checkpoint: ::core::option::Option<ArchiveObject>,
+    #[prost(uint64, tag = "5")]
+    pub checkpoint_index: u64,
+    #[prost(message, optional, tag = "6")]
+    pub index: ::core::option::Option<ArchiveIndex>,
+    #[prost(message, optional, tag = "7")]
+    pub log_start: ::core::option::Option<LogStart>,
+    #[prost(uint64, tag = "8")]
+    pub time_ms: u64,
+    #[prost(bool, tag = "9")]
+    pub stale: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreRecord {
+    #[prost(uint64, tag = "1")]
+    pub backup_number: u64,
+    #[prost(uint64, tag = "2")]
+    pub backup_time_ms: u64,
+    #[prost(uint64, repeated, tag = "3")]
+    pub nodes: ::prost::alloc::vec::Vec<u64>,
+    #[prost(string, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadBackupRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(oneof = "read_backup_request::Step", tags = "2, 3, 4, 5, 6")]
+    pub step: ::core::option::Option<read_backup_request::Step>,
+}
+/// Nested message and enum types in `ReadBackupRequest`.
+pub mod read_backup_request {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(message, tag = "2")]
+        Checkpoint(super::CheckpointPart),
+        #[prost(bool, tag = "3")]
+        End(bool),
+        #[prost(message, tag = "4")]
+        Entries(super::EntryRange),
+        #[prost(message, tag = "5")]
+        UploadCheckpoint(super::CheckpointUpload),
+        #[prost(uint64, tag = "6")]
+        UploadThrough(u64),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckpointPart {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(uint64, tag = "2")]
+    pub position: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EntryRange {
+    #[prost(uint64, tag = "1")]
+    pub first: u64,
+    #[prost(uint64, tag = "2")]
+    pub last: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckpointUpload {
+    #[prost(uint64, optional, tag = "1")]
+    pub known_index: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupPart {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    #[prost(uint64, tag = "3")]
+    pub size: u64,
+    #[prost(message, optional, tag = "4")]
+    pub log_start: ::core::option::Option<LogStart>,
+    #[prost(message, optional, tag = "5")]
+    pub object: ::core::option::Option<ArchiveObject>,
+    #[prost(message, optional, tag = "6")]
+    pub archived: ::core::option::Option<ArchiveIndex>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackUpMetadataRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MetadataBackup {
+    #[prost(message, optional, tag = "1")]
+    pub manifest: ::core::option::Option<ClusterBackup>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub metadata: ::prost::bytes::Bytes,
+    #[prost(uint64, repeated, tag = "3")]
+    pub last_groups: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArchiveStatusRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ArchiveStatusResponse {
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub endpoint: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub region: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub archive: ::core::option::Option<ClusterArchive>,
+    #[prost(uint64, tag = "5")]
+    pub backup_number: u64,
+    #[prost(uint64, tag = "6")]
+    pub backup_time_ms: u64,
+    #[prost(string, repeated, tag = "7")]
+    pub stale_partitions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "8")]
+    pub topics: ::prost::alloc::vec::Vec<TopicArchiveStatus>,
+    #[prost(string, repeated, tag = "9")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicArchiveStatus {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub local_size: u64,
+    #[prost(uint64, tag = "4")]
+    pub archived_size: u64,
+    #[prost(uint64, tag = "5")]
+    pub remote_events: u64,
+    #[prost(uint64, tag = "6")]
+    pub pending_size: u64,
+    #[prost(uint64, tag = "7")]
+    pub lag_ms: u64,
+    #[prost(uint32, tag = "8")]
+    pub unavailable_partitions: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionArchiveStatus {
+    #[prost(uint64, tag = "1")]
+    pub size: u64,
+    #[prost(uint64, tag = "2")]
+    pub local_start: u64,
+    #[prost(uint64, tag = "3")]
+    pub pending_size: u64,
+    #[prost(uint64, tag = "4")]
+    pub lag_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DisableArchiveRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ControlRecord {
     #[prost(message, repeated, tag = "1")]
@@ -300,6 +587,8 @@ pub struct ControlRecord {
     pub jobs: ::core::option::Option<JobsCommand>,
     #[prost(message, repeated, tag = "10")]
     pub rig: ::prost::alloc::vec::Vec<RigCommand>,
+    #[prost(message, optional, tag = "11")]
+    pub archive: ::core::option::Option<ArchiveCommand>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RigCommand {
@@ -520,15 +809,6 @@ pub struct EdgeResume {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EdgeEnd {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LogStart {
-    #[prost(uint64, tag = "1")]
-    pub term: u64,
-    #[prost(uint64, tag = "2")]
-    pub index: u64,
-    #[prost(uint64, tag = "3")]
-    pub offset: u64,
-}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueCommand {
     #[prost(string, tag = "1")]
@@ -760,6 +1040,8 @@ pub struct PartitionState {
     pub rig: ::core::option::Option<RigState>,
     #[prost(message, repeated, tag = "15")]
     pub report_zones: ::prost::alloc::vec::Vec<ReportZone>,
+    #[prost(message, optional, tag = "16")]
+    pub archive: ::core::option::Option<ArchiveState>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportZone {
@@ -1014,7 +1296,7 @@ pub struct PendingState {
 pub struct MetadataCommand {
     #[prost(
         oneof = "metadata_command::Command",
-        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 40, 41, 42, 43, 50, 51, 52, 53, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100"
+        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 40, 41, 42, 43, 50, 51, 52, 53, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110"
     )]
     pub command: ::core::option::Option<metadata_command::Command>,
 }
@@ -1096,6 +1378,8 @@ pub mod metadata_command {
         ChangeOperatorVersion(super::ChangeOperatorVersionCommand),
         #[prost(message, tag = "100")]
         Schedule(super::ScheduleCommand),
+        #[prost(message, tag = "110")]
+        Archive(super::ClusterArchive),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1456,6 +1740,10 @@ pub struct AlterTopicCommand {
     pub keeps_unworked: ::core::option::Option<bool>,
     #[prost(message, optional, tag = "10")]
     pub queue: ::core::option::Option<QueueSettingsChange>,
+    #[prost(uint64, optional, tag = "11")]
+    pub local_retention_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "12")]
+    pub local_retention_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddLeaseKeyCommand {
@@ -1624,6 +1912,8 @@ pub struct MetadataState {
     pub operator_versions: ::prost::alloc::vec::Vec<OperatorVersion>,
     #[prost(uint64, tag = "9")]
     pub identified_from: u64,
+    #[prost(message, optional, tag = "23")]
+    pub archive: ::core::option::Option<ClusterArchive>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicState {
@@ -1660,6 +1950,8 @@ pub struct PartitionPlacement {
     pub pinned: bool,
     #[prost(uint32, tag = "7")]
     pub recoveries: u32,
+    #[prost(uint32, tag = "8")]
+    pub restores: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseKeyState {
@@ -2205,6 +2497,10 @@ pub struct AlterTopicRequest {
     pub partitions: ::core::option::Option<u32>,
     #[prost(bool, optional, tag = "6")]
     pub keeps_unworked: ::core::option::Option<bool>,
+    #[prost(uint64, optional, tag = "7")]
+    pub local_retention_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "8")]
+    pub local_retention_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrimTopicRequest {
@@ -2311,6 +2607,8 @@ pub struct PartitionStatus {
     pub raft_group: u64,
     #[prost(message, repeated, tag = "20")]
     pub backlogs: ::prost::alloc::vec::Vec<QueueBacklog>,
+    #[prost(message, optional, tag = "21")]
+    pub archive: ::core::option::Option<PartitionArchiveStatus>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueBacklog {
@@ -3691,6 +3989,96 @@ pub mod control_client {
                 .insert(GrpcMethod::new("arqonbus.v1.Control", "ListOperatorVersions"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn archive_status(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ArchiveStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ArchiveStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/ArchiveStatus",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "ArchiveStatus"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn disable_archive(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DisableArchiveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClusterChangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/DisableArchive",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "DisableArchive"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn back_up_metadata(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BackUpMetadataRequest>,
+        ) -> std::result::Result<tonic::Response<super::MetadataBackup>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/BackUpMetadata",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "BackUpMetadata"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn read_backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadBackupRequest>,
+        ) -> std::result::Result<tonic::Response<super::BackupPart>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/ReadBackup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "ReadBackup"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4004,6 +4392,28 @@ pub mod control_server {
             tonic::Response<super::ListOperatorVersionsResponse>,
             tonic::Status,
         >;
+        async fn archive_status(
+            &self,
+            request: tonic::Request<super::ArchiveStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ArchiveStatusResponse>,
+            tonic::Status,
+        >;
+        async fn disable_archive(
+            &self,
+            request: tonic::Request<super::DisableArchiveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClusterChangeResponse>,
+            tonic::Status,
+        >;
+        async fn back_up_metadata(
+            &self,
+            request: tonic::Request<super::BackUpMetadataRequest>,
+        ) -> std::result::Result<tonic::Response<super::MetadataBackup>, tonic::Status>;
+        async fn read_backup(
+            &self,
+            request: tonic::Request<super::ReadBackupRequest>,
+        ) -> std::result::Result<tonic::Response<super::BackupPart>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct ControlServer<T> {
@@ -6137,6 +6547,186 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
+                "/arqonbus.v1.Control/ArchiveStatus" => {
+                    #[allow(non_camel_case_types)]
+                    struct ArchiveStatusSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ArchiveStatusRequest>
+                    for ArchiveStatusSvc<T> {
+                        type Response = super::ArchiveStatusResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ArchiveStatusRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::archive_status(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ArchiveStatusSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/DisableArchive" => {
+                    #[allow(non_camel_case_types)]
+                    struct DisableArchiveSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::DisableArchiveRequest>
+                    for DisableArchiveSvc<T> {
+                        type Response = super::ClusterChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DisableArchiveRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::disable_archive(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DisableArchiveSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/BackUpMetadata" => {
+                    #[allow(non_camel_case_types)]
+                    struct BackUpMetadataSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::BackUpMetadataRequest>
+                    for BackUpMetadataSvc<T> {
+                        type Response = super::MetadataBackup;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BackUpMetadataRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::back_up_metadata(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BackUpMetadataSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/ReadBackup" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadBackupSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ReadBackupRequest>
+                    for ReadBackupSvc<T> {
+                        type Response = super::BackupPart;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadBackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::read_backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadBackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -6734,6 +7324,8 @@ pub struct FindResultsRequest {
     pub timeout_ms: u32,
     #[prost(string, tag = "11")]
     pub operator_id: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "12")]
+    pub restores: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FindResultsAnswer {
@@ -6807,6 +7399,21 @@ pub mod dead_letters_answer {
         #[prost(message, tag = "2")]
         Handled(super::HandleDeadLettersResponse),
         #[prost(message, tag = "3")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupAnswer {
+    #[prost(oneof = "backup_answer::Answer", tags = "1, 2")]
+    pub answer: ::core::option::Option<backup_answer::Answer>,
+}
+/// Nested message and enum types in `BackupAnswer`.
+pub mod backup_answer {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "1")]
+        Part(super::BackupPart),
+        #[prost(message, tag = "2")]
         Error(super::Error),
     }
 }

@@ -121,7 +121,9 @@ impl JobListingApi {
         let placement = placement(&results, jobs.partition().0)?;
         let (topic_id, recoveries) = jobs.identity();
         let (group, jobs_topic) = (placement.group, config.name.clone());
-        let request = wire::FindResultsRequest { group, jobs_topic, topic_id, recoveries, ..request };
+        let own = self.router.current_topic(&config.tenant, &config.name)?;
+        let restores = own.partitions.get(jobs.partition().0 as usize).map_or(0, |at| at.restores);
+        let request = wire::FindResultsRequest { group, jobs_topic, topic_id, recoveries, restores, ..request };
         self.router.call_at_leader::<FindResults>(placement, &request).await
     }
 }

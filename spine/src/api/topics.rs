@@ -1,5 +1,6 @@
 //! Topic operations: create, delete, list, describe, alter and trim.
 
+use arqon_proto::FORMAT_ARCHIVE;
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use arqon_proto::{FORMAT_RIGS, Need, NodeId, Session, TopicClass, wire};
@@ -138,6 +139,10 @@ impl TopicApi {
         // The topic may just have been re-created through another node.
         self.router.metadata.refresh().await;
         let topic = self.router.current_topic(&tenant, &name)?;
+        if request.local_retention_ms.or(request.local_retention_bytes).is_some() {
+            // An older node would ignore the setting, and so apply the command differently.
+            self.router.metadata.published().state.require_format(FORMAT_ARCHIVE)?;
+        }
         let grows = request.partitions.is_some_and(|count| count as usize > topic.partitions.len());
         let must_be_empty = grows && topic.config.class == TopicClass::Jobs.name();
         let empty = must_be_empty && self.is_empty(&tenant, &topic).await?;
@@ -152,6 +157,8 @@ impl TopicApi {
             empty,
             keeps_unworked: request.keeps_unworked,
             queue: None,
+            local_retention_ms: request.local_retention_ms,
+            local_retention_bytes: request.local_retention_bytes,
         };
         self.router.metadata.submit(Command::AlterTopic(command)).await?;
         // The response must show the current settings, whichever node serves it.
@@ -259,6 +266,8 @@ impl TopicApi {
             artifacts_topic: artifacts_topic.map(|topic| topic.config.name.clone()).unwrap_or_default(),
             artifacts_of: config.artifacts_of.clone(),
             exclusive: config.exclusive,
+            local_retention_ms: config.local_retention_ms,
+            local_retention_bytes: config.local_retention_bytes,
             queue: topic.queue_settings().map(Box::new),
         }
     }
@@ -270,10 +279,15 @@ impl TopicApi {
     /// A slow leader election is not an error.
     async fn create_topic(&self, config: wire::TopicConfig) -> Result<Arc<Topic>, Error> {
         let (tenant, name) = (config.tenant.clone(), config.name.clone());
-        if config.exclusive {
+        let has_local_retention = config.local_retention_ms > 0 || config.local_retention_bytes > 0;
+        if config.exclusive || has_local_retention {
             // An older node would ignore the setting, and so apply the command differently.
             self.router.metadata.refresh().await;
-            self.router.metadata.published().state.require_format(FORMAT_RIGS)?;
+            self.router.metadata.published().state.require_format(if has_local_retention {
+                FORMAT_ARCHIVE
+            } else {
+                FORMAT_RIGS
+            })?;
         }
         #[expect(clippy::disallowed_methods, reason = "request ids must be unique")]
         let request_id = Bytes::copy_from_slice(uuid::Uuid::now_v7().as_bytes());

@@ -68,10 +68,14 @@ const CHANGES: &[(&str, Class, &[&str])] = &[
     ("MovePartition", Repair, &["/tenant", "/topic", "/partition"]),
     ("TransferLeader", Repair, &["/tenant", "/topic", "/partition"]),
     ("FinishUpgrade", Ordinary, &[]),
+    ("DisableArchive", Ordinary, &[]),
+    // It changes nothing, but a backup reads the data of all tenants.
+    ("BackUpMetadata", Repair, &[]),
 ];
 
 /// The control calls that change nothing.
 const READS: &[&str] = &[
+    "ArchiveStatus",
     "ClusterStatus",
     "DescribeCircuit",
     "DescribeReplay",
@@ -89,6 +93,7 @@ const READS: &[&str] = &[
     "ListTenants",
     "ListTopics",
     "ReadAudit",
+    "ReadBackup",
 ];
 
 /// What a request asks for.

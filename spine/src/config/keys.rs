@@ -23,6 +23,7 @@ impl Keys {
     /// Names the config key that is invalid, or whose file is unreadable or invalid.
     pub(crate) fn read(config: &Config) -> Result<Self, ConfigError> {
         config.check()?;
+        config.archive.as_ref().map(super::Archive::key).transpose()?;
         let certificates = Certificates::open(config)?;
         let (secret, verifier) = (config.secret()?, config.verifier()?);
         Ok(Self { secret, verifier, certificates, admin_access: admin::open(config)? })

@@ -431,6 +431,7 @@ impl MetadataState {
             let known = command.groups.iter().find(|known| known.group == placement.group);
             // Offsets that the lost quorum assigned may be reused.
             placement.recoveries += u32::from(counts && known.is_some());
+            placement.restores = if known.is_some() { 0 } else { placement.restores };
             if let Some(known) = known.filter(|known| known.empty) {
                 // The partition restarts empty, with a new replica.
                 let at = wire::ReplicaNode { replica: next_replica, node: known.node, ..Default::default() };

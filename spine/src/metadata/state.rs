@@ -4,6 +4,7 @@
 //! been deleted, and its data can be removed.
 
 mod alter;
+mod archive;
 mod format;
 mod lease_claims;
 mod queue_settings;
@@ -11,6 +12,7 @@ mod schedules;
 mod stops;
 mod topic_identity;
 
+use arqon_proto::FORMAT_ARCHIVE;
 use std::{collections::BTreeMap, sync::Arc};
 
 pub use topic_identity::ExpectedTopic;
@@ -34,7 +36,7 @@ const PARTITION_TOTAL_MAX: usize = 20_000;
 /// Lease keys that are kept: tokens signed with older ones are rejected.
 const LEASE_KEY_COUNT: usize = 3;
 /// Default replication factor, if the cluster has that many nodes.
-const REPLICATION_DEFAULT: usize = 3;
+pub(crate) const REPLICATION_DEFAULT: usize = 3;
 /// Retention of the operator topic, in bytes per partition.
 const OPERATOR_TOPIC_RETENTION_SIZE: u64 = 256 << 20;
 
@@ -121,6 +123,7 @@ pub struct MetadataState {
     pub(super) quotas: Quotas,
     pub(super) operator_versions: OperatorVersions,
     operator_stops: Vec<wire::OperatorStop>,
+    archive: Option<wire::ClusterArchive>,
     /// 0 until the format is first raised.
     format: u32,
     /// Topics with this id or higher have `is_identified` set; 0: none do.
@@ -217,6 +220,7 @@ impl MetadataState {
             Some(Command::SetQuota(command)) => self.set_quota(command).map(|()| None),
             Some(Command::ChangeOperatorVersion(command)) => self.change_operator_version(command).map(|()| None),
             Some(Command::Schedule(command)) => self.change_schedule(command).map(|()| None),
+            Some(Command::Archive(archive)) => self.set_archive(archive).map(|()| None),
             None => Err(invalid("command", "the command is empty, or this version does not support it")),
         }
     }
@@ -313,6 +317,9 @@ impl MetadataState {
             self.complete_artifacts(&mut config)?;
         }
         config.partitions = config.partitions.max(1);
+        if config.local_retention_ms > 0 || config.local_retention_bytes > 0 {
+            self.require_format(FORMAT_ARCHIVE)?;
+        }
         if config.exclusive {
             self.require_format(FORMAT_RIGS)?;
             if class != TopicClass::Jobs {
@@ -483,6 +490,15 @@ impl MetadataState {
     /// The whole state as bytes; equal states give equal bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
+        self.to_wire().encode_to_vec().into()
+    }
+
+    /// Like [`Self::encode`], for a backup. A restored cluster makes new lease keys.
+    pub(crate) fn encode_without_secrets(&self) -> Bytes {
+        wire::MetadataState { lease_keys: Vec::new(), ..self.to_wire() }.encode_to_vec().into()
+    }
+
+    fn to_wire(&self) -> wire::MetadataState {
         let (circuits, next_circuit, next_edge) = self.circuits.encode();
         let (replays, next_replay, promotions) = self.replays.encode();
         let (policies, policy_bindings) = self.policies.encode();
@@ -509,9 +525,8 @@ impl MetadataState {
             operator_stops: self.operator_stops.clone(),
             quotas: self.quotas.encode(),
             operator_versions: self.operator_versions.encode(),
+            archive: self.archive.clone(),
         }
-        .encode_to_vec()
-        .into()
     }
 
     /// Decodes the state. Empty input gives the initial state.
@@ -541,6 +556,7 @@ impl MetadataState {
             operator_stops: state.operator_stops,
             quotas: Quotas::new(state.quotas),
             operator_versions: OperatorVersions::new(state.operator_versions),
+            archive: state.archive,
             format: state.format,
             identified_from: state.identified_from,
         })

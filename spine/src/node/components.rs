@@ -1,5 +1,6 @@
 //! Builds the components of a node, and starts their background tasks.
 
+use crate::{archive::NodeArchive, backup::Backups};
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{Verifier, wire};
@@ -47,6 +48,7 @@ pub(super) struct Resources {
     pub store: Store,
     pub metadata: MetadataGroup,
     pub capacity: Arc<Capacity>,
+    pub archive: Option<Arc<NodeArchive>>,
     pub certificates: Option<Arc<Certificates>>,
     pub stopping: watch::Receiver<bool>,
 }
@@ -65,6 +67,7 @@ pub(super) struct Components {
     operators: Arc<Operators>,
     policies: Arc<Policies>,
     quotas: Arc<Quotas>,
+    backups: Option<Arc<Backups>>,
     providers: Option<Arc<dyn Providers>>,
     client_metrics: Arc<Metrics>,
     partition_metrics: Arc<PartitionMetrics>,
@@ -98,7 +101,11 @@ impl Components {
         let led_size =
             move |group| replicas.upgrade().and_then(|replicas| replicas.get(group)?.led_size()).unwrap_or(0);
         let quotas = Arc::new(Quotas::new(node, metadata.clone(), Box::new(led_size)));
+        let backups = resources.archive.clone();
+        let backups =
+            backups.map(|node| Arc::new(Backups::new(router.clone(), health.clone(), config.cluster.clone(), node)));
         let api = Arc::new(Api::new(Dependencies {
+            backups: backups.clone(),
             quotas: quotas.clone(),
             router: router.clone(),
             statuses: statuses.clone(),
@@ -119,6 +126,7 @@ impl Components {
             operators: operators.clone(),
             stops,
             quotas: quotas.clone(),
+            archive: api.archive.clone(),
             joins: JoinHandler { metadata: metadata.clone() },
             reports: reports.clone(),
             monitor: Arc::new(HealthMonitor {
@@ -142,6 +150,7 @@ impl Components {
             operators,
             policies,
             quotas,
+            backups,
             providers,
             client_metrics,
             partition_metrics,
@@ -176,6 +185,7 @@ impl Components {
             quotas: QuotaMetrics(self.quotas.clone()),
             tracer: self.tracer.clone(),
             audit: self.api.audit.log.clone(),
+            backups: self.backups.clone(),
         }
     }
 
@@ -191,6 +201,7 @@ impl Components {
             policies: policies.clone(),
             health: health.clone(),
             quotas: self.quotas.clone(),
+            archive: resources.archive.clone(),
             read_ahead,
         });
         let key_fetcher = KeyFetcher {
@@ -206,7 +217,7 @@ impl Components {
             async move { policies.verdicts.run(&router).await }
         };
         let supervisor = host.supervisor();
-        vec![
+        let mut tasks = vec![
             supervisor.spawn(
                 "metadata duties",
                 metadata.clone().run_duties(configured.clone(), config.storage.metadata_entries_max),
@@ -232,7 +243,9 @@ impl Components {
             supervisor.spawn("identity providers", key_fetcher.run()),
             supervisor.spawn("operator registry", tracker.clone().follow()),
             supervisor.spawn("operator expiry", tracker.expire()),
-        ]
+        ];
+        tasks.extend(self.backups.clone().map(|backups| supervisor.spawn("backups", backups.run())));
+        tasks
     }
 }
 

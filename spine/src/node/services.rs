@@ -1,5 +1,6 @@
 //! What partitions need from the rest of the node, including writes to other partitions that may be led by any node.
 
+use crate::archive::NodeArchive;
 use crate::{
     routing::{leader_requests::OpenJobs, placement},
     state::{to_bytes, to_offsets},
@@ -41,6 +42,7 @@ pub(super) struct NodeServices {
     pub policies: Arc<Policies>,
     pub health: Arc<Health>,
     pub quotas: Arc<Quotas>,
+    pub archive: Option<Arc<NodeArchive>>,
     pub read_ahead: ReadAhead,
     pub tracer: Arc<Tracer>,
 }
@@ -142,6 +144,15 @@ impl Services for NodeServices {
 
     fn read_ahead(&self) -> &ReadAhead {
         &self.read_ahead
+    }
+
+    fn archive(&self) -> Result<Option<&NodeArchive>, arqon_archive::Error> {
+        if let (Some(archive), Some(router)) = (&self.archive, self.router.upgrade())
+            && let Some(state) = router.metadata.published().state.archive()
+        {
+            archive.set_sources(&state.sources)?;
+        }
+        Ok(self.archive.as_deref())
     }
 
     fn storage_rejection(&self, nodes: &[NodeId]) -> Option<String> {

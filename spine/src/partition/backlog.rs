@@ -127,7 +127,10 @@ async fn batch_time(replica: &Replica, offset: u64) -> Option<(Range<u64>, u64)>
     let read = if log.is_recent(offset) {
         log.read_data(offset, through, 1)
     } else {
-        read_jobs(log, offset, through, 1).await.ok()?
+        match replica.is_remote(offset) {
+            true => Ok(replica.try_read_remote(offset, 1)?.ok()?),
+            false => read_jobs(log, offset, through, 1).await.ok()?,
+        }
     };
     let batches = read.ok()?;
     let header = &batches.first()?.header;

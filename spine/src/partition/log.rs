@@ -18,9 +18,11 @@
 //! ```
 
 mod artifacts;
+mod backup;
 mod duplicates;
 mod failed_results;
 mod fetch;
+mod history;
 mod holds;
 pub(super) mod job_stamps;
 mod lease_stamps;
@@ -38,9 +40,11 @@ mod size_limits;
 pub(super) mod stamps;
 mod submit;
 mod submitted;
+mod uploader;
 
 pub(super) use self::{
     artifacts::ArtifactRetention,
+    backup::BackupSteps,
     fetch::Reader,
     holds::Holds,
     job_stamps::Submitter,
@@ -50,5 +54,6 @@ pub(super) use self::{
     retention::Retention,
     size_limits::SizeLimits,
     submit::{NotProposed, Submission, SubmitQueue, WeakSubmitQueue},
+    uploader::Uploader,
 };
 pub use self::{read_ahead::ReadAhead, retention::TrimBefore, submitted::Submitted};

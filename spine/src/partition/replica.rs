@@ -116,7 +116,18 @@ impl Replica {
     /// replica, but this value never decreases across leader changes.
     pub(super) fn log_start(&self) -> Offset {
         let committed = (*self.machine.log_start().borrow()).map_or(Offset(0), |start| Offset(start.offset));
-        self.group.log().log_start().max(committed)
+        let local = self.group.log().log_start();
+        if local <= committed || self.is_archived() { committed } else { local }
+    }
+
+    /// The first offset from which queues deliver.
+    pub(super) fn queue_start(&self) -> Offset {
+        if self.is_archived() { self.log_start() } else { self.group.log().log_start() }
+    }
+
+    /// Whether the log may continue in the archive. A replica that is catching up knows that only from the metadata.
+    pub(super) fn is_archived(&self) -> bool {
+        self.settings.borrow().archive_id != 0 || self.machine.archive_index().is_some()
     }
 
     /// Calls `visit` with the applied state and with the entries that the leader of `term` has in flight.
@@ -253,6 +264,11 @@ impl Replica {
 
     pub(super) fn read_error(&self, cause: ReadError) -> Error {
         match cause {
+            ReadError::OutOfRange { log_start } if log_start > self.log_start() => self.moved_error(),
+            ReadError::Purged { .. } if self.is_archived() => self.moved_error(),
+            ReadError::Io(cause) if cause.get_ref().is_some_and(|inner| inner.is::<arqon_archive::Error>()) => cause
+                .downcast::<arqon_archive::Error>()
+                .map_or_else(|other| error(ErrorKind::Internal, other), Error::from),
             ReadError::OutOfRange { log_start } => error(
                 ErrorKind::OutOfRange { log_start: log_start.0 },
                 format_args!("{} starts at offset {log_start}; earlier records have been trimmed", self.name()),
@@ -264,6 +280,11 @@ impl Replica {
             .about(self.name()),
             other => error(ErrorKind::Internal, format_args!("reading {} failed: {other}", self.name())),
         }
+    }
+
+    /// The error for records that are retained, but not on this node at the moment.
+    pub(super) fn moved_error(&self) -> Error {
+        overloaded(format_args!("these records of {} are being read from the archive; retry shortly", self.name()))
     }
 
     /// The error for a rejected batch. Callers should wait on `Rejection::InFlight` instead of reporting it.

@@ -1,5 +1,6 @@
 //! What a partition needs from the node that hosts it.
 
+use crate::archive::NodeArchive;
 use bytes::Bytes;
 use roaring::RoaringTreemap;
 use std::{sync::Arc, time::Duration};
@@ -77,6 +78,14 @@ pub trait Services: Send + Sync + 'static {
 
     /// The node's read-ahead cache for consumers of old data.
     fn read_ahead(&self) -> &ReadAhead;
+
+    /// The node's archive, if it has one configured.
+    ///
+    /// # Errors
+    /// The archive that the cluster was restored from cannot be opened.
+    fn archive(&self) -> Result<Option<&NodeArchive>, arqon_archive::Error> {
+        Ok(None)
+    }
 
     /// A one-line reason to reject new records if the disks of the replicas on `nodes` are nearly full.
     fn storage_rejection(&self, nodes: &[NodeId]) -> Option<String>;

@@ -22,6 +22,8 @@ pub struct PartitionSpec {
     pub keeps_unworked: bool,
     /// The format version enabled for the cluster.
     pub format: u32,
+    /// The id of the archive that the partition is uploaded to; 0: none.
+    pub archive_id: u64,
     /// The circuits that derive from the topic.
     pub edges: Arc<Edges>,
     /// Jobs topics only: replays, and the operator versions that receive live jobs.
@@ -68,6 +70,9 @@ pub struct EdgeSettings {
 pub(crate) struct Settings {
     pub retention_ms: u64,
     pub retention_bytes: u64,
+    pub local_retention_ms: u64,
+    pub local_retention_bytes: u64,
+    pub archive_id: u64,
     pub attempts_max: u32,
     pub partition_count: u32,
     pub recoveries: u32,
@@ -83,6 +88,9 @@ impl From<&PartitionSpec> for Settings {
         Self {
             retention_ms: topic.retention_ms,
             retention_bytes: topic.retention_bytes,
+            local_retention_ms: topic.local_retention_ms,
+            local_retention_bytes: topic.local_retention_bytes,
+            archive_id: facts.archive_id,
             attempts_max,
             partition_count: facts.partition_count,
             recoveries: facts.recoveries,

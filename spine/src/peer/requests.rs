@@ -48,6 +48,8 @@ requests! {
     GetHealth = "health": () => HealthReport;
     /// Asks for a node's part of the tenants' use.
     GetUsage = "usage": UsageRequest => UsageReport;
+    /// Asks what a node knows about the archive.
+    GetArchiveReport = "archive": () => ArchiveReport;
     /// Asks for a node's status report.
     GetReport = "report": () => Report;
     /// Asks for the status of a node's replicas.
@@ -92,6 +94,17 @@ pub(crate) struct NodeLookup {
     /// The address of a running node that responds under this id; empty if there is none.
     #[prost(string, tag = "5")]
     pub running_at: String,
+}
+
+/// A node's view of the archive.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct ArchiveReport {
+    /// Its configuration has an archive.
+    #[prost(bool, tag = "1")]
+    pub is_configured: bool,
+    /// What fails there, one line each.
+    #[prost(string, repeated, tag = "2")]
+    pub problems: Vec<String>,
 }
 
 /// What a node has lost.

@@ -1,6 +1,7 @@
 //! The peer port's requests other than Raft's own: dispatches each kind to the component that serves it.
 
 use crate::routing::leader_requests::{FindResults, OpenJobs, ScheduleStates};
+use crate::{api::ArchiveApi, peer::requests::GetArchiveReport, routing::leader_requests::ReadBackup};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -39,6 +40,7 @@ pub(crate) struct PeerPort {
     pub operators: Arc<Operators>,
     pub stops: Arc<Stops>,
     pub quotas: Arc<Quotas>,
+    pub archive: Arc<ArchiveApi>,
     pub joins: JoinHandler,
     pub reports: Arc<Reports>,
     pub monitor: Arc<HealthMonitor>,
@@ -102,6 +104,8 @@ impl PeerPort {
                 RefetchKeys::reply(Ok::<_, String>(()))
             }
             Derive::KIND => Derive::reply(Ok::<_, String>(derive_here(&self.router, Derive::read(request)?).await)),
+            GetArchiveReport::KIND => GetArchiveReport::reply(Ok::<_, String>(self.archive.report())),
+            ReadBackup::KIND => self.handle_as_leader::<ReadBackup>(request).await,
             Trim::KIND => self.handle_as_leader::<Trim>(request).await,
             DeleteGroup::KIND => self.handle_as_leader::<DeleteGroup>(request).await,
             PauseQueue::KIND => self.handle_as_leader::<PauseQueue>(request).await,

@@ -91,6 +91,8 @@ leader_requests! {
     /// Returns the last firing of each schedule.
     ScheduleStates = "schedule-states": ScheduleStatesRequest => ScheduleStatesAnswer,
         schedule_states_answer::States(wire::ScheduleStates) = schedule_states;
+    /// Runs one step of a backup.
+    ReadBackup = "backup": ReadBackupRequest => BackupAnswer, backup_answer::Part(wire::BackupPart) = Partition::back_up;
     /// Looks up an offset by time, or the first or last one.
     FindOffset = "offsets": FindOffsetRequest => FindOffsetAnswer, find_offset_answer::Offset(u64)
         = Partition::find_offset;

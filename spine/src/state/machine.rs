@@ -24,6 +24,7 @@ pub(crate) struct Shared {
 pub(crate) struct PartitionMachine {
     shared: Arc<Mutex<Shared>>,
     log_start: watch::Sender<Option<wire::LogStart>>,
+    archive_index: watch::Sender<Option<Arc<wire::ArchiveIndex>>>,
     /// Incremented when the circuits that read from this partition change.
     edges: watch::Sender<u64>,
     /// How many jobs are scheduled, and the time of the first.
@@ -42,7 +43,25 @@ impl PartitionMachine {
 }
 
 impl PartitionMachine {
-    /// Watches the position up to which the log should be trimmed.
+    /// What the archive holds, if the partition is archived. It does not lock the state.
+    pub(crate) fn archive_index(&self) -> Option<Arc<wire::ArchiveIndex>> {
+        self.archive_index.borrow().clone()
+    }
+
+    /// Watches [`Self::archive_index`].
+    pub(crate) fn watch_archive_index(&self) -> watch::Receiver<Option<Arc<wire::ArchiveIndex>>> {
+        self.archive_index.subscribe()
+    }
+
+    /// Must precede the publication of the log start, because an archived log is not trimmed to that.
+    fn publish_archive_index(&self, state: &PartitionState) {
+        let index = state.archived().map(|archived| &archived.index);
+        if self.archive_index.borrow().as_ref().map(Arc::as_ptr) != index.map(Arc::as_ptr) {
+            self.archive_index.send_replace(index.cloned());
+        }
+    }
+
+    /// Watches the position up to which the log is no longer retained.
     pub(crate) fn log_start(&self) -> watch::Receiver<Option<wire::LogStart>> {
         self.log_start.subscribe()
     }
@@ -78,6 +97,9 @@ impl StateMachine for PartitionMachine {
         shared.in_flight.applied(batch);
         let (log_start, edges) = (shared.state.log_start(), shared.state.edges().version());
         let scheduled = scheduled(&shared.state);
+        if batch.header.kind == arqon_proto::BatchKind::Control {
+            self.publish_archive_index(&shared.state);
+        }
         drop(shared);
         self.publish_log_start(log_start);
         self.publish_edges(edges);
@@ -95,6 +117,7 @@ impl StateMachine for PartitionMachine {
 
     fn restore(&mut self, state: &[u8]) -> Result<(), DecodeError> {
         let state = PartitionState::restore(state)?;
+        self.publish_archive_index(&state);
         self.publish_log_start(state.log_start());
         self.publish_scheduled(scheduled(&state));
         *self.lock() = Shared { state, in_flight: InFlight::default() };

@@ -197,6 +197,8 @@ impl Action {
                 partitions: request.partitions,
                 empty: true,
                 keeps_unworked: request.keeps_unworked,
+                local_retention_ms: request.local_retention_ms,
+                local_retention_bytes: request.local_retention_bytes,
             }),
             Self::DeleteTopic(request) => {
                 Command::DeleteTopic(wire::DeleteTopicCommand { tenant, name: request.topic, topic_id: 0 })

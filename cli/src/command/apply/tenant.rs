@@ -112,6 +112,7 @@ async fn settings(control: &mut Control, topic: wire::TopicDescription) -> Resul
         results_topic: topic.results_topic,
         artifacts_of: topic.artifacts_of,
         exclusive: topic.exclusive,
+        ..Default::default()
     };
     Ok(Topic { config, keeps_unworked: topic.keeps_unworked, budget })
 }

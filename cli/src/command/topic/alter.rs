@@ -21,6 +21,12 @@ pub struct AlterArgs {
     /// Retention size per partition, e.g. 10GB or 512MiB; 0 for no size limit
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     retention_bytes: Option<u64>,
+    /// With an archive: how long archived events also stay on the nodes' disks, e.g. 6h; 0s for the default
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    local_retention: Option<Duration>,
+    /// With an archive: how much of each partition also stays on the nodes' disks, e.g. 10GB; 0 for the default
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    local_retention_bytes: Option<u64>,
     /// Maximum attempts before a job is dead-lettered
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     attempts_max: Option<u32>,
@@ -46,14 +52,16 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         topic: args.topic,
         retention_ms: args.retention.map(millis),
         retention_bytes: args.retention_bytes,
+        local_retention_ms: args.local_retention.map(millis),
+        local_retention_bytes: args.local_retention_bytes,
         attempts_max: args.attempts_max,
         partitions: args.partitions,
         keeps_unworked: args.unworked_jobs.map(|unprocessed_jobs| unprocessed_jobs == UnprocessedJobs::Keep),
     };
     if change == (wire::AlterTopicRequest { topic: change.topic.clone(), ..Default::default() }) {
         return Err(Failure::usage(
-            "nothing to change: specify --retention, --retention-bytes, --attempts-max, --partitions or \
-             --unworked-jobs",
+            "nothing to change: specify --retention, --retention-bytes, --local-retention, \
+             --local-retention-bytes, --attempts-max, --partitions or --unworked-jobs",
         ));
     }
     let mut control = args.connect.control().await?;
@@ -62,7 +70,9 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     let request = control.request(change);
     let topic = control.client().alter_topic(request).await?.into_inner();
     let settings = |topic: &wire::TopicDescription| {
-        (topic.retention_ms, topic.retention_bytes, topic.attempts_max, topic.partitions.len(), topic.keeps_unworked)
+        let retention =
+            [topic.retention_ms, topic.retention_bytes, topic.local_retention_ms, topic.local_retention_bytes];
+        (retention, topic.attempts_max, topic.partitions.len(), topic.keeps_unworked)
     };
     let changed = before.map(|before| settings(&before) != settings(&topic));
     if args.json {

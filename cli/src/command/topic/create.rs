@@ -26,6 +26,12 @@ pub struct CreateArgs {
     /// Retention size per partition, e.g. 10GB or 512MiB; 0 for no limit
     #[arg(long, value_name = "SIZE", default_value = "0", value_parser = parse_size)]
     retention_bytes: u64,
+    /// With an archive: how long archived events also stay on the nodes' disks, e.g. 6h [default: as configured]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    local_retention: Option<Duration>,
+    /// With an archive: how much of each partition also stays on the nodes' disks, e.g. 10GB [default: as configured]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    local_retention_bytes: Option<u64>,
     /// Maximum attempts before a job is dead-lettered
     #[arg(long, value_name = "N", value_parser = parse_count)]
     attempts_max: Option<u32>,
@@ -76,6 +82,8 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
         partitions: args.partitions,
         replication,
         retention_ms: millis(args.retention),
+        local_retention_ms: args.local_retention.map_or(0, millis),
+        local_retention_bytes: args.local_retention_bytes.unwrap_or(0),
         retention_bytes: args.retention_bytes,
         attempts_max: args.attempts_max.unwrap_or(0),
         artifacts_of: args.artifacts_of,

@@ -8,6 +8,7 @@
 //! | partitions of results and dead letters | only together with their jobs topic |
 
 use super::queue_settings;
+use arqon_proto::FORMAT_ARCHIVE;
 use arqon_proto::FORMAT_SCHEDULES;
 use std::sync::Arc;
 
@@ -29,6 +30,9 @@ impl MetadataState {
                 return Err(invalid("keeps_unworked", "this setting only applies to jobs topics"));
             }
             self.require_format(FORMAT_IDENTITY)?;
+        }
+        if command.local_retention_ms.or(command.local_retention_bytes).is_some() {
+            self.require_format(FORMAT_ARCHIVE)?;
         }
         if command.queue.is_some() {
             self.require_format(FORMAT_SCHEDULES)?;
@@ -134,6 +138,8 @@ fn altered(known: &wire::TopicConfig, command: &wire::AlterTopicCommand) -> Resu
     let mut config = known.clone();
     config.retention_ms = command.retention_ms.unwrap_or(config.retention_ms);
     config.retention_bytes = command.retention_bytes.unwrap_or(config.retention_bytes);
+    config.local_retention_ms = command.local_retention_ms.unwrap_or(config.local_retention_ms);
+    config.local_retention_bytes = command.local_retention_bytes.unwrap_or(config.local_retention_bytes);
     if config.retention_ms == 0 && config.retention_bytes == 0 {
         return Err(invalid("retention", "a topic needs a retention limit, by time or by size"));
     }

@@ -206,6 +206,9 @@ impl Runner {
         if log.is_recent(from) {
             return log.read_data(from, through, READ_SIZE).map_err(|cause| self.replica.read_error(cause).message);
         }
+        if self.replica.is_remote(from) {
+            return self.replica.read_remote(from, READ_SIZE).await.map_err(|cause| cause.message);
+        }
         let reading = ahead.map_or_else(|| read_jobs(log, from, through, READ_SIZE), |(_, reading)| reading);
         let read = reading.await.map_err(|_| "the node is shutting down".to_owned())?;
         let batches = read.map_err(|cause| self.replica.read_error(cause).message)?;

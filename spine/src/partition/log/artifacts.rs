@@ -50,7 +50,7 @@ impl ArtifactRetention {
             if let Some(needed_ms) = self.needed_from_ms().await {
                 // One poll can miss a job that is being dead-lettered in both topics, but two polls cannot.
                 if let Some(previous_ms) = previous_ms.replace(needed_ms) {
-                    self.keep_from(needed_ms.min(previous_ms));
+                    self.keep_from(needed_ms.min(previous_ms)).await;
                     pause = POLL_INTERVAL;
                 }
             }
@@ -79,12 +79,15 @@ impl ArtifactRetention {
     }
 
     /// Raises the floor to the first artifact uploaded at or after `time_ms`.
-    pub(crate) fn keep_from(&self, time_ms: u64) {
-        let Some(through) = self.replica.group.readable().borrow().index else { return };
-        match self.replica.group.log().offset_at_time(time_ms, through) {
+    pub(crate) async fn keep_from(&self, time_ms: u64) {
+        match self.replica.offset_at_time(time_ms).await {
             Ok(floor) => _ = self.floor.fetch_max(floor.0, Relaxed),
             Err(error) => {
-                tracing::warn!(partition = self.replica.name(), %error, "cannot read the log; keeping artifacts")
+                tracing::warn!(
+                    partition = self.replica.name(),
+                    error = error.message,
+                    "cannot read the log; keeping artifacts"
+                )
             }
         }
     }

@@ -84,7 +84,10 @@ impl DuplicateCheck {
     async fn find(&self, header: &Header, before: Offset) -> Result<Vec<Batch>, Inconclusive> {
         // One search at a time, to bound disk and memory use when many batches are retried.
         let _guard = self.searching.lock().await;
-        let (log_start, end) = (self.replica.log_start(), self.replica.group.log().next_offset());
+        let (log_start, end) = (
+            self.replica.log_start().max(self.replica.group.log().log_start()),
+            self.replica.group.log().next_offset(),
+        );
         let mut before = before.min(end);
         let mut found = Vec::new();
         let mut left = SEARCH_SIZE_MAX;

@@ -101,14 +101,10 @@ impl Reader {
             replica.confirm_leader().await?;
         }
         let readable = *replica.group.readable().borrow();
-        let log = replica.group.log();
         let offset = match request.at {
             Some(At::Earliest(_)) => replica.log_start(),
             Some(At::Latest(_)) => readable.next_offset,
-            Some(At::TimeMs(time_ms)) => match readable.index {
-                Some(through) => log.offset_at_time(time_ms, through).map_err(|cause| replica.read_error(cause))?,
-                None => readable.next_offset,
-            },
+            Some(At::TimeMs(time_ms)) => replica.offset_at_time(time_ms).await?,
             None => return Err(invalid("at", "specify earliest, latest or a time")),
         };
         Ok(wire::OffsetsListed { offset: offset.0 })
@@ -144,6 +140,8 @@ impl Reader {
         let log = self.replica.group.log();
         let batches = if log.is_recent(offset) {
             log.read_data(offset, through, size_max)
+        } else if self.replica.is_remote(offset) {
+            Ok(self.replica.read_remote(offset, size_max).await?)
         } else {
             self.read_from_disk(offset, size_max, through, readable.next_offset).await?
         };

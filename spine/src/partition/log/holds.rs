@@ -154,6 +154,15 @@ impl Holds {
         self.non_replay_holds().into_iter().filter(|hold| hold.kind != HoldKind::Unworked).min_by_key(|hold| hold.floor)
     }
 
+    /// The first offset of open work, which should stay on the disks. Artifacts and replays are read from the archive.
+    pub(super) fn local_floor(&self) -> Offset {
+        let open = self
+            .non_replay_holds()
+            .into_iter()
+            .filter(|hold| !matches!(hold.kind, HoldKind::Unworked | HoldKind::Artifacts));
+        open.map(|hold| hold.floor).min().unwrap_or(Offset(u64::MAX))
+    }
+
     /// Whether size retention may run, that is, there is no [`HoldKind::Unworked`] hold.
     pub(super) fn allow_size_retention(&self) -> bool {
         self.non_replay_holds().iter().all(|hold| hold.kind != HoldKind::Unworked)

@@ -1,6 +1,7 @@
-//! Synchronous reads of single applied records.
+//! Reads of single applied records.
 
 use arqon_proto::{Batch, DecodeError, Offset, RaftIndex, Record, decode_stamps, records, wire::JobStamp};
+use futures_util::FutureExt;
 
 use crate::{
     error::{Error, ErrorKind, error},
@@ -8,18 +9,25 @@ use crate::{
 };
 
 /// The batch that holds `offset`, which must be applied.
-pub(crate) fn read_batch_containing(replica: &Replica, offset: u64) -> Result<Batch, Error> {
-    // The state machine sees an offset shortly before it becomes readable.
-    let read = replica.group.log().read_data(Offset(offset), RaftIndex(u64::MAX), 1);
-    let batches = read.map_err(|cause| replica.read_error(cause))?;
+pub(crate) async fn read_batch_containing(replica: &Replica, offset: u64) -> Result<Batch, Error> {
+    let batches = if replica.is_remote(Offset(offset)) {
+        replica.read_remote(Offset(offset), 1).await?
+    } else {
+        // The state machine sees an offset shortly before it becomes readable.
+        replica
+            .group
+            .log()
+            .read_data(Offset(offset), RaftIndex(u64::MAX), 1)
+            .map_err(|cause| replica.read_error(cause))?
+    };
     let holds = |batch: &Batch| batch.header.base_offset.0 <= offset && offset < batch.header.next_offset().0;
     let missing = || error(ErrorKind::Internal, format_args!("job {offset} is not in the log"));
     batches.into_iter().find(holds).ok_or_else(missing)
 }
 
 /// Reads the record at `offset`.
-pub(crate) fn read_record(replica: &Replica, offset: u64) -> Result<Record, Error> {
-    let batch = read_batch_containing(replica, offset)?;
+pub(crate) async fn read_record(replica: &Replica, offset: u64) -> Result<Record, Error> {
+    let batch = read_batch_containing(replica, offset).await?;
     let (wanted, mut found) = (offset - batch.header.base_offset.0, None);
     records(&batch, |index, record| {
         if u64::from(index) == wanted {
@@ -31,9 +39,18 @@ pub(crate) fn read_record(replica: &Replica, offset: u64) -> Result<Record, Erro
     found.ok_or_else(|| error(ErrorKind::Internal, format_args!("job {offset} is not in the log")))
 }
 
-/// Reads the options of the job at `offset` from the log.
-pub(crate) fn read_job_stamp(replica: &Replica, offset: u64) -> Option<JobStamp> {
-    let batch = read_batch_containing(replica, offset).ok()?;
-    let stamps = decode_stamps(&batch.stamps, batch.header.record_count).ok()??;
-    stamps.at(offset - batch.header.base_offset.0)?.job.cloned()
+/// Reads the options of the job at `offset`. A job that has none, or is no longer retained, gets the defaults.
+pub(crate) async fn read_job_stamp(replica: &Replica, offset: u64) -> Result<JobStamp, Error> {
+    let batch = match read_batch_containing(replica, offset).await {
+        Ok(batch) => batch,
+        Err(cause) if replica.is_remote(Offset(offset)) => return Err(cause),
+        Err(_) => return Ok(JobStamp::default()),
+    };
+    let stamps = decode_stamps(&batch.stamps, batch.header.record_count).ok().flatten().unwrap_or_default();
+    Ok(stamps.at(offset - batch.header.base_offset.0).and_then(|stamp| stamp.job.cloned()).unwrap_or_default())
+}
+
+/// Runs one of these reads without waiting for the archive. A download that it has started continues.
+pub(crate) fn without_waiting<T>(replica: &Replica, read: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    tokio::task::unconstrained(read).now_or_never().unwrap_or_else(|| Err(replica.moved_error()))
 }

@@ -132,8 +132,9 @@ impl Search<'_> {
 
     fn is_own(&self, stamp: &StampView<'_>) -> bool {
         let (source, request) = (stamp.source, self.request);
-        (&source.topic, &source.topic_id, source.recoveries)
-            == (&request.jobs_topic, &request.topic_id, request.recoveries)
+        // A restore keeps no result without its job.
+        (&source.topic, &source.topic_id) == (&request.jobs_topic, &request.topic_id)
+            && (request.recoveries.saturating_sub(request.restores)..=request.recoveries).contains(&source.recoveries)
             && source.replay_id.is_empty()
             && source.edge_id == 0
     }

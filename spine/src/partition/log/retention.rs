@@ -7,6 +7,9 @@
 //! A tenant at its stored-bytes quota cannot write, so its active segments never fill. For tenants with that quota, the
 //! active segment is therefore trimmed too, once none of its records is needed.
 
+mod archived;
+
+use crate::partition::settings::Settings;
 use std::{
     sync::{
         Arc, Mutex, PoisonError,
@@ -46,13 +49,21 @@ pub(crate) struct Retention {
     replica: Arc<Replica>,
     holds: Arc<Holds>,
     dropped_unworked: AtomicU64,
+    /// Bytes of expired entries that the archive's index still covers, because they share a page with others.
+    expired_size: AtomicU64,
     /// The result of `Log::purged_size`, and the position that it was computed for.
     purged_size: Mutex<(Option<LogPosition>, u64)>,
 }
 
 impl Retention {
     pub(crate) fn new(replica: Arc<Replica>, holds: Arc<Holds>) -> Self {
-        Self { replica, holds, dropped_unworked: AtomicU64::new(0), purged_size: Mutex::default() }
+        Self {
+            replica,
+            holds,
+            dropped_unworked: AtomicU64::new(0),
+            expired_size: AtomicU64::new(0),
+            purged_size: Mutex::default(),
+        }
     }
 
     /// Bytes of the entries from the log start on.
@@ -75,6 +86,7 @@ impl Retention {
     pub(crate) async fn run(self: Arc<Self>, submissions: WeakSubmitQueue, mut closing: watch::Receiver<bool>) {
         let replica = &self.replica;
         let mut log_start = replica.machine.log_start();
+        let mut archive_index = replica.machine.watch_archive_index();
         let mut settings = replica.settings.subscribe();
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -83,13 +95,15 @@ impl Retention {
                 biased;
                 _ = closing.wait_for(|is_closing| *is_closing) => return,
                 _ = log_start.changed() => false,
+                _ = archive_index.changed() => true,
                 _ = settings.changed() => true,
                 _ = ticks.tick() => true,
             };
             if replica.group.halted().is_some() {
                 return;
             }
-            let target = *log_start.borrow_and_update();
+            let start = *log_start.borrow_and_update();
+            let target = archive_index.borrow_and_update().as_ref().map_or(start, |index| index.local_start);
             let round = async {
                 if is_tick {
                     self.propose_log_start(&submissions).await;
@@ -117,17 +131,22 @@ impl Retention {
     ) -> Result<Offset, Error> {
         let replica = &self.replica;
         let term = replica.require_leader()?;
-        let before = self.trim_offset(before)?;
+        let before = self.trim_offset(before).await?;
         let log_start = replica.log_start();
         let point = self.end_of_log().filter(|(_, end)| *end <= before);
         let point = point.or_else(|| self.segment_boundary_at_or_before(before));
-        let point = point.filter(|(_, offset)| *offset > log_start);
-        let Some((position, offset)) = point.filter(|_| !only_check) else { return Ok(log_start) };
-        let start = wire::LogStart { term: position.term.0, index: position.index.0, offset: offset.0 };
+        let local = point.map(|(at, offset)| wire::LogStart { term: at.term.0, index: at.index.0, offset: offset.0 });
+        let is_archived = replica.machine.archive_index().is_some();
+        let remote = if is_archived { self.object_boundary_at_or_before(before).await? } else { None };
+        let start = local.into_iter().chain(remote).max_by_key(|start| start.index);
+        let Some(start) = start.filter(|start| start.offset > log_start.0 && !only_check) else { return Ok(log_start) };
         self.propose_start(submissions, term, start).await?;
-        // The next read on the leader sees the new start. Followers trim when they apply the entry.
-        timeout(TRIM_TIMEOUT, replica.group.trimmed(position)).await.ok();
-        Ok(offset)
+        if !is_archived {
+            // The next read on the leader sees the new start. Followers trim when they apply the entry.
+            let position = LogPosition { term: Term(start.term), index: RaftIndex(start.index) };
+            timeout(TRIM_TIMEOUT, replica.group.trimmed(position)).await.ok();
+        }
+        Ok(Offset(start.offset))
     }
 
     /// The last committed segment boundary at or before `offset`, as a trim position and the resulting log start.
@@ -152,15 +171,11 @@ impl Retention {
     }
 
     /// Resolves `before` to an offset, and checks that it is committed and that no hold blocks the trim.
-    fn trim_offset(&self, before: TrimBefore) -> Result<Offset, Error> {
+    async fn trim_offset(&self, before: TrimBefore) -> Result<Offset, Error> {
         let readable = *self.replica.group.readable().borrow();
-        let before = match (before, readable.index) {
-            (TrimBefore::Offset(offset), _) => offset,
-            (TrimBefore::TimeMs(_), None) => Offset(0),
-            (TrimBefore::TimeMs(time_ms), Some(through)) => {
-                let found = self.replica.group.log().offset_at_time(time_ms, through);
-                found.map_err(|cause| self.replica.read_error(cause))?
-            }
+        let before = match before {
+            TrimBefore::Offset(offset) => offset,
+            TrimBefore::TimeMs(time_ms) => self.replica.offset_at_time(time_ms).await?.min(readable.next_offset),
         };
         if before > readable.next_offset {
             let message = format_args!(
@@ -183,11 +198,14 @@ impl Retention {
     /// On the leader, proposes a new log start if segments are past the age or size limit.
     pub(crate) async fn propose_log_start(&self, submissions: &WeakSubmitQueue) {
         let (Some(term), Some(submissions)) = (self.replica.leading_term(), submissions.upgrade()) else { return };
-        let limit = |value: u64| (value > 0).then_some(value);
-        let settings = self.replica.settings();
-        // With a wrong clock, everything could look old.
-        let age_ms = limit(settings.retention_ms).filter(|_| self.replica.services.is_clock_trusted());
-        let size = limit(settings.retention_bytes).filter(|_| self.holds.allow_size_retention());
+        if let Some(index) = self.replica.machine.archive_index() {
+            if let Some(record) = self.next_local_start(&index) {
+                // The next round retries.
+                submissions.propose_control(term, record).await.ok();
+            }
+            return;
+        }
+        let (age_ms, size) = self.limits(&self.replica.settings());
         let floor = self.holds.lowest_blocking_trim().map_or(Offset(u64::MAX), |hold| hold.floor);
         let point =
             self.end_of_log().filter(|end| end.1 <= floor && age_ms.is_some_and(|age| self.has_expired(*end, age)));
@@ -199,15 +217,28 @@ impl Retention {
         if applied_start.is_some_and(|applied_start| applied_start.index >= start.index) {
             return;
         }
-        let (log_start, has_no_groups) = (self.replica.log_start(), self.has_no_groups());
-        match self.propose_start(&submissions, term, start).await {
-            Ok(()) if has_no_groups => self.count_dropped(offset.0.saturating_sub(log_start.0)),
-            Ok(()) => {}
+        if let Err(cause) = self.drop_before(&submissions, term, start).await {
             // The next round retries.
-            Err(cause) => {
-                tracing::debug!(partition = self.replica.name(), error = cause.message, "cannot advance the log start");
-            }
+            tracing::debug!(partition = self.replica.name(), error = cause.message, "cannot advance the log start");
         }
+    }
+
+    /// The limits on age and size that may be applied now.
+    fn limits(&self, settings: &Settings) -> (Option<u64>, Option<u64>) {
+        let limit = |value: u64| (value > 0).then_some(value);
+        // With a wrong clock, everything could look old.
+        let age_ms = limit(settings.retention_ms).filter(|_| self.replica.services.is_clock_trusted());
+        (age_ms, limit(settings.retention_bytes).filter(|_| self.holds.allow_size_retention()))
+    }
+
+    /// Like [`Self::propose_start`], and counts the jobs that no worker has received.
+    async fn drop_before(&self, submissions: &SubmitQueue, term: Term, start: wire::LogStart) -> Result<(), Error> {
+        let (count, has_no_groups) = (start.offset.saturating_sub(self.replica.log_start().0), self.has_no_groups());
+        self.propose_start(submissions, term, start).await?;
+        if has_no_groups && count > 0 {
+            self.count_dropped(count);
+        }
+        Ok(())
     }
 
     /// Moves the trim position `point` back to keep what replays need, up to the limit on what they may retain.

@@ -46,9 +46,18 @@ impl<'a> Scanner<'a> {
 
     async fn read(&self, offsets: std::ops::Range<u64>, size_max: usize) -> Result<Vec<Batch>, Error> {
         let replica = self.replica;
+        let (mut offsets, mut remote, mut size) = (offsets, Vec::<Batch>::new(), 0);
+        while !offsets.is_empty() && size < size_max && replica.is_remote(Offset(offsets.start)) {
+            let mut more = replica.archive_reader()?.read_data(offsets.start, size_max - size, false).await?;
+            more.retain(|batch| batch.header.base_offset.0 < offsets.end);
+            offsets.start = more.last().map_or(offsets.end, |last| last.header.next_offset().0);
+            size += more.iter().map(|batch| batch.header.batch_size()).sum::<usize>();
+            remote.extend(more);
+        }
         let through = replica.group.readable().borrow().index.unwrap_or(RaftIndex(0));
         let offsets = Offset(offsets.start)..Offset(offsets.end);
-        let reading = read_ahead::read_range(Vec::new(), replica.group.log(), offsets, through, size_max);
+        let reading =
+            read_ahead::read_range(remote, replica.group.log(), offsets, through, size_max.saturating_sub(size));
         reading.await.map_err(|_| replica.not_leader())?.map_err(|cause| replica.read_error(cause))
     }
 }

@@ -11,7 +11,7 @@ use super::grants::Granted;
 use crate::{
     partition::{
         Replica,
-        log::records::read_batch_containing,
+        log::records::{read_batch_containing, without_waiting},
         spans::{position, visit_records},
     },
     state::{LeaseOwner, REPLAY_GROUP},
@@ -70,7 +70,9 @@ impl<'a> AttemptSpans<'a> {
         for (group, mut leases) in by_group {
             for _ in 0..RESUMED_BATCH_COUNT_MAX {
                 let Some(offset) = leases.keys().next() else { break };
-                let Ok(batch) = read_batch_containing(self.replica, *offset) else { break };
+                let Ok(batch) = without_waiting(self.replica, read_batch_containing(self.replica, *offset)) else {
+                    break;
+                };
                 self.open_spans(tracer, &group, &batch, &mut leases);
             }
         }

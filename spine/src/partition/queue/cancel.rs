@@ -27,7 +27,11 @@ use super::{
 };
 use crate::{
     error::{Error, ErrorKind, error},
-    partition::{Replica, error::overloaded, log::records::read_job_stamp},
+    partition::{
+        Replica,
+        error::overloaded,
+        log::records::{read_job_stamp, without_waiting},
+    },
     state::ranges_of,
 };
 
@@ -143,7 +147,10 @@ impl<'a> Cancellations<'a> {
             return Plan::Reject(error(ErrorKind::OutOfRange { log_start }, message));
         }
         // Read this before taking the state lock, because the log has its own lock.
-        let due_ms = read_job_stamp(self.replica, offset).map_or(0, |stamp| stamp.due_ms);
+        let due_ms = match without_waiting(self.replica, read_job_stamp(self.replica, offset)) {
+            Ok(stamp) => stamp.due_ms,
+            Err(cause) => return Plan::Reject(cause),
+        };
         let shared = self.replica.machine.lock();
         let jobs = shared.state.jobs();
         if jobs.is_scheduled(offset) {

@@ -122,12 +122,12 @@ impl DeadLetterAdmin {
 
     /// Creates a job from a dead letter. Returns its offset, or `None` if the job already existed.
     async fn retry(&self, offset: u64, topic: &str) -> Result<Option<u64>, Error> {
-        let batch = read_batch_containing(&self.replica, offset)?;
+        let batch = read_batch_containing(&self.replica, offset).await?;
         let stamps = decode_stamps(&batch.stamps, batch.header.record_count)
             .map_err(|cause| error(ErrorKind::Internal, cause))?;
         let stamp = stamps.as_ref().and_then(|stamps| stamps.at(offset - batch.header.base_offset.0));
         let (partition, hops) = stamp.map_or((0, 0), |stamp| (stamp.source.partition, stamp.source.hops));
-        let dead_letter = read_record(&self.replica, offset)?;
+        let dead_letter = read_record(&self.replica, offset).await?;
         let headers =
             dead_letter.headers.into_iter().filter(|(name, _)| !ORIGINAL_ONLY_HEADERS.contains(&&**name)).collect();
         let record = Record { id: self.retry_id(offset), headers, ..dead_letter };

@@ -101,12 +101,19 @@ impl DeadLetterWriter<'_> {
             return Ok(Finalized::Ended);
         }
         let sample = replay.as_ref().and_then(|replay| samples::record(replay, job.offset));
-        let record = sample.map_or_else(|| read_record(self.replica, job.offset), Ok)?;
+        let record = match sample {
+            Some(sample) => sample,
+            None => read_record(self.replica, job.offset).await?,
+        };
         let end = self.end_of(job);
         let (outcome, reason) = match end {
             Some(end) => match end.kind() {
                 JobEndKind::Expired => (Outcome::Expired, format!("EXPIRED: {}", end.reason)),
-                JobEndKind::EffectUnknown => (Outcome::Failed, self.effect_unknown(job)),
+                JobEndKind::EffectUnknown if end.reason.is_empty() => (Outcome::Failed, self.effect_unknown(job)),
+                JobEndKind::EffectUnknown => (
+                    Outcome::Failed,
+                    format!("EFFECT_UNKNOWN: the job may have run, and must not run twice: {}", end.reason),
+                ),
                 _ if end.reason.is_empty() => (Outcome::Cancelled, "CANCELLED".to_owned()),
                 _ => (Outcome::Cancelled, format!("CANCELLED: {}", end.reason)),
             },

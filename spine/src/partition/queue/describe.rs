@@ -15,14 +15,14 @@ use crate::{
 };
 
 /// Describes the job that was published at `first`.
-pub(super) fn describe(replica: &Replica, first: u64) -> Result<JobDescription, Error> {
+pub(super) async fn describe(replica: &Replica, first: u64) -> Result<JobDescription, Error> {
     let end = replica.group.readable().borrow().next_offset.0;
     if first >= end {
         let message = format_args!("no such job: {} ends at offset {end}", replica.name());
         return Err(error(ErrorKind::OutOfRange { log_start: replica.log_start().0 }, message));
     }
     // A scheduled job that was rewritten when it became due is still the same job.
-    let origin = read_job_stamp(replica, first).and_then(|stamp| stamp.origin);
+    let origin = read_job_stamp(replica, first).await?.origin;
     let first = origin.map_or(first, |origin| origin.first);
     let current = replica.machine.lock().state.jobs().current_offset(first);
     let mut out = JobDescription {
@@ -34,14 +34,14 @@ pub(super) fn describe(replica: &Replica, first: u64) -> Result<JobDescription, 
     if current < replica.log_start().0 {
         return Ok(out);
     }
-    let stamp = read_job_stamp(replica, current).unwrap_or_default();
+    let stamp = read_job_stamp(replica, current).await?;
     if !stamp.id.is_empty() {
         let other = replica.machine.lock().state.jobs().offset_of_id(&stamp.id).filter(|other| *other != first);
         // Only the first submission of a job id counts as a job.
         if let Some(other) = other.filter(|_| stamp.origin.is_none()) {
-            return describe(replica, other);
+            return Box::pin(describe(replica, other)).await;
         }
-        let record = read_record(replica, current)?;
+        let record = read_record(replica, current).await?;
         let id = record.headers.into_iter().find(|(name, _)| name == JOB_ID_HEADER);
         out.job_id = id.map(|(_, id)| id).unwrap_or_default();
     }

@@ -2,6 +2,9 @@
 
 mod dispatched;
 
+use std::time::Duration;
+
+use super::dispatch::earlier;
 use super::{
     candidates::{Admission, Selector, Target},
     dispatch::{self, Dispatcher},
@@ -45,6 +48,7 @@ use crate::{
 const GRANTED_SIZE_MAX: usize = 4 * limits::FETCH_SIZE_MAX;
 /// Read at a time when looking for jobs, in bytes.
 const READ_SIZE: usize = 256 << 10;
+const DOWNLOAD_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum number of bytes that offset, attempt and hops add to a token.
 const OFFSET_GROWTH: usize = 36;
 
@@ -401,7 +405,7 @@ impl<'a> Grants<'a> {
 
     /// The group's queue; `None` if adding the group would exceed the group limit.
     fn target(&mut self, group: &str) -> Option<Target> {
-        let log_start = self.replica.group.log().log_start().0;
+        let log_start = self.replica.queue_start().0;
         let shared = self.replica.machine.lock();
         if let Some(queue) = shared.state.queue(group) {
             return Some(Target { queue_id: queue.id(), start: None, floor: queue.floor() });
@@ -433,7 +437,7 @@ impl<'a> Grants<'a> {
         group_timers: &mut GroupTimers,
         wanted_count: usize,
     ) -> Candidates {
-        let log_start = self.replica.group.log().log_start().0;
+        let log_start = self.replica.queue_start().0;
         let shared = self.replica.machine.lock();
         let (jobs, end) = (shared.state.jobs(), self.readable.next_offset.0);
         let Some(queue) = shared.state.queue(group) else {
@@ -488,8 +492,9 @@ impl<'a> Grants<'a> {
             if replay.is_some() && !self.scan_budget.try_scan(last.is_none(), Instant::now) {
                 break;
             }
-            let known = match last.take().map_or_else(|| self.read(offset), Ok) {
-                Ok(known) => &*last.insert(known),
+            let known = match last.take().map_or_else(|| self.read(offset), |known| Ok(Some(known))) {
+                Ok(Some(known)) => &*last.insert(known),
+                Ok(None) => break,
                 // Grant the jobs found so far.
                 Err(_) if !jobs.is_empty() => break,
                 Err(cause) => return Err(cause),
@@ -640,19 +645,24 @@ impl<'a> Grants<'a> {
         }
     }
 
-    fn read(&mut self, offset: u64) -> Result<Arc<JobBatch>, Error> {
+    /// `None` while the job is being downloaded. The workers then wait, and the leader looks again shortly.
+    fn read(&mut self, offset: u64) -> Result<Option<Arc<JobBatch>>, Error> {
         if self.loaded(offset).is_none()
             && let Some(batch) = self.replay_jobs.batch_of(offset)
         {
             self.read.insert(batch.header.base_offset.0, JobBatch::new(batch));
         }
         if self.loaded(offset).is_none() {
-            for batch in read_committed(self.replica, Offset(offset), self.readable, READ_SIZE)? {
+            let Some(batches) = read_committed(self.replica, Offset(offset), self.readable, READ_SIZE) else {
+                self.wake_at = earlier(self.wake_at, Some(Instant::now() + DOWNLOAD_POLL_INTERVAL));
+                return Ok(None);
+            };
+            for batch in batches? {
                 self.read_size += batch.header.batch_size();
                 self.read.entry(batch.header.base_offset.0).or_insert_with(|| JobBatch::new(batch));
             }
         }
-        self.loaded(offset).cloned().ok_or_else(|| {
+        self.loaded(offset).cloned().map(Some).ok_or_else(|| {
             error(
                 ErrorKind::Internal,
                 format_args!("the log of {} does not contain offset {offset}", self.replica.name()),
@@ -687,8 +697,16 @@ pub(super) async fn preload(replica: &Replica, offset: Offset) -> Vec<Batch> {
     reading.await.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-/// Committed batches from the one that holds `offset` on.
-fn read_committed(replica: &Replica, offset: Offset, readable: Readable, size_max: usize) -> Result<Vec<Batch>, Error> {
-    let Some(through) = readable.index else { return Ok(Vec::new()) };
-    replica.group.log().read_data(offset, through, size_max).map_err(|cause| replica.read_error(cause))
+/// Committed batches from the one that holds `offset` on. `None` while they are being downloaded.
+fn read_committed(
+    replica: &Replica,
+    offset: Offset,
+    readable: Readable,
+    size_max: usize,
+) -> Option<Result<Vec<Batch>, Error>> {
+    if replica.is_remote(offset) {
+        return replica.try_read_remote(offset, size_max);
+    }
+    let Some(through) = readable.index else { return Some(Ok(Vec::new())) };
+    Some(replica.group.log().read_data(offset, through, size_max).map_err(|cause| replica.read_error(cause)))
 }

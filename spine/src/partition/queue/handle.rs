@@ -244,7 +244,7 @@ impl QueueHandle {
                 iter_from(shared.state.jobs().cancelled(), request.offset).take(CANCELLED_PAGE_COUNT).collect();
             return Ok(JobDescription { cancelled_jobs: Some(wire::CancelledJobs { offsets }), ..Default::default() });
         }
-        let mut job = describe(&self.replica, request.offset)?;
+        let mut job = describe(&self.replica, request.offset).await?;
         self.explain(&mut job).await;
         Ok(job)
     }
@@ -268,7 +268,7 @@ impl QueueHandle {
             JobState::Scheduled => job.wait = wait(WaitReason::Delay, "it is not due yet".to_owned()),
             JobState::Waiting | JobState::Retrying => {
                 let has_key_limit = super::limits::Limits::of(&self.replica).key.is_set();
-                let record = has_key_limit.then(|| read_record(&self.replica, offset).ok()).flatten();
+                let record = if has_key_limit { read_record(&self.replica, offset).await.ok() } else { None };
                 let key = record.and_then(|record| key_hash(&record.key));
                 let (reply, response) = oneshot::channel();
                 let _ = self.send(Request::Explain(WaitingJob { offset, needs: job.needs.join(","), key }, reply));
@@ -307,7 +307,7 @@ impl QueueHandle {
     /// As [`Self::describe_job`].
     pub(crate) async fn read_log(&self, request: &wire::ReadJobLog) -> Result<wire::JobLog, Error> {
         self.require_queue()?;
-        let offset = describe(&self.replica, request.offset)?.offset;
+        let offset = describe(&self.replica, request.offset).await?.offset;
         job_log::read(&self.replica, &wire::ReadJobLog { offset, ..request.clone() }).await
     }
 
@@ -343,9 +343,9 @@ impl QueueHandle {
     pub(crate) async fn cancel_job(&self, request: &wire::CancelJob) -> Result<JobDescription, Error> {
         // A duplicate submission of a job id refers to the original job.
         self.require_queue()?;
-        let first = describe(&self.replica, request.offset)?.offset;
+        let first = describe(&self.replica, request.offset).await?.offset;
         let cancelled = self.end_job(first, &request.reason).await?;
-        let known = describe(&self.replica, first)?;
+        let known = describe(&self.replica, first).await?;
         // The entry that settles the job may still be in flight.
         Ok(JobDescription { cancelled, state: JobState::Done.into(), ..known })
     }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use arqon_proto::{Batch, BatchKind, RaftIndex, limits, wire};
+use arqon_proto::{Batch, BatchKind, limits, wire};
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
 use super::listing::SCAN_TIME_MAX;
 use crate::{
     error::{Error, ErrorKind, error},
-    partition::{Replica, log::read_ahead},
+    partition::Replica,
     state::{PartitionState, REPLAY_GROUP},
 };
 
@@ -67,8 +67,7 @@ async fn scan(
 ) -> Result<(), Error> {
     let (deadline, mut size) = (Instant::now() + SCAN_TIME_MAX, 0);
     while page.cursor < end && size < PAGE_SIZE_MAX && Instant::now() < deadline {
-        let reading = read_ahead::read_entries(replica.group.log(), RaftIndex(page.cursor)..RaftIndex(end), READ_SIZE);
-        let entries = reading.await.map_err(|_| replica.not_leader())?.map_err(|cause| replica.read_error(cause))?;
+        let entries = replica.read_entries(page.cursor..end, READ_SIZE).await?;
         page.cursor = entries.last().map_or(end, |last| last.header.index.0 + 1);
         for entry in entries.iter().filter(|entry| entry.header.kind == BatchKind::Control) {
             let has_news =

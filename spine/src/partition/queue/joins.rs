@@ -79,7 +79,7 @@ pub(crate) async fn release_joins(replica: Arc<Replica>, joins: Arc<Joins>, sche
     loop {
         scheduled.borrow_and_update();
         let started_at = Instant::now();
-        let has_new = load(&replica, &joins);
+        let has_new = load(&replica, &joins).await;
         if replica.machine.lock().state.jobs().joins().is_empty() {
             if scheduled.changed().await.is_err() {
                 return;
@@ -110,7 +110,7 @@ impl Drop for ForgetJoins<'_> {
 }
 
 /// Drops the joins that no longer wait, and reads new ones. Returns whether it read any.
-fn load(replica: &Replica, joins: &Joins) -> bool {
+async fn load(replica: &Replica, joins: &Joins) -> bool {
     let waiting = replica.machine.lock().state.jobs().joins().clone();
     let (new, mut tracked_count) = {
         let mut joins = joins.lock();
@@ -124,7 +124,7 @@ fn load(replica: &Replica, joins: &Joins) -> bool {
             break;
         }
         // A record that cannot be read now is tried again in the next round.
-        let Ok(record) = read_record(replica, offset) else { continue };
+        let Ok(record) = read_record(replica, offset).await else { continue };
         let headers = record.headers.iter().map(|(name, value)| (&**name, &**value));
         let join = JoinedJobs::from_headers(headers).ok().flatten().map(Join::new).unwrap_or_default();
         tracked_count += join.open_count();

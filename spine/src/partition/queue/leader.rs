@@ -464,7 +464,7 @@ impl QueueLeader<'_> {
 
     /// The next offset of each group that has waiting workers.
     fn next_jobs(&mut self) -> BTreeSet<Offset> {
-        let log_start = self.replica.group.log().log_start();
+        let log_start = self.replica.queue_start();
         let shared = self.replica.machine.lock();
         let mut next_of = |group: &String| {
             let group_timers = self.timers.by_group.get_mut(group);

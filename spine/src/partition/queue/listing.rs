@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::Range, sync::OnceLock, time::Duration};
 
 use arqon_expressions::{Expression, ResultType};
 use arqon_proto::{
-    Batch, DecodeError, JOB_ID_HEADER, RaftIndex, RecordCursor, StampIndex, job_id_stamp, limits,
+    Batch, DecodeError, JOB_ID_HEADER, RecordCursor, StampIndex, job_id_stamp, limits,
     wire::{self, JobStamp, JobState, JobSummary},
 };
 use roaring::RoaringTreemap;
@@ -64,7 +64,7 @@ impl<'a> JobQuery<'a> {
     /// The page by offset, without results.
     pub(crate) async fn by_offset(&self) -> Result<wire::JobList, Error> {
         let deadline = Instant::now() + SCAN_TIME_MAX;
-        let Range { start, mut end } = self.offsets()?;
+        let Range { start, mut end } = self.offsets().await?;
         let open = self.open_offsets(&(start..end));
         let step_count_max = if self.filter.is_some() { FILTERED_STEP_COUNT_MAX } else { STEP_COUNT_MAX };
         let (mut scanner, mut jobs) = (Scanner::new(self.replica, step_count_max), Vec::<JobSummary>::new());
@@ -115,15 +115,15 @@ impl<'a> JobQuery<'a> {
     }
 
     /// The offsets that can match the request's times, id and cursor.
-    fn offsets(&self) -> Result<Range<u64>, Error> {
+    async fn offsets(&self) -> Result<Range<u64>, Error> {
         let (replica, request) = (self.replica, self.request);
         let readable = *replica.group.readable().borrow();
-        let at_time = |time_ms| {
-            let found = replica.group.log().offset_at_time(time_ms, readable.index.unwrap_or(RaftIndex(0)));
-            found.map(|offset| offset.0).map_err(|cause| replica.read_error(cause))
-        };
-        let start = replica.log_start().0.max(if request.since_ms > 0 { at_time(request.since_ms)? } else { 0 });
-        let until = if request.until_ms > 0 { at_time(request.until_ms)? } else { u64::MAX };
+        let start = replica.log_start().0.max(if request.since_ms > 0 {
+            replica.offset_at_time(request.since_ms).await?.0
+        } else {
+            0
+        });
+        let until = if request.until_ms > 0 { replica.offset_at_time(request.until_ms).await?.0 } else { u64::MAX };
         let end = readable.next_offset.0.min(until).min(request.cursor.unwrap_or(u64::MAX));
         let jobs = replica.machine.lock();
         let jobs = jobs.state.jobs();

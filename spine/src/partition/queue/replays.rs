@@ -212,7 +212,8 @@ impl<'a> ReplayDelivery<'a> {
                 running.replay_jobs.replace(batches);
             }
             (read, Some(running)) => {
-                tracing::debug!(replay = running.replay.id, ?read, "cannot read the next jobs of a replay");
+                let error = read.ok().and_then(Result::err).map(|cause| self.replica.read_error(cause).message);
+                tracing::warn!(replay = running.replay.id, error, "cannot read the next jobs of a replay; will retry");
                 self.retry_at = Some(now + RETRY_PAUSE);
             }
             (_, None) => {}
@@ -272,8 +273,9 @@ impl<'a> ReplayDelivery<'a> {
                 running.replay_jobs.end() <= group_timers.scanned && group_timers.scanned < running.replay.end;
             if is_used_up && reading.is_none() && retry_at.is_none() {
                 let (log, through) = (replica.group.log(), replica.group.readable().borrow().index);
-                let read =
-                    |through| replica.services.read_ahead().read(log, Offset(group_timers.scanned), through, READ_SIZE);
+                let offset = Offset(group_timers.scanned);
+                let local = |through| replica.services.read_ahead().read(log, offset, through, READ_SIZE);
+                let read = |through| replica.start_remote_read(offset, READ_SIZE).unwrap_or_else(|| local(through));
                 *reading = through.map(|through| (running.replay.state.number, read(through)));
             }
         }

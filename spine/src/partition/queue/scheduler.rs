@@ -157,7 +157,7 @@ impl Scheduler {
     /// Rewrites as many of `jobs` as fit in one entry, in order. Returns their new offsets and the entry's size.
     async fn rewrite(&self, jobs: &[u64], is_due: bool) -> Result<(Range<u64>, u64), Error> {
         let (mut builder, mut stamps) = (BatchBuilder::new(), Vec::with_capacity(jobs.len()));
-        for (offset, found) in jobs.iter().zip(self.scheduled_records(jobs)?) {
+        for (offset, found) in jobs.iter().zip(self.scheduled_records(jobs).await?) {
             let Some((record, stamp)) = found else { continue };
             let is_full = !stamps.is_empty() && builder.size() + record.size() > ENTRY_SIZE_MAX;
             if is_full || !builder.append_encoded(&record) {
@@ -189,7 +189,7 @@ impl Scheduler {
     }
 
     /// Reads the jobs at these offsets with their stamps. Yields `None` for those that do not fit in one batch.
-    fn scheduled_records(&self, jobs: &[u64]) -> Result<Vec<Option<(EncodedRecord, JobStamp)>>, Error> {
+    async fn scheduled_records(&self, jobs: &[u64]) -> Result<Vec<Option<(EncodedRecord, JobStamp)>>, Error> {
         let mut wanted: Vec<(u64, usize)> = jobs.iter().copied().zip(0..).collect();
         wanted.sort_unstable();
         let (mut out, mut size) = (vec![None; jobs.len()], 0);
@@ -197,7 +197,7 @@ impl Scheduler {
         while let Some((first, _)) = wanted.peek().copied()
             && size < limits::BATCH_SIZE_MAX
         {
-            let batch = read_batch_containing(&self.replica, first)?;
+            let batch = read_batch_containing(&self.replica, first).await?;
             let (base, end) = (batch.header.base_offset.0, batch.header.next_offset().0);
             let unreadable = |cause| error(ErrorKind::Internal, cause);
             let stamps = StampIndex::new(&batch.stamps, batch.header.record_count).map_err(unreadable)?;

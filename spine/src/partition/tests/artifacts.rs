@@ -47,7 +47,7 @@ async fn drop_unneeded(cluster: &Cluster, artifacts: &Partition) {
         artifacts.parts.holds.artifacts.needed_from_ms().await,
         artifacts.parts.holds.artifacts.needed_from_ms().await,
     ];
-    artifacts.parts.holds.artifacts.keep_from(needed.into_iter().flatten().min().expect("all leaders answer"));
+    artifacts.parts.holds.artifacts.keep_from(needed.into_iter().flatten().min().expect("all leaders answer")).await;
     artifacts.parts.retention.propose_log_start(&artifacts.parts.submissions.downgrade()).await;
 }
 

@@ -338,6 +338,7 @@ impl Cluster {
 /// The metadata of a topic with one partition.
 pub fn facts(topic: wire::TopicConfig) -> PartitionSpec {
     PartitionSpec {
+        archive_id: 0,
         queue: Default::default(),
         schedules: Arc::default(),
         topic: Arc::new(topic),

@@ -1,5 +1,6 @@
 //! Node metrics in Prometheus text format. Offsets and queue state are read at scrape time.
 
+mod archive;
 mod backlogs;
 mod cluster;
 mod operators;
@@ -27,6 +28,7 @@ use prometheus_client::{
 use self::{backlogs::Backlogs, process::Process, writer::MetricWriter};
 use crate::{
     audit::AuditLog,
+    backup::Backups,
     capacity::Capacity,
     cluster::Health,
     config::certificates::Certificates,
@@ -54,6 +56,7 @@ pub(crate) struct MetricSources {
     pub quotas: QuotaMetrics,
     pub tracer: Arc<Tracer>,
     pub audit: Arc<AuditLog>,
+    pub backups: Option<Arc<Backups>>,
 }
 
 const PREFIX: &str = "arqon";
@@ -121,6 +124,7 @@ impl Collector for MetricSources {
         out.partitions(&self.partitions)?;
         out.positions(self)?;
         out.metadata(self)?;
+        out.archive(self)?;
         out.health(self)?;
         out.capacity(self)?;
         out.halted(self)?;

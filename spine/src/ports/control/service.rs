@@ -180,6 +180,10 @@ service! {
         move_partition(MovePartitionRequest) -> ClusterChangeResponse = cluster.move_partition.await;
         transfer_leader(TransferLeaderRequest) -> ClusterChangeResponse = cluster.transfer_leader.await;
         finish_upgrade(FinishUpgradeRequest) -> ClusterChangeResponse = cluster.finish_upgrade.await;
+        archive_status(ArchiveStatusRequest) -> ArchiveStatusResponse = archive.status.await;
+        disable_archive(DisableArchiveRequest) -> ClusterChangeResponse = archive.disable.await;
+        back_up_metadata(BackUpMetadataRequest) -> MetadataBackup = archive.back_up_metadata.await;
+        read_backup(ReadBackupRequest) -> BackupPart = archive.read_backup.await;
         set_quota(SetQuotaRequest) -> Quota = quotas.set.await;
     }
     changed_version_response {

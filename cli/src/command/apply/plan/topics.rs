@@ -119,6 +119,7 @@ impl Planner<'_> {
             attempts_max: changed(old.attempts_max, new.attempts_max),
             partitions: changed(old.partitions, new.partitions),
             keeps_unworked: changed(current.keeps_unworked, wanted.keeps_unworked),
+            ..Default::default()
         });
         self.push_if_changed(Step::new(id, action, Some(write::topic(&current)), write::topic(&wanted)))
     }

@@ -26,7 +26,7 @@ impl Grants<'_> {
             let leases = shared.state.queue(group).into_iter().flat_map(|queue| queue.leases().each());
             let leased: Vec<u64> = leases.map(|(offset, _)| offset).chain(group_timers.unreleased()).collect();
             drop(shared);
-            dispatcher.keys.set_leases(&leased, |offset| self.read(offset).ok()?.key_hash(offset));
+            dispatcher.keys.set_leases(&leased, |offset| self.read(offset).ok()??.key_hash(offset));
         }
         let waiting = || worker_queue.values().filter(|waiting| accepts(waiting));
         let mut workers: Vec<Labels> = waiting().map(|waiting| waiting.labels.clone()).collect();
@@ -35,7 +35,7 @@ impl Grants<'_> {
         let (replica, end) = (self.replica, self.readable.next_offset.0);
         let input = RoundInput {
             limits,
-            offsets: target.floor.max(replica.group.log().log_start().0)..end,
+            offsets: target.floor.max(replica.queue_start().0)..end,
             ready: &group_timers.ready,
             unreleased_count: group_timers.unreleased().count(),
             workers: &workers,

@@ -1,0 +1,87 @@
+//! `arqon archive`: the object store that keeps a cluster's history and backups.
+
+mod status;
+mod verify;
+
+use arqon_proto::wire;
+use serde_json::json;
+
+use crate::connect::{ConnectControl, Control};
+use crate::{Failure, change, confirm, output};
+
+/// Subcommands of `arqon archive`.
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum ArchiveCommand {
+    /// Show the newest backup, what is archived, and how far uploads are behind
+    #[command(after_help = "Example: arqon archive status\n\n\
+        Exits with 1 if uploads or backups fail. Requires the admin:cluster permission.")]
+    Status(status::StatusArgs),
+    /// Read every object of the newest backup and check it against its checksum
+    #[command(after_help = "Examples:\n  arqon archive verify\n  arqon archive verify s3://backups/2031-05-01\n\n\
+        Reads the store from this machine. With a URL it needs no running cluster.")]
+    Verify(verify::VerifyArgs),
+    /// Stop using the archive, and drop the events that only it has
+    #[command(after_help = "Example: arqon archive disable\n\n\
+        First remove the [archive] section from all nodes and restart them. The objects stay in the store,\n\
+        and can still be restored.")]
+    Disable(DisableArgs),
+}
+
+/// Arguments of `arqon archive disable`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct DisableArgs {
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    connect: ConnectControl,
+    /// Print one JSON document
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs the subcommand.
+///
+/// # Errors
+/// The control plane or the store is unreachable or rejects the request, or the archive has a problem.
+pub async fn archive(command: ArchiveCommand) -> Result<(), Failure> {
+    match command {
+        ArchiveCommand::Status(args) => status::status(args).await,
+        ArchiveCommand::Verify(args) => verify::verify(args).await,
+        ArchiveCommand::Disable(args) => disable(args).await,
+    }
+}
+
+async fn fetch_status(control: &mut Control) -> Result<wire::ArchiveStatusResponse, Failure> {
+    let request = control.request(wire::ArchiveStatusRequest {});
+    Ok(control.client().archive_status(request).await.map_err(unsupported)?.into_inner())
+}
+
+/// Explains the response of a node from before archives.
+pub(super) fn unsupported(status: tonic::Status) -> Failure {
+    match status.code() {
+        tonic::Code::Unimplemented => {
+            Failure::failed("UPGRADE_UNFINISHED: the node's version has no archive or cluster backups")
+        }
+        _ => status.into(),
+    }
+}
+
+async fn disable(args: DisableArgs) -> Result<(), Failure> {
+    let mut control = args.connect.control().await?;
+    let before = fetch_status(&mut control).await?;
+    let count: u64 = before.topics.iter().map(|topic| topic.remote_events).sum();
+    if before.archive.is_some() && !args.yes {
+        confirm::confirm(&format!(
+            "The cluster will lose {} that only the archive has.",
+            output::counted(count, "event")
+        ))?;
+    }
+    let request = control.request(wire::DisableArchiveRequest {});
+    control.client().disable_archive(request).await?;
+    match (args.json, before.archive) {
+        (true, archive) => change::json(json!({ "enabled": false, "dropped_events": count }), Some(archive.is_some())),
+        (false, Some(_)) => output::line("the cluster no longer has an archive"),
+        (false, None) => change::unchanged("the cluster has no archive"),
+    }
+}

@@ -1,0 +1,73 @@
+//! `arqon archive verify`.
+
+use arqon_admin::format_time;
+use arqon_archive::{Archive, Connector, upkeep};
+use indicatif::HumanBytes;
+use serde_json::json;
+
+use crate::connect::ConnectControl;
+use crate::object_stores::StoreArgs;
+use crate::{Failure, output, progress};
+
+/// Arguments of `arqon archive verify`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct VerifyArgs {
+    /// An archive, or the target of `arqon cluster backup` [default: the cluster's archive]
+    url: Option<String>,
+    #[command(flatten)]
+    store: StoreArgs,
+    #[command(flatten)]
+    connect: ConnectControl,
+    /// Print one JSON document
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) async fn verify(VerifyArgs { url, mut store, connect, json }: VerifyArgs) -> Result<(), Failure> {
+    let url = match url {
+        Some(url) => url,
+        None => {
+            let status = super::fetch_status(&mut connect.control().await?).await?;
+            let given = |text: String| Some(text).filter(|text| !text.is_empty());
+            (store.endpoint, store.region) =
+                (store.endpoint.or(given(status.endpoint)), store.region.or(given(status.region)));
+            given(status.url).ok_or_else(|| Failure::failed("the cluster has no archive; give the URL of a backup"))?
+        }
+    };
+    let stores = store.stores();
+    let archive = Archive::new(stores.open(&url)?);
+    let backup = archive.backup_before(u64::MAX).await?;
+    let archive = archive.with_sources(&stores, &backup.sources)?;
+    let metadata = archive.get(&backup.metadata.clone().unwrap_or_default()).await;
+    let mut problems = Vec::from_iter(metadata.err().map(|error| format!("the metadata: {error}")));
+    let (bar, mut object_count, mut size) = (progress::bar(backup.partitions.len() as u64, "partitions"), 0, 0);
+    for partition in &backup.partitions {
+        let verified = upkeep::verify(&archive, partition).await?;
+        problems.extend(verified.problems.iter().map(|problem| format!("{}: {problem}", partition.name)));
+        (object_count, size) = (object_count + verified.object_count, size + verified.size);
+        bar.inc(1);
+    }
+    bar.finish_and_clear();
+    if json {
+        output::json(&json!({
+            "url": archive.url(),
+            "backup": { "number": backup.number, "time_ms": backup.time_ms },
+            "objects": object_count,
+            "bytes": size,
+            "problems": problems,
+        }))?;
+    } else {
+        problems.iter().try_for_each(output::line)?;
+        let (time, objects) = (format_time(backup.time_ms), output::counted(object_count, "intact object"));
+        output::line(format_args!(
+            "backup {} of {time} in {}: {objects}, {}",
+            backup.number,
+            archive.url(),
+            HumanBytes(size)
+        ))?;
+    }
+    match problems.len() {
+        0 => Ok(()),
+        count => Err(Failure::failed(format!("the backup has {}", output::counted(count, "problem")))),
+    }
+}

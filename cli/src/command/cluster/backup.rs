@@ -1,0 +1,163 @@
+//! `arqon cluster backup`: copies the whole cluster through the control plane, in the order of a continuous backup.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use arqon_admin::{Control, format_time};
+use arqon_archive::extents::{self, OBJECT_SIZE};
+use arqon_archive::{Archive, BackupKey, Connector, Encoded};
+use arqon_proto::wire::{self, BackupPart, PartitionBackup, read_backup_request::Step};
+use arqon_proto::{Batch, limits};
+use bytes::BytesMut;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use indicatif::HumanBytes;
+use serde_json::json;
+
+use super::CommonArgs;
+use crate::command::archive::unsupported;
+use crate::object_stores::StoreArgs;
+use crate::{Failure, output, progress};
+
+/// Partitions that are copied at a time.
+const CONCURRENT_COUNT: usize = 8;
+
+/// Arguments of `arqon cluster backup`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct BackupArgs {
+    /// An unused s3://BUCKET/PREFIX, or a directory on this machine
+    #[arg(long, value_name = "URL")]
+    to: String,
+    /// Encrypt the cluster's metadata with the key in FILE, which has at least 32 random bytes
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    #[command(flatten)]
+    store: StoreArgs,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+/// Reads the key in the file that `--key-file` names.
+pub(super) fn read_key(key_file: Option<PathBuf>) -> Result<Option<BackupKey>, Failure> {
+    let key = arqon_spine::Archive { key_file, ..Default::default() }.key();
+    key.map_err(|error| Failure::failed(error.problem).at("--key-file"))
+}
+
+/// Writes a backup. It is complete only once its manifest is stored, which comes last.
+///
+/// # Errors
+/// The target is in use, a partition is unavailable, or the control plane or the store failed.
+pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
+    let (key, archive) = (read_key(args.key_file)?, Archive::new(args.store.stores().open(&args.to)?));
+    let copier = Copier { control: (*args.common.connect.control().await?).clone(), archive };
+    let listed = copier.metadata().await?.manifest.unwrap_or_default();
+    let archive_id = rand::random::<u64>().max(1);
+    copier.archive.claim(archive_id).await.map_err(|error| match error.kind {
+        arqon_archive::ErrorKind::Invalid => Failure::failed(format!(
+            "--to: {} already holds a backup or an archive; choose an unused URL",
+            copier.archive.url()
+        )),
+        _ => error.into(),
+    })?;
+    let checkpoints = stream::iter(listed.partitions).map(|partition| copier.copy_checkpoint(partition));
+    let checkpoints = checkpoints.buffer_unordered(CONCURRENT_COUNT).map_ok(|partition| (partition.group, partition));
+    let mut checkpoints: BTreeMap<_, _> = checkpoints.try_collect().await?;
+
+    let wire::MetadataBackup { manifest, metadata, last_groups } = copier.metadata().await?;
+    let mut manifest =
+        wire::ClusterBackup { number: 1, archive_id, sources: Vec::new(), ..manifest.unwrap_or_default() };
+    let begun =
+        manifest.partitions.drain(..).map(|partition| checkpoints.remove(&partition.group).unwrap_or(partition));
+    let (last, first): (Vec<_>, Vec<_>) = begun.partition(|partition| last_groups.contains(&partition.group));
+    let mut ends = Vec::new();
+    for partitions in [first, last] {
+        let end = async |partition: PartitionBackup| {
+            Ok::<_, Failure>((copier.read(&partition, Step::End(true)).await?.index, partition))
+        };
+        ends.extend(stream::iter(partitions).map(end).buffered(CONCURRENT_COUNT).try_collect::<Vec<_>>().await?);
+    }
+    let bar = progress::bar(ends.len() as u64, "partitions");
+    let copies = stream::iter(ends).map(|(end, partition)| copier.copy_entries(partition, end));
+    manifest.partitions = copies.buffer_unordered(CONCURRENT_COUNT).inspect(|_| bar.inc(1)).try_collect().await?;
+    bar.finish_and_clear();
+    manifest.time_ms = listed.time_ms;
+    copier.archive.put_backup(&mut manifest, metadata, key.as_ref(), None).await?;
+
+    let (url, count) = (copier.archive.url(), manifest.partitions.len());
+    let size = copier.archive.counters().uploaded_size.load(std::sync::atomic::Ordering::Relaxed);
+    if args.common.json {
+        let encrypted = manifest.encrypted;
+        return output::json(
+            &json!({ "url": url, "time_ms": manifest.time_ms, "partitions": count, "bytes": size, "encrypted": encrypted }),
+        );
+    }
+    let (partitions, time) = (output::counted(count, "partition"), format_time(manifest.time_ms));
+    output::line(format_args!("backed up {partitions} ({}) to {url}, as of {time}", HumanBytes(size)))
+}
+
+struct Copier {
+    control: Control,
+    archive: Archive,
+}
+
+impl Copier {
+    async fn metadata(&self) -> Result<wire::MetadataBackup, Failure> {
+        let mut client = self.control.clone().client().clone().max_decoding_message_size(limits::SNAPSHOT_SIZE_MAX);
+        let request = self.control.request(wire::BackUpMetadataRequest {});
+        Ok(client.back_up_metadata(request).await.map_err(unsupported)?.into_inner())
+    }
+
+    async fn read(&self, partition: &PartitionBackup, step: Step) -> Result<BackupPart, Failure> {
+        let mut client = self.control.clone().client().clone().max_decoding_message_size(limits::FRAME_SIZE_MAX);
+        let request = self.control.request(wire::ReadBackupRequest { group: partition.group, step: Some(step) });
+        Ok(client.read_backup(request).await.map_err(|status| Failure::from(status).at(&partition.name))?.into_inner())
+    }
+
+    async fn copy_checkpoint(&self, partition: PartitionBackup) -> Result<PartitionBackup, Failure> {
+        let (mut bytes, mut index) = (BytesMut::new(), 0);
+        loop {
+            let part = self
+                .read(&partition, Step::Checkpoint(wire::CheckpointPart { index, position: bytes.len() as u64 }))
+                .await?;
+            bytes.extend_from_slice(&part.data);
+            index = part.index;
+            if bytes.len() as u64 >= part.size {
+                let checkpoint = Some(self.archive.put_checkpoint(partition.group, index, bytes.freeze()).await?);
+                return Ok(PartitionBackup { checkpoint, checkpoint_index: index, ..partition });
+            }
+        }
+    }
+
+    /// Copies the retained entries through `last`.
+    async fn copy_entries(&self, mut partition: PartitionBackup, last: u64) -> Result<PartitionBackup, Failure> {
+        let needed_index = partition.checkpoint.as_ref().map_or(0, |_| partition.checkpoint_index + 1);
+        let (mut copied, mut entries, mut size, mut first) = (Vec::new(), Vec::new(), 0, 0);
+        while first <= last {
+            let BackupPart { mut data, log_start, .. } =
+                self.read(&partition, Step::Entries(wire::EntryRange { first, last })).await?;
+            if extents::first_index(log_start) > first {
+                // Retention has passed the copy, so what was copied so far has expired too.
+                (copied, entries, size, first) = (Vec::new(), Vec::new(), 0, extents::first_index(log_start));
+                partition.log_start = log_start;
+                if first > needed_index {
+                    let problem = "retention deleted new events before they were copied; raise it, or use an archive";
+                    return Err(Failure::failed(problem).at(&partition.name));
+                }
+                continue;
+            }
+            size += data.len();
+            while !data.is_empty() {
+                let entry = Batch::split_from(&mut data).map_err(|error| Failure::failed(error).at(&partition.name))?;
+                first = entry.header.index.0 + 1;
+                entries.push(entry);
+            }
+            if size >= OBJECT_SIZE || first > last {
+                let object = Vec::from_iter(Encoded::new(partition.group, &std::mem::take(&mut entries)));
+                (copied, size) = (self.archive.append(partition.group, copied, &object).await?, 0);
+            }
+        }
+        let next_offset =
+            copied.last().map_or(partition.log_start.map_or(0, |start| start.offset), |last| last.next_offset);
+        let index = wire::ArchiveIndex { extents: copied, next_index: first, next_offset, ..Default::default() };
+        Ok(PartitionBackup { index: Some(index), ..partition })
+    }
+}

@@ -1,0 +1,162 @@
+//! The state of the archive, and the reads from which a client makes a backup.
+
+use std::{sync::Arc, time::Duration};
+
+use arqon_proto::{
+    FORMAT_ARCHIVE, OPERATOR_TOPIC, Session,
+    wire::{self, metadata_command::Command, read_backup_request::Step},
+};
+use tokio::time::timeout;
+
+use super::authorize;
+use crate::{
+    backup::{Backups, snapshot},
+    cluster::Health,
+    error::{Error, ErrorKind, error, invalid, not_found},
+    peer::{
+        call_all,
+        requests::{ArchiveReport, GetArchiveReport},
+    },
+    routing::{Router, leader_requests::ReadBackup, statuses::PartitionStatuses},
+};
+
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+const STORE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Serves client requests about the archive and backups.
+pub(crate) struct ArchiveApi {
+    pub(super) router: Arc<Router>,
+    pub(super) statuses: PartitionStatuses,
+    pub(super) health: Arc<Health>,
+    pub(super) backups: Option<Arc<Backups>>,
+    pub(super) cluster: String,
+}
+
+impl ArchiveApi {
+    /// What only this node knows.
+    pub(crate) fn report(&self) -> ArchiveReport {
+        let status = self.backups.as_ref().and_then(|backups| backups.status()).unwrap_or_default();
+        let upload_problem = self.router.replicas.open().iter().find_map(|partition| partition.upload_problem());
+        let problems = [status.backup_problem, status.upkeep_problem, upload_problem].into_iter().flatten().collect();
+        ArchiveReport { is_configured: self.backups.is_some(), problems }
+    }
+
+    /// The reports of the nodes that respond, by node.
+    async fn reports(&self) -> Vec<(u64, ArchiveReport)> {
+        let others = call_all::<GetArchiveReport>(PEER_TIMEOUT, &self.router.host, self.router.others(), &()).await;
+        let mut reports: Vec<_> = others.into_iter().map(|(node, report)| (node.0, report)).collect();
+        reports.push((self.router.node.0, self.report()));
+        reports.sort_by_key(|(node, _)| *node);
+        reports
+    }
+
+    pub(crate) async fn status(
+        &self,
+        session: &Session,
+        request: wire::ArchiveStatusRequest,
+    ) -> Result<wire::ArchiveStatusResponse, Error> {
+        authorize(session, &request)?;
+        self.router.require_started()?;
+        let published = self.router.metadata.published();
+        let mut status =
+            wire::ArchiveStatusResponse { archive: published.state.archive().cloned(), ..Default::default() };
+        for (node, report) in self.reports().await {
+            let unconfigured = status.archive.as_ref().filter(|_| !report.is_configured);
+            let unconfigured = unconfigured.map(|_| "its configuration has no [archive] section".to_owned());
+            let problems = unconfigured.into_iter().chain(report.problems);
+            status.problems.extend(problems.map(|problem| format!("node {node}: {problem}")));
+        }
+        if let Some(backups) = &self.backups {
+            let (archive, config) = (backups.node.archive(), backups.node.config.clone());
+            (status.endpoint, status.region) = (config.endpoint.unwrap_or_default(), config.region.unwrap_or_default());
+            archive.url().clone_into(&mut status.url);
+            match timeout(STORE_TIMEOUT, archive.backup_before(u64::MAX)).await {
+                Ok(Ok(backup)) if status.archive.as_ref().is_some_and(|own| own.id == backup.archive_id) => {
+                    (status.backup_number, status.backup_time_ms) = (backup.number, backup.time_ms);
+                    status.stale_partitions =
+                        backup.partitions.into_iter().filter(|it| it.stale).map(|it| it.name).collect();
+                }
+                Ok(Err(cause)) if cause.kind != arqon_archive::ErrorKind::Missing => {
+                    status.problems.push(cause.message)
+                }
+                Ok(_) => {}
+                Err(_) => status.problems.push(format!("{} does not respond", archive.url())),
+            }
+        }
+        let topics = || published.state.topics().filter(|topic| topic.config.name != OPERATOR_TOPIC);
+        let leaders =
+            self.statuses.by_raft_group(topics().flat_map(|it| &it.partitions).map(|at| at.group).collect()).await;
+        for topic in topics() {
+            let (tenant, name) = (topic.config.tenant.clone(), topic.config.name.clone());
+            let mut sum = wire::TopicArchiveStatus { tenant, topic: name, ..Default::default() };
+            for placement in &topic.partitions {
+                let Some(leader) = leaders.get(&placement.group) else {
+                    sum.unavailable_partitions += 1;
+                    continue;
+                };
+                let archived = leader.archive.unwrap_or_default();
+                sum.local_size += leader.size;
+                sum.archived_size += archived.size;
+                sum.remote_events += archived.local_start.saturating_sub(leader.log_start);
+                sum.pending_size += archived.pending_size;
+                sum.lag_ms = sum.lag_ms.max(archived.lag_ms);
+            }
+            status.topics.push(sum);
+        }
+        Ok(status)
+    }
+
+    /// Makes the cluster forget its archive, and with it the events that only the archive has.
+    pub(crate) async fn disable(
+        &self,
+        session: &Session,
+        request: wire::DisableArchiveRequest,
+    ) -> Result<wire::ClusterChangeResponse, Error> {
+        authorize(session, &request)?;
+        if let Some((node, _)) = self.reports().await.iter().find(|(_, report)| report.is_configured) {
+            let problem =
+                format!("node {node} has an [archive] section; remove it from all nodes and restart them first");
+            return Err(invalid("archive", problem));
+        }
+        self.router.metadata.refresh().await;
+        if let Some(id) = self.router.metadata.published().state.archive().map(|archive| archive.id) {
+            let disabled = wire::ClusterArchive { id, disabled: true, ..Default::default() };
+            self.router.metadata.submit(Command::Archive(disabled)).await?;
+            self.router.propagate_metadata().await;
+        }
+        Ok(wire::ClusterChangeResponse {})
+    }
+
+    pub(crate) async fn back_up_metadata(
+        &self,
+        session: &Session,
+        request: wire::BackUpMetadataRequest,
+    ) -> Result<wire::MetadataBackup, Error> {
+        authorize(session, &request)?;
+        if !self.router.metadata.refresh().await {
+            return Err(error(ErrorKind::Overloaded, "the cluster has no metadata leader; retry later"));
+        }
+        let published = self.router.metadata.published();
+        published.state.require_format(FORMAT_ARCHIVE)?;
+        let mut backup = snapshot(&published.state, self.health.now_ms());
+        backup.manifest.iter_mut().for_each(|manifest| manifest.cluster.clone_from(&self.cluster));
+        Ok(backup)
+    }
+
+    pub(crate) async fn read_backup(
+        &self,
+        session: &Session,
+        request: wire::ReadBackupRequest,
+    ) -> Result<wire::BackupPart, Error> {
+        authorize(session, &request)?;
+        if matches!(request.step, Some(Step::UploadCheckpoint(_) | Step::UploadThrough(_))) {
+            return Err(invalid("step", "only nodes may request uploads"));
+        }
+        self.router.require_started()?;
+        let published = self.router.metadata.published();
+        let placement =
+            published.state.topics().flat_map(|topic| &topic.partitions).find(|at| at.group == request.group);
+        let placement = placement.ok_or_else(|| not_found("partition", &format!("of group {}", request.group)))?;
+        self.router.call_at_leader::<ReadBackup>(placement, &request).await
+    }
+}

@@ -1,0 +1,148 @@
+//! Chooses where each restored log ends.
+//!
+//! The logs of a backup end at different moments, so one may hold the result of a job that another has lost. A new job
+//! at the same offset would then seem to have that result. Each log is therefore cut before its first event whose cause
+//! is not kept, until there is none. That never removes an entry from before the moment of the backup.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use arqon_archive::{Archive, extents};
+use arqon_proto::{
+    Batch, BatchKind, decode_stamps,
+    lifecycle::SAMPLE_OFFSET_FIRST,
+    wire::{self, Extent, PartitionBackup, StampSource},
+};
+use prost::Message;
+
+use super::{RestoreError, failed};
+use crate::metadata::{MetadataState, Topic};
+
+/// A partition's checkpoint, and the entries that follow it.
+pub(super) struct Tail {
+    pub backup: PartitionBackup,
+    pub topic: Arc<Topic>,
+    pub partition: u32,
+    pub checkpoint: wire::Checkpoint,
+    /// The extents that end before the entries.
+    earlier: Vec<Extent>,
+    /// The other extents, of level 0, each with all its entries that are kept.
+    later: Vec<(Extent, Vec<Batch>)>,
+}
+
+/// A partition, by tenant, topic and number.
+pub(super) type Key = (String, String, u32);
+
+impl Tail {
+    pub(super) async fn read(
+        archive: &Archive,
+        metadata: &MetadataState,
+        backup: &PartitionBackup,
+    ) -> Result<Self, RestoreError> {
+        let find = |topic: &Arc<Topic>| {
+            Some((topic.clone(), topic.partitions.iter().position(|at| at.group == backup.group)?))
+        };
+        let unknown = || failed(format_args!("the metadata in the backup lacks {}", backup.name));
+        let (topic, partition) = metadata.topics().find_map(find).ok_or_else(unknown)?;
+        let checkpoint = match &backup.checkpoint {
+            Some(object) => wire::Checkpoint::decode(archive.get(object).await?).map_err(failed)?,
+            None => wire::Checkpoint::default(),
+        };
+        let earlier = backup.index.iter().flat_map(|index| &index.extents).cloned().collect();
+        let mut tail =
+            Self { backup: backup.clone(), topic, partition: partition as u32, checkpoint, earlier, later: Vec::new() };
+        let first_index = tail.first_index();
+        while let Some(extent) = tail.earlier.pop_if(|extent| extent.last_index >= first_index) {
+            if extent.level > 0 {
+                tail.earlier.extend(archive.page(&extent).await?);
+            } else {
+                let entries = archive.entries(&extent).await?;
+                tail.later.push((extent, entries));
+            }
+        }
+        tail.later.reverse();
+        let end = backup.index.as_ref().map_or(0, |index| index.next_index);
+        let is_whole = tail.entries().map(|entry| entry.header.index.0).eq(first_index..end);
+        if !is_whole || extents::first_gap(&tail.extents()).is_some() {
+            return Err(failed(format_args!("the backup of {} has a gap; restore an earlier one", backup.name)));
+        }
+        Ok(tail)
+    }
+
+    pub(super) fn key(&self) -> Key {
+        (self.topic.config.tenant.clone(), self.topic.config.name.clone(), self.partition)
+    }
+
+    /// The index after the checkpoint.
+    fn first_index(&self) -> u64 {
+        self.checkpoint.applied.map_or(0, |applied| applied.index + 1)
+    }
+
+    /// The kept entries after the checkpoint.
+    pub(super) fn entries(&self) -> impl DoubleEndedIterator<Item = &Batch> {
+        let first_index = self.first_index();
+        self.later.iter().flat_map(|(_, entries)| entries).filter(move |entry| entry.header.index.0 >= first_index)
+    }
+
+    pub(super) fn next_offset(&self) -> u64 {
+        self.entries().next_back().map_or(self.checkpoint.next_offset, |last| last.header.next_offset().0)
+    }
+
+    /// The extents of all kept entries.
+    pub(super) fn extents(&self) -> Vec<Extent> {
+        let kept = self.later.iter().filter_map(|(extent, entries)| {
+            let shortened = extents::of_entries(entries, extents::object_of(extent).clone())?;
+            Some(Extent { last_time_ms: extent.last_time_ms, ..shortened })
+        });
+        self.earlier.iter().cloned().chain(kept).collect()
+    }
+
+    /// Whether `source` names this partition as it was when the backup was made, and the backup has it up to date.
+    pub(super) fn is_current(&self, topic_id: &[u8], recoveries: u32) -> bool {
+        let is_same_topic = if self.topic.is_identified { self.topic.uuid() == topic_id } else { topic_id.is_empty() };
+        is_same_topic && recoveries == self.backup.recoveries && !self.backup.stale
+    }
+}
+
+pub(super) fn source_key(tenant: &str, source: &StampSource) -> Key {
+    (tenant.to_owned(), source.topic.clone(), source.partition)
+}
+
+/// Shortens the tails until every kept event's cause is kept too.
+pub(super) fn make_consistent(tails: &mut [Tail]) -> Result<(), RestoreError> {
+    let positions: BTreeMap<Key, usize> = tails.iter().enumerate().map(|(at, tail)| (tail.key(), at)).collect();
+    // For each tail, in order: an entry, the tail that has one of its causes, and the highest offset of such a cause.
+    let mut causes = Vec::new();
+    for tail in tails.iter() {
+        let mut own = BTreeMap::<(u64, usize), u64>::new();
+        for entry in tail.entries().filter(|entry| entry.header.kind == BatchKind::Data) {
+            let stamps = decode_stamps(&entry.stamps, entry.header.record_count).map_err(failed)?.unwrap_or_default();
+            let tail_of = |source: &StampSource| {
+                let at = *positions.get(&source_key(&tail.topic.config.tenant, source))?;
+                tails[at].is_current(&source.topic_id, source.recoveries).then_some(at)
+            };
+            let sources: Vec<_> = stamps.sources.iter().map(tail_of).collect();
+            for stamp in stamps.stamps.iter().filter(|stamp| stamp.offset < SAMPLE_OFFSET_FIRST) {
+                if let Some(Some(source)) = sources.get(stamp.source as usize) {
+                    let highest = own.entry((entry.header.index.0, *source)).or_default();
+                    *highest = stamp.offset.max(*highest);
+                }
+            }
+        }
+        causes.push(own);
+    }
+    let mut ends: Vec<u64> = tails.iter().map(Tail::next_offset).collect();
+    let mut is_changed = true;
+    while std::mem::take(&mut is_changed) {
+        for (at, own) in causes.iter_mut().enumerate() {
+            let Some(&(index, _)) =
+                own.iter().find(|((_, source), offset)| **offset >= ends[*source]).map(|(key, _)| key)
+            else {
+                continue;
+            };
+            own.split_off(&(index, 0));
+            tails[at].later.iter_mut().for_each(|(_, entries)| entries.retain(|entry| entry.header.index.0 < index));
+            (ends[at], is_changed) = (tails[at].next_offset(), true);
+        }
+    }
+    Ok(())
+}

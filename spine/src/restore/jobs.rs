@@ -1,0 +1,195 @@
+//! Decides what becomes of the jobs that are open in a restored queue.
+//!
+//! | job | becomes |
+//! |---|---|
+//! | has a restored result | settled |
+//! | must run at most once, and may have run after the backup | ended with `EFFECT_UNKNOWN` |
+//! | any other | ready, without using up an attempt |
+
+use arqon_proto::{
+    BatchKind, Header, TopicClass, decode_stamps,
+    wire::{self, JobEnd, JobEndKind, JobScopeState, JobsCommand, Withdrawal, queue_command::Command},
+};
+use roaring::RoaringTreemap;
+
+use super::{RestoreError, cut::Tail, failed, partition::Restoring};
+use crate::{
+    metadata::dead_topic,
+    state::{PartitionState, Queue, REPLAY_GROUP, ranges_of, to_offsets},
+};
+
+const REASON: &str = "the cluster was restored from a backup";
+
+/// Applies a record that is in no log.
+pub(super) fn apply(state: &mut PartitionState, record: wire::ControlRecord) {
+    state.apply_control(record, &Header::new(BatchKind::Control));
+}
+
+fn apply_to_queue(state: &mut PartitionState, group: &str, commands: impl IntoIterator<Item = Command>) {
+    let queue =
+        commands.into_iter().map(|command| wire::QueueCommand { group: group.to_owned(), command: Some(command) });
+    apply(state, wire::ControlRecord { queue: queue.collect(), ..Default::default() });
+}
+
+fn apply_to_jobs(state: &mut PartitionState, jobs: JobsCommand) {
+    apply(state, wire::ControlRecord { jobs: Some(jobs), ..Default::default() });
+}
+
+/// Returns a warning for the administrator, if there is one.
+pub(super) fn settle(
+    cluster: &Restoring<'_>,
+    tail: &Tail,
+    state: &mut PartitionState,
+) -> Result<Option<String>, RestoreError> {
+    let config = &tail.topic.config;
+    if config.class != TopicClass::Jobs.name() {
+        return Ok(None);
+    }
+    let (results, start) = (Results { cluster, tail }, state.log_start().map_or(0, |start| start.offset));
+    let (mut withdrawn, cancelled) = results.of_group(&config.results_topic, "", start)?;
+    withdrawn -= state.jobs().parked() - state.jobs().scheduled();
+    let jobs = JobsCommand {
+        ended: withdrawn.iter().collect(),
+        cancelled: (cancelled & &withdrawn).iter().collect(),
+        ..Default::default()
+    };
+    apply_to_jobs(state, JobsCommand { withdrawn: withdrawals(state, &withdrawn, None), ..jobs });
+
+    let groups: Vec<_> = state.queues().map(|(group, queue)| (group.to_owned(), queue.floor())).collect();
+    for (group, floor) in &groups {
+        // A replay's jobs are repeated, and its results deduplicated.
+        let (mut done, mut cancelled) = match group.starts_with(REPLAY_GROUP) {
+            true => Default::default(),
+            false => results.of_group(&config.results_topic, group, *floor)?,
+        };
+        done -= results.without_dead_letter(group, *floor)?;
+        cancelled &= &done;
+        settle_done(state, group, &done, start);
+        apply_to_jobs(state, JobsCommand { cancelled: cancelled.iter().collect(), ..Default::default() });
+    }
+    let unknown_count = if config.exclusive || config.attempts_max == 1 { end_open(cluster, tail, state) } else { 0 };
+    for (group, _) in &groups {
+        let ranges = ranges_of(state.queue(group).into_iter().flat_map(leases));
+        let expire = wire::QueueExpire { ranges, unstarted: true, reason: REASON.to_owned(), crashed: false };
+        apply_to_queue(state, group, [Command::Expire(expire)]);
+    }
+    let ended =
+        format!("{unknown_count} open jobs end with EFFECT_UNKNOWN, because they may have run after the backup");
+    if !config.exclusive {
+        return Ok((unknown_count > 0).then(|| format!("{}: {ended}", tail.backup.name)));
+    }
+    let release = wire::RigCommand { command: Some(wire::rig_command::Command::Release(true)) };
+    let jobs =
+        JobsCommand { pauses: vec![wire::QueuePause { group: String::new(), paused: true }], ..Default::default() };
+    apply(state, wire::ControlRecord { rig: vec![release], jobs: Some(jobs), ..Default::default() });
+    Ok(Some(format!(
+        "{}: {ended}. The exclusive queue is paused; check the hardware and what its budget has really spent, then run \
+         `arqon queue resume {}`",
+        tail.backup.name, config.name
+    )))
+}
+
+fn leases(queue: &Queue) -> impl Iterator<Item = (u64, u32)> {
+    queue.leases().each().map(|(offset, lease)| (offset, lease.attempt))
+}
+
+fn withdrawals(state: &PartitionState, offsets: &RoaringTreemap, end: Option<&JobEnd>) -> Vec<Withdrawal> {
+    let scheduled = state.jobs().due(u64::MAX).filter(|(_, offset)| offsets.contains(*offset));
+    let others = offsets.iter().filter(|offset| !state.jobs().is_scheduled(*offset)).map(|offset| (0, offset));
+    scheduled.chain(others).map(|(due_ms, offset)| Withdrawal { offset, due_ms, end: end.cloned() }).collect()
+}
+
+/// Settles the jobs `done`, and those before the log start `start`, however far the queue had got with them.
+fn settle_done(state: &mut PartitionState, group: &str, done: &RoaringTreemap, start: u64) {
+    let Some(queue) = state.queue(group) else { return };
+    let is_done = |(offset, _): &(u64, u32)| *offset < start || done.contains(*offset);
+    let leased = ranges_of(leases(queue).filter(is_done));
+    let pending = ranges_of(queue.pending().iter().map(|(offset, pending)| (*offset, pending.attempt)).filter(is_done));
+    let is_new =
+        |offset: &u64| !queue.is_settled(*offset) && !queue.is_outstanding(*offset) && !state.jobs().is_parked(*offset);
+    let new = ranges_of(done.iter().filter(is_new).map(|offset| (offset, 1)));
+    let grant = wire::QueueGrant { ranges: new.clone(), any_order: true, ..Default::default() };
+    let commands = [
+        Command::Ack(wire::QueueAck { ranges: leased }),
+        Command::Bury(wire::QueueBury { ranges: pending }),
+        Command::Grant(grant),
+        Command::Ack(wire::QueueAck { ranges: new }),
+    ];
+    apply_to_queue(state, group, commands);
+}
+
+/// Ends every job that the old cluster could have started since the backup, and returns how many those are.
+fn end_open(cluster: &Restoring<'_>, tail: &Tail, state: &mut PartitionState) -> u64 {
+    let end = JobEnd { kind: JobEndKind::EffectUnknown.into(), reason: REASON.to_owned() };
+    let retained = |from: u64| {
+        let mut offsets = RoaringTreemap::new();
+        offsets.insert_range(from.max(state.log_start().map_or(0, |start| start.offset))..tail.next_offset());
+        offsets
+    };
+    let mut open = if state.live_queues().next().is_none() { retained(0) } else { RoaringTreemap::new() };
+    let (mut delivered, mut ends) = (RoaringTreemap::new(), Vec::new());
+    for (group, queue) in state.live_queues() {
+        open |= retained(queue.floor()) - queue.settled_above_floor();
+        delivered.extend(leases(queue).map(|(offset, _)| offset).chain(queue.pending().keys().copied()));
+        // The others have ended already, and get their own result.
+        let retrying =
+            queue.pending().iter().filter(|(_, pending)| pending.has_attempt_left(tail.topic.config.attempts_max));
+        let ranges = ranges_of(leases(queue).chain(retrying.map(|(offset, pending)| (*offset, pending.attempt))));
+        ends.push((group.to_owned(), wire::QueueEnd { ranges, end: Some(end.clone()), hold_ms: 0 }));
+    }
+    open -= state.jobs().parked();
+    open.extend(state.jobs().due(cluster.now_ms).map(|(_, offset)| offset));
+    open |= state.jobs().joins();
+    let mut count = (&open - &delivered).len();
+    for (group, end) in ends {
+        count += end.ranges.iter().map(|range| u64::from(range.count)).sum::<u64>();
+        apply_to_queue(state, &group, [Command::End(end)]);
+    }
+    // A delivered job gets its result through its queue. It is withdrawn only so that other groups skip it.
+    let (withdrawn, ended) = (withdrawals(state, &open, Some(&end)), (open & delivered).iter().collect());
+    apply_to_jobs(state, JobsCommand { withdrawn, ended, ..Default::default() });
+    count
+}
+
+/// The restored results and dead letters of one partition's jobs.
+struct Results<'a> {
+    cluster: &'a Restoring<'a>,
+    tail: &'a Tail,
+}
+
+impl Results<'_> {
+    /// The partition of `topic` that records about these jobs go to.
+    fn key(&self, topic: &str) -> (String, String, u32) {
+        let key = |partition| (self.tail.topic.config.tenant.clone(), topic.to_owned(), partition);
+        let count = self.cluster.tails.get(&key(0)).map_or(1, |first| first.topic.partitions.len() as u32);
+        key(self.tail.partition % count)
+    }
+
+    fn is_own(&self, scope: &JobScopeState, group: &str) -> bool {
+        (&scope.topic, scope.partition, &*scope.group) == (&self.tail.topic.config.name, self.tail.partition, group)
+            && self.tail.is_current(&scope.topic_id, scope.recoveries)
+    }
+
+    /// The jobs from `from` on that have a record in `topic` through `group`, and those of them that were cancelled.
+    fn of_group(&self, topic: &str, group: &str, from: u64) -> Result<(RoaringTreemap, RoaringTreemap), RestoreError> {
+        let mut scopes = self.cluster.states.get(&self.key(topic)).into_iter().flat_map(|state| &state.job_scopes);
+        let Some(scope) = scopes.find(|scope| self.is_own(scope, group)) else { return Ok(Default::default()) };
+        let mut done = to_offsets(&scope.above, "job scope").map_err(failed)?;
+        done.remove_range(..from);
+        done.insert_range(from..scope.floor.max(from));
+        Ok((done, to_offsets(&scope.cancelled, "cancelled jobs").map_err(failed)?))
+    }
+
+    /// Jobs whose result says that they are dead-lettered, but whose dead letter the backup has missed. They stay open.
+    fn without_dead_letter(&self, group: &str, from: u64) -> Result<RoaringTreemap, RestoreError> {
+        let (config, mut dead) = (&self.tail.topic.config, RoaringTreemap::new());
+        let results = self.cluster.tails.get(&self.key(&config.results_topic));
+        for entry in results.iter().flat_map(|results| results.entries()).filter(|it| it.header.kind == BatchKind::Data)
+        {
+            let stamps = decode_stamps(&entry.stamps, entry.header.record_count).map_err(failed)?.unwrap_or_default();
+            let own = stamps.iter().filter(|stamp| stamp.source.topic == config.name && stamp.source.group == group);
+            dead.extend(own.filter(|stamp| stamp.outcome == wire::Outcome::DeadLettered).map(|stamp| stamp.offset));
+        }
+        Ok(dead - self.of_group(&dead_topic(&config.name), group, from)?.0)
+    }
+}

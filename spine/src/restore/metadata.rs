@@ -1,0 +1,70 @@
+//! The metadata of a restored cluster: its new nodes and replicas, and what must not continue by itself.
+
+use arqon_proto::{
+    OPERATOR_TOPIC, SYSTEM_TENANT,
+    wire::{self, ClusterBackup, PartitionPlacement, ReplayPhase, ReplicaNode},
+};
+
+use crate::metadata::{REPLICATION_DEFAULT, has_ended, replay_spec};
+
+/// Ids are skipped by this many, because kept events may name topics, edges or replays created after the metadata's copy.
+const SKIPPED_ID_COUNT: u64 = 1_000;
+
+pub(super) fn restored(
+    mut state: wire::MetadataState,
+    archive: wire::ClusterArchive,
+    nodes: Vec<wire::NodeInfo>,
+    backup: &ClusterBackup,
+    warnings: &mut Vec<String>,
+) -> wire::MetadataState {
+    let (old_count, count) = (state.nodes.len() as u32, nodes.len() as u32);
+    // The first metadata replicas have the ids of their nodes.
+    state.next_replica = nodes.iter().map(|info| info.node + 1).max().unwrap_or(1);
+    for topic in &mut state.topics {
+        let config = topic.config.get_or_insert_default();
+        if config.name == OPERATOR_TOPIC {
+            config.replication = count;
+        } else if config.tenant != SYSTEM_TENANT {
+            let was_on_all_nodes = config.replication >= old_count;
+            let wanted =
+                if was_on_all_nodes { config.replication.max(REPLICATION_DEFAULT as u32) } else { config.replication };
+            config.replication = wanted.min(count);
+        }
+        for placement in &mut topic.partitions {
+            let PartitionPlacement { group, recoveries, restores, .. } = *placement;
+            let replicas = (0..u64::from(config.replication.min(count))).map(|turn| {
+                let info = &nodes[((group + turn) % u64::from(count)) as usize];
+                state.next_replica += 1;
+                ReplicaNode {
+                    replica: state.next_replica - 1,
+                    node: info.node,
+                    peer_address: info.peer_address.clone(),
+                }
+            });
+            let is_stale = backup.partitions.iter().any(|partition| partition.group == group && partition.stale);
+            *placement = PartitionPlacement {
+                group,
+                replicas: replicas.collect(),
+                changed: true,
+                recoveries: recoveries + 1,
+                restores: if is_stale { 0 } else { restores + 1 },
+                ..Default::default()
+            };
+        }
+        for schedule in topic.schedules.iter_mut().filter(|schedule| !schedule.paused) {
+            schedule.paused = true;
+            let (tenant, name) = (&config.tenant, &schedule.name);
+            warnings.push(format!("{tenant}: the schedule {name} is paused; run `arqon schedule resume {name}`"));
+        }
+    }
+    for replay in state.replays.iter_mut().filter(|replay| !has_ended(replay) && replay_spec(replay).effects) {
+        (replay.phase, replay.ended_ms) = (ReplayPhase::Cancelled.into(), backup.time_ms);
+        let wire::ReplaySpec { tenant, name, .. } = replay_spec(replay);
+        warnings.push(format!("{tenant}: the replay {name} is cancelled, because it has side effects"));
+    }
+    for next in [&mut state.next_topic, &mut state.next_edge, &mut state.next_replay] {
+        *next += SKIPPED_ID_COUNT;
+    }
+    state.nodes = nodes.into_iter().map(|info| wire::NodeInfo { seen: true, ..info }).collect();
+    wire::MetadataState { archive: Some(archive), lease_keys: Vec::new(), ..state }
+}

@@ -1,0 +1,189 @@
+//! Derives the restored state of the partitions from their checkpoints and the entries after them.
+//!
+//! Of those entries, all events count but no record of progress: an acknowledgement, a circuit's cursor or a group's
+//! offset may be ahead of the output that another log has kept. Work is therefore repeated from the checkpoint on, and
+//! its outputs are deduplicated as after a change of leader.
+//!
+//! Offsets beyond the end are used again, so every partition's count of recoveries rises, which clients check. The state
+//! that refers to partitions by that count is carried over to the new one.
+
+use std::collections::BTreeMap;
+
+use arqon_archive::extents;
+use arqon_proto::{
+    BatchKind,
+    wire::{self, LogStart, PartitionBackup, edge_command},
+};
+use prost::Message;
+
+use super::{
+    RestoreError,
+    cut::{Key, Tail},
+    failed, jobs,
+};
+use crate::{metadata::MetadataState, state::PartitionState};
+
+/// The partitions of a backup, with their events applied.
+pub(super) struct Restoring<'a> {
+    metadata: &'a MetadataState,
+    pub tails: BTreeMap<Key, Tail>,
+    /// The encoded state of each.
+    pub states: BTreeMap<Key, wire::PartitionState>,
+    archive_id: u64,
+    pub now_ms: u64,
+}
+
+impl<'a> Restoring<'a> {
+    pub(super) fn new(
+        metadata: &'a MetadataState,
+        tails: Vec<Tail>,
+        archive_id: u64,
+        now_ms: u64,
+    ) -> Result<Self, RestoreError> {
+        let revisions =
+            metadata.circuits().flat_map(|circuit| &circuit.edges).map(|edge| (edge.edge_id, edge.revision));
+        let revisions: BTreeMap<_, _> = revisions.collect();
+        let mut states = BTreeMap::new();
+        for tail in &tails {
+            states.insert(tail.key(), encode(&apply_events(tail, &revisions)?)?);
+        }
+        let tails = tails.into_iter().map(|tail| (tail.key(), tail)).collect();
+        Ok(Self { metadata, tails, states, archive_id, now_ms })
+    }
+
+    /// The manifest entries, the checkpoint of each, and what the administrator must know.
+    pub(super) fn finish(self) -> Result<(Vec<PartitionBackup>, Vec<wire::Checkpoint>, Vec<String>), RestoreError> {
+        let (mut partitions, mut checkpoints, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
+        for (key, tail) in &self.tails {
+            let mut state = PartitionState::restore(&self.states[key].encode_to_vec()).map_err(failed)?;
+            warnings.extend(jobs::settle(&self, tail, &mut state)?);
+            let mut state = encode(&state)?;
+            self.carry_over(tail, &mut state);
+            let (partition, checkpoint) = self.seal(tail, state);
+            if tail.backup.stale {
+                warnings.push(format!(
+                    "{} was unavailable during the backup and is older than the others: results near its end may be \
+                     missing or repeated, and circuits that use it are stopped until `arqon circuit resume`",
+                    partition.name
+                ));
+            }
+            partitions.push(partition);
+            checkpoints.push(checkpoint);
+        }
+        Ok((partitions, checkpoints, warnings))
+    }
+
+    fn tail(&self, tenant: &str, topic: &str, partition: u32) -> Option<&Tail> {
+        self.tails.get(&(tenant.to_owned(), topic.to_owned(), partition))
+    }
+
+    /// Moves everything that names a partition's count of recoveries to the new count.
+    fn carry_over(&self, tail: &Tail, state: &mut wire::PartitionState) {
+        let tenant = &tail.topic.config.tenant;
+        for scope in &mut state.job_scopes {
+            let source = self.tail(tenant, &scope.topic, scope.partition);
+            scope.recoveries +=
+                u32::from(source.is_some_and(|source| source.is_current(&scope.topic_id, scope.recoveries)));
+        }
+        let tails_of = |topic_id: u64| self.tails.values().filter(move |tail| tail.topic.id == topic_id);
+        let edge =
+            |id: u64| self.metadata.circuits().flat_map(|circuit| &circuit.edges).find(|edge| edge.edge_id == id);
+        for derived in &mut state.derived {
+            let source = edge(derived.edge_id)
+                .and_then(|edge| tails_of(edge.from_topic).find(|it| it.partition == derived.partition));
+            let is_current = |source: &Tail| !source.backup.stale && source.backup.recoveries == derived.recoveries;
+            derived.recoveries += u32::from(source.is_some_and(is_current));
+        }
+        for known in &mut state.edges {
+            let ends = edge(known.edge_id)
+                .into_iter()
+                .flat_map(|edge| tails_of(edge.from_topic).chain(tails_of(edge.to_topic)));
+            // An edge stops unless it has accounted for every recovery of its source and target.
+            known.losses += ends.filter(|tail| !tail.backup.stale).count() as u64;
+        }
+        for group in &mut state.consumers {
+            let key = group.key.clone().unwrap_or_default();
+            (group.members, group.empty_since_ms) = (Vec::new(), self.now_ms);
+            for share in &mut group.shares {
+                (share.owner, share.heir, share.ends) = Default::default();
+                let read =
+                    self.tail(&key.tenant, &key.topic, share.partition).filter(|it| it.topic.uuid() == key.topic_id);
+                if let (Some(position), Some(read)) = (&mut share.position, read)
+                    && position.recoveries == read.backup.recoveries
+                {
+                    (position.offset, position.recoveries) =
+                        (position.offset.min(read.next_offset()), position.recoveries + 1);
+                }
+            }
+        }
+        // Workers of the old cluster must not settle anything.
+        state.queues.iter_mut().filter(|queue| queue.queue_id != 0).for_each(|queue| queue.queue_id = !queue.queue_id);
+    }
+
+    /// Puts the state at the end of the kept entries, all of which are in the archive only.
+    fn seal(&self, tail: &Tail, mut state: wire::PartitionState) -> (PartitionBackup, wire::Checkpoint) {
+        let (extents, next_offset, log_start) = (tail.extents(), tail.next_offset(), state.log_start);
+        let known = extents.last().map(extents::start_after).into_iter().chain(log_start);
+        let (term, index) = known.fold((1, 0), |(term, index), at| (at.term.max(term), at.index.max(index)));
+        let local_start = LogStart { term, index, offset: next_offset };
+        // A partition without entries starts after an entry 0 that never existed.
+        state.log_start = if extents.is_empty() { Some(local_start) } else { log_start };
+        let archived = wire::ArchiveIndex {
+            archive_id: self.archive_id,
+            extents,
+            next_index: index + 1,
+            next_offset,
+            local_start: Some(local_start),
+        };
+        state.archive = Some(wire::ArchiveState { index: Some(archived.clone()), ..Default::default() });
+        state.format = self.metadata.format();
+        let partition = PartitionBackup {
+            recoveries: tail.topic.partitions[tail.partition as usize].recoveries + 1,
+            checkpoint: None,
+            checkpoint_index: index,
+            index: Some(archived),
+            log_start: state.log_start,
+            time_ms: tail.backup.time_ms.max(state.last_time_ms),
+            stale: false,
+            ..tail.backup.clone()
+        };
+        let (version, applied) = (state.format, Some(wire::LogId { term, index }));
+        (
+            partition,
+            wire::Checkpoint {
+                version,
+                applied,
+                state: state.encode_to_vec().into(),
+                next_offset,
+                ..Default::default()
+            },
+        )
+    }
+}
+
+fn encode(state: &PartitionState) -> Result<wire::PartitionState, RestoreError> {
+    wire::PartitionState::decode(state.checkpoint()).map_err(failed)
+}
+
+/// `revisions`: of the edges in the metadata. An edge must start where it did, or its first outputs would differ.
+fn apply_events(tail: &Tail, revisions: &BTreeMap<u64, u64>) -> Result<PartitionState, RestoreError> {
+    let mut state = PartitionState::restore(&tail.checkpoint.state).map_err(failed)?;
+    for entry in tail.entries() {
+        match entry.header.kind {
+            BatchKind::Data => drop(state.apply(entry).map_err(failed)?),
+            BatchKind::Control => {
+                let mut edges = wire::ControlRecord::decode(entry.records.clone()).map_err(failed)?.edges;
+                edges.retain(|edge| match (&edge.command, revisions.get(&edge.edge_id)) {
+                    (Some(edge_command::Command::Apply(apply)), Some(revision)) => {
+                        apply.definition.as_ref().is_some_and(|definition| definition.revision <= *revision)
+                    }
+                    _ => false,
+                });
+                state.apply_control(wire::ControlRecord { edges, ..Default::default() }, &entry.header);
+            }
+            BatchKind::Raft => {}
+        }
+    }
+    jobs::apply(&mut state, wire::ControlRecord { log_start: tail.backup.log_start, ..Default::default() });
+    Ok(state)
+}
