@@ -1,5 +1,7 @@
 //! Cases `publish-N`: two clusters take turns, one with a default archive and one without.
 
+use std::time::Duration;
+
 use tokio::time::Instant;
 
 use super::{
@@ -39,6 +41,11 @@ pub async fn measure(bench: &Bench, size: usize) -> Result<Vec<Line>, String> {
         let round = async |testbed: &Testbed, is_archived: bool| {
             let topic = format!("bench.r{index}.events");
             testbed.topics.create(&topic, 1).await?;
+            // Setting up the partition and its archive is not measured.
+            testbed.publish(&topic, &payloads, size as u64, Duration::MAX).await?;
+            if is_archived {
+                testbed.wait_until_archived(&topic).await?;
+            }
             let measured = testbed.publish(&topic, &payloads, size_max, bench.args.time).await?;
             let acknowledged_at = Instant::now();
             if is_archived {

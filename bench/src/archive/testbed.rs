@@ -102,6 +102,23 @@ impl Testbed {
         Ok(sum)
     }
 
+    /// The entry of `topic` in `arqon archive status`.
+    async fn status_of(&self, topic: &str) -> Result<serde_json::Value, String> {
+        let status = self.topics.archive_status().await?;
+        let found = status["topics"].as_array().into_iter().flatten().find(|it| it["topic"] == topic);
+        found.cloned().ok_or_else(|| format!("the archive's status does not list {topic}"))
+    }
+
+    /// Waits until `topic` has begun to use the archive.
+    pub async fn wait_until_archived(&self, topic: &str) -> Result<(), String> {
+        let has_begun = async || {
+            let status = self.status_of(topic).await?;
+            let has_bytes = ["pending_bytes", "archived_bytes"].iter().any(|field| status[field].as_u64() > Some(0));
+            has_bytes.then_some(()).ok_or_else(|| format!("{topic} is not archived"))
+        };
+        wait_for("the archive", has_begun).await
+    }
+
     /// Waits until the uploads of a topic with `size` bytes of payloads have caught up.
     pub async fn wait_for_uploads(&self, size: u64) -> Result<(), String> {
         let has_caught_up = async || {
@@ -117,9 +134,7 @@ impl Testbed {
     /// are only in the archive.
     pub async fn wait_for_trim(&self, topic: &str) -> Result<u64, String> {
         let remote_count = async || {
-            let status = self.topics.archive_status().await?;
-            let mut topics = status["topics"].as_array().into_iter().flatten();
-            let count = topics.find(|it| it["topic"] == topic).and_then(|it| it["remote_events"].as_u64());
+            let count = self.status_of(topic).await?["remote_events"].as_u64();
             count.filter(|count| *count > 0).ok_or_else(|| "all events are still on the disks".to_owned())
         };
         let settled_count = async || {
