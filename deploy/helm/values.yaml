@@ -42,6 +42,14 @@ nodes:
   tolerations: []
   priorityClassName: ""
 
+# History and continuous backups in an S3-compatible store. With network policies, nodes.egress must allow it. Other
+# keys go in nodes.config.archive.
+archive:
+  url: ""                         # s3://BUCKET/PREFIX, used by no other cluster; empty: no archive
+  endpoint: ""                    # such as https://minio.storage:9000; default: AWS
+  region: ""                      # default: us-east-1
+  secret: ""                      # with credentials and backup.key; default: RELEASE-archive
+
 shields:
   replicas: 2
   secret: ""                      # with token (permission shield:cluster) and admin.token; default: RELEASE-shield

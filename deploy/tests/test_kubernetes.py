@@ -47,6 +47,9 @@ def test_chart_passes_lint():
         ({"networkPolicy": {"administration": [{}]}}, "/networkPolicy/administration/0"),
         ({"console": {"url": "http://ops.example.com"}}, "/console/url"),
         ({"console": {"enabled": True}, "networkPolicy": {"console": [{"podSelector": {}}]}}, "set an https:// URL"),
+        ({"archive": {"url": "/var/lib/archive"}}, "/archive/url"),
+        ({"archive": {"url": "s3://bus/a", "endpoint": "https://id:secret@minio"}}, "/archive/endpoint"),
+        ({"archive": {"url": "s3://bus/a"}}, "add a rule to nodes.egress"),
         ({"stage": "production"}, "image.digest is empty"),
         (
             PRODUCTION | {"operators": {"shim": {**SHIM, "worker": {"image": {"repository": "a", "tag": "1"}}}}},
@@ -89,6 +92,20 @@ def test_named_tls_secrets_need_no_cert_manager():
     assert keys("arqonbus-shield") == {"arqonbus-shield": [], "own": ["ca.crt"], "public": ["tls.crt", "tls.key"]}
     assert keys("arqonbus-operator-shim") == {"arqonbus-operator-shim-1": [], "own": ["ca.crt"]}
     assert keys("arqonbus-console") == {"own": ["ca.crt"], "ops": ["tls.crt", "tls.key"]}
+
+
+def test_the_archive_is_optional_and_only_nodes_get_its_secret():
+    assert "archive" not in template({})
+    archive = {"url": "s3://bus/production", "endpoint": "https://minio:9000"}
+    nodes = {"egress": [{"ports": [{"port": 9000}]}], "config": {"archive": {"local_retention_ms": "6h"}}}
+    rendered = render({"archive": archive, "nodes": nodes, "operators": {"shim": SHIM}, "console": {"enabled": True}})
+    config = tomllib.loads(rendered["ConfigMap", "arqonbus-node"]["data"]["config.toml"])["archive"]
+    files = {"credentials_file": "archive.credentials", "key_file": "backup.key"}
+    assert config == archive | files | {"local_retention_ms": "6h"}
+    users = [key for key, manifest in rendered.items() if "arqonbus-archive" in json.dumps(manifest)]
+    assert users == [("StatefulSet", "arqonbus-node")]
+    secret = rendered[users[0]]["spec"]["template"]["spec"]["volumes"][0]["projected"]["sources"][-1]["secret"]
+    assert [item["path"] for item in secret["items"]] == list(files.values())
 
 
 def test_an_empty_peer_list_admits_nothing():

@@ -153,7 +153,8 @@ class Deployment(ExitStack):
         cluster = json.loads(self.arqon(f"cluster init {hosts} --data data --out cluster --json"))
         nodes = [Path(host["directory"]) / "node.toml" for host in cluster["hosts"]]
         for node in nodes:
-            node.write_text(node.read_text().replace("[admin]\n", "[admin]\ntls = true\n"))
+            archive = f'\n[archive]\nurl = "{self.directory}/archive"\n'
+            node.write_text(node.read_text().replace("[admin]\n", "[admin]\ntls = true\n") + archive)
             self.start_role("node", node)
         shield = nodes[0].with_name("shield.toml")
         shield.write_text(f"admin_tls = true\nlimits.connections = {SHIELD_CONNECTION_COUNT_MAX}\n{shield.read_text()}")

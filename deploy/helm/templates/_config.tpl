@@ -62,6 +62,13 @@
 {{- if eq .root.Values.stage "production" }}
   {{- $_ := set $own "auth" (dict "require_approval" true) }}
 {{- end }}
+{{- if (.root.Values.archive).url }}
+  {{- $archive := dict "credentials_file" "archive.credentials" "key_file" "backup.key" }}
+  {{- range $key, $value := pick .root.Values.archive "url" "endpoint" "region" }}
+    {{- if $value }}{{ $_ := set $archive $key $value }}{{ end }}
+  {{- end }}
+  {{- $_ := set $own "archive" $archive }}
+{{- end }}
 {{- $config := merge (deepCopy (.values.config | default dict)) (dict "cluster" .root.Release.Name) }}
 {{- include "arqonbus.toml" (dict "own" $own "config" $config "key" "nodes.config") }}
 {{- end }}

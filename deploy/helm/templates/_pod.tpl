@@ -47,6 +47,11 @@ spec:
               name: {{ quote .tlsSecret }}
               items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
           {{- end }}
+          {{- if and (eq .role "node") (.root.Values.archive).url }}
+          - secret:
+              name: {{ .root.Values.archive.secret | default (print .root.Release.Name "-archive") | quote }}
+              items: [{key: credentials, path: archive.credentials}, {key: backup.key, path: backup.key}]
+          {{- end }}
     {{- if has .role (list "operator" "console") }}
     - name: tmp
       emptyDir: {sizeLimit: 1Gi}

@@ -10,6 +10,9 @@
     {{- fail "nodes.antiAffinity is preferred, but in production one host must not hold two nodes; set it to required" }}
   {{- end }}
 {{- end }}
+{{- if and (.Values.archive).url .Values.networkPolicy.enabled (not .Values.nodes.egress) }}
+  {{- fail "archive.url is set, but the network policy blocks the nodes' connections to the store; add a rule to nodes.egress" }}
+{{- end }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (print .Release.Name "-node") }}
   {{- $count := int $.Values.nodes.count }}
   {{- if and (lt $count (int .spec.replicas)) (not $.Values.nodes.allowScaleDown) }}
