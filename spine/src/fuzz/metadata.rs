@@ -159,7 +159,7 @@ fn random_commands_leave_metadata_replicas_equal() {
     });
     let is_default_run = std::env::var_os("STATE_CASES").is_none();
     assert!(
-        !is_default_run || accepted_kinds.len() >= 32,
+        !is_default_run || accepted_kinds.len() >= 33,
         "only {} kinds of commands took effect",
         accepted_kinds.len()
     );

@@ -113,6 +113,8 @@ fn format_1_matches_its_fixture() {
         results_topic: "a.results".into(),
         artifacts_of: String::new(),
         exclusive: false,
+        local_retention_ms: 0,
+        local_retention_bytes: 0,
     };
     assert_eq!(*jobs.config, expected);
     let on = |list: &[wire::ReplicaNode]| list.iter().map(|at| at.node).collect::<Vec<_>>();
@@ -527,4 +529,40 @@ fn format_10_matches_its_fixture() {
     assert_eq!(state.topic("acme", "a.jobs").unwrap().queue, settings);
     let stored = wire::Schedule { name: "nightly".into(), paused: true, since_ms: TIME_MS, ..schedule };
     assert_eq!(state.schedule("acme", "nightly"), Some(&stored));
+}
+
+#[test]
+fn format_11_matches_its_fixture() {
+    let mut state = state();
+    let topic_id = state.topic("acme", "a.jobs").unwrap().id;
+    let mut run = |command: Command| {
+        state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
+    };
+    run(Command::RaiseFormat(wire::RaiseFormatCommand { format: 11 }));
+    let archive = wire::ClusterArchive { id: 77, claimed: true, sources: vec!["s3://old/bus".into()], disabled: false };
+    run(Command::Archive(wire::ClusterArchive { claimed: false, ..archive.clone() }));
+    run(Command::Archive(archive.clone()));
+    let (tenant, name, local_retention_bytes) = ("acme".into(), "a.jobs".into(), Some(1 << 30));
+    let alter = wire::AlterTopicCommand { tenant, name, topic_id, local_retention_bytes, ..Default::default() };
+    run(Command::AlterTopic(alter));
+    let events = wire::TopicConfig {
+        name: "c".into(),
+        retention_ms: 3_600_000,
+        local_retention_ms: 60_000,
+        ..Default::default()
+    };
+    run(topic(events, b"request 11"));
+    // No command sets this field: a restore writes it.
+    let mut restored: wire::MetadataState = prost::Message::decode(state.encode()).unwrap();
+    let placement = &mut restored.topics.last_mut().unwrap().partitions[0];
+    (placement.recoveries, placement.restores) = (2, 1);
+    let encoded = MetadataState::decode(&prost::Message::encode_to_vec(&restored)).unwrap().encode();
+    let bytes = fixture("metadata-state-v11.bin", &encoded);
+    assert_eq!(bytes, encoded);
+    let state = MetadataState::decode(&bytes).unwrap();
+    assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 11));
+    assert_eq!(state.archive(), Some(&archive));
+    let config = |name| &state.topic("acme", name).unwrap().config;
+    assert_eq!((config("a.jobs").local_retention_bytes, config("c").local_retention_ms), (1 << 30, 60_000));
+    assert_eq!(state.topics().flat_map(|topic| &topic.partitions).map(|at| at.restores).sum::<u32>(), 1);
 }

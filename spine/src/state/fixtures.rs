@@ -529,3 +529,47 @@ fn format_10_checkpoint_matches_its_fixture() {
     assert_eq!((nightly.time_ms, nightly.job, nightly.skipped_count, jobs.is_parked(1)), (6_000, Some(0), 1, true));
     assert!(state.report_zones().entries_of(2).is_some());
 }
+
+/// With format 11: a page and an object in the archive, a local start, and one entry that is not uploaded.
+#[test]
+fn format_11_checkpoint_matches_its_fixture() {
+    use arqon_proto::wire::{
+        ArchiveBegin, ArchiveCommand, ArchiveObject, Extent, ExtentPage, archive_command::Command as OfArchive,
+    };
+    let of_archive = |command| {
+        control(ControlRecord { archive: Some(ArchiveCommand { command: Some(command) }), ..Default::default() })
+    };
+    let extent = |name: &str, level, [first_index, last_index, first_offset, next_offset]: [u64; 4]| Extent {
+        first_index,
+        last_index,
+        last_term: 1,
+        first_offset,
+        next_offset,
+        last_time_ms: 1_700_000_000_001 + last_index,
+        size: 100,
+        level,
+        object: Some(ArchiveObject { name: format!("partitions/6/{name}"), size: 90, crc: 0xc0ffee }),
+    };
+    let extents = vec![extent("2.page", 1, [0, 2, 0, 3]), extent("3.log", 0, [3, 3, 3, 5])];
+    let local_start = LogStart { term: 1, index: 2, offset: 3 };
+    let mut entries = [
+        commands("", vec![Command::RaiseFormat(arqon_proto::wire::RaiseFormatCommand { format: 11 })]),
+        of_archive(OfArchive::Begin(ArchiveBegin { archive_id: 77, size: 200 })),
+        data(1, 0, 0, 3, 0),
+        data(1, 0, 3, 2, 3),
+        of_archive(OfArchive::Append(ExtentPage { extents: extents.clone() })),
+        of_archive(OfArchive::LocalStart(local_start)),
+        data(1, 0, 5, 1, 5),
+    ];
+    (0..).zip(&mut entries).for_each(|(index, entry)| entry.header.index = arqon_proto::RaftIndex(index));
+    let pending_size = entries[6].header.batch_size() as u64;
+    let written = after(entries).checkpoint();
+    let bytes = fixture("partition-state-v11.bin", &written);
+    assert_eq!(bytes, written);
+    let state = PartitionState::restore(&bytes).unwrap();
+    assert_eq!((state.checkpoint(), state.format()), (bytes.to_vec().into(), 11));
+    let (archived, index) = state.archived().map(|archived| (archived, &archived.index)).unwrap();
+    assert_eq!((index.archive_id, &index.extents, index.local_start), (77, &extents, Some(local_start)));
+    assert_eq!((index.next_index, index.next_offset, archived.changed_index), (4, 5, 6));
+    assert_eq!((archived.pending_size, archived.pending_since_ms), (pending_size, 1_700_000_000_007));
+}

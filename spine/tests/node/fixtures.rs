@@ -5,6 +5,8 @@
 //! changes an existing one.
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod archive;
+
 use std::{
     fs,
     ops::Range,
@@ -98,6 +100,22 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
+/// Creates the topics and publishes three events.
+async fn create_topics(cluster: &Cluster) -> Client {
+    for name in [EVENTS, JOBS] {
+        // No time-based retention, which would depend on when the fixture is opened.
+        let config =
+            wire::TopicConfig { name: name.into(), partitions: 1, retention_bytes: 1 << 30, ..Default::default() };
+        let request = wire::CreateTopicRequest { config: Some(config) };
+        cluster.control(0).await.create_topic(authorized(request, &cluster.admin())).await.unwrap();
+    }
+    let mut client = cluster.connect(0, &cluster.admin()).await;
+    for (sequence, text) in (0..).zip(["a", "b", "c"]) {
+        client.produce(EVENTS, 0, stamped(text.into(), sequence)).await.unwrap();
+    }
+    client
+}
+
 /// Writes the fixture.
 async fn write(folder: &Path) {
     let mut cluster = Cluster::start(1).await;
@@ -113,19 +131,10 @@ async fn write(folder: &Path) {
     };
     let store = Store::open(&config.data, identity(), options).unwrap();
     let listeners = Listeners::bind(&cluster.addresses[0]).unwrap();
-    cluster.nodes[0] = Some(Node::start_with_store(config, listeners, Clock::default(), store).await.unwrap());
+    cluster.nodes[0] =
+        Some(Node::start_with_store(config, listeners, Clock::default(), store, Default::default()).await.unwrap());
     cluster.wait_ready().await;
-    for name in [EVENTS, JOBS] {
-        // No time-based retention, which would depend on when the fixture is opened.
-        let config =
-            wire::TopicConfig { name: name.into(), partitions: 1, retention_bytes: 1 << 30, ..Default::default() };
-        let request = wire::CreateTopicRequest { config: Some(config) };
-        cluster.control(0).await.create_topic(authorized(request, &cluster.admin())).await.unwrap();
-    }
-    let mut client = cluster.connect(0, &cluster.admin()).await;
-    for (sequence, text) in (0..).zip(["a", "b", "c"]) {
-        client.produce(EVENTS, 0, stamped(text.into(), sequence)).await.unwrap();
-    }
+    let mut client = create_topics(&cluster).await;
     let (mut written, mut leased, mut acked) = (0, 0, 0);
     for (write_to, lease_to, ack_to) in
         [(ACKED_FIRST, ACKED_FIRST, ACKED_FIRST), (TRIM_BEFORE, TRIM_BEFORE, TRIM_BEFORE), (COUNT, LEASED, ACKED)]
