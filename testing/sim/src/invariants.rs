@@ -86,10 +86,11 @@ pub struct Observations {
 type Invariant = (&'static str, fn(&Observations) -> Vec<String>);
 
 const INVARIANTS: [Invariant; 16] = [
+    // Listed first, because a gap in the archive also makes records unreadable.
+    ("backups-are-intact", backups_are_intact::check),
     ("acked-is-never-lost", acked_is_never_lost::check),
     // Listed early, because an unreadable partition may violate other invariants too.
     ("writes-resume", writes_resume::check),
-    ("backups-are-intact", backups_are_intact::check),
     ("derived-once", derived_once::check),
     ("group-reads-all", group_reads_all::check),
     ("log-start-never-back", log_start_never_back::check),

@@ -25,7 +25,7 @@ const RESTORED_URL: &str = "memory://restored";
 /// First client id of the readers of old events.
 const READER_CLIENT: u64 = 800;
 /// The clients of the restored cluster have higher ids than this, so that their values are new.
-const RESTORED_CLIENT: u64 = 400;
+const RESTORED_CLIENT: u64 = 100;
 
 impl Run {
     /// Gives the stopped cluster an archive.
