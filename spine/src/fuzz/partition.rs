@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 
+use arqon_archive::extents;
 use arqon_proto::{Batch, BatchKind, FORMAT_NEWEST, Header, Offset, RaftIndex, Term, limits, wire};
 use arqon_raft::StateMachine;
 use bytes::Bytes;
 use prost::Message;
-use wire::queue_command::Command;
+use wire::{archive_command::Command as ArchiveCommand, queue_command::Command};
 
 use super::{
     for_each_seed,
@@ -178,6 +179,17 @@ impl Case {
         self.propose_control(wire::ControlRecord { queue, ..Default::default() });
     }
 
+    /// Records an upload that continues the archive, which random extents would hardly ever do.
+    fn upload_next(&mut self) {
+        let Some(index) = self.leader.lock().state.archived().map(|archived| archived.index.clone()) else { return };
+        let (first_index, first_offset) = (index.next_index, index.next_offset);
+        let (last_index, next_offset) = (first_index + self.random.below(3), first_offset + self.random.below(3));
+        let extent = wire::Extent { first_index, last_index, first_offset, next_offset, ..self.message("Extent") };
+        let command = Some(ArchiveCommand::Append(wire::ExtentPage { extents: vec![extent] }));
+        let archive = Some(wire::ArchiveCommand { command });
+        self.propose_control(wire::ControlRecord { archive, ..Default::default() });
+    }
+
     fn apply_next(&mut self) {
         let Some(batch) = self.proposed.pop_front() else { return };
         let shown =
@@ -186,6 +198,11 @@ impl Case {
             eprintln!("{} {:?}", shown(), wire::Stamps::decode(batch.stamps.clone()));
         }
         assert_eq!(self.leader.apply(&batch).unwrap(), self.follower.apply(&batch).unwrap(), "{}", shown());
+        if let Some(index) = self.leader.lock().state.archived().map(|archived| &archived.index) {
+            let is_contiguous = index.extents.windows(2).all(|pair| pair[0].last_index + 1 == pair[1].first_index);
+            assert!(is_contiguous, "a gap in {:?} after {}", index.extents, shown());
+            assert!(extents::first_index(index.local_start) <= index.next_index, "trimmed before upload: {}", shown());
+        }
         if batch.header.kind == BatchKind::Data {
             self.applied_offset = batch.header.next_offset().0;
         }
@@ -238,7 +255,8 @@ fn random_entries_leave_partition_replicas_equal() {
                     case.propose_control(record);
                 }
                 38..43 => case.grant_next(),
-                43..89 => case.apply_next(),
+                43..45 => case.upload_next(),
+                45..89 => case.apply_next(),
                 89..97 => case.restart_follower(),
                 97 => case.change_leader(),
                 _ => {
