@@ -156,6 +156,7 @@ impl Cluster {
             is_node_supplied: false,
             admin: arqon_spine::Admin::default(),
             tracing: None,
+            archive: None,
             threads: None,
             cluster_secret: Some(Secret("a secret for tests of 32 bytes or more".into())),
             cluster_secret_file: None,
@@ -197,7 +198,7 @@ impl Cluster {
             });
             async move {
                 match store {
-                    Some(store) => Node::start_with_store(config, bound, clock, store).await,
+                    Some(store) => Node::start_with_store(config, bound, clock, store, Default::default()).await,
                     None => Node::start_with_clock(config, bound, clock).await,
                 }
             }
