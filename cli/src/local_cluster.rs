@@ -8,11 +8,10 @@
 //!       logs/node-1.log ..  logs/shield.log                  standard error of each process
 //! ```
 
+mod archive;
 pub mod ports;
 mod process;
 
-use crate::object_stores::Stores;
-use arqon_archive::Connector;
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -139,40 +138,6 @@ impl Layout {
             permissions: permissions.iter().map(ToString::to_string).collect(),
         };
         signer.mint_with_id(&claims, &Uuid::now_v7().to_string()).map_err(Failure::failed)
-    }
-
-    /// The configuration files of the nodes.
-    pub fn node_files(&self) -> impl Iterator<Item = PathBuf> {
-        (1..=self.node_count).map(|node| self.data.join(format!("node-{node}.toml")))
-    }
-
-    /// Gives the nodes the archive at `url`, unless they have it.
-    ///
-    /// # Errors
-    /// The URL is unusable, or the nodes have run with another archive.
-    pub fn set_archive(&self, url: &str) -> Result<(), Failure> {
-        let resolve =
-            |settings: arqon_spine::Archive, url: &str| Ok::<_, Failure>(Stores(settings).open(url)?.url().to_owned());
-        let line = |url: &str| format!("url = {}\n", toml::Value::from(url));
-        for file in self.node_files() {
-            let config = arqon_spine::Config::load(&file).map_err(|error| Failure::failed(error).at(file.display()))?;
-            let url =
-                resolve(config.archive.clone().unwrap_or_default(), url).map_err(|failure| failure.at("--archive"))?;
-            let text = read_text(&file)?;
-            let text = match config.archive {
-                None => format!("{text}\n[archive]\n{}", line(&url)),
-                Some(known) if resolve(known.clone(), &known.url)? == url => continue,
-                Some(known) if !self.log("node-1").exists() && text.contains(&line(&known.url)) => {
-                    text.replace(&line(&known.url), &line(&url))
-                }
-                Some(known) => {
-                    let problem = format!("--archive: {} already has the archive {}", self.data.display(), known.url);
-                    return Err(Failure::failed(problem));
-                }
-            };
-            fs::write(&file, text).map_err(|error| file_failed(&file, &error))?;
-        }
-        Ok(())
     }
 
     /// The absolute path of the directory.

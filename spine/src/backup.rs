@@ -30,7 +30,7 @@ use crate::{archive::NodeArchive, cluster::Health, error::Error, routing::Router
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 /// After failures for this many intervals, a backup is completed without the partitions that do not respond. Until then
 /// the last consistent backup is worth more than a newer inconsistent one.
-const PATIENCE_INTERVAL_COUNT: u32 = 10;
+const STALE_AFTER_INTERVAL_COUNT: u32 = 10;
 /// Sweeps per `backup_retention_ms`.
 const SWEEP_COUNT: u32 = 4;
 
@@ -40,6 +40,8 @@ pub(crate) struct BackupStatus {
     /// The time up to which all partitions are backed up. If that is unknown, when this node became the leader.
     pub complete_ms: u64,
     pub backup_problem: Option<String>,
+    /// Stays set until the leader changes.
+    pub key_problem: Option<String>,
     pub upkeep_problem: Option<String>,
 }
 
@@ -91,11 +93,16 @@ impl Backups {
 
     async fn take_backups(&self) {
         let (interval, mut succeeded_at) = (self.node.config.backup_interval(), Instant::now());
+        let mut is_retry = false;
         loop {
             let started_at = Instant::now();
-            let accepts_stale = started_at >= succeeded_at + interval * PATIENCE_INTERVAL_COUNT;
+            let accepts_stale = started_at >= succeeded_at + interval * STALE_AFTER_INTERVAL_COUNT;
             let taken = Box::pin(self.take_backup(accepts_stale)).await;
-            self.report(&taken, |status| &mut status.backup_problem, "the backup failed");
+            // A single failure is normal while a cluster forms, a topic is created or a leader changes.
+            if taken.is_ok() || is_retry {
+                self.report(&taken, |status| &mut status.backup_problem, "the backup failed");
+            }
+            is_retry = taken.is_err();
             let Ok(backup) = taken else {
                 sleep(interval.min(RETRY_DELAY_MAX)).await;
                 continue;
@@ -130,7 +137,25 @@ impl Backups {
         let (backup, metadata) = round::run(&self.router, &previous, time_ms, accepts_stale).await?;
         let mut backup = wire::ClusterBackup { number: previous.number + 1, cluster: self.cluster.clone(), ..backup };
         archive.put_backup(&mut backup, metadata, self.node.key.as_ref(), Some(&previous)).await?;
+        if previous.encrypted && previous.metadata_digest != backup.metadata_digest {
+            self.check_key(&archive, &previous).await;
+        }
         Ok(backup)
+    }
+
+    /// Reports if the configured key is not that of `previous`, because the administrator's copy would then be useless.
+    async fn check_key(&self, archive: &Archive, previous: &wire::ClusterBackup) {
+        let key = self.node.key.as_ref();
+        if archive.metadata(previous, key).await.is_err_and(|cause| cause.kind == arqon_archive::ErrorKind::Invalid) {
+            let effect = if key.is_some() { "need the new key" } else { "are not encrypted" };
+            let problem = format!(
+                "archive.key_file has changed, and the backups after number {} {effect}; make sure that all nodes have \
+                 the key of which you keep a copy, then restart this node",
+                previous.number
+            );
+            tracing::warn!("{problem}");
+            self.lock().iter_mut().for_each(|status| status.key_problem = Some(problem.clone()));
+        }
     }
 
     /// Makes the configured store the cluster's archive, unless it is already. The id is committed before it is written

@@ -7,7 +7,6 @@ mod services;
 
 pub use listeners::Listeners;
 
-use crate::archive::NodeArchive;
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::GroupId;
@@ -22,6 +21,7 @@ use tokio::{
 
 use self::components::{Components, Resources};
 use crate::{
+    archive::NodeArchive,
     capacity::{Capacity, gate::GatedListener},
     clock::Clock,
     cluster::open_metadata,

@@ -15,7 +15,6 @@
 mod circuits;
 mod replays;
 
-use arqon_proto::OPERATOR_TOPIC;
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     panic::AssertUnwindSafe,
@@ -23,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{GroupId, NodeId, PartitionId, ReplicaId, wire};
+use arqon_proto::{GroupId, NodeId, OPERATOR_TOPIC, PartitionId, ReplicaId, wire};
 use arqon_raft::{DamageSummary, GroupSpec, Host, OpenError, panic_message};
 use arqon_storage::Store;
 use bytes::Bytes;

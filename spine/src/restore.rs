@@ -177,7 +177,8 @@ impl Plan {
         let mut tails: Vec<Tail> = stream::iter(reads).buffered(CONCURRENT_COUNT).try_collect().await?;
         cut::make_consistent(&mut tails)?;
         let restoring = Restoring::new(&state, tails, archive.id, clock::now_ms())?;
-        let (partitions, checkpoints, mut warnings) = restoring.finish()?;
+        let mut warnings = Vec::new();
+        let (partitions, checkpoints) = restoring.finish(&mut warnings)?;
         let node_ids = nodes.iter().map(|info| info.node).collect();
         let (archive_id, sources) = (archive.id, archive.sources.clone());
         let metadata = metadata::restored(old, archive, nodes, &backup, &mut warnings);

@@ -4,7 +4,7 @@
 //! finish.
 
 mod add_node;
-mod backup;
+pub(super) mod backup;
 mod decommission;
 mod finish_upgrade;
 mod init;

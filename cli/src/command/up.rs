@@ -1,6 +1,5 @@
 //! `arqon up`: runs a local cluster until Ctrl-C.
 
-use super::cluster::restore;
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use arqon_console::{Config, Console, StartError};
 use tokio::time::{Instant, sleep};
 
+use super::cluster::restore;
 use crate::connect::console_cluster;
 use crate::local_cluster::{Layout, LocalCluster, NODE_COUNT_MAX, ports::CONSOLE_STEP};
 use crate::signals::StopSignals;
@@ -37,6 +37,9 @@ pub struct UpArgs {
     /// Start a new cluster from the backup at URL; --archive must be another, unused URL
     #[arg(long, value_name = "URL", requires = "archive", conflicts_with = "prepare")]
     restore_from: Option<String>,
+    /// The key that encrypts the backups' metadata, and decrypts that of --restore-from; DIR remembers its path
+    #[arg(long, value_name = "FILE", requires = "archive")]
+    key_file: Option<PathBuf>,
     /// Write the configuration files, keys and token to DIR without starting the cluster
     #[arg(long, requires = "data")]
     prepare: bool,
@@ -53,7 +56,7 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
     let node_count = args.nodes.or_else(|| Layout::existing_node_count(args.data.as_ref()?)).unwrap_or(3);
     if let (true, Some(data)) = (args.prepare, &args.data) {
         let layout = Layout::open(data, node_count, false)?;
-        args.archive.iter().try_for_each(|url| layout.set_archive(url))?;
+        args.archive.iter().try_for_each(|url| layout.set_archive(url, args.key_file.as_deref()))?;
         return announce(&layout, &[], None, args.json);
     }
     let temporary;
@@ -66,9 +69,10 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
     };
     if let Some(url) = &args.archive {
         let layout = Layout::open(&data, node_count, true)?;
-        layout.set_archive(url)?;
-        if let Some(source) = args.restore_from {
-            restore_all(&layout, &source, args.json).await?;
+        layout.set_archive(url, args.key_file.as_deref())?;
+        match args.restore_from {
+            Some(source) => restore_all(&layout, &source, args.json).await?,
+            None => layout.check_new_archive().await.map_err(|failure| failure.at("--archive"))?,
         }
     }
     let mut signals = StopSignals::listen()?;

@@ -108,6 +108,7 @@ enum Phase {
 }
 
 /// An input of [`InFlight`].
+#[expect(clippy::large_enum_variant, reason = "nearly every input is a response, which a box would allocate for")]
 pub(crate) enum Input {
     Response { id: u64, attempt: u32, result: Result<Answer, Error> },
     Connected(Result<Connected, Error>),

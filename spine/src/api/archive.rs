@@ -37,8 +37,8 @@ impl ArchiveApi {
     pub(crate) fn report(&self) -> ArchiveReport {
         let status = self.backups.as_ref().and_then(|backups| backups.status()).unwrap_or_default();
         let upload_problem = self.router.replicas.open().iter().find_map(|partition| partition.upload_problem());
-        let problems = [status.backup_problem, status.upkeep_problem, upload_problem].into_iter().flatten().collect();
-        ArchiveReport { is_configured: self.backups.is_some(), problems }
+        let problems = [status.backup_problem, status.key_problem, status.upkeep_problem, upload_problem];
+        ArchiveReport { is_configured: self.backups.is_some(), problems: problems.into_iter().flatten().collect() }
     }
 
     /// The reports of the nodes that respond, by node.

@@ -1,9 +1,8 @@
 //! Topic operations: create, delete, list, describe, alter and trim.
 
-use arqon_proto::FORMAT_ARCHIVE;
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use arqon_proto::{FORMAT_RIGS, Need, NodeId, Session, TopicClass, wire};
+use arqon_proto::{FORMAT_ARCHIVE, FORMAT_RIGS, Need, NodeId, Session, TopicClass, wire};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{sleep, timeout};

@@ -12,14 +12,13 @@ mod schedules;
 mod stops;
 mod topic_identity;
 
-use arqon_proto::FORMAT_ARCHIVE;
 use std::{collections::BTreeMap, sync::Arc};
 
 pub use topic_identity::ExpectedTopic;
 
 use arqon_proto::{
-    DecodeError, FORMAT_IDENTITY, FORMAT_RIGS, LEASE_KEY_SIZE, LeaseKey, OPERATOR_TOPIC, SYSTEM_TENANT, TopicClass,
-    check_tenant, check_topic, limits, results_topic_of, wire,
+    DecodeError, FORMAT_ARCHIVE, FORMAT_IDENTITY, FORMAT_RIGS, LEASE_KEY_SIZE, LeaseKey, OPERATOR_TOPIC, SYSTEM_TENANT,
+    TopicClass, check_tenant, check_topic, limits, results_topic_of, wire,
 };
 use bytes::Bytes;
 use prost::Message;

@@ -1,7 +1,7 @@
 //! What partitions need from the rest of the node, including writes to other partitions that may be led by any node.
 
-use crate::archive::NodeArchive;
 use crate::{
+    archive::NodeArchive,
     routing::{leader_requests::OpenJobs, placement},
     state::{to_bytes, to_offsets},
 };

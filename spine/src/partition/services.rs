@@ -1,6 +1,5 @@
 //! What a partition needs from the node that hosts it.
 
-use crate::archive::NodeArchive;
 use bytes::Bytes;
 use roaring::RoaringTreemap;
 use std::{sync::Arc, time::Duration};
@@ -9,7 +8,9 @@ use arqon_proto::{Batch, BatchVerdict, LeaseKey, NodeId, PartitionId, wire};
 use futures_util::future::BoxFuture;
 
 use super::{Derived, ReadAhead};
-use crate::{error::Error, metadata::BoundPolicies, quotas::QueueSlots, state::Predecessor, traces::Tracer};
+use crate::{
+    archive::NodeArchive, error::Error, metadata::BoundPolicies, quotas::QueueSlots, state::Predecessor, traces::Tracer,
+};
 
 /// Node services that a partition depends on. Methods never block; those that have to wait return a future.
 pub trait Services: Send + Sync + 'static {

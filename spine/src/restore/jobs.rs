@@ -73,8 +73,11 @@ pub(super) fn settle(
         let expire = wire::QueueExpire { ranges, unstarted: true, reason: REASON.to_owned(), crashed: false };
         apply_to_queue(state, group, [Command::Expire(expire)]);
     }
-    let ended =
-        format!("{unknown_count} open jobs end with EFFECT_UNKNOWN, because they may have run after the backup");
+    let ended = match unknown_count {
+        0 => "no job was open".to_owned(),
+        1 => "1 open job ends with EFFECT_UNKNOWN, because it may have run after the backup".to_owned(),
+        count => format!("{count} open jobs end with EFFECT_UNKNOWN, because they may have run after the backup"),
+    };
     if !config.exclusive {
         return Ok((unknown_count > 0).then(|| format!("{}: {ended}", tail.backup.name)));
     }

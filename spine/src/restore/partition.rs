@@ -51,9 +51,12 @@ impl<'a> Restoring<'a> {
         Ok(Self { metadata, tails, states, archive_id, now_ms })
     }
 
-    /// The manifest entries, the checkpoint of each, and what the administrator must know.
-    pub(super) fn finish(self) -> Result<(Vec<PartitionBackup>, Vec<wire::Checkpoint>, Vec<String>), RestoreError> {
-        let (mut partitions, mut checkpoints, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
+    /// The manifest entries and the checkpoint of each. Adds what the administrator must know to `warnings`.
+    pub(super) fn finish(
+        self,
+        warnings: &mut Vec<String>,
+    ) -> Result<(Vec<PartitionBackup>, Vec<wire::Checkpoint>), RestoreError> {
+        let (mut partitions, mut checkpoints) = (Vec::new(), Vec::new());
         for (key, tail) in &self.tails {
             let mut state = PartitionState::restore(&self.states[key].encode_to_vec()).map_err(failed)?;
             warnings.extend(jobs::settle(&self, tail, &mut state)?);
@@ -62,15 +65,15 @@ impl<'a> Restoring<'a> {
             let (partition, checkpoint) = self.seal(tail, state);
             if tail.backup.stale {
                 warnings.push(format!(
-                    "{} was unavailable during the backup and is older than the others: results near its end may be \
-                     missing or repeated, and circuits that use it are stopped until `arqon circuit resume`",
+                    "{} was unavailable during the backup and is older than the others: results and derived events \
+                     near its end may be missing or repeated, and circuits that use it are stopped until `arqon circuit resume`",
                     partition.name
                 ));
             }
             partitions.push(partition);
             checkpoints.push(checkpoint);
         }
-        Ok((partitions, checkpoints, warnings))
+        Ok((partitions, checkpoints))
     }
 
     fn tail(&self, tenant: &str, topic: &str, partition: u32) -> Option<&Tail> {

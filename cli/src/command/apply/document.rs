@@ -21,6 +21,8 @@ fn keys(kind: Kind, section: &str) -> &'static [&'static str] {
             "replication",
             "retention",
             "retention_bytes",
+            "local_retention",
+            "local_retention_bytes",
             "attempts_max",
             "unworked_jobs",
             "results",

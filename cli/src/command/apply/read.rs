@@ -135,6 +135,8 @@ fn topic(document: &Document) -> Result<Topic, Failure> {
         replication: document.optional("replication", positive)?.unwrap_or(0),
         retention_ms: document.optional("retention", duration_ms)?.unwrap_or(retention_ms),
         retention_bytes: document.optional("retention_bytes", parse_size)?.unwrap_or(0),
+        local_retention_ms: document.optional("local_retention", duration_ms)?.unwrap_or(0),
+        local_retention_bytes: document.optional("local_retention_bytes", parse_size)?.unwrap_or(0),
         attempts_max: document.optional("attempts_max", positive)?.unwrap_or(attempts_max),
         results_topic: document.optional("results", topic_name)?.unwrap_or(results),
         artifacts_of: artifacts_of.unwrap_or_default(),

@@ -112,7 +112,8 @@ async fn settings(control: &mut Control, topic: wire::TopicDescription) -> Resul
         results_topic: topic.results_topic,
         artifacts_of: topic.artifacts_of,
         exclusive: topic.exclusive,
-        ..Default::default()
+        local_retention_ms: topic.local_retention_ms,
+        local_retention_bytes: topic.local_retention_bytes,
     };
     Ok(Topic { config, keeps_unworked: topic.keeps_unworked, budget })
 }

@@ -33,6 +33,8 @@ pub fn topic(topic: &Topic) -> Fields {
         ("replication", (config.replication > 0).then(|| config.replication.to_string())),
         ("retention", Some(duration(config.retention_ms))),
         ("retention_bytes", (config.retention_bytes > 0).then(|| size(config.retention_bytes))),
+        ("local_retention", (config.local_retention_ms > 0).then(|| duration(config.local_retention_ms))),
+        ("local_retention_bytes", (config.local_retention_bytes > 0).then(|| size(config.local_retention_bytes))),
         ("attempts_max", is_jobs.then(|| config.attempts_max.to_string())),
         ("unworked_jobs", is_jobs.then(|| if *keeps_unworked { "keep" } else { "drop" }.to_owned())),
         ("results", non_empty(&config.results_topic).filter(|name| *name != results_topic_of(&config.name))),

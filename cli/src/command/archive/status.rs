@@ -94,7 +94,10 @@ fn show(status: &ArchiveStatusResponse, age_ms: u64) -> Result<(), Failure> {
         let heading = ["TENANT", "TOPIC", "LOCAL", "ARCHIVED", "EVENTS ONLY IN ARCHIVE", "PENDING", "LAG"];
         output::table(&heading, &Vec::from_iter(status.topics.iter().map(row)))?;
     }
-    let stale = status.stale_partitions.iter().map(|name| format!("{name} was unavailable during the newest backup"));
+    let stale = status
+        .stale_partitions
+        .iter()
+        .map(|name| format!("{name} is stale: it was unavailable during the newest backup"));
     status
         .problems
         .iter()

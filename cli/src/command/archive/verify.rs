@@ -1,10 +1,13 @@
 //! `arqon archive verify`.
 
+use std::path::PathBuf;
+
 use arqon_admin::format_time;
 use arqon_archive::{Archive, Connector, upkeep};
 use indicatif::HumanBytes;
 use serde_json::json;
 
+use crate::command::cluster::backup::read_key;
 use crate::connect::ConnectControl;
 use crate::object_stores::StoreArgs;
 use crate::{Failure, output, progress};
@@ -14,6 +17,9 @@ use crate::{Failure, output, progress};
 pub struct VerifyArgs {
     /// An archive, or the target of `arqon cluster backup` [default: the cluster's archive]
     url: Option<String>,
+    /// Also check that the key in FILE decrypts the backup
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
@@ -23,11 +29,16 @@ pub struct VerifyArgs {
     json: bool,
 }
 
-pub(super) async fn verify(VerifyArgs { url, mut store, connect, json }: VerifyArgs) -> Result<(), Failure> {
+pub(super) async fn verify(VerifyArgs { url, key_file, mut store, connect, json }: VerifyArgs) -> Result<(), Failure> {
+    let key = read_key(key_file)?;
     let url = match url {
         Some(url) => url,
         None => {
             let status = super::fetch_status(&mut connect.control().await?).await?;
+            if !status.url.is_empty() && !status.archive.is_some_and(|archive| archive.claimed) {
+                let problem = format!("this cluster has no backup in {}; `arqon archive status` says why", status.url);
+                return Err(Failure::failed(problem));
+            }
             let given = |text: String| Some(text).filter(|text| !text.is_empty());
             (store.endpoint, store.region) =
                 (store.endpoint.or(given(status.endpoint)), store.region.or(given(status.region)));
@@ -38,8 +49,12 @@ pub(super) async fn verify(VerifyArgs { url, mut store, connect, json }: VerifyA
     let archive = Archive::new(stores.open(&url)?);
     let backup = archive.backup_before(u64::MAX).await?;
     let archive = archive.with_sources(&stores, &backup.sources)?;
-    let metadata = archive.get(&backup.metadata.clone().unwrap_or_default()).await;
+    let metadata = match &key {
+        Some(key) => archive.metadata(&backup, Some(key)).await,
+        None => archive.get(&backup.metadata.clone().unwrap_or_default()).await,
+    };
     let mut problems = Vec::from_iter(metadata.err().map(|error| format!("the metadata: {error}")));
+    problems.extend((key.is_some() && !backup.encrypted).then(|| "the metadata is not encrypted".to_owned()));
     let (bar, mut object_count, mut size) = (progress::bar(backup.partitions.len() as u64, "partitions"), 0, 0);
     for partition in &backup.partitions {
         let verified = upkeep::verify(&archive, partition).await?;
@@ -52,6 +67,7 @@ pub(super) async fn verify(VerifyArgs { url, mut store, connect, json }: VerifyA
         output::json(&json!({
             "url": archive.url(),
             "backup": { "number": backup.number, "time_ms": backup.time_ms },
+            "encrypted": backup.encrypted,
             "objects": object_count,
             "bytes": size,
             "problems": problems,

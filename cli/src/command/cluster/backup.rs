@@ -37,7 +37,7 @@ pub struct BackupArgs {
 }
 
 /// Reads the key in the file that `--key-file` names.
-pub(super) fn read_key(key_file: Option<PathBuf>) -> Result<Option<BackupKey>, Failure> {
+pub(crate) fn read_key(key_file: Option<PathBuf>) -> Result<Option<BackupKey>, Failure> {
     let key = arqon_spine::Archive { key_file, ..Default::default() }.key();
     key.map_err(|error| Failure::failed(error.problem).at("--key-file"))
 }
@@ -53,7 +53,7 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
     let archive_id = rand::random::<u64>().max(1);
     copier.archive.claim(archive_id).await.map_err(|error| match error.kind {
         arqon_archive::ErrorKind::Invalid => Failure::failed(format!(
-            "--to: {} already holds a backup or an archive; choose an unused URL",
+            "--to: {} already holds an archive, a backup or an unfinished one; choose an unused URL, or empty it",
             copier.archive.url()
         )),
         _ => error.into(),

@@ -13,6 +13,8 @@ use crate::{Failure, output};
 
 const REVOCATIONS: &str = "tokens that were revoked after the backup work again; revoke them again, and repeat later stops \
                            and policy changes too";
+const EXPIRY: &str = "if the old cluster still runs, it deletes this backup's objects after its archive.backup_retention_ms; \
+                      raise that, or stop the old cluster, until the new one has copied them";
 
 /// Arguments of `arqon cluster restore`.
 #[derive(Clone, Debug, clap::Args)]
@@ -44,7 +46,10 @@ pub struct RestoreArgs {
 pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     let since_epoch = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
     let (key, before_ms) = (super::backup::read_key(args.key_file)?, args.before.map_or(u64::MAX, since_epoch));
-    let restored = restore_node(&args.config, args.node, RestoreSource { url: args.from, before_ms, key }).await?;
+    let mut restored = restore_node(&args.config, args.node, RestoreSource { url: args.from, before_ms, key }).await?;
+    if args.before.is_some() {
+        restored.restored.get_or_insert_default().warnings.push(EXPIRY.to_owned());
+    }
     if args.json {
         return output::json(&document(&restored));
     }

@@ -8,11 +8,9 @@
 //! | partitions of results and dead letters | only together with their jobs topic |
 
 use super::queue_settings;
-use arqon_proto::FORMAT_ARCHIVE;
-use arqon_proto::FORMAT_SCHEDULES;
 use std::sync::Arc;
 
-use arqon_proto::{FORMAT_IDENTITY, SYSTEM_TENANT, TopicClass, limits, wire};
+use arqon_proto::{FORMAT_ARCHIVE, FORMAT_IDENTITY, FORMAT_SCHEDULES, SYSTEM_TENANT, TopicClass, limits, wire};
 
 use super::{MetadataState, PARTITION_TOTAL_MAX, Topic, dead_topic};
 use crate::error::{Error, ErrorKind, error, invalid, not_found};

@@ -63,7 +63,7 @@ impl MetadataState {
         }
         let partition = expected.partition;
         let message = format!(
-            "partition {partition} of {name:?} permanently lost its quorum and was recovered; offsets may \
+            "partition {partition} of {name:?} was restored from a backup or recovered from a lost quorum; offsets may \
              have been reused"
         );
         Err(gone(message))

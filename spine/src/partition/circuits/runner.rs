@@ -171,8 +171,8 @@ impl Runner {
             // Pause an edge that the metadata has deleted (it ends soon) or resumed (it may restart at another offset).
             edge.is_paused = facts.is_none_or(|facts| facts.is_paused || facts.resumes > resumes);
             if facts.is_some_and(|facts| facts.losses > losses) {
-                let reason = "a majority of the source or the target was lost for good: events may be missing, or \
-                              have come again";
+                let reason = "the source or the target was recovered from a lost quorum or a stale backup: events may \
+                              be missing or repeated";
                 edge.stop(edge.done(), reason.to_owned());
             }
         }

@@ -9,7 +9,6 @@
 
 mod archived;
 
-use crate::partition::settings::Settings;
 use std::{
     sync::{
         Arc, Mutex, PoisonError,
@@ -29,6 +28,7 @@ use super::{Holds, SubmitQueue, WeakSubmitQueue};
 use crate::{
     error::{Error, ErrorKind, error, invalid},
     partition::Replica,
+    partition::settings::Settings,
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

@@ -2,17 +2,16 @@
 
 mod dispatched;
 
-use std::time::Duration;
-
-use super::dispatch::earlier;
 use super::{
     candidates::{Admission, Selector, Target},
+    dispatch::earlier,
     dispatch::{self, Dispatcher},
     limits::Limits,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
+    time::Duration,
 };
 
 use arqon_proto::{

@@ -250,4 +250,9 @@ fn is_job(state: &PartitionState, offset: u64, stamp: &JobStamp) -> bool {
         || state.live_queues().any(|(_, queue)| queue.is_outstanding(offset))
         // It has expired.
         || (stamp.due_ms == 0 && stamp.expires_ms > 0 && !is_duplicate())
+        // A restore has ended it.
+        || (stamp.due_ms == 0
+            && stamp.origin.is_none()
+            && stamp.firing.is_none()
+            && (stamp.id.is_empty() || jobs.offset_of_id(&stamp.id) == Some(offset)))
 }

@@ -69,6 +69,10 @@ impl Planner<'_> {
             return Ok(());
         }
         (companion.config.retention_ms, companion.config.retention_bytes) = retention(&jobs.config);
+        let local = |topic: &Topic| (topic.config.local_retention_ms, topic.config.local_retention_bytes);
+        if local(&companion) == local(&current) {
+            (companion.config.local_retention_ms, companion.config.local_retention_bytes) = local(jobs);
+        }
         self.alter(&companion).await
     }
 
@@ -79,6 +83,12 @@ impl Planner<'_> {
         let (old, new) = (&current.config, &mut wanted.config);
         for (count, unchanged) in [(&mut new.partitions, old.partitions), (&mut new.replication, old.replication)] {
             *count = if *count == 0 { unchanged } else { *count };
+        }
+        for (limit, unchanged) in [
+            (&mut new.local_retention_ms, old.local_retention_ms),
+            (&mut new.local_retention_bytes, old.local_retention_bytes),
+        ] {
+            *limit = if *limit == 0 { unchanged } else { *limit };
         }
         let fixed = |config: &wire::TopicConfig| {
             [
@@ -119,7 +129,8 @@ impl Planner<'_> {
             attempts_max: changed(old.attempts_max, new.attempts_max),
             partitions: changed(old.partitions, new.partitions),
             keeps_unworked: changed(current.keeps_unworked, wanted.keeps_unworked),
-            ..Default::default()
+            local_retention_ms: changed(old.local_retention_ms, new.local_retention_ms),
+            local_retention_bytes: changed(old.local_retention_bytes, new.local_retention_bytes),
         });
         self.push_if_changed(Step::new(id, action, Some(write::topic(&current)), write::topic(&wanted)))
     }
