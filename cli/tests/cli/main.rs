@@ -4,6 +4,7 @@
 
 mod admin_port;
 mod apply;
+mod archive;
 mod artifacts;
 mod attempts;
 mod audit;

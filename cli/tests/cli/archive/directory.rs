@@ -1,0 +1,228 @@
+//! One node with its archive in a directory.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use super::{TIMEOUT, checksums, configure, files, wait_for_backup};
+use crate::outcomes::{one, text};
+use crate::permissions::token;
+use crate::running::{Cluster, Role, arqon, eventually, fail, run, succeed};
+
+const POLICY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../shield/overseer/tests/policies/storage.tar.gz");
+
+/// Prepares the cluster `name` in `folder`, with the archive `NAME-archive`.
+fn prepare(folder: &Path, name: &str) -> PathBuf {
+    configure(&folder.join(name), 1, &format!("../{name}-archive"), "");
+    folder.join(name)
+}
+
+fn command(cluster: &Cluster, line: &str) -> Command {
+    cluster.arqon(&line.split(' ').collect::<Vec<_>>())
+}
+
+/// Null while the command prints nothing.
+fn status(cluster: &Cluster) -> Value {
+    serde_json::from_slice(&run(&mut command(cluster, "archive status --json"), b"").stdout).unwrap_or_default()
+}
+
+fn topic_status(cluster: &Cluster, topic: &str) -> Value {
+    let status = status(cluster);
+    status["topics"].as_array().into_iter().flatten().find(|it| it["topic"] == topic).cloned().unwrap_or_default()
+}
+
+fn wait_until_remote(cluster: &Cluster, topic: &str) {
+    let is_remote = || topic_status(cluster, topic)["remote_events"].as_u64() > Some(0);
+    eventually(&format!("the first events of {topic} leave the disk"), TIMEOUT, is_remote);
+}
+
+fn restore(data: &Path, from: &str) -> Command {
+    let mut command = arqon(&["cluster", "restore", "--config", "node-1.toml", "--from", from]);
+    command.current_dir(data);
+    command
+}
+
+/// Lines that together fill more than a log's first segment.
+fn large_lines(name: &str) -> String {
+    (0..8).map(|number| format!("{name}-{number}-{}\n", "x".repeat(200_000))).collect()
+}
+
+/// An operator version that echoes and logs its jobs.
+fn worker(cluster: &Cluster, flags: &str) -> Role {
+    Role::spawn(command(cluster, &format!("work a.jobs --group g {flags}")).args(["--exec", "echo working >&2; cat"]))
+}
+
+/// Replays all jobs, and checks that `count` results equal the original ones. Returns the new version's worker.
+fn replay(cluster: &Cluster, name: &str, count: u64) -> Role {
+    let candidate = worker(cluster, "--operator a@2 --replays only --replay-safe");
+    eventually("the candidate registers", TIMEOUT, || text(cluster, "operator list --json", "").contains("\"2\""));
+    text(cluster, &format!("replay start --source a.jobs --operator a@2 --name {name} --wait"), "");
+    assert_eq!(one(cluster, &format!("replay diff {name}"))["summary"]["counts"]["equal"], count);
+    candidate
+}
+
+#[test]
+fn a_restore_keeps_settings_and_pauses_what_has_side_effects() {
+    let folder = tempfile::tempdir().unwrap();
+    let (old, new) = (prepare(folder.path(), "old"), prepare(folder.path(), "new"));
+    for file in ["token.pem", "token.pub.pem", "token", "shield.token"] {
+        fs::copy(old.join(file), new.join(file)).unwrap();
+    }
+    let (cluster, revoked) = (Cluster::start(1, &old), token(&old, "read:*"));
+    for topic in ["a.jobs", "files", "rig.jobs --exclusive"] {
+        text(&cluster, &format!("topic create {topic}"), "");
+    }
+    let live = worker(&cluster, "--operator a@1");
+    text(&cluster, "publish a.jobs --wait", "job\n");
+    drop(live);
+    let candidate = replay(&cluster, "r", 1);
+    succeed(command(&cluster, "schedule set yearly --topic a.jobs --cron").arg("0 0 1 1 *"), b"");
+    succeed(command(&cluster, "overseer add --input payload").arg(POLICY), b"");
+    text(&cluster, "publish rig.jobs", "fired\nopen\n");
+    for line in [
+        "work rig.jobs --group g --limit 1 --timeout 1s --exec cat",
+        "queue budget rig.jobs --runs 10",
+        "replay promote r --retire 1 --min-jobs 1",
+        "overseer bind storage files",
+        "quota set --partitions 99",
+        "operator stop laser --reason smoke",
+        "token revoke --subject ada",
+    ] {
+        text(&cluster, line, "");
+    }
+    drop(candidate);
+    let settings = |cluster: &Cluster| {
+        [
+            ("replay list", "/promotions/0"),
+            ("quota show", "/quotas/partitions/limit"),
+            ("operator list", "/stops/0/reason"),
+            ("queue budget rig.jobs", "/runs"),
+        ]
+        .map(|(line, pointer)| one(cluster, line).pointer(pointer).expect(line).clone())
+    };
+    let original = settings(&cluster);
+    wait_for_backup(|| status(&cluster));
+    cluster.kill();
+
+    let report = succeed(&mut restore(&new, "../old-archive"), b"");
+    for warning in ["arqon schedule resume yearly", "arqon queue resume rig.jobs", "1 open job", "revo"] {
+        assert!(report.contains(warning), "{report}");
+    }
+    let cluster = Cluster::start(1, &new);
+    assert_eq!(settings(&cluster), original);
+    assert_eq!(one(&cluster, "schedule list")["schedules"][0]["paused"], true);
+    text(&cluster, "publish files", r#"{"bucket":"notes","size":1}"#);
+    let error = fail(&mut command(&cluster, "publish files"), br#"{"bucket":"notes","size":99}"#, 1);
+    assert!(error.contains("POLICY_BLOCKED"), "{error}");
+    let error = fail(command(&cluster, "topic list").env("ARQON_TOKEN", revoked), b"", 1);
+    assert!(error.contains("revoked"), "{error}");
+
+    assert_eq!(one(&cluster, "topic describe rig.jobs")["leaders"][0]["paused"], json!([""]));
+    let results = text(&cluster, "consume rig.results --from earliest --limit 2", "");
+    assert!(results.starts_with("fired\n") && results.contains("EFFECT_UNKNOWN"), "{results}");
+    text(&cluster, "publish rig.jobs", "new\n");
+    text(&cluster, "queue resume rig.jobs", "");
+    assert_eq!(one(&cluster, "work rig.jobs --group g --limit 1 --exec cat")["offset"], 2);
+    cluster.stop();
+}
+
+#[test]
+fn jobs_are_inspected_and_replayed_from_the_archive_and_from_an_encrypted_backup() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &prepare(folder.path(), "old"));
+    text(&cluster, "topic create a.jobs", "");
+    let (jobs, content) = (large_lines("job"), "artifact".repeat(50_000));
+    let artifact = text(&cluster, "artifact put a.jobs -", &content).trim().to_owned();
+    // This one starts a new segment. The active segment always stays on the disk.
+    text(&cluster, "artifact put a.jobs -", &large_lines("later"));
+    let live = worker(&cluster, "--operator a@1");
+    // One at a time, so that they do not share a log entry.
+    for job in jobs.lines() {
+        text(&cluster, &format!("publish a.jobs --wait --artifact {artifact}"), job);
+    }
+    drop(live);
+    ["a.jobs", "a.results", "a.artifacts"].into_iter().for_each(|topic| wait_until_remote(&cluster, topic));
+    let check = |cluster: &Cluster, replay_name| {
+        assert!(text(cluster, "consume a.jobs --from 0 --stop-at-end", "") == jobs);
+        assert_eq!(one(cluster, "job show a.jobs/0/0")["outcome"], "succeeded");
+        assert_eq!(one(cluster, "job list a.jobs --state succeeded")["jobs"].as_array().unwrap().len(), 8);
+        assert_eq!(text(cluster, "job logs a.jobs/0/0", ""), "working\n");
+        assert_eq!(one(cluster, "trace a.jobs/0/0")["effects"][0]["topic"], "a.results");
+        assert!(text(cluster, &format!("artifact get {artifact}"), "") == content);
+        replay(cluster, replay_name, 8);
+    };
+    check(&cluster, "archived");
+
+    let staging = prepare(folder.path(), "staging");
+    fs::write(staging.join("right.key"), "r".repeat(32)).unwrap();
+    fs::write(staging.join("wrong.key"), "w".repeat(32)).unwrap();
+    succeed(command(&cluster, "cluster backup --to ../backup --key-file right.key").current_dir(&staging), b"");
+    cluster.stop();
+    fs::remove_dir_all(folder.path().join("old-archive")).unwrap();
+    let error = fail(&mut restore(&staging, "../backup"), b"", 1);
+    assert!(error.contains("is encrypted; give its key file"), "{error}");
+    let error = fail(restore(&staging, "../backup").args(["--key-file", "wrong.key"]), b"", 1);
+    assert!(error.contains("is encrypted with another key"), "{error}");
+    succeed(restore(&staging, "../backup").args(["--key-file", "right.key"]), b"");
+    let cluster = Cluster::start(1, &staging);
+    check(&cluster, "restored");
+    cluster.stop();
+}
+
+/// The files under `directory` that hold the first of the [`large_lines`] of `name`.
+fn files_with(directory: &Path, name: &str) -> Vec<PathBuf> {
+    let first = format!("{name}-0-x");
+    let has_it = |path: &PathBuf| fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(&first));
+    files(directory).into_iter().filter(has_it).collect()
+}
+
+#[test]
+fn objects_are_swept_checked_and_protected_from_other_clusters() {
+    let folder = tempfile::tempdir().unwrap();
+    let (data, archive) = (prepare(folder.path(), "bus"), folder.path().join("bus-archive"));
+    let cluster = Cluster::start(1, &data);
+    for (topic, flags) in [("local", " --local-retention 1h"), ("deleted", ""), ("damaged", ""), ("missing", "")] {
+        text(&cluster, &format!("topic create {topic}{flags}"), "");
+        text(&cluster, &format!("publish {topic}"), &large_lines(topic));
+    }
+    wait_for_backup(|| status(&cluster));
+    assert!(!files_with(&archive, "deleted").is_empty());
+    text(&cluster, "topic delete deleted --yes", "");
+    eventually("the deleted topic's objects are swept", TIMEOUT, || files_with(&archive, "deleted").is_empty());
+    ["damaged", "missing"].into_iter().for_each(|topic| wait_until_remote(&cluster, topic));
+    let local_size = |topic| topic_status(&cluster, topic)["local_bytes"].as_u64().unwrap();
+    eventually("segments are freed", TIMEOUT, || local_size("missing") < local_size("local") / 2);
+    assert_eq!(topic_status(&cluster, "local")["remote_events"], 0);
+    assert!(text(&cluster, "consume missing --from 0 --stop-at-end", "") == large_lines("missing"));
+    text(&cluster, "archive verify", "");
+    cluster.stop();
+
+    let objects = checksums(&archive);
+    configure(&folder.path().join("other"), 1, "../bus-archive", "");
+    let other = Cluster::start(1, &folder.path().join("other"));
+    eventually("the URL is refused", TIMEOUT, || status(&other)["problems"].to_string().contains("another cluster"));
+    other.stop();
+    assert!(checksums(&archive) == objects, "another cluster changed the archive");
+
+    // Superseded objects may hold the same events, so an error names one of several.
+    let (damaged, missing) = (files_with(&archive, "damaged"), files_with(&archive, "missing"));
+    for path in &damaged {
+        let mut bytes = fs::read(path).unwrap();
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        fs::write(path, bytes).unwrap();
+    }
+    missing.iter().for_each(|path| fs::remove_file(path).unwrap());
+    let verified = run(arqon(&["archive", "verify"]).arg(&archive), b"");
+    assert_eq!(verified.status.code(), Some(1));
+    let report = String::from_utf8([verified.stdout, verified.stderr].concat()).unwrap();
+    let cluster = Cluster::start(1, &data);
+    for (topic, paths) in [("damaged", damaged), ("missing", missing)] {
+        let problem = |path: &PathBuf| format!("{} is {topic}", path.strip_prefix(&archive).unwrap().display());
+        let error = fail(&mut command(&cluster, &format!("consume {topic} --from 0 --stop-at-end")), b"", 1);
+        assert!(paths.iter().map(problem).any(|it| error.contains(&it) && report.contains(&it)), "{error}\n{report}");
+    }
+    cluster.stop();
+}
