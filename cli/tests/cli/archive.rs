@@ -4,6 +4,7 @@ mod directory;
 mod faults;
 mod minio;
 mod processes;
+mod settings;
 
 use std::collections::BTreeMap;
 use std::fs;
