@@ -45,6 +45,13 @@ pub async fn recover(args: RecoverArgs) -> Result<(), Failure> {
     if !args.json {
         show(&recovery, &args.lost)?;
     }
+    if let Some(archive) = config.archive.as_ref().filter(|_| recovery.partitions().iter().any(|lost| lost.is_empty)) {
+        eprintln!(
+            "arqon: warning: partitions without a surviving replica start empty, and their history is then deleted from \
+             the archive; to keep it, use `arqon cluster restore --from {}` instead",
+            archive.url
+        );
+    }
     let document = document(&recovery, &args.lost);
     let given = match args.confirm {
         Some(given) => given,
