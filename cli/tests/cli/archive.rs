@@ -22,7 +22,7 @@ fn now_ms() -> u64 {
 }
 
 /// Prepares a cluster that backs up often and keeps little on its disks. `more` has further lines of `[archive]`.
-fn configure(data: &Path, node_count: u32, url: &str, more: &str) {
+pub fn configure(data: &Path, node_count: u32, url: &str, more: &str) {
     prepare(node_count, data);
     let section =
         format!("url = {url:?}\nbackup_interval_ms = 300\nbackup_retention_ms = 2000\nlocal_retention_ms = 1");

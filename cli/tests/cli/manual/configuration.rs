@@ -21,6 +21,7 @@ auth = { keys = [{ algorithm = "EdDSA", public_key_file = "k" }], issuers = [{ i
 peers = [{ node = 1, peer = "p", client = "c", control = "c" }]
 tls = { certificate_file = "c", key_file = "k", ca_file = "a" }
 tracing = { endpoint = "e" }
+archive = { url = "" }
 "#;
 const SHIELD: &str = r#"
 servers = []
@@ -70,6 +71,7 @@ fn append_table(page: &mut String, heading: &str, file: &str, example: &dyn Debu
             continue;
         }
         let is_optional = all_optional || attribute.starts_with("default") || kind.starts_with("Option<");
+        let is_optional = is_optional && !doc.ends_with(" Required.");
         let default = if is_optional { default_of(example, key) } else { "required".to_owned() };
         // Do not repeat what the second column says.
         let doc = if default.is_empty() { &doc } else { doc.split(" Default: ").next().unwrap() };
@@ -83,7 +85,7 @@ fn the_configuration_reference_is_current() {
     let shield: arqon_shield::Config = toml::from_str(SHIELD).unwrap();
     let shim: ShimConfig = toml::from_str(SHIM).unwrap();
     let (node_file, shield_file) = ("spine/src/config.rs", "shield/src/config.rs");
-    let tables: [(&str, &str, &dyn Debug); 19] = [
+    let tables: [(&str, &str, &dyn Debug); 20] = [
         ("## Node\n\n`arqon node --config FILE`", node_file, &node),
         ("### `[listen]`", node_file, &node.listen),
         ("### `[[peers]]`", node_file, &node.peers[0]),
@@ -93,6 +95,7 @@ fn the_configuration_reference_is_current() {
         ("### `[tls]`", "spine/src/config/tls.rs", node.tls.as_ref().unwrap()),
         ("### `[admin]`", "spine/src/config/admin.rs", &node.admin),
         ("### `[tracing]`", "spine/src/config/traces.rs", node.tracing.as_ref().unwrap()),
+        ("### `[archive]`", "spine/src/config/archive.rs", node.archive.as_ref().unwrap()),
         ("### `[storage]`", node_file, &node.storage),
         ("### `[log]`", node_file, &node.log),
         ("## Shield\n\nThe WebSocket gateway: `arqon shield --config FILE`", shield_file, &shield),

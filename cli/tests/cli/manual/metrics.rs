@@ -7,6 +7,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use super::check_generated;
+use crate::archive;
 use crate::metrics::CIRCUIT;
 use crate::running::{Cluster, eventually, run, succeed};
 
@@ -51,6 +52,7 @@ fn append_table(page: &mut String, heading: &str, text: &str) {
 #[test]
 fn the_metrics_reference_is_current() {
     let folder = tempfile::tempdir().unwrap();
+    archive::configure(folder.path(), 1, "archive", "");
     let cluster = Cluster::start(1, folder.path());
     let config = |file: &str| std::fs::read_to_string(folder.path().join(file)).unwrap();
     let node: arqon_spine::Config = toml::from_str(&config("node-1.toml")).unwrap();
@@ -89,7 +91,8 @@ fn the_metrics_reference_is_current() {
     }
 
     let mut page =
-        "\nEach process serves `/metrics` on its admin port. A metric with labels appears once it has a value.\n"
+        "\nEach process serves `/metrics` on its admin port. A metric with labels appears once it has a value,\n\
+                    and those of the archive only if there is one.\n"
             .to_owned();
     append_table(&mut page, "Node", &scrape(&node.listen.admin));
     append_table(&mut page, "Shield", &scrape(&shield.admin));
