@@ -112,15 +112,26 @@ impl Archive {
     /// # Errors
     /// `Missing` if there is none; otherwise as [`Self::backup`].
     pub async fn backup_before(&self, time_ms: u64) -> Result<ClusterBackup, Error> {
-        let backups = self.backups().await?;
-        for listed in backups.iter().rev() {
+        let which = if time_ms == u64::MAX { "" } else { " from before that time" };
+        let missing = || Error::new(ErrorKind::Missing, format_args!("{} has no complete backup{which}", self.url()));
+        self.newest_backup(|backup| backup.time_ms < time_ms).await?.ok_or_else(missing)
+    }
+
+    /// The newest backup that satisfies `is_wanted`.
+    ///
+    /// # Errors
+    /// As [`Self::backup`].
+    pub async fn newest_backup(
+        &self,
+        is_wanted: impl Fn(&ClusterBackup) -> bool,
+    ) -> Result<Option<ClusterBackup>, Error> {
+        for listed in self.backups().await?.iter().rev() {
             let backup = self.backup(listed.number).await?;
-            if backup.time_ms < time_ms {
-                return Ok(backup);
+            if is_wanted(&backup) {
+                return Ok(Some(backup));
             }
         }
-        let which = if backups.is_empty() { "" } else { " from before that time" };
-        Err(Error::new(ErrorKind::Missing, format_args!("{} has no complete backup{which}", self.url())))
+        Ok(None)
     }
 
     /// Completes a backup: uploads `metadata` unless `previous` has the same, and then the manifest.

@@ -167,6 +167,11 @@ async fn a_sweep_deletes_only_what_no_backup_can_need() {
     assert_eq!(archive.backups().await.unwrap().len(), 1);
     assert_eq!(archive.metadata(&archive.backup(2).await.unwrap(), None).await.unwrap(), "2");
     assert_eq!(upkeep::verify(&archive, &partition).await.unwrap().problems, []);
+
+    (backup.number, backup.partitions[0].stale) = (3, true);
+    archive.put_backup(&mut backup, "3".into(), None, None).await.unwrap();
+    assert_eq!(upkeep::sweep(&archive, 0).await, Ok(0));
+    assert_eq!(archive.backups().await.unwrap().len(), 2, "the last consistent backup is kept");
 }
 
 #[tokio::test]

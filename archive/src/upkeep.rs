@@ -41,7 +41,8 @@ pub async fn retained_extents(archive: &Archive, partition: &PartitionBackup) ->
 ///
 /// The oldest remaining backup decides alone. An object that it does not name is garbage if it was written earlier and
 /// ends no later than that backup, because a partition accepts only uploads that extend its index. That covers expired
-/// and merged objects, abandoned uploads and deleted topics, and depends on no node's clock.
+/// and merged objects, abandoned uploads and deleted topics, and depends on no node's clock. A backup with a stale
+/// partition supersedes nothing, so the last consistent one is always kept.
 ///
 /// # Errors
 /// The first failure. Other partitions are still swept.
@@ -52,6 +53,9 @@ pub async fn sweep(archive: &Archive, retention_ms: u64) -> Result<usize, Error>
     };
     let Some(position) = backups.iter().rposition(|backup| backup.modified_ms <= cutoff_ms) else { return Ok(0) };
     let (oldest, written_ms) = (archive.backup(backups[position].number).await?, backups[position].modified_ms);
+    if oldest.partitions.iter().any(|partition| partition.stale) {
+        return Ok(0);
+    }
     for superseded in &backups[..position] {
         archive.delete_backup(superseded.number).await?;
     }
@@ -67,7 +71,7 @@ pub async fn sweep(archive: &Archive, retention_ms: u64) -> Result<usize, Error>
     }
     let mut failure = None;
     for partition in &oldest.partitions {
-        let Some(objects) = by_group.remove(&partition.group).filter(|_| !partition.stale) else { continue };
+        let Some(objects) = by_group.remove(&partition.group) else { continue };
         match retained_extents(archive, partition).await {
             Ok(retained) => {
                 let needed = retained.iter().map(object_of).chain(&partition.checkpoint);

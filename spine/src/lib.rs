@@ -72,4 +72,4 @@ pub use dry_run::{DryRun, Rejection};
 pub use error::StartError;
 pub use extensions::{ExportError, Extensions, PolicyEngine, Providers, SpanExporter};
 pub use node::{Listeners, Node};
-pub use restore::{RestoreError, RestoreSource, restore, restore_into};
+pub use restore::{IfStale, RestoreError, RestoreSource, restore, restore_into};

@@ -5,6 +5,7 @@
 //! read from the old archive until they have been copied.
 //!
 //! ```text
+//!   source.rs     which backup
 //!   cut.rs        where each log ends, so that no event is kept without its cause
 //!   partition.rs  a partition's state at that end
 //!   jobs.rs       the jobs that were open
@@ -15,6 +16,7 @@ mod cut;
 mod jobs;
 mod metadata;
 mod partition;
+mod source;
 
 use std::{collections::BTreeMap, fmt::Display};
 
@@ -29,6 +31,7 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use prost::Message;
 use ring::digest;
 
+pub use self::source::{IfStale, RestoreSource};
 use self::{cut::Tail, partition::Restoring};
 use crate::{
     clock,
@@ -54,16 +57,6 @@ impl From<arqon_archive::Error> for RestoreError {
     fn from(cause: arqon_archive::Error) -> Self {
         failed(cause)
     }
-}
-
-/// The backup to restore.
-pub struct RestoreSource {
-    /// An archive, or the target of `arqon cluster backup`.
-    pub url: String,
-    /// The newest backup that began before this time is restored.
-    pub before_ms: u64,
-    /// The key of the backup, if it is not that of the new cluster.
-    pub key: Option<BackupKey>,
 }
 
 /// Prepares the empty data directory of the node in `config`. Returns the manifest of the restored state.
@@ -107,7 +100,7 @@ pub async fn restore_into(
             "archive.url: is the backup's URL, which a restore never changes; give the new cluster its own",
         ));
     }
-    let (backup, key) = (original.backup_before(source.before_ms).await?, settings.key().map_err(failed)?);
+    let ((backup, warning), key) = (source.choose(&original).await?, settings.key().map_err(failed)?);
     let nodes = config.nodes(&config.listen_addresses().map_err(failed)?);
     let id = archive_id(&backup, config, own.url());
     if own.backups().await?.is_empty() {
@@ -122,7 +115,7 @@ pub async fn restore_into(
             )));
         }
         let archive = wire::ClusterArchive { id, claimed: true, sources, disabled: false };
-        let plan = Plan::new(&original, backup, old, archive, nodes.clone()).await?;
+        let plan = Plan::new(&original, backup, old, archive, nodes.clone(), Vec::from_iter(warning)).await?;
         own.claim(id).await?;
         plan.publish(&own, &config.cluster, key.as_ref()).await?;
     }
@@ -171,13 +164,13 @@ impl Plan {
         old: wire::MetadataState,
         archive: wire::ClusterArchive,
         nodes: Vec<wire::NodeInfo>,
+        mut warnings: Vec<String>,
     ) -> Result<Self, RestoreError> {
         let state = MetadataState::decode(&old.encode_to_vec()).map_err(failed)?;
         let reads: Vec<_> = backup.partitions.iter().map(|partition| Tail::read(original, &state, partition)).collect();
         let mut tails: Vec<Tail> = stream::iter(reads).buffered(CONCURRENT_COUNT).try_collect().await?;
         cut::make_consistent(&mut tails)?;
         let restoring = Restoring::new(&state, tails, archive.id, clock::now_ms())?;
-        let mut warnings = Vec::new();
         let (partitions, checkpoints) = restoring.finish(&mut warnings)?;
         let node_ids = nodes.iter().map(|info| info.node).collect();
         let (archive_id, sources) = (archive.id, archive.sources.clone());

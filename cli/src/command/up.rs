@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use arqon_console::{Config, Console, StartError};
+use arqon_spine::{IfStale, RestoreSource};
 use tokio::time::{Instant, sleep};
 
 use super::cluster::restore;
@@ -96,7 +97,7 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
 async fn restore_all(layout: &Layout, url: &str, json: bool) -> Result<(), Failure> {
     let mut restored = Default::default();
     for file in layout.node_files() {
-        let source = arqon_spine::RestoreSource { url: url.to_owned(), before_ms: u64::MAX, key: None };
+        let source = RestoreSource { url: url.to_owned(), before_ms: u64::MAX, if_stale: IfStale::Earlier, key: None };
         restored = restore::restore_node(&file, None, source).await?;
     }
     if json {

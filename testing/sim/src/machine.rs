@@ -9,7 +9,7 @@ use std::{
 };
 
 use arqon_proto::{NodeId, wire::NodeInfo};
-use arqon_spine::{Clock, Config, Extensions, Listeners, Node, RestoreSource, restore_into};
+use arqon_spine::{Clock, Config, Extensions, IfStale, Listeners, Node, RestoreSource, restore_into};
 use arqon_storage::{Backend, Disk, FaultyDisk, Identity, MemoryDisk, Options, Store};
 use tokio::{
     sync::Notify,
@@ -171,12 +171,12 @@ impl Machine {
         world.boot(self.host(), program);
     }
 
-    /// Starts to restore the newest backup at `url`. [`Self::has_stopped`] and [`Self::failed`] report the outcome.
+    /// Starts to restore the last consistent backup at `url`. [`Self::has_stopped`] and [`Self::failed`] report the outcome.
     pub fn restore(&mut self, url: &str, world: &mut World) {
         self.shared = Arc::default();
         let (store, stores) = (self.open_store(), self.object_stores.clone());
         let (config, shared, random) = (self.config.clone(), self.shared.clone(), self.random.fork());
-        let source = RestoreSource { url: url.to_owned(), before_ms: u64::MAX, key: None };
+        let source = RestoreSource { url: url.to_owned(), before_ms: u64::MAX, if_stale: IfStale::Earlier, key: None };
         world.boot(self.host(), async move {
             let restored = async {
                 let (store, stores) = (store.map_err(|error| error.to_string())?, stores.ok_or("no archive")?);

@@ -76,7 +76,8 @@ fn show(status: &ArchiveStatusResponse, age_ms: u64) -> Result<(), Failure> {
     let url = if status.url.is_empty() { output::UNKNOWN } else { &status.url };
     output::line(format_args!("archive: {url}{}", if is_enabled(status) { "" } else { " (not in use yet)" }))?;
     output::line(match status.backup_number {
-        0 => "newest backup: none found".to_owned(),
+        0 if status.problems.is_empty() => "newest backup: none yet".to_owned(),
+        0 => "newest backup: unknown".to_owned(),
         number => {
             format!("newest backup: {number}, of {} ({} ago)", format_time(status.backup_time_ms), seconds(age_ms))
         }

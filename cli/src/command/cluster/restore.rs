@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use arqon_admin::{format_time, parse_past_time};
 use arqon_proto::wire::{ClusterBackup, PartitionBackup};
-use arqon_spine::{Config, RestoreSource};
+use arqon_spine::{Config, IfStale, RestoreSource};
 use serde_json::{Value, json};
 
 use crate::object_stores::Stores;
@@ -31,12 +31,23 @@ pub struct RestoreArgs {
     /// Restore the last backup before TIME, e.g. 20m or 2031-05-01T12:00:00Z [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
     before: Option<SystemTime>,
+    /// What to do if that backup has partitions that were unavailable when it was taken [default: fail]
+    #[arg(long, value_name = "CHOICE")]
+    if_stale: Option<StaleChoice>,
     /// The key that the backup was encrypted with [default: archive.key_file of the configuration]
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     /// Print one JSON document
     #[arg(long)]
     json: bool,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum StaleChoice {
+    /// Restore the last consistent backup instead
+    Earlier,
+    /// Restore it; results and derived events may be missing or repeated
+    Accept,
 }
 
 /// Restores one node.
@@ -46,7 +57,13 @@ pub struct RestoreArgs {
 pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     let since_epoch = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
     let (key, before_ms) = (super::backup::read_key(args.key_file)?, args.before.map_or(u64::MAX, since_epoch));
-    let mut restored = restore_node(&args.config, args.node, RestoreSource { url: args.from, before_ms, key }).await?;
+    let if_stale = match args.if_stale {
+        None => IfStale::Refuse,
+        Some(StaleChoice::Earlier) => IfStale::Earlier,
+        Some(StaleChoice::Accept) => IfStale::Accept,
+    };
+    let source = RestoreSource { url: args.from, before_ms, if_stale, key };
+    let mut restored = restore_node(&args.config, args.node, source).await?;
     if args.before.is_some() {
         restored.restored.get_or_insert_default().warnings.push(EXPIRY.to_owned());
     }

@@ -69,8 +69,8 @@ impl Run {
         self.remote_count = count.load(Relaxed);
     }
 
-    /// Runs the workload with faults, destroys every node and client, and restores the newest backup into a new cluster.
-    /// Returns whether that cluster serves.
+    /// Runs the workload with faults, destroys every node and client, and restores the last consistent backup into a new
+    /// cluster. Returns whether that cluster serves.
     pub(super) fn destroy_and_restore(&mut self, settings: &Settings) -> bool {
         // There must be a backup with the topics, whatever the faults prevent later.
         self.finish_archive();

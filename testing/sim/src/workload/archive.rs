@@ -86,15 +86,15 @@ impl Backups {
         self.lock().clone()
     }
 
-    /// The newest backup must contain everything that was acknowledged before this time, in ns.
+    /// The last consistent backup must contain everything that was acknowledged before this time, in ns.
     #[must_use]
     pub fn complete_ns(&self) -> u64 {
         let complete_ns = async {
             let archive = self.stores.inspect(self.url, &[]).ok()?;
-            let [previous, newest] = *archive.backups().await.ok()?.last_chunk()?;
-            let is_whole = archive.backup(newest.number).await.ok()?.partitions.iter().all(|it| !it.stale);
+            let last = archive.newest_backup(|backup| backup.partitions.iter().all(|it| !it.stale)).await.ok()??;
             // The nodes' clocks may be wrong, but a backup begins after its predecessor is stored.
-            is_whole.then_some(previous.modified_ms * 1_000_000)
+            let previous = archive.backups().await.ok()?.into_iter().rfind(|listed| listed.number < last.number)?;
+            Some(previous.modified_ms * 1_000_000)
         };
         complete_ns.now_or_never().flatten().unwrap_or(0)
     }
