@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use arqon_proto::wire;
 use arqon_sdk::{Client, From, Options, StreamItem, StreamOptions, StreamReaderOptions, TopicOptions, wire::ErrorCode};
-use arqon_test_support::cluster::{Cluster, authorized, until};
+use arqon_test_support::cluster::{Cluster, until};
 
 const TOPIC: &str = "lab.streams";
 
@@ -121,20 +120,19 @@ async fn no_chunks_are_written_after_one_times_out() {
 async fn a_late_reader_gets_a_gap_for_chunks_dropped_by_retention() {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster).await;
-    client.create_topic(TOPIC, TopicOptions::default()).await.unwrap();
+    let small = TopicOptions { retention: None, retention_size: Some(1 << 20), ..Default::default() };
+    client.create_topic(TOPIC, small).await.unwrap();
     let mut writer = client.begin_stream(TOPIC, "camera", sound()).await.unwrap();
     for _ in 0..16 {
         writer.write(vec![b'a'; 500_000]).await.unwrap();
+        // A batch of several chunks would not fit into the first segment, which is the only one that is dropped.
+        writer.flush().await.unwrap();
     }
-    writer.flush().await.unwrap();
-    // A limit that applied during the writes could trim in several steps, of which the first might drop no chunk.
-    let small = wire::AlterTopicRequest { topic: TOPIC.into(), retention_bytes: Some(1 << 20), ..Default::default() };
-    cluster.control(0).await.alter_topic(authorized(small, &cluster.admin())).await.unwrap();
     until("the first chunks are gone", async || client.list_offsets(TOPIC, 0, From::Earliest).await.unwrap() > 0).await;
     // A reader that has seen the first event finds the following ones dropped.
     let items = read_items(&client, Some("camera"), From::Offset(0)).await;
     assert_eq!(items[0], "lab.audio.v1 at 48000");
-    let lost: u64 = items[1].strip_prefix("lost 0..").unwrap_or_else(|| panic!("{items:?}")).parse().unwrap();
+    let lost: u64 = items[1].strip_prefix("lost 0..").unwrap().parse().unwrap();
     assert!(items[2..].iter().eq(&(lost..16).map(|number| format!("{number}:a")).collect::<Vec<_>>()), "{items:?}");
     let error = writer.write(vec![0; 2 << 20]).await.unwrap_err().to_string();
     assert!(error.starts_with("payload has"), "{error}");
