@@ -67,7 +67,7 @@ fn all_files(disk: &dyn Disk) -> Files {
     files_of(disk, ".", &mut files);
     files.remove("lock");
     // Every start removes these, whatever they contain.
-    files.retain(|path, _| !path.starts_with("pool/"));
+    files.retain(|path, _| !path.starts_with("pool/") && !path.ends_with(".tmp"));
     files
 }
 
@@ -163,18 +163,18 @@ fn run(recycled: bool) -> (MemoryDisk, Store, Log, Vec<Files>) {
         fill_pool(&store, &log);
     }
     let before = store.metrics().recycled_count.load(Ordering::Relaxed);
-    past.push(all_files(&disk));
+    past.push(files_now(&disk));
     append_flushed(&log, next_entries(&log, 1, 25));
     block_on(log.save_vote(Bytes::from("vote 1"))).unwrap();
     log.save_committed(position(1, 10));
-    past.push(all_files(&disk));
+    past.push(files_now(&disk));
     append_flushed(&log, next_entries(&log, 1, 45));
     block_on(log.truncate_from(RaftIndex(62))).unwrap();
-    past.push(all_files(&disk));
+    past.push(files_now(&disk));
     append_flushed(&log, next_entries(&log, 2, 30));
     // Indexes are saved in the background. The following checkpoints make their names durable.
     let begin = Instant::now();
-    while !has_index(&MemoryDisk::copy_of(&disk)) {
+    while !files_now(&disk).keys().any(|path| path.ends_with(".idx")) {
         assert!(begin.elapsed() < Duration::from_secs(60), "no index is saved");
         std::thread::yield_now();
     }
@@ -182,18 +182,19 @@ fn run(recycled: bool) -> (MemoryDisk, Store, Log, Vec<Files>) {
         block_on(log.save_checkpoint(kind, position(1, index), state_at(index))).unwrap();
     }
     block_on(log.save_vote(Bytes::from("vote 2"))).unwrap();
-    past.push(all_files(&disk));
+    past.push(files_now(&disk));
     block_on(log.purge_through(position(1, 5))).unwrap();
     log.save_committed(position(1, 50));
-    past.push(all_files(&disk));
+    past.push(files_now(&disk));
     append_flushed(&log, next_entries(&log, 2, 4));
     let taken = store.metrics().recycled_count.load(Ordering::Relaxed) - before;
     assert_eq!(taken, if recycled { 3 } else { 0 }, "number of recycled segments");
     (disk, store, log, past)
 }
 
-fn has_index(disk: &MemoryDisk) -> bool {
-    all_files(disk).keys().any(|path| path.ends_with(".idx"))
+/// The files of a running store, which renames some in the background.
+fn files_now(disk: &MemoryDisk) -> Files {
+    all_files(&MemoryDisk::copy_of(disk))
 }
 
 fn scenario(name: &'static str, files: Files, past: Vec<Files>) -> Scenario {
