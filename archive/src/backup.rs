@@ -112,9 +112,11 @@ impl Archive {
     /// # Errors
     /// `Missing` if there is none; otherwise as [`Self::backup`].
     pub async fn backup_before(&self, time_ms: u64) -> Result<ClusterBackup, Error> {
-        let which = if time_ms == u64::MAX { "" } else { " from before that time" };
-        let missing = || Error::new(ErrorKind::Missing, format_args!("{} has no complete backup{which}", self.url()));
-        self.newest_backup(|backup| backup.time_ms < time_ms).await?.ok_or_else(missing)
+        if let Some(backup) = self.newest_backup(|backup| backup.time_ms < time_ms).await? {
+            return Ok(backup);
+        }
+        let which = if self.backups().await?.is_empty() { "" } else { " from before that time" };
+        Err(Error::new(ErrorKind::Missing, format_args!("{} has no complete backup{which}", self.url())))
     }
 
     /// The newest backup that satisfies `is_wanted`.
