@@ -171,7 +171,8 @@ impl Machine {
         world.boot(self.host(), program);
     }
 
-    /// Starts to restore the last consistent backup at `url`. [`Self::has_stopped`] and [`Self::failed`] report the outcome.
+    /// Starts to restore the last consistent backup at `url`. [`Self::has_stopped`] and [`Self::failed`] report the
+    /// outcome.
     pub fn restore(&mut self, url: &str, world: &mut World) {
         self.shared = Arc::default();
         let (store, stores) = (self.open_store(), self.object_stores.clone());

@@ -51,8 +51,6 @@ const SETUP_NS: u64 = 30 * SECOND_NS;
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for each of the other steps after healing.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for reading all replicas. One that cannot open is retried for over a minute before it is replaced.
-const REPLACE_TIMEOUT: Duration = Duration::from_secs(150);
 /// Timeout for nodes to become ready. A replica that cannot be repaired is abandoned after a minute and copied again.
 const READY_NS: u64 = 180 * SECOND_NS;
 const STOP_NS: u64 = 40 * SECOND_NS;
@@ -579,7 +577,7 @@ impl Run {
 
     /// Reads every partition to its end, from its leader and from each node.
     fn read_finals(&mut self) {
-        let until_ns = now_ns() + REPLACE_TIMEOUT.as_nanos() as u64;
+        let until_ns = now_ns() + READY_NS;
         let found: Arc<Mutex<Observations>> = Arc::default();
         let (access, topic_partitions) = (self.cluster.access.clone(), self.topic_partitions.clone());
         let nodes: Vec<u64> = self.cluster.members.iter().map(|index| *index as u64 + 1).collect();
@@ -587,7 +585,7 @@ impl Run {
         let in_time = self.run_client(until_ns, async move {
             // Quarantined replicas are replaced one after the other, so the first one read may be the last one
             // repaired.
-            let repaired_at = Instant::now() + REPLACE_TIMEOUT * 3 / 4;
+            let repaired_at = Instant::now() + Duration::from_nanos(READY_NS * 3 / 4);
             for topic_partition in &topic_partitions {
                 let records = until_read(&access, topic_partition, None).await.unwrap_or_default();
                 out.lock()
