@@ -66,7 +66,7 @@ fn all_files(disk: &dyn Disk) -> Files {
     let mut files = Files::new();
     files_of(disk, ".", &mut files);
     files.remove("lock");
-    // Every start removes these, whatever they contain.
+    // No start reads pooled or temporary files.
     files.retain(|path, _| !path.starts_with("pool/") && !path.ends_with(".tmp"));
     files
 }
